@@ -26,6 +26,13 @@ async function scripted(t, ...frames) {
   return { node, io, link };
 }
 
+async function answerInParts(link) {
+  const first = (await link.take("fetch")).at(-1);
+  link.send(["sockets_part", first, [row("old")]], ["sockets", first, [], false]);
+  const second = (await link.take("fetch")).at(-1);
+  link.send(...["ann", "bea"].map((id) => ["sockets_part", second, [row(id)]]), ["sockets", second, [row("cy")], true]);
+}
+
 function spawn(t, app, nodes, env) {
   const cluster = new Cluster();
   t.after(() => cluster.stop());
@@ -43,6 +50,14 @@ test("fetchSockets asks again after an incomplete answer and after a broken link
   const [, , rooms, , number] = await second.take("fetch");
   second.send(["sockets", number, [row("ann")], true]);
   assert.deepEqual([rooms, await within("the calls", calls)], [["deck"], [["ann"], new Set(["ann"])]]);
+});
+
+test("fetchSockets joins the parts of a result, and discards those of an incomplete one", async (t) => {
+  const { io, link } = await scripted(t);
+  assert.equal(link.hello.sockets_parts, true);
+  const call = io.fetchSockets();
+  await answerInParts(link);
+  assert.deepEqual(ids(await within("the call", call)), ["ann", "bea", "cy"]);
 });
 
 test("fetchSockets ends at the application's timeout, at a lasting cause, and when the server closes", async (t) => {
@@ -113,8 +128,8 @@ test("fetch_sockets outlasts an incomplete answer and a silent node, and emits w
 
   const second = await node.link();
   assert.deepEqual((await second.take("emit"))[4], ["left", "transport close"]);
-  second.send(["sockets", (await second.take("fetch")).at(-1), [row("bea")], true]);
-  assert.deepEqual((await second.take("emit"))[4], ["users", ["bea"]]);
+  await answerInParts(second);
+  assert.deepEqual((await second.take("emit"))[4], ["users", ["ann", "bea", "cy"]]);
 
   second.send(connectFrame(0), ["event", 1, ["list users"], 0, 0]);
   await second.take("fetch");

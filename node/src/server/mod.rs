@@ -99,6 +99,7 @@ pub(crate) use broadcast::operator::check_event;
 pub use broadcast::receipts::{Agreed, EmitError};
 pub use broadcast::remote_sockets::RemoteSocket;
 pub(crate) use broadcast::room_names;
+pub(crate) use broadcast::socket_details::{Details, DetailsReader};
 pub use broadcast::socket_details::{FetchedSockets, SocketDetails};
 pub use handlers::ack::Ack;
 pub use handlers::extract::{Auth, Data, EventName, FromContext, Transport};

@@ -98,7 +98,8 @@ class Dispatcher {
     const { name, application } = worker.options;
     const allow_request = worker.engine.checksHandshakes;
     const namespaces = (this.#namespaces = namespacesOf(worker.server));
-    const hello = { version: 1, name, application, allow_request, lease: true, presence: true, namespaces };
+    const abilities = { lease: true, presence: true, sockets_parts: true };
+    const hello = { version: 1, name, application, allow_request, ...abilities, namespaces };
     /** @type {Link} */
     this.link = new Link(url, worker.options, hello, this);
   }
@@ -154,6 +155,7 @@ class Dispatcher {
     closed: ([, c, reason]) => this.#endConnection(c, reason),
     answer: ([, ask, args]) => this.questions.answer(ask, args),
     answered: ([, ask, isComplete]) => this.questions.end(ask, isComplete),
+    sockets_part: ([, ask, sockets]) => this.questions.answer(ask, sockets),
     sockets: ([, ask, sockets, isComplete]) => {
       if (isComplete) this.questions.answer(ask, sockets);
       this.questions.end(ask, isComplete);

@@ -15,6 +15,7 @@ const { warn } = require("./warnings");
 
 const MAX_CALLS = 100_000;
 const RETRY_INTERVAL_MS = 250;
+const MAX_RETRY_INTERVAL_MS = 4000;
 const LONG_WAIT_MS = 5000;
 
 class Fetches {
@@ -25,6 +26,9 @@ class Fetches {
   /** @type {NodeJS.Timeout | undefined} */
   #ticks;
   #hasWarned = false;
+  /** Times by `performance.now()`: of the last rows of any large result, and of the last retry. */
+  #progressAt = -Infinity;
+  #retriedAt = 0;
   #worker;
 
   /** @param {import("./worker").Worker} worker */
@@ -68,10 +72,19 @@ class Fetches {
     } catch (error) {
       return this.#reject(calls, error);
     }
+    /** @type {unknown[][]} */
+    const parts = [];
+    const hasMoved = link.watchTransfers();
     const ask = questions.ask(
-      { answer: (rows) => this.#resolve(calls, rows), end: () => this.#defer(target, calls) },
+      {
+        answer: (rows) => {
+          if (parts.push(rows) > 1) this.#progressAt = performance.now();
+        },
+        end: (isComplete) => (isComplete ? this.#resolve(calls, parts.flat()) : this.#defer(target, calls)),
+      },
       ATTEMPT_MS,
-      link.watchTransfers(),
+      // The node sends large results one after the other, so the rows of another call are progress too.
+      () => hasMoved() || performance.now() - this.#progressAt < ATTEMPT_MS,
     );
     if (link.write(`${target},${ask}]`)) return;
     this.#reject(calls, failure("fetchSockets: the names of the rooms exceed gateway.max_message_bytes"));
@@ -90,6 +103,7 @@ class Fetches {
 
   retry() {
     if (!this.#worker.link) return;
+    this.#retriedAt = performance.now();
     const deferred = this.#deferred;
     this.#deferred = new Map();
     for (const [target, calls] of deferred) this.#ask(target, [...calls]);
@@ -103,12 +117,14 @@ class Fetches {
       this.#deferred.clear();
       return this.#reject(this.#open, failure("fetchSockets: the server has not started. Call listen() or io.start()"));
     }
-    if (waited >= LONG_WAIT_MS && !this.#hasWarned) {
+    const isStalled = waited >= LONG_WAIT_MS && performance.now() - this.#progressAt >= LONG_WAIT_MS;
+    if (isStalled && !this.#hasWarned) {
       const cause = this.#worker.link ? "a node that does not answer" : "a link to a node";
       warn(`fetchSockets() has waited ${LONG_WAIT_MS} ms for ${cause}. It goes on waiting`);
     }
-    this.#hasWarned = waited >= LONG_WAIT_MS;
-    this.retry();
+    this.#hasWarned = waited >= LONG_WAIT_MS && (isStalled || this.#hasWarned);
+    // Each attempt loads the nodes that do answer, so the pause grows with the wait.
+    if (performance.now() - this.#retriedAt >= Math.min(waited / 20, MAX_RETRY_INTERVAL_MS)) this.retry();
   }
 
   /** Ends all calls, because no link will follow. */

@@ -85,6 +85,8 @@ class Dispatcher:
                 self.questions.answer(ask, args)
             case ["answered", ask, *_]:
                 self.questions.fail(ask, "the socket or the node has not answered")
+            case ["sockets_part", ask, sockets, *_]:
+                self.questions.add_part(ask, sockets)
             case ["sockets", ask, sockets, True, *_]:
                 self.questions.answer(ask, sockets)
             case ["sockets", ask, *_]:

@@ -13,6 +13,7 @@ class Questions:
     def __init__(self) -> None:
         self._asks = itertools.count(1)
         self._open: dict[int, asyncio.Future[list[Any]]] = {}
+        self._parts: dict[int, list[Any]] = {}
 
     @contextlib.contextmanager
     def open(self) -> Iterator[tuple[int, asyncio.Future[list[Any]]]]:
@@ -23,10 +24,16 @@ class Questions:
             yield ask, self._open[ask]
         finally:
             del self._open[ask]
+            self._parts.pop(ask, None)
+
+    def add_part(self, ask: int, values: list[Any]) -> None:
+        """Keeps the first values of a large answer."""
+        if ask in self._open:
+            self._parts.setdefault(ask, []).extend(values)
 
     def answer(self, ask: int, values: list[Any]) -> None:
         if (answer := self._open.get(ask)) and not answer.done():
-            answer.set_result(values)
+            answer.set_result(self._parts.pop(ask, []) + values)
 
     def fail(self, ask: int, reason: str, code: str | None = None) -> None:
         if (answer := self._open.get(ask)) and not answer.done():

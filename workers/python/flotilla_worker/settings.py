@@ -95,7 +95,7 @@ class Nodes:
 
     def hello(self) -> str:
         application = os.environ.get("FLOTILLA_APPLICATION", "")
-        abilities = {"lease": True, "presence": True, "namespaces": self.namespaces.for_hello()}
+        abilities = {"lease": True, "presence": True, "sockets_parts": True, "namespaces": self.namespaces.for_hello()}
         return to_json({"version": 1, "name": worker_name(), "application": application, **abilities})
 
     def check(self, welcome: dict[str, Any]) -> None:

@@ -245,6 +245,10 @@ impl Operator {
         Ok(MemberLists::read(self.adapter.cluster(), self.adapter.name(), rooms)?.to_values())
     }
 
+    pub(crate) fn target(&self) -> &Target {
+        &self.target
+    }
+
     /// Calls `read` for each selected socket.
     fn select<R>(&self, read: impl Fn(SocketId, SocketView<'_>) -> R) -> Vec<R> {
         let view = self.adapter.view();

@@ -1,17 +1,20 @@
 //! Asks other nodes for the details of their sockets: the handshake and the data.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use super::operator::Operator;
 use super::remote_sockets::RemoteSocket;
-use crate::adapter::{Adapter, Answers};
+use crate::adapter::Adapter;
 use crate::peers::Question;
+use crate::raft::MAX_EXTENSION;
 use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::objects::socket_object::Socket;
 use crate::socketio::{Payload, from_ack, to_payload};
@@ -35,59 +38,149 @@ pub struct FetchedSockets {
     pub is_complete: bool,
 }
 
-/// How many sockets one question to another node can name. The answer must fit into one message.
-const MAX_SOCKETS_PER_QUESTION: usize = 256;
+/// The number of sockets in the first question to a node. Later questions aim at
+/// [`ANSWER_BYTES`], because the queue between two nodes is limited, and other messages share it.
+const FIRST_SOCKETS_PER_QUESTION: usize = 256;
+const MAX_SOCKETS_PER_QUESTION: usize = 1024;
+const ANSWER_BYTES: usize = 1 << 20;
 
-/// Asks the nodes of `sockets` for their details, and waits for up to `timeout`.
-pub(in crate::server) async fn fetch_details(
-    adapter: &Arc<Adapter>,
-    sockets: Vec<RemoteSocket>,
+/// The most sockets in the questions to all nodes together.
+const MAX_SOCKETS_PER_PART: usize = 4096;
+
+/// The result of asking for the details of one socket.
+pub(crate) enum Details {
+    Local(Box<SocketDetails>),
+    /// The JSON that another node has sent. It is not parsed, because workers get it unchanged.
+    Remote {
+        handshake: Box<RawValue>,
+        data: Box<RawValue>,
+    },
+    Disconnected,
+    /// The node of the socket has not answered.
+    Unknown,
+}
+
+/// Reads the details of a list of sockets part by part, with one open question for each node.
+pub(crate) struct DetailsReader {
+    adapter: Arc<Adapter>,
+    /// For each answer.
     timeout: Duration,
-) -> FetchedSockets {
-    let me = adapter.node_id();
-    let mut by_owner: HashMap<NodeId, Vec<SocketId>> = HashMap::new();
-    for socket in &sockets {
-        by_owner.entry(socket.node).or_default().push(socket.id);
+    /// Whether the timeout starts again while large messages move.
+    waits_for_transfers: bool,
+    /// The size of the next question to each node. 0 if the node has failed to answer.
+    question_sizes: HashMap<NodeId, usize>,
+}
+
+impl DetailsReader {
+    fn new(operator: &Operator) -> Self {
+        let (adapter, timeout) = (operator.adapter.clone(), operator.timeout);
+        Self { adapter, timeout, waits_for_transfers: false, question_sizes: HashMap::new() }
     }
-    let own = by_owner.remove(&me).unwrap_or_default();
-    let asked = by_owner.into_iter().map(|(node, ids)| {
-        let chunks = ids.chunks(MAX_SOCKETS_PER_QUESTION);
-        let questions = chunks.map(|ids| (node, Question::Details(ids.to_vec())));
-        let answers = adapter.cluster().ask_nodes(adapter.name(), questions.collect());
-        async move { (node, answers.answers(timeout).await) }
-    });
-    let asked = join_all(asked);
-    let mut rows = if own.is_empty() {
-        Vec::new()
-    } else {
-        local_details(&adapter.current_or_retired(), &own)
-    };
-    let mut silent = HashSet::new();
-    for (node, Answers { answers, mut is_complete }) in asked.await {
-        for answer in answers {
-            match from_ack::<Vec<DetailsRow>>(&answer) {
-                Ok(more) => rows.extend(more),
-                // A node of a later version may answer in a format that this one cannot read.
-                Err(_) => is_complete = false,
+
+    /// For a caller that would ask again after a timeout.
+    pub(crate) fn patient(operator: &Operator) -> Self {
+        Self { waits_for_transfers: true, ..Self::new(operator) }
+    }
+
+    /// Returns the details for a start of `sockets`, in order, and for at least one socket.
+    pub(crate) async fn next_part<S>(
+        &mut self,
+        sockets: &[S],
+        place: fn(&S) -> (SocketId, NodeId),
+    ) -> Vec<Details> {
+        if !self.question_sizes.is_empty() {
+            tokio::task::yield_now().await;
+        }
+        let (mut by_node, mut len) = (BTreeMap::<NodeId, Vec<SocketId>>::new(), 0);
+        for (id, node) in sockets.iter().take(MAX_SOCKETS_PER_PART).map(place) {
+            let ids = by_node.entry(node).or_default();
+            ids.push(id);
+            len += 1;
+            if ids.len() == *self.question_sizes.entry(node).or_insert(FIRST_SOCKETS_PER_QUESTION) {
+                break;
             }
         }
-        if !is_complete {
-            silent.insert(node);
+        let answers = join_all(by_node.iter().map(|(node, ids)| self.read_from(*node, ids))).await;
+        let mut found = HashMap::new();
+        for (node, (details, next_size)) in by_node.into_keys().zip(answers) {
+            found.extend(details);
+            self.question_sizes.insert(node, next_size);
         }
+        let details = sockets[..len].iter().map(place).map(|(id, node)| {
+            let is_silent = self.question_sizes[&node] == 0;
+            let missing = if is_silent { Details::Unknown } else { Details::Disconnected };
+            found.remove(id.as_str()).unwrap_or(missing)
+        });
+        details.collect()
     }
-    let mut details: HashMap<String, SocketDetails> = rows
-        .into_iter()
-        .map(|DetailsRow(id, handshake, data)| (id, SocketDetails { handshake, data }))
-        .collect();
-    let sockets: Vec<_> = sockets
-        .into_iter()
-        .filter_map(|socket| {
-            let details = details.remove(socket.id.as_str());
-            (details.is_some() || silent.contains(&socket.node)).then_some((socket, details))
-        })
-        .collect();
-    let is_complete = sockets.iter().all(|(_, details)| details.is_some());
-    FetchedSockets { sockets, is_complete }
+
+    /// Returns the details by socket id, and the size of the next question to this node.
+    async fn read_from(
+        &self,
+        node: NodeId,
+        mut ids: &[SocketId],
+    ) -> (Vec<(String, Details)>, usize) {
+        let (mut found, mut size) = (Vec::new(), self.question_sizes[&node]);
+        if node == self.adapter.node_id() {
+            for DetailsRow(id, handshake, data) in
+                local_details(&self.adapter.current_or_retired(), ids)
+            {
+                found.push((id, Details::Local(Box::new(SocketDetails { handshake, data }))));
+            }
+            return (found, size);
+        }
+        while size > 0 && !ids.is_empty() {
+            let (asked, rest) = ids.split_at(size.min(ids.len()));
+            size = match self.ask(node, asked).await {
+                NodeReply::Rows { rows, bytes } => {
+                    for (id, handshake, data) in rows {
+                        found.push((id, Details::Remote { handshake, data }));
+                    }
+                    ids = rest;
+                    (ANSWER_BYTES * asked.len() / bytes).clamp(1, MAX_SOCKETS_PER_QUESTION)
+                }
+                NodeReply::Refused => asked.len() / 2,
+                NodeReply::Silent => 0,
+            };
+        }
+        (found, size)
+    }
+
+    async fn ask(&self, node: NodeId, ids: &[SocketId]) -> NodeReply {
+        let cluster = self.adapter.cluster();
+        let question = vec![(node, Question::Details(ids.to_vec()))];
+        let mut answers =
+            pin!(cluster.ask_nodes(self.adapter.name(), question).answers(Duration::MAX));
+        let is_moving = || cluster.has_backlog_to(node) || cluster.may_have_backlog_from(node);
+        for _ in 0..MAX_EXTENSION {
+            match tokio::time::timeout(self.timeout, &mut answers)
+                .await
+                .map(|mut it| it.answers.pop())
+            {
+                Ok(Some(answer)) => {
+                    let (rows, bytes) = (answer.elements().next().unwrap_or(""), answer.json.len());
+                    // A node of a later version may answer in a format that this one cannot read.
+                    return serde_json::from_str(rows)
+                        .map_or(NodeReply::Silent, |rows| NodeReply::Rows { rows, bytes });
+                }
+                Ok(None) if cluster.is_connected_to(node) => return NodeReply::Refused,
+                Err(_elapsed) if self.waits_for_transfers && is_moving() => {}
+                Ok(None) | Err(_) => break,
+            }
+        }
+        NodeReply::Silent
+    }
+}
+
+enum NodeReply {
+    /// Each row is a [`DetailsRow`].
+    Rows {
+        rows: Vec<(String, Box<RawValue>, Box<RawValue>)>,
+        bytes: usize,
+    },
+    /// The answer may have been too large for a message, or for the queue.
+    Refused,
+    Silent,
 }
 
 /// The details of one socket in a message between nodes: its id, its handshake and its data.
@@ -161,12 +254,31 @@ impl Operator {
     /// Returns the selected sockets with their handshake and
     /// [`data`](crate::server::Socket::data).
     ///
-    /// Only the node of a socket knows these details, so this call asks the other nodes. Resolves
-    /// when all nodes have answered or the [timeout](Self::timeout) has ended. The details of a
-    /// socket are `None` if its node did not answer.
+    /// Only the node of a socket knows these details, so this call asks the other nodes. It asks
+    /// for a few hundred sockets at a time, and waits up to the [timeout](Self::timeout) for each
+    /// answer. The details of a socket are `None` if its node did not answer.
     ///
     /// A socket that has just disconnected is left out.
     pub async fn fetch_details(&self) -> FetchedSockets {
-        fetch_details(&self.adapter, self.fetch_sockets(), self.timeout).await
+        let (mut reader, mut rest) = (DetailsReader::new(self), self.fetch_sockets().into_iter());
+        let mut sockets = Vec::with_capacity(rest.len());
+        while rest.len() > 0 {
+            let part = reader.next_part(rest.as_slice(), |socket| (socket.id, socket.node)).await;
+            for (details, socket) in part.into_iter().zip(&mut rest) {
+                let details = match details {
+                    Details::Local(details) => Some(*details),
+                    Details::Remote { handshake, data } => {
+                        let handshake = serde_json::from_str(handshake.get()).ok();
+                        let both = handshake.zip(serde_json::from_str(data.get()).ok());
+                        both.map(|(handshake, data)| SocketDetails { handshake, data })
+                    }
+                    Details::Unknown => None,
+                    Details::Disconnected => continue,
+                };
+                sockets.push((socket, details));
+            }
+        }
+        let is_complete = sockets.iter().all(|(_, details)| details.is_some());
+        FetchedSockets { sockets, is_complete }
     }
 }

@@ -32,6 +32,9 @@ pub(crate) struct Hello {
     /// Whether the worker answers the frame `presence`.
     #[serde(default)]
     pub(crate) presence: bool,
+    /// Whether the worker reads the frame `sockets_part`.
+    #[serde(default)]
+    pub(crate) sockets_parts: bool,
     /// The namespaces that the worker serves, or `*` for any. Empty if it does not say.
     #[serde(default)]
     pub(crate) namespaces: Vec<String>,

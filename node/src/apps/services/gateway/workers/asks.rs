@@ -10,17 +10,16 @@ use bytestring::ByteString;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::WorkerAgent;
+use super::fetch::Fetch;
 use super::pending_changes::{ActionTarget, Confirmation, OpenAsk};
 use super::warnings::{Refused, code};
 use crate::apps::services::gateway::clients::WorkerQuestion;
-use crate::apps::services::gateway::protocol::{Frames, Json, Selection, names_for_worker};
-use crate::server::{MemberLists, RemoteSocket, SocketDetails};
+use crate::apps::services::gateway::protocol::{Frames, Json, Selection};
+use crate::server::MemberLists;
 use crate::socketio::Payload;
-use crate::state::{SessionValue, State};
 
 /// How long a `server_emit` waits for answers, as with the official adapters.
 const SERVER_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -68,18 +67,20 @@ impl WorkerAgent {
 
     /// Fetches sockets once the other nodes have the `data` that the worker has written before.
     pub(super) fn fetch(&mut self, selection: Selection, ask: u64, confirmed: Vec<Confirmation>) {
-        let (operator, _in_use) = self.select(selection);
+        let (operator, namespace) = self.select(selection);
         let failed = Frames::one("sockets", format_args!("{ask},[],false"));
-        let cluster = self.gateway.io.cluster().clone();
+        let fetch = Fetch {
+            ask,
+            operator,
+            adapter: namespace.adapter.clone(),
+            parts: self.hello.sockets_parts.then(|| self.answers.clone()),
+            large_fetch: self.large_fetch.clone(),
+        };
         // The operator has a timeout of its own.
         self.spawn_ask(ask, Duration::MAX, failed, async move {
             // A node that does not confirm will not answer either. The result then says so.
             let _ = tokio::time::timeout(CONFIRM_TIMEOUT, join_all(confirmed)).await;
-            let fetched = operator.fetch_details().await;
-            let state = cluster.view();
-            let sockets: Value =
-                fetched.sockets.into_iter().filter_map(|socket| describe(&state, socket)).collect();
-            Some(Frames::one("sockets", format_args!("{ask},{sockets},{}", fetched.is_complete)))
+            fetch.run().await
         });
     }
 
@@ -167,22 +168,6 @@ impl WorkerAgent {
 
 fn answered(ask: u64, is_complete: bool) -> Frames {
     Frames::one("answered", format_args!("{ask},{is_complete}"))
-}
-
-/// `None` if the node of the socket has not answered.
-fn describe(
-    state: &State,
-    (socket, details): (RemoteSocket, Option<SocketDetails>),
-) -> Option<Value> {
-    let SocketDetails { handshake, data } = details?;
-    let mut rooms = names_for_worker(&socket.rooms);
-    rooms.insert(0, socket.id.as_str());
-    let session =
-        state.session(socket.session).map_or_else(SessionValue::empty, |row| row.value.clone());
-    let (id, session) = (socket.id, &session.object);
-    Some(
-        json!({"id": id, "handshake": handshake, "rooms": rooms, "data": data, "session": session}),
-    )
 }
 
 fn answer_frames(ask: u64, answers: Vec<Payload>) -> Frames {

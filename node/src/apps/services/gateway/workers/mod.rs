@@ -7,6 +7,7 @@ mod agent_task;
 mod asks;
 mod channels;
 mod claim_order;
+mod fetch;
 mod listing;
 mod metered_stream;
 mod outages;
@@ -25,7 +26,7 @@ use std::task::{Context, Waker};
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio::time::Instant;
 
 use super::clients::WorkerId;
@@ -77,6 +78,8 @@ struct WorkerAgent {
     origins: VecDeque<(Option<RouterSlot>, usize)>,
     /// The tasks in `asks.rs` send their frames for the worker through clones of this.
     answers: mpsc::Sender<Frames>,
+    /// Held during a fetch of many sockets, so that only one of them takes memory.
+    large_fetch: Arc<Mutex<()>>,
     /// The awaited answers to `send` frames. The agent polls them before it queues a batch, so
     /// that a client's later events cannot overtake its answer.
     sends: FuturesUnordered<BoxFuture<'static, Frames>>,
@@ -117,6 +120,7 @@ impl WorkerAgent {
             outgoing: Frames::default(),
             origins: VecDeque::new(),
             answers,
+            large_fetch: Arc::default(),
             worker_count: 0,
             sends: FuturesUnordered::new(),
         }
