@@ -34,6 +34,8 @@ export const ACTIONS = {
     values: { user, call: ["join", "leave"] },
     run: ({ backend }, { user, call }) => backend.manage(call, user, "guests"),
   },
+  "the backend changes the rooms of everybody": { values: { call: ["join", "leave"] }, run: ({ backend }, { call }) => backend.manageAll(call, user, "guests") },
+  "the backend lists all sockets": { values: { limit: [2, 5] }, run: ({ backend }, { limit }) => backend.listSockets(limit) },
   "the backend changes rights": {
     weight: 2,
     fits: ({ tokens }) => tokens,

@@ -12,6 +12,9 @@ const [MAX_OPEN_CALLS, MAX_OPEN_AT_NODE] = [24, 4];
 /** A quiet user gets no packet for this long, so the previous one has left the recovery window. */
 const QUIET = MAX_AGE + 3000;
 
+/** The nodes estimate that a leave of so many rooms takes long, and apply its log entry on another thread. */
+const EMPTY_ROOMS = Array.from({ length: 50 }, (_, number) => `empty:${number}`);
+
 export class Backend {
   #receiver = new Receiver();
   #disturbance = {};
@@ -85,14 +88,36 @@ export class Backend {
     return this.#write({ name, user, room }, name === "revoke" ? { sub: user } : { to: this.#to({ rooms: [`user:${user}`] }), rooms: room && [room] });
   }
 
+  /** One wide change. Only `users` may be in the room. @param {"join" | "leave"} name @param {string[]} users @param {string} room */
+  manageAll(name, users, room) {
+    const everyone = this.#to({ everyone: true });
+    const to = name === "leave" ? everyone : this.#to({ rooms: users.map((user) => `user:${user}`) });
+    const calls = [{ [name]: { to, rooms: [room] } }, { leave: { to: everyone, rooms: EMPTY_ROOMS } }];
+    return this.#writeAll("batch", users.map((user) => ({ name, user, room })), { calls });
+  }
+
+  /** Reads each page from another node. Gives up at a failure. @param {number} limit */
+  async listSockets(limit) {
+    const [began, ids] = [this.history.now(), []];
+    for (let after; after !== null; ) {
+      const { sockets, next } = await this.#request("sockets", { to: this.#to({ everyone: true }), limit, after });
+      if (!sockets) return;
+      ids.push(...sockets.map(({ id }) => id));
+      after = new Set(ids).size < ids.length ? null : next;
+    }
+    this.history.add("listing", { began, ids });
+  }
+
+  #write = (record, body) => this.#writeAll(record.name, [record], body);
+
   /** Retries as docs/push.md says. */
-  async #write(record, body) {
+  async #writeAll(name, records, body) {
     if (this.#openCalls >= MAX_OPEN_CALLS) return;
     this.#openCalls += 1;
-    const [done, headers] = [this.history.call(record), { "idempotency-key": `${this.history.nextId()}` }];
+    const [ends, headers] = [records.map((record) => this.history.call(record)), { "idempotency-key": `${this.history.nextId()}` }];
     let answer;
-    while ([undefined, 429, 503, 504].includes((answer = await this.#request(record.name, body, headers)).status)) await delay(300);
-    done({ error: answer.error, node: answer.node });
+    while ([undefined, 429, 503, 504].includes((answer = await this.#request(name, body, headers)).status)) await delay(300);
+    for (const done of ends) done({ error: answer.error, node: answer.node });
     this.#openCalls -= 1;
   }
 

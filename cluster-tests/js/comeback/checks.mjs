@@ -140,6 +140,19 @@ export const ALWAYS = {
     }
   },
 
+  /** The pages of a list have no socket twice. While the nodes work, they have each socket whose connection outlasts the step. */
+  *unlisted(story) {
+    for (const { began, at, ids } of story.listings) {
+      if (new Set(ids).size < ids.length) yield ["push", `has listed a socket twice at ${time(at)}`];
+      const [since, calm] = [began - NOTICE, story.steps.find(({ whole }) => whole > at)?.calm];
+      if (hasTrouble(story, "node", since, at)) continue;
+      for (const { socket, at: connected, ended } of story.tabs.flatMap(({ connections }) => connections)) {
+        const isDue = Math.max(connected, socket.settled) < since && ended > calm;
+        if (isDue && !ids.includes(socket.id)) yield [socket.tab.name, `is missing from the list at ${time(at)}`];
+      }
+    }
+  },
+
   *webhook({ views }) {
     const { errors = [], resets } = views.get("webhook") ?? {};
     for (const error of errors) yield ["webhook", error];

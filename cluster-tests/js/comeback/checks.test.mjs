@@ -34,6 +34,10 @@ const CASES = {
     "a note comes again after a recovery": (bad) => [emit(1), got([1]), reconnect("ann"), got(bad ? [1] : [])],
     "a note comes more often than it was tried": (bad) => [say(1), bad ? [] : say(1), got([1, 1])],
   },
+  unlisted: {
+    "two pages have the same socket": (bad) => [event("listing", { began: 0, ids: ["ann", bad ? "ann" : "bob"] })],
+    "no page has a socket that stays connected": (bad) => [event("listing", { began: 1e6, ids: [] }), bad ? [] : event("disconnect"), calm],
+  },
   reordered: {
     "a note overtakes a confirmed one": (bad) => [emit(1, "staff", bad ? {} : null), emit(2), got([2, 1])],
     "the events of a connection change places": (bad) => [say(1), bad ? [] : reconnect("ann"), say(2), got([2, 1])],

@@ -6,6 +6,7 @@
  * - of a `tab`: `open`, `close`, `want`, `login`, `refusal`, `connect`, `disconnect`, `settled`, `brokenPoll`, `receive`, `list`;
  * - `call` and `done`, of a tab or the backend. Each try of a tab is a call. A call `emit` sends a numbered `note`;
  * - `request`: the webhook has brought a note of a tab to the backend;
+ * - `listing`: the `ids` in all pages of the call `sockets`;
  * - `members`: the presence that a node or the backend has.
  */
 
@@ -73,7 +74,8 @@ export function read(events) {
   const all = [...calls.values()];
   const changes = all.filter(({ name }) => !["emit", "echo", "page"].includes(name));
   const requests = events.filter(({ type }) => type === "request");
-  return { tabs: [...tabs.values()], calls: all, requests, changes, notes, views, steps, now: events.at(-1).at };
+  const listings = events.filter(({ type }) => type === "listing");
+  return { tabs: [...tabs.values()], calls: all, requests, listings, changes, notes, views, steps, now: events.at(-1).at };
 }
 
 /** The troubles of all steps that overlap this time. @param {Story} story @param {number} from @param {number} to @returns {Event[]} */
