@@ -506,6 +506,10 @@ bench-storm: build workers-tools $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What ot
 soak: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## An hour of connects, tokens, sessions, keys and workers; fails unless memory, files and disk are flat. MINUTES=60
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) MINUTES=$(MINUTES) node $(JS)/storms/soak.mjs
 
+.PHONY: bench-scale
+bench-scale: build $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Memory, and the cost of each call, with 100,000 and a million sockets. SCALE_ARGS="--sizes 10000,100000 --setups plain"
+	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/scale/benchmark.mjs $(SCALE_ARGS)
+
 .PHONY: bench-presence
 bench-presence: build $(JS_INSTALLED) ## What presence adds to connects and joins, and what 100,000 members cost the leader.
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/presence/benchmark.mjs $(PRESENCE_ARGS)

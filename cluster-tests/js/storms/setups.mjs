@@ -9,7 +9,7 @@ import { Cluster, path } from "../../../workers/test/lib/cluster.mjs";
 import { SECRET } from "../push/push.mjs";
 
 /** The defaults of a node, where the helper for tests has longer times or no disk. */
-const DEFAULTS = {
+export const DEFAULTS = {
   "cluster.lease": "3s",
   "gateway.worker_timeout": "20s",
   "gateway.no_worker_timeout": "5s",

@@ -44,12 +44,12 @@ export class Process {
   }
 
   /** Waits for `probe`, and fails at once if the process ends. */
-  until(what, probe) {
+  until(what, probe, patience) {
     const check = () => {
       if (this.child.exitCode !== null) throw new Error(`the process ended before ${what}:\n${this.output}`);
       return probe();
     };
-    return until(what, check, () => this.output.split("\n").slice(-10));
+    return until(what, check, () => this.output.split("\n").slice(-10), patience);
   }
 
   /** Resolves to the exit code, or to the signal that ended the process. */
@@ -60,13 +60,13 @@ export class Process {
 }
 
 class Node extends Process {
-  async started(directory) {
+  async started(directory, patience) {
     const file = join(directory, "addresses.json");
-    await this.until("the addresses of a node", () => existsSync(file));
+    await this.until("the addresses of a node", () => existsSync(file), patience);
     this.addresses = JSON.parse(readFileSync(file, "utf8"));
     this.url = `http://${this.addresses.listen}`;
     this.workersUrl = `ws://${this.addresses.gateway}`;
-    await this.until("a ready node", async () => (await this.status()).ready);
+    await this.until("a ready node", async () => (await this.status()).ready, patience);
     return this;
   }
 
@@ -108,7 +108,7 @@ export class Cluster {
   }
 
   /** Resolves to a ready node. After `start(3)`, it is a learner. */
-  addNode(settings) {
+  addNode(settings, patience) {
     const name = `n${this.nodes.length + 1}`;
     const seeds = this.nodes.length > 0 && { "cluster.seeds": this.nodes[0].addresses.cluster };
     const all = { ...SETTINGS, "node.name": name, data_dir: join(this.directory, name), ...seeds, ...settings };
@@ -117,7 +117,7 @@ export class Cluster {
     const node = new Node(program, args, { FLOTILLA_GATEWAY__KEYS: `["${this.key}"]` });
     this.nodes.push(node);
     this.#processes.push(node);
-    return node.started(all.data_dir);
+    return node.started(all.data_dir, patience);
   }
 
   /** Starts a program in JavaScript or Python that knows the addresses of `nodes`. */

@@ -1,0 +1,139 @@
+// Three nodes with a large prepared state, a few real clients, and a caller for each API.
+
+import { rmSync } from "node:fs";
+import { join } from "node:path";
+import { setTimeout as delay } from "node:timers/promises";
+import { Cluster } from "../../../workers/test/lib/cluster.mjs";
+import { serve } from "../../../workers/test/lib/servers.mjs";
+import { until } from "../lib/until.mjs";
+import { SETTINGS, call, connect, note, ok, open } from "../push/push.mjs";
+import { DEFAULTS, range } from "../storms/setups.mjs";
+import { addSockets } from "./snapshot.mjs";
+import { areIdle, forgetPeak, megabytes, restingMegabytes, totalCpuMs } from "./usage.mjs";
+
+export const PATIENCE = 600_000;
+const PASSWORD = "the-password-of-the-benchmark";
+
+const FEATURES = { plain: {}, recovery: { "namespaces./.recovery.max_age": "2m" }, presence: { "presence.rooms": "room:*", "presence.keys": "name" } };
+
+export class Site {
+  /** What `start` has measured, by its label. @type {Record<string, number>} */
+  figures = {};
+  /** The emits to a client in another namespace. */
+  bystander = { failed: 0, longestMs: 0 };
+  #ends = [];
+  #hooks = { after: (end) => this.#ends.unshift(end) };
+  #usedRooms = 0;
+
+  /** @param {string} binary @param {number} size @param {string[]} features keys of `FEATURES` */
+  constructor(binary, size, features) {
+    const unknown = features.find((name) => !FEATURES[name]);
+    if (unknown !== undefined) throw new Error(`--setups has "${unknown}"; use ${Object.keys(FEATURES).join(", ")}, or several joined by +`);
+    Object.assign(this, { size, features, cluster: new Cluster([binary, binary, binary]) });
+    this.nodes = this.cluster.nodes;
+    // The owner of the prepared sockets never renews its lease.
+    const own = { apps: "gateway,admin", "admin_ui.password": PASSWORD, "cluster.lease": "1h", "raft.replace_voter_after": "2h", "session.max_total_bytes": 2 ** 34 };
+    this.settings = Object.assign({ ...DEFAULTS, ...SETTINGS, ...own }, ...features.map((name) => FEATURES[name]));
+  }
+
+  async start() {
+    const [{ figures }, directory, often] = [this, join(this.cluster.directory, "n1"), { "raft.snapshot_interval": 100, "raft.durability": "os" }];
+    let first = await this.#addNode(often);
+    const restart = async (settings, meanwhile) => {
+      await this.nodes.pop().stop("SIGKILL");
+      rmSync(join(directory, "addresses.json"));
+      meanwhile?.();
+      first = await this.#addNode({ "cluster.address": first.addresses.cluster, ...settings });
+    };
+    // After these the start of the log is gone, so further nodes get a snapshot.
+    for (let count = 0; count < 3; count += 1) await this.#causeSnapshot();
+    await restart(often, () => addSockets(directory, this.size, this.features.includes("recovery")));
+    if (this.features.includes("presence")) await this.#until("all members", async () => (await first.metric("flotilla_presence_members")) === this.size);
+    await this.settle();
+    const before = await restingMegabytes(first);
+    forgetPeak(first);
+    figures["size of a snapshot, MB"] = (await this.#causeSnapshot()) / 1e6;
+    figures["memory added by a snapshot, MB"] = megabytes(first, "VmHWM") - before;
+
+    await restart({});
+    figures["CPU time of a start, s"] = totalCpuMs(first) / 1000;
+    const [second] = await Promise.all([this.#addNode({}), this.#addNode({ apps: "relay,admin" })]);
+    figures["CPU time of a new node, s"] = totalCpuMs(second) / 1000;
+    await this.#until("three voters", async () => (await first.status()).members.every(({ role }) => role !== "learner"));
+    await this.settle();
+    [figures["memory of the leader, MB"], figures["memory of a follower, MB"]] = await Promise.all([first, second].map(restingMegabytes));
+    await this.#startCallers();
+  }
+
+  /** The first node has a Node.js worker, the second a Python worker, and the third has handlers in Rust. */
+  async #startCallers() {
+    const [first, second, third] = this.nodes;
+    await this.cluster.worker("counter.py", [second], { FLOTILLA_APPLICATION: "scale" });
+    this.python = await this.connect(second, "python");
+    this.io = await serve(this.#hooks, this.cluster, { flotilla: { application: "scale" } });
+    this.rust = await this.connect(third, "rust");
+    for (const at of range(10)) (await this.connect(at % 2 ? first : third, `live${at}`, ["live"])).on("question", (answer) => answer(1));
+
+    this.io.of("/kept");
+    const client = await connect(this.#hooks, first, { sub: "bystander" }, "/kept");
+    client.on("note", (sentAt) => (this.bystander.longestMs = Math.max(this.bystander.longestMs, performance.now() - sentAt)));
+    client.on("disconnect", () => (this.bystander.failed += 1));
+    const timer = setInterval(async () => {
+      const { status } = await call(second, "emit", note({ namespace: "/kept", everyone: true }, performance.now())).catch(() => ({}));
+      if (status !== 200) this.bystander.failed += 1;
+    }, 200);
+    this.#hooks.after(() => clearInterval(timer));
+  }
+
+  #addNode(settings) {
+    return this.cluster.addNode({ ...this.settings, ...settings }, PATIENCE);
+  }
+
+  #until(what, probe) {
+    return until(what, async () => (await probe()) || delay(100), () => this.nodes.map(({ output }) => output.slice(-400)), PATIENCE);
+  }
+
+  /** Resolves to its bytes. Small entries fill the log, because large ones would add to the memory. */
+  async #causeSnapshot() {
+    const [node] = this.nodes;
+    const from = node.output.length;
+    for (;;) {
+      await this.push("leave", { to: { rooms: ["nobody"] }, rooms: ["nothing"] });
+      const taken = /snapshot taken.*bytes=(\d+)/.exec(node.output.slice(from));
+      if (taken) return Number(taken[1]);
+    }
+  }
+
+  /** Waits until all nodes have applied the log, and have ended their work in the background. */
+  async settle() {
+    const end = Math.max(...(await this.metrics("raft_commit_index")));
+    await this.#until("idle nodes", async () => Math.min(...(await this.metrics("raft_applied_index"))) >= end && areIdle(this.nodes));
+  }
+
+  /** The value of each node. @param {string} name */
+  metrics = (name) => Promise.all(this.nodes.map((node) => node.metric(`flotilla_${name}`)));
+
+  /** A room of ten prepared sockets that no call has changed. */
+  freshRoom = () => `room:${(this.#usedRooms += 1)}`;
+
+  /** @param {object} node @param {string} sub @param {string[]} [rooms] */
+  connect = (node, sub, rooms) => connect(this.#hooks, node, { sub, rooms });
+
+  /** @param {string} name @param {object} body */
+  push = (name, body) => ok(this.nodes[0], name, body);
+
+  /** @param {string} path @param {object} [body] */
+  async admin(path, body) {
+    const response = await fetch(`http://${this.nodes[0].addresses.admin}${path}`, body && { method: "POST", body: JSON.stringify(body) });
+    const text = await response.text();
+    if (!response.ok) throw new Error(`${response.status} ${text}`);
+  }
+
+  /** A client of the admin UI. */
+  openAdminUi = () => open(this.#hooks, `${this.nodes[0].url}/admin`, { username: "admin", password: PASSWORD });
+
+  async stop() {
+    await Promise.allSettled(this.#ends.splice(0).map((end) => end()));
+    await this.cluster.stop();
+  }
+}
