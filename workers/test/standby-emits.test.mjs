@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
-import { connect } from "./lib/clients.mjs";
+import { connect, next } from "./lib/clients.mjs";
 import { path, startCluster, until, within } from "./lib/cluster.mjs";
 
 describe("the emits of a standby", { concurrency: 2 }, () => {
@@ -32,10 +32,18 @@ describe("the emits of a standby", { concurrency: 2 }, () => {
       assert.ok(!heard.has(quiet.pid) && client.connected);
 
       await hasWorkers(2);
+      const saved = next(client, "saved");
       active.child.kill("SIGTERM");
+      assert.equal(await saved, active.pid, "a stopping worker is heard until its close handlers have ended");
       await until("the ticks of the next active worker", () => heard.has(quiet.pid));
       await says(quiet, /^active/m);
       assert.ok(client.connected);
+
+      const before = quiet.output.length;
+      await node.stop("SIGKILL");
+      await quiet.until("a tick without a link", () => quiet.output.includes("passive", before));
+      quiet.child.kill("SIGTERM");
+      await until("the warning", () => /has stopped, and \d+ queued/.test(quiet.output));
 
       const wrong = start("off");
       await within("the refusal", wrong.ended);

@@ -295,6 +295,7 @@ class Dispatcher {
       timeLeft -= Date.now() - drainedAt;
     }
     this.link.flush();
+    this.#worker.standbyEmits.noteRelease();
     await this.#ask("release", "released");
     await this.#until(isQuiet, timeLeft - RELEASE_WAIT_MS);
     if (this.#worker.isStopped) await this.#until(() => this.#worker.standby.openRequests === 0, PASS_ON_WAIT_MS);

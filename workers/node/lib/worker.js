@@ -135,6 +135,7 @@ class Worker {
       const ended = this.#keepLinked(stop.signal).finally(() => {
         this.#run = undefined;
         unwatchProcess(this);
+        this.standbyEmits.noteStop(this.#backlog.length);
         this.#endCalls();
       });
       this.#run = { stop, ended, linked: Promise.race([ended, once(this.#events, "linked").then(() => undefined)]) };

@@ -126,6 +126,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         except ConfigurationError as error:
             process.fail(error)
         finally:
+            bridge.emits.note_stop()
             bridge.has_ended = True
             await self._proxy.close()
 

@@ -202,6 +202,7 @@ class BlockingLink:
         # Starts the handlers of `disconnect`.
         self._work()
         self._finish_handlers(next(waits))
+        self._receiver.note_release()
         self._ask("release", "released")
         self._finish_handlers(next(waits))
         if self._uplink.is_stopping:

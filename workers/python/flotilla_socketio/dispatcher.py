@@ -389,7 +389,7 @@ class Dispatcher:
 
     def prepare_release(self) -> None:
         self._has_let_go = True
-        self._bridge.emits.note_release()
+        self._bridge.emits.note_closing()
         sockets = list(self._sockets.values())
         self._touched.update(sockets)
         if self._bridge.reconnects:
@@ -406,6 +406,9 @@ class Dispatcher:
             self._submit(socket, self.close, socket, HANDOVER)
         elif not socket.is_handed_over:
             self._registry.remove(socket)
+
+    def note_release(self) -> None:
+        self._bridge.emits.note_release()
 
     def is_passing_on(self) -> bool:
         return bool(self._bridge.standby.open_requests)

@@ -77,6 +77,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
             process.fail(error)
         finally:
             self._proxy.close()
+            bridge.emits.note_stop()
             bridge.has_ended = True
 
     def shutdown(self) -> None:

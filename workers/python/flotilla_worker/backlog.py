@@ -16,6 +16,9 @@ class Backlog:
         self._frames: list[Payload] = []
         self._bytes = 0
 
+    def __len__(self) -> int:
+        return len(self._frames)
+
     def add(self, frame: Payload) -> None:
         if self._bytes > MAX_BYTES:
             return

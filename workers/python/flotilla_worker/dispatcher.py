@@ -196,12 +196,15 @@ class Dispatcher:
         return True
 
     def prepare_release(self) -> None:
-        self._emits.note_release()
+        self._emits.note_closing()
         self._touched.update(self._sockets.values())
         if self._reports_handover:
             self.save_data()
             for socket in list(self._sockets.values()):
                 self._disconnect(socket, HANDOVER)
+
+    def note_release(self) -> None:
+        self._emits.note_release()
 
     def is_passing_on(self) -> bool:
         return False

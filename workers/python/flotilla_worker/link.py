@@ -105,6 +105,9 @@ class Receiver(Protocol):
     def prepare_release(self) -> None:
         """Called before the last message whose `data` reaches the next worker. With placement, lets the sockets go."""
 
+    def note_release(self) -> None:
+        """Called before the frame `release`, after which other workers can have the placement keys."""
+
     def is_passing_on(self) -> bool:
         """Whether HTTP requests of the application's port need the link."""
 
@@ -297,6 +300,7 @@ class Link:
         await self._finish_handlers(next(waits))
         self._receiver.prepare_release()
         await self._finish_handlers(next(waits))
+        self._receiver.note_release()
         self._outbox.send("release")
         await self._websocket.patiently(self._released.wait())
         await self._finish_handlers(next(waits))

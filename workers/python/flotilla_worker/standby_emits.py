@@ -15,6 +15,10 @@ STANDBY_EMITS = (
     "as in a timer, set FLOTILLA_STANDBY_EMITS=local. If clients must get it, as for jobs from a shared queue, set "
     "FLOTILLA_STANDBY_EMITS=cluster"
 )
+UNSENT = (
+    "this worker has stopped, and %d queued emits or changes were not sent, because it was not the active worker. "
+    "Emit before the disconnect handlers end, and let timers check is_active()"
+)
 
 
 class StandbyEmits:
@@ -37,14 +41,15 @@ class StandbyEmits:
 
     @property
     def is_active(self) -> bool:
-        return self._outbox is not None and not self._outbox.is_closed and (self._has_key or not self._is_single)
+        is_linked = self._outbox is not None and not self._outbox.is_closed
+        return is_linked and (not self._is_single or (self._has_key and not self._has_let_go))
 
     @property
     def is_muted(self) -> bool:
         return self._is_standby and self._is_local
 
     def _open_outbox(self) -> Outbox | None:
-        if self._outbox and not self._outbox.is_closed and (not self._is_local or self.is_active):
+        if self._outbox and not self._outbox.is_closed and (not self._is_local or not self._is_single or self._has_key):
             return self._outbox
         return None
 
@@ -63,10 +68,20 @@ class StandbyEmits:
                 self._has_key, self._is_standby = has_key, not has_key
                 self._settle_backlog()
 
+    def note_closing(self) -> None:
+        """The close handlers of a handover begin. The worker keeps the key meanwhile, so their emits are sent."""
+        with self._lock:
+            self._has_let_go = True
+
     def note_release(self) -> None:
         """Only the first lease of the next link shows whether this worker is still the active one."""
         with self._lock:
-            self._has_key, self._has_let_go = False, True
+            self._has_key = False
+
+    def note_stop(self) -> None:
+        with self._lock:
+            if self._is_single and self._is_local and self._backlog:
+                self._log.warning(UNSENT, len(self._backlog))
 
     def _settle_backlog(self) -> None:
         if self.is_muted:

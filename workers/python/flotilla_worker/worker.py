@@ -182,6 +182,7 @@ class Worker:
         finally:
             self._is_serving = False
             self._fetches.end()
+            self._emits.note_stop()
 
     def _open(self, _url: str, _local_host: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
         dispatcher = Dispatcher(

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from contextvars import Context
 
 from flotilla_worker import Worker
 
@@ -10,6 +11,12 @@ async def tick_with_socketio() -> None:
     from flotilla_socketio import AsyncServer
 
     sio = AsyncServer(async_mode="asgi")
+
+    @sio.event
+    async def disconnect(_sid: str, _reason: str) -> None:
+        # At a handover, the handler's own emits are dropped by design, but not the emits of other tasks.
+        await Context().run(asyncio.create_task, sio.emit("saved", os.getpid()))
+
     await sio.start()
     while await asyncio.sleep(0.02, True):
         await sio.emit("tick", os.getpid())
@@ -20,6 +27,7 @@ async def tick_with_socketio() -> None:
 
 async def tick_with_worker() -> None:
     worker = Worker()
+    worker.on("disconnect")(lambda *_: worker.emit("saved", os.getpid()))
     serving = asyncio.create_task(worker.run())
     while await asyncio.sleep(0.02, True) and not serving.done():
         worker.emit("tick", os.getpid())
