@@ -28,6 +28,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
 use crate::apps::diagnostics::Diagnostics;
+use crate::apps::rebalance::Rebalancer;
 use crate::net::{Admission, GuardedAcceptor, http_server};
 use crate::telemetry::Exporter;
 use crate::transport::skip_proxy_header;
@@ -64,6 +65,7 @@ pub struct Admin {
     drain: CancellationToken,
     operations: Option<Box<dyn Operations>>,
     diagnostics: Option<Diagnostics>,
+    rebalancer: Option<Arc<Rebalancer>>,
     token: Option<AdminToken>,
 }
 
@@ -80,7 +82,7 @@ const LAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest body of a request. It is the name or the id of a node.
 const MAX_BODY_BYTES: usize = 256;
 
-/// The longest body of `/explain` and `/watch`.
+/// The longest body of `/explain`, `/watch` and `/rebalance`.
 const MAX_QUERY_BYTES: usize = 1 << 20;
 
 impl Admin {
@@ -98,6 +100,7 @@ impl Admin {
             drain,
             operations: None,
             diagnostics: None,
+            rebalancer: None,
             token: None,
         }
     }
@@ -111,6 +114,12 @@ impl Admin {
     /// Also serves `/explain` and `/watch`.
     pub(crate) fn with_diagnostics(mut self, diagnostics: Diagnostics) -> Self {
         self.diagnostics = Some(diagnostics);
+        self
+    }
+
+    /// Also serves `/rebalance`.
+    pub(crate) fn with_rebalancer(mut self, rebalancer: Arc<Rebalancer>) -> Self {
+        self.rebalancer = Some(rebalancer);
         self
     }
 
@@ -178,7 +187,17 @@ impl Admin {
             if let Some(diagnostics) = &self.diagnostics
                 && matches!(path, "/explain" | "/watch")
             {
-                return Ok(self.diagnose(diagnostics, &head, from, body).await);
+                let serve = |body: Bytes| async move {
+                    match path {
+                        "/explain" => diagnostics.explain(&body).await,
+                        _ => diagnostics.watch(&body).await,
+                    }
+                };
+                return Ok(self.serve_json(&head, from, body, serve).await);
+            }
+            if let Some(rebalancer) = self.rebalancer.as_ref().filter(|_| path == "/rebalance") {
+                let serve = |body: Bytes| async move { rebalancer.serve(&body).await };
+                return Ok(self.serve_json(&head, from, body, serve).await);
             }
             let waits = head.method == Method::POST && matches!(path, "/leave" | "/remove");
             let Some(operations) = self.operations.as_deref().filter(|_| waits) else {
@@ -245,13 +264,13 @@ impl Admin {
         }
     }
 
-    /// These requests show users and their data, so they need the same permission as a change.
-    async fn diagnose(
+    /// These requests move clients or show their data, so they need the permission for a change.
+    async fn serve_json<F: Future<Output = Result<String, String>>>(
         &self,
-        diagnostics: &Diagnostics,
         head: &Parts,
         from: Source,
         body: Incoming,
+        serve: impl FnOnce(Bytes) -> F,
     ) -> Response<Full<Bytes>> {
         if head.method != Method::POST {
             return not_allowed("POST");
@@ -263,10 +282,7 @@ impl Admin {
         let Ok(Ok(body)) = tokio::time::timeout(HEADER_TIMEOUT, body).await else {
             return plain(StatusCode::BAD_REQUEST, "send a body of at most 1 MiB\n");
         };
-        let answer = match head.uri.path() {
-            "/explain" => diagnostics.explain(&body.to_bytes()).await,
-            _ => diagnostics.watch(&body.to_bytes()).await,
-        };
+        let answer = serve(body.to_bytes()).await;
         answer.map_or_else(|reason| plain(StatusCode::CONFLICT, reason + "\n"), json_response)
     }
 

@@ -29,6 +29,7 @@ use crate::admin::Admin;
 use crate::apps::diagnostics::Diagnostics;
 use crate::apps::gateway::Gateway;
 use crate::apps::push::{ClientEvents, PushPort};
+use crate::apps::rebalance::{RebalanceSettings, Rebalancer};
 use crate::auth::USER_KEY;
 use crate::backbone::Backbone;
 use crate::config::{
@@ -338,6 +339,18 @@ impl Node {
         self.tasks.spawn(self.stop_tasks.clone().run_until_cancelled_owned(watching));
     }
 
+    fn start_rebalancer(&self, view: AdminView) -> Arc<Rebalancer> {
+        let settings = RebalanceSettings {
+            node_name: self.config.base.node.name.clone(),
+            after: self.config.rebalance_after,
+            pace: self.drain_pace(),
+            connection_rate: self.config.base.limits.connection_rate,
+        };
+        Rebalancer::start(&self.io, self.transport.clone(), settings, move || {
+            view.rebalance_readiness()
+        })
+    }
+
     fn admin(&self, has_client_port: bool) -> Arc<Admin> {
         let admin_view = AdminView {
             gateway: self.gateway.clone(),
@@ -353,6 +366,7 @@ impl Node {
             (admin_view.clone(), admin_view.clone(), admin_view.clone());
         let exporter = measured.exporter();
         let admin = Admin::new(exporter, move || ready.readiness(), self.drain_requested.clone());
+        let admin = admin.with_rebalancer(self.start_rebalancer(admin_view.clone()));
         let operations = NodeOperations { name: self.config.base.node.name.clone(), admin_view };
         let admin = admin.with_health(move || healthy.health()).with_operations(operations);
         let has_admin_ui = self.config.base.apps.contains(&App::Admin);

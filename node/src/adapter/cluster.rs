@@ -20,7 +20,7 @@ use super::delivery;
 use super::local::recipient::Recipient;
 use super::namespace::Adapter;
 use super::node_messages::inbound_budget::{InboundBudget, report_dropped};
-use super::node_messages::questions::Questions;
+use super::node_messages::questions::{QuestionHandler, Questions};
 use super::observer::ObserverSlot;
 use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoder::Encoder;
@@ -41,6 +41,7 @@ pub struct Cluster {
     pub(super) ack_collectors: Arc<AckCollectors>,
     pub(super) questions: Questions,
     pub(super) notice_handler: OnceLock<NoticeHandler>,
+    pub(super) rebalance_handler: OnceLock<QuestionHandler>,
     pub(super) close_listener: OnceLock<CloseListener>,
     /// Unset if no room has presence.
     presence_rooms: OnceLock<PresenceRooms>,
@@ -83,6 +84,7 @@ impl Cluster {
             ack_collectors: Arc::default(),
             questions: Questions::default(),
             notice_handler: OnceLock::new(),
+            rebalance_handler: OnceLock::new(),
             close_listener: OnceLock::new(),
             presence_rooms: OnceLock::new(),
             acts_as_0_1_2: AtomicBool::new(false),

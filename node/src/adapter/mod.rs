@@ -41,10 +41,12 @@ pub use local::room_membership::Plane;
 pub use namespace::Adapter;
 pub use namespace::sockets::ConnectSession;
 pub(crate) use namespace::sockets::MAX_ROOM_NAME_BYTES;
+pub(crate) use node_messages::questions::REBALANCE_NAMESPACE;
 pub use node_messages::questions::{InboundQuestion, Reply};
 pub(crate) use observer::{
     Activity, EmitOutcome, FinishEmit, OBSERVER_NAMESPACE, Observer, RefusedConnect, SocketChange,
 };
+pub(crate) use packets::connection_control::MoveStage;
 pub(crate) use packets::deflated_frames::Deflate;
 pub use packets::emit_flags::{DeliveryMode, EmitFlags};
 pub use packets::encoded::Encoded;

@@ -8,4 +8,4 @@ pub use dialects::{api, controllers, routes};
 pub use services::{admin_ui, gateway, relay};
 #[doc(hidden)]
 pub use services::{conformance, push};
-pub(crate) use services::{diagnostics, presence, webhook};
+pub(crate) use services::{diagnostics, presence, rebalance, webhook};

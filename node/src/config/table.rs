@@ -95,6 +95,12 @@ settings! {
         bounds = "`1s` to 1 day",
         default = "never",
         is_valid = |config| config.isolation_timeout.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
+    /// The cluster [moves clients](rebalancing.md) when its nodes have had uneven numbers of
+    /// connections for this long. The same on every node
+    "cluster.rebalance_after" => rebalance_after: Option<Duration> = None,
+        bounds = "`1s` to 1 day",
+        default = "never",
+        is_valid = |config| config.rebalance_after.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
     /// Highest [feature level](upgrading.md#feature-levels) that the node agrees to
     "cluster.max_feature_level" => base.cluster.max_feature_level,
         bounds = "from 1",

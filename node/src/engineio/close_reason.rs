@@ -190,6 +190,8 @@ pub(crate) enum ServerCause {
     Drained,
     #[error("the node that relays the websocket stops")]
     RelayDrained,
+    #[error("a rebalance moves the client to another node")]
+    Rebalanced,
     #[error("this node stops, and cannot wait for the client any longer")]
     CutOff,
     #[error("the application closed the server")]
@@ -260,6 +262,7 @@ impl ServerCause {
             Self::Drained
             | Self::RelayDrained
             | Self::CutOff
+            | Self::Rebalanced
             | Self::NodeFailed
             | Self::LogStuck
             | Self::NodeSick

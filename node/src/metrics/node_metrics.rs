@@ -50,6 +50,13 @@ declare_counters! {
 
     /// Connections that ended. The reason has underscores, as in `transport_close`.
     "flotilla_connections_closed_total" by reason { from CONNECTIONS_CLOSED.totals() }
+    /// Connections that this node closed for a rebalance.
+    "flotilla_connections_rebalanced_total" { pub(crate) static REBALANCED_CONNECTIONS; }
+    /// Rebalances that this node led: `even`, `stopped` (the log says why), `cancelled` (the
+    /// command ended, or the leader changed).
+    "flotilla_rebalances_total" by result {
+        pub(crate) static REBALANCES: Rebalances { even, stopped, cancelled }
+    }
     /// Errors of clients: `http` (no HTTP, or a failed TLS handshake); `unknown_transport`,
     /// `unknown_sid`, `bad_handshake_method`, `bad_request`, `forbidden`, `unsupported_version`
     /// (the codes 0 to 5 of Engine.IO); `overlap` (a second GET or POST while one is open);

@@ -120,8 +120,30 @@ impl AdminView {
         self.health.failure().map_or(Ok(()), |reason| Err(format!("failed: {reason}")))
     }
 
+    /// Says why a rebalance must wait. Too many open files are no reason: it relieves such a node.
+    pub(super) fn rebalance_readiness(&self) -> Result<(), String> {
+        self.membership()?;
+        if self.gateway.as_deref().is_some_and(Gateway::lacks_workers) {
+            return Err("its clients wait for a worker".to_owned());
+        }
+        let keys = self.keys_status();
+        if keys.usable == 0 && keys.failure.is_some() {
+            return Err("it has no keys of auth.jwks".to_owned());
+        }
+        Ok(())
+    }
+
     /// The answer of `/readyz`.
     pub(super) fn readiness(&self) -> Result<(), String> {
+        self.membership()?;
+        if self.has_client_port && !limits::have_room_for_clients() {
+            return Err("too many open files: no more clients fit".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Says why this node is no working member of its cluster.
+    fn membership(&self) -> Result<(), String> {
         self.health()?;
         if self.drain_requested.is_cancelled() {
             return Err("draining".to_owned());
@@ -148,11 +170,7 @@ impl AdminView {
                 cluster.advertise or cluster.address of this node"
                 .to_owned());
         }
-        status_reason(status)?;
-        if self.has_client_port && !limits::have_room_for_clients() {
-            return Err("too many open files: no more clients fit".to_owned());
-        }
-        Ok(())
+        status_reason(status)
     }
 }
 

@@ -143,11 +143,14 @@ impl Node {
         }
     }
 
+    pub(super) fn drain_pace(&self) -> Pace {
+        Pace { rate: self.config.base.drain_rate, limit: self.config.base.drain_timeout / 2 }
+    }
+
     /// Returns the time over which the clients are asked to leave.
     fn drain_window(&self) -> Duration {
         let clients = self.transport.clients_to_move();
-        let pace =
-            Pace { rate: self.config.base.drain_rate, limit: self.config.base.drain_timeout / 2 };
+        let pace = self.drain_pace();
         let window = pace.window(clients);
         info!(clients, ?window, "clients leave");
         if !pace.fits_limit(clients) {

@@ -8,7 +8,9 @@ use tokio::runtime::Builder;
 
 use super::admin_commands::{self, Configure};
 use super::terminal::{Failure, print_warnings, program_name, random_digits};
-use super::{explain_command, manual, push_command, token_command, watch_command};
+use super::{
+    explain_command, manual, push_command, rebalance_command, token_command, watch_command,
+};
 use crate::config::{Args, AskedNode, Command, ConfigError, DevFlags, SettingsReport};
 use crate::raft;
 
@@ -23,6 +25,8 @@ enum ProgramCommand {
         #[command(flatten)]
         node: AskedNode,
     },
+    /// Spread the connections evenly over the nodes
+    Rebalance(rebalance_command::RebalanceFlags),
     /// Call the HTTP API of a node: emit to clients, list them, or sign a token
     Push(push_command::PushCall),
     /// Say how many sockets an emit would reach, and why it would miss a user. Sends nothing
@@ -101,6 +105,7 @@ pub(super) fn run(
             match ProgramCommand::from_arg_matches(matches)? {
                 ProgramCommand::Dev(_) => unreachable!("the first arm has this command"),
                 ProgramCommand::Leave { node } => admin_commands::leave(&node, configure),
+                ProgramCommand::Rebalance(flags) => rebalance_command::rebalance(flags, configure),
                 ProgramCommand::Push(call) => push_command::push(call),
                 ProgramCommand::Explain(flags) => explain_command::explain(flags, configure),
                 ProgramCommand::Watch(flags) => watch_command::watch(flags, configure),

@@ -5,6 +5,7 @@ mod commands;
 mod explain_command;
 mod manual;
 mod push_command;
+mod rebalance_command;
 mod terminal;
 mod token_command;
 mod watch_command;

@@ -46,6 +46,10 @@ pub trait ConnectionHandler: Send + 'static {
     fn handle_client_left(&mut self) -> bool {
         false
     }
+    /// Whether the client has no socket yet, or waits for one. A rebalance leaves it alone.
+    fn awaits_namespace(&self) -> bool {
+        false
+    }
     /// Whether the client may recover its sockets over another connection.
     fn may_recover(&self) -> bool {
         false

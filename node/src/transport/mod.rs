@@ -18,6 +18,7 @@ mod connection;
 mod connection_handler;
 pub(crate) mod embedding;
 mod http;
+mod moves;
 mod polling;
 mod relay;
 mod shutdown;

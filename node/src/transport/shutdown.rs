@@ -131,6 +131,12 @@ impl Pace {
         self.rate.is_none() || self.needed(clients) <= self.limit
     }
 
+    /// How many clients leave in a second, if the node has this many and need not stop in time.
+    pub(crate) fn per_second(&self, clients: usize) -> usize {
+        let within_limit = (clients as f64 / self.limit.as_secs_f64().max(1.0)) as usize;
+        self.rate.map_or_else(|| within_limit.max(SLOWEST_RATE as usize), NonZeroUsize::get)
+    }
+
     fn needed(&self, clients: usize) -> Duration {
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let rate = self.rate.map_or(SLOWEST_RATE, |rate| number(rate.get()));
@@ -183,6 +189,7 @@ mod tests {
         assert_eq!(pace.window(3), Duration::from_millis(300));
         assert_eq!(pace.window(0), Duration::ZERO);
         assert_eq!(pace.window(usize::MAX), LIMIT);
+        assert_eq!([3, 5_000].map(|clients| pace.per_second(clients)), [10, 500]);
     }
 
     #[test]
@@ -190,6 +197,7 @@ mod tests {
         let pace = Pace { rate: NonZeroUsize::new(1_000), limit: LIMIT };
         assert_eq!((pace.window(5_000), pace.fits_limit(5_000)), (Duration::from_secs(5), true));
         assert_eq!((pace.window(50_000), pace.fits_limit(50_000)), (LIMIT, false));
+        assert_eq!(pace.per_second(50_000), 1_000);
     }
 
     #[test]

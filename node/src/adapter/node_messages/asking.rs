@@ -5,11 +5,12 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::inbound_budget::report_dropped;
-use super::questions::{InboundQuestion, Reply};
+use super::questions::{InboundQuestion, REBALANCE_NAMESPACE, Reply};
 use crate::adapter::acks::ack_collectors::AnswersFuture;
 use crate::adapter::cluster::Cluster;
 use crate::adapter::observer::OBSERVER_NAMESPACE;
 use crate::peers::{Message, Question};
+use crate::socketio::Payload;
 use crate::state::{Namespace, NodeId};
 
 impl Cluster {
@@ -17,6 +18,14 @@ impl Cluster {
     /// call.
     pub fn questions(&self) -> Option<mpsc::Receiver<InboundQuestion>> {
         self.questions.receiver.lock().expect("nothing panics while it holds the receiver").take()
+    }
+
+    /// Sets the function that answers the questions of a rebalance. Only the first call counts.
+    pub(crate) fn on_rebalance_question(
+        &self,
+        handler: impl Fn(Payload, Reply) + Send + Sync + 'static,
+    ) {
+        self.rebalance_handler.get_or_init(|| Box::new(handler));
     }
 
     pub(in crate::adapter) fn handle_question(
@@ -34,6 +43,14 @@ impl Cluster {
                 (self.observer.get(), question)
             {
                 observer.answer(question, reply);
+            }
+            return;
+        }
+        if namespace == REBALANCE_NAMESPACE {
+            if let (Some(handler), Question::ServerEvent(question)) =
+                (self.rebalance_handler.get(), question)
+            {
+                handler(question, reply);
             }
             return;
         }

@@ -16,6 +16,11 @@ use crate::state::{Namespace, NodeId};
 /// the asking node is told that there is no answer.
 const INBOUND_QUESTIONS: usize = 4096;
 
+/// The questions of a rebalance name this namespace. No real one has a comma.
+pub(crate) const REBALANCE_NAMESPACE: &str = ",rebalance";
+
+pub(in crate::adapter) type QuestionHandler = Box<dyn Fn(Payload, Reply) + Send + Sync>;
+
 /// A question of another node.
 #[derive(Debug)]
 pub struct InboundQuestion {

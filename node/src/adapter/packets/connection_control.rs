@@ -2,7 +2,7 @@
 //!
 //! They are part of the [`Outbox`], because all these tasks share the outbox already.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -29,6 +29,9 @@ pub(super) struct ConnectionControl {
     acks_due: AtomicU32,
     /// A [`DrainStage`].
     drain_stage: AtomicU8,
+    /// A [`MoveStage`], or 0.
+    move_stage: AtomicU8,
+    number: AtomicUsize,
 }
 
 /// For how long the client was not read. Most connections never have a pause.
@@ -67,6 +70,17 @@ enum DrainStage {
     Overdue,
 }
 
+/// What a rebalance wants of a connection. Unlike a drain, it can withdraw its request.
+#[derive(Clone, Copy)]
+pub(crate) enum MoveStage {
+    /// The next ack that leaves no event unanswered leads to `WhenIdle`.
+    AfterNextAck = 1,
+    /// The connection ends as soon as its client waits for nothing.
+    WhenIdle,
+    /// The connection did not become idle in time, and stays.
+    WasBusy,
+}
+
 impl ConnectionControl {
     fn advance(&self, stage: DrainStage) {
         self.drain_stage.fetch_max(stage as u8, Ordering::SeqCst);
@@ -88,7 +102,33 @@ impl Outbox {
         let was_last = self.control.acks_due.fetch_sub(1, Ordering::SeqCst) <= 1;
         if was_last && self.control.has_reached(DrainStage::AfterNextAck) {
             self.end_when_answered();
+        } else if was_last && self.control.move_stage.load(Ordering::SeqCst) != 0 {
+            let (from, to) = (MoveStage::AfterNextAck as u8, MoveStage::WhenIdle as u8);
+            let stage = &self.control.move_stage;
+            // Any other stage stays.
+            let _ = stage.compare_exchange(from, to, Ordering::SeqCst, Ordering::SeqCst);
+            if self.has_move_stage(MoveStage::WhenIdle) {
+                self.nudge();
+            }
         }
+    }
+
+    pub(crate) fn set_move_stage(&self, stage: MoveStage) {
+        self.control.move_stage.store(stage as u8, Ordering::SeqCst);
+        self.nudge();
+    }
+
+    pub(crate) fn has_move_stage(&self, stage: MoveStage) -> bool {
+        self.control.move_stage.load(Ordering::SeqCst) == stage as u8
+    }
+
+    /// A node numbers its connections in the order in which they open.
+    pub(crate) fn number(&self) -> usize {
+        self.control.number.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_number(&self, number: usize) {
+        self.control.number.store(number, Ordering::Relaxed);
     }
 
     /// Asks the connection to end after the next ack that leaves no event unanswered. This is the

@@ -9,5 +9,6 @@ mod keys;
 pub(crate) mod presence;
 #[doc(hidden)]
 pub mod push;
+pub(crate) mod rebalance;
 pub mod relay;
 pub(crate) mod webhook;

@@ -299,6 +299,12 @@ impl ConnectionHandler for ConnectionSockets {
         self.core.has_queued_events()
     }
 
+    fn awaits_namespace(&self) -> bool {
+        self.sockets.iter().next().is_none()
+            || !self.parent_searches.is_empty()
+            || !self.sockets.iter().all(SocketEntry::has_run_connect_handlers)
+    }
+
     fn may_recover(&self) -> bool {
         self.sockets.iter().any(|entry| entry.socket.adapter().recovery().is_some())
     }

@@ -29,6 +29,7 @@ pub(crate) struct Connections {
     /// The outboxes of WebSockets that have ended, and still write their last packets.
     flushing: Mutex<HashMap<Sid, ConnectionHandle>>,
     count: AtomicUsize,
+    opened: AtomicUsize,
     reported_closes: Mutex<RateUsage>,
     pub(in crate::transport) phases: ShutdownPhases,
 }
@@ -46,6 +47,7 @@ impl Connections {
             shards,
             flushing: Mutex::default(),
             count: AtomicUsize::new(0),
+            opened: AtomicUsize::new(0),
             reported_closes: Mutex::default(),
             phases,
         }
@@ -54,6 +56,7 @@ impl Connections {
     /// Adds a connection. It can be found until the guard unregisters it or is dropped. It counts
     /// towards [`len`](Self::len) until the guard is dropped.
     pub(crate) fn register(self: &Arc<Self>, sid: Sid, handle: ConnectionHandle) -> RegistryGuard {
+        handle.outbox.set_number(self.opened.fetch_add(1, Ordering::Relaxed));
         let previous = self.shard(sid).insert(sid, handle);
         assert!(previous.is_none(), "sids are unique: they have 72 random bits");
         self.count.fetch_add(1, Ordering::Relaxed);
@@ -74,6 +77,11 @@ impl Connections {
 
     pub(crate) fn len(&self) -> usize {
         self.count.load(Ordering::Relaxed)
+    }
+
+    /// How many connections were ever registered.
+    pub(crate) fn opened(&self) -> usize {
+        self.opened.load(Ordering::Relaxed)
     }
 
     /// The size of all outboxes together, and the number of bytes in the fullest one.

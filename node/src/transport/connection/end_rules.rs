@@ -2,7 +2,7 @@
 
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-use crate::engineio::{CloseCause, CloseReason};
+use crate::engineio::{CloseCause, CloseReason, ServerCause};
 use crate::transport::websocket::Closing;
 
 /// How far a connection has come. The stage only moves forward.
@@ -54,6 +54,7 @@ impl EndMode {
             // A slow consumer does not read, and its queue has been dropped.
             _ if cause.reason() == CloseReason::SlowConsumer => Self::Abort,
             CloseCause::Server(cause) if cause.is_node_stop() && is_asked_to_end => Self::LastInput,
+            CloseCause::Server(ServerCause::Rebalanced) => Self::LastInput,
             CloseCause::Server(_) => Self::Flush,
             _ => Self::Abort,
         }
@@ -105,7 +106,6 @@ fn close_code(cause: CloseCause) -> Option<CloseCode> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engineio::ServerCause;
 
     #[test]
     fn only_closes_by_the_server_flush_and_only_a_drain_takes_more_input() {

@@ -18,7 +18,7 @@ use tracing::{Level, debug, event};
 use super::connection_registry::RegistryGuard;
 use super::end_rules::{ConnectionStage, EndMode, OpenWork, closing};
 use super::{ActiveTransport, ConnectionTask, Wake};
-use crate::adapter::{Encoded, Outbox};
+use crate::adapter::{Encoded, MoveStage, Outbox};
 use crate::engineio::{CloseCause, CloseReason, DISCONNECTS_TARGET, Packet, ServerCause};
 use crate::metrics;
 use crate::state::SocketId;
@@ -72,6 +72,9 @@ impl ConnectionTask {
         }
         self.log_close(cause);
         metrics::connection_closed(reason.as_str());
+        if cause == ServerCause::Rebalanced.into() {
+            metrics::REBALANCED_CONNECTIONS.add(1);
+        }
         // From now on the outbox drops new packets. The queued ones stay in it.
         self.outbox.close(reason);
         if mode == EndMode::LastInput {
@@ -179,11 +182,14 @@ impl ConnectionTask {
 ///   the close.
 /// - A client that may recover its sockets is an exception: its sockets are detached before the
 ///   WebSocket is closed, so that another node finds them free. What the client sends at that
-///   moment is lost.
+///   moment is lost. A rebalance makes no such exception: this node keeps running, and can hand
+///   the sockets over.
 impl ConnectionTask {
     /// Whether the connection can end now, provided that there is nothing to read or to write.
     pub(super) fn may_end(&self) -> bool {
-        self.outbox.is_asked_to_end() && self.open_work().allows_end()
+        let may_move =
+            || self.outbox.has_move_stage(MoveStage::WhenIdle) && !self.handler.awaits_namespace();
+        (self.outbox.is_asked_to_end() || may_move()) && self.open_work().allows_end()
     }
 
     fn open_work(&self) -> OpenWork {
@@ -201,7 +207,9 @@ impl ConnectionTask {
 
     /// Why the connection was asked to end.
     pub(super) fn drain_cause(&self) -> ServerCause {
-        if self.registration.phases().is_draining() {
+        if !self.outbox.is_asked_to_end() {
+            ServerCause::Rebalanced
+        } else if self.registration.phases().is_draining() {
             ServerCause::Drained
         } else {
             ServerCause::RelayDrained
@@ -210,12 +218,13 @@ impl ConnectionTask {
 
     /// Handles what the client still sends before it learns of the end.
     ///
-    /// If the client may recover its sockets, this function leaves the WebSocket open: the close
+    /// If the client may recover its sockets, a drain leaves the WebSocket open here: the close
     /// must follow after the sockets are detached.
     async fn handle_last_input(&mut self, cause: CloseCause) {
         self.await_last_poll().await;
+        let detaches_first = self.handler.may_recover() && cause != ServerCause::Rebalanced.into();
         // The client may have upgraded instead of polling.
-        if self.is_websocket() && self.stage.takes_input() && !self.handler.may_recover() {
+        if self.is_websocket() && self.stage.takes_input() && !detaches_first {
             self.close_and_read(cause).await;
         }
     }

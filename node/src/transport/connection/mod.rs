@@ -97,7 +97,7 @@ enum Wake {
     Writable,
     Received(io::Result<ReceivedBytes>),
     Requests(PollingEvent),
-    /// This node or the relaying node stops, and the client has all its acks.
+    /// A drain or a rebalance has asked for the end, and the client has all its acks.
     MayEnd,
 }
 

@@ -153,6 +153,11 @@ impl Gateway {
         self.router().gauges()
     }
 
+    /// Whether this node has clients for workers, but no worker.
+    pub(crate) fn lacks_workers(&self) -> bool {
+        self.router().lacks_workers()
+    }
+
     /// Asks the workers to dial another node, if there is one. Called when this node begins to
     /// stop.
     pub(crate) fn move_workers(&self) {

@@ -175,6 +175,10 @@ impl Router {
         }
     }
 
+    pub(super) fn lacks_workers(&self) -> bool {
+        self.workers.is_empty() && !self.connections.is_empty()
+    }
+
     fn next_number(&mut self) -> u64 {
         self.last_number += SLOTS;
         self.last_number

@@ -1,0 +1,87 @@
+//! The command `rebalance`, which spreads the connections evenly over the nodes.
+
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::admin_commands::{AdminClient, Configure};
+use super::terminal::{Failure, print_escaped};
+use crate::apps::rebalance::{Progress, RebalanceRequest, Stage};
+use crate::config::AskedNode;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long the asked node or the leader may be away during a run, as for a restart.
+const MAX_OUTAGE: Duration = Duration::from_secs(60);
+
+#[derive(clap::Args)]
+#[command(after_help = "Full nodes close connections, and the clients reconnect through the load \
+    balancer.\nWithout connection state recovery, a client misses the emits of that moment.")]
+pub(super) struct RebalanceFlags {
+    /// Show the connections of each node, and how many would move. Closes none
+    #[arg(long)]
+    dry_run: bool,
+    /// Print each line as a JSON object
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    node: AskedNode,
+}
+
+/// The leader continues only while this function polls it.
+pub(super) fn rebalance(flags: RebalanceFlags, configure: Configure<'_>) -> Result<(), Failure> {
+    let client = AdminClient::new(&flags.node, configure)?;
+    let mut request = RebalanceRequest { dry_run: flags.dry_run, run: None };
+    let (mut shown, mut last_response) = (Vec::new(), None::<Instant>);
+    loop {
+        let progress: Progress = match client.post("/rebalance", &json!(request)) {
+            Ok(response) => {
+                last_response = Some(Instant::now());
+                serde_json::from_str(&response)?
+            }
+            Err(failure) if last_response.is_some_and(|at| at.elapsed() < MAX_OUTAGE) => Progress {
+                run: request.run,
+                state: Stage::Waiting,
+                reason: Some(failure.to_string()),
+                ..Progress::default()
+            },
+            Err(failure) => return Err(failure),
+        };
+        let lines = match flags.json {
+            true => vec![json!(progress).to_string()],
+            false => describe(&progress, flags.dry_run),
+        };
+        lines.iter().filter(|line| !shown.contains(*line)).try_for_each(|it| print_escaped(it))?;
+        (shown, request.run) = (lines, progress.run);
+        match progress.state {
+            Stage::Stopped => return Err(progress.reason.unwrap_or_default().into()),
+            Stage::Uneven | Stage::Waiting if !flags.dry_run => std::thread::sleep(POLL_INTERVAL),
+            _ => return Ok(()),
+        }
+    }
+}
+
+fn describe(progress: &Progress, is_dry_run: bool) -> Vec<String> {
+    let Progress { state, reason, closed, nodes, .. } = progress;
+    let mut nodes: Vec<_> = nodes.iter().collect();
+    nodes.sort_by_key(|node| (node.name.len(), &node.name));
+    let counts: Vec<_> = nodes.iter().map(|it| format!("{}={}", it.name, it.connections)).collect();
+    let surplus: usize = nodes.iter().map(|node| node.surplus).sum();
+    let reason = reason.as_deref().unwrap_or_default();
+    let mut lines = Vec::new();
+    if !nodes.is_empty() {
+        lines.push(format!("{}  surplus: {surplus}  closed: {closed}", counts.join(" ")));
+    }
+    lines.extend(match state {
+        Stage::Even => Some("The connections are even.".to_owned()),
+        Stage::Waiting if is_dry_run => Some(format!("A rebalance would wait: {reason}")),
+        Stage::Waiting => Some(format!("Waiting: {reason}")),
+        Stage::Uneven if is_dry_run => {
+            let total: usize = nodes.iter().map(|node| node.connections).sum();
+            Some(format!("A rebalance would move {surplus} of {total} connections."))
+        }
+        Stage::Uneven | Stage::Stopped => None,
+    });
+    lines
+}
