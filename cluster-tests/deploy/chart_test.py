@@ -157,6 +157,14 @@ class Chart(unittest.TestCase):
         for flags in ([], ["--set=settings.cluster.isolation_timeout=off"]):
             self.assertNotIn("FLOTILLA_CLUSTER__ISOLATION_TIMEOUT", node(rendered({}, *flags))[0])
 
+    def test_nodes_rebalance_only_if_asked_and_new_enough(self):
+        name, flag = "FLOTILLA_CLUSTER__REBALANCE_AFTER", "--set=settings.cluster.rebalance_after="
+        environment, _ = node(rendered({}, f"{flag}1m"))
+        self.assertEqual(environment[name], "1m")
+        check_settings(self, environment)
+        for flags in ([], [f"{flag}off"], [f"{flag}1m", "--set=image.tag=0.1.3"]):
+            self.assertNotIn(name, node(rendered({}, *flags))[0])
+
     def test_template_generates_no_secret(self):
         values = {"settings": {"apps": "push"}}
         self.assertEqual(contents(rendered(values).values()), {})

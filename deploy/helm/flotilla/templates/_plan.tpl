@@ -14,6 +14,7 @@ does not have may be missing, and a path to it needs parentheses: (.Values.push)
     {{- include "flotilla.checkName" . }}
     {{- include "flotilla.planSettings" . }}
     {{- include "flotilla.planIsolation" . }}
+    {{- include "flotilla.planRebalance" . }}
     {{- include "flotilla.checkScaling" . }}
     {{- include "flotilla.planSecrets" . }}
   {{- end }}

@@ -78,6 +78,15 @@ Nodes before 0.1.4 refuse the setting, and a tag of the user's own does not tell
   {{- end }}
 {{- end }}
 
+{{/* Leaves cluster.rebalance_after out if it is `off`, or if the nodes are too old to start with it. */}}
+{{- define "flotilla.planRebalance" }}
+  {{- $key := "cluster.rebalance_after" }}
+  {{- $isOld := regexMatch `^v?0\.1\.[0-3](\D|$)` (toString .Values.image.tag) }}
+  {{- $isOn := not (has (get .plan.settings $key) (list "off" "false" "")) }}
+  {{- if or $isOld (not $isOn) }}{{ $_ := unset .plan.settings $key }}{{ end }}
+  {{- $_ := set .plan "rebalance" (dict "isOn" $isOn "isOld" $isOld) }}
+{{- end }}
+
 {{/* Adds the settings of a table. Nested tables come last, so that they override the defaults, which have dots. */}}
 {{- define "flotilla.flatten" }}
   {{- $plan := .plan }}
