@@ -56,8 +56,11 @@ export const FAULTS = {
     run: ({ roles }, { node, seconds }) => roles[node].restart("SIGKILL", seconds),
   },
   "a node is restarted": {
-    values: { node, seconds: [0, 2] },
-    run: ({ roles }, { node, seconds }) => roles[node].restart("SIGTERM", seconds),
+    values: { node, seconds: [0, 2], thenRebalance: [false, true] },
+    async run({ site, roles }, { node, seconds, thenRebalance }) {
+      await roles[node].restart("SIGTERM", seconds);
+      if (thenRebalance) await site.rebalance();
+    },
   },
   "a node pauses": {
     values: { node, seconds: [2, 5, 9] },

@@ -37,6 +37,11 @@ test("the rounds of CI have each kind of fault", () => {
   assertDrawn(Object.keys(FAULTS), (...args) => drawFaults(...args).map(({ kind }) => kind));
 });
 
+test("the rounds of CI have a rebalance that can move clients with recovery", () => {
+  const canMove = (setup) => setup.recovery && !setup.releasedNodes;
+  assertDrawn(["rebalance"], (seed, setup, step) => drawFaults(seed, setup, step).map(({ values }) => values.thenRebalance && canMove(setup) && "rebalance"));
+});
+
 test("the rounds of CI have each action within the first turns of a step", () => {
   assertDrawn(Object.keys(ACTIONS), (...args) => range(10).map((turn) => drawAction(...args, turn).kind));
 });

@@ -23,6 +23,9 @@ const LAST_RELEASE = { commit: "2e9e23e7", featureLevel: 4 };
 /** On a very busy machine, Python's imports alone can outlast `PATIENCE`. */
 const START_PATIENCE = 3 * PATIENCE;
 
+/** After this time, the operator interrupts a rebalance. The nodes then need a moment to notice. */
+const [REBALANCE_TIME, REBALANCE_END] = [15_000, 4000];
+
 /** A busy machine causes faults that no seed has drawn. These lines of the nodes' logs show them. */
 const TROUBLE = /declaring a node dead|was declared dead|lost its lease|leader changed|no leader|lost the node of a worker|lost the clients of a node/;
 
@@ -228,6 +231,18 @@ export class Site {
   cutClients() {
     this.history.add("trouble", { part: "clients", cause: "cut" });
     this.#network.breakAt(this.entrances);
+  }
+
+  /** Runs `flotilla rebalance`. With few clients, other faults or released nodes, it may stop early. */
+  async rebalance() {
+    const asked = this.nodes[1];
+    await this.until(`the admin port of ${asked.id}`, async () => (await statusOf(asked)).members);
+    const command = new Process(FLOTILLA, ["rebalance", "--admin", asked.addresses.admin], {}, { timeout: REBALANCE_TIME });
+    this.hooks.after(() => command.child.kill("SIGKILL"));
+    const end = await command.ended;
+    this.history.add("rebalance", { end, output: command.output });
+    if (end === "SIGTERM") await delay(REBALANCE_END);
+    else if (end !== 0 && end !== 1) throw new Error(`flotilla rebalance has ended with ${end}:\n${command.output}`);
   }
 
   /** No node of `some` reaches one of `others`. Clients and workers still reach all. `during` runs after the `seconds`, and prolongs the partition. */
