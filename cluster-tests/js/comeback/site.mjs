@@ -24,7 +24,9 @@ const LAST_RELEASE = { commit: "2e9e23e7", featureLevel: 4 };
 const START_PATIENCE = 3 * PATIENCE;
 
 /** After this time, the operator interrupts a rebalance. The nodes then need a moment to notice. */
-const [REBALANCE_TIME, REBALANCE_END] = [15_000, 4000];
+const [REBALANCE_TIME, REBALANCE_END] = [14_000, 4000];
+
+const REBALANCE_STOPS = /^flotilla: .*(upgrade all nodes|sends clients back|too busy|no node answers)/m;
 
 /** A busy machine causes faults that no seed has drawn. These lines of the nodes' logs show them. */
 const TROUBLE = /declaring a node dead|was declared dead|lost its lease|leader changed|no leader|lost the node of a worker|lost the clients of a node/;
@@ -242,7 +244,7 @@ export class Site {
     const end = await command.ended;
     this.history.add("rebalance", { end, output: command.output });
     if (end === "SIGTERM") await delay(REBALANCE_END);
-    else if (end !== 0 && end !== 1) throw new Error(`flotilla rebalance has ended with ${end}:\n${command.output}`);
+    else if (end !== 0 && !REBALANCE_STOPS.test(command.output)) throw new Error(`flotilla rebalance has ended with ${end}:\n${command.output}`);
   }
 
   /** No node of `some` reaches one of `others`. Clients and workers still reach all. `during` runs after the `seconds`, and prolongs the partition. */

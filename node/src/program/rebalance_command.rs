@@ -33,27 +33,28 @@ pub(super) struct RebalanceFlags {
 pub(super) fn rebalance(flags: RebalanceFlags, configure: Configure<'_>) -> Result<(), Failure> {
     let client = AdminClient::new(&flags.node, configure)?;
     let mut request = RebalanceRequest { dry_run: flags.dry_run, run: None };
-    let (mut shown, mut last_response) = (Vec::new(), None::<Instant>);
+    let (mut shown, mut has_responded, mut leader_seen) = (Vec::new(), false, Instant::now());
     loop {
-        let progress: Progress = match client.post("/rebalance", &json!(request)) {
-            Ok(response) => {
-                last_response = Some(Instant::now());
-                serde_json::from_str(&response)?
-            }
-            Err(failure) if last_response.is_some_and(|at| at.elapsed() < MAX_OUTAGE) => Progress {
-                run: request.run,
+        let mut progress: Progress = match client.post("/rebalance", &json!(request)) {
+            Ok(response) => serde_json::from_str(&response)?,
+            Err(failure) if has_responded => Progress {
                 state: Stage::Waiting,
                 reason: Some(failure.to_string()),
                 ..Progress::default()
             },
             Err(failure) => return Err(failure),
         };
+        if progress.run.is_some() {
+            (request.run, leader_seen) = (progress.run, Instant::now());
+        } else if leader_seen.elapsed() >= MAX_OUTAGE {
+            progress.state = Stage::Stopped;
+        }
         let lines = match flags.json {
             true => vec![json!(progress).to_string()],
             false => describe(&progress, flags.dry_run),
         };
         lines.iter().filter(|line| !shown.contains(*line)).try_for_each(|it| print_escaped(it))?;
-        (shown, request.run) = (lines, progress.run);
+        (shown, has_responded) = (lines, true);
         match progress.state {
             Stage::Stopped => return Err(progress.reason.unwrap_or_default().into()),
             Stage::Uneven | Stage::Waiting if !flags.dry_run => std::thread::sleep(POLL_INTERVAL),

@@ -20,7 +20,7 @@ const CANCEL_AFTER: Duration = Duration::from_secs(10);
 /// The state of a rebalance, as the command prints it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
-    /// Identifies the run.
+    /// Identifies the run. `None` in a dry run, and while no leader responds.
     pub(crate) run: Option<u32>,
     pub(crate) state: Stage,
     pub(crate) reason: Option<String>,

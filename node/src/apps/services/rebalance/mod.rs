@@ -124,7 +124,8 @@ impl Rebalancer {
         } else if dry_run {
             self.dry_run().await
         } else {
-            self.follow(run).await.ok_or("no leader responds; see flotilla status")?
+            let wait = Step::Wait("no leader responds; see flotilla status".to_owned());
+            self.follow(run).await.unwrap_or_else(|| Progress::new(&wait, None))
         };
         Ok(json!(progress).to_string())
     }
