@@ -97,12 +97,11 @@ export const ALWAYS = {
     }
   },
 
-  /** A connection takes no token with an earlier `iat` than one that it has. */
+  /** A connection takes no token with an earlier `iat` than that of its CONNECT. */
   *outdated({ changes }) {
     const renewals = changes.filter(({ name, confirmed }) => name === "renew" && confirmed < Infinity);
     for (const call of renewals) {
-      const held = [call.connection, ...renewals.filter(({ connection, at }) => connection === call.connection && at < call.at)];
-      if (held.some(({ token }) => token.iat > call.token.iat)) yield [call.tab, `got an older token by ${describe(call)}`, { call }];
+      if (call.connection.token.iat > call.token.iat) yield [call.tab, `got an older token by ${describe(call)}`, { call }];
     }
   },
 

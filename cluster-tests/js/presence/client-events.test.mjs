@@ -93,7 +93,7 @@ test("a response takes effect once for its key, and its ack comes before its clo
   }
 });
 
-test("waiting events have the last session, and end with revoke and disconnect", async (t) => {
+test("waiting events have the last session, and only revoke drops them", async (t) => {
   const site = await startSite(t, 1, { ...EVENTS, "webhook.timeout": "2m" });
   const [node] = site.nodes;
   const leave = (client, to) => client.close() && until("its end", async () => (await ok(node, "sockets", { to })).total === 0);
@@ -110,7 +110,7 @@ test("waiting events have the last session, and end with revoke and disconnect",
     await act(client, { rooms: [`user:${user}`] });
     backend.release();
     await until("the second event", async () => backend.heard.length === 2 || (at > 0 && (await counted(node, "cancelled")) === at));
-    assert.deepEqual(backend.heard, user === "muted" ? ["held:", "late:muted"] : ["held:"]);
+    assert.deepEqual(backend.heard, ["held:", ...({ muted: ["late:muted"], kicked: ["late:"] }[user] ?? [])]);
   }
 });
 

@@ -171,7 +171,8 @@ describe("on three nodes", () => {
     assert.equal(await errorOf(first, 25, { exp: issued + 900 }), undefined);
     for (const client of [first, second]) assert.equal(await errorOf(client, 20, { rooms: ["board"] }), "OlderToken");
     assert.deepEqual((await rightsOf(nodes[0], first)).rooms, []);
-    assert.equal(await errorOf(first, 10, { rooms: ["board"] }), undefined);
+    assert.equal(await errorOf(first, 5, { rooms: ["deck"] }), undefined);
+    assert.equal(await errorOf(first, 10, { rooms: ["board"] }), undefined, "only the token of the CONNECT counts");
   });
 
   test("a revocation ends the user's sockets everywhere, and only newer tokens get in", async (t) => {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use flotilla::raft::state::{Change, SessionId};
-use flotilla::raft::{MemoryDisk, Raft, Sickness, Status};
+use flotilla::raft::{MemoryDisk, Raft, Status};
 use flotilla::random::{self, Sequence};
 use tokio_util::task::TaskTracker;
 use turmoil::Sim;
@@ -90,7 +90,7 @@ impl Trial {
             Ailment::HungLeader => self.hang(*victim.insert(leader))?,
             Ailment::CutLink => {
                 self.sim.partition(name(leader), name(follower));
-                self.expect_out(*victim.insert(follower), Sickness::NoLease)?;
+                self.expect_out(*victim.insert(follower), "NoLease")?;
                 self.sim.repair(name(leader), name(follower));
             }
             Ailment::Isolation => self.isolate(*victim.insert(any))?,
@@ -118,7 +118,7 @@ impl Trial {
     fn hang(&mut self, victim: usize) -> Result<(), String> {
         let (node, other) = (self.raft(victim).node_id(), self.raft(self.others(victim)[0]));
         self.machines[victim].disk().set_sync_time(Duration::MAX);
-        self.expect_out(victim, Sickness::HungDisk)?;
+        self.expect_out(victim, "HungDisk")?;
         if other.voters().len() < self.machines.len() {
             self.within(15_000, "the learner takes the vote", |_| !other.voters().contains(&node))?;
         }
@@ -132,8 +132,8 @@ impl Trial {
             return Err("a node has let its clients go without the setting".to_owned());
         }
         (0..self.machines.len())
-            .for_each(|it| self.raft(it).set_isolation_timeout(Duration::from_secs(5)));
-        self.expect_out(victim, Sickness::Isolated)?;
+            .for_each(|it| self.raft(it).simulate_isolation_timeout(Duration::from_secs(5)));
+        self.expect_out(victim, "Isolated")?;
         self.others(victim).into_iter().for_each(|it| self.sim.repair(name(victim), name(it)));
         Ok(())
     }
@@ -156,9 +156,9 @@ impl Trial {
     }
 
     /// The victim lets its clients go and counts as dead, while the others work.
-    fn expect_out(&mut self, victim: usize, sickness: Sickness) -> Result<(), String> {
+    fn expect_out(&mut self, victim: usize, sickness: &str) -> Result<(), String> {
         let (sick, other) = (self.raft(victim), self.raft(self.others(victim)[0]));
-        let is_out = |_: &Self| *sick.sickness().borrow() == Some(sickness);
+        let is_out = |_: &Self| sick.simulated_sickness().as_deref() == Some(sickness);
         self.within(15_000, "the node lets its clients go", is_out)?;
         self.within(5_000, "it is dead", |_| other.view().alive(sick.node_id()).is_none())?;
         self.expect_commits(Some(victim))?;
@@ -186,7 +186,7 @@ impl Trial {
     fn pass(&mut self, ms: u64) -> Result<(), String> {
         for _ in 0..ms / TICK.as_millis() as u64 {
             self.sim.step().map_err(|error| error.to_string())?;
-            let is_sick = |raft: Arc<Raft>| raft.sickness().borrow().is_some();
+            let is_sick = |raft: Arc<Raft>| raft.simulated_sickness().is_some();
             let sick = self.machines.iter().filter(|it| it.raft().is_some_and(is_sick));
             self.were_sick.extend(sick.map(|it| it.number));
         }

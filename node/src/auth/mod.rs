@@ -81,6 +81,8 @@ pub(crate) struct Tokens {
     /// For the command `dev`: a client without a token passes, and has no user.
     are_optional: bool,
     secrets: KeySet,
+    /// The rules for tokens that are signed with a secret. Beside a provider they have no `iat_offset`.
+    secrets_config: AuthConfig,
     jwks: Option<Jwks>,
     clock: Clock,
 }
@@ -89,9 +91,12 @@ impl Tokens {
     /// The settings must be checked. The caller must run [`keep_keys`](Self::keep_keys).
     pub(crate) fn new(config: AuthConfig, has_admin_ui: bool) -> Self {
         ring_provider::install();
+        let jwks = Jwks::new(&config);
+        let iat_offset = if jwks.is_some() { Duration::ZERO } else { config.iat_offset };
         Self {
             secrets: KeySet::of_secrets(&config),
-            jwks: Jwks::new(&config),
+            secrets_config: AuthConfig { iat_offset, ..config.clone() },
+            jwks,
             config,
             has_admin_ui,
             are_optional: false,
@@ -186,13 +191,14 @@ impl Tokens {
         let token = jwt::bare(token);
         self.check_size(token)?;
         let jwt = Jwt::parse(token)?;
-        match &self.jwks {
+        let config = match &self.jwks {
             Some(jwks) if jwt.algorithm.family() != AlgorithmFamily::Hmac => {
                 jwks.verify(&jwt, self.now()).await?;
+                &self.config
             }
-            _ => self.secrets.verify(&jwt)?,
-        }
-        Grant::of(&jwt.claims, &self.config, self.now())
+            _ => self.secrets.verify(&jwt).map(|()| &self.secrets_config)?,
+        };
+        Grant::of(&jwt.claims, config, self.now())
     }
 
     fn check_size(&self, token: &str) -> Result<(), TokenRefusal> {
@@ -222,9 +228,8 @@ impl Tokens {
             }
             claims.insert(name.clone(), value);
         }
-        let now = self.now();
-        claims
-            .insert("iat".to_owned(), now.saturating_sub(self.config.iat_offset).as_secs().into());
+        let (now, config) = (self.now(), &self.secrets_config);
+        claims.insert("iat".to_owned(), now.saturating_sub(config.iat_offset).as_secs().into());
         claims.insert("exp".to_owned(), ((now + lifetime).as_secs_f64().ceil() as u64).into());
         let issuer = issuer.as_deref().map(|issuer| ("iss", issuer));
         let audience = names.audience.first().map(String::as_str).zip(audience.as_deref());
@@ -236,7 +241,7 @@ impl Tokens {
         let token = EncodingKey::from_secret(secret.as_bytes())
             .and_then(|key| jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &key))
             .map_err(|error| error.to_string())?;
-        let checked = Grant::of(&claims, &self.config, now).and_then(|_| self.check_size(&token));
+        let checked = Grant::of(&claims, config, now).and_then(|_| self.check_size(&token));
         checked.map(|()| token).map_err(|refusal| refusal.to_string())
     }
 

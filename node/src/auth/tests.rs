@@ -165,6 +165,17 @@ fn offset_applies_to_backdated_tokens_and_to_own_ones() {
 }
 
 #[test]
+fn offset_of_a_provider_makes_no_token_with_a_secret_younger() {
+    let at = |seconds: u64, settings| {
+        Tokens::new(config(settings), false).with_clock(Arc::new(move || seconds * 1000))
+    };
+    let claims = Map::from_iter([("sub".into(), "7".into())]);
+    let token = at(1000, json!({})).sign(claims, NOW).unwrap();
+    let later = at(1400, json!({"iat_offset": "5m", "jwks": "keys.json"}));
+    assert_eq!(later.verify(&token).now_or_never().unwrap().unwrap().issued_ms, 1_000_000);
+}
+
+#[test]
 fn mistake_in_copying_a_token_is_named() {
     let tokens = tokens_beside(false);
     let token = tokens.sign(Map::from_iter([("sub".into(), "7".into())]), NOW).unwrap();

@@ -15,7 +15,7 @@ declare_counters! {
         pub(crate) static PRESENCE_BATCHES: PresenceBatches { confirmed, failed }
     }
     /// Events of clients for the webhook: `answered`, `refused` (4xx), `failed` (no ack),
-    /// `cancelled` (by `revoke` or `disconnect`).
+    /// `cancelled` (by `revoke`).
     "flotilla_webhook_events_total" by outcome {
         pub(crate) static WEBHOOK_EVENTS: WebhookEvents { answered, refused, failed, cancelled }
     }

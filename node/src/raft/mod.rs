@@ -66,7 +66,7 @@ pub(crate) use lifecycle::recover::recover_and_report;
 pub use lifecycle::recover::{RecoveredCluster, recover};
 pub use lifecycle::start::start_options::{Options, RaftStartError, Threads};
 pub use lifecycle::stats::RaftStats;
-pub use membership::health::Sickness;
+pub(crate) use membership::health::Sickness;
 pub use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;
 pub use membership::member::status::Status;
@@ -229,9 +229,18 @@ impl Raft {
     }
 
     /// The clock for times that other systems write or read, such as those in tokens.
+    ///
+    /// The cluster's time overrules this machine's clock only if most clocks stand behind it. A
+    /// leader below level 5 may never correct the time, and of two clocks either may be wrong.
     pub(crate) fn calendar(&self) -> Clock {
-        let clock = self.shared.clock.clone();
-        Arc::new(move || clock.calendar_ms())
+        let (clock, shared) = (self.shared.clock.clone(), Arc::downgrade(&self.shared));
+        let has_majority = move || {
+            shared.upgrade().is_some_and(|shared| {
+                shared.view.agreed_level().get() >= FeatureLevel::FIFTH
+                    && shared.members().len() > 2
+            })
+        };
+        Arc::new(move || clock.calendar_ms(&has_majority))
     }
 
     /// The id of the cluster, the same on all its nodes. None until this node has a cluster.

@@ -70,10 +70,10 @@ impl ClusterClock {
     }
 
     /// The cluster's time, or this machine's while the two agree. With NTP that one is more exact.
-    pub(crate) fn calendar_ms(&self) -> u64 {
+    pub(crate) fn calendar_ms(&self, has_majority: impl FnOnce() -> bool) -> u64 {
         let (system, cluster) = (self.system_ms(), self.now_ms());
         let is_wrong = self.is_known() && difference(system, cluster).abs() > TOLERANCE_MS;
-        if is_wrong { cluster } else { system }
+        if is_wrong && has_majority() { cluster } else { system }
     }
 
     /// Whether the time is certain enough to remove what has expired.
@@ -170,10 +170,11 @@ mod tests {
     #[test]
     fn calendar_is_that_of_the_machine_unless_it_is_known_to_be_wrong() {
         let (near, wrong) = (clock(300), clock(HOUR_MS));
-        assert_eq!(wrong.calendar_ms(), NOW_MS + HOUR_MS as u64);
+        assert_eq!(wrong.calendar_ms(|| true), NOW_MS + HOUR_MS as u64);
         near.set_cluster_time(NOW_MS);
         wrong.set_cluster_time(NOW_MS);
-        assert_eq!([near.calendar_ms(), wrong.calendar_ms()], [NOW_MS + 300, NOW_MS]);
+        assert_eq!([near.calendar_ms(|| true), wrong.calendar_ms(|| true)], [NOW_MS + 300, NOW_MS]);
+        assert_eq!(wrong.calendar_ms(|| false), NOW_MS + HOUR_MS as u64);
     }
 
     #[test]

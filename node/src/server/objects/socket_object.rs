@@ -63,7 +63,8 @@ pub(in crate::server) struct HeldToken {
     /// Equal for tokens that grant the same. Each new token is compared with all sockets of its
     /// connection, which may be thousands.
     pub(in crate::server) hash: PidBinding,
-    /// The latest `iat` of the socket's tokens. 0 if none had one.
+    /// The `iat` of the token in the socket's CONNECT, or 0. Later tokens do not raise it: they
+    /// arrive in order, and a page may switch between two of them.
     pub(in crate::server) issued_ms: u64,
     pub(in crate::server) expires_at: Instant,
 }
@@ -271,7 +272,7 @@ impl Socket {
     pub(in crate::server) fn hold_token(&self, token: HeldToken) {
         match self.token() {
             Some(mut held) => {
-                *held = HeldToken { issued_ms: token.issued_ms.max(held.issued_ms), ..token };
+                *held = HeldToken { issued_ms: held.issued_ms, ..token };
             }
             None => _ = self.0.token.get_or_init(|| Box::new(Mutex::new(token))),
         }

@@ -60,7 +60,7 @@ pub(super) struct SocketPage {
 }
 
 /// A call that can be part of a batch.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Write {
     Emit {
         event: Payload,
@@ -78,7 +78,7 @@ pub(super) enum Write {
 }
 
 /// The field `to`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Recipients {
     pub(super) namespace: Namespace,
     /// `None` is nobody: the list of rooms is empty. A [`Target`] without rooms is everybody.

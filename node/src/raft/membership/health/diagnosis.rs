@@ -7,8 +7,7 @@ use std::time::Duration;
 
 /// Why a node that runs serves no clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Sickness {
+pub(crate) enum Sickness {
     /// A write or a sync does not end.
     HungDisk,
     /// The node stays behind the log because of its disk.
@@ -43,8 +42,8 @@ pub(super) struct Symptoms {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PeerHealth {
     pub(super) has_lease: bool,
-    /// The greater of its lag and the age of its open sync.
-    pub(super) delay: Duration,
+    /// The greater of its lag and the age of its open sync. Versions before 0.1.4 do not tell it.
+    pub(super) delay: Option<Duration>,
 }
 
 /// The limits, in seconds with the default lease. They grow with a longer one.
@@ -89,7 +88,7 @@ impl Diagnosis {
     }
 
     pub(super) fn keeps_up(&self, peer: PeerHealth) -> bool {
-        peer.has_lease && peer.delay < self.second * WELL
+        peer.has_lease && peer.delay.is_none_or(|delay| delay < self.second * WELL)
     }
 
     /// Notes a round that has taken `elapsed`. `isolation_timeout` is given only while this node
@@ -143,8 +142,9 @@ impl Diagnosis {
     }
 
     fn others_do_better(&self, sickness: Sickness, peers: &[PeerHealth]) -> bool {
-        let well = peers.iter().filter(|peer| self.keeps_up(**peer)).count();
-        let unwell = peers.len() + 1 - well;
+        let known = peers.iter().filter(|peer| peer.delay.is_some() || !sickness.gives_up_lease());
+        let well = known.clone().filter(|peer| self.keeps_up(**peer)).count();
+        let unwell = known.count() + 1 - well;
         match sickness {
             Sickness::NoLease | Sickness::Isolated => well > 0,
             Sickness::HungDisk | Sickness::SlowDisk => well >= unwell,
@@ -170,8 +170,8 @@ mod tests {
     const HUNG: Symptoms = Symptoms { open_sync: LONG, ..FINE };
     const BEHIND: Symptoms = Symptoms { lag: LONG, ..FINE };
     const CUT: Symptoms = Symptoms { lacks_lease: true, ..BEHIND };
-    const WORKS: PeerHealth = PeerHealth { has_lease: true, delay: Duration::ZERO };
-    const LATE: PeerHealth = PeerHealth { delay: LONG, ..WORKS };
+    const WORKS: PeerHealth = PeerHealth { has_lease: true, delay: Some(Duration::ZERO) };
+    const LATE: PeerHealth = PeerHealth { delay: Some(LONG), ..WORKS };
     const FENCED: PeerHealth = PeerHealth { has_lease: false, ..WORKS };
 
     fn fresh() -> Diagnosis {
@@ -209,6 +209,14 @@ mod tests {
         assert_eq!(after(&mut fresh(), 60, BEHIND, &[WORKS, LATE]), None);
         assert_eq!(after(&mut fresh(), 60, BEHIND, &[WORKS]), None);
         assert_eq!(after(&mut fresh(), 60, HUNG, &[WORKS]), Some(Sickness::HungDisk));
+    }
+
+    #[test]
+    fn peer_that_does_not_tell_its_delay_only_proves_that_there_are_leases() {
+        let old = PeerHealth { has_lease: true, delay: None };
+        assert_eq!(after(&mut fresh(), 60, HUNG, &[old, old]), None);
+        assert_eq!(after(&mut fresh(), 60, HUNG, &[old, WORKS]), Some(Sickness::HungDisk));
+        assert_eq!(after(&mut fresh(), 60, CUT, &[old]), Some(Sickness::NoLease));
     }
 
     #[test]

@@ -4,8 +4,9 @@
 //! tells them what is wrong. `diagnosis` decides.
 
 mod diagnosis;
+mod own_health;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
@@ -19,44 +20,15 @@ use super::discovery::peer_discovery::answer_of;
 use super::member::status::Status;
 use super::raft_shared::RaftShared;
 use crate::raft::Raft;
-use crate::raft::base::lag::Lag;
 use crate::raft::base::runtime::every;
 use crate::raft::network::client_pool::ConnectionKind;
 use crate::raft::network::transfers::RECENT;
 use crate::state::NodeId;
-pub use diagnosis::Sickness;
+pub(crate) use diagnosis::Sickness;
 use diagnosis::{Diagnosis, PeerHealth, Symptoms};
+pub(crate) use own_health::OwnHealth;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-
-/// What the health check shares with other tasks.
-#[derive(Debug, Default)]
-pub(crate) struct OwnHealth {
-    lag: Mutex<Lag>,
-    sickness: watch::Sender<Option<Sickness>>,
-    isolation_timeout: OnceLock<Duration>,
-}
-
-impl OwnHealth {
-    /// Notes how far the log of the cluster reaches now.
-    pub(super) fn note_log_end(&self, log_end: u64) {
-        self.lag().note_log_end(log_end, Instant::now());
-    }
-
-    pub(super) fn may_hold_lease(&self) -> bool {
-        !self.sickness.borrow().is_some_and(Sickness::gives_up_lease)
-    }
-
-    pub(super) async fn wait_until_lease_is_allowed(&self) {
-        let mut sickness = self.sickness.subscribe();
-        // `self` holds the sender, so the channel stays open.
-        let _ = sickness.wait_for(|it| !it.is_some_and(Sickness::gives_up_lease)).await;
-    }
-
-    fn lag(&self) -> MutexGuard<'_, Lag> {
-        self.lag.lock().expect("no code panics under this lock")
-    }
-}
 
 impl RaftShared {
     /// How long this node has known of an entry that it has not applied.
@@ -72,18 +44,30 @@ impl RaftShared {
 
 impl Raft {
     /// Why this node must let its clients go. The watch fires again and again while that lasts.
-    pub fn sickness(&self) -> watch::Receiver<Option<Sickness>> {
+    pub(crate) fn sickness(&self) -> watch::Receiver<Option<Sickness>> {
         self.shared.health.sickness.subscribe()
     }
 
     /// Sets `cluster.isolation_timeout`. Only the first call counts.
-    pub fn set_isolation_timeout(&self, timeout: Duration) {
+    pub(crate) fn set_isolation_timeout(&self, timeout: Duration) {
         self.shared.health.isolation_timeout.get_or_init(|| timeout);
     }
 
     /// For how long the disk has hung, if the cluster works without this node.
     pub(crate) fn disk_hung_for(&self) -> Option<Duration> {
         self.shared.is_out_with_hung_disk().then(|| self.shared.disk.open_for())
+    }
+}
+
+#[cfg(feature = "planted-bugs")]
+impl Raft {
+    /// The name of this node's sickness, such as `HungDisk`.
+    pub fn simulated_sickness(&self) -> Option<String> {
+        self.sickness().borrow().map(|sickness| format!("{sickness:?}"))
+    }
+
+    pub fn simulate_isolation_timeout(&self, timeout: Duration) {
+        self.set_isolation_timeout(timeout);
     }
 }
 
@@ -176,7 +160,7 @@ async fn ask_members(shared: &RaftShared) -> Vec<(NodeId, PeerHealth)> {
     }
     let health = |reply: proto::MeetReply| PeerHealth {
         has_lease: reply.has_lease,
-        delay: Duration::from_millis(reply.delay_ms),
+        delay: (reply.applied_index > 0).then(|| Duration::from_millis(reply.delay_ms)),
     };
     replies.into_iter().map(|(node, reply)| (node, health(reply))).collect()
 }

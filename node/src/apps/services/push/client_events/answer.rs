@@ -45,14 +45,17 @@ impl BackendAnswer {
 /// Whether a body only confirms the status, as `Created` of Express and `[]` of PHP do. A sentence
 /// or HTML may be an error message with the status 200.
 fn has_no_content(body: &[u8]) -> bool {
-    if body.starts_with(b"{") {
+    let start = body.strip_prefix(b"\"").unwrap_or(body);
+    let begins_with = |word: &&str| {
+        start.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()))
+    };
+    // A string that begins with a brace is an object that was encoded twice, and may have calls.
+    if ["{", "false", "err", "fail"].iter().any(begins_with) {
         return false;
     }
     let is_of_word = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-.!".contains(byte);
     match serde_json::from_slice(body) {
         Ok(Value::Array(items)) => items.is_empty(),
-        // An object that was encoded twice would lose its calls.
-        Ok(Value::String(text)) => !text.starts_with('{'),
         Ok(_) => true,
         Err(_) => body.len() <= MAX_WORD_BYTES && body.iter().all(is_of_word),
     }
@@ -122,6 +125,9 @@ mod tests {
     fn invalid_answers_name_their_cause() {
         for (body, cause) in [
             ("<b>Warning</b>", r#"begins "<b>Warning</b>""#),
+            ("false", "must be empty"),
+            ("ERROR", "must be empty"),
+            (r#""failed to store it""#, "must be empty"),
             ("Connection failed", "must be empty"),
             (r#"{"ack":[1],}"#, "trailing comma at line 1 column 12"),
             (r#""{\"ack\":[1]}""#, "invalid type: string"),

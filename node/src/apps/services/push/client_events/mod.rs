@@ -30,6 +30,7 @@ use super::{Push, WARNINGS};
 use crate::apps::services::webhook::failure_log::{Failure, FailureLog};
 use crate::apps::services::webhook::{Webhook, read_body, wrong_status};
 use crate::metrics::presence_metrics::WEBHOOK_EVENTS;
+use crate::metrics::push_metrics::ErrorCode;
 use crate::random;
 use crate::server::{Ack, Args, EventName, Io, Socket};
 use crate::socketio::{Payload, to_well_formed};
@@ -118,7 +119,7 @@ impl ClientEvents {
             Ok(Handled::Refused) => WEBHOOK_EVENTS.refused.add(1),
             Ok(Handled::Cancelled) => {
                 WEBHOOK_EVENTS.cancelled.add(1);
-                debug!(socket = %socket.id(), "event dropped after revoke or disconnect");
+                debug!(socket = %socket.id(), "event dropped after revoke");
             }
             Err(failure) => self.count_failure(&name.0, socket.id(), &failure),
         }
@@ -190,6 +191,7 @@ impl ClientEvents {
         };
         let has_keys = socket.cluster().raft().feature_level() >= FeatureLevel::THIRD;
         let must_hold_ack = ack.is_wanted() && has_keys && calls.iter().any(closes);
+        let has_own_key = idempotency_key.is_none() && must_hold_ack;
         let key = idempotency_key.or_else(|| must_hold_ack.then(|| random::number().into()));
         let key_of = |step: usize| {
             let hash = Sha256::new_with_prefix(format!("{step}{key_scope}"));
@@ -199,7 +201,18 @@ impl ClientEvents {
         let last_batch = steps.iter().rposition(|step| matches!(step, Call::Batch(_)));
         let run = async {
             for (number, step) in steps.into_iter().enumerate() {
-                self.run(step, key_of(number)).await?;
+                let copy = match &step {
+                    Call::Batch(batch) if has_own_key => Some(batch.clone()),
+                    _ => None,
+                };
+                let key = key_of(number).filter(|_| !has_own_key || copy.is_some());
+                match (self.run(step, key).await, copy) {
+                    // This key only puts the ack before the close. The calls matter more.
+                    (Err(error), Some(batch)) if error.code == ErrorCode::TooManyKeys => {
+                        self.run(Call::Batch(batch), None).await?;
+                    }
+                    (result, _) => result?,
+                }
             }
             Ok(())
         };

@@ -12,7 +12,6 @@ use serde_json::Value;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::adapter::Phase;
 use crate::apps::services::webhook::failure_log::Failure;
 use crate::engineio::ServerCause;
 use crate::peers::Question;
@@ -63,7 +62,8 @@ struct Queue {
 /// What waiting events must know of a socket after the state has forgotten it.
 struct SocketEnd {
     session: ByteString,
-    is_by_backend: bool,
+    /// One side has disconnected on purpose, so the socket cannot be recovered.
+    is_final: bool,
 }
 
 /// Counts as pending until it is dropped.
@@ -132,12 +132,12 @@ impl Queue {
             user,
             revoked_before_ms: raft.read_state(|state| state.revoked_before(user)),
             turn: tokio::sync::Mutex::default(),
-            end: Mutex::new(SocketEnd { session: session.text().0, is_by_backend: false }),
+            end: Mutex::new(SocketEnd { session: session.text().0, is_final: false }),
         });
         socket.on_disconnecting(async |socket: Socket, Reason(reason): Reason| {
             if let Some(queue) = socket.extension::<Self>() {
                 queue.refresh_session(&socket);
-                lock(&queue.end).is_by_backend = reason == Reason::SERVER;
+                lock(&queue.end).is_final = reason == Reason::SERVER || reason == Reason::CLIENT;
             }
         });
         socket.extension().expect("it was set above")
@@ -199,24 +199,23 @@ impl WaitingEvent<'_> {
     /// know whether that has happened.
     async fn may_be_overtaken(&self) -> bool {
         let socket = self.socket;
-        if socket.adapter().recovery().is_none() {
+        let is_final = lock(&self.queue.end).is_final;
+        let Some(recovery) = socket.adapter().recovery().filter(|_| !is_final) else {
             return false;
-        }
+        };
         let mut status = socket.cluster().raft().status();
         let has_lease = status.wait_for(|it| matches!(it, Status::Ready | Status::Draining));
-        timeout(self.queues.timeout, has_lease).await.is_err()
+        timeout(self.queues.timeout.max(recovery.max_age), has_lease).await.is_err()
             || (incarnation(socket) != self.incarnation
                 && socket.adapter().claim_holds_at(socket.recipient()).is_none())
     }
 
-    /// Whether the backend has revoked the user or disconnected the socket.
+    /// Whether the backend has revoked the user.
     pub(super) fn is_cancelled(&self) -> bool {
         let Self { socket, queue, .. } = self;
         let (raft, recipient) = (socket.cluster().raft(), socket.recipient());
         raft.read_state(|state| state.revoked_before(queue.user)) > queue.revoked_before_ms
             || matches!(recipient.outbox.close_cause(), Some(ServerCause::TokenRevoked))
-            || matches!(recipient.phase(), Phase::Disconnected | Phase::Closed)
-            || lock(&queue.end).is_by_backend
     }
 
     /// The session as it is now, or as it was at its end.
