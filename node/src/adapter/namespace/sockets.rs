@@ -116,7 +116,7 @@ impl Adapter {
         let has_session = || {
             session.keep.is_some()
                 || session.is_written
-                || self.cluster.raft.read_state(|state| state.session(session.id).is_some())
+                || self.cluster.raft.read_state(|state| state.session_row(session.id).is_some())
         };
         let accept = accept_time(self.accepts_early(), !rooms.is_empty(), has_session);
         self.propose_window_keys();

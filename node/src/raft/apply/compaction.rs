@@ -4,7 +4,7 @@
 //! So a node takes a snapshot after one of these:
 //!
 //! - `raft.snapshot_interval` entries, if they take as many bytes as the last snapshot
-//! - ten times as many entries
+//! - ten times as many entries; with a snapshot of 10 to 100 MiB, as many times as it has MiB
 //! - 64 MiB of entries, or twice the size of the last snapshot, if that is more
 //!
 //! Before each snapshot, a node lowers these limits by a random amount of up to a quarter.
@@ -34,9 +34,10 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// snapshot is more, that is the limit.
 const MIN_LOG_BYTES: u64 = 64 << 20;
 
-/// A node with a large state takes a snapshot after this many intervals at the latest, because
-/// entries take memory.
-const MAX_INTERVALS: u64 = 10;
+/// A node with a large state takes a snapshot after one interval for each MiB of the last snapshot
+/// at the latest, because entries take memory. These are the bounds of that number.
+const MIN_INTERVALS: u64 = 10;
+const MAX_INTERVALS: u64 = 100;
 
 /// How many snapshots back the log reaches at most, without the newest one.
 const MAX_KEPT_SNAPSHOTS: usize = 3;
@@ -106,8 +107,10 @@ impl SnapshotThreshold {
         let reaches = |count: u64, limit: u64| {
             u128::from(count) * 1024 >= u128::from(limit) * u128::from(self.parts)
         };
+        let intervals = (snapshot_bytes >> 20).clamp(MIN_INTERVALS, MAX_INTERVALS);
         let has_many = reaches(entries, self.entries)
-            && (reaches(bytes, snapshot_bytes) || reaches(entries, self.entries * MAX_INTERVALS));
+            && (reaches(bytes, snapshot_bytes)
+                || reaches(entries, self.entries.saturating_mul(intervals)));
         has_many || reaches(bytes, MIN_LOG_BYTES.max(2 * snapshot_bytes))
     }
 }
@@ -201,7 +204,11 @@ mod tests {
         assert!(is_due(53_000, 53 * MIB, 53 * MIB));
         assert!(!is_due(150, 105 * MIB, 53 * MIB));
         assert!(is_due(150, 106 * MIB, 53 * MIB));
-        assert!(is_due(100_000, MIB, 53 * MIB), "entries take memory");
+        for (entries, snapshot) in [(100_000, 2 * MIB), (530_000, 53 * MIB), (1_000_000, 400 * MIB)]
+        {
+            assert!(!is_due(entries - 1, MIB, snapshot));
+            assert!(is_due(entries, MIB, snapshot), "entries take memory");
+        }
     }
 
     #[test]

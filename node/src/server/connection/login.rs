@@ -239,7 +239,7 @@ impl Login {
             _ => {}
         }
         // The write of another socket may have failed, or its session may have ended with it.
-        let is_missing = |state: &state::State| state.session(socket.session_id()).is_none();
+        let is_missing = |state: &state::State| state.session_row(socket.session_id()).is_none();
         if self.write.is_none() && socket.cluster().raft().read_state(is_missing) {
             self.write_session(socket);
         }

@@ -87,7 +87,7 @@ impl Session {
     /// A session does not end while one of its sockets is connected or can still be recovered.
     pub fn expires_at(&self) -> Option<SystemTime> {
         let view = self.io.cluster().view();
-        let row = view.session(self.id).filter(|row| row.keep_ms > 0)?;
+        let row = view.session_row(self.id).filter(|row| row.keep_ms > 0)?;
         Some(UNIX_EPOCH + Duration::from_millis(row.expires_ms))
     }
 
@@ -146,7 +146,7 @@ impl Session {
     pub fn touch(&self) -> SessionUpdate {
         let raft = self.io.cluster().raft();
         let view = raft.view();
-        let is_touch_due = |sessions: &Sessions| match view.session(self.id) {
+        let is_touch_due = |sessions: &Sessions| match view.session_row(self.id) {
             Some(row) => sessions.is_touch_due(row, raft.now_ms()),
             None => true,
         };

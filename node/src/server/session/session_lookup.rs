@@ -26,7 +26,7 @@ impl Sessions {
         let Some(id) = self.signer.read(token)? else { return Ok(None) };
         let raft = io.cluster().raft();
         let touch = |keep_ms| Change::SessionTouch { session: id, keep_ms };
-        if raft.view().kept_session(id, raft.now_ms()).is_none() {
+        if raft.view().kept_session_row(id, raft.now_ms()).is_none() {
             // Another node may have created the session a moment ago. A touch goes through the
             // log, so its outcome says whether the session exists.
             let touched = raft.proposals().enqueue(touch(0)).result().await?;
@@ -35,7 +35,7 @@ impl Sessions {
             }
         }
         let view = raft.view();
-        let Some(row) = view.kept_session(id, raft.now_ms()) else { return Ok(None) };
+        let Some(row) = view.kept_session_row(id, raft.now_ms()) else { return Ok(None) };
         let mut session_ref = SessionRef::new(id, self.config.max_age, false);
         let is_first_use = row.keep_ms == self.first_use_ms() && row.keep_ms < self.max_age_ms();
         session_ref.was_refreshed = self.is_touch_due(row, raft.now_ms());

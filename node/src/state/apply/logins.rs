@@ -70,7 +70,7 @@ impl State {
         let Some(session) = self.sockets.get(id).map(|row| row.session) else { return Vec::new() };
         let mut others = self.sessions.sockets_of(&session).filter(|it| *it != id).peekable();
         let row = others.peek().and_then(|_| self.sessions.get(&session));
-        let mut values = row.map(|row| rights_to_values(&row.value.object)).unwrap_or_default();
+        let mut values = row.map(|row| rights_to_values(&row.object())).unwrap_or_default();
         if let Some(history) = others.find_map(|other| self.history(other)) {
             values.retain(|value| history.rights.knows(*value));
         }
@@ -162,9 +162,8 @@ impl State {
             Some(candidates) => candidates.collect(),
             None => self.sessions.iter().map(|(id, _)| id).collect(),
         };
-        let is_users = |id: &&SessionBits| {
-            self.sessions.get(id).is_some_and(|row| filter.matches(&row.value.object))
-        };
+        let is_users =
+            |id: &&SessionBits| self.sessions.get(id).is_some_and(|row| row.matches(&filter));
         let room = [USER_ROOM, user].concat();
         let has_no_login = |id: &&SocketBits| {
             let row = self.sockets.get(id);

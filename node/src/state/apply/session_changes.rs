@@ -22,16 +22,15 @@ impl State {
         effects: &mut Effects,
     ) -> Outcome {
         let id = session.to_bits();
-        let before = self.sessions.get(&id).map(|row| row.value.clone());
-        let outcome =
-            self.sessions.put(id, expected, text, context.owner.node ^ salt, context.stamp_ms);
-        if matches!(outcome, Outcome::Written { .. }) {
-            self.note_session(&id, context.position, before.as_ref());
+        let before = self.sessions.get(&id).cloned();
+        match self.sessions.put(id, expected, text, context.owner.node ^ salt, context.stamp_ms) {
+            Ok((revision, value)) => {
+                self.note_session(&id, context.position, before.as_ref(), Some(&value));
+                self.push_session_changes(&id, &value, effects);
+                Outcome::Written { revision }
+            }
+            Err(refusal) => refusal,
         }
-        if let (Outcome::Written { .. }, Some(row)) = (&outcome, self.sessions.get(&id)) {
-            self.push_session_changes(&id, &row.value, effects);
-        }
-        outcome
     }
 
     pub(super) fn session_merge(
@@ -49,7 +48,7 @@ impl State {
         for id in sessions {
             self.drop_ended_of_session(&id);
             let (revision, before) = match self.sessions.get(&id) {
-                Some(row) => (row.revision, row.value.clone()),
+                Some(row) => (row.revision, row.value()),
                 None => (0, SessionValue::empty()),
             };
             let mut object = before.object.clone();
@@ -97,7 +96,7 @@ impl State {
     ) -> Outcome {
         let id = session.to_bits();
         let Some(row) = self.sessions.destroy(&id) else { return Outcome::UnknownSession };
-        self.note_session(&id, context.position, Some(&row.value));
+        self.note_session(&id, context.position, Some(&row), None);
         self.push_session_changes(&id, &SessionValue::empty(), effects);
         Outcome::Applied
     }

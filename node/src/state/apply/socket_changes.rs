@@ -43,7 +43,7 @@ impl State {
                 context.stamp_ms,
             );
         }
-        let value = self.sessions.get(&session_bits).map(|row| row.value.clone());
+        let value = self.sessions.get(&session_bits).map(|row| row.value());
         let rooms = without_own_room(&id, rooms);
         let owner = context.owner;
         effects.push(Effect::SocketUp { namespace, owner, socket, rooms, session, value });

@@ -141,7 +141,7 @@ impl State {
         let id = claim.socket.to_bits();
         let row = self.sockets.get(&id).expect("`socket_claim` found the socket");
         let window = &self.windows[&row.scope.namespace];
-        let session = self.sessions.get(&row.session).map(|session| session.value.clone());
+        let session = self.sessions.get(&row.session).map(|session| session.value());
         Effect::SocketRecovered {
             namespace: row.scope.namespace.clone(),
             owner: context.owner,

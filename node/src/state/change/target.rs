@@ -105,9 +105,15 @@ pub enum FilterError {
 
 impl SessionFilter {
     pub fn matches(&self, session: &Map<String, Value>) -> bool {
-        self.0.iter().all(|(key, wanted)| {
-            session.get(key).is_some_and(|actual| strictly_equal(wanted, actual))
-        })
+        self.matches_by(|key| session.get(key))
+    }
+
+    /// `get` reads one key of the session.
+    pub(crate) fn matches_by<V: std::ops::Deref<Target = Value>>(
+        &self,
+        get: impl Fn(&str) -> Option<V>,
+    ) -> bool {
+        self.0.iter().all(|(key, wanted)| get(key).is_some_and(|it| strictly_equal(wanted, &it)))
     }
 
     pub fn pairs(&self) -> &[(String, Value)] {

@@ -50,13 +50,14 @@ impl State {
         };
         let is_in_index = |value: &Value| {
             let filter = SessionFilter::try_from(json!({key: value})).ok()?;
-            Some(self.sessions.indexed(&filter)?.take(SAMPLE).any(counts))
+            let matches = |id| self.sessions.get(id).is_some_and(|row| row.matches(&filter));
+            Some(self.sessions.indexed(&filter)?.take(SAMPLE).any(|id| matches(id) && counts(id)))
         };
         if let Some(is_found) = is_in_index(wanted) {
             return !is_found && is_in_index(twin) == Some(true);
         }
         let sessions = self.sessions.iter().take(SAMPLE).filter(|(id, _)| counts(id));
-        let values = sessions.filter_map(|(_, row)| row.value.object.get(key));
+        let values = sessions.filter_map(|(_, row)| row.get(key));
         let mut values = values.filter(|value| value.is_string() || value.is_number()).peekable();
         values.peek().is_some() && values.all(|value| value.is_string() == twin.is_string())
     }

@@ -13,8 +13,8 @@ use super::change::target::Target;
 use super::change::{Change, Incarnation, Namespace, NodeId, Owner};
 use super::nodes::Node;
 use super::presence::Presence;
-use super::sessions::Session;
 use super::sessions::key_index::SessionKeys;
+use super::sessions::row::{Session, SessionRow};
 use super::sockets::SocketRow;
 use super::sockets::rooms::RoomRow;
 use super::workers::KeyPlace;
@@ -112,6 +112,11 @@ impl State {
 
     /// None if the session has no row. Such a session is an empty object of revision 0.
     pub fn session(&self, id: SessionId) -> Option<&Session> {
+        self.session_row(id).map(SessionRow::whole)
+    }
+
+    /// Like [`session`](Self::session), but leaves no parsed copy in the state.
+    pub(crate) fn session_row(&self, id: SessionId) -> Option<&SessionRow> {
         self.sessions.get(&id.to_bits())
     }
 
@@ -122,9 +127,13 @@ impl State {
 
     /// The session if a client can come back to it: it outlives its sockets and has not expired.
     pub fn kept_session(&self, id: SessionId, now_ms: u64) -> Option<&Session> {
+        self.kept_session_row(id, now_ms).map(SessionRow::whole)
+    }
+
+    pub(crate) fn kept_session_row(&self, id: SessionId, now_ms: u64) -> Option<&SessionRow> {
         let bits = id.to_bits();
-        let is_live = |row: &&Session| row.expires_ms > now_ms || self.sessions.in_use(&bits);
-        self.session(id).filter(|row| row.keep_ms > 0).filter(is_live)
+        let is_live = |row: &&SessionRow| row.expires_ms > now_ms || self.sessions.in_use(&bits);
+        self.session_row(id).filter(|row| row.keep_ms > 0).filter(is_live)
     }
 
     /// The session keys for which this node has an index.
@@ -142,6 +151,10 @@ impl State {
 
     /// All sessions that have a row.
     pub fn sessions(&self) -> impl Iterator<Item = (SessionId, &Session)> {
+        self.session_rows().map(|(id, row)| (id, row.whole()))
+    }
+
+    pub(crate) fn session_rows(&self) -> impl Iterator<Item = (SessionId, &SessionRow)> {
         self.sessions.iter().map(|(id, session)| (SessionId::from_bits(*id), session))
     }
 

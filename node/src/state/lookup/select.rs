@@ -215,7 +215,7 @@ impl State {
         self.owner_of(id, row).is_some()
             && !except.iter().any(is_in)
             && target.filter.as_ref().is_none_or(|filter| match self.sessions.get(&row.session) {
-                Some(session) => filter.matches(&session.value.object),
+                Some(session) => session.matches(filter),
                 None => filter.matches(&EMPTY),
             })
     }

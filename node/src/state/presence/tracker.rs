@@ -24,7 +24,8 @@ use crate::state::change::login::{MAX_USER_BYTES, USER_KEY};
 use crate::state::change::presence::{
     Audience, MemberKey, NO_AUDIENCE, PresenceRooms, PresenceStep, RoomKey,
 };
-use crate::state::sessions::{Session, SessionTable};
+use crate::state::sessions::SessionTable;
+use crate::state::sessions::row::SessionRow;
 use crate::state::sockets::SocketRow;
 
 /// A longer `info` becomes `null`.
@@ -90,7 +91,7 @@ pub(crate) struct TrackerTime {
 #[derive(Default)]
 struct Rows {
     sockets: OrdMap<SocketBits, SocketRow>,
-    sessions: OrdMap<SessionBits, Session>,
+    sessions: OrdMap<SessionBits, SessionRow>,
 }
 
 /// What one socket with a user adds to presence while it is connected.
@@ -414,7 +415,7 @@ impl Rows {
         if rooms.is_empty() {
             return None;
         }
-        let session = &self.sessions.get(&row.session)?.value.object;
+        let session = &self.sessions.get(&row.session)?.object();
         let (user, info) = (user_of(session)?, info_of(session, &rules.keys));
         let namespace = &*row.scope.namespace;
         // As for rooms: see `PresenceRooms::has`.

@@ -42,6 +42,7 @@ use super::change::session_value::SessionValue;
 use super::change::{
     Change, ChangeContext, ClaimKey, NO_CLAIM, Namespace, Owner, Packet, Rooms, SocketUp,
 };
+use super::sessions::row::SessionRow;
 use super::sockets::SocketRow;
 use disconnects::KeptDisconnect;
 use packets::RecoveryWindow;
@@ -131,8 +132,8 @@ impl State {
         for room in self.sockets.get(&id).into_iter().flat_map(|row| row.rooms.iter()) {
             history.join(room.clone(), context.position);
         }
-        let session = self.sessions.get(&up.session.to_bits()).map(|row| &*row.value);
-        for room in self.window_keys.rooms_of(session) {
+        let session = self.sessions.get(&up.session.to_bits()).map(SessionRow::value);
+        for room in self.window_keys.rooms_of(session.as_deref()) {
             history.join_value_room(room, context.position);
         }
         let namespace = self.sockets.get(&id).map(|row| row.scope.namespace.clone());
@@ -171,7 +172,7 @@ impl State {
             window.values.keys = keys.clone();
             for id in window.sockets().map(|(id, _)| *id).collect::<Vec<_>>() {
                 let session = self.sockets.get(&id).and_then(|row| self.sessions.get(&row.session));
-                let rooms = keys.rooms_of(session.map(|row| &*row.value));
+                let rooms = keys.rooms_of(session.map(SessionRow::value).as_deref());
                 window.set_value_rooms(&id, &rooms, position);
             }
         }
@@ -293,12 +294,13 @@ impl State {
         &mut self,
         session: &SessionBits,
         position: LogPosition,
-        before: Option<&Arc<SessionValue>>,
+        before: Option<&SessionRow>,
+        value: Option<&SessionValue>,
     ) {
         if self.windows.is_empty() {
             return;
         }
-        let value = self.sessions.get(session).map(|row| &*row.value);
+        let before = before.map(SessionRow::value);
         let mut rooms = None;
         for id in self.sessions.sockets_of(session) {
             let Some(row) = self.sockets.get(id) else { continue };
@@ -307,13 +309,13 @@ impl State {
             window.set_value_rooms(id, rooms, position);
             let oldest = window.oldest();
             if let Some(history) = window.history_mut(id) {
-                history.change_session(position, before.cloned(), oldest);
+                history.change_session(position, before.clone(), oldest);
             }
         }
         let sockets = self.sessions.sockets_of(session).copied();
         let sockets: Vec<_> = sockets.filter(|id| self.has_rights_from_calls(id)).collect();
         if let Some(before) = before.filter(|_| !sockets.is_empty()) {
-            let lost = lost_values(before, value);
+            let lost = lost_values(&before, value);
             for id in sockets {
                 self.note_rights(&id, RightsEvent::Loss(&lost));
             }
@@ -354,7 +356,7 @@ impl State {
             position: context.position,
             stamp_ms: window.now(context.stamp_ms),
             history: Arc::new(history),
-            session: self.sessions.get(&row.session).map(|session| session.value.clone()),
+            session: self.sessions.get(&row.session).map(|session| session.value()),
             is_unsent: true,
         };
         window.disconnects.insert(*id, disconnect);

@@ -2,12 +2,14 @@
 //!
 //! Each node has its own index. It makes filters faster, but does not change their result.
 
-use std::sync::Arc;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, LazyLock};
 
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdSet;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 
+use super::row::SessionRow;
 use crate::state::change::id::SessionBits;
 use crate::state::change::target::SessionFilter;
 use crate::state::change::ticket::TargetHash;
@@ -122,16 +124,36 @@ impl SessionKeys {
     }
 }
 
-/// Maps each index entry to its sessions.
+/// Keyed, so that no client can choose values with the hash of another one.
+static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+
+/// Finds sessions by the hash of an index entry. Callers check them against their filter.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::state) struct SessionIndex {
     keys: SessionKeys,
-    sessions: OrdMap<IndexEntry, OrdSet<SessionBits>>,
+    /// One set for all values takes a tenth of the memory of a set for each.
+    sessions: OrdSet<(u64, SessionBits)>,
+}
+
+/// The hash of a row's entry for each key, if it has one.
+fn hashes(keys: &SessionKeys, row: Option<&SessionRow>) -> impl Iterator<Item = Option<u64>> {
+    keys.names().zip(0..=u16::MAX).map(move |(name, key)| {
+        let value = Scalar::of(&*row?.get(name)?)?;
+        Some(HASHER.hash_one(IndexEntry { key, value }))
+    })
 }
 
 impl SessionIndex {
-    pub(in crate::state) fn new(keys: SessionKeys) -> Self {
-        Self { keys, sessions: OrdMap::new() }
+    pub(in crate::state) fn new<'a>(
+        keys: SessionKeys,
+        rows: impl Iterator<Item = (&'a SessionBits, &'a SessionRow)>,
+    ) -> Self {
+        let mut entries = Vec::new();
+        for (id, row) in rows {
+            entries.extend(hashes(&keys, Some(row)).flatten().map(|hash| (hash, *id)));
+        }
+        entries.sort_unstable();
+        Self { keys, sessions: entries.into_iter().collect() }
     }
 
     pub(in crate::state) fn keys(&self) -> &SessionKeys {
@@ -142,22 +164,15 @@ impl SessionIndex {
     pub(in crate::state) fn change(
         &mut self,
         id: SessionBits,
-        before: Option<&Map<String, Value>>,
-        after: Option<&Map<String, Value>>,
+        before: Option<&SessionRow>,
+        after: Option<&SessionRow>,
     ) {
-        if self.keys.is_empty() {
-            return;
-        }
-        for entry in before.into_iter().flat_map(|session| self.keys.entries(session)) {
-            if let Some(sessions) = self.sessions.get_mut(&entry) {
-                sessions.remove(&id);
-                if sessions.is_empty() {
-                    self.sessions.remove(&entry);
-                }
+        let pairs = hashes(&self.keys, before).zip(hashes(&self.keys, after));
+        for (before, after) in pairs.filter(|(before, after)| before != after) {
+            if let Some(hash) = before {
+                self.sessions.remove(&(hash, id));
             }
-        }
-        for entry in after.into_iter().flat_map(|session| self.keys.entries(session)) {
-            self.sessions.entry(entry).or_default().insert(id);
+            self.sessions.extend(after.map(|hash| (hash, id)));
         }
     }
 
@@ -167,8 +182,8 @@ impl SessionIndex {
         &self,
         filter: &SessionFilter,
     ) -> Option<impl Iterator<Item = &SessionBits>> {
-        let entry = self.keys.entry_of(filter)?;
-        Some(self.sessions.get(&entry).into_iter().flatten())
+        let hash = HASHER.hash_one(self.keys.entry_of(filter)?);
+        Some(self.sessions.range((hash, [0; 15])..=(hash, [u8::MAX; 15])).map(|(_, id)| id))
     }
 }
 
@@ -179,12 +194,11 @@ mod tests {
     use super::*;
 
     fn index() -> SessionIndex {
-        SessionIndex::new(SessionKeys::new(["name", "level"]))
+        SessionIndex::new(SessionKeys::new(["name", "level"]), std::iter::empty())
     }
 
-    fn object(value: Value) -> Map<String, Value> {
-        let Value::Object(object) = value else { panic!("a session is an object") };
-        object
+    fn object(value: Value) -> SessionRow {
+        SessionRow::of_text(&value.to_string(), 1).unwrap()
     }
 
     fn found(index: &SessionIndex, filter: Value) -> Option<Vec<u8>> {

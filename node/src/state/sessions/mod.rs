@@ -1,7 +1,7 @@
 //! The table of sessions: their values, their lifetimes, and the sockets that use them.
 //!
 //! There are two kinds of sessions. The session of a connection ends with its last socket. A
-//! session with [`keep_ms`](Session::keep_ms) outlives its sockets, so that clients can come back
+//! session with [`keep_ms`](SessionRow::keep_ms) outlives its sockets, so that clients can come back
 //! to it. Such a session gets its row with its first socket, or earlier with a
 //! [`SessionTouch`](super::Change::SessionTouch).
 //!
@@ -11,6 +11,7 @@
 //! the lost revision.
 
 pub(super) mod key_index;
+pub(super) mod row;
 
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ use super::change::outcome::Outcome;
 use super::change::session_value::SessionValue;
 use super::change::target::SessionFilter;
 use key_index::{SessionIndex, SessionKeys};
+use row::SessionRow;
 
 /// How long the session of a connection is kept after its node died: one day, in milliseconds.
 pub const SESSION_TTL_MS: u64 = 24 * 60 * 60 * 1000;
@@ -34,21 +36,7 @@ pub const SESSION_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 /// again must not leave a row for each attempt.
 pub const SOCKETLESS_SESSION_TTL_MS: u64 = 60 * 1000;
 
-/// A session that was written or created. Without a row, a session is an empty object of revision
-/// 0.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Session {
-    pub value: Arc<SessionValue>,
-    /// Identifies the writes that produced this value, and their order. See [`next_revision`].
-    pub revision: u64,
-    /// Milliseconds since the Unix epoch. A session does not expire while a socket uses it.
-    pub expires_ms: u64,
-    /// How long the session is kept after its last use, in milliseconds. 0: the session belongs to
-    /// one connection and ends with its last socket.
-    pub keep_ms: u64,
-}
-
-impl Session {
+impl SessionRow {
     /// Restarts the lifetime of the session. `by_socket` tells whether a socket uses the session,
     /// or used it until now.
     fn restart_lifetime(&mut self, stamp_ms: u64, by_socket: bool) {
@@ -57,9 +45,7 @@ impl Session {
             (0, false) => SOCKETLESS_SESSION_TTL_MS,
             (keep_ms, _) => keep_ms,
         };
-        // Timestamps of different proposers can be out of order, but the expiry time must not go
-        // back.
-        self.expires_ms = self.expires_ms.max(stamp_ms.saturating_add(kept_ms));
+        self.extend_until(stamp_ms.saturating_add(kept_ms));
     }
 }
 
@@ -83,7 +69,7 @@ pub fn next_revision(before: u64, mark: u64) -> u64 {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct SessionTable {
-    rows: OrdMap<SessionBits, Session>,
+    rows: OrdMap<SessionBits, SessionRow>,
     /// Each socket with its session, also if the session has no row.
     sockets: OrdSet<(SessionBits, SocketBits)>,
     idle: IdleRows,
@@ -100,29 +86,31 @@ struct IdleRows {
 }
 
 impl IdleRows {
-    fn insert(&mut self, id: SessionBits, row: &Session) {
+    fn insert(&mut self, id: SessionBits, row: &SessionRow) {
         self.list_of(row).insert((row.expires_ms, id));
     }
 
-    fn remove(&mut self, id: SessionBits, row: &Session) {
+    fn remove(&mut self, id: SessionBits, row: &SessionRow) {
         self.list_of(row).remove(&(row.expires_ms, id));
     }
 
-    fn list_of(&mut self, row: &Session) -> &mut OrdSet<(u64, SessionBits)> {
+    fn list_of(&mut self, row: &SessionRow) -> &mut OrdSet<(u64, SessionBits)> {
         if row.keep_ms == 0 { &mut self.of_connections } else { &mut self.kept }
     }
 }
 
 /// About how much memory a session takes: its row, its text, and the parsed object. There, each
 /// value costs much more than its text.
-fn estimated_bytes(value: &SessionValue) -> u64 {
-    let values = value.text.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
-    (512 + 2 * value.text.len() + 128 * values) as u64
+///
+/// Most rows keep no parsed object. But this number decides outcomes, so it must not change.
+fn estimated_bytes(text: &str) -> u64 {
+    let values = text.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
+    (512 + 2 * text.len() + 128 * values) as u64
 }
 
 impl SessionTable {
     /// Writes a value if the session's revision is `expected`. `mark` identifies the write, as in
-    /// [`next_revision`].
+    /// [`next_revision`]. Returns the new revision and value.
     pub(super) fn put(
         &mut self,
         id: SessionBits,
@@ -130,21 +118,21 @@ impl SessionTable {
         text: &str,
         mark: u64,
         stamp_ms: u64,
-    ) -> Outcome {
-        let revision = self.rows.get(&id).map_or(0, |row| row.revision);
+    ) -> Result<(u64, Arc<SessionValue>), Outcome> {
+        let numbers = self.rows.get(&id).map(|row| (row.revision, row.expires_ms, row.keep_ms));
+        let (revision, expires_ms, keep_ms) = numbers.unwrap_or_default();
         if revision != expected {
-            return Outcome::Conflict { revision, value: self.text(&id) };
+            return Err(Outcome::Conflict { revision, value: self.text(&id) });
         }
-        let Some(value) = SessionValue::parse(text) else {
-            return Outcome::UnreadableSession { revision, value: self.text(&id) };
+        let Some(value) = SessionValue::parse(text).map(Arc::new) else {
+            return Err(Outcome::UnreadableSession { revision, value: self.text(&id) });
         };
         let revision = next_revision(revision, mark);
-        let (expires_ms, keep_ms) =
-            self.rows.get(&id).map_or((0, 0), |row| (row.expires_ms, row.keep_ms));
-        let mut row = Session { value: Arc::new(value), revision, expires_ms, keep_ms };
+        let mut row = SessionRow::new(&value, revision);
+        (row.expires_ms, row.keep_ms) = (expires_ms, keep_ms);
         row.restart_lifetime(stamp_ms, self.in_use(&id));
         self.insert(id, row);
-        Outcome::Written { revision }
+        Ok((revision, value))
     }
 
     /// Restarts the session's lifetime. If `keep_ms` is not 0, it becomes the session's new
@@ -156,15 +144,12 @@ impl SessionTable {
         writer: NodeId,
         stamp_ms: u64,
     ) -> Outcome {
-        let made = (keep_ms > 0).then(|| Session {
-            value: SessionValue::empty(),
-            revision: next_revision(0, writer),
-            expires_ms: 0,
-            keep_ms,
-        });
+        let made = || {
+            (keep_ms > 0).then(|| SessionRow::new(&SessionValue::empty(), next_revision(0, writer)))
+        };
         // An expired session has ended, even if the leader has not removed it yet.
-        let is_live = |row: &&Session| row.expires_ms > stamp_ms || self.in_use(id);
-        let Some(mut row) = self.rows.get(id).filter(is_live).cloned().or(made) else {
+        let is_live = |row: &&SessionRow| row.expires_ms > stamp_ms || self.in_use(id);
+        let Some(mut row) = self.rows.get(id).filter(is_live).cloned().or_else(made) else {
             return Outcome::UnknownSession;
         };
         if keep_ms > 0 {
@@ -176,33 +161,31 @@ impl SessionTable {
     }
 
     /// Removes a session, even if sockets use it. Returns the removed row.
-    pub(super) fn destroy(&mut self, id: &SessionBits) -> Option<Session> {
+    pub(super) fn destroy(&mut self, id: &SessionBits) -> Option<SessionRow> {
         let row = self.rows.remove(id)?;
-        self.bytes -= estimated_bytes(&row.value);
+        self.bytes -= estimated_bytes(row.text());
         self.idle.remove(*id, &row);
-        self.index.change(*id, Some(&row.value.object), None);
+        self.index.change(*id, Some(&row), None);
         Some(row)
     }
 
     /// The only function that adds or replaces rows. It updates `idle`, `index` and `bytes`.
-    fn insert(&mut self, id: SessionBits, row: Session) {
+    fn insert(&mut self, id: SessionBits, row: SessionRow) {
         let is_idle = !self.in_use(&id);
         if is_idle {
             self.rows.get(&id).into_iter().for_each(|before| self.idle.remove(id, before));
             self.idle.insert(id, &row);
         }
-        let value = row.value.clone();
-        let before = self.rows.insert(id, row);
-        if !before.as_ref().is_some_and(|row| Arc::ptr_eq(&row.value, &value)) {
-            self.bytes += estimated_bytes(&value);
-            self.bytes -= before.as_ref().map_or(0, |row| estimated_bytes(&row.value));
+        let before = self.rows.insert(id, row.clone());
+        if before.as_ref().is_none_or(|before| before.text() != row.text()) {
+            self.bytes += estimated_bytes(row.text());
+            self.bytes -= before.as_ref().map_or(0, |row| estimated_bytes(row.text()));
+            self.index.change(id, before.as_ref(), Some(&row));
         }
-        let before = before.as_ref().map(|row| &row.value.object);
-        self.index.change(id, before, Some(&value.object));
     }
 
     fn text(&self, id: &SessionBits) -> ByteString {
-        self.rows.get(id).map_or(ByteString::from_static("{}"), |row| row.value.text.clone())
+        self.rows.get(id).map_or(ByteString::from_static("{}"), SessionRow::shared_text)
     }
 
     pub(super) fn expire(&mut self, id: &SessionBits, revision: u64, stamp_ms: u64) {
@@ -213,7 +196,7 @@ impl SessionTable {
     }
 
     /// The expired sessions that no socket uses, the oldest first.
-    pub(super) fn expired(&self, now_ms: u64) -> impl Iterator<Item = (&SessionBits, &Session)> {
+    pub(super) fn expired(&self, now_ms: u64) -> impl Iterator<Item = (&SessionBits, &SessionRow)> {
         let last = (now_ms, [u8::MAX; 15]);
         let mut one = self.idle.of_connections.range(..=last).peekable();
         let mut other = self.idle.kept.range(..=last).peekable();
@@ -230,7 +213,7 @@ impl SessionTable {
     pub(super) fn abandoned(&self, now_ms: u64) -> impl Iterator<Item = (&SessionBits, u64)> {
         let from = (now_ms.saturating_add(2 * SOCKETLESS_SESSION_TTL_MS), [0; 15]);
         let rows = self.idle.of_connections.range(from..);
-        rows.filter_map(|(_, id)| Some((id, estimated_bytes(&self.rows.get(id)?.value))))
+        rows.filter_map(|(_, id)| Some((id, estimated_bytes(self.rows.get(id)?.text()))))
     }
 
     /// An upper bound of their number, which is found without visiting them.
@@ -289,15 +272,15 @@ impl SessionTable {
         }
     }
 
-    pub(super) fn restore(&mut self, id: SessionBits, session: Session) {
+    pub(super) fn restore(&mut self, id: SessionBits, session: SessionRow) {
         self.insert(id, session);
     }
 
-    pub(super) fn restore_use(&mut self, id: SessionBits, socket: SocketBits) {
-        if let Some(row) = self.rows.get(&id) {
-            self.idle.remove(id, row);
-        }
-        self.sockets.insert((id, socket));
+    /// A table without rows, in which these sockets use these sessions.
+    pub(super) fn with_uses(mut uses: Vec<(SessionBits, SocketBits)>) -> Self {
+        // Sorted, so that each insertion is close to the previous one in memory.
+        uses.sort_unstable();
+        Self { sockets: uses.into_iter().collect(), ..Self::default() }
     }
 
     pub(super) fn keys(&self) -> &SessionKeys {
@@ -305,10 +288,7 @@ impl SessionTable {
     }
 
     pub(super) fn index_by(&mut self, keys: SessionKeys) {
-        self.index = SessionIndex::new(keys);
-        for (id, row) in &self.rows {
-            self.index.change(*id, None, Some(&row.value.object));
-        }
+        self.index = SessionIndex::new(keys, self.rows.iter());
     }
 
     /// The sessions that a filter may match. None if the index cannot answer.
@@ -319,7 +299,7 @@ impl SessionTable {
         self.index.candidates(filter)
     }
 
-    pub(super) fn get(&self, id: &SessionBits) -> Option<&Session> {
+    pub(super) fn get(&self, id: &SessionBits) -> Option<&SessionRow> {
         self.rows.get(id)
     }
 
@@ -331,11 +311,11 @@ impl SessionTable {
         self.sockets.range((*id, [0; 15])..=(*id, [u8::MAX; 15])).map(|(_session, socket)| socket)
     }
 
-    pub(super) fn rows(&self) -> &OrdMap<SessionBits, Session> {
+    pub(super) fn rows(&self) -> &OrdMap<SessionBits, SessionRow> {
         &self.rows
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&SessionBits, &Session)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&SessionBits, &SessionRow)> {
         self.rows.iter()
     }
 

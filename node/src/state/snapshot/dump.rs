@@ -91,14 +91,14 @@ impl State {
     }
 
     fn dump_sessions(&self) -> Vec<Value> {
-        self.sessions()
+        self.session_rows()
             .map(|(id, session)| {
                 json!({
                     "id": id.as_str(),
                     "revision": session.revision,
                     "expires_ms": session.expires_ms,
                     "keep_ms": session.keep_ms,
-                    "value": session.value.object,
+                    "value": session.object(),
                 })
             })
             .collect()

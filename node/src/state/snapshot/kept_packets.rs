@@ -5,8 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use bytestring::ByteString;
 use flotilla_proto::state as proto;
+use prost::Message;
 use serde_json::{Map, Value};
 
+use super::fields::{HISTORIES, PACKETS, VALUE_CHANNELS, decode_without, for_each_row};
 use super::{DecodeError, bits};
 use crate::socketio::Payload;
 use crate::state::State;
@@ -38,33 +40,32 @@ impl State {
         self.window_keys = WindowKeys(keys.collect());
     }
 
-    pub(in crate::state) fn restore_window(
-        &mut self,
-        window: proto::Window,
-    ) -> Result<(), DecodeError> {
+    pub(in crate::state) fn restore_window(&mut self, bytes: &Bytes) -> Result<(), DecodeError> {
+        let window: proto::Window = decode_without(bytes, &[PACKETS, HISTORIES, VALUE_CHANNELS])?;
         let terms = RecoveryTerms { max_age_ms: window.max_age_ms, max_bytes: window.max_bytes };
         let keys = self.window_keys.clone();
         let mut restored = RecoveryWindow::restored(terms, keys, window.latest_ms, window.first);
-        for packet in window.packets {
-            restored.restore_packet(decode_packet(packet)?);
-        }
-        for socket in window.sockets {
+        for_each_row(bytes, PACKETS, |row| {
+            decode_packet(Message::decode(row)?).map(|packet| restored.restore_packet(packet))
+        })?;
+        for_each_row(bytes, HISTORIES, |row| {
+            let socket = proto::KeptSocket::decode(row)?;
             let id = bits(&socket.id)?;
             if self.sockets.get(&id).is_none() {
                 return Err(DecodeError::Invalid("packets are kept for an unknown socket"));
             }
-            restored.enter(id, decode_socket(socket)?);
-        }
+            decode_socket(socket).map(|history| restored.enter(id, history))
+        })?;
         for channel in window.channels {
             let (since, evicted) =
                 (decode_position(channel.since), decode_evicted(channel.evicted)?);
             restored.restore_channel(&channel.room, since, evicted);
         }
-        for channel in window.value_channels {
-            let (since, evicted) =
-                (decode_position(channel.since), decode_evicted(channel.evicted)?);
-            restored.values.restore_channel(channel.room, since, evicted);
-        }
+        for_each_row(bytes, VALUE_CHANNELS, |row| {
+            let proto::ValueChannel { room, since, evicted } = Message::decode(row)?;
+            let since = decode_position(since);
+            decode_evicted(evicted).map(|it| restored.values.restore_channel(room, since, it))
+        })?;
         for disconnect in window.disconnects {
             let (id, disconnect) = decode_disconnect(disconnect)?;
             restored.disconnects.insert(id, disconnect);
@@ -76,8 +77,9 @@ impl State {
     }
 }
 
-/// A window without its packets: the fields before them, and those after them.
-pub(super) fn encode_window(namespace: &str, window: &RecoveryWindow) -> [proto::Window; 2] {
+/// A window without its long lists: the fields before the packets, before the value channels, and
+/// the rest.
+pub(super) fn encode_window(namespace: &str, window: &RecoveryWindow) -> [proto::Window; 3] {
     let [all, filtered] = window.general_evictions();
     let head = proto::Window {
         namespace: namespace.to_owned(),
@@ -87,16 +89,17 @@ pub(super) fn encode_window(namespace: &str, window: &RecoveryWindow) -> [proto:
         first: window.first(),
         ..proto::Window::default()
     };
-    let tail = proto::Window {
-        sockets: window.sockets().map(|(id, history)| encode_socket(id, history)).collect(),
+    let middle = proto::Window {
         all: Some(encode_evicted(&all)),
         filtered: Some(encode_evicted(&filtered)),
         channels: window.channels().map(|(room, channel)| encode_channel(room, channel)).collect(),
-        value_channels: window.values.channels().map(encode_value_channel).collect(),
+        ..proto::Window::default()
+    };
+    let tail = proto::Window {
         disconnects: window.disconnects.iter().map(encode_disconnect).collect(),
         ..proto::Window::default()
     };
-    [head, tail]
+    [head, middle, tail]
 }
 
 fn encode_position(position: LogPosition) -> proto::Place {
@@ -141,7 +144,7 @@ fn decode_packet(packet: proto::KeptPacket) -> Result<KeptPacket, DecodeError> {
     Ok(KeptPacket::new(decode_position(packet.place), packet.stamp_ms, &target, &payload))
 }
 
-fn encode_socket(id: &SocketBits, history: &SocketHistory) -> proto::KeptSocket {
+pub(super) fn encode_socket(id: &SocketBits, history: &SocketHistory) -> proto::KeptSocket {
     proto::KeptSocket {
         id: Bytes::copy_from_slice(id),
         claim: history.claim,
@@ -254,7 +257,9 @@ fn decode_value_interval(interval: proto::ValueStay) -> RoomInterval<ValueRoom> 
     }
 }
 
-fn encode_value_channel((room, channel): (&ValueRoom, &PacketChannel)) -> proto::ValueChannel {
+pub(super) fn encode_value_channel(
+    (room, channel): (&ValueRoom, &PacketChannel),
+) -> proto::ValueChannel {
     proto::ValueChannel {
         room: *room,
         since: Some(encode_position(channel.since)),

@@ -3,6 +3,7 @@
 //! Equal states have equal bytes. The digest, which compares the states of nodes, relies on this.
 
 pub(super) mod dump;
+mod fields;
 pub(super) mod kept_departures;
 pub(super) mod kept_packets;
 mod level_three;
@@ -13,19 +14,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use bytestring::ByteString;
 use flotilla_proto::state as proto;
 use prost::Message;
 
 use super::State;
 use super::change::feature_level::FeatureLevel;
-use super::change::id::{SessionBits, SocketBits};
-use super::change::session_value::SessionValue;
 use super::change::{Change, NodeUp, Owner};
 use super::nodes::{EndedIncarnation, Node, NodeStatus};
 use super::revocations::Revocation;
-use super::sessions::Session;
+use super::sessions::SessionTable;
+use super::sessions::row::SessionRow;
 use super::sockets::SocketScope;
+use super::sockets::loader::SocketLoader;
+use fields::{SESSIONS, SOCKETS, WINDOWS, decode_without, for_each_row};
 
 /// The format that a node writes at each feature level, so that every member can read it. A new
 /// level does not compile without its entry. The number grows when older versions would misread a
@@ -67,9 +68,10 @@ impl State {
             format: self.format(),
             index: self.index,
             nodes: self.nodes.iter().map(|(id, node)| encode_node(id, node)).collect(),
-            sockets: self.encode_sockets(&scopes),
             homes: scopes.keys().map(|scope| encode_scope(scope)).collect(),
-            sessions: self.encode_sessions(),
+            ..proto::Snapshot::default()
+        };
+        let counts = proto::Snapshot {
             applied: self.applied.0[..self.counted_kinds()].to_vec(),
             ..proto::Snapshot::default()
         };
@@ -85,7 +87,7 @@ impl State {
             presence: presence::encode_presence(&self.presence),
             ..self.encode_level_three()
         };
-        self.encode_with_long_lists([head, middle, tail])
+        self.encode_with_long_lists([head, counts, middle, tail], &scopes)
     }
 
     fn format(&self) -> u32 {
@@ -109,7 +111,8 @@ impl State {
     }
 
     pub fn decode(bytes: impl Into<Bytes>) -> Result<Self, DecodeError> {
-        let snapshot = proto::Snapshot::decode(bytes.into())?;
+        let bytes = bytes.into();
+        let snapshot: proto::Snapshot = decode_without(&bytes, &[SOCKETS, SESSIONS, WINDOWS])?;
         if !(OLDEST_FORMAT..=FORMAT).contains(&snapshot.format) {
             return Err(DecodeError::UnknownFormat { found: snapshot.format });
         }
@@ -130,26 +133,12 @@ impl State {
         for proto::Revocation { user, before_ms, expires_ms } in snapshot.revocations {
             state.revocations.insert(user, Revocation { before_ms, expires_ms });
         }
-        for session in snapshot.sessions {
-            state.restore_session(session)?;
-        }
-        let mut uses = Vec::with_capacity(snapshot.sockets.len());
-        for socket in snapshot.sockets {
-            let scope = usize::try_from(socket.home).ok().and_then(|at| snapshot.homes.get(at));
-            let scope = scope.ok_or(DecodeError::Invalid("a socket has no namespace and owner"))?;
-            uses.push(state.restore_socket(socket, scope)?);
-        }
-        // Sorted by session, so that each insertion is close to the previous one in memory.
-        uses.sort_unstable();
-        for (session, socket) in uses {
-            state.sessions.restore_use(session, socket);
-        }
+        state.restore_sockets(&bytes, &snapshot.homes)?;
+        for_each_row(&bytes, SESSIONS, |row| state.restore_session(Message::decode(row)?))?;
         let stored = snapshot.presence.unwrap_or_default();
         state.presence = presence::decode_presence(stored).map_err(DecodeError::Invalid)?;
         state.restore_window_keys(snapshot.window_keys);
-        for window in snapshot.windows {
-            state.restore_window(window)?;
-        }
+        for_each_row(&bytes, WINDOWS, |window| state.restore_window(&window))?;
         state.restore_departures(snapshot.departures.unwrap_or_default())?;
         Ok(state)
     }
@@ -174,18 +163,18 @@ impl State {
             .collect()
     }
 
-    fn encode_sockets(&self, scopes: &BTreeMap<Arc<SocketScope>, u32>) -> Vec<proto::Socket> {
-        self.sockets
-            .iter()
-            .map(|(id, row)| proto::Socket {
-                id: Bytes::copy_from_slice(id),
-                pid: Bytes::copy_from_slice(&row.pid),
-                session: Bytes::copy_from_slice(&row.session),
-                home: scopes[&row.scope],
-                user: self.sockets.user(id),
-                rooms: row.rooms.iter().map(|room| room.to_string()).collect(),
-            })
-            .collect()
+    fn encode_sockets(
+        &self,
+        scopes: &BTreeMap<Arc<SocketScope>, u32>,
+    ) -> impl Iterator<Item = proto::Socket> {
+        self.sockets.iter().map(|(id, row)| proto::Socket {
+            id: Bytes::copy_from_slice(id),
+            pid: Bytes::copy_from_slice(&row.pid),
+            session: Bytes::copy_from_slice(&row.session),
+            home: scopes[&row.scope],
+            user: self.sockets.user(id),
+            rooms: row.rooms.iter().map(|room| room.to_string()).collect(),
+        })
     }
 
     fn encode_revocations(&self) -> Vec<proto::Revocation> {
@@ -197,48 +186,44 @@ impl State {
         self.revocations.iter().map(encode).collect()
     }
 
-    fn encode_sessions(&self) -> Vec<proto::Session> {
-        self.sessions
-            .iter()
-            .map(|(id, session)| proto::Session {
-                id: Bytes::copy_from_slice(id),
-                value: session.value.text.to_string(),
-                revision: session.revision,
-                expires_ms: session.expires_ms,
-                keep_ms: session.keep_ms,
-            })
-            .collect()
-    }
-
-    /// Restores a socket. Returns its session and its id.
-    fn restore_socket(
-        &mut self,
-        socket: proto::Socket,
-        scope: &proto::Home,
-    ) -> Result<(SessionBits, SocketBits), DecodeError> {
-        let (id, session) = (bits(&socket.id)?, bits(&socket.session)?);
-        let owner = Owner { node: scope.node, incarnation: scope.incarnation };
-        if !self.is_ended(owner) && !self.nodes.is_alive(owner) && owner != Owner::NOBODY {
-            return Err(DecodeError::Invalid("a socket's owner is not alive"));
-        }
-        if !self.sockets.insert(id, bits(&socket.pid)?, session, &scope.namespace, owner) {
-            return Err(DecodeError::Invalid("two sockets have the same id"));
-        }
-        let rooms: Vec<ByteString> = socket.rooms.into_iter().map(ByteString::from).collect();
-        self.sockets.join(&id, &rooms);
-        self.sockets.set_user(&id, socket.user);
-        Ok((session, id))
-    }
-
-    fn restore_session(&mut self, session: proto::Session) -> Result<(), DecodeError> {
-        let value = SessionValue::parse(&session.value)
-            .ok_or(DecodeError::Invalid("a session is not a JSON object"))?;
-        let row = Session {
-            value: Arc::new(value),
+    fn encode_sessions(&self) -> impl Iterator<Item = proto::Session> {
+        self.sessions.iter().map(|(id, session)| proto::Session {
+            id: Bytes::copy_from_slice(id),
+            value: session.text().to_owned(),
             revision: session.revision,
             expires_ms: session.expires_ms,
             keep_ms: session.keep_ms,
-        };
+        })
+    }
+
+    /// Must come before the sessions, which would otherwise all count as unused first.
+    fn restore_sockets(&mut self, bytes: &Bytes, homes: &[proto::Home]) -> Result<(), DecodeError> {
+        let (mut loader, mut uses) = (SocketLoader::default(), Vec::new());
+        for_each_row(bytes, SOCKETS, |row| {
+            let socket = proto::Socket::decode(row)?;
+            let scope = usize::try_from(socket.home).ok().and_then(|at| homes.get(at));
+            let scope = scope.ok_or(DecodeError::Invalid("a socket has no namespace and owner"))?;
+            let (id, session) = (bits(&socket.id)?, bits(&socket.session)?);
+            let owner = Owner { node: scope.node, incarnation: scope.incarnation };
+            if !self.is_ended(owner) && !self.nodes.is_alive(owner) && owner != Owner::NOBODY {
+                return Err(DecodeError::Invalid("a socket's owner is not alive"));
+            }
+            if !self.sockets.insert(id, bits(&socket.pid)?, session, &scope.namespace, owner) {
+                return Err(DecodeError::Invalid("two sockets have the same id"));
+            }
+            loader.add(&mut self.sockets, id, socket.user, &socket.rooms);
+            uses.push((session, id));
+            Ok(())
+        })?;
+        loader.finish(&mut self.sockets);
+        self.sessions = SessionTable::with_uses(uses);
+        Ok(())
+    }
+
+    fn restore_session(&mut self, session: proto::Session) -> Result<(), DecodeError> {
+        let mut row = SessionRow::of_text(&session.value, session.revision)
+            .ok_or(DecodeError::Invalid("a session is not a JSON object"))?;
+        (row.expires_ms, row.keep_ms) = (session.expires_ms, session.keep_ms);
         self.sessions.restore(bits(&session.id)?, row);
         Ok(())
     }

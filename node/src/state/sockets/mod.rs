@@ -1,6 +1,7 @@
 //! The table of sockets on all nodes, with their namespaces and rooms.
 
 mod joined_rooms;
+pub(super) mod loader;
 mod owner_index;
 pub(super) mod rooms;
 

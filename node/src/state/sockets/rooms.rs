@@ -34,6 +34,10 @@ pub(in crate::state) struct RoomRow {
 }
 
 impl RoomTable {
+    pub(super) fn of(rooms: Vec<(Arc<str>, Arc<RoomRow>)>) -> Self {
+        Self { rooms: rooms.into_iter().collect() }
+    }
+
     /// Adds a socket to a room. Returns the room's name, which all members share. The socket must
     /// not be in the room yet.
     pub(in crate::state) fn join(
@@ -105,6 +109,15 @@ impl RoomTable {
 }
 
 impl RoomRow {
+    /// Returns false if the socket is a member already.
+    pub(super) fn add_once(&mut self, socket: SocketBits, node: NodeId) -> bool {
+        let is_new = !self.members.contains(&socket);
+        if is_new {
+            self.add(socket, node);
+        }
+        is_new
+    }
+
     fn add(&mut self, socket: SocketBits, node: NodeId) {
         self.members.insert(socket);
         self.nodes.add(node);

@@ -59,7 +59,7 @@ impl PendingWrites {
             return (text.into(), pending.revision);
         }
         let row =
-            |state: &State| state.session(id).map(|row| (row.value.text.clone(), row.revision));
+            |state: &State| state.session_row(id).map(|row| (row.shared_text(), row.revision));
         cluster.raft().read_state(row).unwrap_or((ByteString::from_static("{}"), 0))
     }
 
@@ -208,9 +208,9 @@ impl PendingWrites {
 /// Returns the committed revision and object of a session, as far as this node has applied the
 /// log.
 fn committed(cluster: &Cluster, id: SessionId) -> (u64, Object) {
-    let row = |state: &State| state.session(id).map(|row| (row.revision, row.value.clone()));
+    let row = |state: &State| state.session_row(id).cloned();
     let row = cluster.raft().read_state(row);
-    row.map(|(revision, value)| (revision, Arc::new(value.object.clone()))).unwrap_or_default()
+    row.map(|row| (row.revision, Arc::new(row.object().into_owned()))).unwrap_or_default()
 }
 
 /// Proposes `write`, which changes the session to `value`.

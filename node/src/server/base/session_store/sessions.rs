@@ -182,7 +182,7 @@ impl Sessions {
 
     /// Whether the life of a session must be extended: if it was unused for more than a tenth of
     /// its `max_age`. Each extension is a log entry, so not every request causes one.
-    pub(in crate::server) fn is_touch_due(&self, row: &state::Session, now_ms: u64) -> bool {
+    pub(in crate::server) fn is_touch_due(&self, row: &state::SessionRow, now_ms: u64) -> bool {
         let unused_ms = now_ms.saturating_add(row.keep_ms).saturating_sub(row.expires_ms);
         unused_ms > row.keep_ms / 10
     }

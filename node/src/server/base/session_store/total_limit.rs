@@ -64,7 +64,7 @@ impl TotalLimit {
     ) -> Result<(), ErrorKind> {
         let (max_bytes, limit) = (self.0.load(Ordering::Relaxed), self.without_dead_nodes(bytes));
         let grows = |state: &State| {
-            session.and_then(|id| state.session(id)).is_none_or(|row| bytes > row.value.text.len())
+            session.and_then(|id| state.session_row(id)).is_none_or(|row| bytes > row.text().len())
         };
         let raft = cluster.raft();
         if raft.read_state(|state| state.sessions_bytes() < limit || !grows(state))
