@@ -29,13 +29,16 @@ SYSTEMS ?= aarch64-apple-darwin aarch64-unknown-linux-gnu
 SINCE ?= HEAD
 # `make unit-test`, `part-test`, `cluster-test` and `released-test` run only the tests whose names contain this.
 ONLY ?=
-# Options of `make bench`, `make bench-growth`, `make bench-storm`, `make bench-presence`, `make compare` and `make fuzz-test`.
+# Options of `make bench`, `make bench-growth`, `make bench-storm`, `make bench-presence`, `make bench-counts`, `make compare` and `make fuzz-test`.
 BENCH_ARGS ?=
 GROWTH_ARGS ?=
 STORM_ARGS ?=
 PRESENCE_ARGS ?=
+COUNTS_ARGS ?=
 COMPARE_ARGS ?=
 FUZZ_SECONDS ?=
+# The programs with which `make bench-counts` compares the node.
+BASELINES ?= target/released/2e9e23e7/optimised
 # Options of `make comeback-test`: see cluster-tests/README.md. `make soak` takes MINUTES too.
 SETUP ?=
 SEED ?=
@@ -379,7 +382,7 @@ workers-check: $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Format, lints and
 	cd workers && .venv/bin/ruff check --config ruff.toml . ../docs/examples $(addprefix ../cluster-tests/,compare js/comeback released runner)
 	cd workers && .venv/bin/ruff format --check --config ruff.toml . ../docs/examples $(addprefix ../cluster-tests/,compare js/comeback released runner)
 	cd workers && .venv/bin/mypy --strict python ../docs/examples/backend.py ../cluster-tests/{released,released/suites,runner}/*.py
-	cd workers && .venv/bin/mypy --strict $(addprefix ../cluster-tests/compare/,nodes.py growth.py charts.py)
+	cd workers && .venv/bin/mypy --strict $(addprefix ../cluster-tests/compare/,nodes.py growth.py charts.py counts.py)
 
 workers-tools:
 	@hash openssl redis-server 2> /dev/null || $(call debian,openssl redis-server)
@@ -517,6 +520,17 @@ bench-presence: build $(JS_INSTALLED) ## What presence adds to connects and join
 .PHONY: bench-growth
 bench-growth: build ## What one emit costs each kind of node, on 3 to 15 nodes, with and without parcels. GROWTH_ARGS="--nodes 5,9"
 	@$(GROWTH)
+
+# The releases that the tests build are not optimised.
+target/released/%/optimised:
+	rm -rf $@-source && mkdir -p $@-source && git archive $* | tar -x -C $@-source
+	cd $@-source && cargo build --locked --release --package flotilla --bin flotilla --target-dir target
+	cp $@-source/target/release/flotilla $@ && rm -rf $@-source
+
+.PHONY: bench-counts
+bench-counts: build $(BASELINES) ## Instructions and system calls of a connect, a join and an emit, beside the last release or BASELINES. COUNTS_ARGS="--nodes 1"
+	@command -v valgrind > /dev/null && command -v strace > /dev/null || $(call debian,valgrind strace)
+	python3 cluster-tests/compare/counts.py $(BASELINES) $(FLOTILLA) $(COUNTS_ARGS)
 
 .PHONY: bench-push
 bench-push: build $(JS_INSTALLED) ## CPU time of a publish by HTTP, beside nchan, and of a connect with a token.

@@ -10,23 +10,21 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 MAX_VOTERS = 3
-RECENT_PORTS: collections.deque[int] = collections.deque(maxlen=64)
+RESERVED_PORTS: collections.deque[socket.socket] = collections.deque(maxlen=64)
 WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def free_port() -> int:
-    """The system may offer a port again before the server that got it listens, so recent ports are skipped."""
-    while True:
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            port: int = probe.getsockname()[1]
-        if port not in RECENT_PORTS:
-            RECENT_PORTS.append(port)
-            return port
+    """The port stays bound without a listener, so that Linux gives it only to a server that names it."""
+    holder = socket.socket()
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind(("127.0.0.1", 0))
+    RESERVED_PORTS.append(holder)
+    return int(holder.getsockname()[1])
 
 
 def environment() -> dict[str, str]:
@@ -37,15 +35,17 @@ def environment() -> dict[str, str]:
 class Node:
     """A process that ends with `running`."""
 
-    def __init__(self, running: contextlib.ExitStack, binary: str, settings: list[str]) -> None:
+    def __init__(
+        self, running: contextlib.ExitStack, binary: str, settings: list[str], wrapper: Sequence[str] = ()
+    ) -> None:
         self.directory = Path(running.enter_context(tempfile.TemporaryDirectory(prefix="flotilla-")))
         own = [f"data_dir={self.directory / 'data'}", "listen.address=127.0.0.1:0", "admin.address=127.0.0.1:0"]
-        command = [binary, *(f"--set={setting}" for setting in own + settings)]
+        command = [*wrapper, binary, *(f"--set={setting}" for setting in own + settings)]
         with (self.directory / "log").open("w") as log:
             try:
                 self.process = subprocess.Popen(command, env=environment(), stdout=log, stderr=log)
             except OSError as error:
-                sys.exit(f"cannot start {binary}: {error.strerror}")
+                sys.exit(f"cannot start {command[0]}: {error.strerror}")
         running.callback(self.process.wait)
         running.callback(self.process.kill)
         self.pid = self.process.pid
@@ -81,7 +81,9 @@ def wait_for_page(node: Node, path: str, text: str) -> None:
     node.wait_until(f"{text!r} in {path}", lambda: text in node.page(path))
 
 
-def start_nodes(running: contextlib.ExitStack, binary: str, count: int, settings: list[str]) -> list[Node]:
+def start_nodes(
+    running: contextlib.ExitStack, binary: str, count: int, settings: list[str], wrapper: Sequence[str] = ()
+) -> list[Node]:
     """Returns when all nodes are ready. The first three vote."""
     seeds = [f"127.0.0.1:{free_port()}" for _ in range(min(count, MAX_VOTERS))]
     common = [f"cluster.seeds={','.join(seeds)}", f"cluster.bootstrap_expect={len(seeds)}", *settings]
@@ -89,7 +91,7 @@ def start_nodes(running: contextlib.ExitStack, binary: str, count: int, settings
     for addresses in seeds, ["127.0.0.1:0"] * (count - len(seeds)):
         for address in addresses:
             own = [f"node.name=n{len(nodes) + 1}", f"cluster.address={address}"]
-            nodes.append(Node(running, binary, own + common))
+            nodes.append(Node(running, binary, own + common, wrapper))
         for node in nodes:
             wait_for_page(node, "/readyz", "")
             # A baseline up to 0.1.3 is ready before that.

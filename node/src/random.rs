@@ -1,17 +1,39 @@
 //! Random numbers from the operating system or, in a simulation, from a seed.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::marker::PhantomData;
 
 thread_local! {
     /// Set while a simulation runs on this thread.
     static SEEDED: Cell<Option<Sequence>> = const { Cell::new(None) };
+
+    /// Random bytes of the operating system that nobody has got yet.
+    static UNUSED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+/// A connect needs four ids. With this many bytes at a time, 18 connects share one system call.
+const BLOCK_BYTES: usize = 1024;
+
+fn fill_from_system(bytes: &mut [u8]) {
+    let draw =
+        |into: &mut [u8]| getrandom::fill(into).expect("the operating system has random numbers");
+    let taken = UNUSED.try_with(|unused| {
+        let mut unused = unused.borrow_mut();
+        if unused.len() < bytes.len() {
+            unused.resize(BLOCK_BYTES.max(bytes.len()), 0);
+            draw(&mut unused);
+        }
+        let left = unused.len() - bytes.len();
+        bytes.copy_from_slice(unused.drain(left..).as_slice());
+    });
+    // A thread that ends may have dropped its block.
+    taken.unwrap_or_else(|_| draw(bytes));
 }
 
 /// Fills `bytes` with random bits.
 pub fn fill(bytes: &mut [u8]) {
     let Some(mut sequence) = SEEDED.get() else {
-        return getrandom::fill(bytes).expect("the operating system has random numbers");
+        return fill_from_system(bytes);
     };
     for chunk in bytes.chunks_mut(8) {
         chunk.copy_from_slice(&sequence.next().to_le_bytes()[..chunk.len()]);
@@ -74,6 +96,16 @@ impl Sequence {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_bytes_of_the_system_are_given_twice() {
+        let mut seen = std::collections::HashSet::new();
+        for len in [15, 8, 32, 3 * BLOCK_BYTES].into_iter().chain([15; 200]) {
+            let mut bytes = vec![0; len];
+            fill(&mut bytes);
+            assert!(bytes.windows(8).all(|part| seen.insert(part.to_vec())));
+        }
+    }
 
     #[test]
     fn same_seed_gives_same_numbers_until_its_guard_is_dropped() {

@@ -178,6 +178,9 @@ impl WebSocket {
         if self.client == ClientSide::Gone || self.is_finished {
             return;
         }
+        if self.client == ClientSide::Closed && closing != Closing::NoFrame {
+            self.stream.cork();
+        }
         if self.write_close(closing, flush_by).await {
             // A plain TCP stream ends in order when it is dropped. Other streams may need the
             // `shutdown` in `read_to_end`: TLS sends its `close_notify` only there.
