@@ -122,7 +122,7 @@ impl State {
 
     /// The value of a session as a JSON object.
     pub(crate) fn session_text(&self, id: SessionId) -> &str {
-        self.session(id).map_or("{}", |row| &row.value.text)
+        self.session_row(id).map_or("{}", SessionRow::text)
     }
 
     /// The session if a client can come back to it: it outlives its sockets and has not expired.

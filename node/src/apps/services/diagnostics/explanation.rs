@@ -85,7 +85,7 @@ fn absence(state: &State, subject: &Subject) -> String {
         return "the socket is offline: it has ended, and a new connection gets a new id"
             .to_owned();
     };
-    let has_users = state.sessions().any(|(_, row)| row.value.object.contains_key(USER_KEY));
+    let has_users = state.session_rows().any(|(_, row)| row.get(USER_KEY).is_some());
     if has_users || !state.has_sockets() {
         return format!("user {} is offline: no socket has this user", name(user));
     }
@@ -129,7 +129,8 @@ fn reasons(
 
 /// How a socket's session differs from one pair of a filter.
 fn mismatch(state: &State, socket: &SocketView<'_>, key: &str, wanted: &Value) -> Option<String> {
-    let session = state.session(socket.session()).map(|row| &row.value.object);
+    let session = state.session_row(socket.session()).map(|row| row.object());
+    let session = session.as_deref();
     let Some(session) = session.filter(|session| session.contains_key(key)) else {
         let keys = names(session.into_iter().flat_map(|session| session.keys()));
         return Some(format!("its session lacks the key {}; its keys are {keys}", name(key)));
@@ -191,20 +192,20 @@ fn narrowing(state: &State, namespace: &str, target: &Target) -> Option<String> 
     if candidates.is_empty() {
         return None;
     }
-    let sessions = || candidates.iter().filter_map(|socket| state.session(socket.session()));
+    let sessions = || candidates.iter().filter_map(|socket| state.session_row(socket.session()));
     let unmatched = filter.pairs().iter().find_map(|(key, wanted)| {
         let single = SessionFilter::try_from(json!({key: wanted})).ok()?;
-        if sessions().any(|row| single.matches(&row.value.object)) {
+        if sessions().any(|row| row.matches(&single)) {
             return None;
         }
-        let mut values = sessions().filter_map(|row| row.value.object.get(key)).peekable();
+        let mut values = sessions().filter_map(|row| row.get(key)).peekable();
         if values.peek().is_none() {
             return Some(format!("no session in the target has the key {}", name(key)));
         }
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let twin =
             values.find(|it| it.is_string() != wanted.is_string() && text(it) == text(wanted));
-        let hint = twin.map(|it| format!("; one has {}, of another type", session_value(key, it)));
+        let hint = twin.map(|it| format!("; one has {}, of another type", session_value(key, &it)));
         let (wanted, hint) = (session_value(key, wanted), hint.unwrap_or_default());
         Some(format!("no session in the target has {wanted} for {}{hint}", name(key)))
     });

@@ -126,7 +126,7 @@ impl Recorder {
             let (id, name) = (socket.id(), socket.namespace());
             let namespace = self.io.namespace(name).filter(|_| !self.is_hidden(name));
             if let Some(recipient) = namespace.and_then(|it| it.adapter.local_recipient(&id)) {
-                let watched = watched(name, &recipient, user_of(&state, &socket));
+                let watched = watched(name, &recipient, user_of(&state, &socket).as_ref());
                 let mut recording = lock(&watch.recording);
                 recording.sockets.insert(id, watched);
                 recording.add_for(id, Budget::Changes, "online", |entry| {
@@ -142,7 +142,7 @@ impl Recorder {
     }
 
     fn user_in_state(&self, socket: SocketId) -> Option<Value> {
-        self.io.cluster().raft().read_state(|state| user_of(state, &state.socket(socket)?).cloned())
+        self.io.cluster().raft().read_state(|state| user_of(state, &state.socket(socket)?))
     }
 }
 

@@ -61,7 +61,10 @@ impl Subject {
                 return Vec::from_iter(id.parse().ok().and_then(|id| state.socket(id)));
             }
             Self::User(_) if !state.session_keys().contains(USER_KEY) => {
-                return state.sockets().filter(|it| self.is_user(user_of(state, it))).collect();
+                return state
+                    .sockets()
+                    .filter(|it| self.is_user(user_of(state, it).as_ref()))
+                    .collect();
             }
             Self::User(user) => {
                 let number = user.parse::<Number>().ok().map(Value::Number);
@@ -82,6 +85,6 @@ impl Subject {
     }
 }
 
-pub(super) fn user_of<'a>(state: &'a State, socket: &SocketView<'_>) -> Option<&'a Value> {
-    state.session(socket.session())?.value.object.get(USER_KEY)
+pub(super) fn user_of(state: &State, socket: &SocketView<'_>) -> Option<Value> {
+    Some(state.session_row(socket.session())?.get(USER_KEY)?.into_owned())
 }

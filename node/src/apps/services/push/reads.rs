@@ -104,7 +104,7 @@ impl Push {
 }
 
 fn user_in(state: &State, socket: SocketId) -> Option<Value> {
-    state.session(state.socket(socket)?.session())?.value.object.get(USER_KEY).cloned()
+    Some(state.session_row(state.socket(socket)?.session())?.get(USER_KEY)?.into_owned())
 }
 
 /// Adds each answer as a JSON object. Returns whether these are all.
