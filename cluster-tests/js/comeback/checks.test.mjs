@@ -63,7 +63,7 @@ const CASES = {
   },
   outdated: {
     "a renewal follows a newer login": (bad) => [reconnect("ann", { token: token([], 9) }), ask("renew", { token: token([], 8) }, bad ? {} : { error: "OlderToken" })],
-    "a renewal follows a newer one": (bad) => [ask("renew", { token: token([], 9) }), ask("renew", { token: token([], bad ? 8 : 9) })],
+    "a renewal goes back behind the login": (bad) => [reconnect("ann", { token: token([], 8) }), ask("renew", { token: token([], 9) }), ask("renew", { token: token([], bad ? 7 : 8) })],
   },
   unrecovered: {
     "reconnect ends a socket that loses no room": (bad) => [bad ? [] : order("join", "guests"), order("reconnect"), reconnect("new")],

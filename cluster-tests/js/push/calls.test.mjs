@@ -114,7 +114,7 @@ test("sockets counts users, and lists each socket once in its pages", async (t) 
   const first = await ok(nodes[1], "sockets", { to: everyone, limit: 2 });
   const second = await ok(nodes[2], "sockets", { to: everyone, limit: 2, after: first.next });
   assert.deepEqual([second.total, second.users], [3, 2]);
-  assert.deepEqual(await ok(nodes[1], "sockets", { to: everyone, limit: 2, count: false }), { sockets: first.sockets, next: first.next });
+  assert.deepEqual(await ok(nodes[1], "sockets", { to: everyone, limit: 2, count: false }), { ...first, total: -1, users: -1 });
   const rows = [...first.sockets, ...second.sockets];
   assert.deepEqual([rows.map(({ id }) => id).sort(), second.next], [clients.map(({ id }) => id).sort(), null]);
   const { rooms, session } = rows.find(({ id }) => id === clients[0].id);

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
+use tokio::time::Instant;
 
 use super::operator::Operator;
 use super::remote_sockets::RemoteSocket;
@@ -47,6 +48,10 @@ const ANSWER_BYTES: usize = 1 << 20;
 /// The most sockets in the questions to all nodes together.
 const MAX_SOCKETS_PER_PART: usize = 4096;
 
+/// A caller that collects all details reads this many shares of its list side by side. So it waits
+/// for few round trips, and the answers still fit into the queue.
+const SHARES: usize = 16;
+
 /// The result of asking for the details of one socket.
 pub(crate) enum Details {
     Local(Box<SocketDetails>),
@@ -63,10 +68,10 @@ pub(crate) enum Details {
 /// Reads the details of a list of sockets part by part, with one open question for each node.
 pub(crate) struct DetailsReader {
     adapter: Arc<Adapter>,
-    /// For each answer.
     timeout: Duration,
-    /// Whether the timeout starts again while large messages move.
-    waits_for_transfers: bool,
+    /// When the timeout began. With `None` it begins with each question, and again while large
+    /// messages move.
+    started: Option<Instant>,
     /// The size of the next question to each node. 0 if the node has failed to answer.
     question_sizes: HashMap<NodeId, usize>,
 }
@@ -74,12 +79,20 @@ pub(crate) struct DetailsReader {
 impl DetailsReader {
     fn new(operator: &Operator) -> Self {
         let (adapter, timeout) = (operator.adapter.clone(), operator.timeout);
-        Self { adapter, timeout, waits_for_transfers: false, question_sizes: HashMap::new() }
+        Self { adapter, timeout, started: Some(Instant::now()), question_sizes: HashMap::new() }
     }
 
     /// For a caller that would ask again after a timeout.
     pub(crate) fn patient(operator: &Operator) -> Self {
-        Self { waits_for_transfers: true, ..Self::new(operator) }
+        Self { started: None, ..Self::new(operator) }
+    }
+
+    async fn read_all(mut self, sockets: &[RemoteSocket]) -> Vec<Details> {
+        let mut all = Vec::with_capacity(sockets.len());
+        while all.len() < sockets.len() {
+            all.extend(self.next_part(&sockets[all.len()..], |it| (it.id, it.node)).await);
+        }
+        all
     }
 
     /// Returns the details for a start of `sockets`, in order, and for at least one socket.
@@ -147,16 +160,15 @@ impl DetailsReader {
     }
 
     async fn ask(&self, node: NodeId, ids: &[SocketId]) -> NodeReply {
+        let left =
+            self.timeout.saturating_sub(self.started.map_or(Duration::ZERO, |it| it.elapsed()));
         let cluster = self.adapter.cluster();
         let question = vec![(node, Question::Details(ids.to_vec()))];
         let mut answers =
             pin!(cluster.ask_nodes(self.adapter.name(), question).answers(Duration::MAX));
         let is_moving = || cluster.has_backlog_to(node) || cluster.may_have_backlog_from(node);
         for _ in 0..MAX_EXTENSION {
-            match tokio::time::timeout(self.timeout, &mut answers)
-                .await
-                .map(|mut it| it.answers.pop())
-            {
+            match tokio::time::timeout(left, &mut answers).await.map(|mut it| it.answers.pop()) {
                 Ok(Some(answer)) => {
                     let (rows, bytes) = (answer.elements().next().unwrap_or(""), answer.json.len());
                     // A node of a later version may answer in a format that this one cannot read.
@@ -164,7 +176,7 @@ impl DetailsReader {
                         .map_or(NodeReply::Silent, |rows| NodeReply::Rows { rows, bytes });
                 }
                 Ok(None) if cluster.is_connected_to(node) => return NodeReply::Refused,
-                Err(_elapsed) if self.waits_for_transfers && is_moving() => {}
+                Err(_elapsed) if self.started.is_none() && is_moving() => {}
                 Ok(None) | Err(_) => break,
             }
         }
@@ -254,29 +266,30 @@ impl Operator {
     /// Returns the selected sockets with their handshake and
     /// [`data`](crate::server::Socket::data).
     ///
-    /// Only the node of a socket knows these details, so this call asks the other nodes. It asks
-    /// for a few hundred sockets at a time, and waits up to the [timeout](Self::timeout) for each
-    /// answer. The details of a socket are `None` if its node did not answer.
+    /// Only the node of a socket knows these details, so this call asks the other nodes. It
+    /// resolves when all nodes have answered or the [timeout](Self::timeout) has ended.
+    /// The details of a socket are `None` if its node did not answer.
     ///
     /// A socket that has just disconnected is left out.
     pub async fn fetch_details(&self) -> FetchedSockets {
-        let (mut reader, mut rest) = (DetailsReader::new(self), self.fetch_sockets().into_iter());
-        let mut sockets = Vec::with_capacity(rest.len());
-        while rest.len() > 0 {
-            let part = reader.next_part(rest.as_slice(), |socket| (socket.id, socket.node)).await;
-            for (details, socket) in part.into_iter().zip(&mut rest) {
-                let details = match details {
-                    Details::Local(details) => Some(*details),
-                    Details::Remote { handshake, data } => {
-                        let handshake = serde_json::from_str(handshake.get()).ok();
-                        let both = handshake.zip(serde_json::from_str(data.get()).ok());
-                        both.map(|(handshake, data)| SocketDetails { handshake, data })
-                    }
-                    Details::Unknown => None,
-                    Details::Disconnected => continue,
-                };
-                sockets.push((socket, details));
-            }
+        let selected = self.fetch_sockets();
+        let share = selected.len().div_ceil(SHARES).max(FIRST_SOCKETS_PER_QUESTION);
+        let reads = selected.chunks(share).map(|share| DetailsReader::new(self).read_all(share));
+        let shares = join_all(reads.collect::<Vec<_>>()).await;
+        let mut sockets = Vec::with_capacity(selected.len());
+        for (details, socket) in shares.into_iter().flatten().zip(selected) {
+            tokio::task::coop::consume_budget().await;
+            let details = match details {
+                Details::Local(details) => Some(*details),
+                Details::Remote { handshake, data } => {
+                    let handshake = serde_json::from_str(handshake.get()).ok();
+                    let both = handshake.zip(serde_json::from_str(data.get()).ok());
+                    both.map(|(handshake, data)| SocketDetails { handshake, data })
+                }
+                Details::Unknown => None,
+                Details::Disconnected => continue,
+            };
+            sockets.push((socket, details));
         }
         let is_complete = sockets.iter().all(|(_, details)| details.is_some());
         FetchedSockets { sockets, is_complete }

@@ -23,7 +23,7 @@ const MAX_UNPARSED_BYTES: usize = 512;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Session {
     pub value: Arc<SessionValue>,
-    /// Identifies the writes that produced this value, and their order. See [`next_revision`].
+    /// Identifies the writes that produced this value, and their order. See [`super::next_revision`].
     pub revision: u64,
     /// Milliseconds since the Unix epoch. A session does not expire while a socket uses it.
     pub expires_ms: u64,

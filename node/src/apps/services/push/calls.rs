@@ -55,7 +55,7 @@ pub(super) enum Call {
 pub(super) struct SocketPage {
     pub(super) limit: usize,
     pub(super) after: Option<SocketId>,
-    /// Whether the response has `total` and `users`.
+    /// Otherwise `total` and `users` are -1. The released description of the API requires both.
     pub(super) counts: bool,
 }
 

@@ -37,7 +37,7 @@ impl Push {
                     counts
                 })
             };
-            let mut answer = Answer::default();
+            let mut answer = Answer::default().with("total", -1).with("users", -1);
             if page.counts {
                 let Counts { total, users } = target.map(counts_of).unwrap_or_default();
                 answer = answer.with("total", total).with("users", users);
