@@ -153,7 +153,7 @@ describe("the page for clients that do not connect", () => {
     const upgrading = open(t, withoutUpgrade, {});
     await fitsRow("A proxy does not pass", () => errorOf(upgrading));
     const torn = open(t, await proxy(t, node.url, stranger.url), {}, POLLING);
-    await fitsRow("not one cluster", async () => (await errorOf(torn)) + stranger.output);
+    await fitsRow("separate clusters", async () => (await errorOf(torn)) + stranger.output);
     const silent = await serve(t, () => {});
     const waiting = open(t, silent, {}, { ...POLLING, timeout: 100 });
     await fitsRow("A firewall", () => errorOf(waiting));
@@ -175,7 +175,7 @@ describe("the page for clients that do not connect", () => {
 
     const [first, ...others] = await start(t, 3, { "cluster.lease": "4s" });
     await Promise.all(others.map((other) => other.stop("SIGKILL")));
-    await fitsRow("most voters are missing", () => curl(first.url));
+    await fitsRow("has not formed yet", () => curl(first.url));
     await failsAtHandshake(t, first.url);
   });
 
@@ -195,7 +195,7 @@ describe("the page for clients that do not connect", () => {
       return page.evaluate(connect, [node.url, [transport]]);
     };
     const [blocked, refused] = [await outcome({}, "polling"), await outcome({ "engine.check_origin": true }, "websocket")];
-    await fitsRow("names CORS", () => blocked);
+    await fitsRow("a CORS error", () => blocked);
     await fitsRow("check_origin", () => refused);
     for (const transport of POLLING.transports) {
       assert.equal(await outcome({ "engine.check_origin": true, "engine.cors_origins": origin }, transport), "connected");
@@ -228,7 +228,7 @@ describe("the page for clients that do not connect", () => {
     const sessions = { apps: "relay", "session.sources": "auth", "session.secrets": SECRET, "session.required": true };
     const [{ url }] = (await startCluster(t, 1, sessions)).nodes;
     const errors = await Promise.all([{}, { session: "s:id.wrong" }].map((auth) => errorOf(open(t, url, auth))));
-    await fitsRow("has shown no", () => errors.join());
+    await fitsRow("has sent no [session]", () => errors.join());
   });
 
   test("has the log lines of a client that tries again and again", async (t) => {
