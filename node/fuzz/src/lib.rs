@@ -17,11 +17,14 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 /// The first byte chooses a call of push. Any body is parsed without panic, and only JSON is
-/// accepted.
+/// accepted. A call that needs no fields may have no body.
 pub fn push(input: &[u8]) {
     let Some((&name, body)) = input.split_first() else { return };
     if flotilla::apps::push::parse_for_fuzzer(name, body) {
         let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
+        if body.trim_ascii().is_empty() {
+            return assert!(flotilla::apps::push::parse_for_fuzzer(name, b"{}"));
+        }
         serde_json::from_slice::<&RawValue>(body).expect("an accepted body is JSON");
     }
 }
