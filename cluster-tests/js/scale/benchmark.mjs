@@ -16,6 +16,8 @@ const WIDE = "Calls that visit every socket: CPU ms of a node";
 const [REPEATS, REPEAT_MS] = [15, 1000];
 /** Such a call is marked if it grows by more. Deeper trees and cache misses explain less. */
 const MAX_RATIO = 3;
+/** Below this cost, a heartbeat or a thread whose time is not yet accounted decides the ratio. */
+const NOISE_MS = 0.3;
 /** The repeats use up rooms. */
 const MIN_SIZE = 2000;
 
@@ -83,7 +85,7 @@ function print(runs) {
     for (const name of Object.keys(rows)) {
       const values = runs.map((run) => run[title][name]);
       const ratio = values.at(-1) / values[0];
-      line(`  ${name}`, [...values.map(rounded), Number.isFinite(ratio) ? ratio.toFixed(1) : "-", ...(title === NARROW && ratio > MAX_RATIO ? ["grows"] : [])]);
+      line(`  ${name}`, [...values.map(rounded), Number.isFinite(ratio) ? ratio.toFixed(1) : "-", ...(title === NARROW && ratio > MAX_RATIO && values.at(-1) > NOISE_MS ? ["grows"] : [])]);
     }
   }
 }
