@@ -51,8 +51,7 @@ impl<'de> Deserialize<'de> for Members<'de> {
 
 /// PHP writes an empty object as an empty list.
 fn is_empty_list(json: &str) -> bool {
-    let inner = json.trim_ascii().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    inner.is_some_and(|inner| inner.trim_ascii().is_empty())
+    json.bytes().filter(|byte| !b" \t\r\n".contains(byte)).eq(*b"[]")
 }
 
 /// Splits an object into the fields with these names. Refuses all others.
