@@ -1,9 +1,12 @@
-// The setting `compatibility` restores the behaviour of 0.1.2 in workers. The node is scripted.
+// The setting `compatibility` selects the behaviours of workers. The node is scripted.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
 import { test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { Server } from "@flotilla/socket.io";
+import { selectBehaviours } from "../node/lib/compatibility.js";
 import { Cluster, path, until, within } from "./lib/cluster.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 
@@ -59,6 +62,34 @@ test("like 0.1.2, a Node.js worker outlasts its lease, and an error of io.engine
   link.send(connect(1));
   assert.equal(await outcome(link), "refuse");
 });
+
+test("a Node.js behaviour applies from its version on, and none after 0.1.4 applies without the setting", () => {
+  const select = (compatibility) => selectBehaviours({ compatibility });
+  assert.deepEqual(select(null), select("0.1.4"));
+  assert.deepEqual([...select("0.1.1")], []);
+  assert.deepEqual([...select("0.1.2")], ["one_server"]);
+  assert.ok(!select("0.1.4").has("awaited_rooms"));
+  for (const version of ["0.1.5", "0.1.10", "0.2.0", "1.0.0"]) assert.ok(select(version).has("awaited_rooms"), version);
+});
+
+for (const [compatibility, status] of [
+  ["0.1.3", 503],
+  [null, 201],
+]) {
+  test(`with ${compatibility}, a Node.js standby that cannot reach the active worker responds with ${status}`, async (t) => {
+    const node = await scriptedNode(t);
+    const http = createServer((_request, response) => response.writeHead(201).end()).listen(0, "127.0.0.1");
+    const io = new Server(http, { flotilla: { url: node.workersUrl } });
+    t.after(() => io.close());
+    await once(http, "listening");
+    const link = await node.link({ compatibility, placement: "single" });
+    await io.start();
+    const response = fetch(`http://127.0.0.1:${http.address().port}/games`, { method: "POST" });
+    const ask = (await link.take("server_emit"))[3];
+    link.send(["answer", ask, [{ url: null, machine: "another" }], 0]);
+    assert.equal((await within("a response", response)).status, status);
+  });
+}
 
 for (const app of ["counter.js", "counter.py"]) {
   test(`${app} does not start with a compatibility that is no version`, async (t) => {

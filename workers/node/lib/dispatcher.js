@@ -2,6 +2,7 @@
 "use strict";
 
 const { setTimeout: delay } = require("node:timers/promises");
+const { selectBehaviours } = require("./compatibility");
 const { Connection } = require("./engine");
 const { SocketHandle, Stage } = require("./handle");
 const { Link } = require("./link");
@@ -132,7 +133,8 @@ class Dispatcher {
       this.hasSessions = Boolean(welcome.features?.includes("sessions"));
       if (!welcome.features?.includes("namespaces")) this.#namespaces = undefined;
       this.#hasPlacement = Boolean(welcome.placement);
-      this.link.configure(welcome);
+      this.#worker.behaviours = selectBehaviours(welcome);
+      this.link.configure(welcome, this.#worker.behaviours.has("worker_lease"));
       this.#worker.linked(this.url, welcome);
     },
     lease: ([, , isActive]) => {

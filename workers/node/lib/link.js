@@ -2,7 +2,6 @@
 "use strict";
 
 const { Lease } = require("./lease");
-const { actsLike012 } = require("./options");
 const { NO_ATTACHMENTS, decode } = require("./payload");
 const { warn } = require("./warnings");
 const { WebSocketClient } = require("./websocket");
@@ -113,9 +112,12 @@ class Link {
     return () => last !== (last = read());
   }
 
-  /** @param {Welcome} welcome */
-  configure({ heartbeat_ms, timeout_ms, max_message_bytes, compatibility }) {
-    if (actsLike012({ compatibility })) this.#lease.cancel();
+  /**
+   * @param {Welcome} welcome
+   * @param {boolean} obeysLease
+   */
+  configure({ heartbeat_ms, timeout_ms, max_message_bytes }, obeysLease) {
+    if (!obeysLease) this.#lease.cancel();
     this.#maxBytes = max_message_bytes - ENVELOPE_BYTES;
     clearTimeout(this.timer);
     let partialReads = 0;

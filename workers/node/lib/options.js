@@ -3,6 +3,7 @@
 
 const { readFileSync } = require("node:fs");
 const { hostname } = require("node:os");
+const { selectBehaviours } = require("./compatibility");
 
 const WORKERS_PATH = "/v1/workers";
 const URL_FIX =
@@ -78,22 +79,6 @@ function standbyEmits() {
   return value;
 }
 
-/**
- * The worker's own variable outranks the setting `compatibility` of its node.
- * @param {{ compatibility?: string | null }} welcome
- */
-function actsLike012({ compatibility }) {
-  const version = variable("FLOTILLA_COMPATIBILITY") ?? compatibility;
-  if (!version) return false;
-  if (!/^\d+\.\d+\.\d+$/.test(version))
-    throw new Error(`FLOTILLA_COMPATIBILITY is "${version}". Set it to a version such as 0.1.2`);
-  const [major, minor, patch] = version.split(".").map(Number);
-  return major === 0 && (minor === 0 || (minor === 1 && patch <= 2));
-}
-
-/** 0.1.1 allowed several servers in a process. They start before the first link, so a node's setting cannot apply. */
-const allowsSeveralServers = () => /^0\.1\.[01]$/.test(variable("FLOTILLA_COMPATIBILITY") ?? "");
-
 /** @param {import("../index").FlotillaOptions} options */
 function readOptions(options) {
   const {
@@ -138,7 +123,7 @@ function readOptions(options) {
     throw new Error("Set FLOTILLA_WORKER_URL (or the option flotilla.workerUrl) to a URL such as http://10.0.0.1:3000");
   if (!Array.isArray(localPaths) || !localPaths.every((path) => String(path).startsWith("/")))
     throw new Error("Set FLOTILLA_LOCAL_PATHS (or the option flotilla.localPaths) to paths such as /healthz,/metrics");
-  actsLike012({}); // Refuses a wrong value at the start.
+  selectBehaviours(); // Refuses a wrong value at the start.
   const hasUrl = String(url) !== "" || process.env.NODE_ENV === "production";
   return {
     /** Empty if there is no cluster, outside of production. */
@@ -165,8 +150,6 @@ module.exports = {
   SESSIONS_FIX,
   URL_FIX,
   WORKERS_PATH,
-  actsLike012,
-  allowsSeveralServers,
   defaults,
   isChosenServer,
   keepsAdapter,

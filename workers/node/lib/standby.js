@@ -5,7 +5,6 @@ const { hostname } = require("node:os");
 const { setTimeout: delay } = require("node:timers/promises");
 const { Server: TlsServer } = require("node:tls");
 const { ActivePort, TlsError } = require("./active-port");
-const { actsLike012 } = require("./options");
 const { ATTEMPT_MS } = require("./questions");
 const { warnOnce } = require("./warnings");
 
@@ -60,8 +59,6 @@ class Standby {
   /** @type {boolean | undefined} by the last link */
   #isSingle;
   #startedAt = -Infinity;
-  /** In 0.1.2, each worker answers its own requests. */
-  #actsLike012 = actsLike012({});
   /** Whether the link has brought a lease. Only a node with a quorum gives one. */
   #hasLease = false;
   #leaseEndedAt = -Infinity;
@@ -89,7 +86,6 @@ class Standby {
   /** @param {import("./link").Welcome} welcome */
   linked(welcome) {
     this.#isSingle = welcome.placement === "single";
-    this.#actsLike012 = actsLike012(welcome);
     if (this.#waiting.size > 0) this.#tick();
   }
 
@@ -126,7 +122,7 @@ class Standby {
   }
 
   get #answersItself() {
-    if (this.#actsLike012) return true;
+    if (!this.#worker.behaviours.has("standby_forwards")) return true;
     if (this.#isSingle === undefined)
       return !this.#worker.isStarted || performance.now() - this.#startedAt > FIRST_LINK_WAIT_MS;
     return !this.#isSingle || this.#worker.hasSingleKey;
@@ -172,7 +168,7 @@ class Standby {
     for (;;) {
       const destination = await this.#find(began);
       if (typeof destination === "string") return destination;
-      if (!(destination instanceof ActivePort)) return fallBack(destination);
+      if (!(destination instanceof ActivePort)) return this.#fallBack(destination);
       if (hops >= MAX_HOPS) return "nobody";
       try {
         const socket = await destination.connect();
@@ -180,10 +176,21 @@ class Standby {
         return { server: destination.url, socket };
       } catch (/** @type {any} */ error) {
         if (error instanceof TlsError || !this.#expectsSuccessor(destination, began))
-          return fallBack(unreachable(`${destination.url.origin}: ${error.message || error.code}`));
+          return this.#fallBack(unreachable(`${destination.url.origin}: ${error.message || error.code}`));
       }
       await delay(ASK_INTERVAL_MS);
     }
+  }
+
+  /**
+   * @param {Obstacle} obstacle
+   * @returns {"here" | "nobody"}
+   */
+  #fallBack(obstacle) {
+    const servesItself = obstacle === SHARED_PORT || this.#worker.behaviours.has("standby_serves_when_alone");
+    const outcome = servesItself ? "answers HTTP from its own memory" : "responds with 503";
+    warnOnce(obstacle.kind, `This standby ${outcome}, because ${obstacle.reason}`);
+    return servesItself ? "here" : "nobody";
   }
 
   /**
@@ -222,6 +229,8 @@ class Standby {
   #withoutAnswer(began) {
     if (this.#answersItself) return "here";
     if (this.#isSingle === undefined) return undefined;
+    if (!this.#worker.behaviours.has("standby_serves_when_alone"))
+      return this.#worker.isStarted && performance.now() - began < ACTIVE_WAIT_MS ? undefined : "nobody";
     const waited = performance.now() - Math.min(began, this.#doubt());
     if (!this.#worker.isStarted) {
       // This worker has just handed over, and can no longer ask who has its clients.
@@ -283,15 +292,6 @@ class Standby {
     if (last instanceof ActivePort && last.url.href === server.href) return last;
     return new ActivePort(server, this.#worker.options.tls);
   }
-}
-
-/**
- * @param {Obstacle} obstacle
- * @returns {"here"}
- */
-function fallBack({ kind, reason }) {
-  warnOnce(kind, `This standby answers HTTP from its own memory, because ${reason}`);
-  return "here";
 }
 
 module.exports = { ACTIVE_EVENT, Standby };

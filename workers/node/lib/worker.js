@@ -4,12 +4,13 @@
 const { randomInt } = require("node:crypto");
 const { EventEmitter, once } = require("node:events");
 const { setTimeout: delay } = require("node:timers/promises");
+const { selectBehaviours } = require("./compatibility");
 const { Dispatcher } = require("./dispatcher");
 const { Engine } = require("./engine");
 const { Fetches } = require("./fetches");
 const { frameBytes } = require("./link");
 const { differingSettings } = require("./node-settings");
-const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH, actsLike012, allowsSeveralServers, role } = require("./options");
+const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
 const { Presence } = require("./presence");
 const { Questions } = require("./questions");
@@ -65,6 +66,8 @@ function wouldMixClients(one, other) {
 }
 
 class Worker {
+  /** By the last link. Before the first one, only the worker's own variable counts. */
+  behaviours = selectBehaviours();
   engine = new Engine();
   questions = new Questions();
   presence = new Presence();
@@ -125,7 +128,7 @@ class Worker {
   start() {
     if (!this.#run) {
       if ([...workers].some((other) => !other.isStopped && wouldMixClients(this.options, other.options))) {
-        if (!allowsSeveralServers()) return (this.#refusal ??= Promise.reject(new Error(TWO_SERVERS)));
+        if (this.behaviours.has("one_server")) return (this.#refusal ??= Promise.reject(new Error(TWO_SERVERS)));
         warnOnce("two servers", TWO_SERVERS);
       }
       this.isStopped = false;
@@ -220,7 +223,7 @@ class Worker {
     const node = new URL(this.options.clientUrl || `${tls ? "https" : "http"}://${url.hostname}:${port}`);
     this.#clientAddress = { node, path: path.replace(/\/$/, "") };
     this.#compareSettings(url, welcome);
-    this.engine.isFailureFinal = actsLike012(welcome);
+    this.engine.isFailureFinal = !this.behaviours.has("retry_after_middleware_failure");
     this.standbyEmits.linked(welcome);
     this.#sendBacklog();
     this.fetches.retry();

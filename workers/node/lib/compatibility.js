@@ -1,0 +1,43 @@
+// Names the behaviours that `compatibility` selects, and the version that introduced each.
+"use strict";
+
+/** docs/upgrading.md has the same rows. */
+const BEHAVIOURS = {
+  one_server: "0.1.2",
+  retry_after_middleware_failure: "0.1.3",
+  worker_lease: "0.1.3",
+  standby_forwards: "0.1.3",
+  standby_serves_when_alone: "0.1.4",
+  awaited_rooms: "0.1.5",
+  handover_drops_writes: "0.1.5",
+};
+
+/** Applies without `compatibility`. It never changes, so that an upgrade disturbs no program. */
+const DEFAULT_VERSION = "0.1.4";
+
+/** @typedef {keyof typeof BEHAVIOURS} Behaviour */
+
+/**
+ * The worker's own variable outranks the setting of its node.
+ * @param {{ compatibility?: string | null }} [welcome] nothing before the first link
+ * @returns {ReadonlySet<Behaviour>} the behaviours that apply
+ */
+function selectBehaviours(welcome) {
+  const version = process.env.FLOTILLA_COMPATIBILITY?.trim() || welcome?.compatibility || DEFAULT_VERSION;
+  if (!/^\d+\.\d+\.\d+$/.test(version))
+    throw new Error(`FLOTILLA_COMPATIBILITY is "${version}". Set it to a version such as 0.1.2`);
+  const names = /** @type {Behaviour[]} */ (Object.keys(BEHAVIOURS));
+  return new Set(names.filter((name) => isAtLeast(version, BEHAVIOURS[name])));
+}
+
+/**
+ * @param {string} version
+ * @param {string} minimum
+ */
+function isAtLeast(version, minimum) {
+  const lowest = minimum.split(".").map(Number);
+  const differences = version.split(".").map((part, index) => Number(part) - lowest[index]);
+  return (differences.find((difference) => difference !== 0) ?? 0) >= 0;
+}
+
+module.exports = { selectBehaviours };
