@@ -5,6 +5,7 @@ import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { Cluster, path, until } from "./lib/cluster.mjs";
+import { releasedProgram } from "./lib/releases.mjs";
 import { PUSH_KEY, startPushCluster } from "./python/push.mjs";
 import { OWN_PATH, call, record, startServer } from "./python/servers.mjs";
 
@@ -131,8 +132,9 @@ for rest in (["a session was not set: x"], ["other"], ["a session was not set", 
 });
 
 test("at a node of the release 0.1.1, applications run and a filter raises", async (t) => {
-  const released = execFileSync(path("../cluster-tests/released/binary.sh"), ["da1669d1"], { encoding: "utf8" });
-  const cluster = new Cluster([released.trim()]);
+  const released = releasedProgram(t, "0.1.1");
+  if (!released) return;
+  const cluster = new Cluster([released]);
   t.after(() => cluster.stop());
   await cluster.start(1);
   for (const app of ["counter.py", "threads"]) {

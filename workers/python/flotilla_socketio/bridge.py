@@ -6,6 +6,7 @@ from contextvars import Context, copy_context
 from typing import Any, Protocol
 
 from flotilla_worker.codec import arguments, encode
+from flotilla_worker.compatibility import Compatibility
 from flotilla_worker.members import Members
 from flotilla_worker.namespaces import Namespaces
 from flotilla_worker.outbox import Outbox
@@ -48,6 +49,8 @@ class Bridge:
         self.server = server
         self.runner = runner
         self.nodes = Nodes(Namespaces(lambda: {*server.handlers, *server.namespace_handlers, *server.namespaces}))
+        # By the last link.
+        self.compatibility = Compatibility()
         self.reconnects = reconnects_at_handover()
         self.session_keys = session_keys()
         self.registry = Registry(server)
@@ -94,6 +97,7 @@ class Bridge:
         if self.session_keys and not has_sessions(welcome):
             self.warn_once("sessions", "FLOTILLA_SESSION_KEYS has no effect until all nodes run 0.1.2 or later")
         with self.registry.lock:
+            self.compatibility = Compatibility(welcome)
             dispatcher = self._dispatcher = Dispatcher(self, outbox, welcome)
             self.standby.note_link(welcome, local_host)
             self.client_port = ClientPort.of(url, welcome)

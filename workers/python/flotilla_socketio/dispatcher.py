@@ -17,7 +17,7 @@ from flotilla_worker.payload import JSON_ERRORS, Frame, socket_frame
 from flotilla_worker.presence import Batch
 from flotilla_worker.refusals import NodeWarning
 from flotilla_worker.session import has_sessions
-from flotilla_worker.settings import acts_like_0_1_2, drain_seconds
+from flotilla_worker.settings import drain_seconds
 from flotilla_worker.socket import HANDOVER, NEW, RECOVERED
 
 from .contexts import inherit, inherit_from_middleware
@@ -61,8 +61,8 @@ class Dispatcher:
         self._sockets: dict[int, Socket] = {}
         self._connections: dict[int, list[Socket]] = {}
         self._touched: set[Socket] = set()
-        self._acts_like_0_1_2 = acts_like_0_1_2(welcome)
-        self._reports_handover = bool(welcome.get("placement")) and not self._acts_like_0_1_2
+        self._compatibility = bridge.compatibility
+        self._reports_handover = bool(welcome.get("placement")) and self._compatibility.has("disconnect_at_handover")
         # By the last frame `lease`.
         self._is_chosen = False
         self._has_let_go = False
@@ -78,7 +78,7 @@ class Dispatcher:
 
     @property
     def _decoder(self) -> Any:
-        return None if self._acts_like_0_1_2 else self._server.packet_class.json
+        return self._server.packet_class.json if self._compatibility.has("json_module_decodes") else None
 
     def receive(self, frame: Frame) -> None:
         match frame:
@@ -226,7 +226,7 @@ class Dispatcher:
                 self._bridge.open_flask_session(socket)
             refusal = await self._connect(socket)
         except Exception as error:
-            refusal, should_return = {"message": "Internal error"}, not self._acts_like_0_1_2 and should_retry(error)
+            refusal, should_return = {"message": "Internal error"}, should_retry(error, self._compatibility)
             if not isinstance(error, UnavailableError):
                 outcome = advice(should_return, "socketio.exceptions.ConnectionRefusedError")
                 log.exception("the handler of 'connect' failed for socket %s. %s", socket.sid, outcome)
@@ -250,7 +250,7 @@ class Dispatcher:
         if self._bridge.replay and not socket.environ.get("flotilla.replayed"):
             if status := await self._bridge.replay(socket.environ):
                 self._bridge.warn_once(f"status {status}", f"HTTP middleware has answered a handshake with {status}")
-                if is_temporary_status(status) and not self._acts_like_0_1_2:
+                if is_temporary_status(status) and self._compatibility.has("retry_after_middleware_failure"):
                     raise UnavailableError
                 return {"message": "Connection rejected by server", "data": {"status": status}}
             socket.environ["flotilla.replayed"] = True
@@ -271,7 +271,7 @@ class Dispatcher:
             return dict(error.error_args)
         except ConnectionRefusedError as error:
             # With this number, it comes from a server that the handler needs, and is no refusal of the client.
-            if error.errno == errno.ECONNREFUSED and not self._acts_like_0_1_2:
+            if error.errno == errno.ECONNREFUSED and self._compatibility.has("retry_after_connect_error"):
                 raise
             return {"message": "Connection refused by server"}
         return dict(RefusedError().error_args) if result is False else None

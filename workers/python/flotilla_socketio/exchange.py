@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+import re
 import string
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from typing import NamedTuple
@@ -20,6 +21,7 @@ CONNECTION_HEADERS = ("connection", "keep-alive", "upgrade", "te", "transfer-enc
 SERVER_HEADERS = ("date", "server")
 MAX_HEAD_BYTES = 2**18
 PART_BYTES = 2**16
+END_OF_HEAD = re.compile(rb"\n\r?\n")
 
 
 class Request(NamedTuple):
@@ -84,12 +86,26 @@ class BrokenResponseError(Exception):
         super().__init__(f"the response of the active worker is malformed or incomplete: {cause}")
 
 
+def without_repeated_encoding(head: bytes) -> bytes:
+    """Werkzeug adds `Transfer-Encoding` although the application has set it, and h11 refuses a second one."""
+    lines, encodings = [], set[bytes]()
+    for line in head.splitlines(keepends=True):
+        name, _, value = line.lower().partition(b":")
+        if name == b"transfer-encoding":
+            if value.strip() in encodings:
+                continue
+            encodings.add(value.strip())
+        lines.append(line)
+    return b"".join(lines)
+
+
 class Exchange:
     """Both ways to run it yield the head of the response, and then the parts of its body."""
 
     def __init__(self, request: Request) -> None:
         self._http = h11.Connection(h11.CLIENT, MAX_HEAD_BYTES)
         self._is_done = False
+        self._unparsed = b""
         self.head = self._http.send(request.forwarded())
 
     def _encode(self, part: bytes) -> bytes:
@@ -98,6 +114,20 @@ class Exchange:
 
     def _decode(self, data: bytes) -> Iterator[Head | bytes]:
         """Empty `data` is the end of the connection."""
+        self._unparsed += data
+        # Informational responses can precede the final head.
+        while self._http.their_state is h11.SEND_RESPONSE and (end := END_OF_HEAD.search(self._unparsed)):
+            head, self._unparsed = self._unparsed[: end.end()], self._unparsed[end.end() :]
+            yield from self._parse(without_repeated_encoding(head))
+        if not data:
+            yield from self._parse(b"")
+        elif self._unparsed and (
+            self._http.their_state is not h11.SEND_RESPONSE or len(self._unparsed) > MAX_HEAD_BYTES
+        ):
+            rest, self._unparsed = self._unparsed, b""
+            yield from self._parse(rest)
+
+    def _parse(self, data: bytes) -> Iterator[Head | bytes]:
         self._http.receive_data(data)
         try:
             while not self._is_done and (event := self._http.next_event()) is not h11.NEED_DATA:

@@ -11,7 +11,6 @@ from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flotilla_worker import ConfigurationError
-from flotilla_worker.settings import acts_like_0_1_2
 
 from .active_port import ActivePort, Address, address_in
 
@@ -50,7 +49,7 @@ class Outcome(enum.Enum):
 
 
 class Obstacle(NamedTuple):
-    """Why a standby answers itself. Each `kind` gets one warning."""
+    """Why a standby cannot pass a request on. Each `kind` gets one warning."""
 
     kind: str
     reason: str
@@ -88,8 +87,6 @@ class Standby:
         self._given_address = address_in("FLOTILLA_WORKER_URL", "http://10.0.0.1:8000")
         self._local_paths = local_paths()
         self._is_single: bool | None = None
-        # In 0.1.2, each worker answers its own requests.
-        self._acts_like_0_1_2 = acts_like_0_1_2({})
         self._link_host = ""
         # Whether the link has brought a lease. Only a node with a quorum gives one.
         self._has_lease = False
@@ -103,7 +100,6 @@ class Standby:
         self._started_at = time.monotonic()
 
     def note_link(self, welcome: dict[str, Any], local_host: str) -> None:
-        self._acts_like_0_1_2 = acts_like_0_1_2(welcome)
         self._is_single, self._link_host = welcome.get("placement") == "single", local_host
 
     def note_lease(self) -> None:
@@ -143,7 +139,7 @@ class Standby:
 
     @property
     def answers_itself(self) -> bool:
-        if self._acts_like_0_1_2:
+        if not self._bridge.compatibility.has("standby_forwards"):
             return True
         if self._is_single is None:
             return time.monotonic() - self._started_at > FIRST_LINK_WAIT
@@ -199,9 +195,16 @@ class Standby:
                 found = unreachable(f"{found.address}: {failures[-1]!r}")
                 break
             yield ASK_INTERVAL
+        if isinstance(found, Obstacle) and found is not SHARED_PORT and not self._serves_when_alone:
+            self._bridge.warn_once(found.kind, f"this standby responds to HTTP with 503, because {found.reason}")
+            found = Outcome.NOBODY
         if isinstance(found, Obstacle):
             self._bridge.warn_once(found.kind, f"this standby answers HTTP from its own memory, because {found.reason}")
         yield Outcome.NOBODY if found is Outcome.NOBODY else Outcome.HERE
+
+    @property
+    def _serves_when_alone(self) -> bool:
+        return self._bridge.compatibility.has("standby_serves_when_alone")
 
     def _expects_successor(self, port: ActivePort, began: float) -> bool:
         """Whether a request waits for another worker, after it has failed to connect."""
@@ -232,6 +235,9 @@ class Standby:
         if self._is_single is None:
             return None
         self._doubt()
+        if not self._serves_when_alone:
+            # Also the worker that was last active: another one may have its clients by now.
+            return NO_ACTIVE_WORKER if self._bridge.has_ended or time.monotonic() - began >= ACTIVE_WAIT else None
         has_lease, waited = self._has_lease, time.monotonic() - min(began, self._missing_since)
         if self._bridge.has_ended:
             # This worker has just handed over, and can no longer ask who has its clients.

@@ -4,6 +4,7 @@ import inspect
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from .compatibility import Compatibility
 from .failures import advice, should_retry
 from .members import FIRST_ASK, Members
 from .outbox import Outbox
@@ -12,7 +13,7 @@ from .presence import Batch, Presence
 from .questions import Questions
 from .refusals import NodeWarning
 from .session import has_sessions
-from .settings import acts_like_0_1_2, log
+from .settings import log
 from .socket import HANDOVER, NEW, Socket
 from .standby_emits import StandbyEmits
 
@@ -45,8 +46,8 @@ class Dispatcher:
     ) -> None:
         self.outbox = outbox
         self.has_sessions = has_sessions(welcome)
-        self._acts_like_0_1_2 = acts_like_0_1_2(welcome)
-        self._reports_handover = bool(welcome.get("placement")) and not self._acts_like_0_1_2
+        self.compatibility = Compatibility(welcome)
+        self._reports_handover = bool(welcome.get("placement")) and self.compatibility.has("disconnect_at_handover")
         self.questions = Questions()
         self._handlers = handlers
         self._spawn = spawn
@@ -153,7 +154,7 @@ class Dispatcher:
         """A client connects again after its connection has closed, but not after a refusal."""
         should_return = False
         if not isinstance(error, RefusedError):
-            should_return = not self._acts_like_0_1_2 and should_retry(error)
+            should_return = should_retry(error, self.compatibility)
             outcome = advice(should_return, "RefusedError")
             log.error("the handler of 'connect' failed for socket %s. %s", socket.id, outcome, exc_info=error)
         # The credentials are as old as the connection. A client that recovers the socket brings fresh ones.

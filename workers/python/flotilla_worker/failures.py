@@ -6,6 +6,7 @@ Libraries share no base class for a failed login or a failed server, but they sh
 import contextlib
 import re
 
+from .compatibility import Compatibility
 from .refusals import BAD_TARGET, ClusterError
 
 # Errors of the code, or of what a client has sent. Another attempt of that client would raise them again.
@@ -31,13 +32,22 @@ def is_temporary_status(status: int) -> bool:
     return status >= 500 or status in (408, 429)
 
 
-def should_retry(error: BaseException) -> bool:
+def should_retry(error: BaseException, compatibility: Compatibility | None = None) -> bool:
+    compatibility = compatibility or Compatibility()
+    if not compatibility.has("retry_after_connect_error"):
+        return False
+    if compatibility.has("login_errors_refuse"):
+        return may_be_temporary(error)
+    return error.code != BAD_TARGET if isinstance(error, ClusterError) else not isinstance(error, BUGS)
+
+
+def may_be_temporary(error: BaseException) -> bool:
     """An unknown error counts as temporary, because a refused client stays offline after the failure has ended."""
     chain = with_causes(error)
     if any(map(is_temporary, chain)):
         return True
     if isinstance(error, BaseExceptionGroup):
-        return all(map(should_retry, error.exceptions))
+        return all(map(may_be_temporary, error.exceptions))
     # A `KeyError` among the causes can be a miss in a cache.
     telling = [error, *(cause for cause in chain if not isinstance(cause, BUGS))]
     return all(is_temporary(cause) is None for cause in telling)
@@ -66,16 +76,35 @@ def is_temporary(error: BaseException) -> bool | None:
         return error.code != BAD_TARGET
     if isinstance(error, BUGS):
         return False
-    # With a number, a `PermissionError` comes from the system.
-    is_own_login = DRIVERS.match(type(error).__module__) or (isinstance(error, OSError) and error.errno)
-    if not is_own_login and (status := http_status(error)):
+    if not is_own_login(error) and (status := http_status(error)):
         return is_temporary_status(status)
-    names = [kind.__name__ for kind in type(error).__mro__]
-    if any(map(OUTAGE.search, names)):
-        return True
-    if any(map(BAD_INPUT.search, names)) or (not is_own_login and any(map(BAD_LOGIN.search, names))):
+    # Libraries wrap a bad token in errors of any name, such as simplejwt's `TokenBackendError`.
+    if not isinstance(error, ConnectionError | TimeoutError) and is_raised_from_failed_login(error):
         return False
-    return None
+    if has_name(error, OUTAGE):
+        return True
+    return False if has_name(error, BAD_INPUT) or is_failed_login(error) else None
+
+
+def has_name(error: BaseException, words: re.Pattern[str]) -> bool:
+    return any(words.search(kind.__name__) for kind in type(error).__mro__)
+
+
+def is_own_login(error: BaseException) -> bool:
+    """With a number, a `PermissionError` comes from the system."""
+    return bool(DRIVERS.match(type(error).__module__) or (isinstance(error, OSError) and error.errno))
+
+
+def is_failed_login(error: BaseException) -> bool:
+    return has_name(error, BAD_LOGIN) and not has_name(error, OUTAGE) and not is_own_login(error)
+
+
+def is_raised_from_failed_login(error: BaseException) -> bool:
+    """Only `raise ... from` counts. An outage can also happen while a handler deals with a failed login."""
+    chain = [error]
+    while (cause := chain[-1].__cause__) is not None and id(cause) not in map(id, chain):
+        chain.append(cause)
+    return any(map(is_failed_login, chain[1:]))
 
 
 def http_status(error: BaseException) -> int | None:

@@ -3,8 +3,8 @@
 import math
 import time
 
+from .compatibility import Compatibility
 from .payload import Frame
-from .settings import acts_like_0_1_2
 
 # The next renewal can wait behind a large message. Its bytes may pause this long: the keys stay for a second more.
 TRANSFER_PAUSE = 0.75
@@ -23,7 +23,7 @@ class Lease:
         for frame in frames:
             if frame[0] == "lease" and not self._is_cancelled:
                 self.ends_at = time.monotonic() + frame[1] / 1000
-            elif frame[0] == "released" or (frame[0] == "welcome" and acts_like_0_1_2(frame[1])):
+            elif frame[0] == "released" or (frame[0] == "welcome" and not Compatibility(frame[1]).has("worker_lease")):
                 self.ends_at, self._is_cancelled = math.inf, True
 
     def note_partial_read(self) -> None:

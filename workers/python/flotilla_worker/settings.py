@@ -5,8 +5,7 @@ import logging
 import os
 import platform
 import random
-import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -44,16 +43,6 @@ def drain_seconds() -> float:
     return int(milliseconds) / 1000
 
 
-def acts_like_0_1_2(welcome: Mapping[str, Any]) -> bool:
-    """The worker's own variable outranks the setting `compatibility` of its node."""
-    version = os.environ.get("FLOTILLA_COMPATIBILITY", "").strip() or welcome.get("compatibility")
-    if not version:
-        return False
-    if not re.fullmatch(r"[0-9]+\.[0-9]+\.[0-9]+", version):
-        raise ConfigurationError(f"FLOTILLA_COMPATIBILITY is {version!r}. Set it to a version such as 0.1.2")
-    return tuple(map(int, version.split("."))) <= (0, 1, 2)
-
-
 def link_url(address: str) -> str:
     """Takes `http://` for `ws://`, and a path for a proxy in front of the node."""
     address = address.strip().rstrip("/").removesuffix("/v1/workers")
@@ -81,7 +70,6 @@ class Nodes:
             raise ConfigurationError(f"The key must be printable ASCII. {KEY_FIX}")
         self.headers = {"Authorization": f"Bearer {key}".strip()}
         drain_seconds()
-        acts_like_0_1_2({})
         self._count = len(set(urls))
         # One node alone may refuse because it lags behind a change of the settings.
         self._refusing: set[str] = set()

@@ -5,6 +5,7 @@ import signal
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
+from .compatibility import Compatibility
 from .dispatcher import Dispatcher, Handler
 from .fetches import Fetches, Rows
 from .link import Uplink
@@ -176,6 +177,7 @@ class Worker:
 
     async def serve(self) -> None:
         """Serves until `stop`, and dials the next node when a link ends. Raises `ConfigurationError`."""
+        self._compatibility = Compatibility()
         self._is_serving, self._fetches = True, Fetches(self.linked)
         try:
             await self._uplink.serve(Nodes(self._namespaces, self._url, self._key))

@@ -11,6 +11,7 @@ from starlette.exceptions import HTTPException
 from werkzeug.exceptions import ServiceUnavailable, Unauthorized
 
 from flotilla_worker import ClusterError
+from flotilla_worker.compatibility import Compatibility
 from flotilla_worker.failures import should_retry
 
 
@@ -27,6 +28,16 @@ def during(cause, error):
     return error
 
 
+def caused(cause, error):
+    error.__cause__ = cause
+    return error
+
+
+def simplejwt(cause):
+    backend = caused(cause, like("rest_framework_simplejwt.exceptions", "TokenBackendError"))
+    return caused(backend, like("rest_framework_simplejwt.exceptions", "TokenError"))
+
+
 BAD_TOKEN = like("jwt.exceptions", "PyJWTError", "InvalidTokenError", "DecodeError")
 REFUSED = [
     BAD_TOKEN,
@@ -41,6 +52,8 @@ REFUSED = [
     like("sqlalchemy.exc", "InvalidRequestError", "NoResultFound"),
     like("httpx", "HTTPStatusError", response=SimpleNamespace(status_code=401)),
     during(BAD_TOKEN, RuntimeError()),
+    simplejwt(BAD_TOKEN),
+    during(simplejwt(BAD_TOKEN), ValueError()),
     during(FileNotFoundError(), ValueError()),
     ExceptionGroup("", [KeyError()]),
 ]
@@ -58,9 +71,19 @@ RETRIED = [
     like("shop", "AuthError", "AuthServiceUnavailable"),
     during(ConnectionResetError(), Unauthorized()),
     during(KeyError(), RuntimeError()),
+    simplejwt(like("jwt.exceptions", "PyJWTError", "PyJWKClientConnectionError")),
+    caused(BAD_TOKEN, ConnectionError()),
+    caused(BAD_TOKEN, ServiceUnavailable()),
+    during(BAD_TOKEN, sqlite3.OperationalError()),
+    caused(like("asyncpg.exceptions", "InvalidPasswordError"), like("shop", "BackendError")),
     ExceptionGroup("", [KeyError(), TimeoutError()]),
 ]
 
 for error in REFUSED + RETRIED:
     if should_retry(error) != (error in RETRIED):
         print(repr(error))
+
+# Without `login_errors_refuse`, only the class of the error itself counts.
+for error, retries in [(BAD_TOKEN, True), (Unauthorized(), True), (during(TimeoutError(), ValueError()), False)]:
+    if should_retry(error, Compatibility({"compatibility": "0.1.3"})) != retries:
+        print("0.1.3:", repr(error))

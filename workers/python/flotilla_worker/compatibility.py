@@ -1,0 +1,45 @@
+"""The behaviours that the setting `compatibility` selects. docs/upgrading.md describes each."""
+
+import os
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from .settings import ConfigurationError
+
+# The version that has introduced each behaviour.
+BEHAVIOURS = {
+    "retry_after_connect_error": "0.1.3",
+    "retry_after_middleware_failure": "0.1.3",
+    "disconnect_at_handover": "0.1.3",
+    "worker_lease": "0.1.3",
+    "json_module_decodes": "0.1.3",
+    "job_unless_served": "0.1.3",
+    "standby_forwards": "0.1.3",
+    "login_errors_refuse": "0.1.4",
+    "job_without_path": "0.1.4",
+    "standby_serves_when_alone": "0.1.4",
+    "awaited_rooms": "0.1.5",
+    "sid_is_a_room": "0.1.5",
+}
+# Programs without the setting rely on this version, so it never changes.
+DEFAULT_VERSION = "0.1.4"
+
+
+class Compatibility:
+    """The worker's own variable outranks the `welcome` of its node. Without `welcome`, only the variable counts."""
+
+    def __init__(self, welcome: Mapping[str, Any] | None = None) -> None:
+        version = os.environ.get("FLOTILLA_COMPATIBILITY", "").strip() or (welcome or {}).get("compatibility")
+        selected = numbers(version or DEFAULT_VERSION)
+        self._applies = {name: numbers(since) <= selected for name, since in BEHAVIOURS.items()}
+
+    def has(self, behaviour: str) -> bool:
+        """Raises `KeyError` for a name that is not in `BEHAVIOURS`."""
+        return self._applies[behaviour]
+
+
+def numbers(version: str) -> list[int]:
+    if not re.fullmatch(r"[0-9]+\.[0-9]+\.[0-9]+", version):
+        raise ConfigurationError(f"FLOTILLA_COMPATIBILITY is {version!r}. Set it to a version such as 0.1.2")
+    return [int(number) for number in version.split(".")]
