@@ -4,25 +4,24 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { join } from "node:path";
 import { test } from "node:test";
-import { Cluster, FLOTILLA, path } from "./lib/cluster.mjs";
+import { Cluster, FLOTILLA } from "./lib/cluster.mjs";
 import { startLoad } from "./lib/load.mjs";
-import { unpackRelease } from "./lib/releases.mjs";
+import { NEWEST_RELEASE, RELEASES, hasSources, releasedProgram, unpackRelease } from "./lib/releases.mjs";
 
-/** The releases that have workers, and their commits. */
-const RELEASES = { "0.1.1": "da1669d1", "0.1.2": "b0d1682f", "0.1.3": "2e9e23e7" };
+const WITH_WORKERS = Object.keys(RELEASES).filter((release) => release !== "0.1.0");
 
 /** Older releases get two turns, which pair each worker with the other version's node. `make upgrades-test` runs all. */
-const getsAllTurns = (release) => process.env.ALL_TURNS === "1" || release === Object.keys(RELEASES).at(-1);
+const getsAllTurns = (release) => process.env.ALL_TURNS === "1" || release === NEWEST_RELEASE;
 
 const output = (program, ...args) => execFileSync(program, args, { encoding: "utf8" }).trim();
 
-const cases = Object.entries(RELEASES).flatMap((release) =>
-  ["counter.js", "counter.py"].map((app) => [...release, app]),
-);
+const cases = WITH_WORKERS.flatMap((release) => ["counter.js", "counter.py"].map((app) => [release, app]));
 
-for (const [release, commit, app] of cases) {
+for (const [release, app] of cases) {
   test(`${app}: workers of ${release} and current ones take turns at nodes of both versions`, async (t) => {
-    const cluster = new Cluster([output(path("../cluster-tests/released/binary.sh"), commit), FLOTILLA, FLOTILLA]);
+    const program = releasedProgram(t, release);
+    if (!program || !hasSources(t, release)) return;
+    const cluster = new Cluster([program, FLOTILLA, FLOTILLA]);
     t.after(() => cluster.stop());
     await cluster.start(3);
     const [releasedNode, currentNode] = cluster.nodes;
@@ -30,7 +29,7 @@ for (const [release, commit, app] of cases) {
     const [, current] = output(FLOTILLA, "--version").split(" ");
     assert.deepEqual(members.map(({ version }) => version).sort(), [release, current, current].sort());
 
-    const released = unpackRelease(commit, cluster.directory);
+    const released = unpackRelease(release, cluster.directory);
     async function startReleased(node) {
       const worker = cluster.spawn(join(released, "test/apps", app), [node], { PYTHONPATH: join(released, "python") });
       await worker.until("a linked worker", () => /^ready$/m.test(worker.output));

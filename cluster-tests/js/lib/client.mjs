@@ -2,11 +2,14 @@
 
 import { randomUUID } from "node:crypto";
 import { io } from "socket.io-client";
+import { clientsOf } from "../../../workers/test/lib/connect.mjs";
 import { parser } from "./parser.mjs";
 import { until, within } from "./until.mjs";
 import { printVersions } from "./versions.mjs";
 
 printVersions("socket.io-client", "engine.io-client", "socket.io-parser");
+
+const { open } = clientsOf(io, { reconnectionDelay: 50, ...parser });
 
 /** The three ways in which a client may travel; suites run once for each. */
 export const MODES = {
@@ -106,7 +109,7 @@ export class Client {
 
 /** Starts to connect; the test closes the client at its end. `t` is the test's context. */
 export function dial(t, node, { transports = ["websocket"], namespace = "/", ...options } = {}) {
-  const socket = io(node.url + namespace, { transports, forceNew: true, reconnectionDelay: 50, ...parser, ...options });
+  const socket = open(t, node.url + namespace, { transports, ...options });
   const client = new Client(socket, `${node.id}${namespace} (${transports.join("+")})`);
   t.after(() => client.close());
   return client;

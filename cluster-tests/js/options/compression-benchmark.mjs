@@ -2,11 +2,11 @@
 // and for the official server.
 
 import { once } from "node:events";
-import { readFileSync, readdirSync } from "node:fs";
 import { createServer, request } from "node:http";
 import { fileURLToPath } from "node:url";
 import { Server } from "socket.io";
 import { Cluster, Process } from "../../../workers/test/lib/cluster.mjs";
+import { anonymousKiB, threadsCpuMs } from "../../../workers/test/lib/usage.mjs";
 import { within } from "../lib/until.mjs";
 
 const [WARM_CLIENTS, CLIENTS, ECHO_CLIENTS, ROUNDS, ROUND_MS] = [200, 1200, 50, 3, 1500];
@@ -88,12 +88,7 @@ class Client {
 }
 
 /** The CPU time of all threads of a process, in µs. */
-function cpu({ pid }) {
-  const nanoseconds = (thread) => parseInt(readFileSync(`/proc/${pid}/task/${thread}/schedstat`, "utf8"));
-  return readdirSync(`/proc/${pid}/task`).reduce((sum, thread) => sum + nanoseconds(thread) / 1000, 0);
-}
-
-const residentKiB = ({ pid }) => Number(/RssAnon:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, "utf8"))[1]);
+const cpu = (running) => 1000 * threadsCpuMs(running);
 
 /** Resolves to the length of each delivery. */
 function broadcast(clients) {
@@ -129,7 +124,7 @@ async function measure(name, server, url) {
       clients.push(...(await within("new clients", Promise.all(added))));
     }
     await broadcast(clients);
-    return residentKiB(server);
+    return anonymousKiB(server);
   }
   const warm = await grow(WARM_CLIENTS);
   const memory = ((await grow(CLIENTS)) - warm) / (CLIENTS - WARM_CLIENTS);

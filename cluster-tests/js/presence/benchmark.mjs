@@ -2,10 +2,10 @@
 // `--baseline PROGRAM` adds a column for another version without presence. `--only` selects `costs`, `members`, `outage` or `watchers`.
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { parseArgs } from "node:util";
 import { Cluster } from "../../../workers/test/lib/cluster.mjs";
+import { totalCpuMs } from "../../../workers/test/lib/usage.mjs";
 import { until } from "../lib/until.mjs";
 import { SETTINGS } from "../push/push.mjs";
 import { LightClient } from "../storms/light-client.mjs";
@@ -16,10 +16,7 @@ const { values } = parseArgs({ options: { baseline: { type: "string" }, only: { 
 const PATIENCE = 300_000;
 
 /** The CPU time of all threads of these processes, in µs. It includes threads that have ended. */
-function cpu(nodes) {
-  const ticks = ({ pid }) => readFileSync(`/proc/${pid}/stat`, "utf8").split(") ")[1].split(" ").slice(11, 13);
-  return nodes.flatMap(ticks).reduce((sum, ticks) => sum + 10_000 * ticks, 0);
-}
+const cpu = (nodes) => nodes.reduce((sum, node) => sum + 1000 * totalCpuMs(node), 0);
 
 async function cpuOf(nodes, work) {
   const before = cpu(nodes);

@@ -3,7 +3,8 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { test } from "node:test";
-import { FLOTILLA, path } from "../../../workers/test/lib/cluster.mjs";
+import { FLOTILLA } from "../../../workers/test/lib/cluster.mjs";
+import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { until } from "../lib/until.mjs";
 import { call, ok } from "../push/push.mjs";
 import { Backend, range, startSite, untilList } from "./site.mjs";
@@ -61,7 +62,7 @@ test("a recovered cluster begins with a reset that has a higher number, and even
   await backend.untilTable(["user:8 8"]);
   const before = backend.events.length;
   await site.stop(node, "SIGKILL");
-  execFileSync(FLOTILLA, ["recover", "--data-dir", site.directoryOf(node)], { stdio: "pipe" });
+  execFileSync(FLOTILLA, ["recover", "--data-dir", node.settings.data_dir], { stdio: "pipe" });
   await site.resume(node);
   await until("a reset", () => backend.events.length > before);
   assert.equal(backend.events[before].type, "reset");
@@ -88,7 +89,8 @@ test("a failing event is isolated and named, a reset ends the jam, and a new URL
 });
 
 test("beside a node of 0.1.2, members answers Upgrading, and presence starts after its upgrade", async (t) => {
-  const released = execFileSync(path("../cluster-tests/released/binary.sh"), ["b0d1682f"], { encoding: "utf8" }).trim();
+  const released = releasedProgram(t, "0.1.2");
+  if (!released) return;
   const site = await startSite(t, 3, { drain_timeout: "4s" }, [released]);
   const [old, current] = site.nodes;
   const watcher = await site.connect(current, "7", { rooms: ["presence:user:7"] });

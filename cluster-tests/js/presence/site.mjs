@@ -1,10 +1,10 @@
 // A cluster with presence, its backend, and clients that keep lists.
 
-import { createHmac, randomBytes } from "node:crypto";
-import { rmSync } from "node:fs";
-import { join } from "node:path";
+import { randomBytes } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
-import { Cluster } from "../../../workers/test/lib/cluster.mjs";
+import { Cluster, FLOTILLA } from "../../../workers/test/lib/cluster.mjs";
+import { untilConnected } from "../../../workers/test/lib/connect.mjs";
+import { signToken } from "../../../workers/test/lib/tokens.mjs";
 import { until } from "../lib/until.mjs";
 import { SECRET, SETTINGS, ok, open } from "../push/push.mjs";
 import { Backend, WEBHOOK_SECRET } from "./backend.mjs";
@@ -12,11 +12,7 @@ import { Backend, WEBHOOK_SECRET } from "./backend.mjs";
 export { Backend, WEBHOOK_SECRET };
 export const range = (length) => Array.from({ length }, (_, number) => number);
 
-export function tokenOf(sub, claims = {}) {
-  const parts = [{ alg: "HS256" }, { sub, exp: Math.floor(Date.now() / 1000) + 3600, ...claims }];
-  const signed = parts.map((part) => Buffer.from(JSON.stringify(part)).toString("base64url")).join(".");
-  return `${signed}.${createHmac("sha256", SECRET).update(signed).digest("base64url")}`;
-}
+export const tokenOf = (sub, claims) => signToken(SECRET, { sub, ...claims });
 
 export class Site {
   /** The nodes that run. */
@@ -45,15 +41,9 @@ export class Site {
     await node.stop(signal);
   }
 
-  directoryOf = (node) => join(this.cluster.directory, node.addresses.name);
-
-  /** Starts a stopped node again, with its data. */
-  async resume(node, more = {}) {
-    rmSync(join(this.directoryOf(node), "addresses.json"), { force: true });
-    const { name, cluster } = node.addresses;
-    const seeds = [node, ...this.nodes].map((other) => other.addresses.cluster).join();
-    const same = { "node.name": name, data_dir: this.directoryOf(node), "cluster.address": cluster, "cluster.seeds": seeds };
-    this.nodes.push(await this.cluster.addNode({ ...this.settings, ...same, ...more }));
+  /** Starts a stopped node again, with its data and the current program. */
+  async resume(node, more) {
+    this.nodes.push(await this.cluster.resume(node, { ...this.settings, ...more }, { program: FLOTILLA }));
     return this.nodes.at(-1);
   }
 
@@ -72,10 +62,8 @@ export class Site {
     });
   }
 
-  async connect(...args) {
-    const client = this.open(...args);
-    await until("a connection", () => client.connected, () => client.refusals);
-    return client;
+  connect(...args) {
+    return untilConnected(this.open(...args));
   }
 
   /** All members of these rooms, each as `room user`, read in small pages. */

@@ -3,12 +3,13 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { once } from "node:events";
-import { readFileSync, readdirSync, writeFileSync } from "node:fs";
+import { writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import WebSocket from "ws";
 import { Cluster, Process } from "../../../workers/test/lib/cluster.mjs";
+import { threadsCpuMs } from "../../../workers/test/lib/usage.mjs";
 import { until } from "../lib/until.mjs";
 import { KEY, SETTINGS, tokenFor } from "./push.mjs";
 
@@ -17,10 +18,7 @@ const DATA = { text: "x".repeat(89) };
 const EMIT = { to: { rooms: ["news"] }, event: "news", args: [DATA] };
 
 /** The CPU time of all threads of a process, in µs. */
-function cpu({ pid }) {
-  const nanoseconds = (thread) => parseInt(readFileSync(`/proc/${pid}/task/${thread}/schedstat`, "utf8"));
-  return readdirSync(`/proc/${pid}/task`).reduce((sum, thread) => sum + nanoseconds(thread) / 1000, 0);
-}
+const cpu = (running) => 1000 * threadsCpuMs(running);
 
 /** Opens a WebSocket, and connects it to `/`. */
 function connect(node, auth) {

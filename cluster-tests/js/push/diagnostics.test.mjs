@@ -1,12 +1,12 @@
 // docs/missing-messages.md: the commands `explain` and `watch`, the call `rooms`, `count`, and the log of `dev`.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { Cluster, FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
+import { Cluster, FLOTILLA, Process } from "../../../workers/test/lib/cluster.mjs";
+import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { serve } from "../../../workers/test/lib/servers.mjs";
 import { call, connect, heardBy, note, ok, open, start, tokenFor } from "./push.mjs";
 
@@ -107,7 +107,8 @@ test("on three nodes with push", async (t) => {
 });
 
 test("watch explains the emit of a worker, and names a released node as not covered", async (t) => {
-  const released = execFileSync(path("../cluster-tests/released/binary.sh"), ["2e9e23e7"], { encoding: "utf8" }).trim();
+  const released = releasedProgram(t, "0.1.3");
+  if (!released) return;
   const cluster = new Cluster([released]);
   t.after(() => cluster.stop());
   const [, node, other] = (await cluster.start(3)).nodes;

@@ -2,10 +2,9 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { join } from "node:path";
 import { describe, after, before, test } from "node:test";
 import { SignJWT } from "jose";
-import { Cluster, Process, path } from "../../../workers/test/lib/cluster.mjs";
+import { Cluster, path, startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { until, within } from "../lib/until.mjs";
 import { SECRET, SETTINGS, call, connect, heardBy, note, ok, open, start } from "./push.mjs";
 
@@ -202,17 +201,12 @@ describe("on three nodes", () => {
 });
 
 test("a revocation outlasts a kill of the node", async (t) => {
-  const [node] = await start(t, 1, { "raft.durability": "os" });
+  const cluster = await startCluster(t, 1, { ...SETTINGS, "raft.durability": "os" });
+  const [node] = cluster.nodes;
   const token = await sign({ sub: 7 });
   await ok(node, "revoke", { sub: 7 });
   await node.stop("SIGKILL");
-  const [program, ...args] = node.child.spawnargs;
-  const again = new Process(program, args);
-  t.after(() => again.stop("SIGKILL"));
-  const file = join(args.find((text) => text.startsWith("data_dir=")).slice("data_dir=".length), "addresses.json");
-  const addresses = () => Promise.resolve().then(() => JSON.parse(readFileSync(file, "utf8"))).catch(() => node.addresses);
-  await again.until("the new addresses", async () => (await addresses()).cluster !== node.addresses.cluster || (await addresses()).listen !== node.addresses.listen);
-  const client = open(t, `http://${(await addresses()).listen}`, { token });
+  const client = open(t, (await cluster.resume(node)).url, { token });
   await until("the refusal", () => !client.active, () => client.refusals);
   assert.equal(client.refusals.at(-1).data.code, "TokenRevoked");
 });

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { io } from "socket.io-client";
 import { Cluster } from "../../../workers/test/lib/cluster.mjs";
+import { clientsOf, untilConnected } from "../../../workers/test/lib/connect.mjs";
 import { until } from "../lib/until.mjs";
 
 export const KEY = "the-key-that-may-do-everything";
@@ -43,18 +44,17 @@ export async function ok(node, name, body, headers) {
 
 export const tokenFor = async (node, claims) => (await ok(node, "token", claims)).token;
 
-/** An official client. `heard` has the first argument of each event `note`. */
-export function open(t, url, auth, options = {}) {
-  const client = io(url, { forceNew: true, transports: ["websocket"], reconnectionDelay: 50, auth, ...options });
-  t.after(() => client.close());
-  Object.assign(client, { heard: [], refusals: [] });
-  client.on("note", (value) => client.heard.push(value));
-  return client.on("connect_error", (error) => client.refusals.push(error));
+const official = clientsOf(io, { reconnectionDelay: 50 });
+
+/** An official client that reconnects. `heard` has the first argument of each event `note`. */
+export function open(t, url, auth, options) {
+  const client = official.open(t, url, { auth, ...options });
+  client.heard = [];
+  return client.on("note", (value) => client.heard.push(value));
 }
 
 export async function connect(t, node, claims, namespace = "") {
-  const client = open(t, node.url + namespace, { token: await tokenFor(node, claims) });
-  await until("a connection", () => client.connected, () => client.refusals);
+  const client = await untilConnected(open(t, node.url + namespace, { token: await tokenFor(node, claims) }));
   // A token's session is committed behind the socket.
   const to = { namespace: namespace || "/", rooms: [client.id], session: { user: String(claims.sub) } };
   await until("the session", async () => (await ok(node, "sockets", { to })).total === 1);

@@ -1,9 +1,9 @@
 // docs/rebalancing.md, with real nodes and clients. Unit tests have the decisions for other balancers and sizes.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { describe, test } from "node:test";
-import { Cluster, FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
+import { Cluster, FLOTILLA, Process } from "../../../workers/test/lib/cluster.mjs";
+import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { until } from "../lib/until.mjs";
 import { SETTINGS, heardBy, note, ok, open, tokenFor } from "./push.mjs";
 
@@ -66,7 +66,8 @@ describe("rebalancing", { concurrency: true }, () => {
   });
 
   test("the command names a node that is too old", async (t) => {
-    const released = execFileSync(path("../cluster-tests/released/binary.sh"), ["2e9e23e7"], { encoding: "utf8" }).trim();
+    const released = releasedProgram(t, "0.1.3");
+    if (!released) return;
     const [, node] = await startTwo(t, {}, [released]);
     const { code, output } = await rebalance(node);
     assert.equal(code, 1);

@@ -5,7 +5,7 @@ import { FLOTILLA } from "../../../workers/test/lib/cluster.mjs";
 import { within } from "../lib/until.mjs";
 import { narrowCalls, wideCalls } from "./calls.mjs";
 import { PATIENCE, Site } from "./site.mjs";
-import { forgetPeak, megabytes, threadsCpuMs, totalCpuMs } from "./usage.mjs";
+import { forgetPeak, megabytes, threadsCpuMs, totalCpuMs } from "../../../workers/test/lib/usage.mjs";
 
 /** @typedef {Record<string, Record<string, number>>} Tables The figures of one run, by table and row. A failed call has `NaN`. */
 

@@ -1,15 +1,14 @@
 // Three nodes with a large prepared state, a few real clients, and a caller for each API.
 
-import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { Cluster } from "../../../workers/test/lib/cluster.mjs";
 import { serve } from "../../../workers/test/lib/servers.mjs";
+import { areIdle, forgetPeak, megabytes, restingMegabytes, totalCpuMs } from "../../../workers/test/lib/usage.mjs";
 import { until } from "../lib/until.mjs";
 import { SETTINGS, call, connect, note, ok, open } from "../push/push.mjs";
 import { DEFAULTS, range } from "../storms/setups.mjs";
 import { addSockets } from "./snapshot.mjs";
-import { areIdle, forgetPeak, megabytes, restingMegabytes, totalCpuMs } from "./usage.mjs";
 
 export const PATIENCE = 600_000;
 const PASSWORD = "the-password-of-the-benchmark";
@@ -40,10 +39,9 @@ export class Site {
     const [{ figures }, directory, often] = [this, join(this.cluster.directory, "n1"), { "raft.snapshot_interval": 100, "raft.durability": "os" }];
     let first = await this.#addNode(often);
     const restart = async (settings, meanwhile) => {
-      await this.nodes.pop().stop("SIGKILL");
-      rmSync(join(directory, "addresses.json"));
+      await first.stop("SIGKILL");
       meanwhile?.();
-      first = await this.#addNode({ "cluster.address": first.addresses.cluster, ...settings });
+      first = await this.cluster.resume(first, settings, { patience: PATIENCE });
     };
     // After these the start of the log is gone, so further nodes get a snapshot.
     for (let count = 0; count < 3; count += 1) await this.#causeSnapshot();
@@ -55,7 +53,7 @@ export class Site {
     figures["size of a snapshot, MB"] = (await this.#causeSnapshot()) / 1e6;
     figures["memory added by a snapshot, MB"] = megabytes(first, "VmHWM") - before;
 
-    await restart({});
+    await restart({ "raft.snapshot_interval": undefined, ...this.settings });
     figures["CPU time of a start, s"] = totalCpuMs(first) / 1000;
     const [second] = await Promise.all([this.#addNode({}), this.#addNode({ apps: "relay,admin" })]);
     figures["CPU time of a new node, s"] = totalCpuMs(second) / 1000;

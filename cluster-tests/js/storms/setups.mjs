@@ -1,11 +1,11 @@
 // Clusters with default timeouts for the storm and the soak, and what their clients need.
 
 import { execFileSync } from "node:child_process";
-import { createHmac } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { Cluster, path } from "../../../workers/test/lib/cluster.mjs";
+import { signToken } from "../../../workers/test/lib/tokens.mjs";
 import { SECRET } from "../push/push.mjs";
 
 /** The defaults of a node, where the helper for tests has longer times or no disk. */
@@ -23,11 +23,7 @@ export const range = (length) => Array.from({ length }, (_, number) => number);
 export const portOf = (node) => Number(node.addresses.listen.split(":").at(-1));
 
 /** Signed here, because a call for each client would take longer than the storm. */
-export function tokenOf(user, seconds = 3600) {
-  const claims = { sub: user, exp: Math.floor(Date.now() / 1000) + seconds };
-  const text = [{ alg: "HS256", typ: "JWT" }, claims].map((part) => Buffer.from(JSON.stringify(part)).toString("base64url")).join(".");
-  return `${text}.${createHmac("sha256", SECRET).update(text).digest("base64url")}`;
-}
+export const tokenOf = (user, seconds) => signToken(SECRET, { sub: user }, seconds);
 
 /** The events with which a new client logs in, and joins a room of its own and a room of ten. */
 export const greetings = (user) => [["login", `u${user}`], ["join", `user:${user}`], ["join", `room:${Math.floor(user / 10)}`]];

@@ -2,10 +2,11 @@
 // Fails unless their memory, open files and disks are flat: the peaks of the last third are compared with those of the second.
 
 import { randomUUID } from "node:crypto";
-import { readFileSync, readdirSync, statSync } from "node:fs";
+import { readdirSync, statSync } from "node:fs";
 import { Agent, request } from "node:http";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { anonymousKiB } from "../../../workers/test/lib/usage.mjs";
 import { pick } from "../lib/random.mjs";
 import { within } from "../lib/until.mjs";
 import { KEY } from "../push/push.mjs";
@@ -73,7 +74,7 @@ function bytesBelow(directory) {
 
 /** The largest value of any node, and of any worker. */
 function sample() {
-  const memory = ({ pid }) => Number(/RssAnon:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, "utf8"))[1]) / 1024;
+  const memory = (running) => anonymousKiB(running) / 1024;
   const files = ({ pid }) => readdirSync(`/proc/${pid}/fd`).length;
   const disk = ({ addresses }) => bytesBelow(join(cluster.directory, addresses.name)) / 2 ** 20;
   const most = (processes, read) => Math.round(Math.max(...processes.map(read)));

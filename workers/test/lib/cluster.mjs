@@ -6,7 +6,8 @@ import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { until, within } from "../../../cluster-tests/js/lib/until.mjs";
+import { until, within } from "./until.mjs";
+import { anonymousKiB } from "./usage.mjs";
 
 export { until, within };
 
@@ -83,7 +84,7 @@ class Node extends Process {
   }
 
   residentMiB() {
-    return Number(/RssAnon:\s+(\d+)/.exec(readFileSync(`/proc/${this.pid}/status`, "utf8"))[1]) / 1024;
+    return anonymousKiB(this) / 1024;
   }
 }
 
@@ -112,12 +113,28 @@ export class Cluster {
     const name = `n${this.nodes.length + 1}`;
     const seeds = this.nodes.length > 0 && { "cluster.seeds": this.nodes[0].addresses.cluster };
     const all = { ...SETTINGS, "node.name": name, data_dir: join(this.directory, name), ...seeds, ...settings };
-    const args = Object.entries(all).flatMap(([key, value]) => ["--set", `${key}=${value}`]);
-    const program = this.programs[this.nodes.length] ?? FLOTILLA;
+    return this.#startNode(this.nodes.length, this.programs[this.nodes.length] ?? FLOTILLA, all, patience);
+  }
+
+  /**
+   * Starts a stopped node again, with its data, its settings and its address for peers. `undefined` removes a setting.
+   * Resolves to the ready node, which replaces the stopped one in `nodes`. Its other ports are new.
+   */
+  resume(node, settings, { program = node.child.spawnfile, patience } = {}) {
+    rmSync(join(node.settings.data_dir, "addresses.json"), { force: true });
+    const seeds = this.nodes.map((other) => other.addresses.cluster).join();
+    const all = { ...node.settings, "cluster.address": node.addresses.cluster, "cluster.seeds": seeds, ...settings };
+    return this.#startNode(this.nodes.indexOf(node), program, all, patience);
+  }
+
+  #startNode(place, program, settings, patience) {
+    const given = Object.entries(settings).filter(([, value]) => value !== undefined);
+    const args = given.flatMap(([key, value]) => ["--set", `${key}=${value}`]);
     const node = new Node(program, args, { FLOTILLA_GATEWAY__KEYS: `["${this.key}"]` });
-    this.nodes.push(node);
+    node.settings = settings;
+    this.nodes[place] = node;
     this.#processes.push(node);
-    return node.started(all.data_dir, patience);
+    return node.started(settings.data_dir, patience);
   }
 
   /** Starts a program in JavaScript or Python that knows the addresses of `nodes`. */

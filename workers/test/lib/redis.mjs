@@ -1,22 +1,17 @@
 // A Redis server, and the processes of an application that uses it: old servers, and workers that keep the adapter.
 
-import { once } from "node:events";
-import { connect, createServer } from "node:net";
 import { Process, path } from "./cluster.mjs";
+import { portReserver } from "./ports.mjs";
 
 export const isPython = (kind) => kind === "asyncio" || kind === "flask";
 
-/** Redis cannot choose a port. An outgoing connection keeps one from all others, and Redis can still listen on it. */
 export async function startRedis(t) {
-  const server = createServer((socket) => socket.on("error", () => {})).listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const holder = connect({ host: "127.0.0.1", port: server.address().port, localAddress: "127.0.0.1" });
-  t.after(() => server.close() && holder.destroy());
-  await once(holder, "connect");
-  const redis = new Process("redis-server", ["--bind", "127.0.0.1", "--port", `${holder.localPort}`, "--save", ""]);
+  const reserve = await portReserver(t);
+  const port = await reserve();
+  const redis = new Process("redis-server", ["--bind", "127.0.0.1", "--port", `${port}`, "--save", ""]);
   t.after(() => redis.stop("SIGKILL"));
   await redis.until("a ready Redis", () => /Ready to accept/.test(redis.output));
-  return Object.assign(redis, { url: `redis://127.0.0.1:${holder.localPort}` });
+  return Object.assign(redis, { url: `redis://127.0.0.1:${port}` });
 }
 
 /** Without `node`, the process is an old server. */

@@ -1,13 +1,56 @@
-// The worker packages of a release, from the Git history.
+// The programs and worker packages of the releases. cluster-tests/released/README.md says when a release is available.
 
-import { execFileSync } from "node:child_process";
-import { cpSync, mkdirSync, symlinkSync } from "node:fs";
+import { execFileSync, spawnSync } from "node:child_process";
+import { cpSync, existsSync, mkdirSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { path } from "./cluster.mjs";
 
-/** Unpacks the release's packages and test applications. Returns its folder `workers`. */
-export function unpackRelease(commit, directory) {
-  const archive = execFileSync("git", ["archive", commit, "workers"], { cwd: path(".."), maxBuffer: 2 ** 26 });
+/** The commit of each release, from the oldest on. The functions below take a version or its commit. */
+export const RELEASES = {
+  "0.1.0": "c4527106",
+  "0.1.1": "da1669d1",
+  "0.1.2": "b0d1682f",
+  "0.1.3": "2e9e23e7",
+  "0.1.4": "18187299",
+};
+
+export const NEWEST_RELEASE = Object.keys(RELEASES).at(-1);
+
+function commitOf(release) {
+  const commit = RELEASES[release] ?? release;
+  if (!Object.values(RELEASES).includes(commit)) throw new Error(`${release} is not a release`);
+  return commit;
+}
+
+function skip(t, reason) {
+  if (process.env.FLOTILLA_REQUIRE_RELEASES === "1") throw new Error(reason);
+  t.skip(reason);
+}
+
+/** The place of the release's program, which may be missing. */
+export const programOf = (release) => path(`../target/released/${commitOf(release)}/flotilla`);
+
+/** Returns the path of the release's program. If that is missing, this skips the test `t`, which must then return. */
+export function releasedProgram(t, release) {
+  if (existsSync(programOf(release))) return programOf(release);
+  skip(t, `needs the program of the release ${release}: run cluster-tests/released/binary.sh ${commitOf(release)}`);
+  return undefined;
+}
+
+/** Whether Git has the release. If not, this skips the test `t`, which must then return. */
+export function hasSources(t, release) {
+  const args = ["--git-dir", path("../.git"), "cat-file", "-e", `${commitOf(release)}^{commit}`];
+  if (spawnSync("git", args).status === 0) return true;
+  skip(t, `needs the release ${release} in the Git history: use a full clone, or run git fetch --unshallow`);
+  return false;
+}
+
+/** Unpacks the release's packages and test applications. Returns its folder `workers`. Check `hasSources` first. */
+export function unpackRelease(release, directory) {
+  const archive = execFileSync("git", ["archive", commitOf(release), "workers"], {
+    cwd: path(".."),
+    maxBuffer: 2 ** 26,
+  });
   execFileSync("tar", ["-x", "-C", directory], { input: archive });
   const workers = join(directory, "workers");
   // The released package is found first, and its dependencies one folder above.

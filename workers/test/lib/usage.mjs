@@ -34,7 +34,8 @@ export function totalCpuMs({ pid }) {
 }
 
 /** The resident memory. @param {Running} running @param {"VmRSS" | "VmHWM"} field now, or at its peak */
-export const megabytes = ({ pid }, field = "VmRSS") => (parseInt(readFileSync(`/proc/${pid}/status`, "utf8").split(`${field}:`)[1]) * 1024) / 1e6;
+export const megabytes = ({ pid }, field = "VmRSS") =>
+  (parseInt(readFileSync(`/proc/${pid}/status`, "utf8").split(`${field}:`)[1]) * 1024) / 1e6;
 
 /** @param {Running} running */
 export const forgetPeak = ({ pid }) => writeFileSync(`/proc/${pid}/clear_refs`, "5");
@@ -59,3 +60,7 @@ export async function areIdle(all) {
   }
   return [...timesAwake.values()].every((count) => count < 5);
 }
+
+/** The resident memory without mapped files. @param {Running} running */
+export const anonymousKiB = ({ pid }) =>
+  Number(/RssAnon:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, "utf8"))[1]);

@@ -1,0 +1,20 @@
+// Ports for servers that cannot choose their own, or that need the same port after a restart.
+
+import { once } from "node:events";
+import { connect, createServer } from "node:net";
+
+/**
+ * Resolves to a function that reserves a free port until the end of the test `t`.
+ * An outgoing connection holds the port: the system then gives it to nobody else, but a server can listen on it.
+ */
+export async function portReserver(t) {
+  const server = createServer((socket) => socket.on("error", () => {})).listen(0, "127.0.0.1");
+  t.after(() => server.close());
+  await once(server, "listening");
+  return async () => {
+    const holder = connect({ host: "127.0.0.1", port: server.address().port, localAddress: "127.0.0.1" });
+    t.after(() => holder.destroy());
+    await once(holder, "connect");
+    return holder.localPort;
+  };
+}
