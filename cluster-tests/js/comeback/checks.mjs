@@ -1,7 +1,7 @@
 // Compares a history with docs/guarantees.md and the pages that it names. No I/O and no clock.
 
 import { roomsOf, troublesAround } from "./history.mjs";
-import { MAX_AGE } from "./setups.mjs";
+import { MAX_AGE, has } from "./setups.mjs";
 import { WEBHOOK_RULES } from "./webhook-checks.mjs";
 
 /** @import { Story } from "./history.mjs" */
@@ -70,19 +70,20 @@ export const ALWAYS = {
   /** A socket has no gap, also across recoveries. The rule `deaf` makes each one that lives get a further note. */
   *lost(story, { handlers }) {
     for (const socket of socketsOf(story)) {
-      const [has, decider] = [new Set(socket.received.map(({ note }) => note)), roomsOf(story, socket)];
-      const end = Math.max(...[...has].map((note) => story.notes.get(note)[0].at));
+      const [got, decider] = [new Set(socket.received.map(({ note }) => note)), roomsOf(story, socket)];
+      const end = Math.max(...[...got].map((note) => story.notes.get(note)[0].at));
       for (const call of story.calls) {
         // With the webhook's idempotency key, an ack can confirm the effect of an earlier try.
         const { at } = call.note && handlers === "webhook" ? story.notes.get(call.note)[0] : call;
-        const isDue = call.note && !has.has(call.note) && at > socket.settled && call.confirmed < end;
+        const isDue = call.note && !got.has(call.note) && at > socket.settled && call.confirmed < end;
         if (isDue && decider(call.room, at, call.confirmed)?.isIn) yield [socket.tab.name, `lacks ${describe(call)}`, { call, socket }];
       }
     }
   },
 
-  /** Nobody gets a note without its room, with a revoked token, or on a connection that `reconnect` has closed. */
-  *forbidden(story) {
+  /** Nobody gets a note without its room, with a revoked token, or on a connection or a socket that `reconnect` has ended. */
+  *forbidden(story, setup) {
+    const endsSocket = has(setup, "reconnect_gives_new_socket");
     for (const socket of socketsOf(story)) {
       const [{ tab }, decider] = [socket, roomsOf(story, socket)];
       const orders = story.changes.filter(({ user }) => user === tab.user);
@@ -90,7 +91,7 @@ export const ALWAYS = {
         const [call] = story.notes.get(note);
         const ends = (order) =>
           (order.name === "revoke" && connection.token.issued < order.at && !tab.tokens.some((token) => token.issued > order.at && token.at < at)) ||
-          (order.name === "reconnect" && Math.max(connection.at, socket.settled) < order.at);
+          (order.name === "reconnect" && socket.settled < order.at && (endsSocket || connection.at < order.at));
         const cause = orders.find((order) => order.confirmed < call.at && ends(order)) ?? decider(call.room, call.at, at);
         if (cause && !cause.isIn) yield [tab.name, `got ${describe(call)} ${cause.id ? `after ${describe(cause)}` : "without that room"}`, { cause, socket }];
       }
@@ -105,7 +106,9 @@ export const ALWAYS = {
     }
   },
 
-  *unrecovered(story) {
+  *unrecovered(story, setup) {
+    // A released node has no way back to the older behaviour.
+    const endsForRoom = has(setup, "reconnect_ends_socket_that_loses_rights") || setup.releasedNodes;
     for (const tab of story.tabs.filter(({ canRecover }) => canRecover)) {
       for (const { at, previous, isRecovered } of tab.connections) {
         if (isRecovered || !(previous?.socket.settled < previous?.ended)) continue;
@@ -114,8 +117,9 @@ export const ALWAYS = {
         const tokens = tab.tokens.filter((token) => previous.at <= token.at && token.at <= at);
         const hasLess = tokens.some(({ rooms }, number) => tokens[number - 1]?.rooms.some((room) => !rooms.includes(room)));
         const orders = story.changes.filter((call) => call.user === tab.user && call.at < at && call.over > previous.socket.dialled);
-        const losesRoom = (call) => call.name === "reconnect" && orders.some((other) => other.name === "join" && other.at < call.over);
-        const isEnded = orders.some((call) => call.over > previous.dialled && (call.name === "revoke" || losesRoom(call)));
+        const losesRoom = (call) => orders.some((other) => other.name === "join" && other.at < call.over);
+        const endsSocket = (call) => call.name === "reconnect" && (has(setup, "reconnect_gives_new_socket") || (endsForRoom && losesRoom(call)));
+        const isEnded = orders.some((call) => call.over > previous.dialled && (call.name === "revoke" || endsSocket(call)));
         if (at - left + NOTICE < MAX_AGE && !hasLess && !isEnded) yield [tab.name, `has a new socket, and was offline only from ${time(left)} to ${time(at)}`];
       }
     }
@@ -131,10 +135,12 @@ export const ALWAYS = {
     }
   },
 
-  /** Push gives no final error. The application's pages work as long as its processes do. */
-  *refused(story) {
+  /** Push gives no final error. The application's pages work as long as its processes do. With 0.1.3, a standby also needs the nodes. */
+  *refused(story, setup) {
+    const needsNodes = has(setup, "standby_forwards") && !has(setup, "standby_serves_when_alone");
     for (const call of story.calls.filter(({ tab, result }) => !tab && result?.error)) {
-      const isExcused = call.name === "page" && hasTrouble(story, "worker", call.at, call.answered);
+      const parts = ["worker", ...(needsNodes && /^503/.test(call.result.error) ? ["node"] : [])];
+      const isExcused = call.name === "page" && parts.some((part) => hasTrouble(story, part, call.at, call.answered));
       if (!isExcused) yield [call.port ?? "push", `has answered ${describe(call)} with ${JSON.stringify(call.result.error)}`, { call }];
     }
   },
@@ -202,7 +208,8 @@ export const AFTER_CALM = {
   },
 
   /** One worker has all tabs of a key. With `single`, it also makes the pages of all ports. */
-  *misplaced(story, { placement, workers, compatibility }) {
+  *misplaced(story, setup) {
+    const { placement, workers } = setup;
     if (!placement) return;
     const answers = story.calls.filter(({ at, result }) => at > story.steps.at(-1).calm && result?.worker);
     const workerOf = (who) => answers.findLast(({ tab, port }) => (tab ?? port) === who)?.result.worker;
@@ -213,7 +220,7 @@ export const AFTER_CALM = {
     }
     for (let number = 1; placement === "single" && number <= workers; number += 1) {
       const [maker, active] = [workerOf(`w${number}`), answers.findLast(({ tab }) => tab)?.result.worker];
-      if (!maker || (maker !== active && !compatibility)) yield [`w${number}`, `has the page of ${maker ?? "nobody"}, but ${active} is active`];
+      if (!maker || (maker !== active && has(setup, "standby_forwards"))) yield [`w${number}`, `has the page of ${maker ?? "nobody"}, but ${active} is active`];
     }
   },
 

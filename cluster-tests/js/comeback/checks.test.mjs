@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AFTER_CALM, ALWAYS, check } from "./checks.mjs";
 import { read } from "./history.mjs";
+import { CHOICES } from "./setups.mjs";
 
 const RULES = { ...ALWAYS, ...AFTER_CALM };
 const SETUP = { handlers: "webhook", nodes: 1, workers: 1, handover: "seamless", placement: "single", presence: "1s" };
@@ -107,11 +108,29 @@ const CASES = {
   },
 };
 
+const eventsOf = (history) => [event("step", { isLast: true }), open("ann"), history].flat(Infinity).map((one, at) => ({ at, ...one }));
+
+/** Histories, and the values of `compatibility` with which each breaks a rule. */
+const VERSIONED = [
+  ["forbidden", "a socket outlives reconnect", ["0.1.5"], [order("reconnect"), reconnect("ann"), emit(1), got([1])]],
+  ["forbidden", "an offline socket outlives reconnect", ["0.1.5"], [event("disconnect"), order("reconnect"), connect("ann"), emit(1), got([1])]],
+  ["unrecovered", "reconnect ends a socket that loses no room", [false, "0.1.2", "0.1.3"], [order("reconnect"), reconnect("new")]],
+  ["unrecovered", "reconnect ends a socket that loses a room", ["0.1.2", "0.1.3"], [order("join", "guests"), order("reconnect"), reconnect("new")]],
+  ["refused", "a page gets 503 while a node fails", [false, "0.1.2", "0.1.5"], [trouble("node"), call("page", { port: "w1" }, { error: "503" })]],
+  ["misplaced", "a standby makes the page", [false, "0.1.3", "0.1.5"], [calm, ask("echo", {}, { worker: "a" }), call("page", { port: "w1" }, { worker: "b" })]],
+];
+
+for (const [rule, name, versions, history] of VERSIONED) {
+  test(`${rule}: compatibility decides whether ${name}`, () => {
+    const isWrong = (compatibility) => check({ [rule]: RULES[rule] }, read(eventsOf(history)), { ...SETUP, compatibility }).length > 0;
+    assert.deepEqual(CHOICES.compatibility.values.filter(isWrong), versions);
+  });
+}
+
 for (const [rule, find] of Object.entries(RULES)) {
   for (const [name, history] of Object.entries(CASES[rule])) {
     test(`${rule}: the checker notices that ${name}`, () => {
-      const events = (bad) => [event("step", { isLast: true }), open("ann"), history(bad)].flat(Infinity).map((one, at) => ({ at, ...one }));
-      const findings = (bad) => check({ [rule]: find }, read(events(bad)), SETUP).map(({ text }) => text);
+      const findings = (bad) => check({ [rule]: find }, read(eventsOf(history(bad))), SETUP).map(({ text }) => text);
       assert.deepEqual(findings(false), []);
       assert.notDeepEqual(findings(true), []);
     });

@@ -3,7 +3,7 @@
 import { setTimeout as delay } from "node:timers/promises";
 import { newKey, sign } from "./provider.mjs";
 import { assertNobodyIsClosed, connectIdle, untilServed } from "./serving.mjs";
-import { hasCurrentNodes, hasWebhook, hasWorkers } from "./setups.mjs";
+import { hasWebhook, hasWorkers } from "./setups.mjs";
 import { statusOf } from "./site.mjs";
 
 /**
@@ -36,7 +36,7 @@ function rotate({ site, provider }) {
 }
 
 /** These faults are never the second of a step: two of them could take the quorum, and wait for each other. */
-const LASTING = { fits: hasCurrentNodes, weight: 0 };
+const LASTING = { weight: 0 };
 
 /** After these seconds, a node that is cut off has no lease. */
 const LEASE = 4;
@@ -47,7 +47,7 @@ const LONG_HANG = 15;
 const sickNode = ["leader", "follower", "workersNode"];
 const nodeIn = ({ roles }, role) => roles[role] ?? roles.otherFollower;
 
-const delaySyncs = (node, seconds, during) => node.suffer(`syncs of ${seconds} s`, () => node.machine.delaySyncs(seconds, during));
+const delaySyncs = (node, seconds, during) => node.inject(`syncs of ${seconds} s`, () => node.machine.delaySyncs(seconds, during));
 
 /** `roles` has the nodes and the worker as they were before the step. @type {Record<string, Kind>} */
 export const FAULTS = {
@@ -146,7 +146,6 @@ export const FAULTS = {
     },
   },
   "a power cut tears a write": {
-    fits: hasCurrentNodes,
     values: { node, sectors: [1, 9] },
     run: ({ roles }, { node, sectors }) => roles[node].restart("SIGKILL", 0, () => roles[node].machine.tearWrite(sectors)),
   },

@@ -13,6 +13,7 @@ import { History, read } from "./history.mjs";
 import { KNOWN } from "./known.mjs";
 import { Provider } from "./provider.mjs";
 import { choicesOf, drawAction, drawFaults, drawSetup } from "./seeds.mjs";
+import { hasWorkers, valuesOf } from "./setups.mjs";
 import { Site } from "./site.mjs";
 import { Users } from "./users.mjs";
 
@@ -34,7 +35,8 @@ export class Round {
   /** @param {number} seed */
   constructor(seed) {
     Object.assign(this, { seed, setup: drawSetup(seed), directory: path(`../target/comeback-test/${seed}`) });
-    if (this.isAllReleased) this.setup.isolation = undefined;
+    if (this.isAllReleased) Object.assign(this.setup, { releasedNodes: true, releasedWorkers: hasWorkers(this.setup) || undefined });
+    if (!valuesOf("compatibility", this.setup).includes(this.setup.compatibility)) this.setup.compatibility = false;
     this.site = new Site(this);
     this.users = new Users(this);
     this.backend = new Backend(this);
@@ -70,7 +72,7 @@ export class Round {
   }
 
   async #step(step, isLast) {
-    const faults = drawFaults(this.seed, { ...this.setup, ...(this.isAllReleased && { releasedNodes: true }) }, step);
+    const faults = drawFaults(this.seed, this.setup, step);
     this.roles = await this.site.roles();
     this.history.add("step", { faults, isLast });
     let turn = 0;

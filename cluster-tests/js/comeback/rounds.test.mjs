@@ -4,10 +4,11 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { test } from "node:test";
+import { NEWEST_RELEASE, hasSources, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { SHORT, choicesOf, drawSetup, longRun } from "./seeds.mjs";
 import { here } from "./site.mjs";
 
-const { SEED, SETUP, MINUTES, FAULTS, ROUNDS } = process.env;
+const { SEED, SETUP, MINUTES, FAULTS, ROUNDS, RELEASED } = process.env;
 
 /** Short names for `SETUP`. */
 const ALIASES = { push: "handlers=webhook", node: "handlers=node", python: "handlers=python", standby: "placement=single" };
@@ -41,6 +42,9 @@ function* chosenSeeds() {
 
 /** @param {import("node:test").TestContext} t @param {number} seed @param {number} steps */
 async function runRound(t, seed, steps) {
+  const { releasedNodes, releasedWorkers } = drawSetup(seed);
+  if ((releasedNodes || RELEASED === "1") && !releasedProgram(t, NEWEST_RELEASE)) return;
+  if ((releasedWorkers || RELEASED === "1") && !hasSources(t, NEWEST_RELEASE)) return;
   const [error, stdout, stderr] = await new Promise((resolve) => {
     execFile(process.execPath, [here("round.mjs"), seed, steps], { signal: t.signal }, (...result) => resolve(result));
   });

@@ -9,7 +9,7 @@ import { CHOICES, valuesOf } from "./setups.mjs";
 /** @typedef {{kind: string, values: Record<string, any>}} Drawn An entry of `FAULTS` or `ACTIONS`, with one of each of its values. */
 
 /** The rounds of CI. */
-export const SHORT = { seeds: [10329, 17175, 19589, 21106, 22310], steps: 4 };
+export const SHORT = { seeds: [2052, 12077, 16209, 17949, 18176], steps: 4 };
 
 /** Sorts by a hash of each item. So a new entry in a table changes only the draws that it wins. */
 function shuffled(label, items, weightOf = () => 1) {

@@ -46,7 +46,7 @@ test("the rounds of CI have each action within the first turns of a step", () =>
   assertDrawn(Object.keys(ACTIONS), (...args) => range(10).map((turn) => drawAction(...args, turn).kind));
 });
 
-test("the rounds of CI have all handlers, both handovers, a standby, and each switch in both positions", () => {
-  const main = ALL_CHOICES.filter(([name, value]) => name === "handlers" || value === "single" || CHOICES[name].values.length === 2);
+test("the rounds of CI have all handlers, both handovers, a standby, each compatibility, and each switch in both positions", () => {
+  const main = ALL_CHOICES.filter(([name, value]) => name === "handlers" || name === "compatibility" || value === "single" || CHOICES[name].values.length === 2);
   assertDrawn(main.map((choice) => choice.join("=")), (_, setup) => choicesOf(setup));
 });

@@ -8,8 +8,17 @@ export const hasWorkers = ({ handlers }) => handlers === "node" || handlers === 
 /** @param {Setup} setup */
 export const hasWebhook = ({ handlers, presence }) => handlers === "webhook" || Boolean(presence);
 
-/** @param {Setup} setup */
-export const hasCurrentNodes = ({ releasedNodes }) => !releasedNodes;
+/** The first value of `compatibility` with each behaviour that the checks depend on, as docs/upgrading.md lists it. */
+const BEHAVIOURS = {
+  retry_without_worker: "0.1.3",
+  standby_forwards: "0.1.3",
+  standby_serves_when_alone: "0.1.4",
+  reconnect_ends_socket_that_loses_rights: "0.1.4",
+  reconnect_gives_new_socket: "0.1.5",
+};
+
+/** @param {Setup} setup @param {keyof typeof BEHAVIOURS} behaviour */
+export const has = ({ compatibility }, behaviour) => (compatibility || "0.1.4").localeCompare(BEHAVIOURS[behaviour], "en", { numeric: true }) >= 0;
 
 /** Whether sessions have `user`. @param {Setup} setup */
 export const hasSessions = ({ tokens, presence }) => Boolean(tokens || presence);
@@ -47,8 +56,9 @@ export const CHOICES = {
   // With these two, the first, third and fifth process are of the last release.
   releasedWorkers: { values: SWITCH, fits: hasWorkers },
   releasedNodes: { values: SWITCH },
-  isolation: { values: SWITCH, fits: hasCurrentNodes, settings: () => ({ "cluster.isolation_timeout": "10s" }) },
-  compatibility: { values: [false, "0.1.2"] },
+  isolation: { values: SWITCH, settings: () => ({ "cluster.isolation_timeout": "10s" }) },
+  // An operator selects the newest behaviour after the upgrade of the last node.
+  compatibility: { values: [false, "0.1.2", "0.1.3", "0.1.5"], fits: ({ releasedNodes }, version) => !releasedNodes || version !== "0.1.5" },
   namespace: { values: ["/", "/recoverable"] },
   recovery: { values: SWITCH, settings: (_, { namespace }) => ({ [`namespaces.${namespace}.recovery.max_age`]: `${MAX_AGE}ms` }) },
   transports: { values: ["websocket", "polling", "upgrading", "mixed"] },

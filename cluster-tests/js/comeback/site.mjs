@@ -1,24 +1,22 @@
 // What an operator runs: nodes, a balancer and workers. Each process can be stopped and started again.
 
-import { execFileSync } from "node:child_process";
-import { once } from "node:events";
-import { symlinkSync, writeFileSync } from "node:fs";
-import { connect, createServer } from "node:net";
+import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { setTimeout as delay } from "node:timers/promises";
 import { Cluster, FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
+import { portReserver } from "../../../workers/test/lib/ports.mjs";
+import { NEWEST_RELEASE, programOf, unpackRelease } from "../../../workers/test/lib/releases.mjs";
+import { Service } from "../../../workers/test/lib/service.mjs";
 import { startBalancer } from "../lib/haproxy.mjs";
 import { PATIENCE, until } from "../lib/until.mjs";
 import { KEY } from "../push/push.mjs";
-import { workaroundsOf } from "./known.mjs";
 import { Machine, buildShim } from "./machine.mjs";
 import { startNetwork } from "./network.mjs";
 import { MAX_AGE, hasWorkers, settingsOf } from "./setups.mjs";
 
-/** @import { History } from "./history.mjs" */
-
-const LAST_RELEASE = { commit: "2e9e23e7", featureLevel: 4 };
+/** The feature level of the newest release. */
+const LAST_LEVEL = 5;
 
 /** On a very busy machine, Python's imports alone can outlast `PATIENCE`. */
 const START_PATIENCE = 3 * PATIENCE;
@@ -26,74 +24,13 @@ const START_PATIENCE = 3 * PATIENCE;
 /** After this time, the operator interrupts a rebalance. The nodes then need a moment to notice. */
 const [REBALANCE_TIME, REBALANCE_END] = [14_000, 4000];
 
-const REBALANCE_STOPS = /^flotilla: .*(upgrade all nodes|sends clients back|too busy|no node answers)/m;
+const REBALANCE_STOPS = /^flotilla: .*(sends clients back|too busy|no node answers)/m;
 
 /** A busy machine causes faults that no seed has drawn. These lines of the nodes' logs show them. */
 const TROUBLE = /declaring a node dead|was declared dead|lost its lease|leader changed|no leader|lost the node of a worker|lost the clients of a node/;
 
 /** @param {string} file */
 export const here = (file) => path(`../cluster-tests/js/comeback/${file}`);
-
-/** One program in its successive processes. */
-class Service {
-  processes = [];
-  #signalled = new Set();
-  #lastFault = Promise.resolve();
-
-  /**
-   * @param {History} history @param {"node" | "worker" | "clients"} part @param {string} id
-   * @param {(name: string) => Process} spawn gets a name that no earlier process had
-   */
-  constructor(history, part, id, spawn) {
-    Object.assign(this, { history, part, id, spawn });
-    this.#start();
-  }
-
-  get process() {
-    return this.processes.at(-1);
-  }
-
-  #start() {
-    const name = `${this.id}-${this.processes.length + 1}`;
-    this.processes.push(Object.assign(this.spawn(name), { name }));
-  }
-
-  /** Two faults of one program take turns. */
-  suffer(cause, fault) {
-    return (this.#lastFault = this.#lastFault.then(() => {
-      this.history.add("trouble", { part: this.part, name: this.process.name, cause });
-      return fault();
-    }));
-  }
-
-  /** @param {string} signal @param {number} seconds @param {() => void} [whileDown] */
-  restart(signal, seconds, whileDown) {
-    return this.suffer(signal, async () => {
-      this.#signalled.add(this.process);
-      await this.process.stop(signal);
-      whileDown?.();
-      await delay(seconds * 1000);
-      this.#start();
-    });
-  }
-
-  pause(seconds) {
-    return this.suffer("SIGSTOP", async () => {
-      this.process.child.kill("SIGSTOP");
-      await delay(seconds * 1000);
-      this.process.child.kill("SIGCONT");
-    });
-  }
-
-  /** Describes each process that has ended by itself or with an error. */
-  crashes() {
-    return this.processes.flatMap((running) => {
-      const { exitCode, signalCode } = running.child;
-      const hasCrashed = exitCode > 0 || ((exitCode ?? signalCode) !== null && !this.#signalled.has(running));
-      return hasCrashed ? `${running.name} has crashed with ${exitCode ?? signalCode}:\n${running.output.slice(-1500)}` : [];
-    });
-  }
-}
 
 /** Resolves to an empty object if the node does not answer. */
 export const statusOf = (node) => fetch(`http://${node.addresses.admin}/status`).then((response) => response.json()).catch(() => ({}));
@@ -102,22 +39,6 @@ function isLinked(node, worker) {
   const lines = node.process.output.split("\n").filter((line) => line.includes(`worker="${worker.process.name}"`));
   const count = (pattern) => lines.filter((line) => pattern.test(line)).length;
   return count(/worker has connected/) > count(/worker (has left|is lost)/);
-}
-
-/**
- * Returns a function that reserves a free port until the end of the round, so that a process gets it back at a restart.
- * An outgoing connection holds the port: the system then gives it to nobody else, but a server can listen on it.
- */
-async function portReserver(hooks) {
-  const server = createServer((socket) => socket.on("error", () => {})).listen(0, "127.0.0.1");
-  hooks.after(() => server.close());
-  await once(server, "listening");
-  return async () => {
-    const holder = connect({ host: "127.0.0.1", port: server.address().port, localAddress: "127.0.0.1" });
-    hooks.after(() => holder.destroy());
-    await once(holder, "connect");
-    return `127.0.0.1:${holder.localPort}`;
-  };
 }
 
 export class Site {
@@ -138,7 +59,8 @@ export class Site {
   /** `Cluster.start` is not used, because it sets long timeouts. @param {object} settings beyond those of the set-up */
   async start(settings) {
     const { setup, hooks } = this;
-    const reserve = await portReserver(hooks);
+    const reservePort = await portReserver(hooks);
+    const reserve = async () => `127.0.0.1:${await reservePort()}`;
     const [all, front] = [Array.from({ length: setup.nodes }, () => ({})), await reserve()];
     for (const addresses of all) {
       for (const port of ["listen", "admin", "cluster", "push", "gateway", "proxy"]) addresses[port] = await reserve();
@@ -158,7 +80,6 @@ export class Site {
   }
 
   #startNodes(all, settings) {
-    const released = this.#isReleased("releasedNodes", 0) && `${execFileSync(here("../../released/binary.sh"), [LAST_RELEASE.commit])}`.trim();
     const shim = buildShim(this.directory);
     for (const [at, { proxy, ...addresses }] of all.entries()) {
       const id = `n${at + 1}`;
@@ -176,8 +97,8 @@ export class Site {
         ...settingsOf(this.setup),
         ...settings,
       }).flatMap(([key, value]) => ["--set", `${key}=${value}`]);
-      const env = this.setup.compatibility && !isReleased ? { FLOTILLA_COMPATIBILITY: this.setup.compatibility } : {};
-      const node = this.run("node", id, (name) => this.#watch(name, new Process(isReleased ? released : FLOTILLA, args, { ...env, ...machine.env })));
+      const env = this.setup.compatibility ? { FLOTILLA_COMPATIBILITY: this.setup.compatibility } : {};
+      const node = this.run("node", id, (name) => this.#watch(name, new Process(isReleased ? programOf(NEWEST_RELEASE) : FLOTILLA, args, { ...env, ...machine.env })));
       this.nodes.push(Object.assign(node, { machine, addresses, proxy, url: `http://${addresses.listen}`, workersUrl: `ws://${addresses.gateway}` }));
     }
   }
@@ -193,13 +114,9 @@ export class Site {
 
   async #startWorkers(reserve) {
     const { setup, directory } = this;
-    if (this.#isReleased("releasedWorkers", 0)) {
-      const input = execFileSync("git", ["archive", `${LAST_RELEASE.commit}:workers`, "node", "python"], { cwd: path(".."), maxBuffer: 2 ** 26 });
-      execFileSync("tar", ["-x", "-C", directory], { input });
-      symlinkSync(path("node_modules"), join(directory, "node_modules"));
-    }
+    const released = this.#isReleased("releasedWorkers", 0) && unpackRelease(NEWEST_RELEASE, directory);
     for (let at = 0; at < setup.workers; at += 1) {
-      const [packages, url] = [this.#isReleased("releasedWorkers", at) ? directory : path(""), `http://${await reserve()}`];
+      const [packages, url] = [this.#isReleased("releasedWorkers", at) ? released : path(""), `http://${await reserve()}`];
       const env = {
         NODE_OPTIONS: `--require ${JSON.stringify(join(packages, "node/register.js"))}`,
         PYTHONPATH: join(packages, "python"),
@@ -208,7 +125,6 @@ export class Site {
         FLOTILLA_STANDBY_EMITS: "local",
         PORT: new URL(url).port,
         NAMESPACE: setup.namespace,
-        ...workaroundsOf(setup),
         ...(setup.recovery && { MAX_AGE }),
         ...(setup.presence && !setup.tokens && { FLOTILLA_SESSION_KEYS: "user" }),
       };
@@ -220,7 +136,7 @@ export class Site {
 
   /** Starts a `Service`. */
   run(part, id, spawn) {
-    const service = new Service(this.history, part, id, spawn);
+    const service = new Service(id, spawn, (name, cause) => this.history.add("trouble", { part, name, cause }));
     this.#services.push(service);
     this.hooks.after(() => service.process.child.kill("SIGKILL"));
     return service;
@@ -235,7 +151,7 @@ export class Site {
     this.#network.breakAt(this.entrances);
   }
 
-  /** Runs `flotilla rebalance`. With few clients, other faults or released nodes, it may stop early. */
+  /** Runs `flotilla rebalance`. With few clients or other faults, it may stop early. */
   async rebalance() {
     const asked = this.nodes[1];
     await this.until(`the admin port of ${asked.id}`, async () => (await statusOf(asked)).members);
@@ -294,10 +210,10 @@ export class Site {
     return until(what, check, state, START_PATIENCE);
   }
 
-  /** Waits until all nodes are ready and vote, and all workers are linked. A released node is ready before it has its features. */
+  /** Waits until all nodes are ready and vote, and all workers are linked. */
   async untilWhole() {
     const isWhole = ({ ready, members, feature_level: level }) =>
-      ready && level >= LAST_RELEASE.featureLevel && members.filter(({ role }) => role !== "learner").length === this.nodes.length;
+      ready && level >= LAST_LEVEL && members.filter(({ role }) => role !== "learner").length === this.nodes.length;
     for (const node of this.nodes) await this.until(`a ready ${node.id}`, async () => isWhole(await statusOf(node)), () => statusOf(node));
     for (const worker of this.workers) await this.#nodeOf(worker);
   }

@@ -5,6 +5,7 @@ import { Agent } from "node:http";
 import { decodeJwt } from "jose";
 import { io } from "socket.io-client";
 import { path } from "../../../workers/test/lib/cluster.mjs";
+import { has } from "./setups.mjs";
 
 /** @import { Round } from "./round.mjs" */
 /** @typedef {{user: string, team: string, transports: string[], rooms: string[], tokenUrl?: string}} Profile The tab joins `rooms` itself. */
@@ -186,7 +187,7 @@ export class JavaScriptTab extends Tab {
     client.on("connect_error", ({ message, data }) => {
       this.onRefusal(data?.code ?? message);
       // Pages for 0.1.2 handle this refusal.
-      if (this.setup.compatibility && data?.code === "NoBackend") setTimeout(() => client.connect(), data.retry_after_ms);
+      if (!has(this.setup, "retry_without_worker") && data?.code === "NoBackend") setTimeout(() => client.connect(), data.retry_after_ms);
     });
     client.on("presence", ({ room, members, joined = [], left = [] }) => {
       if (members) this.#lists.set(room, new Set());

@@ -5,8 +5,7 @@ import { troublesAround } from "./history.mjs";
 /** Another node than the one that has confirmed `revoke` applies it a little later. */
 const APPLY_DELAY = 2000;
 
-/** Nodes of 0.1.3 ignore the key, and let waiting events pass a recovery and a revocation. */
-const isCurrent = ({ handlers, releasedNodes }) => handlers === "webhook" && !releasedNodes;
+const handlesEvents = ({ handlers }) => handlers === "webhook";
 const hasNodeTrouble = (story, from, to) => troublesAround(story, from, to).some(({ part }) => part === "node");
 const triesOf = (story, { note, socket }) => story.notes.get(note).filter(({ connection }) => connection?.socket.id === socket);
 
@@ -24,7 +23,7 @@ export const WEBHOOK_RULES = {
 
   /** With an idempotency key, retries show no note twice. The rule `lost` finds one that is never shown. */
   *shown(story, setup) {
-    for (const { name, sockets } of isCurrent(setup) ? story.tabs : []) {
+    for (const { name, sockets } of handlesEvents(setup) ? story.tabs : []) {
       const notes = sockets.flatMap(({ received }) => received.map(({ note }) => note));
       for (const note of notes.filter((one, at) => notes.indexOf(one) < at)) yield [name, `got note ${note} again`];
     }
@@ -33,7 +32,7 @@ export const WEBHOOK_RULES = {
   /** A socket's requests are in order, also across a recovery, unless a node fails meanwhile. */
   *overtaken(story, setup) {
     const previous = new Map();
-    for (const request of isCurrent(setup) ? story.requests : []) {
+    for (const request of handlesEvents(setup) ? story.requests : []) {
       const tries = triesOf(story, request);
       const [sent, before] = [tries.findLast(({ at }) => at < request.at), previous.get(request.socket)];
       previous.set(request.socket, tries[0]);
@@ -43,7 +42,7 @@ export const WEBHOOK_RULES = {
 
   /** No request begins for a socket that `revoke` has ended. */
   *revoked(story, setup) {
-    for (const request of isCurrent(setup) ? story.requests : []) {
+    for (const request of handlesEvents(setup) ? story.requests : []) {
       const { tab, settled } = triesOf(story, request)[0]?.connection.socket ?? {};
       const ends = ({ name, user, at, confirmed }) => name === "revoke" && user === tab?.user && settled < at && confirmed + APPLY_DELAY < request.at;
       const order = story.changes.find(ends);

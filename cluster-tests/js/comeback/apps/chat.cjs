@@ -9,7 +9,7 @@ const http = createServer((_request, response) => response.end(worker));
 const io = new Server(http, MAX_AGE ? { connectionStateRecovery: { maxDisconnectionDuration: Number(MAX_AGE) } } : {});
 const chat = io.of(NAMESPACE);
 
-const answer = (ack) => (process.env.ACK_MAY_BE_MISSING && !ack) || ack({ worker });
+const answer = (ack) => ack({ worker });
 
 async function sendUsers() {
   const sockets = await chat.fetchSockets();
