@@ -1,0 +1,93 @@
+// The differences that the manual allows. Each has a link to its section, and words of its line there.
+
+import { isWorker } from "./setups.mjs";
+
+/**
+ * @typedef {object} Difference
+ * @property {string} link below docs/
+ * @property {string} quote
+ * @property {(call: any, caller: any) => boolean} [avoids] whether neither system makes this call
+ * @property {(call: any, caller: any) => any} [officially] the call that has the documented effect on official servers
+ * @property {(key: string, value: any) => any} [normalises] a reviver for the observations of both systems
+ */
+
+const isEmptyList = (value) => Array.isArray(value) && value.length === 0;
+const isOldWorker = (setup, place) => isWorker(setup, place) && setup.compatibility === "none";
+const NOBODY = "a room without members";
+
+/** @type {Record<string, Difference>} */
+export const ALLOWED = {
+  roomsAreStrings: {
+    link: "node.md#differences-from-socketio",
+    quote: 'Are strings, so `7` and `"7"` are one room',
+    normalises(key, value) {
+      if (key === "rooms" && Array.isArray(value)) return value.map(String);
+      if (value?.what === "allRooms" && Array.isArray(value.value)) return { ...value, value: value.value.map(String) };
+      return key === "room" ? String(value) : value;
+    },
+  },
+  /** On an official server, the interpreter ignores this `leave` itself. */
+  ownRoom: {
+    link: "node.md#differences-from-socketio",
+    quote: "A socket cannot leave the room of its id",
+  },
+  /** With Redis, `socketsJoin` and the like take effect after later calls. So an official server waits for them. */
+  programOrder: {
+    link: "guarantees.md#workers",
+    quote: "a worker's emits, joins, leaves",
+  },
+  emitterToEmptyList: {
+    link: "node.md#emit-from-another-process",
+    quote: "`to([])` reaches nobody",
+    officially(call, { plan }) {
+      if (call.on !== "emitter" || plan.setup.system !== "moved" || !call.chain) return call;
+      const chain = call.chain.map(([name, rooms]) =>
+        name !== "except" && isEmptyList(rooms) ? [name, NOBODY] : null,
+      );
+      return { ...call, chain: chain.map((link, at) => link ?? call.chain[at]) };
+    },
+  },
+  pythonOwnRoom: {
+    link: "python.md#differences-from-python-socketio",
+    quote: "A socket cannot leave the room of its id",
+    avoids: ({ method, args, options }) => method === "leave_room" && args[0] === (options?.room ?? args[1]),
+  },
+  /** Officially, the room can only have guests in other processes. */
+  pythonEmitToOwnSid: {
+    link: "upgrading.md",
+    quote: "sid_is_a_room",
+    officially(call, { plan, place }) {
+      const rooms = [call.options?.to?.$tuple ?? call.options?.to ?? call.options?.room].flat();
+      const isOwn = plan.sockets.some((socket) => socket.label === rooms[0] && socket.place === place);
+      if (call.on !== "sio" || rooms.length > 1 || !isOwn || !isOldWorker(plan.setup, place)) return call;
+      return { ...call, options: { ...call.options, ignore_queue: true } };
+    },
+  },
+  pythonToEmptyList: {
+    link: "python.md#differences-from-python-socketio",
+    quote: "| `to=[]` | Reaches nobody |",
+    officially(call, { plan, place }) {
+      const isOurs = call.on === "emitter" ? plan.setup.system === "moved" : isWorker(plan.setup, place);
+      return isOurs && isEmptyList(call.options?.to) ? { ...call, options: { ...call.options, to: NOBODY } } : call;
+    },
+  },
+};
+
+const using = (hook) => Object.values(ALLOWED).flatMap((difference) => difference[hook] ?? []);
+
+export const isAvoided = (call, caller) => using("avoids").some((avoids) => avoids(call, caller));
+
+/**
+ * @param {import("./plan.mjs").Action} action
+ * @param {import("./plan.mjs").Plan} plan
+ */
+export function forOfficial(action, plan) {
+  const rewrite = (call) => using("officially").reduce((made, change) => change(made, { ...action, plan }), call);
+  if (action.calls) return { ...action, calls: action.calls.map(rewrite) };
+  if (!action.scripts) return action;
+  const scripts = Object.entries(action.scripts).map(([name, calls]) => [name, calls.map?.(rewrite) ?? calls]);
+  return { ...action, scripts: Object.fromEntries(scripts) };
+}
+
+export const normalised = (observation) =>
+  using("normalises").reduce((value, reviver) => JSON.parse(JSON.stringify(value), reviver), observation);

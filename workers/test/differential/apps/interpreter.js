@@ -1,0 +1,165 @@
+// A Socket.IO application that makes the calls of a drawn program. The same file is an official server and a worker.
+"use strict";
+
+const { once } = require("node:events");
+const { createServer } = require("node:http");
+const { connect } = require("node:net");
+const { createInterface } = require("node:readline");
+const { Server } = require("socket.io");
+
+const { CONTROL_PORT, REDIS, ADAPTER, PACKAGES, FLOTILLA_URL } = process.env;
+const WITNESSES = ["/witness", "/direct-witness"];
+const ACK_TIMEOUT_MS = 20_000;
+const GO_THROUGH_REDIS = ["socketsJoin", "socketsLeave", "disconnectSockets", "forEachFetched"];
+const ADAPTERS = {
+  classic: (pub, sub) => require("@socket.io/redis-adapter").createAdapter(pub, sub, { requestsTimeout: 20_000 }),
+  sharded: (pub, sub) => require("@socket.io/redis-adapter").createShardedAdapter(pub, sub),
+};
+
+const http = createServer();
+const io = new Server(http);
+const redis = REDIS && new (require("ioredis"))(REDIS);
+const subscriber = redis?.duplicate().setMaxListeners(0);
+if (redis) io.adapter(ADAPTERS[ADAPTER](redis.setMaxListeners(0), subscriber));
+const emitter = redis
+  ? new (require("@socket.io/redis-emitter").Emitter)(redis)
+  : new (require(`${PACKAGES}/node/emitter.js`).Emitter)();
+const parent = io.of(/^\/team-\d+$/);
+
+/** What calls have returned and handlers have seen, since the last report. */
+const log = [];
+let runningScripts = 0;
+
+const note = (origin, what, value) => log.push(JSON.parse(JSON.stringify({ origin, what, value })));
+
+/** Redis has then carried out this process's subscriptions. */
+const subscribed = () => subscriber?.ping();
+
+/** Turns `{ $bytes }` into a Buffer. The scripts of a socket were written before it had an id, so they have its label. */
+function decode(value, socket) {
+  if (socket && value === socket.handshake.auth.label) return socket.id;
+  if (Array.isArray(value)) return value.map((item) => decode(item, socket));
+  if (value === null || typeof value !== "object") return value;
+  if ("$bytes" in value) return Buffer.from(value.$bytes, "hex");
+  return Object.fromEntries(Object.entries(value).map(([key, item]) => [key, decode(item, socket)]));
+}
+
+const describe = ({ id, rooms, data, handshake }) => ({ id, rooms: [...rooms], data, label: handshake.auth.label });
+
+/** The calls that are more than one method of Socket.IO, or whose result needs a conversion. */
+const METHODS = {
+  setData: (socket, key, value) => void (socket.data[key] = value),
+  deleteData: (socket, key) => void delete socket.data[key],
+  replaceData: (socket, data) => void (socket.data = data),
+  emitWithAck(target, ...args) {
+    const { adapter, flags } = target;
+    // With Redis, a local broadcast waits for the other servers although it has not asked them, and always times out.
+    if (flags?.local && !FLOTILLA_URL) adapter.serverCount = async () => 1;
+    const answers = target.timeout(ACK_TIMEOUT_MS).emitWithAck(...args);
+    delete adapter.serverCount;
+    return answers;
+  },
+  fetchSockets: async (target) => (await target.fetchSockets()).map(describe),
+  allSockets: async (target) => [...(await target.allSockets())],
+  allRooms: async (namespace) => [...(await namespace.adapter.allRooms())],
+  ownRooms: (namespace) => [...namespace.adapter.rooms].map(([room, ids]) => ({ room, ids: [...ids] })),
+  async forEachFetched(target, method, ...args) {
+    for (const socket of await target.fetchSockets()) socket[method](...args);
+  },
+};
+
+function invoke({ on, chain = [], method, args = [] }, namespace, socket) {
+  let target = on === "emitter" ? emitter.of(namespace.name) : { io: namespace, socket, parent }[on];
+  for (const [name, ...values] of decode(chain, socket))
+    target = values.length > 0 ? target[name](...values) : target[name];
+  return METHODS[method] ? METHODS[method](target, ...decode(args, socket)) : target[method](...decode(args, socket));
+}
+
+/** Calls without `awaits` follow each other in one tick. */
+async function run(origin, calls, namespace, socket) {
+  runningScripts += 1;
+  for (const call of calls) {
+    try {
+      const result = invoke(call, namespace, socket);
+      const value = call.awaits ? await result : undefined;
+      // See "programOrder" in allowed.mjs.
+      if (!FLOTILLA_URL && GO_THROUGH_REDIS.includes(call.method)) await redis.ping().then(subscribed);
+      if (call.hasResult) note(origin, call.method, value);
+    } catch (error) {
+      note(origin, call.method, { error: error.message });
+    }
+  }
+  if (calls.some(({ on }) => on === "emitter")) await (redis ? redis.ping() : emitter.flush());
+  runningScripts -= 1;
+}
+
+async function admit(socket, next) {
+  const { label, middleware, isRefused, repeatsWrites } = socket.handshake.auth;
+  // See "ownRoom" in allowed.mjs.
+  if (!FLOTILLA_URL) socket.leave = (room) => room === socket.id || socket.adapter.del(socket.id, room);
+  await subscribed();
+  if (!socket.recovered || repeatsWrites) await run(label, middleware, socket.nsp, socket);
+  next(isRefused ? Object.assign(new Error("refused"), { data: { label } }) : undefined);
+}
+
+function serve(socket) {
+  const { label, onConnect, onDisconnecting, onDisconnect, repeatsWrites } = socket.handshake.auth;
+  socket.on("run", (calls, ack) => run("step", calls, socket.nsp, socket).then(() => ack("done")));
+  socket.on("echo", (...args) => args.pop()(...args));
+  socket.on("state", (ack) => ack(describe(socket)));
+  for (const [event, calls] of Object.entries({ disconnecting: onDisconnecting, disconnect: onDisconnect })) {
+    socket.on(event, (reason) => {
+      note(label, event, { reason, ...describe(socket) });
+      run(label, calls, socket.nsp, socket);
+    });
+  }
+  if (!socket.recovered) run(label, onConnect, socket.nsp, socket);
+  else if (repeatsWrites) run(label, onConnect.filter(isRoomChange), socket.nsp, socket);
+}
+
+const isRoomChange = ({ method }) => method === "join" || method === "leave";
+
+function listenToServers(namespace) {
+  namespace.on("note", (...args) => note("step", "note", { at: process.env.PLACE, args }));
+  namespace.on("question", (...args) => args.pop()({ at: process.env.PLACE, args }));
+}
+
+function report(ack) {
+  const namespaces = [...io._nsps.values()].filter(({ name }) => !WITNESSES.includes(name));
+  const sockets = namespaces.flatMap((namespace) => [...namespace.sockets.keys()]);
+  ack({ log: log.splice(0), isBusy: runningScripts > 0, sockets });
+}
+
+for (const namespace of [io.of("/"), io.of("/direct"), parent]) namespace.use(admit).on("connection", serve);
+for (const name of ["/", "/direct"]) listenToServers(io.of(name));
+for (const name of WITNESSES) io.of(name).on("connection", (socket) => socket.on("report", report));
+io.on("new_namespace", listenToServers);
+
+const COMMANDS = {
+  async start() {
+    if (FLOTILLA_URL) return io.start();
+    await Promise.all([subscribed(), once(http.listen(0, "127.0.0.1"), "listening")]);
+    return `http://127.0.0.1:${http.address().port}`;
+  },
+  serverCount: () => io.of("/").adapter.serverCount(),
+  namespaces: () => [...io._nsps.keys()],
+  async run({ calls, namespace: name, id }) {
+    const namespace = io.of(name);
+    await subscribed();
+    await run("step", calls, namespace, namespace.sockets.get(id));
+  },
+  /** Returns the namespaces that have got the mark. A mark must not create a dynamic namespace. */
+  async mark({ mark, namespaces, byEmitter }) {
+    const names = namespaces.filter((name) => byEmitter || io._nsps.has(name));
+    for (const name of names) (byEmitter ? emitter : io).of(name).emit("mark", mark);
+    return names;
+  },
+};
+
+const control = connect({ host: "127.0.0.1", port: Number(CONTROL_PORT), noDelay: true });
+createInterface({ input: control })
+  .on("line", async (line) => {
+    const { number, command, details } = JSON.parse(line);
+    control.write(`${JSON.stringify({ number, result: await COMMANDS[command](details) })}\n`);
+  })
+  .on("close", () => process.exit(1));

@@ -1,0 +1,54 @@
+// Compares two observations, without the orders that also differ between two runs with Redis.
+
+import { isDeepStrictEqual } from "node:util";
+import { normalised } from "./allowed.mjs";
+
+/** @import { Observation } from "./player.mjs" */
+
+/** The keys and the methods whose lists are sets. */
+const SET_KEYS = ["rooms", "ids"];
+const SET_RESULTS = ["fetchSockets", "emitWithAck", "serverSideEmitWithAck", "allRooms", "ownRooms", "own_rooms"];
+
+const text = (value) =>
+  JSON.stringify(value, (_key, item) =>
+    item?.constructor === Object ? Object.fromEntries(Object.entries(item).sort(([a], [b]) => (a < b ? -1 : 1))) : item,
+  );
+
+const sortedBy = (items, keyOf) => items.toSorted((a, b) => (keyOf(a) < keyOf(b) ? -1 : keyOf(a) > keyOf(b) ? 1 : 0));
+
+/** An event is named after the script that emits it: that of the step, or that of a socket. */
+const originOf = ({ event }) => event.split(" ")[0];
+
+/** Only the packets of one script have an order. Sockets that end in one step may or may not hear of each other. */
+function comparablePackets(packets, label, hasEnded) {
+  const certain = packets.filter((packet) => !hasEnded || !packet.event.startsWith("#") || originOf(packet) === label);
+  return sortedBy(certain, originOf);
+}
+
+/** @param {Observation} observation */
+function facts(observation) {
+  const { packets, sockets, log } = JSON.parse(JSON.stringify(normalised(observation)), (key, value) =>
+    SET_KEYS.includes(key) && Array.isArray(value) ? sortedBy(value, text) : value,
+  );
+  for (const entry of log)
+    if (SET_RESULTS.includes(entry.what) && Array.isArray(entry.value)) entry.value = sortedBy(entry.value, text);
+  const all = { "results and handlers": sortedBy(log, text) };
+  for (const [label, received] of Object.entries(packets)) {
+    all[`packets of ${label}`] = comparablePackets(received, label, !(label in sockets));
+    all[`socket ${label}`] = sockets[label] ?? "not connected";
+  }
+  return all;
+}
+
+/**
+ * @param {Observation} official
+ * @param {Observation} ours
+ * @returns {string[]} the lines that describe the differences
+ */
+export function differences(official, ours) {
+  const expected = facts(official);
+  const actual = facts(ours);
+  return Object.keys(expected)
+    .filter((name) => !isDeepStrictEqual(expected[name], actual[name]))
+    .flatMap((name) => [`${name}:`, `  official: ${text(expected[name])}`, `  Flotilla: ${text(actual[name])}`]);
+}

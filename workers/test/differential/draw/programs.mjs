@@ -1,0 +1,46 @@
+// Draws programs. A step names sockets by picks, which plan.mjs resolves, so any part of a program is a program.
+
+import fc from "fast-check";
+import { PLACES, hasHandovers } from "../setups.mjs";
+import { NODE_CALLS } from "./node-calls.mjs";
+import { PYTHON_CALLS } from "./python-calls.mjs";
+import { pick, rarely, values, weighted } from "./values.mjs";
+
+const place = fc.constantFrom(...PLACES);
+const step = (kind, fields) => fc.record({ kind: fc.constant(kind), ...fields });
+
+/** @param {import("../setups.mjs").Setup} setup */
+export function programs(setup) {
+  const calls = setup.language === "node" ? NODE_CALLS : PYTHON_CALLS;
+  const connect = step("connect", {
+    place,
+    via: place,
+    namespace: pick,
+    sharesConnection: rarely(2),
+    scripts: calls.scripts,
+  });
+  const inProcess = (script) => step("process", { place, namespace: pick, calls: script });
+  const anyStep = weighted(
+    [30, inProcess(calls.ofProcess)],
+    [24, step("handler", { socket: pick, calls: calls.ofSocket })],
+    [6, step("timer", { socket: pick, calls: calls.ofSocket })],
+    [10, inProcess(calls.ofEmitter)],
+    [5, inProcess(fc.tuple(calls.alone))],
+    [6, step("relay", { socket: pick, change: calls.ownRoomChange, place, emit: calls.emit })],
+    [8, connect],
+    [2, step("leave", { socket: pick })],
+    [2, step("close", { socket: pick })],
+    [2, step("echo", { socket: pick, args: values })],
+    [hasHandovers(setup) ? 3 : 0, step("handover", { place })],
+  );
+  return fc.record({
+    delivery: fc.constantFrom("replicated", "direct"),
+    namespaces: weighted(
+      [3, fc.constant(["main"])],
+      [1, fc.constant(["dynamic"])],
+      [2, fc.constant(["main", "dynamic"])],
+    ),
+    first: fc.array(connect, { minLength: 1, maxLength: 6, size: "max" }),
+    steps: fc.array(anyStep, { maxLength: 40, size: "max" }),
+  });
+}

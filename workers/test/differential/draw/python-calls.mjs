@@ -1,0 +1,111 @@
+// Draws calls of python-socketio. `{ on: "sio", method: "emit", args, options }` is `await sio.emit(*args, **options)`,
+// in the step's namespace.
+
+import fc from "fast-check";
+import {
+  EVENT,
+  dataKey,
+  json,
+  ownId,
+  rarely,
+  room,
+  rooms,
+  script,
+  socketId,
+  value,
+  values,
+  weighted,
+} from "./values.mjs";
+
+const NOTHING = fc.constant([]);
+const NO_OPTIONS = fc.constant({});
+
+const call = (on, method, args, options = NO_OPTIONS, more = {}) =>
+  fc.record({ args, options }).map((drawn) => ({ on, method, ...drawn, ...more }));
+const merged = (...parts) => fc.tuple(...parts).map((drawn) => Object.assign({}, ...drawn));
+const option = (name, argument) => argument.map((drawn) => ({ [name]: drawn }));
+const tuple = (items) => items.map(($tuple) => ({ $tuple }));
+
+/** Redis turns `(None,)` into no argument. */
+const data = weighted([3, value], [1, tuple(values.filter((items) => items.length !== 1 || items[0] !== null))]);
+const event = fc.tuple(fc.constant(EVENT), data);
+/** A client's answer repeats the data, and Redis cannot carry an answer with bytes. */
+const question = fc.tuple(fc.constant(EVENT), json);
+/** All clients give the same answer to this event. */
+const eventForAnybody = fc.tuple(fc.constant({ $event: " to anybody" }), json);
+
+const anyId = weighted([1, socketId], [1, ownId]);
+const to = weighted(
+  [2, NO_OPTIONS],
+  [6, option("to", rooms)],
+  [2, option("to", anyId)],
+  [1, option("room", room)],
+  [1, option("to", tuple(fc.array(room, { minLength: 1, maxLength: 2 })))],
+);
+const skip = weighted(
+  [4, NO_OPTIONS],
+  [2, option("skip_sid", anyId)],
+  [1, option("skip_sid", fc.array(anyId, { maxLength: 2 }))],
+);
+const local = weighted([4, NO_OPTIONS], [1, fc.constant({ ignore_queue: true })]);
+
+const emit = call("sio", "emit", event, merged(to, skip, local));
+const emitterEmit = call("emitter", "emit", event, merged(to, skip));
+
+const roomChange = (id) =>
+  weighted([3, call("sio", "enter_room", fc.tuple(id, room))], [2, call("sio", "leave_room", fc.tuple(id, room))]);
+const ownRoomChange = roomChange(ownId);
+const change = weighted([4, roomChange(socketId)], [1, call("sio", "close_room", fc.tuple(room))]);
+
+const dataChange = weighted(
+  [3, call("sio", "set_data", fc.tuple(dataKey, json))],
+  [1, call("sio", "save_session", fc.tuple(ownId, fc.dictionary(dataKey, json, { maxKeys: 1 })))],
+);
+
+const HAS_RESULT = { hasResult: true };
+const query = weighted(
+  [3, call("sio", "call", question, fc.record({ to: fc.record({ $connected: fc.nat(11) }) }), HAS_RESULT)],
+  [
+    2,
+    call(
+      "sio",
+      "emit",
+      question,
+      fc.record({ to: fc.record({ $connected: fc.nat(11) }), callback: fc.constant(true) }),
+    ),
+  ],
+  [
+    1,
+    call("sio", "emit", eventForAnybody, fc.record({ to: fc.constantFrom("a", "b", 7), callback: fc.constant(true) })),
+  ],
+  [1, call("sio", "own_rooms", NOTHING, NO_OPTIONS, HAS_RESULT)],
+);
+
+const emitterChange = weighted(
+  [2, call("emitter", "enter_room", fc.tuple(socketId), fc.record({ room }))],
+  [2, call("emitter", "leave_room", fc.tuple(socketId), fc.record({ room }))],
+  [1, call("emitter", "close_room", fc.tuple(room))],
+);
+
+const ofProcess = weighted([4, emit], [3, change], [1, query]);
+const disconnect = call("sio", "disconnect", fc.tuple(anyId));
+/** This is how a manager without a server publishes a disconnect. */
+const emitterDisconnect = call("emitter", "can_disconnect", fc.tuple(socketId));
+
+export const PYTHON_CALLS = {
+  ownRoomChange,
+  ofProcess: script(ofProcess, disconnect),
+  ofSocket: script(weighted([6, ofProcess], [3, ownRoomChange], [2, dataChange]), disconnect),
+  ofEmitter: script(weighted([1, emitterEmit], [1, emitterChange]), emitterDisconnect),
+  emit: weighted([2, emit], [1, emitterEmit]),
+  alone: query,
+  scripts: fc.record({
+    /** Python has no middleware. These calls begin the `connect` handler, and also run before a refusal. */
+    middleware: fc.array(weighted([2, ownRoomChange], [1, dataChange]), { maxLength: 2 }),
+    isRefused: rarely(15),
+    onConnect: fc.array(weighted([4, emit], [3, ownRoomChange], [1, dataChange], [1, change]), { maxLength: 3 }),
+    onDisconnect: fc.array(weighted([3, emit], [1, call("sio", "leave_room", fc.tuple(ownId, room))]), {
+      maxLength: 2,
+    }),
+  }),
+};

@@ -1,0 +1,102 @@
+// Turns the drawn steps of a program into actions, with the labels of the sockets that exist at each step.
+
+import { isAvoided } from "./allowed.mjs";
+
+/**
+ * @typedef {object} Action
+ * @property {"connect" | "leave" | "close" | "echo" | "handler" | "process" | "handover"} kind
+ * @property {string} [label] of a socket, such as "#1"
+ * @property {number} [place] of the process
+ * @property {"main" | "dynamic"} [namespace]
+ * @property {object[]} [calls]
+ */
+
+const choose = (items, pick) => items[pick % items.length];
+
+export class Plan {
+  /** @type {{ label: string, place: number, namespace: string, connection: string }[]} also those that have ended */
+  sockets = [];
+  /** The rooms and data of the connected sockets, by label, as the official system has them. */
+  state = {};
+  #events = 0;
+
+  constructor(setup, program) {
+    this.setup = setup;
+    this.program = program;
+  }
+
+  get connected() {
+    return this.sockets.filter(({ label }) => label in this.state);
+  }
+
+  /** @returns {Action[]} nothing if the step has no socket to act on, or if the manual allows several results */
+  actionsOf(step) {
+    if (step.kind === "connect") return [this.#connect(step)];
+    if (step.kind === "handover") return [step];
+    if (step.kind === "process") {
+      const namespace = choose(this.program.namespaces, step.namespace);
+      return this.#withCalls("process", { place: step.place, namespace }, step.calls);
+    }
+    const socket = choose(this.connected, step.socket);
+    if (!socket) return [];
+    const { label, place, namespace } = socket;
+    if (step.kind === "handler") return this.#withCalls("handler", { label, place, namespace }, step.calls);
+    if (step.kind === "timer") return this.#withCalls("process", { label, place, namespace }, step.calls);
+    if (step.kind !== "relay") return [{ kind: step.kind, label, args: step.args }];
+    // An awaited join or leave, and at once an emit of any process.
+    const change = this.#withCalls("process", { label, place, namespace }, [{ ...step.change, awaits: true }]);
+    const emit = this.#withCalls("process", { place: step.place, namespace, follows: change.length > 0 }, [step.emit]);
+    return [...change, ...emit];
+  }
+
+  #connect({ place, via, namespace: pick, sharesConnection, scripts }) {
+    const label = `#${this.sockets.length + 1}`;
+    const namespace = choose(this.program.namespaces, pick);
+    // The client would reuse the object of a socket that has ended.
+    const isFree = ({ connection }) =>
+      !this.sockets.some((other) => other.connection === connection && other.namespace === namespace);
+    const host = sharesConnection ? this.connected.find(isFree) : undefined;
+    const socket = { label, place: host?.place ?? place, namespace, connection: host?.connection ?? label };
+    this.sockets.push(socket);
+    const planned = Object.entries(scripts).map(([script, calls]) => [
+      script,
+      Array.isArray(calls) ? this.#calls({ ...socket, script }, calls) : calls,
+    ]);
+    const all = { ...Object.fromEntries(planned), repeatsWrites: this.setup.compatibility !== "none" };
+    return { kind: "connect", ...socket, via, beside: host?.label, scripts: all };
+  }
+
+  #withCalls(kind, caller, drawn) {
+    const calls = this.#calls(caller, drawn);
+    return calls.length > 0 ? [{ kind, ...caller, calls }] : [];
+  }
+
+  #calls(caller, drawn) {
+    const calls = [];
+    for (const call of drawn) {
+      const resolved = this.#resolve(call, caller);
+      if (resolved && !isAvoided(resolved, { ...caller, plan: this, earlier: calls })) calls.push(resolved);
+    }
+    return calls;
+  }
+
+  /** Returns nothing if the call needs a socket that does not exist. */
+  #resolve(call, { label, namespace, script }) {
+    const labelsOf = (sockets) => sockets.filter((socket) => socket.namespace === namespace).map(({ label }) => label);
+    // Most ids are those of connected sockets.
+    const ids = [...labelsOf(this.connected), ...labelsOf(this.sockets).slice(-3)];
+    let isComplete = true;
+    const need = (found) => {
+      isComplete &&= found !== undefined;
+      return found;
+    };
+    const resolved = JSON.parse(JSON.stringify(call), (_key, value) => {
+      if (value?.$socket === "own") return need(label ?? ids[0]);
+      if (value?.$socket !== undefined) return need(choose(ids, value.$socket));
+      if (value?.$connected !== undefined) return need(choose(labelsOf(this.connected), value.$connected));
+      if (value?.$event !== undefined) return `${script ? label : "step"} event ${++this.#events}${value.$event}`;
+      return value;
+    });
+    return isComplete ? resolved : undefined;
+  }
+}

@@ -1,0 +1,134 @@
+// Plays the steps of one program on one system, and observes the result of each.
+
+import { PATIENCE } from "../lib/until.mjs";
+import { Client, openConnection } from "./client.mjs";
+
+/** @import { Action } from "./plan.mjs" */
+
+/**
+ * @typedef {object} Observation Sockets have their labels in place of their ids.
+ * @property {Record<string, { event: string, args: unknown[] }[]>} packets of each client
+ * @property {Record<string, object>} sockets the rooms and data of each connected socket, and its process
+ * @property {{ origin: string, what: string, value: unknown }[]} log results of calls, and what handlers have seen
+ */
+
+const mapValues = (value, convert) => JSON.parse(JSON.stringify(value), (_key, item) => convert(item));
+
+const toBuffer = (value) => (value?.$bytes === undefined ? value : Buffer.from(value.$bytes, "hex"));
+
+let lastProgram = 0;
+
+export class Player {
+  #system;
+  #namespaces;
+  /** @type {Map<string, Client>} by label, also those that have ended */
+  #clients = new Map();
+  #log = [];
+  #sockets = {};
+  #lastRound = "";
+
+  /** @param {import("./system.mjs").System} system */
+  constructor(system, delivery) {
+    this.#system = system;
+    this.#namespaces = { main: delivery === "direct" ? "/direct" : "/", dynamic: `/team-${++lastProgram}` };
+  }
+
+  get #connected() {
+    return [...this.#clients.values()].filter(({ isConnected }) => isConnected);
+  }
+
+  #withIds(value) {
+    return mapValues(value, (item) => this.#clients.get(item)?.id ?? item);
+  }
+
+  /** @type {Record<string, (action: any) => Promise<unknown> | unknown>} */
+  #actions = {
+    connect: ({ label, place, via, transport, namespace, beside, scripts }) => {
+      const connection =
+        this.#clients.get(beside)?.connection ?? openConnection(this.#system.addressOf(place, via), transport);
+      const client = new Client(connection, this.#namespaces[namespace], { label, ...this.#withIds(scripts) });
+      this.#clients.set(label, client);
+      return client.connect();
+    },
+    leave: ({ label }) => this.#clients.get(label).socket.disconnect(),
+    close: ({ label }) => {
+      const { socket, connection } = this.#clients.get(label);
+      const ended = new Promise((resolve) => socket.once("disconnect", resolve));
+      connection.engine.close();
+      return ended;
+    },
+    echo: ({ label, args }) => this.#ask(label, "echo", ...mapValues(args, toBuffer)),
+    handler: ({ label, calls }) => this.#ask(label, "run", this.#withIds(calls)),
+    process: ({ place, namespace, label, calls }) => {
+      const details = { calls, id: label, namespace: this.#namespaces[namespace] };
+      return this.#system.apps[place].command("run", this.#withIds(details));
+    },
+    handover: ({ place }) => this.#system.handOver(place),
+  };
+
+  async #ask(label, event, ...args) {
+    const client = this.#clients.get(label);
+    const answer = await client.ask(event, ...args);
+    if (answer) this.#log.push({ origin: label, what: "ack", value: answer });
+  }
+
+  /**
+   * Each action begins when the previous one has returned, without a barrier between them.
+   * @param {Action[]} actions
+   */
+  async play(actions) {
+    this.#log = [];
+    for (const client of this.#clients.values()) client.packets = [];
+    for (const action of actions) await this.#actions[action.kind](action);
+    if (actions.some(({ calls }) => calls?.some(({ on }) => on === "emitter")))
+      await this.#system.barrier.pass(this.#connected, true);
+    return this.settle();
+  }
+
+  /**
+   * An effect can have further effects, such as a `disconnect` handler that emits. So the barrier repeats until a
+   * round changes nothing.
+   * @returns {Promise<Observation>}
+   */
+  async settle() {
+    const deadline = Date.now() + PATIENCE;
+    while (!(await this.#isQuietRound()))
+      if (Date.now() > deadline) throw new Error(`the system does not settle: ${this.#lastRound}`);
+    const clients = [...this.#clients.values()];
+    const labels = new Map(clients.map(({ id, label }) => [id, label]));
+    const packets = Object.fromEntries(clients.map(({ label, packets }) => [label, packets]));
+    return mapValues({ packets, sockets: this.#sockets, log: this.#log }, (item) => labels.get(item) ?? item);
+  }
+
+  async #isQuietRound() {
+    const { barrier } = this.#system;
+    await barrier.pass(this.#connected, false);
+    const readState = async (client) => ({ client, state: (await client.ask("state"))?.[0] });
+    const [states, reports] = await Promise.all([Promise.all(this.#connected.map(readState)), barrier.reports()]);
+    this.#sockets = {};
+    for (const { client, state } of states.filter(({ state }) => state))
+      this.#sockets[client.label] = {
+        ...state,
+        place: reports.findIndex(({ sockets }) => sockets.includes(client.id)),
+      };
+    const entries = reports.flatMap(({ log }) => log);
+    this.#log.push(...entries);
+    const served = reports.flatMap(({ sockets }) => sockets).sort();
+    const connected = this.#connected.map(({ id }) => id).sort();
+    const acks = [...this.#clients.values()].map(({ acksSent }) => acksSent);
+    const previous = this.#lastRound;
+    this.#lastRound = JSON.stringify({ sockets: this.#sockets, served, connected, acks });
+    const isIdle = entries.length === 0 && !reports.some(({ isBusy }) => isBusy);
+    return isIdle && this.#lastRound === previous && String(served) === String(connected);
+  }
+
+  /** Leaves the system without sockets, for the next program. */
+  async end() {
+    this.abandon();
+    await this.settle();
+  }
+
+  abandon() {
+    for (const { socket } of this.#clients.values()) socket.disconnect();
+  }
+}

@@ -1,0 +1,35 @@
+// Writes actions as code, for the report of a failure.
+
+const list = (values) => values.map((value) => JSON.stringify(value)).join(", ");
+
+function printCall({ on, chain = [], method, args = [], options = {}, awaits }) {
+  const links = chain.map(([name, ...values]) => (values.length > 0 ? `${name}(${list(values)})` : name));
+  const named = Object.entries(options).map(([name, value]) => `${name}=${JSON.stringify(value)}`);
+  const all = [list(args), ...named].filter(Boolean).join(", ");
+  return `${awaits ? "await " : ""}${[on, ...links, method].join(".")}(${all})`;
+}
+
+const printCalls = (calls) => calls.map(printCall).join("; ");
+
+function printConnect({ label, place, via, namespace, beside, scripts }, { routing }) {
+  const way = beside ? ` on the connection of ${beside}` : routing === "pinned" ? ` through node ${via}` : "";
+  const lines = Object.entries(scripts)
+    .filter(([, calls]) => calls.length > 0)
+    .map(([name, calls]) => `\n    ${name}: ${printCalls(calls)}`);
+  const verdict = scripts.isRefused ? ", and is refused" : "";
+  return `${label} connects to process ${place}${way}, in the ${namespace} namespace${verdict}${lines.join("")}`;
+}
+
+const PRINTERS = {
+  connect: printConnect,
+  leave: ({ label }) => `${label} disconnects`,
+  close: ({ label }) => `${label} closes its transport`,
+  echo: ({ label, args }) => `${label} asks for an echo of ${list(args)}`,
+  handler: ({ label, place, calls }) => `process ${place}, in a handler of ${label}: ${printCalls(calls)}`,
+  process: ({ place, namespace, label, calls, follows }) =>
+    `${follows ? "  at once, " : ""}process ${place}, ${label ? `with ${label}` : namespace}: ${printCalls(calls)}`,
+  handover: ({ place }) => `the worker ${place} hands over`,
+};
+
+/** @param {import("./plan.mjs").Action} action */
+export const printAction = (action, setup) => PRINTERS[action.kind](action, setup);

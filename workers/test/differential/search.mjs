@@ -1,0 +1,43 @@
+// Looks for a program that fails, and shrinks it.
+
+import fc from "fast-check";
+import { programs } from "./draw/programs.mjs";
+import { Trial } from "./trial.mjs";
+
+/** A failure that is a timeout makes each attempt slow. */
+const SHRINK_MS = 90_000;
+
+const keyOf = ({ first, steps, ...rest }, length) => JSON.stringify([rest, [...first, ...steps].slice(0, length)]);
+
+/**
+ * @param {import("./setups.mjs").Setup} setup
+ * @returns {Promise<{ programs: number, steps: number, failure?: string }>} the counts are those before the shrinking
+ */
+export async function search(setup, seed, count) {
+  const trial = new Trial(setup);
+  const result = { programs: 0, steps: 0 };
+  let smallest;
+  let deadline = Infinity;
+
+  async function passes(program) {
+    // A program ends at its first difference, so the steps behind that do not matter.
+    if (smallest && keyOf(program, smallest.steps) === smallest.key) return false;
+    if (Date.now() > deadline) return true;
+    const failure = await trial.run(program);
+    if (!smallest) Object.assign(result, { programs: result.programs + 1, steps: trial.steps });
+    if (!failure) return true;
+    if (!smallest) deadline = Date.now() + SHRINK_MS;
+    smallest = { ...failure, key: keyOf(program, failure.steps) };
+    return false;
+  }
+
+  try {
+    await trial.start();
+    const property = fc.asyncProperty(programs(setup), passes);
+    const { failed, errorInstance } = await fc.check(property, { seed, numRuns: count, unbiased: true });
+    if (failed && !smallest) throw errorInstance;
+  } finally {
+    await trial.stop();
+  }
+  return { ...result, failure: smallest?.report };
+}

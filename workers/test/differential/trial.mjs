@@ -1,0 +1,74 @@
+// Runs programs on the official system and on ours, step by step, until the first difference.
+
+import { forOfficial } from "./allowed.mjs";
+import { differences } from "./compare.mjs";
+import { Plan } from "./plan.mjs";
+import { Player } from "./player.mjs";
+import { printAction } from "./print.mjs";
+import { System } from "./system.mjs";
+
+/** Like `Promise.all`, but nothing still runs after a failure. */
+async function both(promises) {
+  const results = await Promise.allSettled(promises);
+  const failed = results.findIndex(({ status }) => status === "rejected");
+  if (failed < 0) return results.map(({ value }) => value);
+  const { reason } = results[failed];
+  throw new Error(`${failed === 0 ? "the official system" : "Flotilla"} has failed: ${reason.stack}`, {
+    cause: reason,
+  });
+}
+
+export class Trial {
+  /** @type {System[]} the official one, and ours */
+  #systems = [];
+  steps = 0;
+
+  /** @param {import("./setups.mjs").Setup} setup */
+  constructor(setup) {
+    this.setup = setup;
+  }
+
+  async start() {
+    this.#systems = [new System({ ...this.setup, system: "official" }), new System(this.setup)];
+    await both(this.#systems.map((system) => system.start()));
+  }
+
+  /** @returns {Promise<{ report: string, steps: number } | undefined>} a failure, and the number of steps up to it */
+  async run(program) {
+    if (this.#systems.length === 0) await this.start();
+    const players = this.#systems.map((system) => new Player(system, program.delivery));
+    const plan = new Plan(this.setup, program);
+    const lines = [`With ${program.delivery} delivery in the main namespace:`];
+    let steps = 0;
+    let found = [];
+    try {
+      for (const step of [...program.first, ...program.steps]) {
+        steps += 1;
+        const actions = plan.actionsOf(step);
+        lines.push(...actions.map((action) => `  ${printAction(action, this.setup)}`));
+        if (actions.length > 0) found = await this.#compareStep(players, actions, plan);
+        if (found.length > 0) break;
+      }
+      await both(players.map((player) => player.end()));
+    } catch (error) {
+      found.push(error.message, ...this.#systems[1].output);
+      for (const player of players) player.abandon();
+      await this.stop();
+    }
+    return found.length > 0 ? { report: [...lines, ...found].join("\n"), steps } : undefined;
+  }
+
+  async #compareStep([official, ours], actions, plan) {
+    this.steps += 1;
+    const rewritten = actions.map((action) => forOfficial(action, plan));
+    let observations = await both([official.play(rewritten), ours.play(actions)]);
+    // A difference counts only if it outlasts a further barrier.
+    if (differences(...observations).length > 0) observations = await both([official.settle(), ours.settle()]);
+    plan.state = observations[0].sockets;
+    return differences(...observations);
+  }
+
+  async stop() {
+    await Promise.all(this.#systems.splice(0).map((system) => system.stop()));
+  }
+}
