@@ -4,6 +4,7 @@
 audit.py [rust] [npm] [python]
 
 Exits with 1 if there is an advisory, and otherwise with 2 if something could not be checked.
+An advisory for an npm package that only the tests use is printed, but is no failure.
 ADVISORY_DB names a clone of RustSec's database, for a machine that cannot fetch it.
 """
 
@@ -24,6 +25,12 @@ class NotCheckedError(Exception):
     pass
 
 
+@dataclass(frozen=True, order=True)
+class Finding:
+    text: str
+    fails: bool = True
+
+
 def report(field: str, *command: str | Path) -> Any:
     """Returns the JSON that a tool prints. The exit codes of the tools do not tell a finding from a failure."""
     try:
@@ -41,39 +48,56 @@ def report(field: str, *command: str | Path) -> Any:
     return answer
 
 
-def check_rust(lock: Path) -> list[str]:
+def check_rust(lock: Path) -> list[Finding]:
     clone = os.environ.get("ADVISORY_DB")
     database = ["--no-fetch", "--db", os.path.abspath(clone)] if clone else []
     answer = report("vulnerabilities", "cargo-audit", "audit", "--json", "--file", lock, *database)
     # Warnings are advisories about crates that are unsound, or no longer maintained.
     findings = answer["vulnerabilities"]["list"] + [each for kind in answer["warnings"].values() for each in kind]
-    return [
+    texts = [
         f"{each['package']['name']} {each['package']['version']}: {each['advisory']['id']} {each['advisory']['title']}"
         for each in findings
     ]
+    return [Finding(text) for text in texts]
 
 
-def check_npm(lock: Path) -> list[str]:
+def is_shipped(lock: Path, places: list[str]) -> bool:
+    """Whether users get an npm package, which is installed at these places. The tests use old clients on purpose."""
+    if lock.is_relative_to(ROOT / "cluster-tests"):
+        return False
+    if lock == ROOT / "workers/package-lock.json":
+        packages = json.loads(lock.read_text(encoding="utf-8"))["packages"]
+        return not all(packages[place].get("dev") for place in places)
+    return True
+
+
+def check_npm(lock: Path) -> list[Finding]:
     # Offline, npm asks nobody and reports no advisory.
     options = ["--json", "--package-lock-only", "--offline=false", "--include=dev", "--include=optional"]
     answer = report("vulnerabilities", "npm", "audit", *options, "--prefix", lock.parent)
-    # A cause that is only a name is a dependency, which has its own entry.
-    causes = [cause for each in answer["vulnerabilities"].values() for cause in each["via"] if isinstance(cause, dict)]
-    return [f"{each['name']} {each['range']}: {each['url']} {each['title']} ({each['severity']})" for each in causes]
+    findings = []
+    for package in answer["vulnerabilities"].values():
+        fails = is_shipped(lock, package["nodes"])
+        # A cause that is only a name is a dependency, which has its own entry.
+        for cause in (each for each in package["via"] if isinstance(each, dict)):
+            text = f"{cause['name']} {cause['range']}: {cause['url']} {cause['title']} ({cause['severity']})"
+            findings.append(Finding(text if fails else f"only in tests: {text}", fails))
+    return findings
 
 
-def check_python(requirements: Path) -> list[str]:
+def check_python(requirements: Path) -> list[Finding]:
     options = ["--format=json", "--strict", "--progress-spinner=off", "--no-deps", "--disable-pip"]
     with tempfile.TemporaryDirectory() as cache:
         answer = report("dependencies", "pip-audit", *options, "--cache-dir", cache, "--requirement", requirements)
     packages = answer["dependencies"]
-    return [f"{each['name']} {each['version']}: {advisory['id']}" for each in packages for advisory in each["vulns"]]
+    texts = [f"{each['name']} {each['version']}: {advisory['id']}" for each in packages for advisory in each["vulns"]]
+    return [Finding(text) for text in texts]
 
 
 @dataclass
 class Ecosystem:
     file_name: str
-    check: Callable[[Path], list[str]]
+    check: Callable[[Path], list[Finding]]
     # A file that names a package with an old advisory. A mirror without a database finds nothing in any file.
     known_bad: str
 
@@ -95,7 +119,7 @@ ECOSYSTEMS = {
 
 
 def audit(ecosystem: Ecosystem) -> bool:
-    """Prints the advisories of each file. Returns whether there was one."""
+    """Prints the advisories of each file. Returns whether one of them fails the audit."""
     with tempfile.TemporaryDirectory() as folder:
         sample = Path(folder, ecosystem.file_name)
         sample.write_text(ecosystem.known_bad, encoding="utf-8")
@@ -109,8 +133,9 @@ def audit(ecosystem: Ecosystem) -> bool:
     has_found = False
     for path in paths:
         findings = sorted(set(ecosystem.check(ROOT / path)))
-        print(f"{path}:" if findings else f"{path}: no advisory", *findings, sep="\n  ", flush=True)
-        has_found |= bool(findings)
+        texts = [finding.text for finding in findings]
+        print(f"{path}:" if findings else f"{path}: no advisory", *texts, sep="\n  ", flush=True)
+        has_found |= any(finding.fails for finding in findings)
     return has_found
 
 
