@@ -37,8 +37,10 @@ PRESENCE_ARGS ?=
 COUNTS_ARGS ?=
 COMPARE_ARGS ?=
 FUZZ_SECONDS ?=
+# 1 lets `make sim-test` compare its build with one without optimisation, which compiles the node once more.
+PLAIN ?=
 # The programs with which `make bench-counts` compares the node.
-BASELINES ?= target/released/2e9e23e7/optimised
+BASELINES ?= target/released/$(lastword $(RELEASES))/optimised
 # Options of `make comeback-test`: see cluster-tests/README.md. `make soak` takes MINUTES too.
 SETUP ?=
 SEED ?=
@@ -46,6 +48,13 @@ FAULTS ?=
 ROUNDS ?=
 RELEASED ?=
 MINUTES ?=
+
+# The commits of the releases, the oldest first.
+RELEASES := $(shell sed -n 's/^"[0-9.]*" = "\([0-9a-f]*\)"$$/\1/p' cluster-tests/released/suites/suites.toml 2> /dev/null)
+# With this, a test fails instead of being skipped if its release is not available.
+ifdef CI
+export FLOTILLA_REQUIRE_RELEASES ?= 1
+endif
 
 JS := cluster-tests/js
 # npm writes this file last, so its timestamp marks the end of the installation.
@@ -96,9 +105,20 @@ help: ## Lists these commands.
 	@$(call help_group,\nMeasure,$(HELP_MEASURE),none)
 	@$(call help_group,\nOther,.*,$(HELP_USE)|$(HELP_DEVELOP)|$(HELP_MEASURE)|.*-test|reference)
 
-setup: web $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(LAUNCHERS_INSTALLED) $(CHROMIUM) $(HAPROXY) workers-tools ## Installs what the tests need: npm and Python packages, Chromium, HAProxy, Redis.
+.PHONY: tools npm-packages pip-packages kubernetes
+setup: tools web npm-packages pip-packages kubernetes ## Installs what the tests need. Without root, prints one command for the packages of the system.
+
+RUNNER := python3 -c 'import sys; sys.version_info < (3, 11) and sys.exit("the tests need Python 3.11 or newer as python3")' && \
+	exec cluster-tests/runner/run_parts.py
+
+# Checks the tools of all goals at once, before anything is built. parts.toml says which tools a suite needs.
+TOOLS_FOR = $(or $(PARTS),$(MAKECMDGOALS))
+tools:
+	@$(RUNNER) --tools $(TOOLS_FOR)
 
 web: $(WEB_INSTALLED)
+npm-packages: $(JS_INSTALLED) $(WORKERS_INSTALLED)
+pip-packages: $(PY_INSTALLED) $(WORKERS_PY_INSTALLED) $(LAUNCHERS_INSTALLED)
 
 $(WEB_INSTALLED) $(JS_INSTALLED): %/node_modules/.package-lock.json: %/package.json %/package-lock.json
 	npm --prefix $* ci --no-audit --no-fund
@@ -121,20 +141,9 @@ $(LAUNCHERS_INSTALLED): workers/test/apps/launched/requirements.txt $(WORKERS_PY
 		--requirement $< --constraint workers/requirements.txt
 	@touch $@
 
-# Installs Debian packages. Without root, prints the command to run and fails.
-debian = { [ "$$(id -u)" = 0 ] || { echo "the tests need: apt-get install $(1)" >&2; exit 1; }; \
+# Installs Debian packages for a command that is no part of `make test`. Without root, prints the command to run and fails.
+debian = { [ "$$(id -u)" = 0 ] || { echo "this needs: sudo apt-get install $(1)" >&2; exit 1; }; \
 	apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1); }
-
-# Debian's package; another browser's path may be given as CHROMIUM=.
-/usr/bin/chromium:
-	@[ "$$(id -u)" = 0 ] || { echo "the browser test needs Chromium: apt-get install chromium, or CHROMIUM=path" >&2; exit 1; }
-	apt-get update -qq
-	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends chromium fonts-dejavu-core
-
-/usr/sbin/haproxy:
-	@[ "$$(id -u)" = 0 ] || { echo "the balancer test needs HAProxy: apt-get install haproxy, or HAPROXY=path" >&2; exit 1; }
-	apt-get update -qq
-	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends haproxy
 
 # Builds the node and the tools. The node embeds the browser client and the admin UI, if npm has installed them.
 BUILD = if [ -f $(WEB_INSTALLED) ]; then export FLOTILLA_CLIENT_DIR="$(CURDIR)/$(CLIENT_DIR)" FLOTILLA_ADMIN_UI_DIR="$(CURDIR)/$(ADMIN_UI_DIR)"; fi; \
@@ -189,7 +198,9 @@ dev: local-build ## Starts a node for development, with workers, push, tokens an
 run: local-build ## Starts one node in the foreground, with deploy/single.toml.
 	@exec target/$(PROFILE)/flotilla --config deploy/single.toml --data-dir target/single
 
-check: format js-check workers-check packages-check programs test-build ## Format and lints; a warning is an error.
+CHECKS := format js-check python-check shell-check packages-check programs test-build
+check: TOOLS_FOR = $(CHECKS)
+check: tools $(CHECKS) ## Format and lints; a warning is an error.
 
 .PHONY: types cross-types smoke workflow-lint
 types: ## Only checks the types of the Rust workspace, with its tests and examples.
@@ -211,18 +222,22 @@ workflow-lint: ## Checks the workflow for GitHub Actions. Needs actionlint, or m
 	@$(call conda,actionlint,actionlint,actionlint)
 	actionlint
 
-format:
+format: tools
 	cargo fmt --all --check
 
-.PHONY: js-check
-js-check: $(WORKERS_INSTALLED)
-	workers/node_modules/.bin/eslint --config workers/eslint.config.mjs --max-warnings 0 $(JS) cluster-tests/compare cluster-tests/released node/src deploy/site
-	cd workers && node_modules/.bin/tsc --project tsconfig.page.json && node_modules/.bin/tsc --project ../deploy/site
+.PHONY: js-check python-check shell-check
+js-check: tools $(WORKERS_INSTALLED) ## Format, lints and types of all JavaScript.
+	cluster-tests/runner/lint.py --language js
+
+python-check: tools $(WORKERS_PY_INSTALLED) ## Format, lints and types of all Python.
+	cluster-tests/runner/lint.py --language python
+
+shell-check: tools ## Lints of all shell scripts.
+	cluster-tests/runner/lint.py --language shell
 
 # The summary repeats the variables that change what the parts test.
-VARIANT := $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAULTS MINUTES,$(if $(filter-out file,$(origin $(name))),$(name)="$($(name))")))
-NEEDS_PYTHON := python3 -c 'import sys; sys.version_info < (3, 11) and sys.exit("the tests need Python 3.11 or newer as python3")'
-RUN_PARTS = $(NEEDS_PYTHON) && exec cluster-tests/runner/run_parts.py --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) $(if $(filter 1,$(SKIP_PASSED)),--skip-passed) \
+VARIANT := $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAULTS MINUTES PLAIN,$(if $(filter-out file,$(origin $(name))),$(name)="$($(name))")))
+RUN_PARTS = $(RUNNER) --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) $(if $(filter 1,$(SKIP_PASSED)),--skip-passed) \
 	$(if $(SHARD),--shard $(SHARD)) $(if $(filter 0,$(DEADLINES)),--no-deadlines)
 
 quick: ## The check before a commit. It ends by naming the further suites that the changes need; SINCE=HEAD.
@@ -231,20 +246,21 @@ quick: ## The check before a commit. It ends by naming the further suites that t
 test: ## Everything that CI runs; SKIP_PASSED=1 skips what has passed on this tree; PARTS="push-test sim-test" runs only these.
 	@$(RUN_PARTS) $(PARTS)
 
-.PHONY: runner-test tools
-runner-test: ## The runner of make test.
-	python3 cluster-tests/runner/run_parts_test.py
-
-# Only one apt-get can run at a time, so `make test` installs these before the suites start.
-tools: deploy-tools rust-client-tools workers-tools push-tools packages-tools shellcheck-tools
+.PHONY: runner-test
+runner-test: tools $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The runner of make test, the check of the tools, and the linters.
+	python3 cluster-tests/runner/run_tests.py
 
 # All targets compile with this wrapper, and select the whole workspace with the dependencies of its tests. With another
 # wrapper, cargo would compile our crates again. With another selection, it would also compile dependencies again.
 CARGO := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/cluster-tests/runner/compile.sh cargo
 TEST := $(CARGO) test --locked --workspace --no-fail-fast
 
+.PHONY: libraries
+libraries: tools web
+	$(TEST) --no-run --lib
+
 # Only libraries and tests/ hold tests.
-test-build: ## Builds the Rust tests.
+test-build: tools ## Builds the Rust tests.
 	$(TEST) --no-run --lib --test '*'
 
 # The examples that have a web page and a test suite.
@@ -254,7 +270,7 @@ EXAMPLES := api controllers routes mixed
 link_programs = rm -rf $(2) && mkdir -p $(2)/examples && grep -oP '"executable":"\K[^"]+' $(1) | while read -r built; do \
 	name=$${built\#\#*/debug/}; name=$${name\#deps/}; ln "$$built" "$(2)/$${name%-????????????????}"; done
 
-programs: web ## Builds the programs that the suites run.
+programs: tools web ## Builds the programs that the suites run.
 	@mkdir -p target
 	$(CARGO) build --locked --workspace --bins --examples --test stories --message-format=json-render-diagnostics > $(PROGRAMS).json
 	@$(call link_programs,$(PROGRAMS).json,$(PROGRAMS))
@@ -266,7 +282,7 @@ DRAW_SEED = seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM + 1))) && echo "SEED=$
 # Most tests spend most of their time waiting, so three threads per core halve the run time.
 SIDE_BY_SIDE := --test-threads=$$((3 * $(CORES)))
 
-unit-test: ## The node's own tests: cores, properties, one node at its public API.
+unit-test: tools ## The node's own tests: cores, properties, one node at its public API.
 	$(DRAW_SEED) && PROPTEST_RNG_SEED=$$seed $(TEST) --lib --test node --test whole_process -- $(SIDE_BY_SIDE) $(ONLY)
 
 # Compiles the node once, without optimisation and lints. The first run also compiles the dependencies whose features
@@ -275,12 +291,16 @@ part-test: ## The fast loop: the unit tests of one part of the node, PART=raft, 
 	$(DRAW_SEED) && PROPTEST_RNG_SEED=$$seed cargo test --locked --package flotilla --lib --no-default-features --features planted-bugs \
 		-- $(SIDE_BY_SIDE) $(or $(ONLY),$(PART)::)
 
-doc-test: ## The code blocks of the documentation.
+doc-test: tools ## The code blocks of the documentation.
 	$(TEST) --doc
 
 .PHONY: released-binaries released-build released-test
-released-binaries:
-	@for release in cluster-tests/released/*/api.rs; do cluster-tests/released/binary.sh "$$(basename "$${release%/*}")"; done
+# Builds the newest release. The tests also use each older one whose program is there.
+BUILT_RELEASES = $(if $(filter 1,$(FLOTILLA_REQUIRE_RELEASES)),$(RELEASES),$(lastword $(RELEASES)))
+released-binaries: ## Builds the newest release for the tests; FLOTILLA_REQUIRE_RELEASES=1 builds all.
+	@for commit in $(BUILT_RELEASES); do cluster-tests/released/binary.sh --or-skip "$$commit"; done
+
+released-suites upgrades-test: export FLOTILLA_REQUIRE_RELEASES = 1
 
 released-build: programs
 	cluster-tests/released/programs.py build
@@ -292,18 +312,19 @@ released-test: released-build ## The releases' examples, tests, public paths and
 RELEASED_SUITES := cluster-tests/released/suites
 
 released-suites: export PATH := $(PATH):$(CURDIR)/target/helm/bin
-released-suites: programs setup tools released-binaries ## All JavaScript and Python suites of the releases, unchanged, on this version. Only some: RELEASE=0.1.2 SUITE=push ONLY=tokens
+released-suites: programs setup released-binaries ## All JavaScript and Python suites of the releases, unchanged, on this version. Only some: RELEASE=0.1.2 SUITE=push ONLY=tokens
 	$(RELEASED_SUITES)/run.py --programs $(PROGRAMS) --jobs $(or $(SUITES),2) --releases $(RELEASE) --suites $(SUITE) --files $(ONLY)
 
 released-suites-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## A short part of make released-suites.
 	python3 $(RELEASED_SUITES)/suites_test.py
 	$(RELEASED_SUITES)/run.py --programs $(PROGRAMS) --jobs 1 --short --name short
 
+upgrades-test: TOOLS_FOR = cluster-test npm-packages pip-packages
 upgrades-test: programs released-binaries $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The long rounds of upgrades, rollbacks and mixed workers, for every release. Not part of make test.
 	cd cluster-tests && ../$(PROGRAMS)/stories --test-threads=2 --include-ignored upgrade::
 	ALL_TURNS=1 FLOTILLA_BIN=$(abspath $(PROGRAMS))/flotilla node --test --test-reporter=spec --test-timeout=900000 workers/test/releases.test.mjs
 
-started-test: programs $(JS_INSTALLED) $(CHROMIUM) ## docs/getting-started.md, as a newcomer follows it.
+started-test: programs $(JS_INSTALLED) ## docs/getting-started.md, as a newcomer follows it.
 	node --test --test-reporter=spec --test-timeout=900000 $(JS)/examples/getting-started.test.mjs
 
 # Each test starts several nodes, and a busy machine can look like a lost lease. So at most two tests run at once.
@@ -311,16 +332,19 @@ started-test: programs $(JS_INSTALLED) $(CHROMIUM) ## docs/getting-started.md, a
 cluster-test: programs released-binaries ## Tests of several real nodes with faults.
 	cd cluster-tests && ../$(PROGRAMS)/stories --test-threads=2 $(ONLY)
 
-# The optimised `simulate` runs the seeds. Without the wrapper, cargo builds a plain one, which must write the same history.
+# The optimised `simulate` runs the seeds. With PLAIN=1, cargo also builds a plain one, which must write the same history.
 sim-test: programs ## The deterministic simulation.
-	FLOTILLA_SIMULATE=$(CURDIR)/$(PROGRAMS)/simulate cargo test --locked --workspace --no-fail-fast --test 'sim*'
+	FLOTILLA_SIMULATE=$(CURDIR)/$(PROGRAMS)/simulate $(if $(filter 1,$(PLAIN)),cargo,$(CARGO)) test --locked --workspace --no-fail-fast --test 'sim*'
 
-client-test: programs $(JS_INSTALLED) $(PY_INSTALLED) $(CHROMIUM) $(HAPROXY) ## Official and raw clients against real clusters.
+client-test: programs $(JS_INSTALLED) ## Official and raw clients against real clusters.
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent client
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent raw
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent grpc
 	. $(JS)/timers/settings.sh && $(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent timers
 	. $(JS)/msgpack/settings.sh && $(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent msgpack
+
+.PHONY: options-test
+options-test: programs $(JS_INSTALLED) $(PY_INSTALLED) ## The options of clients and servers, with compression and the PROXY protocol.
 	. $(JS)/options/settings.sh && FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla $(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent options
 
 differential-test: programs $(JS_INSTALLED) ## Raw scripts against a node and the official server: the same answers, byte for byte.
@@ -329,36 +353,32 @@ differential-test: programs $(JS_INSTALLED) ## Raw scripts against a node and th
 	done
 
 # Debian has no packages of Helm and of Kubernetes' servers. Without them and without micromamba, the tests of the chart are skipped.
-.PHONY: deploy-tools deploy-test
-deploy-tools deploy-test: export PATH := $(PATH):$(CURDIR)/target/helm/bin
-deploy-tools:
-	@command -v promtool > /dev/null || $(call debian,prometheus)
+.PHONY: deploy-test
+kubernetes deploy-test: export PATH := $(PATH):$(CURDIR)/target/helm/bin
+kubernetes:
 	@hash helm etcd kube-apiserver kube-controller-manager 2> /dev/null || ! command -v micromamba > /dev/null || \
 		micromamba create --quiet --yes --prefix $(CURDIR)/target/helm --channel conda-forge kubernetes-helm kubernetes-server etcd
 
-deploy-test: programs deploy-tools $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) ## The files in deploy/, with a running cluster and Prometheus.
+deploy-test: programs kubernetes $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) ## The files in deploy/, with a running cluster and Prometheus.
 	$(PY)/.venv/bin/ruff check --no-cache --select E4,E7,E9,F,B cluster-tests/deploy
 	$(CALM) $(TEST_CLUSTER) --exec $(PY)/.venv/bin/python cluster-tests/deploy/run.py
 
 # A separate package with its own target directory, because the crate under test depends on a TLS library.
-.PHONY: rust-client rust-client-tools
-rust-client-tools:
-	@pkg-config --exists openssl || $(call debian,pkg-config libssl-dev)
-
-rust-client: rust-client-tools
+.PHONY: rust-client
+rust-client: tools
 	$(CARGO) build --locked --manifest-path cluster-tests/rust-client/Cargo.toml --target-dir target/rust-client
 
 # The nodes run a test application that also exists for the official server: see cluster-tests/matrix/README.md.
-matrix-test: programs rust-client $(JS_INSTALLED) $(PY_INSTALLED) $(CHROMIUM) ## Runs the same scenarios with every client library.
+matrix-test: programs rust-client $(JS_INSTALLED) $(PY_INSTALLED) ## Runs the same scenarios with every client library.
 	@for parser in default msgpack; do \
 		(. $(JS)/matrix/settings.sh && FLOTILLA_SOCKETIO__PARSER=$$parser $(CALM) $(call NODES_OF,scenarios) \
 			--exec bash $(JS)/matrix/run.sh) || exit 1; \
 	done
 
-balancer-test: programs $(JS_INSTALLED) $(HAPROXY) ## The client suites through HAProxy, with round-robin by connection and by request.
+balancer-test: programs $(JS_INSTALLED) ## The client suites through HAProxy, with round-robin by connection and by request.
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent balancer
 
-browser-test: programs $(JS_INSTALLED) $(CHROMIUM) ## The demo page and the admin UI in Chromium; UPDATE_SCREENSHOT=1 renews docs/demo.png.
+browser-test: programs $(JS_INSTALLED) ## The demo page and the admin UI in Chromium; UPDATE_SCREENSHOT=1 renews docs/demo.png.
 	PROGRAMS=$(CURDIR)/$(PROGRAMS) npm --prefix $(JS) run --silent demo
 	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent browser
 	FLOTILLA_APPS=relay,admin FLOTILLA_ADMIN_UI__PASSWORD=password-of-the-test FLOTILLA_ADMIN_UI__DIR=$(CURDIR)/$(ADMIN_UI_DIR) \
@@ -367,7 +387,7 @@ browser-test: programs $(JS_INSTALLED) $(CHROMIUM) ## The demo page and the admi
 # Nodes that serve only the application of the given program, and none of the built-in ones.
 DIALECT = FLOTILLA_APPS='[]' $(call NODES_OF,$(1))
 
-dialects-test: programs $(JS_INSTALLED) $(CHROMIUM) ## Applications in each dialect, and the dialects' examples with their pages, on three nodes.
+dialects-test: programs $(JS_INSTALLED) ## Applications in each dialect, and the dialects' examples with their pages, on three nodes.
 	. $(JS)/api/settings.sh && $(CALM) $(call DIALECT,dialects) --exec npm --prefix $(JS) run --silent api
 	@for dialect in controllers routes; do \
 		$(CALM) $(call DIALECT,dialects) --exec npm --prefix $(JS) run --silent $$dialect || exit 1; \
@@ -376,46 +396,21 @@ dialects-test: programs $(JS_INSTALLED) $(CHROMIUM) ## Applications in each dial
 		$(CALM) $(call DIALECT,examples/$$example) --exec npm --prefix $(JS) run --silent $$example-example || exit 1; \
 	done
 
-.PHONY: workers-check workers-tools workers-test example-node
-workers-check: $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Format, lints and types of the workers for Node.js and Python.
-	cd workers && npm run --silent check
-	cd workers && .venv/bin/ruff check --config ruff.toml . ../docs/examples $(addprefix ../cluster-tests/,compare js/comeback released runner)
-	cd workers && .venv/bin/ruff format --check --config ruff.toml . ../docs/examples $(addprefix ../cluster-tests/,compare js/comeback released runner)
-	cd workers && .venv/bin/mypy --strict python ../docs/examples/backend.py ../cluster-tests/{released,released/suites,runner}/*.py
-	cd workers && .venv/bin/mypy --strict $(addprefix ../cluster-tests/compare/,nodes.py growth.py charts.py counts.py)
-
-workers-tools:
-	@hash openssl redis-server 2> /dev/null || $(call debian,openssl redis-server)
-
-workers-test: programs workers-tools released-binaries $(WORKERS_INSTALLED) $(LAUNCHERS_INSTALLED) $(CHROMIUM) ## Workers for Node.js and Python on real clusters, under load and with restarts.
+.PHONY: workers-test example-node
+workers-test: programs released-binaries $(WORKERS_INSTALLED) $(LAUNCHERS_INSTALLED) ## Workers for Node.js and Python on real clusters, under load and with restarts.
 	cd workers && FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm test --silent
 
-.PHONY: push-tools push-test
-push-tools:
-	@hash php go curl openssl 2> /dev/null && php -r 'exit(extension_loaded("pdo_sqlite") ? 0 : 1);' || \
-		$(call debian,php-cli php-sqlite3 golang-go curl openssl)
-
-push-test: programs released-binaries push-tools $(JS_INSTALLED) $(CHROMIUM) ## The HTTP API and tokens on real clusters, and the programs in docs/push.md and docs/presence.md.
+.PHONY: push-test
+push-test: programs released-binaries $(JS_INSTALLED) ## The HTTP API and tokens on real clusters, and the programs in docs/push.md and docs/presence.md.
 	php -l docs/examples/backend.php && diff docs/examples/backend.go <(gofmt docs/examples/backend.go)
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent push
 
-.PHONY: packages-tools shellcheck-tools packages-check packages-test
-packages-tools:
-	@hash lintian ip curl jq openssl 2> /dev/null || $(call debian,lintian iproute2 curl jq openssl)
-
-shellcheck-tools:
-	@command -v shellcheck > /dev/null || $(call debian,shellcheck)
-
-packages-check: shellcheck-tools $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The licences of the dependencies, and lints and types of the scripts that pack.
+.PHONY: packages-check packages-test
+packages-check: tools ## The licences of the dependencies, and the versions of the packages.
 	deploy/notices.py > /dev/null
-	cd workers && .venv/bin/ruff check --config ruff.toml ../deploy && .venv/bin/ruff format --check --config ruff.toml ../deploy
-	cd workers && .venv/bin/mypy --strict ../deploy/*.py ../deploy/site/*.py
-	cd workers && node_modules/.bin/eslint --config eslint.config.mjs --stdin --stdin-filename flotilla.js < ../deploy/npm/flotilla.js
-	cd workers && node_modules/.bin/tsc --noEmit --strict --allowJs --checkJs --module node16 --types node ../deploy/npm/flotilla.js
 	deploy/release.py --versions
-	shellcheck $(JS)/images/*.sh deploy/*.sh cluster-tests/{released,runner}/*.sh deploy/site/*.sh node/fuzz/*.sh .ci/run $(JS)/packages/*.sh $(JS)/packages/stand-ins/*/*
 
-packages-test: programs packages-tools deploy-tools $(JS_INSTALLED) $(WORKERS_PY_INSTALLED) $(HAPROXY) ## The packages, and docs/production.md on three network namespaces.
+packages-test: programs kubernetes $(JS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The packages, and docs/production.md on three network namespaces.
 	rm -rf target/$@ && PATH="$(CURDIR)/workers/.venv/bin:$$PATH" deploy/dist.sh $(PROGRAMS)/flotilla target/$@
 	FLOTILLA_DIST=$(CURDIR)/target/$@ node --test --test-reporter=spec --test-concurrency=1 --test-timeout=900000 $(JS)/packages/*.test.mjs
 
@@ -444,7 +439,7 @@ rustdoc:
 site: $(MDBOOK) rustdoc ## Builds the manual as a site with search, with rustdoc and the reference of the HTTP API, in target/site.
 	MDBOOK=$(MDBOOK) deploy/site/build.py target/rustdoc target/$@
 
-site-test: site $(JS_INSTALLED) $(CHROMIUM) ## The links of the site and of rustdoc; its search, and its width on a phone, in Chromium.
+site-test: tools site $(JS_INSTALLED) ## The links of the site and of rustdoc; its search, and its width on a phone, in Chromium.
 	node --test --test-reporter=spec --test-concurrency=1 --test-timeout=900000 $(JS)/site/*.test.mjs
 
 .PHONY: parcels-test
@@ -460,7 +455,7 @@ storms-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Many clients at on
 	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla node --test --test-reporter=spec --test-timeout=900000 $(JS)/storms/*.test.mjs
 
 .PHONY: comeback-test
-comeback-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) $(HAPROXY) ## The whole product, with random set-ups, actions and faults; MINUTES=30 runs longer.
+comeback-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The whole product, with random set-ups, actions and faults; MINUTES=30 runs longer.
 	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(PROGRAMS)/flotilla} node --test --test-reporter=spec --test-concurrency=4 $(JS)/comeback/*.test.mjs
 
 example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
@@ -479,7 +474,7 @@ FUZZ_RUNS := client=375000 engineio=425000 msgpack=375000 push=1650000 query=275
 FUZZERS := target/fuzzers
 
 # As tests, the targets get the same dependencies as all other tests. Only libFuzzer and our own crates are compiled.
-fuzz-build:
+fuzz-build: tools
 	@mkdir -p target
 	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/node/fuzz/instrument.sh cargo test --locked --workspace --features flotilla-fuzz/fuzz \
 		--no-run $(FUZZ_TARGETS:%=--bin fuzz-%) --message-format=json-render-diagnostics > $(FUZZERS).json
@@ -503,7 +498,8 @@ bench: build ## Starts a cluster with the local settings and measures deliveries
 	$(if $(BENCH_ARGS),,@$(MAKE) --no-print-directory bench-storm)
 
 .PHONY: bench-storm soak
-bench-storm: build workers-tools $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice when those of a dead node come back. STORM_ARGS="--clients 54000 --setups plain"
+bench-storm: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice when those of a dead node come back. STORM_ARGS="--clients 54000 --setups plain"
+	@hash openssl redis-server 2> /dev/null || $(call debian,openssl redis-server)
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/storms/benchmark.mjs $(STORM_ARGS)
 
 soak: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## An hour of connects, tokens, sessions, keys and workers; fails unless memory, files and disk are flat. MINUTES=60
@@ -549,5 +545,6 @@ compare: build $(WORKERS_INSTALLED) $(COMPARE_PY_INSTALLED) ## The same load on 
 	cargo build --locked --release --manifest-path cluster-tests/compare/Cargo.toml --target-dir target/compare
 	@python3 cluster-tests/compare/compare.py $(COMPARE_ARGS)
 
-reference: rust-client $(JS_INSTALLED) $(PY_INSTALLED) $(CHROMIUM) ## Validates the client suites by running them against the official server.
+reference: TOOLS_FOR = matrix-test
+reference: rust-client $(JS_INSTALLED) $(PY_INSTALLED) ## Validates the client suites by running them against the official server.
 	npm --prefix $(JS) run --silent reference

@@ -2,15 +2,15 @@ import js from "@eslint/js";
 import globals from "globals";
 
 export default [
-  { ignores: [".venv"] },
+  { ignores: ["**/.venv"] },
   js.configs.recommended,
   {
     languageOptions: { globals: globals.node },
     rules: { eqeqeq: "error", "no-var": "error", "prefer-const": "error" },
   },
   { files: ["**/*.js"], languageOptions: { sourceType: "commonjs" } },
-  { files: ["example/page.mjs"], languageOptions: { globals: globals.browser } },
-  // `make js-check` runs from the root. Some functions of these tests run in a page.
+  { files: ["**/example/page.mjs"], languageOptions: { globals: globals.browser } },
+  // Some functions of these tests run in a page.
   {
     files: ["cluster-tests/**/*.mjs", "node/src/**/*.js"],
     languageOptions: { globals: globals.browser },

@@ -26,34 +26,59 @@ env:
   NO_COLOR: "1"
 
 jobs:
+  # Builds the programs of the releases if the cache lacks them. The other jobs take them from there.
+  releases:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container: rust:1.95-bookworm
+    outputs:
+      key: ${{ steps.key.outputs.key }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - id: key
+        run: echo "key=releases-${{ hashFiles('cluster-tests/released/binary.sh', 'cluster-tests/released/*/state.json') }}" >> "$GITHUB_OUTPUT"
+      - uses: actions/cache@v4
+        with:
+          path: target/released/*/flotilla
+          key: ${{ steps.key.outputs.key }}
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make released-binaries
+
   test:
-    name: test ${{ matrix.shard }}, ${{ matrix.tools.name }}
+    name: test ${{ matrix.shard }}, Rust ${{ matrix.rust }}
+    needs: releases
     strategy:
       fail-fast: false
       matrix:
         # The runner divides parts.toml, so a new part needs no change here.
         shard: [1/4, 2/4, 3/4, 4/4]
-        tools:
-          - { name: with lints, image: "rust:1.95-bookworm", packages: nodejs=20 python=3.11 }
-          - { name: oldest, image: "rust:1.90-bookworm", packages: nodejs=20 python=3.11 }
-          - { name: newest, image: "rust:bookworm", packages: nodejs python }
+        # The Rust of the lints. At night, also the oldest one, and the newest one with the newest Node.js and Python.
+        rust: ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '["1.95", "1.90", "1"]' || '["1.95"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     # The tests install packages of Debian, and create network namespaces.
     container:
-      image: ${{ matrix.tools.image }}
+      image: rust:${{ matrix.rust }}-bookworm
       options: --init --privileged --shm-size 1g
     steps:
       - uses: actions/checkout@v5
         with:
-          # The tests build the releases from the history.
+          # The tests read the sources of the releases from the history.
           fetch-depth: 0
       - uses: ./.github/actions/tools
         with:
-          packages: ${{ matrix.tools.packages }}
+          packages: ${{ matrix.rust == '1' && 'nodejs python' || 'nodejs=20 python=3.11' }}
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.shard }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - uses: actions/cache/restore@v4
+        with:
+          path: target/released/*/flotilla
+          key: ${{ needs.releases.outputs.key }}
       - run: make test SHARD=${{ matrix.shard }} 2>&1 | tee test.log
-      - name: No test was skipped for a missing tool or permission
-        run: if grep -E '^SKIPPED in (deploy|packages)-test' test.log; then exit 1; fi
       - name: Summary
         if: ${{ !cancelled() }}
         run: sed -n '/^== parts ==$/,$s/^/    /p' test.log >> "$GITHUB_STEP_SUMMARY"
@@ -113,6 +138,10 @@ jobs:
       # The runners with macOS have Rust, Node.js and Python.
       - uses: ./.github/actions/tools
         if: runner.os == 'Linux'
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.platform }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: make types
       - run: make smoke
       - run: make dist
@@ -131,12 +160,14 @@ jobs:
 
   long:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    needs: releases
     strategy:
       fail-fast: false
       matrix:
         command:
           - make released-suites
           - make upgrades-test
+          - make sim-test PLAIN=1
           - make comeback-test MINUTES=30
           - FLOTILLA_FAULTS=500 make cluster-test ONLY="faults::"
           - make fuzz-test FUZZ_SECONDS=600
@@ -151,7 +182,14 @@ jobs:
         with:
           fetch-depth: 0
       - uses: ./.github/actions/tools
-      - run: make setup tools
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ strategy.job-index }}
+      - uses: actions/cache/restore@v4
+        with:
+          path: target/released/*/flotilla
+          key: ${{ needs.releases.outputs.key }}
+      - run: make setup
       - run: ${{ matrix.command }}
       - uses: actions/upload-artifact@v6
         if: always()

@@ -1,10 +1,22 @@
 #!/usr/bin/env bash
-# binary.sh COMMIT prints where the program of a release is. If the file is missing, it is built from the commit.
+# binary.sh [--or-skip] COMMIT prints where the program of a release is. If the file is missing, it is built from the commit.
+# With --or-skip, it is no failure if Git lacks the commit, unless FLOTILLA_REQUIRE_RELEASES is 1.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+may_skip=
+if [ "${1-}" = --or-skip ]; then
+    [ "${FLOTILLA_REQUIRE_RELEASES-}" = 1 ] || may_skip=1
+    shift
+fi
 commit=${1:?name the commit of a release}
 
 binary=$PWD/target/released/$commit/flotilla
+if [ ! -x "$binary" ] && ! { [ -e .git ] && git cat-file -e "$commit^{commit}" 2> /dev/null; }; then
+    reason="the release $commit cannot be built without the Git history. Use a full clone, or git fetch --unshallow"
+    [ -n "$may_skip" ] || { echo "$reason" >&2; exit 1; }
+    echo "skipped '$reason'"
+    exit
+fi
 mkdir -p "$(dirname "$binary")"
 # Tests that run side by side wait for one build.
 exec 9> target/released/lock

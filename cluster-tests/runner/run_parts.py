@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs targets of the Makefile side by side, as parts.toml allows, and prints a summary.
 
-A part that fails stops only the parts that need it. The output of a part is printed when the part ends.
+A part that fails, or that lacks a tool, stops only the parts that need it. Its output is printed when it ends.
 """
 
 import argparse
@@ -10,6 +10,7 @@ import hashlib
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -20,6 +21,9 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatch
 from pathlib import Path
 
+import tools
+from project_files import git, is_clone, project_files
+
 LOGS = Path("target/parts")
 # Where the runners of Rust, Node.js, pytest and unittest begin to tell of the tests that have failed.
 FAILURES = re.compile(r"^(failures:|✖ failing tests:|=+ FAILURES =+)$|^(FAIL|ERROR): \w+ \(", re.MULTILINE)
@@ -28,6 +32,10 @@ SKIPPED_TEST = re.compile(r"^\s*\N{SMALL HYPHEN-MINUS} |(^|\.\.\. )skipped ['\"]
 # Tests that a filter leaves out, those that another test runs, and code in the docs that is no test.
 NOT_MISSING = re.compile(r"(test name does not match pattern|` runs it|\(line \d+\) \.\.\. ignored)$")
 SEED = re.compile(r"SEED=\[?\d")
+# The part that installs packages of the system. It runs only if one is missing, and root can install it.
+INSTALLER = "tools"
+# With more cores, the longest suite decides how long a run takes.
+MAX_CORES = 8
 POLL_SECONDS = 0.05
 EXCERPT_LINES = 15
 EXCERPT_WIDTH = 200
@@ -39,8 +47,10 @@ class Part:
 
     name: str
     needs: list[str] = field(default_factory=list)
+    tools: list[str] = field(default_factory=list)
     takes: dict[str, int] = field(default_factory=dict)
     background: bool = False
+    complete_in_ci: bool = False
     minutes: float | None = None
     paths: list[str] = field(default_factory=list)
 
@@ -98,19 +108,20 @@ def kill_part(leader: int) -> None:
             os.kill(target, signal.SIGKILL)
 
 
-def git(*arguments: str) -> list[str]:
-    done = subprocess.run(["git", *arguments], capture_output=True, text=True, check=True)
-    return [name for name in done.stdout.replace("\0", "\n").split("\n") if name]
+def is_ci() -> bool:
+    return bool(os.environ.get("CI"))
 
 
-def tree_digest(variant: str) -> str | None:
-    """A digest of all files that Git does not ignore. None outside a repository."""
-    try:
-        names = git("ls-files", "-z", "--cached", "--others", "--exclude-standard")
-    except subprocess.CalledProcessError:
-        return None
+def count_slots(per_core: dict[str, float], suites: int | None) -> dict[str, int]:
+    cores = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+    slots = {kind: max(1, int(share * min(cores, MAX_CORES))) for kind, share in per_core.items()}
+    return slots | ({"suite": suites, "heavy": suites} if suites else {})
+
+
+def tree_digest(variant: str) -> str:
+    """A digest of all files of the project."""
     digest = hashlib.sha256(variant.encode())
-    for path in map(Path, sorted(set(names))):
+    for path in map(Path, project_files()):
         with contextlib.suppress(FileNotFoundError, IsADirectoryError):
             content = path.read_bytes()
             digest.update(f"\0{path}\0{os.access(path, os.X_OK)}\0{len(content)}\0".encode() + content)
@@ -124,6 +135,21 @@ def changed_paths(since: str) -> list[str]:
 
 def with_needs(parts: dict[str, Part], names: list[str]) -> set[str]:
     return set(names).union(*(with_needs(parts, parts[name].needs) for name in names))
+
+
+def tools_of(parts: dict[str, Part], names: list[str]) -> set[str]:
+    return {tool for name in with_needs(parts, names) for tool in parts[name].tools}
+
+
+def provide_tools(table: Path, names: set[str]) -> int:
+    """Installs the missing tools if it may, and names the others. Returns the exit code."""
+    missing = tools.find_missing(table, names)
+    if installable := tools.installable(missing):
+        tools.install(installable)
+        missing = tools.find_missing(table, names)
+    if missing:
+        print(tools.advice(missing), file=sys.stderr)
+    return 1 if missing else 0
 
 
 def shard(parts: dict[str, Part], names: list[str], number: int, count: int) -> list[str]:
@@ -152,6 +178,8 @@ class Run:
         self.failed: list[str] = []
         self.timed_out: list[str] = []
         self.skipped: list[str] = []
+        self.missing: list[tools.Tool] = []
+        self.installed_for: list[str] = []
         self.times: list[str] = []
         self.cpu_seconds = 0.0
 
@@ -165,18 +193,43 @@ class Run:
         self.skipped = [name for name in wanted if name not in due]
         return [part for part in self.parts.values() if part.name in due]
 
+    def check_tools(self, table: Path, due: list[Part]) -> list[Part]:
+        """Returns the parts to run. These include the installer, if a part has to wait for it."""
+        missing = tools.find_missing(table, (tool for part in due for tool in part.tools))
+        installable = tools.installable(missing)
+        self.missing = [tool for tool in missing if tool not in installable]
+        if self.missing:
+            blocked = [part.name for part in due if self.lacking(part)]
+            print(f"{tools.advice(self.missing)}\nThese parts cannot run: {' '.join(blocked)}\n", flush=True)
+        for part in due:
+            if any(tool.name in part.tools for tool in installable) and not self.lacking(part):
+                part.needs.append(INSTALLER)
+                self.installed_for.append(part.name)
+        if not self.installed_for:
+            return due
+        self.parts[INSTALLER] = Part(INSTALLER)
+        return [self.parts[INSTALLER], *due]
+
+    def lacking(self, part: Part) -> list[str]:
+        return [tool.name for tool in self.missing if tool.name in tools_of(self.parts, [part.name])]
+
     def can_start(self, part: Part) -> bool:
         taken = sum((Counter(each.part.takes) for each in self.running.values()), Counter[str]())
         # A part that takes more slots than there are gets all of them.
         fits = all(taken[kind] == 0 or taken[kind] + count <= self.slots[kind] for kind, count in part.takes.items())
-        return fits and all(name in self.passed for name in part.needs)
+        return fits and all(name in self.passed for name in part.needs) and not self.lacking(part)
 
     def start(self, part: Part) -> None:
         print(f"== {part.name} starts; its output is in {part.log}", flush=True)
         part.stamp.unlink(missing_ok=True)
         # These have just been made. To make them again would wait for cargo, and replace programs that are in use.
         made = [f"--old-file={name}" for name in sorted(with_needs(self.parts, part.needs))]
-        command = [*(["nice", "-n", "19"] if part.background else []), "make", "--no-print-directory", *made, part.name]
+        if part.name == INSTALLER:
+            options = [f"PARTS={' '.join(self.installed_for)}"]
+        else:
+            options = [*made, f"--old-file={INSTALLER}"]
+        priority = ["nice", "-n", "19"] if part.background else []
+        command = [*priority, "make", "--no-print-directory", *options, part.name]
         with part.log.open("w") as log:
             # A process group, but no session: Linux would share the processor evenly among sessions.
             process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0)
@@ -201,11 +254,15 @@ class Run:
         part, seconds, cpu = ended.part, time.monotonic() - ended.started, usage.ru_utime + usage.ru_stime
         self.cpu_seconds += cpu
         self.times.append(f"{seconds:6.0f} s  {cpu:6.0f} s  {ended.started - self.started:6.0f} s  {part.name}")
+        if status == 0 and part.complete_in_ci and is_ci() and (skipped := part.skipped_tests()):
+            status = 1
+            with part.log.open("a") as log:
+                print("\nin CI, this part must skip no test:", *skipped, sep="\n", file=log)
         (self.passed if status == 0 else self.failed).append(part.name)
         print(f"\n== {part.name} has {'passed' if status == 0 else 'FAILED'} after {seconds:.0f} s")
         print(part.log.read_text(errors="replace"), flush=True)
         # If a file has changed meanwhile, it is unknown which tree was tested.
-        if status == 0 and not part.skipped_tests() and self.tree and self.tree == tree_digest(self.variant):
+        if status == 0 and not part.skipped_tests() and self.tree == tree_digest(self.variant):
             part.stamp.write_text(self.tree)
 
     def run(self, waiting: list[Part]) -> None:
@@ -244,11 +301,16 @@ class Run:
             seeds = [line[:EXCERPT_WIDTH] for line in self.parts[name].lines_with(SEED) if line not in excerpt]
             print(*(f"    {line}" for line in excerpt + seeds[:EXCERPT_LINES]), sep="\n")
         for part in not_run:
-            causes = sorted(with_needs(self.parts, part.needs).intersection(self.failed))
+            causes = self.lacking(part) + sorted(with_needs(self.parts, part.needs).intersection(self.failed))
             print(f"NOT RUN: {part.name}" + (f", which needs {' and '.join(causes)}" if causes else ""))
+        if self.missing:
+            print(tools.advice(self.missing))
 
 
 def print_advice(parts: list[Part], since: str) -> None:
+    if not is_clone() or not shutil.which("git"):
+        print("Without Git, it is unknown which further suites the changes need. `make test` runs all of them.")
+        return
     try:
         changed = changed_paths(since)
     except subprocess.CalledProcessError as error:
@@ -264,6 +326,7 @@ def main() -> int:
     parser.add_argument("parts", nargs="*", help="by default all")
     parser.add_argument("--table", type=Path, default=Path(__file__).with_name("parts.toml"))
     parser.add_argument("--suites", type=int, help="how many suites may run at once")
+    parser.add_argument("--tools", action="store_true", help="only installs or names the missing tools of the parts")
     parser.add_argument("--skip-passed", action="store_true", help="skips what has passed on this tree, but not in CI")
     parser.add_argument("--shard", type=parse_shard, help="2/4 runs the second quarter of the parts")
     parser.add_argument("--no-deadlines", action="store_true", help="lets each part run as long as it takes")
@@ -273,16 +336,22 @@ def main() -> int:
 
     table = tomllib.loads(options.table.read_text())
     parts = {name: Part(name, **fields) for name, fields in table["parts"].items()}
-    if unknown := [name for name in options.parts if name not in parts]:
+    unknown = [name for name in options.parts if name not in parts]
+    tools_table = options.table.with_name("tools.toml")
+    if options.tools:
+        # A target that is no part, such as `setup`, needs the tools of all.
+        names = options.parts if options.parts and not unknown else list(parts)
+        return provide_tools(tools_table, tools_of(parts, names))
+    if unknown:
         parser.error(f"there is no part {' '.join(unknown)}. The parts are: {' '.join(parts)}")
-    slots = table["slots"] | ({"suite": options.suites} if options.suites else {})
+    slots = count_slots(table["slots-per-core"], options.suites)
 
     LOGS.mkdir(parents=True, exist_ok=True)
     run = Run(parts, slots, options.variant, has_deadlines=not options.no_deadlines)
     wanted = options.parts or list(parts)
     if options.shard:
         wanted = shard(parts, wanted, *options.shard)
-    waiting = run.choose(wanted, options.skip_passed and not os.environ.get("CI"))
+    waiting = run.check_tools(tools_table, run.choose(wanted, options.skip_passed and not is_ci()))
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     try:

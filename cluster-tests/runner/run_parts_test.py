@@ -1,7 +1,9 @@
 """Tests run_parts.py with a small Makefile in a repository of its own, and parts.toml against the real Makefile."""
 
+import contextlib
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -10,13 +12,17 @@ import tomllib
 import unittest
 from fnmatch import fnmatch
 from pathlib import Path
+from unittest import mock
+
+from project_files import project_files
+from run_parts import count_slots
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 WORKFLOW = ROOT / ".github/workflows/ci.yml"
 
 MAKEFILE = """
-.PHONY: build good bad after-bad left right alone endless stuck brief
+.PHONY: build good bad after-bad left right alone endless stuck brief whole
 note = @echo $@ >> target/ran
 wait_for = timeout 60 sh -c 'until grep -qx $(1) target/ran; do sleep 0.01; done'
 build: ; $(note)
@@ -29,10 +35,11 @@ alone: ; $(note)
 endless: ; $(note); sleep 600
 stuck: ; @trap '' TERM; setsid flock target/lock sleep 600 & sleep 600
 brief: ; @sleep 0.3
+whole: ; @cat target/said
 """
 
 TABLE = """
-slots = { suite = 2 }
+slots-per-core = { suite = 2 }
 [parts]
 build = {}
 bad = { needs = ["build"], takes = { suite = 2 } }
@@ -44,6 +51,7 @@ alone = { takes = { suite = 99 } }
 endless = {}
 stuck = { minutes = 0.02, takes = { suite = 2 } }
 brief = { minutes = 0.0001 }
+whole = { complete_in_ci = true }
 """
 
 
@@ -54,6 +62,7 @@ class Runner(unittest.TestCase):
         for name, text in {"Makefile": MAKEFILE, "parts.toml": TABLE, ".gitignore": "target", "target/ran": ""}.items():
             self.write(name, text)
         self.write("target/said", "the reason\n")
+        self.write("tools.toml")
         commit = "git init -q && git add . && git -c user.name=test -c user.email=test@example.com commit -qm first"
         subprocess.run(commit, shell=True, cwd=self.root, env=self.environment, check=True, capture_output=True)
 
@@ -63,7 +72,7 @@ class Runner(unittest.TestCase):
 
     def start(self, *arguments: str) -> subprocess.Popen[str]:
         self.write("target/ran")
-        command = [sys.executable, str(HERE / "run_parts.py"), "--table=parts.toml", *arguments]
+        command = [sys.executable, str(HERE / "run_parts.py"), "--table=parts.toml", "--suites=2", *arguments]
         return subprocess.Popen(command, cwd=self.root, env=self.environment, stdout=subprocess.PIPE, text=True)
 
     def ran(self) -> list[str]:
@@ -156,6 +165,23 @@ class Runner(unittest.TestCase):
             self.assertEqual(self.run_parts("bad", "--skip-passed"), (0, ["build", "bad"]))
             self.assertEqual(re.findall(r"(?m)^SKIPPED in bad: .* (\w+)'?$", self.output), ["time", "root", "helm"])
 
+    def test_part_that_must_be_complete_fails_in_ci_if_it_skips_a_test(self) -> None:
+        self.write("target/said", "skipped 'needs root'\n")
+        self.assertEqual(self.run_parts("whole")[0], 0)
+        self.environment["CI"] = "true"
+        self.assertEqual(self.run_parts("whole")[0], 1)
+        self.assertRegex(self.output, r"(?s)\nFAILED: whole.*must skip no test:\n +skipped 'needs root'")
+        self.write("target/said")
+        self.assertEqual(self.run_parts("whole")[0], 0)
+
+    def test_archive_skips_what_has_passed_and_gets_advice(self) -> None:
+        shutil.rmtree(self.root / ".git")
+        self.assertEqual(self.run_parts("good", "--advise=HEAD"), (0, ["build", "good"]))
+        self.assertTrue(self.output.endswith("`make test` runs all of them.\n"), self.output)
+        self.assertEqual(self.run_parts("good", "--skip-passed"), (0, []))
+        self.write("src/file")
+        self.assertEqual(self.run_parts("good", "--skip-passed"), (0, ["build", "good"]))
+
     def test_summary_has_the_seed_of_a_failed_part(self) -> None:
         self.write("target/said", "SEED=81 repeats this\n" + "noise\n" * 100)
         self.run_parts("bad")
@@ -170,7 +196,8 @@ class Runner(unittest.TestCase):
 
 class Table(unittest.TestCase):
     def setUp(self) -> None:
-        self.parts = tomllib.loads((HERE / "parts.toml").read_text())["parts"]
+        self.table = tomllib.loads((HERE / "parts.toml").read_text())
+        self.parts = self.table["parts"]
         rules = re.findall(r"(?m)^([a-z-]+):(?!=| export)([^#\n]*)", (ROOT / "Makefile").read_text())
         self.rules = {name: prerequisites.split() for name, prerequisites in rules}
 
@@ -183,14 +210,30 @@ class Table(unittest.TestCase):
         self.assertEqual(suites - set(self.parts), {"part-test", "images-test", "upgrades-test"})
 
     def test_parts_need_what_their_rules_need(self) -> None:
-        for name in set(self.parts) - {"web", "setup", "tools"}:
-            for prerequisite in self.rules[name]:
-                # Variables name the files that `setup` installs.
-                part = re.sub(r"^\$.*", "setup", re.sub(r".*-tools$", "tools", prerequisite))
-                self.assertIn(part, self.needs(name), name)
+        installers = ["web", "npm-packages", "pip-packages"]
+        installer_of = {file: name for name in installers for file in self.rules[name]}
+        for name in set(self.parts) - set(installers):
+            for prerequisite in set(self.rules[name]) - {"tools", "$(MDBOOK)"}:
+                self.assertIn(installer_of.get(prerequisite, prerequisite), self.needs(name), name)
+
+    def test_each_tool_is_declared_and_used(self) -> None:
+        used = {tool for part in self.parts.values() for tool in part.get("tools", [])}
+        self.assertEqual(used, set(tomllib.loads((HERE / "tools.toml").read_text())))
+
+    def test_number_of_suites_follows_the_cores(self) -> None:
+        for cores, suites, expected in [
+            (1, None, [1, 1, 1]),
+            (2, None, [3, 2, 1]),
+            (8, None, [12, 8, 1]),
+            (8, 1, [1, 1, 1]),
+        ]:
+            with mock.patch("os.sched_getaffinity", return_value=set(range(cores))):
+                slots = count_slots(self.table["slots-per-core"], suites)
+            self.assertEqual([slots["suite"], slots["heavy"], slots["cargo"]], expected)
 
     def test_each_pattern_matches_a_file(self) -> None:
-        files = subprocess.run(["git", "ls-files"], cwd=ROOT, capture_output=True, text=True, check=True).stdout.split()
+        with contextlib.chdir(ROOT):
+            files = project_files()
         for name, part in self.parts.items():
             for pattern in part.get("paths", []):
                 self.assertTrue(any(fnmatch(file, pattern) for file in files), f"{name}: {pattern}")
@@ -212,7 +255,7 @@ class Versions(unittest.TestCase):
             self.assertIn(f'rust-version = "{self.oldest}"', (ROOT / name).read_text(), name)
 
     def test_workflow_uses_the_oldest_rust_and_that_of_the_lints(self) -> None:
-        self.assertEqual(set(re.findall(r"rust:(1\.\d+)", WORKFLOW.read_text())), {self.oldest, self.linted})
+        self.assertEqual(set(re.findall(r'(?:rust:|")(1\.\d+)', WORKFLOW.read_text())), {self.oldest, self.linted})
 
     def test_lints_are_errors_with_one_version_only(self) -> None:
         tools = Path(self.enterContext(tempfile.TemporaryDirectory()))
@@ -225,12 +268,3 @@ class Versions(unittest.TestCase):
                 command = [str(script), "rustc", "--crate-name", "flotilla"]
                 said = subprocess.check_output(command, env=variables | {"VERSION": version}, text=True)
                 self.assertTrue(said.endswith(f" {flags}\n"), said)
-
-
-if __name__ == "__main__":
-    result = unittest.main(exit=False, verbosity=2).result
-    failed = len(result.failures) + len(result.errors)
-    # In the words of Node.js, which CI counts.
-    for word, count in {"tests": result.testsRun, "pass": result.testsRun - failed, "fail": failed}.items():
-        print(f"\N{INFORMATION SOURCE} {word} {count}")
-    sys.exit(0 if result.wasSuccessful() else 1)

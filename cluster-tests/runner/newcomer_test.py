@@ -1,0 +1,155 @@
+"""Runs the real Makefile in an archive, on a machine whose compilers, installers and servers are scripts."""
+
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import tomllib
+import unittest
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parent.parent
+RELEASES = list(tomllib.loads((ROOT / "cluster-tests/released/suites/suites.toml").read_text())["releases"].values())
+
+COPIED = [
+    "Makefile",
+    ".gitignore",
+    "cluster-tests/runner/*.*",
+    "cluster-tests/released/binary.sh",
+    "cluster-tests/released/suites/suites.toml",
+]
+REAL = "bash sh env make nice sed mkdir dirname flock"
+FAKE = (
+    "cargo cc c++ node npm chromium haproxy redis-server openssl pkg-config prometheus promtool php go git curl jq ip"
+)
+FAKE += " lintian shellcheck"
+# What these tests do not run. With --old-file, make takes them as done.
+BUILT = ["--old-file=programs", "--old-file=cluster-tests/js/node_modules/.package-lock.json"]
+
+
+class Machine(unittest.TestCase):
+    def setUp(self) -> None:
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.tree = folder / "tree"
+        self.bin = folder / "bin"
+        for path in (path for pattern in COPIED for path in ROOT.glob(pattern)):
+            copy = self.tree / path.relative_to(ROOT)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(path, copy)
+        self.script(self.bin / "id", "echo 1000")
+        self.script(self.bin / "python3", f'exec "{sys.executable}" "$@"')
+        for name in [*FAKE.split(), "apt-get"]:
+            self.script(self.bin / name, f'echo "ran {name} $*"')
+        for name in REAL.split():
+            (self.bin / name).symlink_to(shutil.which(name))
+
+    def script(self, path: Path, commands: str = "") -> None:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(f"#!/bin/sh\n{commands}\n")
+        path.chmod(0o755)
+
+    def remove(self, *names: str) -> None:
+        for name in names:
+            (self.bin / name).unlink()
+
+    def make(self, *arguments: str, **variables: str) -> int:
+        variables |= {"PATH": str(self.bin), "CHROMIUM": f"{self.bin}/chromium", "HAPROXY": f"{self.bin}/haproxy"}
+        options = {"cwd": self.tree, "env": variables, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        done = subprocess.run(["make", *arguments], **options, text=True)
+        self.output = done.stdout
+        return done.returncode
+
+    def empty_the_parts(self) -> None:
+        """Only `tools` and the commands that call the runner keep their recipes."""
+        makefile = self.tree / "Makefile"
+        names = "|".join(tomllib.loads((HERE / "parts.toml").read_text())["parts"])
+        makefile.write_text(re.sub(rf"(?m)^({names}):(?! export).*\n(\t.*\n)*", r"\1: ; @:\n", makefile.read_text()))
+
+    def install_commands(self) -> set[str]:
+        return set(re.findall(r"(?m)^ *(.*apt-get install.*)$", self.output))
+
+    def passed(self) -> set[str]:
+        return set(re.findall(r"(?m)^== (\S+) has passed", self.output))
+
+
+class Tools(Machine):
+    def test_one_command_names_all_that_is_missing_before_anything_is_installed(self) -> None:
+        self.remove("redis-server", "php", "lintian", "shellcheck", "haproxy", "c++", "node")
+        self.script(self.bin / "cargo", '[ "$1" != clippy ]')
+        self.assertEqual(self.make("setup"), 2)
+        packages = "g++ haproxy lintian php-cli php-sqlite3 redis-server shellcheck"
+        command = f"sudo apt-get update && sudo apt-get install --no-install-recommends {packages}"
+        self.assertEqual(self.install_commands(), {f"{command} && rustup component add clippy"})
+        self.assertIn("install Node.js 20", self.output)
+        self.assertNotIn("ran ", self.output)
+
+    def test_suite_asks_only_for_its_own_tools(self) -> None:
+        self.remove("redis-server", "php", "lintian")
+        self.assertEqual(self.make("push-test"), 2)
+        self.assertIn("MISSING TOOLS: php\n", self.output)
+        self.assertNotIn("ran ", self.output)
+
+    def test_suites_that_have_their_tools_run_and_the_others_fail_the_run(self) -> None:
+        self.remove("redis-server", "php")
+        self.empty_the_parts()
+        self.assertEqual(self.make("test"), 2)
+        self.assertTrue(self.output.startswith("MISSING TOOLS: php, redis-server\n"), self.output)
+        not_run = re.findall(r"(?m)^NOT RUN: (.*)", self.output)
+        self.assertIn("push-test, which needs php", not_run)
+        self.assertIn("workers-test, which needs redis-server", not_run)
+        self.assertLessEqual({"cluster-test", "client-test", "browser-test", "unit-test"}, self.passed())
+        self.assertEqual(len(self.install_commands()), 1)
+        self.assertIn("apt-get install", self.output.partition("== parts ==")[2])
+
+    def test_quick_needs_no_server_no_browser_and_no_git(self) -> None:
+        self.remove(*set(FAKE.split()) - {"cargo", "cc", "node", "npm", "openssl"})
+        self.empty_the_parts()
+        self.assertEqual(self.make("quick"), 0, self.output)
+        self.assertLessEqual({"format", "unit-test", "doc-test", "differential-test"}, self.passed())
+
+    def test_root_installs_once_and_only_the_parts_that_need_it_wait(self) -> None:
+        self.remove("redis-server", "php", "lintian")
+        self.script(self.bin / "id", "echo 0")
+        installs = f"{shutil.which('cp')} {self.bin}/go {self.bin}/$name"
+        self.script(self.bin / "apt-get", f'echo "apt-get $*"; for name in php redis-server; do {installs}; done')
+        self.empty_the_parts()
+        self.assertEqual(self.make("test", "PARTS=push-test workers-test"), 0, self.output)
+        command = "apt-get install -y -qq --no-install-recommends php-cli php-sqlite3 redis-server"
+        self.assertEqual(self.install_commands(), {command})
+        self.assertLess(self.output.index("== web starts"), self.output.index("== tools has passed"))
+        self.assertLess(self.output.index("== tools has passed"), self.output.index("== push-test starts"))
+
+    def test_failed_installation_stops_only_the_parts_that_need_it(self) -> None:
+        self.remove("php")
+        self.script(self.bin / "id", "echo 0")
+        self.empty_the_parts()
+        self.assertEqual(self.make("test", "PARTS=push-test client-test"), 2)
+        self.assertIn("NOT RUN: push-test, which needs tools", self.output)
+        self.assertIn("client-test", self.passed())
+
+
+class Releases(Machine):
+    def test_suite_starts_without_history_and_says_which_release_it_lacks(self) -> None:
+        self.assertEqual(self.make(*BUILT, "presence-test"), 0, self.output)
+        self.assertRegex(self.output, rf"(?m)^skipped 'the release {RELEASES[-1]} .*Git history")
+        self.assertIn("ran node --test", self.output)
+
+    def test_shallow_clone_skips_too(self) -> None:
+        (self.tree / ".git").mkdir()
+        self.script(self.bin / "git", "exit 128")
+        self.assertEqual(self.make("test", "PARTS=released-binaries"), 0, self.output)
+        self.assertRegex(self.output, "SKIPPED in released-binaries: .*git fetch --unshallow")
+
+    def test_only_the_newest_release_is_needed_but_ci_needs_all(self) -> None:
+        for commit in RELEASES[1:]:
+            self.script(self.tree / "target/released" / commit / "flotilla")
+        self.assertEqual(self.make("released-binaries"), 0)
+        self.assertEqual(self.output, f"{self.tree}/target/released/{RELEASES[-1]}/flotilla\n")
+        for variables in ({"CI": "true"}, {"FLOTILLA_REQUIRE_RELEASES": "1"}):
+            self.assertEqual(self.make("released-binaries", **variables), 2)
+            self.assertIn(f"the release {RELEASES[0]} cannot be built", self.output)
+        self.script(self.tree / "target/released" / RELEASES[0] / "flotilla")
+        self.assertEqual(self.make("released-binaries", CI="true"), 0)
+        self.assertEqual(re.findall(r"released/(\w+)/flotilla", self.output), RELEASES)
