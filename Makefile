@@ -41,7 +41,7 @@ FUZZ_SECONDS ?=
 PLAIN ?=
 # The programs with which `make bench-counts` compares the node.
 BASELINES ?= target/released/$(lastword $(RELEASES))/optimised
-# Options of `make comeback-test`: see cluster-tests/README.md. `make soak` takes MINUTES too.
+# Options of `make comeback-test`: see cluster-tests/README.md. `make parity-test` takes SETUP, SEED and MINUTES, and `make soak` MINUTES.
 SETUP ?=
 SEED ?=
 FAULTS ?=
@@ -399,6 +399,10 @@ dialects-test: programs $(JS_INSTALLED) ## Applications in each dialect, and the
 .PHONY: workers-test example-node
 workers-test: programs released-binaries $(WORKERS_INSTALLED) $(LAUNCHERS_INSTALLED) ## Workers for Node.js and Python on real clusters, under load and with restarts.
 	cd workers && FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm test --silent
+
+.PHONY: parity-test
+parity-test: programs $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Random programs on workers and on the official servers with Redis, which must agree; MINUTES=60 runs longer.
+	cd workers && FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla node --test --test-reporter=spec --test-concurrency=1 test/differential/*.test.mjs
 
 .PHONY: push-test
 push-test: programs released-binaries $(JS_INSTALLED) ## The HTTP API and tokens on real clusters, and the programs in docs/push.md and docs/presence.md.

@@ -79,10 +79,13 @@ class Linter:
 
     def lint_python(self) -> None:
         ruff = PIP_TOOLS / "ruff"
-        check = ["check", "--quiet", "--config", "ruff.toml", *(["--fix"] if self.fixes else [])]
-        self.run([ruff, *check], self.select("ruff-check", ".py", ".pyi"))
-        formatting = ["format", "--quiet", "--config", "ruff.toml", *([] if self.fixes else ["--check"])]
-        self.run([ruff, *formatting], self.select("ruff-format", ".py", ".pyi"))
+        options = ["--quiet", "--config", "ruff.toml"]
+        checked = self.select("ruff-check", ".py", ".pyi")
+        if self.fixes:
+            self.run([ruff, "check", *options, "--fix-only"], checked)
+        formatted = self.select("ruff-format", ".py", ".pyi")
+        self.run([ruff, "format", *options, *([] if self.fixes else ["--check"])], formatted)
+        self.run([ruff, "check", *options], checked)
 
     def lint_shell(self) -> None:
         self.run(["shellcheck"], self.select("shellcheck", ".sh", ".bash"), folder=".")

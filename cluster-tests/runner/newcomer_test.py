@@ -21,10 +21,8 @@ COPIED = [
     "cluster-tests/released/suites/suites.toml",
 ]
 REAL = "bash sh env make nice sed mkdir dirname flock"
-FAKE = (
-    "cargo cc c++ node npm chromium haproxy redis-server openssl pkg-config prometheus promtool php go git curl jq ip"
-)
-FAKE += " lintian shellcheck"
+FAKE = """cargo cc c++ node npm chromium haproxy redis-server openssl pkg-config prometheus promtool php go git
+    curl jq ip lintian shellcheck"""
 # What these tests do not run. With --old-file, make takes them as done.
 BUILT = ["--old-file=programs", "--old-file=cluster-tests/js/node_modules/.package-lock.json"]
 
