@@ -65,6 +65,8 @@ class Chart(unittest.TestCase):
         blocks = [block for block in blocks if "presence" not in block]
         objects = rendered(yaml.safe_load("".join(blocks)), "--set=existingSecret=mine")
         self.assertLessEqual({"Deployment flotilla-workers", "Ingress flotilla", "PrometheusRule flotilla"}, set(objects))
+        for owner in ("StatefulSet flotilla", "Deployment flotilla-workers"):
+            self.assertIn({"name": "FLOTILLA_COMPATIBILITY", "value": "0.1.5"}, pod(objects, owner)["containers"][0]["env"])
         check_settings(self, *node(objects, OWN_SECRET))
 
     def test_values_of_the_guide_switch_presence_and_the_webhook_on(self):
@@ -305,6 +307,20 @@ class Chart(unittest.TestCase):
         settings = {"auth": {"audience": ["1", "2"]}, "presence": {"rooms": ["*"]}, "webhook": {"url": "http://shop"}}
         names = {"nameOverride": "chat", "fullnameOverride": "flotilla"}
         self.compare_with_release("0.1.3", names | {"existingSecret": "mine", "settings": settings})
+
+    def test_values_of_0_1_4_give_the_same_settings_and_immutable_fields(self):
+        settings = {"compatibility": "0.1.2", "cluster": {"isolation_timeout": "1m", "rebalance_after": "1m"}}
+        self.compare_with_release("0.1.4", {"existingSecret": "mine", "workers": WORKERS, "settings": settings})
+
+    def test_unchanged_values_install_the_pods_of_0_1_4(self):
+        chart = released_chart("0.1.4", self.enterContext(tempfile.TemporaryDirectory()))
+        for values in ({}, EVERYTHING, {"existingSecret": "mine", "workers": WORKERS}):
+            values = values | {"image": {"tag": "mine"}}
+            old, new = rendered(values, chart=chart), rendered(values)
+            self.assertNotIn("FLOTILLA_COMPATIBILITY", yaml.safe_dump(new))
+            self.assertEqual(set(new), set(old))
+            for owner in {"StatefulSet flotilla", "Deployment flotilla-workers"} & set(old):
+                self.assertEqual(pod(new, owner), pod(old, owner))
 
     def compare_with_release(self, version, own_values):
         chart = released_chart(version, self.enterContext(tempfile.TemporaryDirectory()))

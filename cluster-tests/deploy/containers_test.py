@@ -18,6 +18,13 @@ def manifests():
     return by_name(each for path in (DEPLOY / "kubernetes").glob("*.yaml") for each in documents(path))
 
 
+class Upgrades(unittest.TestCase):
+    def test_files_that_an_upgrade_replaces_set_no_compatibility(self):
+        # The Debian package installs node.toml as /etc/flotilla.toml.
+        for path in (DEPLOY / "node.toml", DEPLOY / "flotilla.service", DEPLOY / "Dockerfile", *(DEPLOY / "kubernetes").iterdir()):
+            self.assertNotIn("compatibility", path.read_text().lower(), path)
+
+
 class Compose(unittest.TestCase):
     def setUp(self):
         (self.file,) = documents(DEPLOY / "compose.yaml")

@@ -7,11 +7,15 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 import time
 import unittest
 from pathlib import Path
 
 import yaml
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "released"))
+from history import RELEASES, lacks_sources
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
@@ -23,9 +27,6 @@ FLOTILLA = NODES[0]["cmd"][0]
 
 # All settings with their defaults, from the table of the documentation.
 SETTINGS = dict(re.findall(r"^\| `([a-z0-9_.]+)` \| (?:`([^`]*)`)?", (ROOT / "docs/settings.md").read_text(), re.MULTILINE))
-
-# The releases that have a chart, and their commits.
-RELEASES = {"0.1.1": "da1669d1", "0.1.2": "b0d1682f", "0.1.3": "2e9e23e7"}
 
 
 def documents(path):
@@ -122,7 +123,9 @@ def rendered(values=None, *flags, chart=CHART):
 
 
 def released_chart(version, directory):
-    """Unpacks the chart of a release into a directory."""
+    """Unpacks the chart of a release into a directory. Skips the test if Git does not have the release."""
+    if reason := lacks_sources(version):
+        raise unittest.SkipTest(reason)
     command = ["git", "-C", ROOT, "archive", f"{RELEASES[version]}:deploy/helm/flotilla"]
     subprocess.run(["tar", "-xC", directory], input=subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout, check=True)
     return directory

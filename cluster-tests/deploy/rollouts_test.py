@@ -231,6 +231,14 @@ class Rollouts(unittest.TestCase):
         self.upgrade({}, "--reuse-values")
         self.assertEqual(self.kubelet.secrets(), secrets)
 
+    def test_release_of_0_1_4_keeps_its_defaults_and_gets_no_compatibility_unasked(self):
+        self.upgrade({"push": {"enabled": True}}, chart=released_chart("0.1.4", self.enterContext(tempfile.TemporaryDirectory())))
+        secrets = self.kubelet.secrets()
+        for values, flags in (({}, ["--reuse-values"]), ({"push": {"enabled": True}}, [])):
+            self.upgrade(values, *flags)
+            self.assertEqual([self.variable("COMPATIBILITY"), self.variable("CLUSTER__ISOLATION_TIMEOUT")], [None, "30s"])
+            self.assertEqual(self.kubelet.secrets(), secrets)
+
     def test_subchart_of_0_1_2_is_not_renamed(self):
         released, old, new = (self.enterContext(tempfile.TemporaryDirectory()) for _ in range(3))
         parents = [parent_chart(old, "chat", chart=released_chart("0.1.2", released)), parent_chart(new, "chat")]

@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from crates import ROOT, rustc_flags
+from history import RELEASES, lacks_sources, report_skip
 
 HERE = Path(__file__).resolve().parent
 FLAGS = ["--edition=2024", "--cfg=tokio_unstable", "-Awarnings", *rustc_flags(HERE / "programs.toml")]
@@ -126,7 +127,12 @@ def run(commit: str) -> bool:
 
 
 def main() -> int:
-    commits = sorted(path.parent.name for path in HERE.glob("*/api.rs"))
+    commits = []
+    for version, commit in RELEASES.items():
+        if reason := lacks_sources(version):
+            report_skip(f"programs.py {sys.argv[1]}", reason)
+        else:
+            commits.append(commit)
     # Tests that wait for nodes run one release at a time.
     step, threads = {"build": (build, os.cpu_count()), "run": (run, 1)}[sys.argv[1]]
     with ThreadPoolExecutor(threads) as pool:

@@ -8,7 +8,7 @@ import { existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from "no
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
 import { fileURLToPath } from "node:url";
-import { until } from "../js/lib/until.mjs";
+import { until } from "../../workers/test/lib/until.mjs";
 
 const { io } = createRequire(new URL("../js/", import.meta.url))("socket.io-client");
 const { Server } = createRequire(new URL("../../workers/", import.meta.url))("@flotilla/socket.io");
@@ -62,6 +62,8 @@ const node = await startNode([
   "presence.rooms=harbour",
   "presence.keys=username",
   "presence.notify=webhook",
+  // The users who leave stay members, with the time of their absence.
+  "presence.grace=2m",
   `webhook.url=http://127.0.0.1:${backend.address().port}`,
   `webhook.secrets=whsec_${randomBytes(24).toString("base64")}`,
 ]);
@@ -95,12 +97,24 @@ async function changeRights(/** @type {string[]} */ ...names) {
   await call("disconnect", { to: to(names[2]) });
 }
 
+/** Calls give two users a room and a value that their tokens lack. The second user must then reconnect. */
+async function grantByCalls(/** @type {string[]} */ ...names) {
+  await Promise.all(names.map(logIn));
+  const targets = names.map((user) => ({ namespace, session: { user } }));
+  for (const to of targets) {
+    await call("join", { to, rooms: ["galley"] });
+    await call("set_session", { to, set: { role: "cook" } });
+  }
+  await call("reconnect", { to: targets[1] });
+}
+
 const [ann, bob, cat, dan] = await Promise.all(["ann", "bob", "cat", "dan"].map(logIn));
 // Cat is away, and Dan has left a room that is named after his socket.
 cat.io.engine.close();
 await bob.emitWithAck("join", dan.id);
 dan.disconnect();
 await changeRights("eve", "fay", "gus");
+await grantByCalls("kim", "lee");
 // So many rooms that the cluster forgets the first ones.
 for (let number = 0; number < 70; number++) {
   await bob.emitWithAck("join", `room ${number}`);
@@ -120,6 +134,7 @@ await until("the next snapshot", async () => {
 });
 // The first round is in the snapshots, and this one in the log after them.
 await changeRights("hal", "ivy", "joe");
+await grantByCalls("max", "ned");
 // `inspect` leaves out the last entry, because no later one records its commit.
 await bob.emitWithAck("increment", "count");
 await node.kill();

@@ -1,7 +1,8 @@
 //! The releases, for tests of clusters and data that two versions share.
 
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::{env, thread};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
@@ -14,6 +15,7 @@ pub const V0_1_0: Release = Release { commit: "c4527106", level: 1 };
 pub const V0_1_1: Release = Release { commit: "da1669d1", level: 2 };
 pub const V0_1_2: Release = Release { commit: "b0d1682f", level: 3 };
 pub const V0_1_3: Release = Release { commit: "2e9e23e7", level: 4 };
+pub const V0_1_4: Release = Release { commit: "18187299", level: 5 };
 
 impl Release {
     /// The folder with what the release has written.
@@ -21,16 +23,28 @@ impl Release {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(self.commit)
     }
 
-    /// The released program. If it is missing, this builds it from its commit, which takes minutes.
+    /// The released program. If it is missing, this reports the test as skipped, and the test must
+    /// return.
     ///
     /// # Panics
     ///
-    /// When there is none and it cannot be built.
-    pub fn binary(self) -> PathBuf {
-        let mut script = Command::new(self.folder().with_file_name("binary.sh"));
-        let output = script.arg(self.commit).stderr(Stdio::inherit()).output();
-        let output = output.expect("the script can be started");
-        assert!(output.status.success(), "the program of {} cannot be built", self.commit);
-        PathBuf::from(String::from_utf8_lossy(&output.stdout).trim())
+    /// When it is missing, and `FLOTILLA_REQUIRE_RELEASES` is 1.
+    pub fn binary(self) -> Option<PathBuf> {
+        let commit = self.commit;
+        let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/released");
+        let binary = releases.join(commit).join("flotilla");
+        if binary.exists() {
+            return Some(binary);
+        }
+        let reason = format!(
+            "{} needs the program of a release: run cluster-tests/released/binary.sh {commit}",
+            thread::current().name().unwrap_or("a test")
+        );
+        let is_required = env::var("FLOTILLA_REQUIRE_RELEASES").is_ok_and(|value| value == "1");
+        assert!(!is_required, "{reason}");
+        // A running test cannot become an ignored one, and the harness hides its `eprintln!`.
+        let line = format!("skipped '{reason}'\n");
+        io::stderr().write_all(line.as_bytes()).expect("the standard error is open");
+        None
     }
 }

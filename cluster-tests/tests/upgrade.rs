@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
-use cluster_tests::released::{Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3};
+use cluster_tests::released::{Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4};
 use cluster_tests::{traffic, wait};
 use flotilla::raft::state::FeatureLevel;
 use serde_json::{Value, json};
@@ -98,8 +98,19 @@ async fn cluster_of_0_1_2_is_upgraded_and_rolled_back_under_load_and_loses_nothi
 }
 
 #[tokio::test]
+async fn cluster_of_0_1_3_is_upgraded_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_3, Route::Direct)).await;
+}
+
+#[tokio::test]
+#[ignore = "`make upgrades-test` runs it"]
 async fn cluster_of_0_1_3_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
     LocalSet::new().run_until(story(V0_1_3, Route::WithRollback)).await;
+}
+
+#[tokio::test]
+async fn cluster_of_0_1_4_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_4, Route::WithRollback)).await;
 }
 
 /// A rollback more than doubles the restarts. So `make test` rolls back only to the oldest and the
@@ -111,7 +122,7 @@ enum Route {
 }
 
 async fn story(release: Release, route: Route) {
-    let released = release.binary();
+    let Some(released) = release.binary() else { return };
     let mut upgrade = Upgrade::start(3, &released).await;
     // 0.1.0 has no metric for its level.
     if release.level > 1 {
@@ -141,12 +152,19 @@ async fn cluster_of_0_1_2_is_upgraded_with_parcels_in_use_and_loses_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "`make upgrades-test` runs it"]
 async fn cluster_of_0_1_3_is_upgraded_with_parcels_in_use_and_loses_nothing() {
     LocalSet::new().run_until(story_with_parcels(V0_1_3)).await;
 }
 
+#[tokio::test]
+async fn cluster_of_0_1_4_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+    LocalSet::new().run_until(story_with_parcels(V0_1_4)).await;
+}
+
 async fn story_with_parcels(release: Release) {
-    let mut upgrade = Upgrade::start(5, &release.binary()).await;
+    let Some(released) = release.binary() else { return };
+    let mut upgrade = Upgrade::start(5, &released).await;
     upgrade.expect_level(release.level).await;
     for id in upgrade.0.cluster.ids() {
         let mut room = ParcelRoom::join(&upgrade.0.cluster, &id).await;
@@ -284,6 +302,11 @@ async fn data_of_0_1_2_opens_whole() {
 #[tokio::test]
 async fn data_of_0_1_3_opens_whole() {
     data_opens_whole(V0_1_3).await;
+}
+
+#[tokio::test]
+async fn data_of_0_1_4_opens_whole() {
+    data_opens_whole(V0_1_4).await;
 }
 
 async fn data_opens_whole(release: Release) {

@@ -3,6 +3,7 @@
 import posixpath
 import re
 import subprocess
+import sys
 import tomllib
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -10,6 +11,9 @@ from fnmatch import fnmatchcase
 from functools import cache
 from pathlib import Path
 from typing import Any
+
+sys.path.append(str(Path(__file__).resolve().parent.parent))
+from history import RELEASES, lacks_program
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
@@ -62,10 +66,11 @@ class Job:
 def git(*arguments: str) -> str:
     done = subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True)
     if done.returncode != 0:
-        raise PlanError(f"{done.stderr.strip()}. A shallow clone needs `git fetch --unshallow`")
+        raise PlanError(done.stderr.strip())
     return done.stdout
 
 
+@cache
 def blobs_of(commit: str) -> dict[str, str]:
     """The path and the hash of each file that the tests take from a release."""
     entries = (entry.split(maxsplit=3) for entry in git("ls-tree", "-rz", commit).split("\0") if entry)
@@ -87,6 +92,14 @@ def with_imports(files: set[str], blobs: dict[str, str]) -> set[str]:
             names = RELATIVE_PATH.findall(git("cat-file", "blob", blobs[path]))
             waiting += [posixpath.normpath(f"{path}/../{name}") for name in names]
     return found
+
+
+def lacks_programs(job: Job) -> str | None:
+    """The reason to skip a file that starts the program of a missing release. Such a file would build the program."""
+    blobs = blobs_of(RELEASES[job.releases[-1]])
+    code = "".join(git("cat-file", "blob", blobs[path]) for path in with_imports({job.file}, blobs))
+    needed = [version for version, commit in RELEASES.items() if commit in code and "binary.sh" in code]
+    return next(filter(None, map(lacks_program, needed)), None)
 
 
 def make_plan(table: dict[str, Any]) -> list[Job]:

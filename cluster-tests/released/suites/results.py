@@ -27,12 +27,14 @@ class Expected:
     extended: str | None = None
     internal: str | None = None
     compatibility: str | None = None
+    broken: str | None = None
 
     def applies_to(self, job: Job) -> bool:
         return self.file == job.file and any(release in job.releases for release in self.releases)
 
     def check(self, jobs: list[Job]) -> None:
-        if not self.error or sum(map(bool, (self.corrected, self.extended, self.internal, self.compatibility))) != 1:
+        reasons = (self.corrected, self.extended, self.internal, self.compatibility, self.broken)
+        if not self.error or sum(map(bool, reasons)) != 1:
             raise PlanError(f'"{self.test}" needs `error`, and exactly one reason')
         found = sorted({release for job in jobs if self.applies_to(job) for release in job.releases})
         if not found or found != sorted(self.releases):

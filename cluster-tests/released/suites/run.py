@@ -14,9 +14,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from execute import SWITCH, Executor
-from plan import HERE, ROOT, Job, PlanError, make_plan, select
+from plan import HERE, ROOT, Job, PlanError, lacks_programs, make_plan, select
 from results import Expected, problems, problems_with_switch
 from tree import unpack
+
+# isort: split
+from history import MissingReleaseError, lacks_sources, report_skip
 
 
 @dataclass
@@ -99,6 +102,10 @@ def main() -> int:
     table = tomllib.loads((HERE / "suites.toml").read_text())
     if missing := {path.parent.name for path in HERE.parent.glob("*/api.rs")} - set(table["releases"].values()):
         raise PlanError(f"add the release {' '.join(missing)} to suites.toml")
+    # Releases share files and entries of expected-failures.toml, so the plan needs the whole history.
+    if reason := next(filter(None, map(lacks_sources, table["releases"])), None):
+        report_skip("each released suite", reason)
+        return 0
     jobs = make_plan(table)
     listed = [Expected(**entry) for entry in tomllib.loads((HERE / "expected-failures.toml").read_text())["failure"]]
     for entry in listed:
@@ -109,6 +116,10 @@ def main() -> int:
     if options.list:
         print(*jobs, sep="\n")
         return 0
+    for job in list(jobs):
+        if reason := lacks_programs(job):
+            report_skip(str(job), reason)
+            jobs.remove(job)
 
     executor = Executor(ROOT / "target/released-suites" / options.name, options.programs.resolve(), options.deadline)
     prepare(executor, jobs, table["releases"])
@@ -127,7 +138,7 @@ if __name__ == "__main__":
         signal.signal(number, signal.default_int_handler)
     try:
         sys.exit(main())
-    except PlanError as error:
+    except (PlanError, MissingReleaseError) as error:
         sys.exit(str(error))
     except KeyboardInterrupt:
         sys.exit("interrupted")

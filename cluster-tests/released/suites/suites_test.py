@@ -1,15 +1,20 @@
 """Tests the rules by which the released suites are chosen and judged, with small made-up test files."""
 
+import os
 import tempfile
 import tomllib
 import unittest
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 from execute import Executor
-from plan import HERE, Job, PlanError, Suite, make_plan, select
+from plan import HERE, Job, PlanError, Suite, lacks_programs, make_plan, select
 from results import Expected, from_output
 from run import judge
+
+# isort: split
+import history
 
 FILE = "workers/test/sample.test.mjs"
 LISTED = Expected(["0.1.2"], FILE, "group > old (1)", "was wrong", corrected="a reason")
@@ -67,6 +72,19 @@ class Verdicts(unittest.TestCase):
 class Plans(unittest.TestCase):
     def setUp(self) -> None:
         self.table = tomllib.loads((HERE / "suites.toml").read_text())
+        if reason := next(filter(None, map(history.lacks_sources, history.RELEASES)), None):
+            self.skipTest(reason)
+
+    def test_file_is_skipped_if_it_would_build_a_release(self) -> None:
+        jobs = make_plan(self.table)
+        [starts_release] = select(jobs, ["0.1.4"], ["parcels"], ["/released."])
+        [other] = select(jobs, ["0.1.4"], ["parcels"], ["/delivery."])
+        self.enterContext(patch.object(history, "ROOT", Path(self.enterContext(tempfile.TemporaryDirectory()))))
+        self.assertIsNone(lacks_programs(other))
+        with patch.dict(os.environ, FLOTILLA_REQUIRE_RELEASES=""):
+            self.assertIn("the release 0.1.1", lacks_programs(starts_release) or "")
+        with patch.dict(os.environ, FLOTILLA_REQUIRE_RELEASES="1"):
+            self.assertRaises(history.MissingReleaseError, lacks_programs, starts_release)
 
     def test_releases_share_a_file_only_if_its_imports_are_the_same(self) -> None:
         jobs = make_plan(self.table)

@@ -1,0 +1,47 @@
+"""Lists the releases, and says which of them this checkout lacks. An archive or a shallow clone has none."""
+
+import os
+import shutil
+import subprocess
+import tomllib
+from functools import cache
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+# The commit of each version, from the oldest on.
+RELEASES: dict[str, str] = tomllib.loads((HERE / "suites/suites.toml").read_text())["releases"]
+
+
+class MissingReleaseError(Exception):
+    """FLOTILLA_REQUIRE_RELEASES=1 forbids a skip."""
+
+
+def allowed_skip(reason: str) -> str:
+    if os.environ.get("FLOTILLA_REQUIRE_RELEASES") == "1":
+        raise MissingReleaseError(f"a test {reason}")
+    return reason
+
+
+@cache
+def lacks_sources(version: str) -> str | None:
+    """The reason to skip a test, if Git does not have the release."""
+    command = ["git", f"--git-dir={ROOT}/.git", "cat-file", "-e", f"{RELEASES[version]}^{{commit}}"]
+    if shutil.which("git") and subprocess.run(command, capture_output=True).returncode == 0:
+        return None
+    return allowed_skip(
+        f"needs the release {version} in the Git history: use a full clone, or run git fetch --unshallow"
+    )
+
+
+def lacks_program(version: str) -> str | None:
+    """The reason to skip a test, if the release's program is not built."""
+    commit = RELEASES[version]
+    if (ROOT / "target/released" / commit / "flotilla").exists():
+        return None
+    return allowed_skip(f"needs the program of the release {version}: run cluster-tests/released/binary.sh {commit}")
+
+
+def report_skip(what: str, reason: str) -> None:
+    """Prints the line that the summary of `make test` repeats."""
+    print(f"skipped '{what} {reason}'", flush=True)
