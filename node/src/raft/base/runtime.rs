@@ -11,12 +11,8 @@ use tokio::time::MissedTickBehavior;
 
 use crate::random;
 
-/// openraft gives up a vote after `raft.election_timeout_min`. That is too early for a distant
-/// voter, and a late reply does no harm. So none of its timeouts is shorter than this.
-pub(in crate::raft) const MIN_CALL_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Tokio's runtime, except for [`MIN_CALL_TIMEOUT`] and the random numbers. openraft draws election
-/// timeouts from them, and a simulation must be able to repeat these.
+/// Tokio's runtime, except for the random numbers. openraft draws election timeouts from them, and
+/// a simulation must be able to repeat these.
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
 
@@ -55,7 +51,7 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Tokio::timeout(duration.max(MIN_CALL_TIMEOUT), future)
+        Tokio::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -7,9 +7,7 @@
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt as _, stream};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-};
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::sync::Semaphore;
 
 use crate::raft::apply::state_machine::Consensus;
@@ -55,14 +53,7 @@ pub(super) fn append_all(
 
 /// Resolves once the entries of `request`, and all earlier ones, are stored.
 pub(super) async fn append(consensus: &Consensus, request: Request) -> Answer {
-    let previous = request.prev_log_id;
-    let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-    Ok(match consensus.append_entries(request).await.map_err(|error| error.to_string())? {
-        AppendEntriesResponse::Success => Ok(last),
-        AppendEntriesResponse::PartialSuccess(stored) => Ok(stored),
-        AppendEntriesResponse::Conflict => Err(StreamAppendError::Conflict(
-            previous.expect("the beginning of a log does not conflict"),
-        )),
-        AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
-    })
+    let result = consensus.append_entries(request).await.map_err(|error| error.to_string())?;
+    // The reply on the wire has no field for the hint of a conflict.
+    Ok(result.map_err(Into::into))
 }

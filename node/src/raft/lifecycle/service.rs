@@ -233,7 +233,8 @@ impl Raft for RaftService {
         if pre && self.shared.disk.is_election_open() {
             return Err(Status::unavailable("the last election is still open"));
         }
-        let request = wire::vote_request_from_wire(request)?;
+        let own_vote = self.consensus().with_raft_state(|state| *state.vote_ref()).await;
+        let request = wire::vote_request_from_wire(request, own_vote.map_err(fatal)?)?;
         let rank = (request.last_log_id, request.vote.leader_id.voted_for);
         let reply = if pre {
             self.consensus().pre_vote(request).await

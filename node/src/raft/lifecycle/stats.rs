@@ -71,7 +71,7 @@ impl Raft {
             last_log_index: metrics.last_log_index.unwrap_or(0),
             snapshot_index: metrics.snapshot.map_or(0, |id| id.index),
             voters: membership.voter_ids().count(),
-            learners: membership.learner_ids().count(),
+            learners: membership.non_write_voter_ids().count(),
             nodes_up: view.nodes().filter(|(node, _)| view.alive(*node).is_some()).count(),
             feature_level: view.feature_level().number(),
             known_feature_level: self.shared.cluster.highest_feature_level().number(),

@@ -158,15 +158,6 @@ fn is_large(request: &Request) -> bool {
     request.entries.iter().map(bytes).sum::<usize>() > MAX_BLIND_BYTES
 }
 
-/// Whether the commit in a request belongs to a later term than its vote.
-///
-/// On several threads, openraft 0.10.0-alpha.37 can put the commit of this node's next leadership
-/// into a request of the last one (its issue 2245). A follower would commit entries that were
-/// overwritten.
-pub(super) fn mixes_terms(request: &Request) -> bool {
-    request.leader_commit.is_some_and(|commit| commit.leader_id.term > request.vote.leader_id.term)
-}
-
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
@@ -177,13 +168,13 @@ mod tests {
     use crate::raft::base::types::{EncodedProposal, LogId, Vote};
 
     /// A request of term 2.
-    fn request(bytes: usize, commit_term: u64) -> Request {
+    fn request(bytes: usize) -> Request {
         let payload = EntryPayload::Normal(EncodedProposal(vec![0; bytes].into()));
         Request {
             vote: Vote::new_committed(2, 1),
             prev_log_id: Some(LogId::new_term_index(1, 8)),
             entries: vec![Entry { log_id: LogId::new_term_index(2, 9), payload }],
-            leader_commit: Some(LogId::new_term_index(commit_term, 8)),
+            leader_commit: Some(LogId::new_term_index(1, 8)),
         }
     }
 
@@ -191,7 +182,7 @@ mod tests {
     fn large_first_request_leaves_only_after_an_empty_one_has_fitted() {
         for (bytes, before, after) in [(10, vec![1, 1], vec![]), (1 << 20, vec![0], vec![1, 1])] {
             let (fits, has_fitted) = oneshot::channel();
-            let requests = stream::iter([request(bytes, 1), request(1 << 20, 1)]);
+            let requests = stream::iter([request(bytes), request(1 << 20)]);
             let mut sent =
                 pin!(ask_first(Outgoing::new(requests), Arc::default(), has_fitted).fuse());
             let mut entries = || {
@@ -202,10 +193,5 @@ mod tests {
             let _ = fits.send(());
             assert_eq!(entries(), after);
         }
-    }
-
-    #[test]
-    fn commit_of_a_later_term_is_recognised() {
-        assert_eq!([1, 2, 3].map(|term| mixes_terms(&request(1, term))), [false, false, true]);
     }
 }

@@ -1,9 +1,10 @@
 //! Sends the heartbeats for one follower, also if a reply takes longer than their interval.
 //!
-//! openraft sends one heartbeat at a time, and gives it up after an interval. Here the stream stays
-//! open, and several heartbeats are on their way. If only the reply to an earlier one has come,
-//! openraft gets that: it shows that the follower still follows. The leader grants leases by the
-//! true times, which [`ReplyTimes`](super::reply_times::ReplyTimes) has.
+//! openraft sends the next heartbeat only when the last one has ended, so a distant follower would
+//! get too few. Here each call ends within an interval, the stream stays open, and several
+//! heartbeats are on their way. If only the reply to an earlier one has come, openraft gets that:
+//! it shows that the follower still follows. The leader grants leases by the true times, which
+//! [`ReplyTimes`](super::reply_times::ReplyTimes) has.
 
 use std::collections::VecDeque;
 use std::fmt;

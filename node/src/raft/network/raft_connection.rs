@@ -1,6 +1,5 @@
 //! The network client of openraft: sends entries, heartbeats, votes and snapshots to one node.
 
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
@@ -21,20 +20,23 @@ use tokio::time::Instant;
 use tonic::Status;
 use tracing::{info, warn};
 
-use super::append_stream::{AppendReplies, mixes_terms};
+use super::append_stream::AppendReplies;
 use super::client_pool::{ClientPool, ConnectionKind, NodeClient};
 use super::commit_notices::hold_until_committed;
 use super::heartbeat_stream::HeartbeatStream;
 use super::outgoing::Outgoing;
 use super::wire;
 use crate::raft::base::disk_times::DiskTimes;
-use crate::raft::base::runtime::MIN_CALL_TIMEOUT;
 use crate::raft::base::types::{MemberInfo, Snapshot, TypeConfig, Vote};
 use crate::state::NodeId;
 
 /// A pause before a failure to open a stream is reported. openraft does not back off in this case,
 /// and would spin without the pause.
 const SETUP_PAUSE: Duration = Duration::from_millis(50);
+
+/// openraft proposes `raft.election_timeout_min` as the timeout of a vote. That is too short for a
+/// distant voter, and a late reply still counts.
+const MIN_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The leader warns of a member that has accepted no stream of entries for this long.
 const WARN_AFTER: Duration = Duration::from_secs(10);
@@ -123,7 +125,6 @@ impl RaftConnection {
         let pool = client_pool.clone();
         let hold_for = move || pool.roles().hold_for(pool.me, target, Instant::now());
         let missed = move || client_pool.roles().note_missed(target, Instant::now());
-        let requests = requests.take_while(|request| ready(!mixes_terms(request)));
         Outgoing::new(hold_until_committed(requests, hold_for, missed))
     }
 
@@ -161,7 +162,7 @@ impl RaftConnection {
         &mut self,
         request: proto::AppendRequest,
         until: Instant,
-    ) -> Result<AppendResult, RpcError> {
+    ) -> Result<AppendReply, RpcError> {
         loop {
             let is_new = self.heartbeats.is_none();
             let mut heartbeats = match self.heartbeats.take() {
@@ -171,9 +172,10 @@ impl RaftConnection {
             let follower = (&*self.client_pool, self.target);
             match heartbeats.exchange(request.clone(), until, follower).await {
                 // The next heartbeat opens a new stream.
-                Ok(Some(Err(refusal))) => return Ok(Err(refusal)),
+                Ok(Some(Err(refusal))) => return Ok(Err(refusal.into())),
                 Ok(result) => {
                     self.heartbeats = Some(heartbeats);
+                    let result = result.map(|result| result.map_err(Into::into));
                     return result.map_or_else(|| self.credit_entries(), Ok);
                 }
                 Err(status) if is_new => return Err(unreachable(&status)),
@@ -185,7 +187,7 @@ impl RaftConnection {
 
     /// Takes a heartbeat for answered if the follower is receiving entries. Without answers,
     /// openraft would pause the heartbeats, and so cause an election.
-    fn credit_entries(&self) -> Result<AppendResult, RpcError> {
+    fn credit_entries(&self) -> Result<AppendReply, RpcError> {
         let (pool, kind) = (&self.client_pool, ConnectionKind::Replication);
         let replication = pool.watched_client(self.target, &self.member.address, kind);
         if !replication.is_ok_and(|(_, entries)| entries.has_moved_within(ENTRIES_AS_HEARTBEAT)) {
@@ -209,7 +211,8 @@ impl RaftConnection {
                 Ok(Ok(Some(stored))) if stored.index < client_pool.transfers.oldest_kept() => {
                     Err(RPCError::Unreachable(Unreachable::from_string("too far behind")))
                 }
-                result => result.map_err(|status| unreachable(&status)),
+                Ok(result) => Ok(result.map_err(Into::into)),
+                Err(status) => Err(unreachable(&status)),
             };
             Some((result, (replies, client_pool)))
         });
@@ -283,8 +286,8 @@ impl NetVote<TypeConfig> for RaftConnection {
     }
 }
 
-type AppendResult = StreamAppendResult<TypeConfig>;
-type AppendResults<'s> = BoxStream<'s, Result<AppendResult, RpcError>>;
+type AppendReply = AppendResult<TypeConfig>;
+type AppendResults<'s> = BoxStream<'s, Result<AppendReply, RpcError>>;
 
 impl NetStreamAppend<TypeConfig> for RaftConnection {
     fn stream_append<'s, S>(

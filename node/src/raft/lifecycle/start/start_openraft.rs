@@ -110,8 +110,8 @@ fn openraft_config(
         cluster_name: "flotilla".to_owned(),
         heartbeat_interval: millis(settings.heartbeat_interval),
         // A follower gets no heartbeat if it has acknowledged entries that were sent within this
-        // time. So two heartbeats are at most 1.7 intervals apart, with openraft's tick. A
-        // follower waits for at least two intervals before it starts an election.
+        // time. So two heartbeats are at most 1.5 intervals apart. A follower waits for at least
+        // two intervals before it starts an election.
         heartbeat_min_interval: Some(millis(settings.heartbeat_interval) / 2),
         election_timeout_min: millis(elections.min),
         election_timeout_max: election_max,
@@ -122,10 +122,9 @@ fn openraft_config(
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),
-        // A leader sends entries before its own disk has synced them. If it crashed and then led
-        // again in the same term, it could give the ids of lost entries to others.
+        // A leader that restarts must not begin an election at once: the others may have a new one.
         enable_leader_restore: Some(false),
-        // A leader that has lost its quorum pauses its heartbeats. Otherwise they could keep a
+        // A leader that has lost its quorum pauses all its messages. Otherwise they could keep a
         // majority from electing another leader.
         quorum_loss_probe_interval: Some(election_max * 2),
         ..openraft::Config::default()

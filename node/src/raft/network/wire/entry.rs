@@ -145,18 +145,24 @@ pub(crate) fn vote_request_to_wire(
     proto::VoteRequest {
         ballot: Some(vote_to_wire(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_to_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
         pre,
     }
 }
 
+/// The wire says only that a leader has asked for this election, not which one. It is the leader
+/// of the term before. `own_vote` is the receiver's vote, which may name that leader.
 pub(crate) fn vote_request_from_wire(
     request: proto::VoteRequest,
+    own_vote: Vote,
 ) -> Result<VoteRequest<TypeConfig>, WireError> {
+    let vote = vote_from_wire(request.ballot)?;
+    let is_predecessor = own_vote.leader_id.term.checked_add(1) == Some(vote.leader_id.term);
     Ok(VoteRequest {
-        vote: vote_from_wire(request.ballot)?,
+        vote,
         last_log_id: request.last.map(log_id_from_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer_from: (request.leadership_transfer && is_predecessor)
+            .then_some(own_vote),
     })
 }
 
@@ -259,6 +265,20 @@ mod tests {
             let back = append_reply_from_wire(append_reply_to_wire(&reply)).unwrap();
             assert_eq!(back, reply);
         }
+    }
+
+    #[test]
+    fn transfer_overrides_only_the_lease_of_the_leader_that_asked_for_it() {
+        let leader = Vote::new_committed(3, 1);
+        let received = |from, own_vote| {
+            let mut request = VoteRequest::new(Vote::new(4, 2), None);
+            request.leadership_transfer_from = from;
+            let wire = vote_request_to_wire(&request, false);
+            vote_request_from_wire(wire, own_vote).unwrap().leadership_transfer_from
+        };
+        assert_eq!(received(Some(leader), leader), Some(leader));
+        assert_eq!(received(Some(leader), Vote::new_committed(4, 3)), None);
+        assert_eq!(received(None, leader), None);
     }
 
     #[test]

@@ -169,17 +169,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
         })
     }
 
-    /// Returns nothing if `start` is purged. openraft 0.10.0-alpha.37 can purge entries that an
-    /// abandoned stream still reads, and would send later ones in their place.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let mut entries = match self {
-            Self::Disk(log) => log.read(start, end, MAX_READ_BYTES)?,
-            Self::Memory(log) => log.read(start, end, MAX_READ_BYTES),
-        };
-        if entries.first().is_some_and(|first| first.log_id.index != start) {
-            entries.clear();
+        match self {
+            Self::Disk(log) => log.read(start, end, MAX_READ_BYTES),
+            Self::Memory(log) => Ok(log.read(start, end, MAX_READ_BYTES)),
         }
-        Ok(entries)
     }
 }
 

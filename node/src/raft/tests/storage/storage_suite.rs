@@ -2,16 +2,14 @@
 
 use std::sync::Arc;
 
-use openraft::entry::RaftEntry as _;
-use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
+use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
-use openraft::{RaftLogReader as _, StorageError};
 use tempfile::TempDir;
 
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::StateMachine;
 use crate::raft::apply::view::SharedState;
-use crate::raft::base::types::{Entry, LogId, TypeConfig};
+use crate::raft::base::types::TypeConfig;
 use crate::raft::config::Durability;
 use crate::raft::storage::log::LogStore;
 use crate::raft::storage::{MemoryDisk, Storage};
@@ -57,19 +55,4 @@ async fn unsynced_log_passes() {
 #[tokio::test]
 async fn log_in_memory_passes() {
     Suite::test_all(InMemory).await.unwrap();
-}
-
-#[tokio::test]
-async fn replication_reads_nothing_from_a_purged_start() {
-    let (_directory, on_disk, _) = OnDisk(Durability::Os).build().await.unwrap();
-    let ((), in_memory, _) = InMemory.build().await.unwrap();
-    let id = |index| LogId::new_term_index(1, index);
-    for mut log in [on_disk, in_memory] {
-        log.blocking_append((0..10).map(id).map(Entry::new_blank).collect::<Vec<_>>())
-            .await
-            .unwrap();
-        log.purge(id(4)).await.unwrap();
-        assert_eq!(log.limited_get_log_entries(4, 10).await.unwrap().len(), 0);
-        assert_eq!(log.limited_get_log_entries(5, 10).await.unwrap().len(), 5);
-    }
 }
