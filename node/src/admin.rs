@@ -35,6 +35,7 @@ use crate::transport::skip_proxy_header;
 use access::{AccessDenied, Source};
 
 pub use crate::config::AdminToken;
+pub(crate) use cluster_report::StatusReport;
 pub use cluster_report::{ClusterReport, MemberReport};
 
 /// Returns the reason if the check fails.
@@ -44,6 +45,12 @@ type Check = dyn Fn() -> Result<(), String> + Send + Sync;
 pub trait Operations: Send + Sync + 'static {
     /// Called for each request for `/status`, and must be quick.
     fn report(&self) -> ClusterReport;
+
+    /// Sentences about what needs an operator's attention, although the cluster works. Called
+    /// with [`report`](Self::report).
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Removes a member that is gone for good, by its name or id. Returns the result, or the
     /// reason why the member stays, as a sentence for operators.
@@ -297,7 +304,10 @@ impl Admin {
     }
 
     fn report(&self) -> Response<Full<Bytes>> {
-        let report = self.operations.as_ref().map(|operations| operations.report());
+        let report = self.operations.as_ref().map(|operations| StatusReport {
+            cluster: operations.report(),
+            warnings: operations.warnings(),
+        });
         json_response(serde_json::to_string_pretty(&report).expect("a report is plain values"))
     }
 

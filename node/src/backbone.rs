@@ -8,6 +8,7 @@ use tokio_util::task::TaskTracker;
 use tracing::warn;
 
 use crate::adapter::{Cluster, Encoder};
+use crate::compatibility::Compatibility;
 use crate::net::{self, Incoming};
 use crate::peers::{Member, Peers, PeersConfig, Tunnels};
 use crate::raft::{Options, Peer, Raft, StartError};
@@ -33,6 +34,18 @@ impl Backbone {
         tasks: TaskTracker,
         stop: CancellationToken,
     ) -> Result<Self, StartError> {
+        Self::start_as(Compatibility::default(), options, incoming, encoder, tasks, stop).await
+    }
+
+    /// The same with the behaviour of another release.
+    pub(crate) async fn start_as(
+        compatibility: Compatibility,
+        options: Options,
+        incoming: Incoming,
+        encoder: Encoder,
+        tasks: TaskTracker,
+        stop: CancellationToken,
+    ) -> Result<Self, StartError> {
         let dialer = options.dialer.clone();
         let raft = Arc::new(Raft::start(options).await?);
         let (peers, inbound) =
@@ -48,6 +61,8 @@ impl Backbone {
         tasks.spawn_on(serving, raft.handle());
         let cluster =
             Cluster::new(raft.clone(), peers.clone(), encoder, tasks.clone(), stop.clone());
+        cluster.set_compatibility(compatibility);
+        peers.set_compatibility(compatibility);
         let backbone = Self { raft, peers, cluster, tunnels, tasks, stop };
         backbone.stop_with_runtime();
         backbone.spawn(backbone.cluster.clone().run_inbound(inbound));

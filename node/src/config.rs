@@ -15,6 +15,7 @@ mod config_error;
 mod development;
 mod error_texts;
 mod full_config;
+mod guessable_secrets;
 mod listing;
 mod log_config;
 mod options;

@@ -59,6 +59,7 @@ pub mod state;
 pub mod transport;
 
 mod auth;
+mod compatibility;
 mod errors;
 mod fairness;
 mod interim_log;

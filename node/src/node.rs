@@ -137,7 +137,7 @@ impl Node {
         let config = &full.base;
         let clients = has_client_port.then(|| Port::bind("listen.address", config.listen.address));
         let clients = clients.transpose()?;
-        log_warnings(config);
+        log_warnings(&full);
         let ports = Ports::bind(config, clients).await?;
         let push =
             full.push.address.map(|address| Port::bind("push.address", address)).transpose()?;
@@ -148,7 +148,7 @@ impl Node {
 
         let tasks = TaskTracker::new();
         let (stop_accepting, stop_tasks) = (CancellationToken::new(), CancellationToken::new());
-        let backbone = start_backbone(config, ports.cluster, node_tls, &tasks, &stop_tasks).await?;
+        let backbone = start_backbone(&full, ports.cluster, node_tls, &tasks, &stop_tasks).await?;
 
         let parcel_bytes = full.parcel_bytes;
         backbone.raft.configure_parcels(ParcelSettings { parcel_bytes, ..Default::default() });
@@ -160,7 +160,6 @@ impl Node {
         let io = Io::new(backbone.cluster.clone(), server_settings(config));
         io.limit_sessions(full.max_session_total_bytes);
         io.cluster().set_presence_rooms(PresenceRooms::new(&full.presence_rooms));
-        io.cluster().set_acts_as_0_1_2(full.acts_as_0_1_2());
         let registered = register(&io);
         let is_gateway_preset = full.development.as_ref().is_some_and(|it| it.has_preset_apps);
         let takes_workers = registered.is_ok() && !(is_gateway_preset && io.has_application());
@@ -367,7 +366,7 @@ impl Node {
         let exporter = measured.exporter();
         let admin = Admin::new(exporter, move || ready.readiness(), self.drain_requested.clone());
         let admin = admin.with_rebalancer(self.start_rebalancer(admin_view.clone()));
-        let operations = NodeOperations { name: self.config.base.node.name.clone(), admin_view };
+        let operations = NodeOperations::new(&self.config, admin_view);
         let admin = admin.with_health(move || healthy.health()).with_operations(operations);
         let has_admin_ui = self.config.base.apps.contains(&App::Admin);
         let is_dev = self.config.development.is_some();
@@ -392,17 +391,20 @@ fn infallible(register: impl FnOnce(&Io)) -> impl FnOnce(&Io) -> Result<(), Star
 }
 
 async fn start_backbone(
-    config: &Config,
+    full: &FullConfig,
     port: Port,
     tls: Option<NodeTls>,
     tasks: &TaskTracker,
     stop_tasks: &CancellationToken,
 ) -> Result<Backbone, StartError> {
+    let config = &full.base;
     warn_of_plain_links(config, port.address, tls.is_some());
     let options = raft_options(config, port.address, Dialer::with_tls(tls.clone()));
     let incoming = net::incoming_with_tls(port.listener, tls);
     let encoder = Encoder::new(config.socketio.parser.parser());
-    Ok(Backbone::start(options, incoming, encoder, tasks.clone(), stop_tasks.clone()).await?)
+    let release = full.selected_release();
+    let stop = stop_tasks.clone();
+    Ok(Backbone::start_as(release, options, incoming, encoder, tasks.clone(), stop).await?)
 }
 
 fn server_settings(config: &Config) -> Settings {

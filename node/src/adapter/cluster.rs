@@ -2,7 +2,7 @@
 //! sockets to the cluster.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ use super::packets::encoder::Encoder;
 use super::packets::list_cache::ListCache;
 use super::postponed_ends::PostponedEnds;
 use super::recovery::RecoveryConfig;
+use crate::compatibility::{Behaviour, Compatibility};
 use crate::errors::ErrorKind;
 use crate::peers::{Broadcast, Inbound, Message, Peers, ack_with_socket, split_ack};
 use crate::raft::{Raft, Receipt, Status, UnhandledBatches};
@@ -45,7 +46,7 @@ pub struct Cluster {
     pub(super) close_listener: OnceLock<CloseListener>,
     /// Unset if no room has presence.
     presence_rooms: OnceLock<PresenceRooms>,
-    acts_as_0_1_2: AtomicBool,
+    compatibility: OnceLock<Compatibility>,
     pub(super) member_lists: ListCache,
     pub(crate) observer: ObserverSlot,
     adapters: RwLock<HashMap<Namespace, Arc<Adapter>, FixedState>>,
@@ -87,7 +88,7 @@ impl Cluster {
             rebalance_handler: OnceLock::new(),
             close_listener: OnceLock::new(),
             presence_rooms: OnceLock::new(),
-            acts_as_0_1_2: AtomicBool::new(false),
+            compatibility: OnceLock::new(),
             member_lists: ListCache::default(),
             observer: ObserverSlot::default(),
             adapters: RwLock::default(),
@@ -196,14 +197,14 @@ impl Cluster {
         self.close_listener.get_or_init(|| Box::new(listener));
     }
 
-    pub(crate) fn set_acts_as_0_1_2(&self, value: bool) {
-        self.acts_as_0_1_2.store(value, Ordering::Relaxed);
+    /// Only the first call counts.
+    pub(crate) fn set_compatibility(&self, compatibility: Compatibility) {
+        self.compatibility.get_or_init(|| compatibility);
     }
 
-    /// Whether the setting `compatibility` asks for the behaviour of 0.1.2. `docs/upgrading.md`
-    /// lists each use.
-    pub(crate) fn acts_as_0_1_2(&self) -> bool {
-        self.acts_as_0_1_2.load(Ordering::Relaxed)
+    /// Whether the setting `compatibility` of this node selects `behaviour`.
+    pub(crate) fn has(&self, behaviour: Behaviour) -> bool {
+        self.compatibility.get().copied().unwrap_or_default().has(behaviour)
     }
 
     /// Whether the sockets in `room` see the members of a room with presence.

@@ -2,6 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The response of `/status`. New fields go here, because [`ClusterReport`] is closed.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct StatusReport {
+    #[serde(flatten)]
+    pub(crate) cluster: ClusterReport,
+    /// Apart from the problems, because scripts wait until those are gone.
+    pub(crate) warnings: Vec<String>,
+}
+
 /// The cluster as one node sees it. A node without a quorum may see old members and states.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

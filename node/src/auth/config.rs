@@ -7,6 +7,7 @@ use http::Uri;
 use serde::Deserialize;
 
 use super::claims::is_template;
+use super::key_file::wrong_format;
 use super::secret::Secret;
 use crate::engineio::InvalidSetting;
 use crate::net::{is_public_key, public_keys_in};
@@ -184,7 +185,11 @@ impl AuthConfig {
     fn has_pem_file(&self) -> Result<bool, InvalidSetting> {
         let path = self.jwks.as_ref().filter(|_| self.jwks_url().is_none());
         let keys = match path.map(std::fs::read) {
-            Some(Ok(file)) => public_keys_in(&file),
+            Some(Ok(file)) => match wrong_format(&file) {
+                // Otherwise the error would ask for these settings, and hide the cause.
+                Some(cause) if self.issuer.is_none() || self.audience.is_none() => Err(cause),
+                _ => public_keys_in(&file),
+            },
             Some(Err(_)) if self.issuer.is_none() => Err("the file cannot be read"),
             // The node reports an unreadable JWKS when it loads the keys.
             Some(Err(_)) | None => return Ok(false),

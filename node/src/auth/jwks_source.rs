@@ -13,12 +13,12 @@ use super::unknown_keys::max_age;
 use crate::net::send_request_through;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_BYTES: usize = 256 << 10;
+pub(super) const MAX_BYTES: usize = 256 << 10;
 
 /// A wrong header must not keep all clients out for days.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
 
-const TOO_LARGE: &str = "the keys exceed 256 KiB";
+pub(super) const TOO_LARGE: &str = "the keys exceed 256 KiB";
 
 /// The text of the keys.
 pub(super) struct Document {

@@ -178,6 +178,21 @@ impl KeySet {
         self.keys.len()
     }
 
+    /// Describes a key that is meant for signatures, but verifies no token.
+    pub(super) fn unused_key(&self) -> Option<String> {
+        if let Some(key) = self.skipped.iter().find(|key| !key.is_usual()) {
+            return Some(format!("a key is skipped [{key}]"));
+        }
+        let unnamed = || self.keys.iter().filter(|key| key.id.is_none());
+        let kind = |key: &Key| (key.key.family(), key.algorithm);
+        let count_like = |key: &Key| unnamed().filter(|other| kind(other) == kind(key)).count();
+        let count = unnamed().map(count_like).find(|count| *count > MAX_TRIED_KEYS)?;
+        Some(format!(
+            "has {count} keys of one kind without a kid, but only the first {MAX_TRIED_KEYS} \
+             verify tokens; remove old keys"
+        ))
+    }
+
     /// Whether one of the keys has the `kid` of a token. No other key can then have signed it.
     pub(super) fn names_key_of(&self, jwt: &Jwt<'_>) -> bool {
         jwt.kid.is_some() && self.keys.iter().any(|key| key.id == jwt.kid)

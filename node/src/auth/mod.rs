@@ -14,6 +14,7 @@ mod grant;
 mod jwks;
 mod jwks_source;
 mod jwt;
+mod key_file;
 mod key_set;
 mod refusal;
 mod ring_provider;

@@ -3,6 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 
 use super::{FullConfig, SettingsReport};
+use crate::compatibility::Compatibility;
 
 /// The value that `Config::load` has read last. The closed `Config` cannot carry it to the node,
 /// and the programs that need the setting must not have to change.
@@ -12,13 +13,8 @@ pub(super) fn of_closed_config() -> Option<String> {
     OF_CLOSED_CONFIG.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
-fn parse(version: &str) -> Option<[u32; 3]> {
-    let number = |part: &str| part.parse().ok().filter(|_| !part.starts_with('+'));
-    version.split('.').map(number).collect::<Option<Vec<_>>>()?.try_into().ok()
-}
-
 pub(super) fn is_valid(config: &FullConfig) -> bool {
-    config.expected_version().is_none_or(|version| parse(version).is_some())
+    config.expected_version().is_none_or(|version| Compatibility::parse(version).is_some())
 }
 
 impl FullConfig {
@@ -26,8 +22,8 @@ impl FullConfig {
         self.compatibility.as_deref().filter(|version| !version.is_empty())
     }
 
-    pub(crate) fn acts_as_0_1_2(&self) -> bool {
-        self.expected_version().and_then(parse).is_some_and(|version| version <= [0, 1, 2])
+    pub(crate) fn selected_release(&self) -> Compatibility {
+        self.expected_version().and_then(Compatibility::parse).unwrap_or_default()
     }
 }
 
@@ -42,27 +38,30 @@ impl SettingsReport {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::compatibility::Behaviour;
     use crate::config::{Args, Config};
 
     #[test]
     fn program_with_only_a_config_gets_the_setting() {
         // This value changes nothing for the other tests of the process.
-        let args = Args { set: vec!["compatibility=0.1.3".to_owned()], ..Args::default() };
+        let args = Args { set: vec!["compatibility=0.1.4".to_owned()], ..Args::default() };
         let config = FullConfig::from(std::sync::Arc::new(Config::load(&args).unwrap()));
-        assert_eq!(config.expected_version(), Some("0.1.3"));
+        assert_eq!(config.expected_version(), Some("0.1.4"));
     }
 
     #[test]
-    fn only_versions_up_to_0_1_2_change_the_behaviour() {
+    fn behaviour_applies_from_its_release_on() {
         let load = |value: &str| {
             let variable = ("FLOTILLA_COMPATIBILITY".to_owned(), value.to_owned());
             FullConfig::from_sources(&Args::default(), [variable])
         };
         for (value, expected) in
-            [("0.1.0", true), ("0.1.2", true), ("0.1.3", false), ("0.1.10", false), ("", false)]
+            [("0.1.0", false), ("0.1.2", false), ("0.1.3", true), ("0.1.10", true), ("", true)]
         {
-            assert_eq!(load(value).unwrap().acts_as_0_1_2(), expected, "{value}");
+            let release = load(value).unwrap().selected_release();
+            assert_eq!(release.has(Behaviour::RetryWithoutWorker), expected, "{value}");
         }
+        assert_eq!(FullConfig::default().selected_release().to_string(), "0.1.4");
         for value in ["0.1", "v0.1.2", "0.1.2.0", "true"] {
             let error = load(value).unwrap_err().to_string();
             assert!(error.contains("a version such as"), "{error}");

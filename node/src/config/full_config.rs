@@ -94,6 +94,7 @@ impl FullConfig {
         let is_level = self.websocket_compression.is_none_or(|it| (1..=9).contains(&it.level));
         require(is_level, "engine.websocket_compression.level", "must be from 1 to 9")?;
         check_presence(self)?;
+        super::guessable_secrets::check(self)?;
         SETTINGS.iter().try_for_each(|setting| {
             require((setting.is_valid)(self), setting.key, &format!("must be {}", setting.bounds))
         })

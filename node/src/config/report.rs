@@ -41,7 +41,10 @@ impl SettingsReport {
     pub fn warnings(&self) -> Vec<String> {
         let of_values = value_warnings(&self.config.base).chain(self.config.auth.warnings());
         let of_values = of_values.chain(self.config.presence_warning());
+        let of_values = of_values.chain(self.config.guessable_secrets());
         let of_values = of_values.map(|(key, problem)| self.places.warning(key, problem));
+        let of_keys = self.config.auth.key_file_warning();
+        let of_values = of_values.chain(of_keys.map(|it| self.places.warning("auth.jwks", &it)));
         let (nodes, clients) = self.config.base.encryption().unwrap_or_default();
         let of_files = Certificates { nodes, clients }.warnings(SystemTime::now()).into_iter();
         let of_files = of_files.map(|file| self.places.warning(file.setting, &file.problem));
@@ -139,10 +142,12 @@ fn value_warnings(config: &Config) -> impl Iterator<Item = (&'static str, &'stat
 }
 
 /// Logs the warnings about the settings of a node that starts.
-pub(crate) fn log_warnings(config: &Config) {
+pub(crate) fn log_warnings(config: &FullConfig) {
     let of_sources = std::mem::take(&mut *UNLOGGED.lock().unwrap_or_else(PoisonError::into_inner));
-    let of_values = value_warnings(config).map(|(key, problem)| format!("{key}: {problem}"));
-    for problem in of_sources.into_iter().chain(of_values) {
+    let of_values = value_warnings(&config.base).chain(config.guessable_secrets());
+    let of_values = of_values.map(|(key, problem)| format!("{key}: {problem}"));
+    let of_keys = config.auth.key_file_warning().map(|problem| format!("auth.jwks: {problem}"));
+    for problem in of_sources.into_iter().chain(of_values).chain(of_keys) {
         warn!(%problem, "a setting is probably a mistake");
     }
 }

@@ -26,11 +26,11 @@ settings! {
     /// Connections that a shutdown closes in a second. By default, they close evenly over half of
     /// `drain_timeout`
     "drain_rate" => base.drain_rate, bounds = "1 to 1000000";
-    /// Release whose [behaviour](upgrading.md#behaviour-of-012) the application expects. The same on
+    /// Release whose [behaviour](upgrading.md#compatibility) the application expects. The same on
     /// every node
     "compatibility" => compatibility: Option<String> = None,
-        bounds = "a version such as `0.1.2`",
-        default = "this version",
+        bounds = "a version such as `0.1.5`",
+        default = "as `0.1.4`",
         is_valid = super::compatibility::is_valid;
 
     /// Name of the node in logs. Give each node another name

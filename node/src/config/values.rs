@@ -33,6 +33,8 @@ macro_rules! fields {
 pub(super) trait SettingValue: DeserializeOwned {
     const IS_LIST: bool = false;
     const IS_SECRET: bool = false;
+    /// The words that leave an optional setting of this type unset.
+    const WORDS_FOR_NONE: &[&str] = &[];
 
     /// The value as the settings file has it.
     fn listed(&self) -> Value;
@@ -104,6 +106,8 @@ macro_rules! switched {
 listed!(bool, u32, u64, usize, NonZeroUsize, String, SocketAddr, SameSite, TransportKind, TrustProxy
     => |value| value);
 listed!(Duration => |duration| format_duration(*duration).to_string(); {
+    const WORDS_FOR_NONE: &[&str] = &["never", "off"];
+
     fn read(given: &Given) -> ReadResult<Self> {
         Ok(humantime_serde::deserialize(given)?)
     }
@@ -135,6 +139,9 @@ impl<T: SettingValue> SettingValue for Option<T> {
     }
 
     fn read(given: &Given) -> ReadResult<Self> {
+        if given.as_str().is_some_and(|word| T::WORDS_FOR_NONE.contains(&word.trim())) {
+            return Ok(None);
+        }
         given.to_empty().map_or_else(|| T::read(given).map(Some), |_| Ok(None))
     }
 }

@@ -8,13 +8,50 @@ use futures_util::future::BoxFuture;
 use super::admin_view::AdminView;
 use crate::admin::{ClusterReport, MemberReport, Operations};
 use crate::apps::presence;
+use crate::compatibility::Compatibility;
+use crate::config::FullConfig;
 use crate::raft::{CatchUp, GroupMember, Raft, RaftStats};
 use crate::state::{NodeId, NodeStatus, State};
 
 /// What operators see and change through the admin port of a node.
 pub(super) struct NodeOperations {
-    pub(super) name: String,
-    pub(super) admin_view: AdminView,
+    name: String,
+    admin_view: AdminView,
+    compatibility: Compatibility,
+    setting_warnings: Vec<String>,
+}
+
+impl NodeOperations {
+    pub(super) fn new(config: &FullConfig, admin_view: AdminView) -> Self {
+        let name = config.base.node.name.clone();
+        let warning = |(key, problem)| format!("{key} of {name} {problem}");
+        let setting_warnings = config.guessable_secrets().map(warning).collect();
+        Self { name, admin_view, compatibility: config.selected_release(), setting_warnings }
+    }
+
+    /// Says if a member behaves like another release than this node.
+    fn disagreement(&self, member: &GroupMember, view: &State) -> Option<String> {
+        let row = view.node(member.node).filter(|row| row.status != NodeStatus::Down)?;
+        let own = self.compatibility;
+        let GroupMember { name, node, .. } = member;
+        match self.admin_view.backbone.peers.compatibility_of(*node) {
+            Some(other) => (other != own).then(|| {
+                format!(
+                    "{name} has the behaviour of {other}, but {} that of {own}; give all nodes \
+                     the same value of compatibility",
+                    self.name
+                )
+            }),
+            // Older nodes do not tell their setting, but none has the behaviour of a later release.
+            None => {
+                let version = Compatibility::parse(&row.up.version)?;
+                let default = Compatibility::default();
+                (version <= default && default < own).then(|| {
+                    format!("{name} runs {version}, which lacks the behaviour of {own}; upgrade it")
+                })
+            }
+        }
+    }
 }
 
 impl Operations for NodeOperations {
@@ -48,6 +85,14 @@ impl Operations for NodeOperations {
             report.problems.truncate(1);
         }
         report
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let raft = &self.admin_view.backbone.raft;
+        let view = raft.view();
+        let members = raft.members();
+        let disagreements = members.iter().filter_map(|member| self.disagreement(member, &view));
+        self.setting_warnings.iter().cloned().chain(disagreements).collect()
     }
 
     fn remove(&self, member: String) -> BoxFuture<'static, Result<String, String>> {

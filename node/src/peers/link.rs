@@ -188,6 +188,7 @@ impl LocalNode {
             from_incarnation: self.incarnation(),
             to: to.node,
             to_incarnation: to.incarnation,
+            compatibility: self.compatibility.get().copied().unwrap_or_default().to_string(),
         }
     }
 }

@@ -14,7 +14,7 @@ mod wire;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -34,6 +34,7 @@ pub use self::receiver::Service;
 pub use self::tunnel::StopNotifier as Leaver;
 pub use self::tunnel::{StopNotifier, Tunnel};
 pub use self::tunnels::{Accepted, OpenError, RelayService, Tunnels};
+use crate::compatibility::Compatibility;
 use crate::metrics;
 use crate::net::{Dialer, Progress};
 use crate::state::{Incarnation, NodeId};
@@ -104,8 +105,8 @@ struct PeersShared {
     me: Arc<LocalNode>,
     dialer: Dialer,
     inbound: mpsc::Sender<Vec<Inbound>>,
-    /// Of the connection that has the newest stream from each peer.
-    arriving: ArcSwap<BTreeMap<NodeId, Progress>>,
+    /// The newest stream from each peer.
+    arriving: ArcSwap<BTreeMap<NodeId, Arriving>>,
     links: ArcSwap<BTreeMap<NodeId, Arc<PeerLink>>>,
     /// Held while the links are replaced.
     changing: Mutex<()>,
@@ -115,6 +116,14 @@ struct PeersShared {
     shutdown: CancellationToken,
 }
 
+#[derive(Clone)]
+struct Arriving {
+    /// Of the stream's connection.
+    progress: Progress,
+    /// `None` if the peer is too old to tell.
+    compatibility: Option<Compatibility>,
+}
+
 /// How this node identifies itself to others. `cluster` and `incarnation` are 0 until it has
 /// registered.
 #[derive(Debug)]
@@ -122,6 +131,7 @@ struct LocalNode {
     node: NodeId,
     cluster: AtomicU64,
     incarnation: AtomicU64,
+    compatibility: OnceLock<Compatibility>,
 }
 
 impl LocalNode {
@@ -147,7 +157,7 @@ impl Peers {
     ) -> (Self, mpsc::Receiver<Vec<Inbound>>) {
         let (inbound, receiver) = mpsc::channel(INBOUND_FRAMES);
         let (cluster, incarnation) = (AtomicU64::new(0), AtomicU64::new(0));
-        let me = Arc::new(LocalNode { node, cluster, incarnation });
+        let me = Arc::new(LocalNode { node, cluster, incarnation, compatibility: OnceLock::new() });
         let links = ArcSwap::default();
         let changing = Mutex::default();
         let peers_known = SetOnce::new();
@@ -253,7 +263,18 @@ impl Peers {
 
     /// Whether a large message of the peer is arriving. Its later messages wait behind it.
     pub(crate) fn is_receiving_large(&self, node: NodeId) -> bool {
-        self.0.arriving.load().get(&node).is_some_and(|stream| stream.has_moved_within(BUSY_FOR))
+        let arriving = self.0.arriving.load();
+        arriving.get(&node).is_some_and(|stream| stream.progress.has_moved_within(BUSY_FOR))
+    }
+
+    /// Call this before the first link starts. Only the first call counts.
+    pub(crate) fn set_compatibility(&self, compatibility: Compatibility) {
+        self.0.me.compatibility.get_or_init(|| compatibility);
+    }
+
+    /// The release that the peer's setting selects, if the peer has told it.
+    pub(crate) fn compatibility_of(&self, node: NodeId) -> Option<Compatibility> {
+        self.0.arriving.load().get(&node)?.compatibility
     }
 
     /// The size of all messages that wait for peers.

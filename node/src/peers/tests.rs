@@ -305,8 +305,12 @@ async fn other_cluster_node_or_version_is_refused_with_a_reason() {
 async fn link_to_another_cluster_sends_no_messages() {
     let network = Network::default();
     let other = Node::start_with(&network, 2, 11, CLUSTER + 1, PeersConfig::default()).await;
-    let me =
-        LocalNode { node: 1, cluster: AtomicU64::new(CLUSTER), incarnation: AtomicU64::new(10) };
+    let me = LocalNode {
+        node: 1,
+        cluster: AtomicU64::new(CLUSTER),
+        incarnation: AtomicU64::new(10),
+        compatibility: OnceLock::new(),
+    };
     let link =
         PeerLink::new(member(2, 11), None, &PeersConfig::default(), CancellationToken::new());
     let link = Arc::new(link);
@@ -405,6 +409,7 @@ fn hello() -> proto::Hello {
         from_incarnation: 10,
         to: 2,
         to_incarnation: 11,
+        compatibility: String::new(),
     }
 }
 

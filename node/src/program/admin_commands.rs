@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 
 use super::terminal::{Failure, print_warnings};
-use crate::admin::{ClusterReport, MemberReport};
+use crate::admin::{ClusterReport, MemberReport, StatusReport};
 use crate::config::{AdminToken, Args, AskedNode, FullConfig, SettingsReport};
 
 /// The program's own changes of the settings, which may set the admin port or its token.
@@ -36,7 +36,7 @@ pub(super) fn status(
     json: bool,
 ) -> Result<(), Failure> {
     let answer = ask(node, configure, Method::GET, "/status", "", TIMEOUT)?;
-    let text = if json { answer } else { describe(&serde_json::from_str(&answer)?) };
+    let text = if json { answer } else { describe_status(&serde_json::from_str(&answer)?) };
     Ok(io::stdout().write_all(text.as_bytes())?)
 }
 
@@ -164,6 +164,15 @@ async fn exchange(
     // The connection moves bytes only while it is polled. If it fails, the answer fails, too.
     let (answer, _ended) = tokio::join!(answer, connection);
     Ok(answer?)
+}
+
+fn describe_status(status: &StatusReport) -> String {
+    let mut text = describe(&status.cluster);
+    if !status.warnings.is_empty() {
+        text += "\nWarnings:\n";
+        text.extend(status.warnings.iter().map(|warning| format!("- {warning}\n")));
+    }
+    text
 }
 
 /// Lays out a report for people: a table of the members, and the problems.

@@ -16,7 +16,8 @@ pub(super) struct ExplainFlags {
     /// The `to` of a push, or its whole body. With `-` it is read from standard input
     target: String,
     /// Also say why the emit would miss this user
-    #[arg(long, conflicts_with = "socket", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, conflicts_with = "socket", allow_negative_numbers = true)]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     user: Option<String>,
     /// Also say why the emit would miss this socket
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]

@@ -27,10 +27,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 )]
 pub(super) struct WatchFlags {
     /// The sockets whose session has this user
-    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, allow_negative_numbers = true, value_parser = NonEmptyStringValueParser::new())]
     user: Option<String>,
     /// The sockets in this room, in any namespace
-    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, allow_negative_numbers = true, value_parser = NonEmptyStringValueParser::new())]
     room: Option<String>,
     /// The socket with this id
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]

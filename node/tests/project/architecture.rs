@@ -10,7 +10,7 @@ use regex::Regex;
 use super::import_circles::Modules;
 
 /// Top to bottom; a part may use those below it.
-const PARTS: [&str; 26] = [
+const PARTS: [&str; 27] = [
     "released",
     "program",
     "application",
@@ -29,6 +29,7 @@ const PARTS: [&str; 26] = [
     "state",
     "socketio",
     "engineio",
+    "compatibility",
     "limits",
     "scheduling",
     "net",

@@ -39,6 +39,7 @@ use crate::adapter::namespace::fan_out::OutgoingEvents;
 use crate::adapter::observer::{Activity, RefusedConnect, SocketChange};
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::Projection;
+use crate::compatibility::Behaviour;
 use crate::engineio::ServerCause;
 use crate::errors::ErrorKind;
 use crate::metrics::{self, RecoveryRefusal};
@@ -268,7 +269,7 @@ impl Adapter {
         &self,
         missed: MissedDisconnect,
     ) -> OutgoingEvents {
-        if self.cluster.acts_as_0_1_2() {
+        if !self.cluster.has(Behaviour::OfflineDisconnect) {
             return OutgoingEvents::default();
         }
         let MissedDisconnect { socket, claim, backlog, has_gap, is_unsent } = missed;

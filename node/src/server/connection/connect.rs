@@ -21,6 +21,7 @@ use tracing::{debug, error};
 
 use super::login::{Login, log_in};
 use crate::adapter::{Claim, ConnectSession, Encoded, Phase, RefusedConnect};
+use crate::compatibility::Behaviour;
 use crate::engineio::{DISCONNECTS_TARGET, Revision, ServerCause};
 use crate::errors::ErrorKind;
 use crate::metrics::{self, RecoveryRefusal};
@@ -128,7 +129,7 @@ async fn choose_session(socket: &Socket, token: Result<Option<String>, NoSession
     let is_new = socket.session_ref().is_some_and(|session| session.max_age_to_create().is_some());
     if is_new && !socket.recovered() && io.check_new_session(socket.session_id()).is_err() {
         metrics::CONNECTS_REFUSED.session.add(1);
-        if io.cluster().acts_as_0_1_2() {
+        if !io.cluster().has(Behaviour::RetryAtSessionLimit) {
             let data = serde_json::json!({"code": "TooManySessions"});
             reject(socket, &ConnectError::with_data(ErrorKind::SessionsFull.to_string(), data));
         } else {

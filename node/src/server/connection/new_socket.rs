@@ -9,6 +9,7 @@ use super::phase_steps::Handled;
 use super::{ConnectionSockets, SocketEntry, connect};
 use crate::adapter::{Claim, Recipient, RefusedConnect};
 use crate::auth::Credentials;
+use crate::compatibility::Behaviour;
 use crate::engineio::{Revision, ServerCause};
 use crate::limits::RateUsage;
 use crate::server::base::connect_error::ConnectError;
@@ -73,7 +74,9 @@ impl ConnectionSockets {
                 metrics::CONNECTS_REFUSED.unavailable.add(1);
                 self.refuse(&search.name, &error);
             }
-            Err(SearchFailure::NoWorker) if self.io.cluster().acts_as_0_1_2() => {
+            Err(SearchFailure::NoWorker)
+                if !self.io.cluster().has(Behaviour::RetryWithoutWorker) =>
+            {
                 metrics::CONNECTS_REFUSED.unavailable.add(1);
                 self.refuse(&search.name, &NoWorker::refusal());
             }

@@ -4,14 +4,16 @@ use std::panic::AssertUnwindSafe;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
+use http::StatusCode;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
-use super::pacing::{FIRST_PAUSE, Pacing};
+use super::pacing::{FIRST_PAUSE, Pacing, asked_pause};
 use super::{PresenceTasks, STANDBY_INTERVAL};
 use crate::apps::services::webhook::failure_log::{Failure, FailureLog};
 use crate::apps::services::webhook::{Webhook, read_body, retry_after, wrong_status};
+use crate::compatibility::Behaviour;
 use crate::limits::shorten;
 use crate::metrics::presence_metrics::{CONFIRMED_EVENTS, PRESENCE_BATCHES};
 use crate::server::PresenceEvent;
@@ -80,7 +82,8 @@ impl PresenceTasks {
             };
             if let Err(failure) = sent.unwrap_or_else(|_elapsed| Err(Failure::timeout())) {
                 PRESENCE_BATCHES.failed.add(1);
-                let (pause, problem) = (pacing.handle_failure(count, &failure), &failure.problem);
+                let pause = pacing.handle_failure(count, &failure);
+                let problem = &failure.problem;
                 if log.handle_failure(&failure, Instant::now()) {
                     warn!(backend, problem, "backend does not take events of presence; they wait");
                 }
@@ -88,8 +91,10 @@ impl PresenceTasks {
                     let event = describe(&oldest);
                     warn!(backend, %event, problem, "one event of presence keeps failing");
                 }
-                if timeout(pause, self.until_dropped(oldest.seq)).await.is_ok() {
-                    pacing = Pacing::default();
+                tokio::select! {
+                    biased;
+                    () = self.until_dropped(oldest.seq) => pacing = Pacing::default(),
+                    () = self.pause_after(&failure, pause) => {}
                 }
                 continue;
             }
@@ -106,6 +111,18 @@ impl PresenceTasks {
                 }
             }
         }
+    }
+
+    /// Waits for `pause`, or longer if the backend has asked for that.
+    async fn pause_after(&self, failure: &Failure, pause: Duration) {
+        let asked = asked_pause(failure, self.io.cluster().has(Behaviour::LongRetryAfter));
+        // A success for a client's event shows that a maintenance is over.
+        let outage_ends = async {
+            while !failure.is_outage || self.webhook().is_some_and(Webhook::is_unavailable) {
+                sleep(FIRST_PAUSE).await;
+            }
+        };
+        let _ = tokio::join!(sleep(pause), timeout(asked, outage_ends));
     }
 
     /// Resolves when a reset has dropped the oldest event, or another leader has sent it.
@@ -155,6 +172,7 @@ async fn post(webhook: &Webhook, batch: Batch) -> Result<(), Failure> {
     }
     let mut failure = wrong_status(head.status);
     failure.retry_after = retry_after(&head.headers, SystemTime::now());
+    failure.is_outage = head.status == StatusCode::SERVICE_UNAVAILABLE;
     Err(failure)
 }
 

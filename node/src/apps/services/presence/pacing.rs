@@ -39,7 +39,7 @@ impl Pacing {
         self.single_failures = self.single_failures.saturating_add(u32::from(events == 1));
         let pause = self.pause;
         self.pause = (pause * 2).min(LONGEST_PAUSE);
-        pause.max(failure.retry_after.unwrap_or_default().min(LONGEST_RETRY_AFTER))
+        pause
     }
 
     /// Batches grow even if they take long, because the time may not depend on their size.
@@ -53,6 +53,12 @@ impl Pacing {
     pub(super) fn must_name_event(&self) -> bool {
         self.single_failures == FAILURES_TO_NAME
     }
+}
+
+/// The backend's `Retry-After`, up to a limit.
+pub(super) fn asked_pause(failure: &Failure, may_be_long: bool) -> Duration {
+    let limit = if may_be_long { LONGEST_RETRY_AFTER } else { LONGEST_PAUSE };
+    failure.retry_after.unwrap_or_default().min(limit)
 }
 
 #[cfg(test)]
@@ -99,7 +105,8 @@ mod tests {
         {
             let (mut pacing, mut failure) = (Pacing::default(), Failure::new("status", "429"));
             failure.retry_after = Some(Duration::from_secs(asked));
-            assert_eq!(pacing.handle_failure(10, &failure), pause);
+            assert_eq!(pacing.handle_failure(10, &failure).max(asked_pause(&failure, true)), pause);
+            assert!(asked_pause(&failure, false) <= LONGEST_PAUSE);
             assert_eq!(pacing.max_events, MAX_BATCH_EVENTS);
         }
     }

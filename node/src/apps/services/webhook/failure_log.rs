@@ -19,11 +19,13 @@ pub(crate) struct Failure {
     pub(crate) problem: String,
     /// The pause that the backend has asked for.
     pub(crate) retry_after: Option<Duration>,
+    /// The status was 503, which is about the whole backend and not about one request.
+    pub(crate) is_outage: bool,
 }
 
 impl Failure {
     pub(crate) fn new(kind: &'static str, problem: impl Into<String>) -> Self {
-        Self { kind, problem: problem.into(), retry_after: None }
+        Self { kind, problem: problem.into(), retry_after: None, is_outage: false }
     }
 
     /// Nothing was sent, because nobody could take it.

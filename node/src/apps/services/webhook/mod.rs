@@ -7,6 +7,7 @@ pub(super) mod failure_log;
 
 use std::error::Error;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
@@ -32,6 +33,7 @@ pub(crate) struct Webhook {
     keys: Vec<Vec<u8>>,
     client: PooledClient,
     clock: Clock,
+    is_unavailable: AtomicBool,
 }
 
 /// `None` unless `text` is a URL of HTTP or HTTPS.
@@ -59,6 +61,7 @@ impl Webhook {
             keys,
             client: PooledClient::default(),
             clock: Arc::new(system_clock),
+            is_unavailable: AtomicBool::new(false),
         })
     }
 
@@ -100,7 +103,18 @@ impl Webhook {
             .header("webhook-signature", self.signatures(id, now.as_secs(), &body))
             .body(Full::from(body))
             .expect("the URL is checked, and the headers are ASCII");
-        self.client.send(request).await.map_err(|error| unreachable_backend(&*error))
+        let response = self.client.send(request).await;
+        let response = response.map_err(|error| unreachable_backend(&*error))?;
+        let status = response.status();
+        if status.is_success() || status == StatusCode::SERVICE_UNAVAILABLE {
+            self.is_unavailable.store(!status.is_success(), Ordering::Relaxed);
+        }
+        Ok(response)
+    }
+
+    /// Whether the backend has responded to this node with 503, and with no success since then.
+    pub(super) fn is_unavailable(&self) -> bool {
+        self.is_unavailable.load(Ordering::Relaxed)
     }
 
     fn signatures(&self, id: &str, seconds: u64, body: &str) -> String {

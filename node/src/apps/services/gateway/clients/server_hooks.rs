@@ -16,6 +16,7 @@ use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::protocol::{
     ConnectionNumber, Json, OLDEST_CLAIM, SocketNumber,
 };
+use crate::compatibility::Behaviour;
 use crate::engineio::ServerCause;
 use crate::metrics::worker_metrics::CLIENTS_TURNED_AWAY;
 use crate::server::{
@@ -42,7 +43,7 @@ const ASK_AGAIN_PAUSE: Duration = Duration::from_millis(200);
 /// takes no packets.
 fn turn_away(socket: &Socket) -> ConnectError {
     CLIENTS_TURNED_AWAY.add(1);
-    if socket.io().cluster().acts_as_0_1_2() {
+    if !socket.io().cluster().has(Behaviour::RetryWithoutWorker) {
         return NoWorker::refusal();
     }
     socket.conn().close_because(ServerCause::NoWorker);
@@ -160,7 +161,7 @@ impl Gateway {
         let has_waited = self.has_waited_in_vain.fetch_and(worker.is_none(), Ordering::Relaxed);
         let must_pass = || {
             (self.io.tokens().is_some() && !has_waited)
-                || self.io.cluster().acts_as_0_1_2()
+                || !self.io.cluster().has(Behaviour::RetryWithoutWorker)
                 || !self.io.has_only_children_of(&self.parent)
         };
         match worker {
@@ -221,7 +222,7 @@ impl Gateway {
 
     /// The middleware: waits for the verdict of the worker's middleware.
     async fn admit(self: Arc<Self>, socket: Socket) -> Result<(), ConnectError> {
-        let refuses = self.io.cluster().acts_as_0_1_2();
+        let refuses = !self.io.cluster().has(Behaviour::RetryWithoutWorker);
         // A close would also end the client's other sockets.
         let must_stay = || !refuses && socket.conn().has_connected_socket();
         let handshake = socket.handshake();

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::response::Parts;
+use http::{HeaderValue, StatusCode};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tracing::warn;
@@ -26,13 +27,16 @@ pub(super) struct BackendAnswer {
 }
 
 impl BackendAnswer {
+    /// `ignores_words` says whether a body such as `success` counts as empty.
     pub(super) fn read(
-        headers: &HeaderMap,
+        head: &Parts,
         body: &[u8],
         namespace: &str,
+        ignores_words: bool,
     ) -> Result<Self, CallError> {
-        let idempotency_key = idempotency_key(headers)?.cloned();
-        Ok(Self { idempotency_key, ..read_answer(body, namespace)? })
+        let idempotency_key = idempotency_key(&head.headers)?.cloned();
+        let content = content(body, head.status, ignores_words);
+        Ok(Self { idempotency_key, ..read_answer(content, namespace)? })
     }
 
     pub(super) fn refusal(status: StatusCode) -> Self {
@@ -42,9 +46,29 @@ impl BackendAnswer {
     }
 }
 
-/// Whether a body only confirms the status, as `Created` of Express and `[]` of PHP do. A sentence
-/// or HTML may be an error message with the status 200.
-fn has_no_content(body: &[u8]) -> bool {
+/// Replaces a body that only confirms the status, as `Created` of Express and `[]` of PHP do.
+fn content(body: &[u8], status: StatusCode, ignores_words: bool) -> &[u8] {
+    let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body).trim_ascii();
+    let confirmations = ["", "OK", "null", "[]", status.canonical_reason().unwrap_or_default()];
+    if confirmations.iter().any(|it| body.eq_ignore_ascii_case(it.as_bytes())) {
+        return b"{}";
+    }
+    if !ignores_words || !is_single_value(body) {
+        return body;
+    }
+    if WARNINGS.admit("body") {
+        let text = String::from_utf8_lossy(body);
+        warn!(
+            body = ?shorten(&text),
+            "the body of the webhook's response is ignored, and the client gets the ack of a \
+             success; report a failure by the status"
+        );
+    }
+    b"{}"
+}
+
+/// A sentence or HTML may be an error message with the status 200.
+fn is_single_value(body: &[u8]) -> bool {
     let start = body.strip_prefix(b"\"").unwrap_or(body);
     let begins_with = |word: &&str| {
         start.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()))
@@ -62,8 +86,6 @@ fn has_no_content(body: &[u8]) -> bool {
 }
 
 fn read_answer(body: &[u8], namespace: &str) -> Result<BackendAnswer, CallError> {
-    let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body).trim_ascii();
-    let body = if has_no_content(body) { &b"{}"[..] } else { body };
     let mut fields: BTreeMap<String, &RawValue> =
         serde_json::from_slice(body).map_err(|error| {
             let (text, error) = (String::from_utf8_lossy(body), error.to_string());
@@ -97,6 +119,19 @@ fn read_answer(body: &[u8], namespace: &str) -> Result<BackendAnswer, CallError>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn read_answer(body: &[u8], namespace: &str) -> Result<BackendAnswer, CallError> {
+        super::read_answer(content(body, StatusCode::OK, true), namespace)
+    }
+
+    #[test]
+    fn strict_reading_accepts_only_bodies_that_confirm_the_status() {
+        let is_accepted = |body: &str| {
+            super::read_answer(content(body.as_bytes(), StatusCode::CREATED, false), "/").is_ok()
+        };
+        assert_eq!(["", "OK", "null", "[]", "Created", "{}"].map(is_accepted), [true; 6]);
+        assert_eq!(["0", "Unauthorized", r#""database is locked""#].map(is_accepted), [false; 3]);
+    }
 
     #[test]
     fn answers_without_content_are_an_empty_ack() {

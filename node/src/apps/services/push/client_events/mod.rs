@@ -10,6 +10,7 @@ mod answer;
 mod closing_acks;
 mod queues;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -29,6 +30,7 @@ use super::permissions::Permissions;
 use super::{Push, WARNINGS};
 use crate::apps::services::webhook::failure_log::{Failure, FailureLog};
 use crate::apps::services::webhook::{Webhook, read_body, wrong_status};
+use crate::compatibility::Behaviour;
 use crate::metrics::presence_metrics::WEBHOOK_EVENTS;
 use crate::metrics::push_metrics::ErrorCode;
 use crate::random;
@@ -49,6 +51,8 @@ pub(crate) struct ClientEvents {
     pub(super) names: Vec<String>,
     timeout: Duration,
     requests: Semaphore,
+    /// How long the last successful request took.
+    last_duration_ms: AtomicU64,
     queues: Arc<Queues>,
     closing_acks: Arc<ClosingAcks>,
     log: Mutex<FailureLog>,
@@ -84,6 +88,7 @@ impl ClientEvents {
             names,
             timeout,
             requests: Semaphore::new(max_requests),
+            last_duration_ms: AtomicU64::new(0),
             queues: Arc::new(Queues::new(timeout)),
             closing_acks: Arc::default(),
             log: Mutex::default(),
@@ -131,6 +136,7 @@ impl ClientEvents {
         event: &Payload,
         ack: Ack,
     ) -> Result<Handled, Failure> {
+        let arrived = Instant::now();
         let waiting = self.queues.add(socket, event);
         let mut turn = waiting.turn().await?;
         let permit = timeout(self.timeout, self.requests.acquire()).await.map_err(|_elapsed| {
@@ -139,9 +145,12 @@ impl ClientEvents {
         if waiting.is_cancelled() {
             return Ok(Handled::Cancelled);
         }
+        let began = Instant::now();
+        let time_left = self.time_for_request(began - arrived)?;
         // Boxed, so that the task of a waiting event stays small.
         let request = Box::pin(self.ask(socket, data(socket, &waiting.session(), event)));
-        let answer = timeout(self.timeout, request).await.map_err(|_| Failure::timeout())??;
+        let answer = timeout(time_left, request).await.map_err(|_| Failure::timeout())??;
+        self.last_duration_ms.store(began.elapsed().as_millis() as u64, Ordering::Relaxed);
         drop(permit);
         let handled = if answer.is_refusal { Handled::Refused } else { Handled::Answered };
         // Clients choose the ids from which backends make keys, so users must not share keys.
@@ -154,15 +163,33 @@ impl ClientEvents {
         Ok(handled)
     }
 
+    /// The timeout of the request for an event that has `waited` this long.
+    fn time_for_request(&self, waited: Duration) -> Result<Duration, Failure> {
+        if self.push.io.cluster().has(Behaviour::WebhookBacklog) {
+            return Ok(self.timeout);
+        }
+        // Under overload, each request would begin just before its deadline, and none would end.
+        let needed = Duration::from_millis(self.last_duration_ms.load(Ordering::Relaxed));
+        let time_left = self.timeout.saturating_sub(waited);
+        if time_left <= needed.min(self.timeout / 2) {
+            let problem = "an event has waited too long for earlier ones of its socket, or for \
+                           webhook.max_requests";
+            return Err(Failure::new("backlog", problem));
+        }
+        Ok(time_left)
+    }
+
     async fn ask(&self, socket: &Socket, data: String) -> Result<BackendAnswer, Failure> {
         let id = format!("event_{}", SocketId::random());
         let (head, body) = self.webhook.send(&id, "event", &data).await?.into_parts();
         let status = head.status;
         if status.is_success() {
             let body = read_body(body, MAX_ANSWER_BYTES).await?;
-            return BackendAnswer::read(&head.headers, &body, socket.namespace_name()).map_err(
-                |error| Failure::new("answer", format!("its answer is invalid: {error}")),
-            );
+            let ignores_words = socket.cluster().has(Behaviour::WebhookIgnoresWords);
+            return BackendAnswer::read(&head, &body, socket.namespace_name(), ignores_words)
+                .map_err(|error| {
+                    Failure::new("answer", format!("its answer is invalid: {error}"))
+                });
         }
         let is_temporary =
             matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);

@@ -1,0 +1,75 @@
+//! The behaviours that the setting `compatibility` selects.
+//!
+//! A change that could disturb a working program gets a row in [`Behaviour`] and one in
+//! `docs/upgrading.md`. Other code asks for the behaviour, never for a version.
+
+use std::fmt;
+
+/// Declares each behaviour with the release that has introduced it.
+macro_rules! behaviours {
+    ($($(#[$doc:meta])* $name:ident = [$($number:literal),*],)*) => {
+        /// A way in which the node differs from earlier releases.
+        #[derive(Clone, Copy, Debug)]
+        pub(crate) enum Behaviour {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Behaviour {
+            const fn since(self) -> Compatibility {
+                match self {
+                    $(Self::$name => Compatibility([$($number),*]),)*
+                }
+            }
+        }
+    };
+}
+
+behaviours! {
+    /// A client that no worker takes is disconnected instead of refused, so that it retries.
+    RetryWithoutWorker = [0, 1, 3],
+    /// The same for a client beyond `session.max_total_bytes`.
+    RetryAtSessionLimit = [0, 1, 3],
+    /// An offline client receives the application's disconnect when it returns.
+    OfflineDisconnect = [0, 1, 3],
+    /// Presence waits as long as the webhook's `Retry-After` asks, up to an hour.
+    LongRetryAfter = [0, 1, 4],
+    /// An event for the webhook waits as long as the earlier events of its socket make progress.
+    WebhookBacklog = [0, 1, 4],
+    /// A single word or value in the webhook's response counts as an empty body.
+    WebhookIgnoresWords = [0, 1, 4],
+    /// `sockets` with a key for `/` is refused until a worker has named its namespaces.
+    SocketsAwaitNamespaces = [0, 1, 4],
+    /// A node does not start with a URL or a file's path as a signing secret.
+    GuessableSecretsRefused = [0, 1, 5],
+}
+
+/// The release whose behaviour the application expects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Compatibility([u32; 3]);
+
+/// Never changes: programs without the setting rely on it.
+impl Default for Compatibility {
+    fn default() -> Self {
+        Self([0, 1, 4])
+    }
+}
+
+impl Compatibility {
+    /// Reads a version such as `0.1.5`.
+    pub(crate) fn parse(version: &str) -> Option<Self> {
+        let number = |part: &str| part.parse().ok().filter(|_| !part.starts_with('+'));
+        let numbers = version.split('.').map(number).collect::<Option<Vec<_>>>()?;
+        numbers.try_into().ok().map(Self)
+    }
+
+    pub(crate) fn has(self, behaviour: Behaviour) -> bool {
+        self >= behaviour.since()
+    }
+}
+
+impl fmt::Display for Compatibility {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [major, minor, patch] = self.0;
+        write!(f, "{major}.{minor}.{patch}")
+    }
+}

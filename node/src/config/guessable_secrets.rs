@@ -1,0 +1,96 @@
+//! Finds a URL or the path of a file that was given in place of a signing secret.
+
+use std::path::Path;
+
+use super::FullConfig;
+use super::setting_checks::{SettingProblem, require};
+use crate::compatibility::Behaviour;
+use crate::server::Secret;
+
+const KEY_FILE_ENDINGS: [&str; 7] = [".pem", ".key", ".pub", ".crt", ".json", ".jwks", ".txt"];
+
+impl FullConfig {
+    /// The keys and problems of secrets that others can guess. The problems show no secret.
+    pub(crate) fn guessable_secrets(
+        &self,
+    ) -> impl Iterator<Item = (&'static str, &'static str)> + use<> {
+        let has = |secrets: &[Secret]| secrets.iter().any(|it| is_location(it.as_bytes()));
+        let problems = [
+            (
+                has(&self.auth.secrets),
+                "auth.secrets",
+                "has a URL or a file's path, which itself counts as the secret, so anybody who \
+                 guesses it can sign tokens; name public keys in auth.jwks, and a file with \
+                 secrets in auth.secrets_file",
+            ),
+            (
+                has(&self.base.session.secrets),
+                "session.secrets",
+                "has a URL or a file's path, which itself counts as the secret, so anybody who \
+                 guesses it can sign session ids; name a file with secrets in session.secrets_file",
+            ),
+        ];
+        problems.into_iter().filter_map(|(holds, key, problem)| holds.then_some((key, problem)))
+    }
+}
+
+pub(super) fn check(config: &FullConfig) -> Result<(), SettingProblem> {
+    let is_allowed = !config.selected_release().has(Behaviour::GuessableSecretsRefused);
+    config.guessable_secrets().try_for_each(|(key, problem)| require(is_allowed, key, problem))
+}
+
+fn is_location(secret: &[u8]) -> bool {
+    let Ok(text) = str::from_utf8(secret.trim_ascii()) else { return false };
+    is_url(text) || is_path(text) || Path::new(text).is_file()
+}
+
+fn is_url(text: &str) -> bool {
+    let scheme = text.split_once("://").map_or("", |(scheme, _)| scheme);
+    ["http", "https", "file"].iter().any(|it| scheme.eq_ignore_ascii_case(it))
+}
+
+fn is_path(text: &str) -> bool {
+    let has_only = |others: &str| text.chars().all(|c| c.is_alphanumeric() || others.contains(c));
+    // One of 64 random secrets in Base64 begins with a slash.
+    let is_base64 = has_only("+/=") && text.chars().filter(char::is_ascii_uppercase).count() >= 4;
+    let has_start = ["/", "./", "../", "~/"].iter().any(|start| text.starts_with(start))
+        || text.get(1..3) == Some(":\\");
+    let has_ending = KEY_FILE_ENDINGS.iter().any(|ending| text.ends_with(ending));
+    has_only("/\\._-~: ") && !is_base64 && (has_start || has_ending)
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
+    use sha2::{Digest as _, Sha256};
+
+    use super::*;
+
+    #[test]
+    fn urls_and_paths_are_found() {
+        for text in [
+            "https://login.example.com/.well-known/jwks.json",
+            "HTTP://keycloak:8080/realms/shop/certs\n",
+            "/run/secrets/flotilla_token_secret",
+            "/var/run/secrets/flotilla/tokensecret",
+            "/Users/Ann/My Projects/Shop/keys/JWT",
+            "./config/secrets/token-signing-secret",
+            "config/keys/production-public-key.pem",
+            r"C:\ProgramData\Flotilla\token-secret",
+        ] {
+            assert!(is_location(text.as_bytes()), "{text}");
+        }
+    }
+
+    #[test]
+    fn random_secrets_are_no_paths() {
+        for number in 0..20_000_u32 {
+            let bytes = Sha256::digest(number.to_le_bytes());
+            for text in [STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD].map(|it| it.encode(bytes)) {
+                assert!(!is_location(text.as_bytes()), "{text}");
+            }
+        }
+        assert!(!is_location(b"/x7$k(2m@q9^v#4w!z&8r*1t)6y+3u=5i_0o-p"));
+    }
+}
