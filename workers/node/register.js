@@ -4,6 +4,9 @@
 const { readFileSync, realpathSync } = require("node:fs");
 const Module = require("node:module");
 const { dirname, join } = require("node:path");
+// A request may load Socket.IO much later, and a test may have replaced the timers by then.
+require("./lib/async-context");
+require("./lib/timers");
 const { expectServer } = require("./lib/idle-process");
 const { warnOfOldEmitter } = require("./lib/old-senders");
 const { defaults } = require("./lib/options");

@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { path, startCluster, until } from "./lib/cluster.mjs";
-import { unpackRelease } from "./lib/releases.mjs";
+import { hasSources, unpackRelease } from "./lib/releases.mjs";
 import { pair, serve } from "./lib/servers.mjs";
 
 const RECOVERY = { "namespaces./.recovery.max_age": "2m" };
@@ -20,6 +20,7 @@ const twinOf = (t, client, url, auth) => Object.assign(open(t, url, { auth }), {
 
 for (const release of [undefined, "2e9e23e7"]) {
   test(`a worker of ${release ?? "today"} serves clients that have recovered while no worker was there`, async (t) => {
+    if (release && !hasSources(t, release)) return;
     // With this, a node takes connections without a worker.
     const cluster = await startCluster(t, 3, { ...RECOVERY, compatibility: "0.1.2" });
     const [own, other] = cluster.nodes;

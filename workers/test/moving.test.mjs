@@ -112,14 +112,15 @@ for (const handover of ["seamless", "reconnect"]) {
     const io = await serve(t, { flotilla: { handover, drainTimeout: 120_000 } });
     const [client, socket] = await connected(t, io, node.url);
     // The clock stands still, so that a busy machine cannot use up the time that such a handler gets.
-    t.mock.timers.enable({ apis: ["Date"], now: Date.now() });
+    const now = performance.now();
+    const clock = t.mock.method(performance, "now", () => now);
     client.emit("save");
     await next(socket, "save");
     const closed = io.close();
     for (let i = 0; i < 20; i++) await io.fetchSockets();
     socket.emit("saved");
     await next(client, "saved");
-    t.mock.timers.reset();
+    clock.mock.restore();
     await closed;
     client.close();
   });

@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { ask, connect } from "./lib/clients.mjs";
 import { path, startCluster } from "./lib/cluster.mjs";
-import { unpackRelease } from "./lib/releases.mjs";
+import { hasSources, unpackRelease } from "./lib/releases.mjs";
 
 const KEY = "the-key-for-the-main-namespace";
 const SETTINGS = { "push.address": "127.0.0.1:0", "push.keys": `[{ key = "${KEY}", namespaces = ["/"] }]` };
@@ -29,6 +29,7 @@ for (const [name, file, release] of [
   ["the package of 0.1.2", "namespaces.js", "b0d1682f"],
 ]) {
   test(`${name}: a key for / has all rights until a worker serves another namespace`, async (t) => {
+    if (release && !hasSources(t, release)) return;
     const cluster = await startCluster(t, 1, SETTINGS);
     const [own, other] = [cluster.nodes[0], await cluster.addNode(SETTINGS)];
     let app = path(`test/apps/${file}`);

@@ -154,6 +154,48 @@ describe("beside Redis", { concurrency: 2 }, () => {
     });
   }
 
+  test("Node.js: calls through Redis reach only the members that they would reach on old servers", async (t) => {
+    const [cluster, redis] = await Promise.all([startCluster(t, 1), startRedis(t)]);
+    const [[node], env] = [cluster.nodes, { KIND: "classic", REDIS: redis.url }];
+    const apps = await Promise.all([undefined, node, node].map((at) => startApp(cluster, at, env)));
+    const clients = [];
+    for (const { url } of [apps[0], node, node]) clients.push(await listener(t, url, clients));
+    const [old, host, guest] = clients;
+    let probes = 0;
+    async function takeHeard(sender) {
+      await untilHeard(sender, "hall", clients, `probe ${probes++}`);
+      return [host, guest].map(({ heard }) => heard.splice(0));
+    }
+    await takeHeard(old);
+    for (const worker of apps.slice(1))
+      await worker.until("the notice", () =>
+        /still needed: the event "said" for the rooms \["hall"\]/.test(worker.output),
+      );
+
+    await ask(host, "join", host.id, "user:host");
+    await ask(host, "sockets");
+    await ask(guest, "join", guest.id, host.id);
+    await ask(guest, "join", guest.id, 7);
+    await ask(guest, "sockets");
+    await ask(host, "leave", guest.id, 7);
+    for (const room of ["user:host", host.id]) await ask(old, "say", room, room);
+    assert.deepEqual(await takeHeard(old), [["user:host", host.id], [host.id]]);
+    assert.deepEqual(await ask(old, "poll", "user:host"), [host.id]);
+    await ask(old, "say", 7, "for members");
+    assert.deepEqual(await takeHeard(old), [[], []]);
+
+    const rooms = Array.from({ length: 10 }, (_, index) => `chat:${index}`);
+    for (const change of ["socketsJoin", "socketsLeave"])
+      for (const room of rooms) {
+        await ask(host, "changeAndEmit", change, guest.id, room);
+        // The next change must not overtake this emit.
+        if (change === "socketsJoin") await until("the emit", () => guest.heard.includes(`${change} ${room}`));
+      }
+    await ask(host, "changeAndEmit", "socketsJoin", guest.id, "last");
+    await until("the last emit", () => guest.heard.includes("socketsJoin last"));
+    assert.deepEqual(await takeHeard(old), [[], [...rooms, "last"].map((room) => `socketsJoin ${room}`)]);
+  });
+
   test("serverSideEmit reaches each worker once while only some keep the adapter", async (t) => {
     const [cluster, redis] = await Promise.all([startCluster(t, 1), startRedis(t)]);
     const [[node], workers, clients] = [cluster.nodes, [], []];

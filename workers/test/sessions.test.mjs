@@ -1,7 +1,6 @@
 // Sessions and session filters: across three nodes, and without a cluster.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { after, before, test } from "node:test";
@@ -9,7 +8,8 @@ import { Server } from "@flotilla/socket.io";
 import { Server as OfficialServer } from "socket.io";
 import { SessionCopy } from "../node/lib/session-copy.js";
 import { ask, next } from "./lib/clients.mjs";
-import { Cluster, path, until } from "./lib/cluster.mjs";
+import { Cluster, until } from "./lib/cluster.mjs";
+import { releasedProgram } from "./lib/releases.mjs";
 import { connected, serve } from "./lib/servers.mjs";
 
 const cluster = new Cluster();
@@ -206,7 +206,8 @@ test("npm's own server refuses a filter, which it would ignore", () => {
 });
 
 test("a released node never gets a filter", async (t) => {
-  const program = execFileSync(path("../cluster-tests/released/binary.sh"), ["da1669d1"], { encoding: "utf8" }).trim();
+  const program = releasedProgram(t, "0.1.1");
+  if (!program) return;
   const released = new Cluster([program]);
   t.after(() => released.stop());
   const [node] = (await released.start(1)).nodes;

@@ -4,6 +4,7 @@
 const { once } = require("node:events");
 const net = require("node:net");
 const tls = require("node:tls");
+const { clearTimeout, performance, setTimeout } = require("./timers");
 
 const DIAL_TIMEOUT_MS = 5000;
 /** After an attempt that took this long to fail, further attempts run in the background. */

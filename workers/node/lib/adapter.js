@@ -6,15 +6,22 @@ const { debug } = require("./debug");
 const { flagBits, wholeMilliseconds } = require("./handle");
 const { readMembers } = require("./members");
 const { encode } = require("./payload");
-const { exceededLimit, roomNames } = require("./rooms");
+const { inParts } = require("./questions");
+const { compareByName, prepareForRooms } = require("./room-index");
+const { exceededLimit, roomName, roomNames } = require("./rooms");
 const { takeNotes } = require("./saved-data");
+const { dropsWrite } = require("./second-run");
 const { filterOwnSockets, sessionsByHandshake } = require("./session-api");
 const { handleOf, hookNamespace } = require("./socket");
 const { warnOnce } = require("./warnings");
 
 /** @import { Packet } from "./engine" */
 /** @import { SocketHandle } from "./handle" */
+/** @import { Question } from "./questions" */
 /** @typedef {import("socket.io-adapter").BroadcastOptions & { flags?: { session?: object } }} BroadcastOptions */
+
+/** The flag of the frame `emit` that limits it to the sockets of this worker. */
+const OWN_SOCKETS = 4;
 
 /** @param {any} details a row of the frame `sockets` */
 function remoteDetails(details) {
@@ -36,6 +43,7 @@ class ClusterAdapter extends Adapter {
   constructor(namespace, worker) {
     super(namespace);
     this.#worker = worker;
+    compareByName(this.rooms);
     hookNamespace(namespace);
     worker.serverEvents.tolerateOutages(namespace);
     filterOwnSockets(this, (socket) => handleOf(socket).session.values);
@@ -58,7 +66,7 @@ class ClusterAdapter extends Adapter {
    * @param {boolean} isMember
    */
   mirrorRoom(id, room, isMember) {
-    if (isMember) super.addAll(id, new Set([room]));
+    if (isMember) this.#index(id, new Set([room]));
     else super.del(id, room);
   }
 
@@ -68,23 +76,71 @@ class ClusterAdapter extends Adapter {
    */
   mirrorRooms(id, rooms) {
     const all = new Set([id, ...rooms]);
-    for (const room of this.sids.get(id) ?? []) if (!all.has(room)) super.del(id, room);
-    super.addAll(id, all);
+    for (const room of this.sids.get(id) ?? []) if (!all.has(roomName(room))) super.del(id, room);
+    this.#index(id, all);
+  }
+
+  /**
+   * @param {string} id
+   * @param {Set<string>} rooms
+   */
+  #index(id, rooms) {
+    this.#roomsOf(id, rooms);
+    super.addAll(id, rooms);
+  }
+
+  /**
+   * @param {string} id
+   * @param {Iterable<unknown>} rooms which the caller will add or look up
+   */
+  #roomsOf(id, rooms) {
+    const present = this.sids.get(id) ?? new Set();
+    this.sids.set(id, present);
+    prepareForRooms(present, rooms);
+    return present;
   }
 
   /** @type {Adapter["addAll"]} */
   addAll(id, rooms) {
-    const limit = exceededLimit(id, rooms, this.sids.get(id));
-    if (limit) return warnOnce(limit, `A join of the socket ${id} was refused with all its rooms, because ${limit}`);
     const names = roomNames(rooms).filter((room) => room !== id);
-    if (names.length > 0) this.handles.get(id)?.send("join", names);
+    if (names.length === 0) return this.#index(id, rooms);
+    const present = this.#roomsOf(id, rooms);
+    if (dropsWrite("rooms", () => names.some((name) => !present.has(name)))) {
+      this.#index(id, new Set([...rooms].filter((room) => present.has(room))));
+      return Promise.resolve();
+    }
+    const limit = exceededLimit(id, new Set(names), present);
+    if (limit) return warnOnce(limit, `A join of the socket ${id} was refused with all its rooms, because ${limit}`);
+    const result = this.#sendChange(id, "join", names);
     super.addAll(id, rooms);
+    return result;
   }
 
   /** @type {Adapter["del"]} */
   del(id, room) {
-    if (room !== id) this.handles.get(id)?.send("leave", roomNames([room]));
-    super.del(id, room);
+    const name = roomName(room);
+    // The cluster keeps this room. Applications leave it so that `adapter.rooms` lists only their own rooms.
+    if (name === id) return super.del(id, id);
+    if (dropsWrite("rooms", () => Boolean(this.sids.get(id)?.has(name)))) return Promise.resolve();
+    const result = this.#sendChange(id, "leave", [name]);
+    super.del(id, this.sids.get(id)?.has(room) ? room : name);
+    return result;
+  }
+
+  /**
+   * @param {string} id
+   * @param {"join" | "leave"} kind
+   * @param {string[]} names
+   */
+  #sendChange(id, kind, names) {
+    const handle = this.handles.get(id);
+    handle?.send(kind, names);
+    return handle && this.#worker.roomChanges.promise(this.nsp.name, handle);
+  }
+
+  /** The result of `socketsJoin` and `socketsLeave`. */
+  promiseOfChange() {
+    return this.#worker.roomChanges.promise(this.nsp.name);
   }
 
   /** @type {Adapter["delAll"]} */
@@ -92,11 +148,11 @@ class ClusterAdapter extends Adapter {
     const handle = this.handles.get(id);
     // A socket that ends keeps its rooms in the cluster, for a recovery. Otherwise this is `socket.leaveAll()`.
     if (!handle || handle.hasEnded || handle.connection.readyState !== "open") this.handles.delete(id);
-    else
-      handle.send(
-        "leave",
-        roomNames(this.sids.get(id)).filter((room) => room !== id),
-      );
+    else {
+      const names = roomNames(this.sids.get(id)).filter((room) => room !== id);
+      if (dropsWrite("rooms", () => names.length > 0)) return;
+      this.#sendChange(id, "leave", names);
+    }
     super.delAll(id);
   }
 
@@ -114,35 +170,55 @@ class ClusterAdapter extends Adapter {
   /**
    * @param {string} kind
    * @param {BroadcastOptions} options
-   * @returns {string | undefined} a frame up to the end of its target, unless no socket can match
+   * @returns {string} a frame up to the end of its target
    */
   #target(kind, options) {
-    const isLocal = options.flags?.local || (kind === "emit" && this.#worker.standbyEmits.isMuted);
-    const rooms = isLocal ? this.#ownSockets(options).map(({ id }) => id) : roomNames(options.rooms);
-    if (isLocal && rooms.length === 0) return undefined;
-    const fields = [kind, this.nsp.name, rooms, roomNames(options.except)];
+    const fields = [kind, this.nsp.name, roomNames(options.rooms), roomNames(options.except)];
     const filter = options.flags?.session;
     if (filter) this.#worker.requireSessions();
     return JSON.stringify(filter ? ["where", filter, ...fields] : fields).slice(0, -1);
   }
 
   /**
+   * @param {BroadcastOptions} options
+   * @returns {SocketHandle[] | undefined} nothing if the emit is for the whole cluster
+   */
+  #localRecipients(options) {
+    if (this.#worker.standbyEmits.isMuted) return [];
+    return options.flags?.local ? this.#ownSockets(options).map(handleOf) : undefined;
+  }
+
+  /**
    * @param {string} target
    * @param {Packet} packet
    * @param {BroadcastOptions} options
+   * @param {SocketHandle[] | undefined} own the recipients, if the emit is only for sockets of this worker
+   * @param {Question} [question] gets the acks
    */
-  #emit(target, packet, options, ask = 0, timeout = 0) {
+  #emit(target, packet, options, own, question) {
     const { flags = {} } = options;
+    const { dispatcher, link, questions } = this.#worker;
     const { json, attachments } = encode(packet.data);
     if (debug.enabled) debug("broadcasting event %s to %s]", json, target);
-    this.#worker.writeEffect(
-      `${target},${json},${attachments.length},${flagBits(flags)},${ask},${timeout}]`,
-      attachments,
-    );
+    const timeout = question ? wholeMilliseconds(flags.timeout ?? 1) : 0;
+    /** @type {(head: string, bits: number, asked?: Question) => string} */
+    const frame = (head, bits, asked) =>
+      `${head},${json},${attachments.length},${bits},${asked ? questions.ask(asked, timeout) : 0},${timeout}]`;
+    const bits = flagBits(flags);
+    if (!own) this.#worker.writeEffect(frame(target, bits, question), attachments);
+    // The sockets of this worker end with its link, so their packets do not wait for the next one.
+    else if (!link) question?.end?.(false);
+    else if (dispatcher?.features.has("own_sockets"))
+      link.write(frame(target, bits | OWN_SOCKETS, question), attachments);
+    else {
+      // An id in place of a room would also reach the sockets that have joined the room of that name.
+      const part = question && inParts(question, own.length);
+      for (const { number } of own) link.write(frame(`["send",${number}`, bits, part), attachments);
+    }
     // Without such listeners, a broadcast costs the worker nothing for each recipient.
     if (!this.#worker.hasOutgoingListeners) return;
     packet.nsp = this.nsp.name;
-    for (const socket of this.#ownSockets(options)) {
+    for (const socket of own?.map((handle) => handle.socket) ?? this.#ownSockets(options)) {
       socket.notifyOutgoingListeners(packet);
       socket.conn.notifyPacket(packet, flags);
     }
@@ -150,20 +226,26 @@ class ClusterAdapter extends Adapter {
 
   /** @type {Adapter["broadcast"]} */
   broadcast(packet, options) {
-    if (packet.id !== undefined) {
-      // With `connectionStateRecovery`, `socket.emit` comes here, also when it wants an ack.
-      const handle = this.handles.get([...options.rooms][0]);
-      handle?.socket.notifyOutgoingListeners(packet);
-      return handle?.write(packet, options.flags ?? {});
-    }
+    if (packet.id === undefined) return this.emitToClients(packet, options);
+    // With `connectionStateRecovery`, `socket.emit` comes here, also when it wants an ack.
+    const handle = this.handles.get([...options.rooms][0]);
+    handle?.socket.notifyOutgoingListeners(packet);
+    handle?.write(packet, options.flags ?? {});
+  }
+
+  /**
+   * @param {Packet} packet
+   * @param {BroadcastOptions} options
+   */
+  emitToClients(packet, options, own = this.#localRecipients(options)) {
+    if (own?.length === 0) return;
     const target = this.#target("emit", options);
-    if (target === undefined) return;
     const step = this.#worker.link?.step;
     // Socket.IO drops a volatile packet while it is writing the previous packet.
     const isBusy = step === undefined || (step === this.#lastBroadcast.step && target === this.#lastBroadcast.target);
     if (options.flags?.volatile && isBusy) return;
     this.#lastBroadcast = { target, step: step ?? -1 };
-    this.#emit(target, packet, options);
+    this.#emit(target, packet, options, own);
   }
 
   /** @type {Adapter["broadcastWithAck"]} */
@@ -182,7 +264,7 @@ class ClusterAdapter extends Adapter {
    * @param {(answers: number) => void} complete called if all clients have answered in time
    * @param {(value: unknown) => void} ack
    */
-  askClients(packet, options, complete, ack) {
+  askClients(packet, options, complete, ack, own = this.#localRecipients(options)) {
     let answers = 0;
     /** @param {unknown[]} args */
     const answer = (args) => {
@@ -192,18 +274,15 @@ class ClusterAdapter extends Adapter {
     const end = (/** @type {boolean} */ isComplete) => {
       if (isComplete) complete(answers);
     };
-    const target = this.#target("emit", options);
-    if (target === undefined) return end(true);
-    const timeout = wholeMilliseconds(options.flags?.timeout ?? 1);
-    this.#emit(target, packet, options, this.#worker.questions.ask({ answer, end }, timeout), timeout);
+    if (own?.length === 0) return end(true);
+    this.#emit(this.#target("emit", options), packet, options, own, { answer, end });
   }
 
   /** @type {Adapter["fetchSockets"]} */
   async fetchSockets(options) {
     // An application may ask in its own shutdown code, when no node will answer any more.
     if (options.flags?.local || (this.#worker.isStopped && !this.#worker.link)) return super.fetchSockets(options);
-    const target = /** @type {string} */ (this.#target("fetch", options));
-    const rows = await this.#worker.fetches.fetch(target, options.flags?.timeout);
+    const rows = await this.#worker.fetches.fetch(this.#target("fetch", options), options.flags?.timeout);
     return rows?.map((row) => this.nsp.sockets.get(row.id) ?? remoteDetails(row)) ?? super.fetchSockets(options);
   }
 
@@ -228,11 +307,13 @@ class ClusterAdapter extends Adapter {
 
   /** @type {Adapter["addSockets"]} */
   addSockets(options, rooms) {
+    if (dropsWrite("rooms", () => false)) return;
     this.#change("sockets_join", options, roomNames(rooms), () => super.addSockets(options, rooms));
   }
 
   /** @type {Adapter["delSockets"]} */
   delSockets(options, rooms) {
+    if (dropsWrite("rooms", () => false)) return;
     // Only members can leave, so the other sockets of the namespace need no visit.
     const members = options.rooms.size > 0 ? options : { ...options, rooms: new Set(rooms) };
     this.#change("sockets_leave", options, roomNames(rooms), () => super.delSockets(members, rooms));

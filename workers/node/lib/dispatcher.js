@@ -1,7 +1,6 @@
 // The connections and sockets of one link: passes the node's frames to them, and hands them over at the end.
 "use strict";
 
-const { setTimeout: delay } = require("node:timers/promises");
 const { selectBehaviours } = require("./compatibility");
 const { Connection } = require("./engine");
 const { SocketHandle, Stage } = require("./handle");
@@ -10,6 +9,7 @@ const { recoverySetting } = require("./node-settings");
 const { SESSIONS_FIX } = require("./options");
 const { PAST_ADAPTER_EVENT, PROBE_EVENT } = require("./server-events");
 const { ACTIVE_EVENT } = require("./standby");
+const { clearInterval, delay, performance, setImmediate, setInterval, setTimeout } = require("./timers");
 const { warn } = require("./warnings");
 
 /** The sweep takes at most `SWEEP_MS` of each interval: under one percent of the time. */
@@ -39,6 +39,9 @@ const SOCKET_FRAMES = {
   session: ({ session }, [, , values]) => session.report(values),
 };
 
+/** These never wait: the code after an `await` must see the result of its change. */
+const STATE_FRAMES = new Set(["room", "rooms", "session"]);
+
 /**
  * A node does not say why a frame is invalid. These are the causes that an application can have.
  * @param {string} warning
@@ -63,11 +66,13 @@ class Dispatcher {
   /** @type {Set<SocketHandle>} the sockets whose `data` may have changed since the last message */
   touched = new Set();
   runningHandlers = 0;
-  /** Times by `Date.now()`, or 0: of the last event without an ack, and of the begin of the handover. */
-  lastUnackedAt = 0;
+  /** Times by `performance.now()`: of the last event without an ack, and of the begin of the handover, or 0. */
+  lastUnackedAt = -Infinity;
   stoppedAt = 0;
   maxDataBytes = Infinity;
-  hasSessions = false;
+  /** @type {Set<string>} the optional parts of the protocol that the node has */
+  features = new Set();
+  dropsSecondWrites = false;
   /** @type {"dialling" | "serving" | "drained" | "released"} */
   state = "dialling";
   /** @type {string | undefined} why this worker has refused the node */
@@ -78,6 +83,11 @@ class Dispatcher {
   #hasLetGo = false;
   /** @type {Map<number, Connection>} */
   #connections = new Map();
+  /** @type {Map<number, Connection>} by socket: the frames `connect` that a connection holds back */
+  #heldSockets = new Map();
+  /** @type {Connection | undefined} see `runningConnection` */
+  #running;
+  #runningStep = -1;
   /** @type {Promise<void> | undefined} */
   #handover;
   /** @type {Iterator<SocketHandle> | undefined} where the last `#sweep` has stopped */
@@ -96,10 +106,10 @@ class Dispatcher {
     this.#worker = worker;
     this.url = url;
     this.questions = worker.questions;
-    const { name, application } = worker.options;
+    const { name, application, keepsAdapter } = worker.options;
     const allow_request = worker.engine.checksHandshakes;
     const namespaces = (this.#namespaces = namespacesOf(worker.server));
-    const abilities = { lease: true, presence: true, sockets_parts: true };
+    const abilities = { lease: true, presence: true, sockets_parts: true, kept_adapter: keepsAdapter };
     const hello = { version: 1, name, application, allow_request, ...abilities, namespaces };
     /** @type {Link} */
     this.link = new Link(url, worker.options, hello, this);
@@ -110,9 +120,49 @@ class Dispatcher {
     return !this.#hasLetGo && (this.#isChosen || this.#connections.size > 0);
   }
 
+  /** The connection whose handler is running, unless that handler has waited for something else than rooms. */
+  get runningConnection() {
+    return this.#runningStep === this.link.step ? this.#running : undefined;
+  }
+
+  /** @param {Connection | undefined} connection */
+  noteRunning(connection) {
+    this.#running = connection;
+    this.#runningStep = this.link.step;
+  }
+
   /** @param {any[]} frame */
   receive(frame) {
     if (this.objection) return;
+    const connection = this.#connectionOf(frame);
+    if (!connection?.heldFrames?.isHolding) return this.#handle(frame, connection);
+    if (frame[0] === "connect") this.#heldSockets.set(frame[1], connection);
+    connection.heldFrames.add(() => {
+      if (frame[0] === "connect") this.#heldSockets.delete(frame[1]);
+      this.link.step += 1;
+      this.#handle(frame, connection);
+    });
+  }
+
+  /**
+   * @param {any[]} frame
+   * @returns {Connection | undefined} the connection in whose order the frame must be handled
+   */
+  #connectionOf([kind, number, c]) {
+    if (kind === "connect") return this.#connections.get(c);
+    if (kind === "closed" || kind === "upgraded") return this.#connections.get(number);
+    if (!SOCKET_FRAMES[kind]) return undefined;
+    const handle = this.handles.get(number);
+    if (!handle) return this.#heldSockets.get(number);
+    return STATE_FRAMES.has(kind) ? undefined : handle.connection;
+  }
+
+  /**
+   * @param {any[]} frame
+   * @param {Connection | undefined} connection
+   */
+  #handle(frame, connection) {
+    this.noteRunning(connection);
     const forSocket = SOCKET_FRAMES[frame[0]];
     if (!forSocket) return this.#otherFrames[frame[0]]?.(frame);
     const handle = this.handles.get(frame[1]);
@@ -122,7 +172,9 @@ class Dispatcher {
   /** @type {Record<string, (frame: any[]) => void>} */
   #otherFrames = {
     welcome: ([, welcome]) => {
-      const recovery = this.#worker.options.keepsAdapter && recoverySetting(welcome.settings);
+      this.features = new Set(welcome.features);
+      const couldRecover = this.#worker.options.keepsAdapter && !this.features.has("kept_adapter");
+      const recovery = couldRecover && recoverySetting(welcome.settings);
       if (recovery) {
         this.objection = `FLOTILLA_ADAPTER=keep does not work with ${recovery} of the node at ${this.url.host}: a client would recover without the packets of old servers. Remove that setting until the move is complete`;
         return this.link.fail({ reason: this.objection });
@@ -130,11 +182,11 @@ class Dispatcher {
       this.state = "serving";
       this.#sweeps ??= setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
       this.maxDataBytes = welcome.max_data_bytes;
-      this.hasSessions = Boolean(welcome.features?.includes("sessions"));
-      if (!welcome.features?.includes("namespaces")) this.#namespaces = undefined;
+      if (!this.features.has("namespaces")) this.#namespaces = undefined;
       this.#hasPlacement = Boolean(welcome.placement);
-      this.#worker.behaviours = selectBehaviours(welcome);
-      this.link.configure(welcome, this.#worker.behaviours.has("worker_lease"));
+      const behaviours = (this.#worker.behaviours = selectBehaviours(welcome));
+      this.dropsSecondWrites = this.#worker.options.handover === "seamless" && behaviours.has("handover_drops_writes");
+      this.link.configure(welcome, behaviours.has("worker_lease"));
       this.#worker.linked(this.url, welcome);
     },
     lease: ([, , isActive]) => {
@@ -196,6 +248,7 @@ class Dispatcher {
     if (reconnects && this.stoppedAt !== 0 && !this.#connections.has(c)) return;
     const connection = this.#connections.get(c) ?? new Connection(engine, this, c, details);
     this.#connections.set(c, connection);
+    this.noteRunning(connection);
     if (!this.#isChosen && this.isActive) this.#worker.noteRole();
     const handle = new SocketHandle(this, connection, { number, id, namespace, stage, auth, rooms, data, session });
     // With a kept adapter, a connected socket has missed the packets of old servers while it had no worker.
@@ -239,7 +292,8 @@ class Dispatcher {
   }
 
   requireSessions() {
-    if (!this.hasSessions) throw new Error(`The node at ${this.url.host} has no sessions for workers. ${SESSIONS_FIX}`);
+    if (!this.features.has("sessions"))
+      throw new Error(`The node at ${this.url.host} has no sessions for workers. ${SESSIONS_FIX}`);
   }
 
   saveData() {
@@ -263,7 +317,7 @@ class Dispatcher {
   /** Closes the connections of new sockets in the middleware. Their clients connect again by themselves. */
   dropUndecided() {
     for (const handle of this.handles.values()) {
-      if (handle.stage !== Stage.NEW || handle.hasVerdict) continue;
+      if (!handle.isUndecided) continue;
       handle.connection.close();
       handle.end("transport close");
     }
@@ -279,13 +333,13 @@ class Dispatcher {
     const { handover, drainTimeout } = this.#worker.options;
     const isIdle = () =>
       this.runningHandlers === 0 &&
-      ![...this.handles.values()].some((handle) => handle.isBusy(Date.now() - drainTimeout));
-    const isQuiet = () => Date.now() - this.lastUnackedAt >= QUIET_MS && isIdle();
-    this.stoppedAt = Date.now();
+      ![...this.handles.values()].some((handle) => handle.isBusy(performance.now() - drainTimeout));
+    const isQuiet = () => performance.now() - this.lastUnackedAt >= QUIET_MS && isIdle();
+    this.stoppedAt = performance.now();
     if (handover === "reconnect") await this.#closeConnections();
-    let timeLeft = drainTimeout - (Date.now() - this.stoppedAt);
+    let timeLeft = drainTimeout - (performance.now() - this.stoppedAt);
     await this.#ask("drain", "drained");
-    const drainedAt = Date.now();
+    const drainedAt = performance.now();
     if (handover === "reconnect") this.#endConnections(() => false);
     else if (this.#hasPlacement) await this.#until(isQuiet, timeLeft);
     else await this.#until(isIdle, Math.min(RELEASE_WAIT_MS, drainTimeout));
@@ -293,8 +347,8 @@ class Dispatcher {
     if (this.#hasPlacement && this.link.isOpen) {
       // Applications save a document when its last client has gone. The next worker must not load it before that.
       this.#endConnections(() => true);
-      await this.#until(isIdle, Math.max(timeLeft - (Date.now() - drainedAt), RELEASE_WAIT_MS));
-      timeLeft -= Date.now() - drainedAt;
+      await this.#until(isIdle, Math.max(timeLeft - (performance.now() - drainedAt), RELEASE_WAIT_MS));
+      timeLeft -= performance.now() - drainedAt;
     }
     this.link.flush();
     this.#worker.standbyEmits.noteRelease();
@@ -330,7 +384,7 @@ class Dispatcher {
       open.delete(connection);
     };
     await this.#until(() => {
-      const now = Date.now();
+      const now = performance.now();
       /** @type {(handle: SocketHandle) => boolean} */
       const waits =
         now - this.stoppedAt < QUIET_MS
@@ -354,10 +408,13 @@ class Dispatcher {
   }
 
   /** Cleans up after the link has closed. If the link broke, the clients of its node count as disconnected. */
-  end() {
+  async end() {
     clearInterval(this.#sweeps);
     this.questions.abandonAll();
     this.#worker.standby.unlinked();
+    // No other worker gets the held events, and the code after an `await` may add a listener for the end.
+    const isHolding = () => [...this.#connections.values()].some(({ heldFrames }) => heldFrames?.isHolding);
+    while (isHolding()) await new Promise((resolve) => setImmediate(resolve));
     const isSeamless = this.#worker.options.handover === "seamless";
     this.#endConnections(({ details }) => isSeamless && (this.state === "released" || details.remote));
   }

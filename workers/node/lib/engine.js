@@ -5,6 +5,7 @@ const { createHash } = require("node:crypto");
 const { EventEmitter } = require("node:events");
 const { IncomingMessage, ServerResponse } = require("node:http");
 const cors = require("cors");
+const { HeldFrames } = require("./held-frames");
 
 /** @import { SocketHandle } from "./handle" */
 /**
@@ -175,6 +176,8 @@ class Connection extends EventEmitter {
   isWatched = false;
   /** @type {string | undefined} replaces the reason that the node gives for the end */
   closeReason;
+  /** @type {HeldFrames | undefined} */
+  heldFrames;
   #dispatcher;
   #admission;
   #isAnnounced = false;
@@ -220,6 +223,11 @@ class Connection extends EventEmitter {
     this.#isAnnounced = true;
     this.emit("data", { type: PacketType.CONNECT, nsp: handle.namespace, data: auth });
     this.protocol = this.details.protocol;
+  }
+
+  /** @param {Promise<void>} change of rooms, which a handler awaits */
+  holdUntil(change) {
+    (this.heldFrames ??= new HeldFrames()).holdUntil(change);
   }
 
   /**

@@ -3,6 +3,7 @@
 "use strict";
 
 const { ATTEMPT_MS, failure } = require("./questions");
+const { clearInterval, clearTimeout, performance, setInterval, setTimeout } = require("./timers");
 const { warn } = require("./warnings");
 
 /**

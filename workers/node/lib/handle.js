@@ -1,12 +1,15 @@
 // The link's side of one socket: its admission, the packets in both directions, its `data`, and its end.
 "use strict";
 
+const { isDeepStrictEqual } = require("node:util");
 const { debug } = require("./debug");
 const { PacketType } = require("./engine");
 const { encode } = require("./payload");
 const { PendingAcks } = require("./pending-acks");
 const { SavedData, takeNotes } = require("./saved-data");
+const { dropsWrite, endRun } = require("./second-run");
 const { SessionCopy } = require("./session-copy");
+const { applyChanges } = require("./session-values");
 
 /** The stages of the frame `connect`. */
 const Stage = { NEW: 0, CONNECTED: 1, RECOVERED: 2 };
@@ -29,7 +32,7 @@ class SocketHandle {
   hasVerdict = false;
   eventsInMiddleware = 0;
   /** When the last event without an ack was read. Its handler may go on without a sign of that. */
-  lastUnackedAt = 0;
+  lastUnackedAt = -Infinity;
   #runningHandlers = 0;
   /** The running handlers that began before the worker was told to stop. */
   #earlyHandlers = 0;
@@ -67,8 +70,17 @@ class SocketHandle {
     this.isHandedOver =
       stage === Stage.CONNECTED ||
       (stage === Stage.RECOVERED && (!this.#canRecover || notes?.connection === connection.id));
+    /** Whether another worker has finished the middleware and the `connection` handlers of this socket. */
+    this.isSecondRun = this.isHandedOver && stage === Stage.RECOVERED && !notes?.isConnecting;
     dispatcher.handles.set(number, this);
     connection.handles.add(this);
+    // The node's copy must lose the note of the previous worker.
+    if (notes?.isConnecting) this.addNotes({ isConnecting: undefined });
+  }
+
+  /** Whether this is a new socket in the middleware. */
+  get isUndecided() {
+    return this.stage === Stage.NEW && !this.hasVerdict;
   }
 
   /**
@@ -97,6 +109,7 @@ class SocketHandle {
   accept() {
     if (!this.hasVerdict) this.link.send("accept", this.number);
     this.hasVerdict = true;
+    endRun(this);
     if (this.stage !== Stage.NEW) this.session.expectReports();
   }
 
@@ -194,6 +207,7 @@ class SocketHandle {
    * @param {number} since the time before which an unanswered event counts as ignored
    */
   isBusy(since) {
+    if (this.connection.heldFrames?.isHolding) return true;
     return this.#runningHandlers > 0 || this.eventsInMiddleware > 0 || this.#pendingAcks.hasAnySince(since);
   }
 
@@ -229,6 +243,8 @@ class SocketHandle {
   /** @param {import("./session-values").Changes} changes */
   setSession(changes) {
     this.dispatcher.requireSessions();
+    const { values } = this.session;
+    if (dropsWrite("session", () => !isDeepStrictEqual(values, applyChanges(values, changes)))) return;
     this.session.write(changes);
     this.send("set_session", changes.set, changes.remove);
   }
@@ -289,6 +305,7 @@ class SocketHandle {
     if (!this.hasVerdict) this.link.send("refuse", this.number, { message: "The socket has ended" });
     this.hasVerdict = true;
     this.hasEnded = true;
+    endRun(this);
     this.dispatcher.handles.delete(this.number);
     this.connection.handles.delete(this);
   }

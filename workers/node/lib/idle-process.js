@@ -4,6 +4,7 @@
 const cluster = /** @type {import("node:cluster").Cluster} */ (/** @type {unknown} */ (require("node:cluster")));
 const { isMainThread } = require("node:worker_threads");
 const { role, variable } = require("./options");
+const { clearInterval, clearTimeout, setInterval, setTimeout } = require("./timers");
 const { warn } = require("./warnings");
 
 const PATIENCE_MS = 5000;

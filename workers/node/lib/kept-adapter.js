@@ -2,10 +2,12 @@
 // Each call goes to the cluster and to that adapter. A call from that adapter goes only to this worker's sockets.
 "use strict";
 
+const { randomUUID } = require("node:crypto");
 const { Adapter } = require("socket.io-adapter");
 const { ClusterAdapter } = require("./adapter");
+const { OldCalls } = require("./old-calls");
 const { noteOldCall } = require("./old-senders");
-const { roomNames } = require("./rooms");
+const { roomName, roomNames } = require("./rooms");
 const { warn } = require("./warnings");
 
 /** @import { BroadcastOptions } from "./adapter" */
@@ -13,9 +15,10 @@ const { warn } = require("./warnings");
 
 /** The copy of a call for old servers excludes this room. They have nobody in it, and workers drop such a copy. */
 const SERVED = "$flotilla:served";
+/** The copy of a join or leave also excludes this room, so that its sender recognises it. */
+const FROM_HERE = `$flotilla:from:${randomUUID()}`;
 /** The Redis adapter does not pass the timeout of a broadcast on. */
 const DEFAULT_ACK_TIMEOUT_MS = 60_000;
-const MAX_IDS_IN_FRAME = 1000;
 
 /** @type {WeakMap<object, Record<string, Function>>} for each of the application's adapters */
 const receivers = new WeakMap();
@@ -25,9 +28,9 @@ const patchedBases = new WeakSet();
 /**
  * An adapter writes to its own sockets with `super.broadcast`, which only a patch of the base class can intercept.
  * @param {any} adapter
- * @param {Pick<Adapter, "broadcast" | "broadcastWithAck">} receiver
+ * @param {Pick<Adapter, "broadcast" | "broadcastWithAck" | "addSockets" | "delSockets" | "disconnectSockets">} receiver
  */
-function interceptBroadcasts(adapter, receiver) {
+function interceptCalls(adapter, receiver) {
   if (!adapter.apply || !adapter.broadcastWithAck)
     throw new Error("FLOTILLA_ADAPTER=keep needs an adapter that extends socket.io-adapter 2.4 or later. Upgrade it");
   receivers.set(adapter, receiver);
@@ -43,11 +46,8 @@ function interceptBroadcasts(adapter, receiver) {
   }
 }
 
-/**
- * A socket has the room `7` after its own join, but `"7"` after a join by another worker.
- * @param {Iterable<string>} rooms
- */
-const withNames = (rooms = []) => new Set([...rooms, ...roomNames(rooms)]);
+/** @param {BroadcastOptions} target */
+const fromHere = (target) => ({ ...target, except: new Set([...(target.except ?? []), FROM_HERE]) });
 
 class KeptAdapter extends ClusterAdapter {
   /** @type {any} the application's adapter */
@@ -56,6 +56,7 @@ class KeptAdapter extends ClusterAdapter {
   #serverCount;
   /** Makes `apply` select handles. A client is connected a moment before the namespace has its socket. */
   #handlesView = Object.create(this, { nsp: { value: { sockets: this.handles } } });
+  #oldCalls = new OldCalls();
   #worker;
 
   /**
@@ -68,6 +69,8 @@ class KeptAdapter extends ClusterAdapter {
     // The sharded adapter subscribes to a channel for each room.
     for (const event of ["create-room", "delete-room", "join-room", "leave-room"])
       this.on(event, (...args) => this.#old?.emit(event, ...args));
+    this.on("join-room", (room, id) => this.#oldCalls.noteChange(id, roomName(room), true));
+    this.on("leave-room", (room, id) => this.#oldCalls.noteChange(id, roomName(room), false));
     if (worker.oldAdapter) this.keep(worker.oldAdapter);
   }
 
@@ -75,22 +78,37 @@ class KeptAdapter extends ClusterAdapter {
   keep(OldAdapter) {
     this.close();
     const old = (this.#old = new OldAdapter(this.nsp));
-    interceptBroadcasts(old, {
-      broadcast: (packet, options) => {
-        for (const part of this.#ownTargets(options)) super.broadcast(packet, part);
-      },
+    interceptCalls(old, {
+      broadcast: (packet, options) =>
+        this.#receive(options, packet, (handles) => this.emitToClients(packet, options, handles)),
       broadcastWithAck: (packet, options, reportClients, ack) => {
-        const parts = this.#ownTargets({ ...options, flags: { timeout: DEFAULT_ACK_TIMEOUT_MS, ...options.flags } });
-        reportClients(parts.reduce((sum, { rooms }) => sum + rooms.size, 0));
-        for (const part of parts) this.askClients(packet, part, () => {}, ack);
+        if (options.except?.has(SERVED)) return reportClients(0);
+        const timed = { ...options, flags: { timeout: DEFAULT_ACK_TIMEOUT_MS, ...options.flags } };
+        this.#receive(options, packet, (handles) => this.askClients(packet, timed, reportClients, ack, handles));
       },
+      addSockets: (options, rooms) => {
+        this.#awaitChange(options, rooms, true);
+        this.#receive(options, undefined, (handles) => handles.forEach(({ socket }) => socket.join(rooms)));
+      },
+      delSockets: (options, rooms) => {
+        this.#awaitChange(options, rooms, false);
+        this.#receive(options, undefined, (handles) => {
+          for (const { socket } of handles) for (const room of rooms) socket.leave(room);
+        });
+      },
+      disconnectSockets: (options, close) =>
+        this.#receive(options, undefined, (handles) => handles.forEach(({ socket }) => socket.disconnect(close))),
     });
-    /** @type {(options: BroadcastOptions, callback: (socket: unknown) => void) => void} */
+    /** @type {(options: BroadcastOptions, callback: (socket: unknown) => void) => void} for queries, which cannot wait */
     old.apply = (options, callback) => {
+      if (options.except?.has(SERVED)) return;
+      if (this.#worker.isStarted) noteOldCall(this.nsp.name, options.rooms);
       for (const { socket } of this.#ownHandles(options)) if (socket.connected) callback(socket);
     };
     // A moved client cannot recover, so it needs no offsets of the old side.
     Object.assign(old, { rooms: this.rooms, sids: this.sids, addOffsetIfNecessary() {} });
+    // The plain adapter skips emits to rooms without members here. A join may be on its way, and the sender must be logged.
+    old.hasRoom = () => true;
     old.on("error", (/** @type {Error} */ error) => this.emit("error", error));
     for (const room of this.rooms.keys()) old.emit("create-room", room);
     Promise.resolve(old.init()).catch((error) => warn(`The application's adapter has failed to start: ${error}`));
@@ -106,23 +124,45 @@ class KeptAdapter extends ClusterAdapter {
     this.mirrorRoom(handle.id, handle.id, true);
   }
 
-  /** @param {BroadcastOptions} options of a call from the application's adapter */
-  #ownHandles({ rooms, except }) {
-    if (except?.has(SERVED)) return [];
-    if (this.#worker.isStarted) noteOldCall();
-    /** @type {SocketHandle[]} */
-    const handles = [];
-    const target = { rooms: withNames(rooms), except: withNames(except) };
-    Adapter.prototype["apply"].call(this.#handlesView, target, (/** @type {SocketHandle} */ one) => handles.push(one));
-    return handles.filter(({ hasVerdict, hasEnded }) => hasVerdict && !hasEnded);
+  /**
+   * Carries out a call from the application's adapter, unless it is a worker's copy.
+   * @param {BroadcastOptions} options
+   * @param {import("./engine").Packet | undefined} packet of an emit
+   * @param {(handles: SocketHandle[]) => void} run
+   */
+  #receive(options, packet, run) {
+    if (options.except?.has(SERVED)) return;
+    if (this.#worker.isStarted) noteOldCall(this.nsp.name, options.rooms, packet);
+    this.#oldCalls.add(() => void run(this.#ownHandles(options)));
+  }
+
+  /**
+   * Makes later calls wait for a join or leave of another worker. Only the cluster applies that change: its copy can
+   * come late, and would then select other sockets.
+   * @param {BroadcastOptions} options
+   * @param {string[]} rooms
+   * @param {boolean} isJoin
+   */
+  #awaitChange(options, rooms, isJoin) {
+    if (!options.except?.has(SERVED) || options.except.has(FROM_HERE)) return;
+    const names = roomNames(rooms);
+    this.#oldCalls.add(() => {
+      const change = { isJoin, rooms: new Map() };
+      for (const { id, socket } of this.#ownHandles(options)) {
+        const missing = names.filter((name) => name !== id && socket.rooms.has(name) !== isJoin);
+        if (missing.length > 0) change.rooms.set(id, new Set(missing));
+      }
+      return change;
+    });
   }
 
   /** @param {BroadcastOptions} options of a call from the application's adapter */
-  #ownTargets(options) {
-    const ids = this.#ownHandles(options).map(({ id }) => id);
-    const targets = [];
-    while (ids.length > 0) targets.push({ rooms: new Set(ids.splice(0, MAX_IDS_IN_FRAME)), flags: options.flags });
-    return targets;
+  #ownHandles({ rooms, except }) {
+    /** @type {SocketHandle[]} */
+    const handles = [];
+    const add = (/** @type {SocketHandle} */ handle) => handles.push(handle);
+    Adapter.prototype["apply"].call(this.#handlesView, { rooms, except }, add);
+    return handles.filter(({ hasVerdict, hasEnded }) => hasVerdict && !hasEnded);
   }
 
   /**
@@ -205,7 +245,7 @@ class KeptAdapter extends ClusterAdapter {
     this.#onBothSides(
       options,
       () => super.addSockets(options, rooms),
-      (target) => this.#old.addSockets(target, rooms),
+      (target) => this.#old.addSockets(fromHere(target), rooms),
     );
   }
 
@@ -214,7 +254,7 @@ class KeptAdapter extends ClusterAdapter {
     this.#onBothSides(
       options,
       () => super.delSockets(options, rooms),
-      (target) => this.#old.delSockets(target, rooms),
+      (target) => this.#old.delSockets(fromHere(target), rooms),
     );
   }
 

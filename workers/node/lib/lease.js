@@ -1,6 +1,8 @@
 // The time for which a worker may keep its placement keys.
 "use strict";
 
+const { clearTimeout, performance, setImmediate, setTimeout } = require("./timers");
+
 /** The next renewal can wait behind a large message. Its bytes may pause this long: the keys stay for a second more. */
 const TRANSFER_PAUSE_MS = 750;
 

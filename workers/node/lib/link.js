@@ -3,6 +3,7 @@
 
 const { Lease } = require("./lease");
 const { NO_ATTACHMENTS, decode } = require("./payload");
+const { clearInterval, clearTimeout, performance, setImmediate, setInterval, setTimeout } = require("./timers");
 const { warn } = require("./warnings");
 const { WebSocketClient } = require("./websocket");
 
@@ -35,7 +36,7 @@ function frameBytes(frame, attachments) {
 class Link {
   /** Changes with each frame read and each flush. Two writes in the same step follow each other at once. */
   step = 0;
-  /** When the last message was read, by `Date.now()`. */
+  /** When the last message was read, by `performance.now()`. */
   readAt = 0;
   #ws;
   #lease = new Lease(() =>
@@ -144,7 +145,7 @@ class Link {
    * @param {string | Buffer} data
    */
   #read(data) {
-    this.readAt = Date.now();
+    this.readAt = performance.now();
     const wasIdle = this.#inbox.length === 0;
     try {
       if (typeof data === "string") this.#message = JSON.parse(data);

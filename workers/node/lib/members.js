@@ -1,10 +1,10 @@
 // Adds `members()` to Socket.IO's broadcast operators: the users in rooms with presence.
 "use strict";
 
-const { setTimeout: delay } = require("node:timers/promises");
 const official = require("./official");
 const { ATTEMPT_MS, failure } = require("./questions");
 const { roomNames } = require("./rooms");
+const { delay, performance } = require("./timers");
 
 /** @import { RoomMember } from "../index" */
 /** @import { Worker } from "./worker" */

@@ -2,11 +2,14 @@
 "use strict";
 
 const { keepsAdapter, variable } = require("./options");
+const { roomNames } = require("./rooms");
+const { performance } = require("./timers");
 const { warnOnce } = require("./warnings");
 
 const EMITTER_FILE =
   /[\\/]node_modules[\\/](@socket\.io[\\/](?:redis|redis-streams|mongo|postgres)-emitter|socket\.io-emitter)[\\/]/;
 const REPORT_INTERVAL_MS = 60_000;
+const MAX_QUOTED_LENGTH = 200;
 
 let reportedAt = -Infinity;
 
@@ -21,10 +24,28 @@ function warnOfOldEmitter(file) {
   );
 }
 
-function noteOldCall() {
+/**
+ * @param {string} namespace
+ * @param {Set<unknown>} rooms
+ * @param {import("./engine").Packet} [packet] if the call is an emit
+ */
+function noteOldCall(namespace, rooms, packet) {
   if (performance.now() - reportedAt < REPORT_INTERVAL_MS) return;
   reportedAt = performance.now();
-  process.stderr.write("Flotilla: an old server or emitter still sends, so FLOTILLA_ADAPTER=keep is still needed\n");
+  const call = packet ? `the event ${quoted(packet.data?.[0])}` : "a query or a change";
+  const target = rooms.size > 0 ? `the rooms ${quoted(roomNames(rooms))}` : "all sockets";
+  process.stderr.write(
+    `Flotilla: an old server or emitter still sends, so FLOTILLA_ADAPTER=keep is still needed: ${call} for ${target} of ${quoted(namespace)}\n`,
+  );
+}
+
+/**
+ * Clients can choose names, which must neither flood the log nor steer a terminal.
+ * @param {unknown} value
+ */
+function quoted(value) {
+  const text = String(JSON.stringify(value)).replace(/\p{C}/gu, "?");
+  return text.length > MAX_QUOTED_LENGTH ? `${text.slice(0, MAX_QUOTED_LENGTH)}…` : text;
 }
 
 module.exports = { noteOldCall, warnOfOldEmitter };

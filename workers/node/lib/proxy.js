@@ -4,6 +4,7 @@
 const http = require("node:http");
 const https = require("node:https");
 const cors = require("cors");
+const { setTimeout } = require("./timers");
 
 /** @import { Duplex } from "node:stream" */
 /** @import { AttachOptions, ServerOptions } from "engine.io" */

@@ -4,8 +4,8 @@
 const { randomInt, randomUUID } = require("node:crypto");
 const http = require("node:http");
 const https = require("node:https");
-const { setTimeout: delay } = require("node:timers/promises");
 const { tlsOfEnvironment, variable } = require("./options");
+const { clearTimeout, delay, performance, setTimeout } = require("./timers");
 const { warn, warnOnce } = require("./warnings");
 
 const URL_FIX =

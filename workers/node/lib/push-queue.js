@@ -1,6 +1,8 @@
 // The calls of one emitter: sends them in order, one request at a time, and those that have waited as a batch.
 "use strict";
 
+const { performance } = require("./timers");
+
 /**
  * @typedef {object} Call
  * @property {string} name

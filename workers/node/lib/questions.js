@@ -1,6 +1,8 @@
 // The questions of this worker that wait for answers from the cluster.
 "use strict";
 
+const { clearTimeout, setTimeout } = require("./timers");
+
 /** @typedef {{ answer(values: any[]): void, end?(isComplete: boolean, code?: string, reason?: string): void }} Question */
 
 /** Ends a question that no node answers. A node that works ends it earlier. */
@@ -11,6 +13,23 @@ const ATTEMPT_MS = 30_000;
  * @param {string} [code] why the call was refused
  */
 const failure = (message, code) => Object.assign(new Error(message), code && { code });
+
+/**
+ * @param {Question} question
+ * @param {number} count
+ * @returns {Question} to be asked `count` times. `question` gets all answers, and ends with the last part
+ */
+function inParts(question, count) {
+  let open = count;
+  let areComplete = true;
+  return {
+    answer: question.answer,
+    end(isComplete) {
+      areComplete &&= isComplete;
+      if (--open === 0) question.end?.(areComplete);
+    },
+  };
+}
 
 class Questions {
   /** @type {Map<number, Question & { timer?: NodeJS.Timeout }>} */
@@ -58,4 +77,4 @@ class Questions {
   }
 }
 
-module.exports = { ATTEMPT_MS, Questions, failure };
+module.exports = { ATTEMPT_MS, Questions, failure, inParts };

@@ -49,18 +49,18 @@ function roomNames(rooms = []) {
 /**
  * Applies the limits of the cluster, which refuses a join as a whole.
  * @param {string} id
- * @param {Set<unknown>} rooms
- * @param {Set<unknown>} [present] the rooms that the socket has
+ * @param {Set<string>} names without the id
+ * @param {Set<unknown>} present the rooms that the socket has
  * @returns {string | undefined} the limit that the join exceeds
  */
-function exceededLimit(id, rooms, present = new Set()) {
+function exceededLimit(id, names, present) {
   let count = present.size - (present.has(id) ? 1 : 0);
-  for (const room of rooms) {
-    if (room === id || present.has(room)) continue;
+  for (const name of names) {
+    if (present.has(name)) continue;
     if (++count > MAX_ROOMS) return `a socket can be in at most ${MAX_ROOMS} rooms`;
-    if (Buffer.byteLength(roomName(room)) > MAX_NAME_BYTES) return `a name can have at most ${MAX_NAME_BYTES} bytes`;
+    if (Buffer.byteLength(name) > MAX_NAME_BYTES) return `a name can have at most ${MAX_NAME_BYTES} bytes`;
   }
   return undefined;
 }
 
-module.exports = { exceededLimit, roomNames };
+module.exports = { exceededLimit, roomName, roomNames };

@@ -9,6 +9,7 @@ const NOTES_KEY = "$flotilla";
  * @typedef {object} Notes
  * @property {object} [handshake] the fields of the handshake that middleware has changed
  * @property {string} [connection] the connection on which a worker has served the socket
+ * @property {boolean} [isConnecting] whether the first run of the `connection` handlers is unfinished
  */
 
 /**
@@ -56,7 +57,7 @@ class SavedData {
     this.#hasNewNotes = false;
     if (!this.#notes) return text;
     // The application's data comes first.
-    for (const notes of [this.#notes, { connection: this.#notes.connection }]) {
+    for (const notes of [this.#notes, { ...this.#notes, handshake: undefined }]) {
       const all = `{"${NOTES_KEY}":${JSON.stringify(notes)}${text === "{}" ? "" : ","}${text.slice(1)}`;
       if (Buffer.byteLength(all) <= this.#maxBytes) return all;
       if (!notes.handshake) continue;

@@ -2,6 +2,7 @@
 "use strict";
 
 const { ATTEMPT_MS, failure } = require("./questions");
+const { clearTimeout, setTimeout } = require("./timers");
 const { warn } = require("./warnings");
 
 /** @import { Worker } from "./worker" */

@@ -12,8 +12,13 @@ const { warnOfOldEmitter } = require("./old-senders");
 const { isChosenServer, readOptions, role } = require("./options");
 const { ClientProxy } = require("./proxy");
 const { filteringAdapters } = require("./session-api");
+const { setImmediate } = require("./timers");
 const { warn } = require("./warnings");
 const { Worker } = require("./worker");
+
+const OWN_ENGINE =
+  "Clients of the engine in io.bind(engine) cannot connect, because the nodes hold the connections. " +
+  "Call io.start() when the handlers are ready, and send the clients to the nodes: by their URL, or by a load balancer that sends /socket.io/ there";
 
 let hasPrintedNotice = false;
 
@@ -44,6 +49,8 @@ class Server extends official.Server {
   #worker;
   /** @type {ClientProxy | undefined} */
   #proxy;
+  /** Whether the application has called `start`, and so gets a refusal itself. */
+  #isStartedByCall = false;
 
   /**
    * @param {any} [target] an HTTP server, a port, or the options
@@ -56,7 +63,7 @@ class Server extends official.Server {
     const worker = createWorker(flotilla);
     super({ ...common, ...(worker && clusterOptions(worker)) });
     this.#worker = worker;
-    noteServer(worker && ((why) => worker.isStopped || this.#start(why)));
+    noteServer(worker && ((why) => worker.isStopped || this.#startByItself(why)));
     if (worker) {
       this.#proxy = new ClientProxy(worker);
       worker.server = this;
@@ -128,16 +135,21 @@ class Server extends official.Server {
     this.#proxy?.attach(httpServer, options);
     if (this.serveClient()) this.attachServe(httpServer);
     // No client may arrive before the application listens: its middleware may still be missing.
-    // A refusal is an unhandled rejection, and ends the process as a port in use does.
-    const start = () => this.#start("the HTTP server of Socket.IO listens");
+    const start = () => this.#startByItself("the HTTP server of Socket.IO listens");
     httpServer.on("listening", start);
     httpServer.on("close", () => worker.stop());
     if (httpServer.listening) start();
     // With @socket.io/sticky, only the primary process listens. This listener is the only trace of `setupWorker(io)`.
     worker.engine.on("newListener", (event, listener) => {
       if (event === "connection" && String(listener).includes("sticky:connection"))
-        setImmediate(() => worker.isStopped || this.#start("it has called setupWorker() of @socket.io/sticky"));
+        setImmediate(() => worker.isStopped || this.#startByItself("it has called setupWorker() of @socket.io/sticky"));
     });
+  }
+
+  /** @param {unknown} engine */
+  bind(engine) {
+    if (this.#worker && engine !== this.#worker.engine) warn(OWN_ENGINE);
+    return super.bind(engine);
   }
 
   /** @param {unknown[]} args */
@@ -149,7 +161,27 @@ class Server extends official.Server {
   }
 
   start() {
+    this.#isStartedByCall = true;
     return this.#start("it has called io.start()");
+  }
+
+  /**
+   * A refusal ends the process, as a port in use does. A worker without clients would otherwise look healthy.
+   * @param {string} why
+   */
+  async #startByItself(why) {
+    try {
+      await this.#start(why);
+    } catch (error) {
+      await new Promise((resolve) => setImmediate(resolve));
+      if (this.#isStartedByCall) return;
+      // The unhandled rejection ends the process first, unless a listener such as that of Sentry takes it.
+      setImmediate(() => {
+        console.error(`Flotilla: this worker exits. ${error}`);
+        process.exit(1);
+      });
+      throw error;
+    }
   }
 
   /** @param {string} why */

@@ -2,6 +2,7 @@
 "use strict";
 
 const official = require("./official");
+const { prepareForRooms } = require("./room-index");
 const { matchesFilter, narrowFilter } = require("./session-values");
 const { warnOnce } = require("./warnings");
 
@@ -68,8 +69,9 @@ Object.assign(
     async fetchSockets() {
       const sockets = await fetchSockets.call(this);
       for (const socket of sockets) {
-        if (sessionsByHandshake.has(socket.handshake))
-          socket.session = unlessEmpty(sessionsByHandshake.get(socket.handshake));
+        if (!sessionsByHandshake.has(socket.handshake)) continue;
+        socket.session = unlessEmpty(sessionsByHandshake.get(socket.handshake));
+        prepareForRooms(socket.rooms, socket.rooms);
       }
       return sockets;
     },

@@ -1,13 +1,14 @@
 // Hooks into Socket.IO's sockets and namespaces, so that they get their ids from nodes and write to the link.
 "use strict";
 
-const { setTimeout: delay } = require("node:timers/promises");
 const { handlesByAuth } = require("./engine");
 const { Stage } = require("./handle");
 const { watchHandshake } = require("./handshake");
 const official = require("./official");
+const { runFor } = require("./second-run");
 const { replaceSessionProperty, unlessEmpty } = require("./session-api");
 const { readChanges } = require("./session-values");
+const { clearTimeout, delay, setTimeout } = require("./timers");
 
 /** @import { SocketHandle } from "./handle" */
 
@@ -177,20 +178,34 @@ function createSocket(namespace, client, auth) {
 }
 
 /**
- * Asks for the events of a socket that was taken over. Many applications look something up before they call `socket.on`.
  * @param {SocketHandle} handle
  * @param {Promise<unknown>[]} handlers the `connection` handlers that have not returned
  */
-async function acceptWhenListening(handle, handlers) {
+async function followHandlers(handle, handlers) {
+  // If this worker dies in the first run, the next worker must not drop the joins that are still missing.
+  const isNoted = !handle.isSecondRun && handle.dispatcher.dropsSecondWrites;
+  if (handlers.length > 0 && (isNoted || handle.stage !== Stage.NEW)) {
+    if (isNoted) handle.addNotes({ isConnecting: true });
+    await new Promise((resolve) => {
+      const timer = setTimeout(resolve, HANDLER_WAIT_MS).unref();
+      // `finally` leaves a rejection unhandled, as it is without this package.
+      const returned = handlers.map((handler) => new Promise((end) => handler.finally(() => end(undefined))));
+      Promise.all(returned).then(() => resolve(clearTimeout(timer)));
+    });
+    if (isNoted) handle.addNotes({ isConnecting: undefined });
+  }
+  if (handle.stage !== Stage.NEW) acceptWhenListening(handle);
+}
+
+/**
+ * Asks for the events of a socket that was taken over. Many applications look something up before they call `socket.on`.
+ * @param {SocketHandle} handle
+ */
+async function acceptWhenListening(handle) {
   const { socket } = handle;
   const isListening = () =>
     socket.listenersAny().length > 0 ||
     socket.eventNames().some((/** @type {string} */ name) => !RESERVED_EVENTS.has(name));
-  if (handlers.length > 0) {
-    // `finally` leaves a rejection unhandled, as it is without this package.
-    const returned = handlers.map((handler) => new Promise((resolve) => handler.finally(() => resolve(undefined))));
-    await Promise.race([Promise.all(returned), delay(HANDLER_WAIT_MS, undefined, { ref: false })]);
-  }
   for (let pause = 1; pause < LISTENER_WAIT_MS && !isListening(); pause *= 2)
     await delay(pause, undefined, { ref: false });
   handle.accept();
@@ -209,11 +224,13 @@ function hookNamespace(namespace) {
   namespace.run = (socket, proceed) => {
     const handle = handleOf(socket);
     const findChanges = namespace._fns.length > 0 ? watchHandshake(socket.handshake) : undefined;
-    run.call(namespace, socket, (/** @type {Error | undefined} */ error) => {
+    /** @param {Error | undefined} error */
+    const decide = (error) => {
       const handshake = error ? undefined : findChanges?.();
       if (handshake) handle.addNotes({ handshake });
       handle.decide(error, proceed);
-    });
+    };
+    runFor(handle, () => run.call(namespace, socket, decide));
   };
 
   /** @type {(event: string, subject: object) => void} */
@@ -223,11 +240,11 @@ function hookNamespace(namespace) {
     if (event === "connection") handle.noteServed();
     try {
       for (const listener of namespace.rawListeners(event)) {
-        const result = handle.call(listener, namespace, [subject]);
-        if (!handle.hasVerdict && result instanceof Promise) handlers.push(result);
+        const result = runFor(handle, () => handle.call(listener, namespace, [subject]));
+        if (result instanceof Promise) handlers.push(result);
       }
     } finally {
-      if (event === "connection" && handle.stage !== Stage.NEW) acceptWhenListening(handle, handlers.splice(0));
+      if (event === "connection") followHandlers(handle, handlers.splice(0));
     }
   };
 }

@@ -2,10 +2,10 @@
 "use strict";
 
 const { hostname } = require("node:os");
-const { setTimeout: delay } = require("node:timers/promises");
 const { Server: TlsServer } = require("node:tls");
 const { ActivePort, TlsError } = require("./active-port");
 const { ATTEMPT_MS } = require("./questions");
+const { clearInterval, delay, performance, setInterval } = require("./timers");
 const { warnOnce } = require("./warnings");
 
 /** @import { IncomingMessage } from "node:http" */

@@ -3,7 +3,7 @@
 
 const { randomInt } = require("node:crypto");
 const { EventEmitter, once } = require("node:events");
-const { setTimeout: delay } = require("node:timers/promises");
+const { outsideRequests } = require("./async-context");
 const { selectBehaviours } = require("./compatibility");
 const { Dispatcher } = require("./dispatcher");
 const { Engine } = require("./engine");
@@ -14,10 +14,12 @@ const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH, role } = require("./option
 const { NO_ATTACHMENTS } = require("./payload");
 const { Presence } = require("./presence");
 const { Questions } = require("./questions");
+const { RoomChanges } = require("./room-changes");
 const { ServerEvents } = require("./server-events");
 const { unwatchProcess, watchProcess, workers } = require("./shutdown");
 const { Standby } = require("./standby");
 const { StandbyEmits } = require("./standby-emits");
+const { delay } = require("./timers");
 const { warn, warnOnce } = require("./warnings");
 
 const MAX_BACKLOG_BYTES = 16 * 1024 * 1024;
@@ -73,6 +75,8 @@ class Worker {
   presence = new Presence();
   /** @type {Fetches} */
   fetches = new Fetches(this);
+  /** @type {RoomChanges} */
+  roomChanges = new RoomChanges(this);
   /** @type {ServerEvents} */
   serverEvents = new ServerEvents(this);
   /** @type {Standby} */
@@ -113,6 +117,10 @@ class Worker {
     return this.#run !== undefined;
   }
 
+  get dispatcher() {
+    return this.#dispatcher;
+  }
+
   /** @returns {import("./link").Link | undefined} the link, if it takes frames */
   get link() {
     const dispatcher = this.#dispatcher;
@@ -135,7 +143,7 @@ class Worker {
       watchProcess(this);
       this.standby.started();
       const stop = new AbortController();
-      const ended = this.#keepLinked(stop.signal).finally(() => {
+      const ended = outsideRequests(() => this.#keepLinked(stop.signal)).finally(() => {
         this.#run = undefined;
         unwatchProcess(this);
         this.standbyEmits.noteStop(this.#backlog.length);
@@ -186,7 +194,7 @@ class Worker {
       const dispatcher = (this.#dispatcher = new Dispatcher(this, url));
       const failure = await dispatcher.link.closed;
       failures = dispatcher.state === "dialling" ? failures + 1 : 0;
-      if (failures === 0) dispatcher.end();
+      if (failures === 0) await dispatcher.end();
       if (signal.aborted) return;
       if (fallback && failures === 0) given.pathname = WORKERS_PATH;
       fallback = undefined;
@@ -243,7 +251,9 @@ class Worker {
     this.#backlogBytes = 0;
     const { isMuted } = this.standbyEmits;
     const backlog = this.#backlog.splice(0).filter(([frame]) => !isMuted || frame.startsWith('["server_emit"'));
-    const known = backlog.filter(([frame]) => this.#dispatcher?.hasSessions || !frame.startsWith('["where"'));
+    const known = backlog.filter(
+      ([frame]) => this.#dispatcher?.features.has("sessions") || !frame.startsWith('["where"'),
+    );
     if (known.length < backlog.length)
       warn(
         `Calls with a session filter were dropped, because the node at ${this.#dispatcher?.url.host} has no sessions for workers. ${SESSIONS_FIX}`,

@@ -22,6 +22,11 @@ const CALLS = {
   join: (nsp, id, room) => nsp.in(id).socketsJoin(room),
   leave: (nsp, id, room) => nsp.in(id).socketsLeave(room),
   empty: (nsp, room) => nsp.in(room).socketsLeave(room),
+  // An emitter that the application uses until step 4.
+  changeAndEmit(nsp, change, id, room) {
+    nsp.in(id)[change](room);
+    new (require("@socket.io/redis-emitter").Emitter)(redis).to(room).emit("said", `${change} ${room}`);
+  },
   ban: (nsp, id) => nsp.in(id).disconnectSockets(),
   poll: (nsp, room) => nsp.to(room).timeout(30_000).emitWithAck("poll"),
   pollHere: (nsp) => nsp.local.timeout(30_000).emitWithAck("poll"),

@@ -1,0 +1,245 @@
+// An awaited join or leave in Node.js, and the second run after a handover. The node is scripted.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Server } from "@flotilla/socket.io";
+import { until, within } from "./lib/cluster.mjs";
+import { scriptedNode } from "./lib/scripted.mjs";
+
+const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
+const FEATURES = ["sessions", "confirmed_rooms"];
+
+function connect(s, { c = s, stage = 0, rooms = [], data = {}, session = {} } = {}) {
+  return ["connect", s, c, `s${s}`, "/", stage, {}, { ...CONNECTION, id: `c${c}` }, rooms, data, session];
+}
+
+async function start(t, welcome) {
+  const node = await scriptedNode(t);
+  const io = new Server({ flotilla: { url: node.workersUrl, drainTimeout: 0 } });
+  t.after(() => io.close());
+  const settings = { compatibility: "0.1.5", features: FEATURES, max_data_bytes: 10_000, ...welcome };
+  const [link] = await Promise.all([node.link(settings), io.start()]);
+  const warnings = [];
+  const note = ({ message }) => warnings.push(message);
+  process.on("warning", note);
+  t.after(() => process.off("warning", note));
+  return {
+    io,
+    node,
+    link,
+    warns: (pattern) => until("a warning", () => warnings.some((message) => pattern.test(message))),
+    /** Resolves to the worker's frames, once it has handled all frames of the node so far. */
+    async sync() {
+      link.send(["server_event", "/", ["$flotilla:probe"], 1]);
+      await until("the probe's answer", () => link.frames.some(([kind]) => kind === "server_answer"));
+      return link.frames.splice(0).filter(([kind]) => kind !== "done" && kind !== "server_answer");
+    },
+    async admit(s, ...frames) {
+      link.send(connect(s));
+      await link.take("accept");
+      link.send(["connected", s], ...frames);
+    },
+    confirm: async (isComplete = true) => link.send(["answered", (await link.take("sockets_join"))[5], isComplete]),
+  };
+}
+
+/** Returns what the listeners have seen that a `connection` handler adds after `change`. */
+function listenAfter(io, change) {
+  const seen = [];
+  io.on("connection", async (socket) => {
+    await change(socket);
+    seen.push(`changed ${socket.id}`);
+    socket.on("say", (text) => seen.push(text)).on("disconnect", (reason) => seen.push(reason));
+  });
+  return seen;
+}
+
+const say = (s, text) => ["event", s, ["say", text], 0, 0];
+const hasSeen = async (seen, expected) => {
+  await until("the listeners", () => seen.length >= expected.length);
+  assert.deepEqual(seen, expected);
+};
+
+for (const [name, change] of Object.entries({
+  join: (socket) => socket.join("deck"),
+  leave: (socket) => socket.leave("deck"),
+  "two joins at once": (socket) => Promise.all([socket.join("deck"), socket.join("hold")]),
+  socketsJoin: ({ server }) => server.in("others").socketsJoin("deck"),
+  socketsLeave: ({ nsp }) => nsp.socketsLeave("deck"),
+})) {
+  test(`${name}: the await ends at the confirmation, and later listeners miss nothing`, async (t) => {
+    const { io, link, admit, sync } = await start(t);
+    const seen = listenAfter(io, change);
+    await admit(1, say(1, "a"), say(1, "b"), ["disconnected", 1, "transport close"], ["closed", 1, "transport close"]);
+    const question = (await sync()).findLast(([kind]) => kind === "sockets_join");
+    assert.deepEqual(question.slice(0, 5), ["sockets_join", "/", [], [], []]);
+    assert.deepEqual(seen, []);
+    link.send(["answered", question[5], true]);
+    await hasSeen(seen, ["changed s1", "a", "b", "transport close"]);
+  });
+}
+
+test("events wait for a series of changes, but the events of other clients do not", async (t) => {
+  const { io, link, admit, confirm, sync } = await start(t);
+  const seen = listenAfter(io, async (socket) => {
+    if (socket.id === "s2") return;
+    await socket.join("deck");
+    await io.in("others").socketsJoin("deck");
+  });
+  await admit(2);
+  await admit(1, say(1, "held"), say(2, "free"));
+  await confirm();
+  const question = (await until("the second question", () => link.frames.find((frame) => frame.length === 6)))[5];
+  await sync();
+  assert.deepEqual(seen, ["changed s2", "free"]);
+  link.send(["answered", question, true]);
+  await hasSeen(seen, ["changed s2", "free", "changed s1", "held"]);
+});
+
+test("a client that leaves a namespace and enters it again keeps that order", async (t) => {
+  const { io, link, admit, confirm } = await start(t);
+  const seen = listenAfter(io, (socket) => socket.id === "s1" && socket.join("deck"));
+  await admit(1, ["disconnected", 1, "client namespace disconnect"], connect(2, { c: 1 }));
+  await confirm();
+  await link.take("accept");
+  link.send(["connected", 2], say(2, "again"));
+  await hasSeen(seen, ["changed s1", "client namespace disconnect", "changed s2", "again"]);
+});
+
+test("a node without confirmations gets a fetch", async (t) => {
+  const { io, link, admit } = await start(t, { features: [] });
+  const seen = listenAfter(io, (socket) => socket.join("deck"));
+  await admit(1, say(1, "a"));
+  const ask = (await link.take("fetch"))[4];
+  assert.deepEqual(seen, []);
+  link.send(["sockets", ask, [], true]);
+  await hasSeen(seen, ["changed s1", "a"]);
+});
+
+test("nothing waits without the setting, without an await, or in the middleware", async (t) => {
+  for (const [compatibility, change] of [
+    [null, (socket) => socket.join("deck")],
+    ["0.1.5", (socket) => void socket.join("deck")],
+  ]) {
+    const { io, admit, sync } = await start(t, { compatibility });
+    io.use(async (socket, next) => next(await socket.join("early")));
+    const seen = listenAfter(io, change);
+    await admit(1, say(1, "a"));
+    assert.deepEqual(
+      (await sync()).filter(([kind]) => kind !== "data"),
+      [["join", 1, ["deck"]]],
+    );
+    assert.deepEqual(seen, ["changed s1", "a"]);
+  }
+});
+
+test("a failed change resolves with a warning, and socket.rooms shows the truth", async (t) => {
+  const { io, link, admit, confirm, warns } = await start(t);
+  const seen = listenAfter(io, async (socket) => {
+    await socket.join("deck");
+    seen.push(socket.rooms.has("deck"));
+  });
+  await admit(1, say(1, "a"));
+  await until("the join", () => link.frames.some(([kind]) => kind === "join"));
+  link.send(["rooms", 1, []]);
+  await confirm(false);
+  await hasSeen(seen, [false, "changed s1", "a"]);
+  await warns(/has not confirmed an awaited join or leave/);
+});
+
+test("a lost link ends the wait, and the held events come before the disconnect", async (t) => {
+  const { io, node, link, admit, sync } = await start(t);
+  const seen = listenAfter(io, async (socket) => {
+    await socket.join("deck");
+    await socket.join("hold");
+  });
+  await admit(1, say(1, "a"));
+  await sync();
+  link.ws.terminate();
+  await hasSeen(seen, ["changed s1", "a", "transport close"]);
+
+  const change = io.socketsJoin("deck").then(() => "confirmed");
+  const next = await node.link({ compatibility: "0.1.5" });
+  await next.take("sockets_join");
+  next.send(["sockets", (await next.take("fetch"))[4], [], true]);
+  assert.equal(await within("the change", change), "confirmed");
+});
+
+test("a flood of events is not held without a limit", async (t) => {
+  const { io, admit, sync, confirm, warns } = await start(t);
+  let count = 0;
+  io.on("connection", (socket) =>
+    socket
+      .on("say", () => count++)
+      .join("deck")
+      .then(Boolean),
+  );
+  await admit(1, ...Array.from({ length: 1030 }, () => say(1, "a")));
+  await warns(/more than 1024 wait/);
+  await confirm();
+  await until("all events", () => count === 1030);
+  await sync();
+});
+
+test("a socket from another worker gets its events after an awaited join", async (t) => {
+  const { io, link, confirm } = await start(t);
+  const seen = listenAfter(io, (socket) => socket.join("deck"));
+  link.send(connect(1, { stage: 1 }));
+  await confirm();
+  await link.take("accept");
+  link.send(say(1, "a"));
+  await hasSeen(seen, ["changed s1", "a"]);
+});
+
+/** The backend has removed the room "staff" and the role. */
+async function takeOver(t, compatibility, data) {
+  const started = await start(t, { compatibility, features: ["sessions"] });
+  started.io.use((socket, next) => next(socket.setSession({ role: "admin" })));
+  started.io.on("connection", async (socket) => {
+    await new Promise(setImmediate);
+    socket.join(["staff", 7]);
+    socket.leave("given");
+    socket.nsp.in("others").socketsJoin("staff");
+    await new Promise((resolve) => started.io.once("go", resolve));
+    socket.on("enter", (room) => void socket.join(room));
+  });
+  started.link.send(connect(1, { stage: 2, rooms: ["7", "given"], session: { user: "ann" }, data }));
+  await until("the second run", () => started.io.sockets.listenerCount("go") > 0);
+  return { ...started, socket: started.io.sockets.sockets.get("s1") };
+}
+
+const WRITES = ["set_session", "join", "leave", "sockets_join"];
+const writesIn = (frames) => frames.map(([kind]) => kind).filter((kind) => WRITES.includes(kind));
+
+test("a second run restores no room and no session value, while the writes of other code count", async (t) => {
+  const { link, socket, sync } = await takeOver(t, "0.1.5");
+  assert.deepEqual(await sync(), []);
+  assert.deepEqual(socket.rooms, new Set(["s1", 7, "given"]));
+  assert.deepEqual(socket.session, { user: "ann" });
+
+  socket.leave("given");
+  assert.deepEqual(await sync(), [["leave", 1, ["given"]]]);
+  link.send(["server_event", "/", ["go"], 0]);
+  await link.take("accept");
+  link.send(["event", 1, ["enter", "deck"], 0, 0]);
+  assert.deepEqual(await sync(), [["join", 1, ["deck"]]]);
+});
+
+test("without the setting, the writes of a second run count, with a warning", async (t) => {
+  const { sync, warns } = await takeOver(t, null);
+  assert.deepEqual(writesIn(await sync()), WRITES);
+  await warns(/has changed the rooms of a socket/);
+  await warns(/has changed the session of a socket/);
+});
+
+test("the writes count if the previous worker has died in the first run", async (t) => {
+  const { io, link, admit, confirm } = await start(t);
+  listenAfter(io, (socket) => socket.join("deck"));
+  await admit(1);
+  const [, , unfinished] = await until("the note", () => link.frames.find(([kind]) => kind === "data"));
+  await confirm();
+  link.frames.length = 0;
+  const [, , finished] = await link.take("data");
+  assert.deepEqual(writesIn(await (await takeOver(t, "0.1.5", unfinished)).sync()), WRITES);
+  assert.deepEqual(writesIn(await (await takeOver(t, "0.1.5", finished)).sync()), []);
+});
