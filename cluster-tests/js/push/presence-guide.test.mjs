@@ -84,7 +84,8 @@ class Folder {
 
   async startNodes(settings) {
     await this.#chooseBackendAddress();
-    const config = this.write("presence.toml", PRODUCTION + SETTINGS);
+    // Keys above the first table would become part of the last table of `PRODUCTION`.
+    const config = this.write("presence.toml", PRODUCTION + SETTINGS.slice(SETTINGS.search(/^\[/m)));
     for (const name of ["n1", "n2", "n3"]) {
       const ports = Object.fromEntries(["listen", "admin", "push", "cluster"].map((port) => [`${port}.address`, "127.0.0.1:0"]));
       const seeds = this.nodes.length > 0 && { "cluster.seeds": this.nodes[0].addresses.cluster };
