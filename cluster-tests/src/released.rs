@@ -40,6 +40,7 @@ impl Release {
             "{} needs the program of a release: run cluster-tests/released/binary.sh {commit}",
             thread::current().name().unwrap_or("a test")
         );
+        #[expect(clippy::disallowed_methods, reason = "an option of the tests, not of a node")]
         let is_required = env::var("FLOTILLA_REQUIRE_RELEASES").is_ok_and(|value| value == "1");
         assert!(!is_required, "{reason}");
         // A running test cannot become an ignored one, and the harness hides its `eprintln!`.
