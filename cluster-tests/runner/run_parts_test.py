@@ -156,7 +156,8 @@ class Runner(unittest.TestCase):
 
     def test_summary_names_skipped_tests_and_their_part_runs_again(self) -> None:
         self.write("target/a.mjs", 'import test from "node:test"; test("a", { skip: "needs root" }); test("b");')
-        self.write("target/b.py", 'from unittest import *\n@skip("needs helm")\nclass B(TestCase): test_b = id\nmain()')
+        imports = "from unittest import TestCase, main, skip"
+        self.write("target/b.py", f'{imports}\n@skip("needs helm")\nclass B(TestCase): test_b = id\nmain()')
         self.write("target/said", "test c ... ignored, needs time\ntest d ... ignored, `log_of` runs it\n")
         runners = f"(node --test --test-reporter=spec a.mjs && {sys.executable} b.py -v) >> said 2>&1"
         subprocess.run(runners, shell=True, cwd=self.root / "target", env=self.environment, check=True)
