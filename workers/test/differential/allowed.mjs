@@ -13,6 +13,7 @@ import { isWorker } from "./setups.mjs";
 
 const isEmptyList = (value) => Array.isArray(value) && value.length === 0;
 const isOldWorker = (setup, place) => isWorker(setup, place) && setup.compatibility === "none";
+const isServerEvent = ({ method }) => method.startsWith("serverSideEmit");
 const NOBODY = "a room without members";
 
 /** @type {Record<string, Difference>} */
@@ -36,6 +37,30 @@ export const ALLOWED = {
     link: "guarantees.md#workers",
     quote: "a worker's emits, joins, leaves",
   },
+  /** A server event reaches the processes that have the dynamic namespace. A new worker may not have it. */
+  namespacesAfterHandover: {
+    link: "worker-deployments.md#choose-a-handover",
+    quote: "the old process takes its memory with it",
+    avoids: (call, { plan, namespace }) => isServerEvent(call) && namespace === "dynamic" && plan.hasHandedOver,
+  },
+  /** The worker that answers this question creates the namespace, even if another worker gets the client. */
+  namespacesWithPlacement: {
+    link: "worker-protocol.md#from-the-node",
+    quote: "Does this namespace exist?",
+    avoids: (call, { plan, namespace }) =>
+      isServerEvent(call) && namespace === "dynamic" && plan.setup.routing === "pinned",
+  },
+  /** Without the newer behaviour, another process must not emit before the barrier. */
+  awaitedRooms: {
+    link: "upgrading.md",
+    quote: "awaited_rooms",
+    avoids: (_call, { plan, follows }) => Boolean(follows) && plan.setup.compatibility === "none",
+  },
+  /** Without the newer behaviour, the interpreter changes no rooms when its handlers run again after a handover. */
+  secondRun: {
+    link: "upgrading.md",
+    quote: "handover_drops_writes",
+  },
   emitterToEmptyList: {
     link: "node.md#emit-from-another-process",
     quote: "`to([])` reaches nobody",
@@ -50,7 +75,7 @@ export const ALLOWED = {
   pythonOwnRoom: {
     link: "python.md#differences-from-python-socketio",
     quote: "A socket cannot leave the room of its id",
-    avoids: ({ method, args, options }) => method === "leave_room" && args[0] === (options?.room ?? args[1]),
+    avoids: ({ method, args }) => method === "leave_room" && args[0] === args[1],
   },
   /** Officially, the room can only have guests in other processes. */
   pythonEmitToOwnSid: {

@@ -1,11 +1,11 @@
-// An official client that records its packets, and answers each request for an ack.
+// An official client that records its packets, and answers requests for an ack.
 
 import { Manager } from "socket.io-client";
 import { within } from "../lib/cluster.mjs";
 
 /** @param {{ url: string, query?: object }} address */
-export const openConnection = ({ url, query }, transport = "websocket") =>
-  new Manager(url, { query, transports: [transport], reconnection: false, autoConnect: false });
+export const openConnection = ({ url, query }) =>
+  new Manager(url, { query, transports: ["websocket"], reconnection: false, autoConnect: false });
 
 export class Client {
   /** @type {{ event: string, args: unknown[] }[]} since the begin of the step */
@@ -44,7 +44,8 @@ export class Client {
     else this.packets.push({ event, args });
     if (ack) this.acksSent += 1;
     // Python passes only the first answer of a room on, so the answers to such an event must be equal.
-    ack?.({ event, args, ...(!event.endsWith("anybody") && { from: this.label }) });
+    const from = event.endsWith("to anybody") ? undefined : this.label;
+    if (!event.endsWith("to be ignored")) ack?.({ event, args, from }, "second argument");
     this.#onChange();
   }
 

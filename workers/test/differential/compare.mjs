@@ -25,11 +25,15 @@ function comparablePackets(packets, label, hasEnded) {
   return sortedBy(certain, originOf);
 }
 
+function withoutChance(key, value) {
+  // An official server reports an error if it writes to a transport that the client is closing.
+  if (key === "reason" && value === "transport error") return "transport close";
+  return SET_KEYS.includes(key) && Array.isArray(value) ? sortedBy(value, text) : value;
+}
+
 /** @param {Observation} observation */
 function facts(observation) {
-  const { packets, sockets, log } = JSON.parse(JSON.stringify(normalised(observation)), (key, value) =>
-    SET_KEYS.includes(key) && Array.isArray(value) ? sortedBy(value, text) : value,
-  );
+  const { packets, sockets, log } = JSON.parse(JSON.stringify(normalised(observation)), withoutChance);
   for (const entry of log)
     if (SET_RESULTS.includes(entry.what) && Array.isArray(entry.value)) entry.value = sortedBy(entry.value, text);
   const all = { "results and handlers": sortedBy(log, text) };

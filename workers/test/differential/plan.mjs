@@ -4,7 +4,7 @@ import { isAvoided } from "./allowed.mjs";
 
 /**
  * @typedef {object} Action
- * @property {"connect" | "leave" | "close" | "echo" | "handler" | "process" | "handover"} kind
+ * @property {"connect" | "leave" | "close" | "echo" | "handler" | "event" | "process" | "handover"} kind
  * @property {string} [label] of a socket, such as "#1"
  * @property {number} [place] of the process
  * @property {"main" | "dynamic"} [namespace]
@@ -18,6 +18,7 @@ export class Plan {
   sockets = [];
   /** The rooms and data of the connected sockets, by label, as the official system has them. */
   state = {};
+  hasHandedOver = false;
   #events = 0;
 
   constructor(setup, program) {
@@ -32,7 +33,10 @@ export class Plan {
   /** @returns {Action[]} nothing if the step has no socket to act on, or if the manual allows several results */
   actionsOf(step) {
     if (step.kind === "connect") return [this.#connect(step)];
-    if (step.kind === "handover") return [step];
+    if (step.kind === "handover") {
+      this.hasHandedOver = true;
+      return [step];
+    }
     if (step.kind === "process") {
       const namespace = choose(this.program.namespaces, step.namespace);
       return this.#withCalls("process", { place: step.place, namespace }, step.calls);
@@ -40,7 +44,8 @@ export class Plan {
     const socket = choose(this.connected, step.socket);
     if (!socket) return [];
     const { label, place, namespace } = socket;
-    if (step.kind === "handler") return this.#withCalls("handler", { label, place, namespace }, step.calls);
+    if (step.kind === "handler")
+      return this.#withCalls(step.hasAck ? "handler" : "event", { label, place, namespace }, step.calls);
     if (step.kind === "timer") return this.#withCalls("process", { label, place, namespace }, step.calls);
     if (step.kind !== "relay") return [{ kind: step.kind, label, args: step.args }];
     // An awaited join or leave, and at once an emit of any process.
@@ -62,7 +67,7 @@ export class Plan {
       script,
       Array.isArray(calls) ? this.#calls({ ...socket, script }, calls) : calls,
     ]);
-    const all = { ...Object.fromEntries(planned), repeatsWrites: this.setup.compatibility !== "none" };
+    const all = { ...Object.fromEntries(planned), repeatsRoomChanges: this.setup.compatibility !== "none" };
     return { kind: "connect", ...socket, via, beside: host?.label, scripts: all };
   }
 

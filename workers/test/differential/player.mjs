@@ -43,9 +43,8 @@ export class Player {
 
   /** @type {Record<string, (action: any) => Promise<unknown> | unknown>} */
   #actions = {
-    connect: ({ label, place, via, transport, namespace, beside, scripts }) => {
-      const connection =
-        this.#clients.get(beside)?.connection ?? openConnection(this.#system.addressOf(place, via), transport);
+    connect: ({ label, place, via, namespace, beside, scripts }) => {
+      const connection = this.#clients.get(beside)?.connection ?? openConnection(this.#system.addressOf(place, via));
       const client = new Client(connection, this.#namespaces[namespace], { label, ...this.#withIds(scripts) });
       this.#clients.set(label, client);
       return client.connect();
@@ -59,6 +58,12 @@ export class Player {
     },
     echo: ({ label, args }) => this.#ask(label, "echo", ...mapValues(args, toBuffer)),
     handler: ({ label, calls }) => this.#ask(label, "run", this.#withIds(calls)),
+    event: ({ label, calls }) => {
+      const client = this.#clients.get(label);
+      client.socket.emit("run", this.#withIds(calls));
+      // Handlers start in the order of their events.
+      return client.ask("state");
+    },
     process: ({ place, namespace, label, calls }) => {
       const details = { calls, id: label, namespace: this.#namespaces[namespace] };
       return this.#system.apps[place].command("run", this.#withIds(details));

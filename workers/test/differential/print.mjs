@@ -26,6 +26,7 @@ const PRINTERS = {
   close: ({ label }) => `${label} closes its transport`,
   echo: ({ label, args }) => `${label} asks for an echo of ${list(args)}`,
   handler: ({ label, place, calls }) => `process ${place}, in a handler of ${label}: ${printCalls(calls)}`,
+  event: ({ label, place, calls }) => `process ${place}, in a handler of ${label} without an ack: ${printCalls(calls)}`,
   process: ({ place, namespace, label, calls, follows }) =>
     `${follows ? "  at once, " : ""}process ${place}, ${label ? `with ${label}` : namespace}: ${printCalls(calls)}`,
   handover: ({ place }) => `the worker ${place} hands over`,

@@ -6,14 +6,15 @@ import assert from "node:assert/strict";
 
 export const PLACES = [0, 1, 2];
 
-/** Each 16 seeds in a row have all combinations of the first four choices. */
+/** Each 32 seeds in a row have all combinations. */
 const CHOICES = {
   language: ["node", "python"],
   system: ["moved", "half-moved"],
   compatibility: ["none", "0.1.5"],
   /** A client goes to the worker of its node, or names a worker at any node. A pinned client has no handover. */
   routing: ["nearest", "pinned"],
-  adapter: ["classic"],
+  /** How Python runs its handlers. */
+  handlers: ["asyncio", "threads"],
 };
 
 /** In a half-moved system, the place 0 has an old server. */
@@ -38,6 +39,7 @@ export function setupOf(seed, wanted) {
     assert.ok(CHOICES[name]?.includes(value), `SETUP has ${name}=${value}. The choices: ${JSON.stringify(CHOICES)}`);
     setup[name] = value;
   }
+  if (setup.language !== "python") delete setup.handlers;
   return setup;
 }
 

@@ -42,8 +42,8 @@ export class System {
   }
 
   #startApp(place) {
-    const { language, system, adapter, routing } = this.setup;
-    const env = { PLACE: place, REDIS: this.#redis?.url, ADAPTER: adapter };
+    const { language, system, handlers, routing } = this.setup;
+    const env = { PLACE: place, REDIS: this.#redis?.url, HANDLERS: handlers };
     if (!isWorker(this.setup, place)) return new App().start(this.#cluster, language, undefined, env);
     const node = this.#cluster.nodes[place];
     return new App().start(this.#cluster, language, node, {

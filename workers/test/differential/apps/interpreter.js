@@ -7,20 +7,20 @@ const { connect } = require("node:net");
 const { createInterface } = require("node:readline");
 const { Server } = require("socket.io");
 
-const { CONTROL_PORT, REDIS, ADAPTER, PACKAGES, FLOTILLA_URL } = process.env;
+const { CONTROL_PORT, REDIS, PLACE, PACKAGES, FLOTILLA_URL } = process.env;
 const WITNESSES = ["/witness", "/direct-witness"];
 const ACK_TIMEOUT_MS = 20_000;
+const ROOM_CHANGES = ["join", "leave", "socketsJoin", "socketsLeave"];
 const GO_THROUGH_REDIS = ["socketsJoin", "socketsLeave", "disconnectSockets", "forEachFetched"];
-const ADAPTERS = {
-  classic: (pub, sub) => require("@socket.io/redis-adapter").createAdapter(pub, sub, { requestsTimeout: 20_000 }),
-  sharded: (pub, sub) => require("@socket.io/redis-adapter").createShardedAdapter(pub, sub),
-};
 
 const http = createServer();
 const io = new Server(http);
 const redis = REDIS && new (require("ioredis"))(REDIS);
 const subscriber = redis?.duplicate().setMaxListeners(0);
-if (redis) io.adapter(ADAPTERS[ADAPTER](redis.setMaxListeners(0), subscriber));
+if (redis) {
+  const { createAdapter } = require("@socket.io/redis-adapter");
+  io.adapter(createAdapter(redis.setMaxListeners(0), subscriber, { requestsTimeout: ACK_TIMEOUT_MS }));
+}
 const emitter = redis
   ? new (require("@socket.io/redis-emitter").Emitter)(redis)
   : new (require(`${PACKAGES}/node/emitter.js`).Emitter)();
@@ -59,6 +59,8 @@ const METHODS = {
     delete adapter.serverCount;
     return answers;
   },
+  emitWithCallback: (socket, ...args) => new Promise((resolve) => socket.emit(...args, (...all) => resolve(all))),
+  emitUntilTimeout: (target, ...args) => target.timeout(1).emitWithAck(...args),
   fetchSockets: async (target) => (await target.fetchSockets()).map(describe),
   allSockets: async (target) => [...(await target.allSockets())],
   allRooms: async (namespace) => [...(await namespace.adapter.allRooms())],
@@ -93,18 +95,36 @@ async function run(origin, calls, namespace, socket) {
   runningScripts -= 1;
 }
 
+/** See "secondRun" in allowed.mjs. */
+function runAtConnect(socket, calls) {
+  const { label, repeatsRoomChanges } = socket.handshake.auth;
+  const repeated = calls.filter(({ method }) => repeatsRoomChanges && ROOM_CHANGES.includes(method));
+  return run(label, socket.recovered ? repeated : calls, socket.nsp, socket);
+}
+
 async function admit(socket, next) {
-  const { label, middleware, isRefused, repeatsWrites } = socket.handshake.auth;
+  const { label, middleware, isRefused } = socket.handshake.auth;
   // See "ownRoom" in allowed.mjs.
   if (!FLOTILLA_URL) socket.leave = (room) => room === socket.id || socket.adapter.del(socket.id, room);
   await subscribed();
-  if (!socket.recovered || repeatsWrites) await run(label, middleware, socket.nsp, socket);
+  await runAtConnect(socket, middleware);
   next(isRefused ? Object.assign(new Error("refused"), { data: { label } }) : undefined);
 }
 
 function serve(socket) {
-  const { label, onConnect, onDisconnecting, onDisconnect, repeatsWrites } = socket.handshake.auth;
-  socket.on("run", (calls, ack) => run("step", calls, socket.nsp, socket).then(() => ack("done")));
+  const { label, onConnect, onDisconnecting, onDisconnect, watchesEvents } = socket.handshake.auth;
+  if (watchesEvents) {
+    socket.onAny((event) => event === "echo" && note(label, "onAny", event));
+    socket.use(([event], next) => {
+      if (event === "echo") note(label, "use", event);
+      next();
+    });
+  }
+  socket.on("run", async (calls, ack) => {
+    await run("step", calls, socket.nsp, socket);
+    if (ack) ack("done");
+    else note(label, "run", "done");
+  });
   socket.on("echo", (...args) => args.pop()(...args));
   socket.on("state", (ack) => ack(describe(socket)));
   for (const [event, calls] of Object.entries({ disconnecting: onDisconnecting, disconnect: onDisconnect })) {
@@ -113,15 +133,12 @@ function serve(socket) {
       run(label, calls, socket.nsp, socket);
     });
   }
-  if (!socket.recovered) run(label, onConnect, socket.nsp, socket);
-  else if (repeatsWrites) run(label, onConnect.filter(isRoomChange), socket.nsp, socket);
+  runAtConnect(socket, onConnect);
 }
 
-const isRoomChange = ({ method }) => method === "join" || method === "leave";
-
 function listenToServers(namespace) {
-  namespace.on("note", (...args) => note("step", "note", { at: process.env.PLACE, args }));
-  namespace.on("question", (...args) => args.pop()({ at: process.env.PLACE, args }));
+  namespace.on("note", (...args) => note("step", "note", { at: PLACE, args }));
+  namespace.on("question", (...args) => args.pop()({ at: PLACE, args }));
 }
 
 function report(ack) {

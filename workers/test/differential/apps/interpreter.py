@@ -1,8 +1,11 @@
 """A python-socketio application that makes the calls of a drawn program, as an official server or as a worker."""
 
 import asyncio
+import inspect
 import json
 import os
+import threading
+from collections.abc import Callable
 from typing import Any
 
 IS_WORKER = "FLOTILLA_URL" in os.environ
@@ -14,20 +17,42 @@ if IS_WORKER:
 import socketio  # noqa: E402
 
 REDIS = os.environ.get("REDIS")
+HAS_THREADS = os.environ["HANDLERS"] == "threads"
 WITNESSES = ("/witness", "/direct-witness")
 ACK_TIMEOUT_SECONDS = 20
 
 Call = dict[str, Any]
 
-manager = socketio.AsyncRedisManager(REDIS) if REDIS else None
-sio = socketio.AsyncServer(client_manager=manager, async_mode="aiohttp", namespaces="*")
-emitter = socketio.AsyncRedisManager(REDIS or "redis://", write_only=True)
+Manager = socketio.RedisManager if HAS_THREADS else socketio.AsyncRedisManager
+Server = socketio.Server if HAS_THREADS else socketio.AsyncServer
+ASYNC_MODE = "threading" if HAS_THREADS else "aiohttp"
+sio = Server(client_manager=Manager(REDIS) if REDIS else None, async_mode=ASYNC_MODE, namespaces="*")
+emitter = Server(client_manager=Manager(REDIS or "redis://", write_only=True), async_mode=ASYNC_MODE)
 
 # What calls have returned and handlers have seen, since the last report.
 log: list[object] = []
 # The `auth` of each socket, which has its scripts.
 scripts: dict[str, dict[str, Any]] = {}
 running_scripts: set[object] = set()
+
+
+async def result_of(value: Any) -> Any:
+    """With threads, the calls block, so no handler of this file ever suspends."""
+    return await value if inspect.isawaitable(value) else value
+
+
+def on(event: str) -> Callable[[Any], None]:
+    def register(handler: Any) -> None:
+        def blocking(*args: object) -> object:
+            try:
+                handler(*args).send(None)
+            except StopIteration as end:
+                return end.value
+            raise RuntimeError(f"the handler of {event} has suspended")
+
+        sio.on(event, blocking if HAS_THREADS else handler, namespace="*")
+
+    return register
 
 
 def note(origin: str, what: str, value: object) -> None:
@@ -51,7 +76,7 @@ def decode(value: Any, sid: str | None) -> Any:
 
 
 async def describe(sid: str, namespace: str) -> dict[str, object]:
-    return {"id": sid, "rooms": sio.rooms(sid, namespace), "data": await sio.get_session(sid, namespace)}
+    return {"id": sid, "rooms": sio.rooms(sid, namespace), "data": await result_of(sio.get_session(sid, namespace))}
 
 
 async def invoke(call: Call, namespace: str, sid: str | None) -> object:
@@ -61,17 +86,16 @@ async def invoke(call: Call, namespace: str, sid: str | None) -> object:
         options["callback"] = lambda *answer: note(args[0], "callback", answer)
     match call["method"]:
         case "set_data":
-            async with sio.session(sid, namespace) as session:
-                session[args[0]] = args[1]
+            session = await result_of(sio.get_session(sid, namespace))
+            session[args[0]] = args[1]
             return None
         case "own_rooms":
             rooms = sio.manager.rooms.get(namespace, {})
             return [{"room": room, "ids": list(ids)} for room, ids in rooms.items() if room is not None]
-        case "can_disconnect" if not REDIS:
-            return await emitter.disconnect(*args, **options)
         case "call":
-            return await sio.call(*args, **options, timeout=ACK_TIMEOUT_SECONDS)
-    return await getattr(emitter if call["on"] == "emitter" else sio, call["method"])(*args, **options)
+            options.setdefault("timeout", ACK_TIMEOUT_SECONDS)
+    method = getattr(emitter if call["on"] == "emitter" else sio, call["method"])
+    return await result_of(method(*args, **options))
 
 
 async def run(origin: str, calls: list[Call], namespace: str, sid: str | None) -> None:
@@ -86,7 +110,7 @@ async def run(origin: str, calls: list[Call], namespace: str, sid: str | None) -
     running_scripts.remove(script)
 
 
-@sio.on("connect", namespace="*")
+@on("connect")
 async def connect(namespace: str, sid: str, environ: dict[str, Any], auth: dict[str, Any]) -> None:
     if namespace in WITNESSES:
         return
@@ -102,7 +126,7 @@ async def connect(namespace: str, sid: str, environ: dict[str, Any], auth: dict[
     await run(auth["label"], calls, namespace, sid)
 
 
-@sio.on("disconnect", namespace="*")
+@on("disconnect")
 async def disconnect(namespace: str, sid: str, reason: str) -> None:
     if namespace in WITNESSES:
         return
@@ -112,34 +136,40 @@ async def disconnect(namespace: str, sid: str, reason: str) -> None:
     del scripts[sid]
 
 
-@sio.on("run", namespace="*")
+@on("run")
 async def run_in_handler(namespace: str, sid: str, calls: list[Call]) -> str:
     await run("step", calls, namespace, sid)
+    note("step", "run", "done")
     return "done"
 
 
-@sio.on("echo", namespace="*")
+@on("echo")
 async def echo(_namespace: str, _sid: str, *args: object) -> object:
     return args
 
 
-@sio.on("state", namespace="*")
+@on("state")
 async def state(namespace: str, sid: str) -> object:
     return await describe(sid, namespace)
 
 
-@sio.on("report", namespace="*")
+@on("report")
 async def report(_namespace: str, _sid: str) -> object:
-    entries = log.copy()
-    log.clear()
-    sockets = [sid for name, rooms in sio.manager.rooms.items() if name not in WITNESSES for sid in rooms.get(None, ())]
-    return {"log": entries, "isBusy": bool(running_scripts), "sockets": sockets}
+    is_busy = bool(running_scripts)
+    namespaces = [rooms for name, rooms in list(sio.manager.rooms.items()) if name not in WITNESSES]
+    sockets = [sid for rooms in namespaces for sid in list(rooms.get(None, ()))]
+    return {"log": [log.pop(0) for _ in range(len(log))], "isBusy": is_busy, "sockets": sockets}
 
 
 async def start() -> str | None:
     if IS_WORKER:
-        await sio.start()
-        return None
+        return await result_of(sio.start())
+    if HAS_THREADS:
+        from werkzeug.serving import make_server
+
+        server = make_server("127.0.0.1", 0, socketio.WSGIApp(sio), threaded=True)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        return f"http://127.0.0.1:{server.port}"
     from aiohttp import web
 
     sio.attach(app := web.Application())
@@ -156,7 +186,8 @@ async def obey(command: str, details: dict[str, Any]) -> object:
             return await run("step", details["calls"], details["namespace"], details.get("id"))
         case "mark":
             for name in details["namespaces"]:
-                await (emitter if details["byEmitter"] else sio).emit("mark", details["mark"], namespace=name)
+                sender = emitter if details["byEmitter"] else sio
+                await result_of(sender.emit("mark", details["mark"], namespace=name))
             return details["namespaces"]
     raise ValueError(f"unknown command {command}")
 

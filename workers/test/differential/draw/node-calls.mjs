@@ -2,7 +2,20 @@
 // `io.to("a").local.emit(...args)`, where `io` is the step's namespace.
 
 import fc from "fast-check";
-import { EVENT, dataKey, json, rarely, room, rooms, script, socketId, values, weighted } from "./values.mjs";
+import {
+  EVENT,
+  IGNORED_EVENT,
+  dataKey,
+  json,
+  ownId,
+  rarely,
+  room,
+  rooms,
+  script,
+  socketId,
+  values,
+  weighted,
+} from "./values.mjs";
 
 const link = (name, argument) => argument.map((drawn) => [name, drawn]);
 const flag = (name) => fc.constant([name]);
@@ -47,6 +60,9 @@ const query = weighted(
 
 const socketQuery = weighted(
   [2, read("socket", NOTHING, "emitWithAck", event)],
+  [1, read("socket", NOTHING, "emitWithCallback", event)],
+  [1, read("socket", NOTHING, "emitUntilTimeout", one(IGNORED_EVENT))],
+  [1, read("io", fc.tuple(link("to", ownId), flag("local")), "emitUntilTimeout", one(IGNORED_EVENT))],
   [1, read("socket", broadcast, "emitWithAck", event)],
   [1, read("socket", broadcast, "fetchSockets")],
 );
@@ -107,15 +123,17 @@ export const NODE_CALLS = {
     disconnect("emitter", few),
   ),
   emit: weighted([2, emit], [1, emitterEmit]),
-  /** Socket.IO drops a volatile packet that closely follows another packet. */
+  /** Socket.IO drops a volatile packet that closely follows another packet. `send` does not name its script. */
   alone: weighted(
     [2, call("io", withFlag(anyTarget, flag("volatile")), "emit", event)],
     [1, call("emitter", withFlag(target, flag("volatile")), "emit", event)],
     [2, call("parent", target, "emit", event)],
+    [1, call("io", NOTHING, "send", values)],
   ),
   scripts: fc.record({
     middleware: fc.array(weighted([2, ownRoomChange], [1, dataChange]), { maxLength: 2 }),
     isRefused: rarely(15),
+    watchesEvents: rarely(3),
     onConnect: fc.array(ofSocket, { maxLength: 3 }),
     onDisconnecting: farewell,
     onDisconnect: farewell,

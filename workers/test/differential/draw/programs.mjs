@@ -22,7 +22,7 @@ export function programs(setup) {
   const inProcess = (script) => step("process", { place, namespace: pick, calls: script });
   const anyStep = weighted(
     [30, inProcess(calls.ofProcess)],
-    [24, step("handler", { socket: pick, calls: calls.ofSocket })],
+    [24, step("handler", { socket: pick, hasAck: rarely(5).map((lacks) => !lacks), calls: calls.ofSocket })],
     [6, step("timer", { socket: pick, calls: calls.ofSocket })],
     [10, inProcess(calls.ofEmitter)],
     [5, inProcess(fc.tuple(calls.alone))],

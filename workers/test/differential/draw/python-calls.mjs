@@ -4,6 +4,8 @@
 import fc from "fast-check";
 import {
   EVENT,
+  IGNORED_EVENT,
+  connectedId,
   dataKey,
   json,
   ownId,
@@ -64,41 +66,37 @@ const dataChange = weighted(
 
 const HAS_RESULT = { hasResult: true };
 const query = weighted(
-  [3, call("sio", "call", question, fc.record({ to: fc.record({ $connected: fc.nat(11) }) }), HAS_RESULT)],
-  [
-    2,
-    call(
-      "sio",
-      "emit",
-      question,
-      fc.record({ to: fc.record({ $connected: fc.nat(11) }), callback: fc.constant(true) }),
-    ),
-  ],
+  [3, call("sio", "call", question, fc.record({ to: connectedId }), HAS_RESULT)],
+  [2, call("sio", "emit", question, fc.record({ to: connectedId, callback: fc.constant(true) }))],
   [
     1,
     call("sio", "emit", eventForAnybody, fc.record({ to: fc.constantFrom("a", "b", 7), callback: fc.constant(true) })),
   ],
+  [
+    1,
+    call(
+      "sio",
+      "call",
+      fc.tuple(IGNORED_EVENT),
+      fc.record({ to: connectedId, timeout: fc.constant(0.001) }),
+      HAS_RESULT,
+    ),
+  ],
   [1, call("sio", "own_rooms", NOTHING, NO_OPTIONS, HAS_RESULT)],
-);
-
-const emitterChange = weighted(
-  [2, call("emitter", "enter_room", fc.tuple(socketId), fc.record({ room }))],
-  [2, call("emitter", "leave_room", fc.tuple(socketId), fc.record({ room }))],
-  [1, call("emitter", "close_room", fc.tuple(room))],
 );
 
 const ofProcess = weighted([4, emit], [3, change], [1, query]);
 const disconnect = call("sio", "disconnect", fc.tuple(anyId));
-/** This is how a manager without a server publishes a disconnect. */
-const emitterDisconnect = call("emitter", "can_disconnect", fc.tuple(socketId));
+const byEmitter = (calls) => calls.map((drawn) => ({ ...drawn, on: "emitter" }));
 
 export const PYTHON_CALLS = {
   ownRoomChange,
   ofProcess: script(ofProcess, disconnect),
   ofSocket: script(weighted([6, ofProcess], [3, ownRoomChange], [2, dataChange]), disconnect),
-  ofEmitter: script(weighted([1, emitterEmit], [1, emitterChange]), emitterDisconnect),
+  ofEmitter: script(weighted([1, emitterEmit], [1, byEmitter(change)]), byEmitter(disconnect)),
   emit: weighted([2, emit], [1, emitterEmit]),
-  alone: query,
+  /** `send` does not name its script. */
+  alone: weighted([3, query], [1, call("sio", "send", fc.tuple(data), merged(to, skip))]),
   scripts: fc.record({
     /** Python has no middleware. These calls begin the `connect` handler, and also run before a refusal. */
     middleware: fc.array(weighted([2, ownRoomChange], [1, dataChange]), { maxLength: 2 }),

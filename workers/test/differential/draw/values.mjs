@@ -45,6 +45,12 @@ export const dataKey = fc.constantFrom("x", "y");
 /** The planner gives each emit a name of its own. */
 export const EVENT = { $event: "" };
 
+/** No client answers this event. */
+export const IGNORED_EVENT = fc.constant({ $event: " to be ignored" });
+
+/** The id of a connected socket of the namespace. */
+export const connectedId = fc.record({ $connected: pick });
+
 /** The handlers of a disconnect can run in another process, so a disconnect ends a script. */
 export const script = (calls, ending) =>
   fc
