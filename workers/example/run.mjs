@@ -29,7 +29,10 @@ const web = app.listen(Number(process.env.PORT ?? 3001), "127.0.0.1");
 try {
   await once(web, "listening");
   const { port } = web.address();
-  await cluster.start(3, { "engine.cors_origins": `http://127.0.0.1:${port},http://localhost:${port}` });
+  await cluster.start(3, {
+    compatibility: "0.1.5",
+    "engine.cors_origins": `http://127.0.0.1:${port},http://localhost:${port}`,
+  });
   console.log(`Open http://127.0.0.1:${port}/ in two windows. Ctrl-C stops everything.`);
   await Promise.race([interrupted, runChat(), runChat()]);
 } finally {
