@@ -1,10 +1,12 @@
-// An awaited join or leave in Node.js, and the second run after a handover. The node is scripted.
+// An awaited join or leave in Node.js, and the second run after a handover. The node is scripted, except in the last test.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { after, test } from "node:test";
 import { Server } from "@flotilla/socket.io";
-import { until, within } from "./lib/cluster.mjs";
+import { ask, connect as connectClient } from "./lib/clients.mjs";
+import { Cluster, until, within } from "./lib/cluster.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
+import { serve } from "./lib/servers.mjs";
 
 const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
 const FEATURES = ["sessions", "confirmed_rooms"];
@@ -242,4 +244,41 @@ test("the writes count if the previous worker has died in the first run", async 
   const [, , finished] = await link.take("data");
   assert.deepEqual(writesIn(await (await takeOver(t, "0.1.5", unfinished)).sync()), WRITES);
   assert.deepEqual(writesIn(await (await takeOver(t, "0.1.5", finished)).sync()), []);
+});
+
+const cluster = new Cluster();
+after(() => cluster.stop());
+
+test("on three nodes, another worker's emit sees an awaited change, and a handover restores nothing", async (t) => {
+  const { nodes } = await cluster.start(3, { compatibility: "0.1.5" });
+  const first = await serve(t, cluster, { node: nodes[1] });
+  let second;
+  async function handle(socket) {
+    socket.setSession({ role: "admin" });
+    await socket.join("staff");
+    socket.on("state", (ack) => ack([[...socket.rooms].slice(1), socket.session ?? null]));
+    socket.on("change", async (change, room, ack) => {
+      await socket[change](room);
+      second.to(room).emit("said", `${change} ${room}`);
+      await second.in(room).fetchSockets();
+      ack();
+    });
+  }
+  first.on("connection", handle);
+  const client = await connectClient(t, nodes[2].url);
+  const heard = [];
+  client.on("said", (text) => heard.push(text));
+  assert.deepEqual(await ask(client, "state"), [["staff"], { role: "admin" }]);
+  second = (await serve(t, cluster, { node: nodes[0] })).on("connection", handle);
+  const rooms = Array.from({ length: 10 }, (_, index) => `job:${index}`);
+  for (const room of rooms) for (const change of ["join", "leave"]) await ask(client, "change", change, room);
+
+  first.sockets.sockets.get(client.id).setSession({ role: undefined });
+  await first.socketsLeave("staff");
+  await first.close();
+  assert.deepEqual(await ask(client, "state"), [[], null]);
+  second.to("staff").emit("said", "for the staff");
+  second.emit("said", "last");
+  await until("the last emit", () => heard.includes("last"));
+  assert.deepEqual(heard, [...rooms.map((room) => `join ${room}`), "last"]);
 });

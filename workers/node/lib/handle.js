@@ -144,8 +144,8 @@ class SocketHandle {
   /** @param {import("./saved-data").Notes} notes */
   addNotes(notes) {
     this.#savedData.addNotes(notes);
-    this.isDataUsed = true;
-    this.touch();
+    this.dispatcher.touched.add(this);
+    this.link.scheduleFlush();
   }
 
   /**

@@ -2,7 +2,7 @@
 // ends before the next packet is read, so applications add listeners and set variables after it.
 "use strict";
 
-const { performance } = require("./timers");
+const { nextTick, performance } = require("./timers");
 const { warnOnce } = require("./warnings");
 
 /** The node counts a held frame as handled, and sends more. So beyond these limits, the oldest frame goes on. */
@@ -13,7 +13,7 @@ const MAX_HOLD_MS = 30_000;
  * Calls `next` when the ticks and the settled promises of the running code are over.
  * @param {() => void} next
  */
-const afterReactions = (next) => void Promise.resolve().then(() => process.nextTick(next));
+const afterReactions = (next) => void Promise.resolve().then(() => nextTick(next));
 
 class HeldFrames {
   #waits = 0;

@@ -3,7 +3,15 @@
 
 const { Lease } = require("./lease");
 const { NO_ATTACHMENTS, decode } = require("./payload");
-const { clearInterval, clearTimeout, performance, setImmediate, setInterval, setTimeout } = require("./timers");
+const {
+  clearInterval,
+  clearTimeout,
+  nextTick,
+  performance,
+  setImmediate,
+  setInterval,
+  setTimeout,
+} = require("./timers");
 const { warn } = require("./warnings");
 const { WebSocketClient } = require("./websocket");
 
@@ -186,7 +194,7 @@ class Link {
     this.#receiver.receive(frame);
   };
 
-  #handleInTick = () => process.nextTick(this.#handleNext);
+  #handleInTick = () => nextTick(this.#handleNext);
 
   /** @param {unknown[]} frame */
   send(...frame) {

@@ -2,7 +2,7 @@
 // and its copy through Redis is faster. The calls behind that copy wait until the change has arrived here.
 "use strict";
 
-const { clearTimeout, performance, setTimeout } = require("./timers");
+const { clearTimeout, nextTick, performance, setTimeout } = require("./timers");
 
 /** The change never arrives if it has failed, or if a later change has undone it before its copy came. */
 const MAX_WAIT_MS = 2000;
@@ -36,7 +36,7 @@ class OldCalls {
     const hasEnded = !isJoin && room === id;
     if (rooms.size === 0 || hasEnded) awaited.rooms.delete(id);
     // The adapter is in the middle of a change, and the next frame of the node comes later than this tick.
-    if (awaited.rooms.size === 0) process.nextTick(() => this.#awaited === awaited && this.#resume());
+    if (awaited.rooms.size === 0) nextTick(() => this.#awaited === awaited && this.#resume());
   }
 
   #resume() {

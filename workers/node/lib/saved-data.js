@@ -55,7 +55,7 @@ class SavedData {
     if (text === this.#text && !this.#hasNewNotes) return undefined;
     this.#text = text;
     this.#hasNewNotes = false;
-    if (!this.#notes) return text;
+    if (!this.#notes || Object.values(this.#notes).every((note) => note === undefined)) return text;
     // The application's data comes first.
     for (const notes of [this.#notes, { ...this.#notes, handshake: undefined }]) {
       const all = `{"${NOTES_KEY}":${JSON.stringify(notes)}${text === "{}" ? "" : ","}${text.slice(1)}`;

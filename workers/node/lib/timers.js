@@ -5,4 +5,6 @@ const { performance } = require("node:perf_hooks");
 const { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout } = require("node:timers");
 const { setTimeout: delay } = require("node:timers/promises");
 
-module.exports = { clearInterval, clearTimeout, delay, performance, setImmediate, setInterval, setTimeout };
+const { nextTick } = process;
+
+module.exports = { clearInterval, clearTimeout, delay, nextTick, performance, setImmediate, setInterval, setTimeout };
