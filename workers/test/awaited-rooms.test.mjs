@@ -252,7 +252,6 @@ after(() => cluster.stop());
 test("on three nodes, another worker's emit sees an awaited change, and a handover restores nothing", async (t) => {
   const { nodes } = await cluster.start(3, { compatibility: "0.1.5" });
   const first = await serve(t, cluster, { node: nodes[1] });
-  let second;
   async function handle(socket) {
     socket.setSession({ role: "admin" });
     await socket.join("staff");
@@ -269,7 +268,7 @@ test("on three nodes, another worker's emit sees an awaited change, and a handov
   const heard = [];
   client.on("said", (text) => heard.push(text));
   assert.deepEqual(await ask(client, "state"), [["staff"], { role: "admin" }]);
-  second = (await serve(t, cluster, { node: nodes[0] })).on("connection", handle);
+  const second = (await serve(t, cluster, { node: nodes[0] })).on("connection", handle);
   const rooms = Array.from({ length: 10 }, (_, index) => `job:${index}`);
   for (const room of rooms) for (const change of ["join", "leave"]) await ask(client, "change", change, room);
 
