@@ -27,10 +27,20 @@ export const ALLOWED = {
       return key === "room" ? String(value) : value;
     },
   },
-  /** On an official server, the interpreter ignores this `leave` itself. */
   ownRoom: {
     link: "node.md#differences-from-socketio",
     quote: "A socket cannot leave the room of its id",
+    avoids({ method, chain, args }, { plan, label, script, earlier }) {
+      if (method === "leave") return args[0] === label;
+      if (method !== "socketsLeave" && !(method === "forEachFetched" && args[0] === "leave")) return false;
+      const target = chain.flatMap(([name, rooms]) => (name === "to" || name === "in" ? rooms : []));
+      const isStateKnown = !script && earlier.length === 0;
+      const isSpared = (id) =>
+        isStateKnown && target.length > 0 && !target.some((room) => plan.state[id].rooms.includes(room));
+      return args
+        .flat()
+        .some((room) => (script && room === label) || (Object.hasOwn(plan.state, room) && !isSpared(room)));
+    },
   },
   /** With Redis, `socketsJoin` and the like take effect after later calls. So an official server waits for them. */
   programOrder: {

@@ -104,8 +104,6 @@ function runAtConnect(socket, calls) {
 
 async function admit(socket, next) {
   const { label, middleware, isRefused } = socket.handshake.auth;
-  // See "ownRoom" in allowed.mjs.
-  if (!FLOTILLA_URL) socket.leave = (room) => room === socket.id || socket.adapter.del(socket.id, room);
   await subscribed();
   await runAtConnect(socket, middleware);
   next(isRefused ? Object.assign(new Error("refused"), { data: { label } }) : undefined);
@@ -133,7 +131,7 @@ function serve(socket) {
       run(label, calls, socket.nsp, socket);
     });
   }
-  runAtConnect(socket, onConnect);
+  return runAtConnect(socket, onConnect);
 }
 
 function listenToServers(namespace) {
