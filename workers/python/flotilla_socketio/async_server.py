@@ -4,8 +4,7 @@ import asyncio
 import contextvars
 import inspect
 import time
-from collections import Counter
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from socketio import asgi, async_server  # type: ignore[import-untyped]
@@ -18,47 +17,16 @@ from flotilla_worker.session import Filter
 from . import contexts, fronts, middleware, outermost, process
 from .base_server import BaseServer, prepare
 from .bridge import Bridge
-from .dispatcher import Job
+from .launch import launch
 from .listeners import Listener
 from .presence import AsyncPresence
 from .proxy import LINK_WAIT, AsyncProxy
 from .sessions import Session
 from .settings import has_cluster, role
-from .signals import Hold
+from .signals import hold
+from .tasks import Tasks
 
 Message = dict[str, Any]
-
-
-class Tasks:
-    """Runs handlers as tasks, which start in the order of their creation."""
-
-    def __init__(self, uplink: Uplink) -> None:
-        self._uplink = uplink
-        self._locks: dict[Hashable, asyncio.Lock] = {}
-        self._users = Counter[Hashable]()
-
-    async def call(self, function: Callable[..., Any], *args: object) -> Any:
-        result = function(*args)
-        return await result if inspect.iscoroutine(result) else result
-
-    def submit(self, lane: Hashable, job: Job, is_exclusive: bool, context: contextvars.Context) -> None:
-        if is_exclusive or lane in self._locks:
-            self._users[lane] += 1
-            lock = self._locks.setdefault(lane, asyncio.Lock())
-            self._uplink.spawn(self._run_in_lane(lane, lock, job, is_exclusive), context)
-        else:
-            self._uplink.spawn(job(), context)
-
-    async def _run_in_lane(self, lane: Hashable, lock: asyncio.Lock, job: Job, is_exclusive: bool) -> None:
-        try:
-            async with lock:
-                if is_exclusive:
-                    return await job()
-        finally:
-            self._users[lane] -= 1
-            if not self._users[lane]:
-                del self._users[lane], self._locks[lane]
-        await job()
 
 
 class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type: ignore[misc]
@@ -88,14 +56,18 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         """Begins to take clients, without waiting for a node. A process that accepts connections calls it by itself."""
         self._start("it has called start()")
 
-    def _start(self, reason: str) -> None:
-        if self.bridge and not self._serving and role() != "job":
+    def _start(self, reason: str, may_restart: bool = True) -> None:
+        has_stopped = self._serving is not None and self._serving.done()
+        if self.bridge and (not self._serving or (has_stopped and may_restart)) and role() != "job":
             process.check_alone(self)
-            self.bridge.is_started = True
-            self.bridge.standby.note_start()
+            if has_stopped:
+                self._uplink.reset()
+                if self.async_mode == "asgi":
+                    self.bridge.replay = None  # It has the state of the last lifespan.
+            self.bridge.note_start()
             self._serving = asyncio.create_task(self._serve(self.bridge, reason), context=contextvars.Context())
             loop = asyncio.get_running_loop()
-            Hold(
+            hold(
                 lambda: loop.is_closed() or loop.call_soon_threadsafe(self._uplink.stop),
                 lambda: self._is_serving and loop.is_running(),
             )
@@ -126,8 +98,8 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         except ConfigurationError as error:
             process.fail(error)
         finally:
-            bridge.emits.note_stop()
-            bridge.has_ended = True
+            bridge.note_stop()
+            launch.note_stop()
             await self._proxy.close()
 
     async def shutdown(self) -> None:
@@ -155,7 +127,8 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             if self.async_mode == "aiohttp":
                 return self.eio._async["make_response"]("200 OK", [], b"", {})
             return await middleware.answer_asgi_replay(*args)
-        self._start("it has received a request for Socket.IO")
+        # Requests still arrive while the web server shuts down.
+        self._start("it has received a request for Socket.IO", may_restart=False)
         environ = self.eio._async["translate_request"](*args, **options)
         if inspect.isawaitable(environ):
             environ = await environ
@@ -179,7 +152,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
     ) -> None:
         """With `session`, a client's session must also have each of these keys with an equal value."""
         rooms = target_rooms(to, room)
-        if kept := self._kept(rooms, namespace, session, ignore_queue):
+        if kept := self._kept_for_emit(rooms, namespace, session, ignore_queue):
             await kept.emit(event, data, namespace or "/", rooms, skip_sid, callback)
             await self._pace(kept.bridge)
         elif emitter := self._pushing():
@@ -205,12 +178,12 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
     async def enter_room(
         self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
     ) -> None:
-        if kept := self._kept(sid, namespace, session):
+        if kept := self._kept(session):
             await kept.change_room("join", sid, room, namespace or "/")
         elif emitter := self._pushing():
             await asyncio.to_thread(emitter.enter_room, sid, namespace, room, session=session)
         elif self.bridge:
-            self.bridge.change_room("join", sid, room, namespace or "/", session)
+            await self.bridge.wait_for(self.bridge.change_room("join", sid, room, namespace or "/", session))
         else:
             for one in self._own_targets(sid, namespace, session):
                 await super().enter_room(one, room, namespace)
@@ -218,23 +191,23 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
     async def leave_room(
         self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
     ) -> None:
-        if kept := self._kept(sid, namespace, session):
+        if kept := self._kept(session):
             await kept.change_room("leave", sid, room, namespace or "/")
         elif emitter := self._pushing():
             await asyncio.to_thread(emitter.leave_room, sid, namespace, room, session=session)
         elif self.bridge:
-            self.bridge.change_room("leave", sid, room, namespace or "/", session)
+            await self.bridge.wait_for(self.bridge.change_room("leave", sid, room, namespace or "/", session))
         else:
             for one in self._own_targets(sid, namespace, session):
                 await super().leave_room(one, room, namespace)
 
     async def close_room(self, room: Any, namespace: str | None = None) -> None:
-        if kept := self._kept(room, namespace, None):
+        if kept := self._kept(None):
             await kept.close_room(room, namespace or "/")
         elif emitter := self._pushing():
             await asyncio.to_thread(emitter.close_room, room, namespace)
         elif self.bridge:
-            self.bridge.close_room(room, namespace or "/")
+            await self.bridge.wait_for(self.bridge.close_room(room, namespace or "/"))
         else:
             await super().close_room(room, namespace)
 
@@ -246,7 +219,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         *,
         session: Filter | None = None,
     ) -> None:
-        if kept := self._kept(sid, namespace, session, ignore_queue):
+        if kept := self._kept(session, ignore_queue or self._is_own(sid, namespace)):
             await kept.disconnect(sid, namespace or "/")
         elif emitter := self._pushing():
             await asyncio.to_thread(emitter.disconnect, sid, namespace, session=session)

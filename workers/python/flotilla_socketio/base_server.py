@@ -60,14 +60,20 @@ class BaseServer:
             self._emitter.json = self.packet_class.json  # type: ignore[attr-defined]
         return self._emitter is not None and self._emitter is emitter
 
-    def _kept(
-        self, to: object, namespace: str | None, session: Filter | None, ignore_queue: bool = False
-    ) -> KeptManager | None:
+    def _kept(self, session: Filter | None, is_local: bool = False) -> KeptManager | None:
         """The kept manager, if a call also concerns old servers. These would take a filter for "everybody"."""
         bridge = self.bridge
-        if not (bridge and bridge.kept) or ignore_queue or session is not None or bridge.emits.is_muted:
+        return bridge.kept if bridge and not is_local and session is None and not bridge.emits.is_muted else None
+
+    def _is_own(self, sid: object, namespace: str | None) -> bool:
+        return bool(self.bridge and self.bridge.registry.get(sid, namespace or "/"))
+
+    def _kept_for_emit(
+        self, rooms: object, namespace: str | None, session: Filter | None, ignore_queue: bool
+    ) -> KeptManager | None:
+        if not (kept := self._kept(session, ignore_queue)) or rooms in ([], (), set()):
             return None
-        return None if to in ([], (), set()) or bridge.registry.get(to, namespace or "/") else bridge.kept
+        return None if self._is_own(rooms, namespace) and not kept.bridge.compatibility.has("sid_is_a_room") else kept
 
     def _pushing(self) -> Emitter | None:
         """A process that imports the application but serves nobody, such as a task queue, has no link."""

@@ -16,7 +16,7 @@ from flotilla_worker.lease import Lease, LeaseExpiredError
 from flotilla_worker.link import LEASE_SETTLE, NODE_WAIT, PASS_ON_WAIT, OpenReceiver, handover_waits
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import Frame, parse_message, restore_attachments
-from flotilla_worker.settings import Nodes
+from flotilla_worker.settings import Nodes, drain_seconds
 
 from .blocking_socket import BlockingWebSocket, open_stream
 from .threads import Threads
@@ -196,6 +196,9 @@ class BlockingLink:
         while not self._receiver.close_connections(waited := time.monotonic() - began):
             self._work_until(lambda: False, 0.005)
         self._ask("drain", "drained")
+        began = time.monotonic() - waited
+        while self._receiver.awaits_rooms() and (waited := time.monotonic() - began) < drain_seconds():
+            self._work_until(lambda: not self._receiver.awaits_rooms(), 0.005)
         waits = handover_waits(self._welcome, waited)
         self._finish_handlers(next(waits))
         self._receiver.prepare_release()

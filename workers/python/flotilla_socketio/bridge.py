@@ -1,19 +1,30 @@
 """The calls of a python-socketio server as frames, across all its links. Both kinds of servers use it."""
 
 import itertools
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Collection, Hashable
+from concurrent.futures import Future
 from contextvars import Context, copy_context
 from typing import Any, Protocol
 
 from flotilla_worker.codec import arguments, encode
 from flotilla_worker.compatibility import Compatibility
+from flotilla_worker.confirmations import EMPTY_ROOM, TIMEOUT, Confirmation, Confirmations, Write
 from flotilla_worker.members import Members
 from flotilla_worker.namespaces import Namespaces
 from flotilla_worker.outbox import Outbox
-from flotilla_worker.payload import Payload, encode_frame, frame_with_args, room_name, room_names, socket_frame
+from flotilla_worker.payload import (
+    Payload,
+    encode_frame,
+    frame_with_args,
+    guests_of,
+    room_name,
+    room_names,
+    socket_frame,
+)
 from flotilla_worker.presence import Presence
 from flotilla_worker.session import Filter, checked_filter, filtered, has_sessions, require_sessions
 from flotilla_worker.settings import ConfigurationError, Nodes
+from flotilla_worker.socket import NEW
 from flotilla_worker.standby_emits import StandbyEmits
 
 from .contexts import inherit, running_context
@@ -25,10 +36,13 @@ from .proxy import ClientPort
 from .registry import Registry
 from .sessions import Session
 from .settings import keeps_adapter, log, reconnects_at_handover, session_keys
-from .socket import Socket, current
+from .socket import RunningEvent, Socket, current, current_event
 from .standby import Standby
 
-MAX_IDS_IN_FRAME = 1000
+# Flags of the frame `emit`: only the sockets of this worker, and an id in `except` names only its socket.
+OWN_SOCKETS, EXCEPT_SOCKETS = 4, 8
+# After a join or a leave has failed with one of these codes, the client should send its event again.
+OUTAGES = ("NoQuorum", "Timeout", "Draining", "Unreachable")
 
 
 class Runner(Protocol):
@@ -42,6 +56,9 @@ class Runner(Protocol):
 
     async def call(self, function: Callable[..., Any], *args: object) -> Any:
         """Calls code of the application."""
+
+    async def wait(self, lane: Hashable, outcome: Future[Any], seconds: float) -> None:
+        """Waits for the node where python-socketio would not wait. So no later job of the lane starts meanwhile."""
 
 
 class Bridge:
@@ -64,8 +81,11 @@ class Bridge:
         self.is_started = self.has_ended = False
         self.standby = Standby(self)
         self.presence = Presence(log, can_await=server.is_asyncio_based())
-        self.members = Members(lambda: self.is_started and not self.has_ended)
+        self.members = Members(lambda: self.is_serving)
         self.emits = StandbyEmits(log)
+        self.confirmations = Confirmations()
+        # One item for each call of an event's handler that waits for a confirmation.
+        self.waiting_events: list[RunningEvent] = []
         manager = options.get("client_manager")
         self.kept = KeptManager(self, manager) if keeps_adapter() and is_queue(manager) else None
         self._options = options
@@ -77,9 +97,24 @@ class Bridge:
         """Called before the first link. Raises `ConfigurationError`."""
         if self.kept:
             self.nodes.objection = object_to_recovery
+            self.nodes.extras["kept_adapter"] = True
             self.kept.listen()
         elif keeps_adapter():
             raise ConfigurationError(NO_QUEUE)
+
+    def note_start(self) -> None:
+        self.is_started, self.has_ended = True, False
+        self.standby.note_start()
+
+    def note_stop(self) -> None:
+        self.emits.note_stop()
+        with self.registry.lock:
+            self.has_ended = True
+            self.confirmations.note_end_of_link()
+
+    @property
+    def is_serving(self) -> bool:
+        return self.is_started and not self.has_ended
 
     def add_start_context(self) -> None:
         """Lets handlers also see the caller's context variables. The caller is the web server, and never a request."""
@@ -102,6 +137,7 @@ class Bridge:
             self.standby.note_link(welcome, local_host)
             self.client_port = ClientPort.of(url, welcome)
             self.emits.note_link(welcome, outbox)
+            self.confirmations.note_link(welcome, outbox)
         self.presence.note_link(welcome)
         self.members.note_link(welcome, outbox)
         log.info("linked to the node %s", welcome["node"])
@@ -112,6 +148,7 @@ class Bridge:
             self._dispatcher = self.client_port = None
             self.callbacks.clear()
             self.transports.clear()
+            self.confirmations.note_end_of_link()
         self.members.note_end_of_link()
 
     @property
@@ -191,30 +228,72 @@ class Bridge:
             if session is not None:
                 self._broadcast(namespace, rooms or [], skip, args, callback, session)
             elif is_local:
-                for socket in self.registry.members(namespace, rooms):
-                    if socket.sid not in skip:
-                        self._send(socket, args, callback)
-            elif rooms and len(rooms) == 1 and rooms[0] not in skip and (one := self._local(rooms[0], namespace)):
-                self._send(one, args, callback)
+                sockets = self.registry.members(namespace, rooms)
+                skip += [socket.sid for socket in sockets if self._is_too_early(socket, rooms or [], None)]
+                self._send_to_own(sockets, rooms or [], skip, args, callback)
+            elif rooms and len(rooms) == 1 and (one := self._local(rooms[0], namespace)):
+                self._emit_to_sid(one, skip, args, callback)
             else:
                 self._broadcast(namespace, rooms or [], skip, args, callback, None)
 
-    def emit_to_own(
-        self, sockets: list[Socket], event: str, data: object, callback: Callable[..., object] | None
+    def _emit_to_sid(
+        self, socket: Socket, skip: list[str], args: Payload, callback: Callable[..., object] | None
     ) -> None:
-        """For sockets of one namespace. Those that are connected share a frame."""
+        is_room, is_skipped = self.compatibility.has("sid_is_a_room"), socket.sid in skip
+        # Only `send` waits for a socket that is not connected yet, and keeps its ack in order with its events.
+        if is_room and (is_skipped or not (callback or socket.held is not None)):
+            return self._broadcast(socket.namespace, [socket.sid], skip, args, callback, None)
+        if not is_skipped:
+            self._send(socket, args, callback)
+        if is_room:
+            self._broadcast(socket.namespace, [guests_of(socket.sid)], skip, args, callback, None)
+
+    def emit_to_own(
+        self,
+        sockets: list[Socket],
+        rooms: list[str],
+        skip: list[str],
+        event: str,
+        data: object,
+        callback: Callable[..., object] | None,
+    ) -> None:
+        """`sockets` are this worker's members of `rooms` in one namespace. No rooms stand for all."""
         args = self.encode((event, *arguments(data)))
         with self.registry.lock:
-            sids = []
-            for socket in sockets:
-                if socket.outbox.is_closed:
-                    continue
-                if callback or socket.held is not None:
-                    self._send(socket, args, callback)
-                else:
-                    sids.append(socket.sid)
-            for start in range(0, len(sids), MAX_IDS_IN_FRAME):
-                self._broadcast(sockets[0].namespace, sids[start : start + MAX_IDS_IN_FRAME], [], args, None, None)
+            self._send_to_own(sockets, rooms, skip, args, callback)
+
+    def _send_to_own(
+        self,
+        sockets: list[Socket],
+        rooms: list[str],
+        skip: list[str],
+        args: Payload,
+        callback: Callable[..., object] | None,
+    ) -> None:
+        """Lets the connected sockets share a frame. It must not list their ids: other sockets can be in those rooms."""
+        sockets = [socket for socket in sockets if socket.sid not in skip and not socket.outbox.is_closed]
+        early = [socket for socket in sockets if socket.held is not None]
+        excepted = {*skip, *(socket.sid for socket in early)}
+        caller = current.get()
+        if (
+            self._offers("own_sockets")
+            and len(sockets) - len(early) > 1
+            and not callback
+            # A frame that waits for the caller's connect would select its recipients too late.
+            and not (caller and caller.held is not None)
+            and all(socket.rooms.keys().isdisjoint(excepted) for socket in sockets)
+        ):
+            head = ("emit", sockets[0].namespace, rooms, [*excepted])
+            sockets[0].outbox.write(frame_with_args(head, args, (OWN_SOCKETS | self._except_flag(excepted), 0, 0)))
+            sockets = early
+        for socket in sockets:
+            self._send(socket, args, callback)
+
+    def _offers(self, feature: str) -> bool:
+        return self._dispatcher is not None and feature in self._dispatcher.features
+
+    def _except_flag(self, skip: Collection[str]) -> int:
+        return EXCEPT_SOCKETS if skip and self._offers("except_sockets") else 0
 
     def _ask(self, callback: Callable[..., object] | None, asked: Socket | None = None) -> int:
         if not callback:
@@ -237,18 +316,21 @@ class Bridge:
         callback: Callable[..., object] | None,
         session: Filter | None,
     ) -> None:
+        if len(rooms) == 1 and rooms[0] in skip:
+            # Every node can reach the guests of a socket without that socket.
+            rooms, skip = [guests_of(rooms[0])], [name for name in skip if name != rooms[0]]
         caller = current.get()
-        if (
-            caller
-            and caller.held is not None
-            and caller.is_connecting
-            and not self._reaches_early(caller, rooms, session)
-        ):
+        if caller and self._is_too_early(caller, rooms, session):
             skip = [*skip, caller.sid]
-        frame = frame_with_args(("emit", namespace, rooms, skip), args, (0, self._ask(callback), 0))
+        frame = frame_with_args(
+            ("emit", namespace, rooms, skip), args, (self._except_flag(skip), self._ask(callback), 0)
+        )
         frame = self._filtered(frame, session)
         if not self._hold(caller, frame):
             self.emits.write(frame)
+
+    def _is_too_early(self, socket: Socket, rooms: list[str], session: Filter | None) -> bool:
+        return socket.held is not None and socket.is_connecting and not self._reaches_early(socket, rooms, session)
 
     def _reaches_early(self, socket: Socket, rooms: list[str], session: Filter | None) -> bool:
         """Whether python-socketio would send an emit of the `connect` handler to the new socket, too."""
@@ -263,39 +345,87 @@ class Bridge:
         socket.held.append(frame)
         return True
 
-    def change_room(self, kind: str, sid: object, room: object, namespace: str, session: Filter | None) -> None:
-        """`kind` is "join" or "leave"."""
+    def change_room(
+        self, kind: str, sid: object, room: object, namespace: str, session: Filter | None, is_awaited: bool = True
+    ) -> Confirmation | None:
+        """`kind` is "join" or "leave". The result is for `wait_for`."""
         if not isinstance(room, Hashable) or room is None:
             raise TypeError(f"A room is a string or a number, not {type(room).__name__}")
         if not isinstance(room, str) and has_no_name(room):
             message = f"equal objects of {type(room).__name__} are different rooms, because the class has no __str__"
             self.warn_once(message, message)
-        if self._is_muted():
-            return
+        name = room_name(room)
+        # A socket is in the room of its id already. It must not become its own guest.
+        if self._is_muted() or (kind == "join" and name == sid):
+            return None
         with self.registry.lock:
-            if session is None and (socket := self._local(sid, namespace)):
-                (self.registry.enter if kind == "join" else self.registry.leave)(socket, room)
-                # A `leave` of the `disconnect` handler could overtake the socket's end, and skip the grace period.
-                if kind == "join" or socket.is_open or socket.is_connecting:
-                    socket.send(kind, [room_name(room)])
-            else:
-                self._select(f"sockets_{kind}", sid, namespace, session, [room_name(room)])
+            if session is not None or not (socket := self._local(sid, namespace)):
+                frame = self._selection(f"sockets_{kind}", sid, namespace, session, [name])
+                return self._write_change(frame, self.emits.write, namespace, EMPTY_ROOM, is_awaited)
+            (self.registry.enter if kind == "join" else self.registry.leave)(socket, room)
+            is_alive = socket.is_open or socket.is_connecting
+            # A `leave` of the `disconnect` handler could overtake the socket's end, and skip the grace period.
+            if kind == "leave" and not is_alive:
+                return None
+            # The rooms of a new socket take effect together with its connect.
+            is_awaited = is_awaited and is_alive and (socket.has_verdict or socket.stage != NEW)
+            frame = encode_frame(kind, socket.number, [name])
+            return self._write_change(frame, socket.outbox.write, namespace, socket.sid, is_awaited)
 
-    def _select(self, kind: str, sid: object, namespace: str, session: Filter | None, last: object) -> None:
-        """For a socket of another worker, or for those of a filter."""
+    def _selection(self, kind: str, sid: object, namespace: str, session: Filter | None, last: object) -> Payload:
+        """For a socket of another worker, without the guests in the room of its id. Or for the sockets of a filter."""
         rooms = [] if sid is None and session is not None else [room_name(sid)]
-        self.emits.write(self._filtered(encode_frame(kind, namespace, rooms, [], last), session))
+        return self._filtered(encode_frame(kind, namespace, rooms, [*map(guests_of, rooms)], last), session)
 
-    def close_room(self, room: object, namespace: str) -> None:
+    def close_room(self, room: object, namespace: str) -> Confirmation | None:
         names = [room_name(room)]
         if self._is_muted():
-            return
+            return None
         with self.registry.lock:
             for socket in self.registry.members(namespace, names):
                 self.registry.leave(socket, room)
             frame = encode_frame("sockets_leave", namespace, names, [], names)
-            if not self._hold(current.get(), frame):
-                self.emits.write(frame)
+            # A held frame leaves after the `connect` handler, so that handler cannot wait for it.
+            if self._hold(current.get(), frame):
+                return None
+            return self._write_change(frame, self.emits.write, namespace, EMPTY_ROOM, True)
+
+    def _write_change(
+        self, frame: Payload, write: Write, namespace: str, sid: str, is_awaited: bool
+    ) -> Confirmation | None:
+        caller = current.get()
+        # The `disconnect` handlers of a lost link must end soon, because another worker may need what they save.
+        has_lost_link = caller is not None and caller.outbox.is_closed and not self.is_linked
+        can_wait = self.is_serving and not has_lost_link and not self.emits.is_muted
+        if is_awaited and can_wait and self.compatibility.has("awaited_rooms"):
+            return self.confirmations.send(frame, write, namespace, sid)
+        write(frame)
+        return None
+
+    async def wait_for(self, confirmation: Confirmation | None) -> None:
+        """Never raises, because the loops of an application must outlast an outage, as they do with Redis."""
+        if not confirmation:
+            return
+        caller = current.get()
+        if event := current_event.get():
+            self.waiting_events.append(event)
+        try:
+            await self.runner.wait(caller.eio_sid if caller else object(), confirmation.outcome, TIMEOUT)
+        finally:
+            if event:
+                self.waiting_events.pop()
+        if failure := confirmation.failure():
+            log.warning("a join or a leave may not have taken effect: %s", failure)
+            if failure.code in OUTAGES and event:
+                event.gets_ack = False
+
+    async def catch_up(self, socket: Socket) -> None:
+        """Returns when the node has reported the changes of the socket's rooms that are committed by now."""
+        with self.registry.lock:
+            if socket.outbox.is_closed:
+                return
+            confirmation = self.confirmations.fetch(socket.outbox.write, socket.namespace, socket.sid)
+        await self.wait_for(confirmation)
 
     async def disconnect(self, sid: object, namespace: str, session: Filter | None) -> None:
         with self.registry.lock:
@@ -303,7 +433,7 @@ class Bridge:
             if self._is_muted() and (socket is not current.get() or (socket and socket.is_handed_over)):
                 return
             if not (socket and dispatcher):
-                return self._select("sockets_disconnect", sid, namespace, session, False)
+                return self.emits.write(self._selection("sockets_disconnect", sid, namespace, session, False))
             if socket.is_connecting:
                 return dispatcher.refuse(socket, {"message": "Connection rejected by server"})
             socket.release_held()

@@ -24,7 +24,7 @@ from .contexts import inherit, inherit_from_middleware
 from .environ import is_origin_allowed
 from .options import max_attachments
 from .settings import log
-from .socket import Socket, current
+from .socket import RunningEvent, Socket, current, current_event
 from .standby import ACTIVE_EVENT
 
 if TYPE_CHECKING:
@@ -53,6 +53,7 @@ class UnavailableError(Exception):
 class Dispatcher:
     def __init__(self, bridge: "Bridge", outbox: Outbox, welcome: dict[str, Any]) -> None:
         self.has_sessions = has_sessions(welcome)
+        self.features: list[str] = welcome.get("features", [])
         self.outbox = outbox
         self._bridge = bridge
         bridge.nodes.namespaces.note_link(welcome, outbox)
@@ -66,7 +67,10 @@ class Dispatcher:
         # By the last frame `lease`.
         self._is_chosen = False
         self._has_let_go = False
+        # The node counts an event as done while it still waits behind a join. So it must run after the link has ended.
+        self._open_at_end: set[Socket] = set()
         self._last_event = 0
+        self._unstarted_events: set[int] = set()
         # With the handover `reconnect`: the number of the last event before it, and the connections that it has closed.
         self._last_early_event: int | None = None
         self._closed: set[int] = set()
@@ -81,6 +85,8 @@ class Dispatcher:
         return self._server.packet_class.json if self._compatibility.has("json_module_decodes") else None
 
     def receive(self, frame: Frame) -> None:
+        if frame[0] in ("answered", "sockets", "warning"):
+            self._bridge.confirmations.receive(frame)
         match frame:
             case ["event" | "connected" | "disconnected" | "room" | "rooms" | "session", number, *_]:
                 if socket := self._sockets.get(number):
@@ -95,6 +101,8 @@ class Dispatcher:
                 self._is_chosen = is_active is True
                 self._bridge.emits.note_role(self._is_chosen)
                 self._bridge.standby.note_lease()
+                if self._bridge.emits.is_muted:
+                    self._bridge.confirmations.settle_all(None)
             case ["workers", count, *_]:
                 self._bridge.standby.note_workers(count)
                 self._bridge.emits.worker_count = count
@@ -139,7 +147,9 @@ class Dispatcher:
                 self._forget(socket)
                 self._submit(socket, self.close, socket, REASONS.get(reason, "transport error"))
             case ["room", _, room, is_member, *_]:
-                self._registry.mirror(socket, room, is_member)
+                if not self._registry.mirror(socket, room, is_member) and self._compatibility.has("sid_is_a_room"):
+                    log.warning("python-socketio does not let socket %s enter the room of socket %s", socket.sid, room)
+                    socket.send("leave", [room])
             case ["rooms", _, rooms, *_]:
                 self._registry.set_rooms(socket, rooms)
             case ["session", _, session, *_]:
@@ -151,6 +161,7 @@ class Dispatcher:
     def _count_event(self, socket: Socket) -> int:
         self._last_event += 1
         socket.open_events.add(self._last_event)
+        self._unstarted_events.add(self._last_event)
         return self._last_event
 
     def _allows(self, attachments: int) -> bool:
@@ -295,7 +306,8 @@ class Dispatcher:
                 socket.send("refuse", {"message": str(refusal.get("message"))})
 
     async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int, number: int) -> None:
-        if not socket.is_open:
+        self._unstarted_events.discard(number)
+        if not socket.is_open and socket not in self._open_at_end:
             return socket.open_events.discard(number)
         if self._server.async_handlers and self._server.is_asyncio_based():
             inherit(socket.context)
@@ -303,10 +315,11 @@ class Dispatcher:
         self._server.logger.info('received event "%s" from %s [%s]', event, socket.sid, socket.namespace)
         self._touched.add(socket)
         socket.running_handlers.append(event)
+        current_event.set(running := RunningEvent())
         try:
             trigger, args = self._server._trigger_event, decode(args, self._decoder)
             result = await self._bridge.runner.call(trigger, event, socket.namespace, socket.sid, *args)
-            if ack and result is not self._server.not_handled:
+            if ack and running.gets_ack and result is not self._server.not_handled:
                 answer = self._bridge.encode(arguments(result))
                 self.outbox.write(socket_frame("ack", socket.number, answer, (ack,)))
         except Exception:
@@ -387,6 +400,9 @@ class Dispatcher:
         for socket in sockets:
             self._submit(socket, self.close, socket, "server disconnect")
 
+    def awaits_rooms(self) -> bool:
+        return self._compatibility.has("awaited_rooms") and bool(self._unstarted_events or self._bridge.waiting_events)
+
     def prepare_release(self) -> None:
         self._has_let_go = True
         self._bridge.emits.note_closing()
@@ -420,6 +436,8 @@ class Dispatcher:
         for socket in list(self._sockets.values()):
             lives_on = not self._bridge.reconnects and (is_released or socket.connection["remote"])
             if lives_on:
+                if socket.is_open and not self._reports_handover and self._compatibility.has("awaited_rooms"):
+                    self._open_at_end.add(socket)
                 self._hand_over(socket)
             elif not socket.is_open:
                 self._registry.remove(socket)

@@ -3,10 +3,13 @@
 Each call goes to the cluster and to the queue. A call from the queue goes only to this worker's sockets.
 """
 
+import asyncio
+import itertools
 import math
+import threading
 import time
 import uuid
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Hashable
 from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -15,6 +18,7 @@ import socketio  # type: ignore[import-untyped]
 from socketio.async_pubsub_manager import AsyncPubSubManager  # type: ignore[import-untyped]
 
 from flotilla_worker import ConfigurationError
+from flotilla_worker.payload import room_name
 
 from .settings import log
 from .threads import run_blocking
@@ -28,6 +32,7 @@ Callback = Callable[..., object] | None
 # The copy of a call for old servers has this key. They ignore the key, and workers drop such a copy.
 SERVED = "flotilla_served"
 REPORT_SECONDS = 60
+STILL_SENDS = "an old server or emitter still sends, so FLOTILLA_ADAPTER=keep is still needed"
 NO_QUEUE = (
     "FLOTILLA_ADAPTER is keep, but the server has no message queue, so its clients would miss the packets of old "
     "servers. Pass it the client_manager or message_queue of those servers, or remove the variable"
@@ -42,6 +47,8 @@ def is_queue(manager: object) -> bool:
 
 
 def object_to_recovery(welcome: dict[str, Any]) -> str | None:
+    if "kept_adapter" in welcome.get("features", ()):
+        return None  # The nodes recover no socket of such a worker.
     for key, value in welcome.get("settings", {}).items():
         if key.endswith(".recovery") and value:
             return (
@@ -51,22 +58,40 @@ def object_to_recovery(welcome: dict[str, Any]) -> str | None:
     return None
 
 
+def describe(message: Message) -> str:
+    """Clients can choose the names, so they are quoted and cut."""
+    fields = [
+        f"{key} {message[key]!r:.100}" for key in ("event", "room", "sid", "namespace") if message.get(key) is not None
+    ]
+    return f"{message['method']} with {', '.join(fields)}"
+
+
 class KeptManager:
     """The application's manager still writes and reads all messages, because their format depends on its version."""
 
     def __init__(self, bridge: "Bridge", manager: Any) -> None:
         self.bridge, self._manager = bridge, manager
         self._reported_at = -math.inf
+        self._is_listening = False
+        self._ack_ids = itertools.count(1)
+        self._callbacks_lock = threading.Lock()
         # An application's factory can give one manager to several servers in turn.
         self._class = getattr(manager, "_flotilla_class", type(manager))
         # In the new class, this base comes between `PubSubManager` and `Manager`, and so gets the decoded emits.
         plain = socketio.AsyncManager if bridge.server.is_asyncio_based() else socketio.Manager
-        base = type("OwnSockets", (plain,), {"emit": self._as_method(self._deliver)})
+        own = {
+            "emit": self._as_method(self._deliver),
+            "enter_room": self._as_method(partial(self._change_own_room, "join")),
+            "leave_room": self._as_method(partial(self._change_own_room, "leave")),
+            "_generate_ack_id": staticmethod(self._add_callback),
+        }
+        base = type("OwnSockets", (plain,), own)
         calls = ("emit", "enter_room", "leave_room", "close_room", "disconnect")
         members = {f"_handle_{call}": self._as_method(self._receive) for call in calls}
         members |= {"_publish": staticmethod(self._mark_and_publish), "_flotilla_class": self._class}
         manager.__class__ = type(self._class.__name__, (self._class, base), members)
         manager.set_server(bridge.server)
+        bridge.registry.managers.append(manager)
 
     def _as_method(self, work: Callable[..., Coroutine[Any, Any, None]]) -> object:
         if self.bridge.server.is_asyncio_based():
@@ -74,6 +99,11 @@ class KeptManager:
         return staticmethod(lambda *args, **options: run_blocking(work(*args, **options)))
 
     def listen(self) -> None:
+        # A server can start again. Its listener has ended only if its event loop has.
+        listener = getattr(self._manager, "thread", None)
+        if self._is_listening and not (isinstance(listener, asyncio.Future) and listener.done()):
+            return
+        self._is_listening = True
         # Forked workers would share the id, and take each other's messages for their own.
         self._manager.host_id = uuid.uuid4().hex
         try:
@@ -82,11 +112,13 @@ class KeptManager:
             raise ConfigurationError(f"FLOTILLA_ADAPTER is keep, but the message queue fails: {error}") from error
 
     async def _receive(self, message: Message) -> None:
-        if is_served.get() or message.get(SERVED) or not self._is_worker:
+        if is_served.get() or not self._is_worker:
             return
+        if message.get(SERVED):
+            return await self._catch_up(message)
         if time.monotonic() - self._reported_at >= REPORT_SECONDS:
             self._reported_at = time.monotonic()
-            log.warning("an old server or emitter still sends, so FLOTILLA_ADAPTER=keep is still needed")
+            log.warning("%s: %s", STILL_SENDS, describe(message))
         bridge, sid, room = self.bridge, message.get("sid"), message.get("room")
         namespace = message.get("namespace") or "/"
         match message["method"]:
@@ -94,11 +126,34 @@ class KeptManager:
                 await bridge.runner.call(self._class._handle_emit, self._manager, message)
             case "close_room":
                 for socket in bridge.registry.participants(namespace, [room]):
-                    bridge.change_room("leave", socket.sid, room, namespace, None)
+                    bridge.change_room("leave", socket.sid, room, namespace, None, is_awaited=False)
             case "disconnect" if bridge.registry.get(sid, namespace):
                 await bridge.disconnect(sid, namespace, None)
             case "enter_room" | "leave_room" as call if bridge.registry.get(sid, namespace):
-                bridge.change_room("join" if call == "enter_room" else "leave", sid, room, namespace, None)
+                kind = "join" if call == "enter_room" else "leave"
+                bridge.change_room(kind, sid, room, namespace, None, is_awaited=False)
+
+    async def _catch_up(self, message: Message) -> None:
+        """Holds the queue back until this worker knows of a change of rooms that another worker has awaited.
+
+        Otherwise the sender's next emit could overtake that change, if it goes through an old emitter.
+        """
+        if not self.bridge.compatibility.has("awaited_rooms"):
+            return
+        registry, namespace, room = self.bridge.registry, message.get("namespace") or "/", message.get("room")
+        match message["method"]:
+            case "close_room":
+                for member in registry.participants(namespace, [room]):
+                    if room_name(room) in member.rooms:
+                        await self.bridge.catch_up(member)
+            case "enter_room" | "leave_room" as call if socket := registry.get(message.get("sid"), namespace):
+                if (room_name(room) in socket.rooms) != (call == "enter_room"):
+                    await self.bridge.catch_up(socket)
+
+    async def _change_own_room(self, kind: str, sid: str, namespace: str, room: object, eio_sid: object = None) -> None:
+        """For an application that calls its manager itself."""
+        if not is_served.get():
+            await self.bridge.wait_for(self.bridge.change_room(kind, sid, room, namespace, None))
 
     async def _deliver(
         self,
@@ -110,18 +165,22 @@ class KeptManager:
         callback: Callback = None,
         **_others: object,
     ) -> None:
+        if is_served.get():
+            return
         rooms = room if isinstance(room, list | tuple) else [room]
         skip = skip_sid if isinstance(skip_sid, list) else [skip_sid]
         sockets = self.bridge.registry.participants(namespace or "/", rooms)
         # An emit to all must not reach a client that `connect` may still refuse.
         sockets = [socket for socket in sockets if socket.sid not in skip and (socket.has_verdict or room is not None)]
         if sockets:
-            self.bridge.emit_to_own(sockets, event, data, callback)
+            names = [] if None in rooms else [*map(room_name, rooms)]
+            skipped = [sid for sid in skip if isinstance(sid, str)]
+            self.bridge.emit_to_own(sockets, names, skipped, event, data, callback)
 
     @property
     def _is_worker(self) -> bool:
         """Any other process, such as a job, acts as an old server: it reaches moved clients through their workers."""
-        return self.bridge.is_started and not self.bridge.has_ended
+        return self.bridge.is_serving
 
     def _mark_and_publish(self, message: Message) -> object:
         return self._class._publish(self._manager, message | {SERVED: True} if is_served.get() else message)
@@ -133,24 +192,49 @@ class KeptManager:
         finally:
             is_served.reset(token)
 
-    async def emit(self, event: str, data: object, namespace: str, to: Any, skip: object, callback: Callback) -> None:
-        def answer(*args: object) -> object:
-            # The client has moved, so no answer will come through the queue.
-            self._manager.callbacks.pop(to, None)
-            return callback and callback(*args)
+    def _add_callback(self, room: object, callback: Callback) -> int:
+        """python-socketio counts for each room. With one counter, a room's entry can go, and no id returns."""
+        with self._callbacks_lock:
+            ack_id = next(self._ack_ids)
+            self._manager.callbacks.setdefault(room, {})[ack_id] = callback
+            return ack_id
 
+    def _remove_callback(self, room: object, callback: Callback) -> None:
+        with self._callbacks_lock:
+            waiting = self._manager.callbacks.get(room, {})
+            for ack_id in [ack_id for ack_id, other in [*waiting.items()] if other is callback]:
+                waiting.pop(ack_id, None)
+            if not waiting:
+                self._manager.callbacks.pop(room, None)
+
+    async def emit(self, event: str, data: object, namespace: str, to: Any, skip: object, callback: Callback) -> None:
+        is_answered = threading.Lock()
+
+        def answer(*args: object) -> object:
+            """As with the queue alone, the first answer of either side ends the call."""
+            if not (callback and is_answered.acquire(blocking=False)):
+                return None
+            if isinstance(to, Hashable):
+                self._remove_callback(to, answer)
+            return callback(*args)
+
+        once = answer if callback else None
         if self._is_worker:
-            self.bridge.emit(event, data, namespace, to, skip, answer if callback else None, False, None)
-        await self._publish("emit", event, data, namespace, room=to, skip_sid=skip, callback=callback)
+            self.bridge.emit(event, data, namespace, to, skip, once, False, None)
+        await self._publish("emit", event, data, namespace, room=to, skip_sid=skip, callback=once)
+        # The cluster's answer can come before the manager has stored the callback.
+        if is_answered.locked():
+            self._remove_callback(to, answer)
 
     async def change_room(self, kind: str, sid: object, room: object, namespace: str) -> None:
+        """For an own socket, the manager publishes nothing. But its class may wait for a subscription."""
         if self._is_worker:
-            self.bridge.change_room(kind, sid, room, namespace, None)
+            await self.bridge.wait_for(self.bridge.change_room(kind, sid, room, namespace, None))
         await self._publish("enter_room" if kind == "join" else "leave_room", sid, namespace, room)
 
     async def close_room(self, room: object, namespace: str) -> None:
         if self._is_worker:
-            self.bridge.close_room(room, namespace)
+            await self.bridge.wait_for(self.bridge.close_room(room, namespace))
         await self._publish("close_room", room, namespace)
 
     async def disconnect(self, sid: object, namespace: str) -> None:

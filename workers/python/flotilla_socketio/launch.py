@@ -54,6 +54,8 @@ class Launch:
     def _reset(self, is_forked: bool) -> None:
         self._is_forked = is_forked
         self._is_watching = self._is_done = False
+        # Since the start, a server has stopped or has been created. Test suites do that for each test.
+        self._may_restart = False
         # Why the process is a worker. Empty until that is known.
         self._reason = ""
         self._listener: Listener | None = None
@@ -71,6 +73,7 @@ class Launch:
 
     def add(self, server: Any) -> None:
         process.servers.append(server)
+        self._may_restart = self._is_done
         if role() == "job":
             return log.info("this process takes no clients, because FLOTILLA_ROLE is job")
         listeners.hook_waits(self._notice)
@@ -80,6 +83,9 @@ class Launch:
             # A WSGI server loads its application before it waits.
             self._others.update(listener.address for listener in listeners.polled_listeners())
         self.expect_server()
+
+    def note_stop(self) -> None:
+        self._may_restart = True
 
     def after_fork(self) -> None:
         was_expecting, was_worker = self._is_watching, bool(self._reason)
@@ -108,6 +114,8 @@ class Launch:
             patching.start_thread(self._watch, ())
 
     def _notice(self, files: Iterable[Any], owner: object) -> None:
+        if self._is_done and self._may_restart and self._listener and not self._listener.is_open:
+            return self._restart(files, owner)
         if self._is_done or not process.servers:
             return
         for listener in listeners.listeners_among(files):
@@ -117,6 +125,21 @@ class Launch:
                 self._start()
             else:
                 self._others.add(listener.address)
+
+    def _restart(self, files: Iterable[Any], owner: object) -> None:
+        """Serves beside the next web server, after the port of the last one has closed."""
+        for listener in listeners.listeners_among(files):
+            if not self._is_done or listener.address in self._others:
+                continue
+            if is_control_socket(listener) or not (web_server := web_servers.of_caller(owner)):
+                self._others.add(listener.address)
+                continue
+            self._may_restart = False
+            process.retire_replaced()
+            self._reset(self._is_forked)
+            self._choose(listener, web_server)
+            self._start()
+            self._start_watching()
 
     def _choose(self, listener: Listener, web_server: str | None) -> bool:
         if web_server:
@@ -171,7 +194,7 @@ class Launch:
         server.bridge.standby.own_listener = self._listener and self._listener.address
         if not server.is_asyncio_based():
             self._is_done = True
-            server._start(self._reason)
+            server._start(self._reason, may_restart=True)
         elif loop := asyncio._get_running_loop():
             self._loop = loop
             loop.call_soon_threadsafe(self._start_in_loop, server)

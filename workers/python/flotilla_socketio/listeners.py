@@ -21,6 +21,8 @@ class Listener(NamedTuple):
     descriptor: int
     # The result of `getsockname`: a tuple for TCP.
     address: Any
+    # Tells a new socket from a closed one that had the same descriptor and address.
+    inode: int = 0
 
     @classmethod
     def of(cls, file: Any) -> "Listener | None":
@@ -32,7 +34,7 @@ class Listener(NamedTuple):
         except (AttributeError, OSError, TypeError, ValueError):
             return None
         try:
-            return cls(descriptor, view.getsockname()) if is_listening(view) else None
+            return cls(descriptor, view.getsockname(), inode_of(descriptor)) if is_listening(view) else None
         except OSError:
             return None
         finally:
@@ -41,6 +43,10 @@ class Listener(NamedTuple):
     @property
     def is_open(self) -> bool:
         return Listener.of(self.descriptor) == self
+
+
+def inode_of(descriptor: int) -> int:
+    return os.fstat(descriptor).st_ino if os.name == "posix" else 0
 
 
 def is_listening(view: _socket.socket) -> bool:

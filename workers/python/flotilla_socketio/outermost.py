@@ -70,7 +70,7 @@ def watch_uvicorn() -> None:
 
     def note(startup: Callable[..., Any]) -> Callable[..., Any]:
         def start(web_server: Any, *args: Any, **options: Any) -> Any:
-            _uvicorns.append(web_server)
+            _uvicorns[:] = [*(web for web in _uvicorns if not web.should_exit), web_server]
             return startup(web_server, *args, **options)
 
         return start

@@ -22,10 +22,12 @@ servers: list[Any] = []
 
 def fail(error: ConfigurationError) -> NoReturn:
     """Ends the process from any task or thread. Its web server would go on and look healthy."""
-    log.critical("%s", error)
-    logging.shutdown()
-    sys.stdout.flush()
-    os._exit(STARTUP_FAILURE)
+    try:
+        log.critical("%s", error)
+        logging.shutdown()
+        sys.stdout.flush()
+    finally:
+        os._exit(STARTUP_FAILURE)
 
 
 def handlers_of(server: Any) -> frozenset[tuple[str, str, str]]:
@@ -48,18 +50,27 @@ def announce(reason: str) -> None:
 
 
 def check_alone(server: Any) -> None:
-    if any(other is not server and other.bridge.is_started for other in servers):
+    if any(other is not server and other.bridge.is_serving for other in servers):
         raise ConfigurationError(TWO_SERVERS)
 
 
 def chosen_server() -> Any:
     """A module that is imported twice, or a factory, leaves earlier copies of the server behind."""
-    if started := [server for server in servers if server.bridge.is_started]:
-        return started[0]
-    candidates = [server for server in servers if handlers_of(server)] or servers
+    if serving := [server for server in servers if server.bridge.is_serving]:
+        return serving[0]
+    # A test suite starts the same server again, or creates one for each test.
+    unused = [server for server in servers if not server.bridge.is_started] or servers[-1:]
+    candidates = [server for server in unused if handlers_of(server)] or unused
     if not all(handlers_of(server) <= handlers_of(candidates[-1]) for server in candidates):
         fail(ConfigurationError(TWO_SERVERS))
     return candidates[-1]
+
+
+def retire_replaced() -> None:
+    """Called for a new web server. WSGI has no event for the end of the last one, so its server may still run."""
+    for server in servers[:-1]:
+        if server.bridge.is_serving and not server.is_asyncio_based() and not servers[-1].bridge.is_started:
+            server.shutdown()
 
 
 def forget_links() -> None:

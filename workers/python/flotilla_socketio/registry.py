@@ -18,6 +18,8 @@ class Registry:
         # Guards all state of the sockets. No handler runs while it is held.
         self.lock = threading.RLock()
         self.extra_environ: Environ = {}
+        # A kept manager joins this list. Its class may subscribe to a channel for each room.
+        self.managers = [server.manager]
         self._server = server
         self._sockets: dict[tuple[str, str], Socket] = {}
         self._counts = Counter[str]()
@@ -38,7 +40,8 @@ class Registry:
             socket.environ["flotilla.recovered"] = socket.is_taken_over
             self._sockets[socket.namespace, socket.sid] = socket
             for room in (None, socket.sid):
-                self._server.manager.basic_enter_room(socket.sid, socket.namespace, room, eio_sid=socket.eio_sid)
+                for manager in self.managers:
+                    manager.basic_enter_room(socket.sid, socket.namespace, room, eio_sid=socket.eio_sid)
             self.set_rooms(socket, socket.first_rooms)
 
     def remove(self, socket: Socket) -> None:
@@ -50,7 +53,7 @@ class Registry:
     def _drop(self, socket: Socket) -> None:
         del self._sockets[socket.namespace, socket.sid]
         for room in (*socket.rooms.values(), socket.sid, None):
-            self._server.manager.basic_leave_room(socket.sid, socket.namespace, room)
+            self._remove_from(socket, room)
         self._counts[socket.eio_sid] -= 1
         if not self._counts[socket.eio_sid]:
             del self._counts[socket.eio_sid], self._server.environ[socket.eio_sid]
@@ -60,23 +63,34 @@ class Registry:
         name = room_name(room)
         with self.lock:
             if name not in socket.rooms and name != socket.sid and self.get(socket.sid, socket.namespace) is socket:
-                self._server.manager.basic_enter_room(socket.sid, socket.namespace, room)
+                for manager in self.managers:
+                    manager.basic_enter_room(socket.sid, socket.namespace, room, eio_sid=socket.eio_sid)
                 socket.rooms[name] = room
 
     def leave(self, socket: Socket, room: object) -> None:
         with self.lock:
             if room_name(room) in socket.rooms:
-                self._server.manager.basic_leave_room(socket.sid, socket.namespace, socket.rooms.pop(room_name(room)))
+                self._remove_from(socket, socket.rooms.pop(room_name(room)))
 
-    def mirror(self, socket: Socket, name: str, is_member: bool) -> None:
-        """Follows a change that the cluster has made."""
+    def _remove_from(self, socket: Socket, room: object) -> None:
+        for manager in self.managers:
+            manager.basic_leave_room(socket.sid, socket.namespace, room)
+
+    def mirror(self, socket: Socket, name: str, is_member: bool) -> bool:
+        """Follows a change that the cluster has made. Returns false if python-socketio refuses the room."""
         with self.lock:
             if self.get(socket.sid, socket.namespace) is not socket:
                 socket.first_rooms = [room for room in socket.first_rooms if room != name] + [name] * is_member
+            elif name == socket.sid:
+                socket.note_being_own_guest(is_member)
             elif not is_member:
                 self.leave(socket, name)
-            elif not self.get(name, socket.namespace):
-                self.enter(socket, name)
+            else:
+                try:
+                    self.enter(socket, name)
+                except ValueError:
+                    return False
+            return True
 
     def set_rooms(self, socket: Socket, names: list[str]) -> None:
         with self.lock:

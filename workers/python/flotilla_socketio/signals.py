@@ -100,6 +100,7 @@ class Hold:
         self._own: dict[int, tuple[object, int]] = {}
         self._received: int | None = None
         self._interrupts = 0
+        self._pauses = list(RETAKE_PAUSES)
         self._is_over = self._is_removed = False
         self._earlier_wakeup = self._reader = self._writer = -1
         if IS_POSIX:
@@ -107,11 +108,22 @@ class Hold:
             os.set_blocking(self._writer, False)
             os.register_at_fork(after_in_child=self._remove)
             patching.start_thread(self._relay, ())
+        self._take_from_any_thread()
+        patching.start_thread(self._keep, ())
+
+    def reuse(self, stop: Callable[[], object], is_serving: Callable[[], bool]) -> bool:
+        """Holds the signals for the next server of the process. Returns false if a signal has ended this hold."""
+        if self._received is not None or self._is_removed:
+            return False
+        self._stop, self._is_serving, self._pauses = stop, is_serving, list(RETAKE_PAUSES)
+        self._take_from_any_thread()
+        return True
+
+    def _take_from_any_thread(self) -> None:
         try:
             self._take()
         except ValueError:
             in_main_thread(self._take)
-        patching.start_thread(self._keep, ())
 
     def _lacks(self, number: int) -> bool:
         now = (signal.getsignal(number), native_handler(native_action(number)))
@@ -163,8 +175,8 @@ class Hold:
             self._stop()
 
     def _keep(self) -> None:
-        pauses = list(RETAKE_PAUSES)
         while self._received is None and not self._is_removed:
+            pauses = self._pauses
             patching.sleep(pauses[0] if pauses else CHECK_INTERVAL)
             if not self._is_serving():
                 continue
@@ -172,7 +184,7 @@ class Hold:
                 in_main_thread(self._take)
             if len(pauses) == 1 and _main_thread is None and signal.getsignal(HELD[0]) is signal.SIG_DFL:
                 log.warning(NO_HANDLER)
-            pauses = pauses[1:]
+            del pauses[:1]
         deadline = time.monotonic() + drain_seconds() + 3 * NODE_WAIT
         while self._is_serving() and not self._is_removed and time.monotonic() < deadline:
             patching.sleep(HANDOVER_INTERVAL)
@@ -193,6 +205,16 @@ class Hold:
                 # Zero is no signal, but wakes the loop, which then lets the handlers of Python run.
                 with contextlib.suppress(OSError):
                     patching.write(self._earlier_wakeup, bytes([0 if receiver else number]))
+
+
+_hold: Hold | None = None
+
+
+def hold(stop: Callable[[], object], is_serving: Callable[[], bool]) -> None:
+    """Called at each start of a server. Two holds would take the signals from each other."""
+    global _hold
+    if not (_hold and _hold.reuse(stop, is_serving)):
+        _hold = Hold(stop, is_serving)
 
 
 def can_exit() -> bool:

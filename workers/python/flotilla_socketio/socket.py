@@ -53,6 +53,7 @@ class Socket:
         # The emits of the `connect` handler, until the socket can receive them.
         self.held: list[Payload] | None = [] if stage == NEW else None
         self.has_verdict = False
+        self._is_own_guest = False
         # Until the end of the `connect` handler.
         self.is_connecting = True
         # From the end of the `connect` handler to the start of the `disconnect` handler.
@@ -67,6 +68,19 @@ class Socket:
 
     def send(self, kind: str, *elements: object) -> None:
         self.outbox.send(kind, self.number, *elements)
+
+    def note_being_own_guest(self, is_guest: bool) -> None:
+        """A join of many sockets can put this one among the guests in the room of its own id. This undoes that.
+
+        Other processes select this socket as "its id, except its guests", and so could not even disconnect it.
+        """
+        if is_guest and not self._is_own_guest:
+            # The nodes ignore the socket's id in a `leave`, and only a room of its own selects the socket alone.
+            alone = [f"$flotilla:only:{self.sid}"]
+            self.send("join", alone)
+            self.outbox.send("sockets_leave", self.namespace, alone, [], [self.sid])
+            self.send("leave", alone)
+        self._is_own_guest = is_guest
 
     def release_held(self) -> None:
         held, self.held = self.held or [], None
@@ -172,5 +186,11 @@ def as_json(key: str, session: Session) -> object:
     return ABSENT if text is None else json.loads(text)
 
 
+class RunningEvent:
+    # False after an outage has failed a join or a leave of the handler. A client with `retries` then sends it again.
+    gets_ack = True
+
+
+current_event = contextvars.ContextVar[RunningEvent | None]("flotilla_event", default=None)
 # The socket whose handler is the caller.
 current = contextvars.ContextVar[Socket | None]("flotilla_socket", default=None)

@@ -20,12 +20,13 @@ from .base_server import BaseServer, prepare
 from .blocking_link import BlockingUplink
 from .bridge import Bridge
 from .environ import Environ
+from .launch import launch
 from .options import parameters
 from .presence import BlockingPresence
 from .proxy import LINK_WAIT, BlockingProxy
 from .sessions import Session
 from .settings import has_cluster, role
-from .signals import Hold
+from .signals import hold
 from .threads import Threads, run_blocking
 
 # A request of Flask's test client must not make its process a worker.
@@ -45,23 +46,25 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
 
     @property
     def _is_serving(self) -> bool:
-        return self.bridge is not None and self.bridge.is_started and not self.bridge.has_ended
+        return self.bridge is not None and self.bridge.is_serving
 
     def start(self) -> None:
         """Begins to take clients, without waiting for a node. A process that accepts connections calls it by itself."""
-        self._start("it has called start()")
+        self._start("it has called start()", may_restart=True)
 
-    def _start(self, reason: str = "its application has received a request") -> None:
-        if not self.bridge or self.bridge.is_started or is_test_request.get() or role() == "job":
+    def _start(self, reason: str = "its application has received a request", may_restart: bool = False) -> None:
+        """A request does not restart the server, because requests still arrive while the web server shuts down."""
+        if not self.bridge or self.bridge.is_serving or is_test_request.get() or role() == "job":
             return
         with self._starting:
-            if self.bridge.is_started:
+            if self.bridge.is_serving or (self.bridge.is_started and not may_restart):
                 return
             process.check_alone(self)
-            self.bridge.is_started = True
-            self.bridge.standby.note_start()
+            self._uplink.is_stopping = False
+            self.bridge.note_start()
+        atexit.unregister(self.shutdown)
         atexit.register(self.shutdown)
-        Hold(self._stop, lambda: self._is_serving and self.has_run)
+        hold(self._stop, lambda: self._is_serving and self.has_run)
         self.eio.start_background_task(self._serve, self.bridge, reason)
 
     def _stop(self) -> None:
@@ -77,8 +80,8 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
             process.fail(error)
         finally:
             self._proxy.close()
-            bridge.emits.note_stop()
-            bridge.has_ended = True
+            bridge.note_stop()
+            launch.note_stop()
 
     def shutdown(self) -> None:
         """Hands the clients over to other workers."""
@@ -119,7 +122,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     ) -> None:
         """With `session`, a client's session must also have each of these keys with an equal value."""
         rooms = target_rooms(to, room)
-        if kept := self._kept(rooms, namespace, session, ignore_queue):
+        if kept := self._kept_for_emit(rooms, namespace, session, ignore_queue):
             run_blocking(kept.emit(event, data, namespace or "/", rooms, skip_sid, callback))
             self._pace(kept.bridge)
         elif emitter := self._pushing():
@@ -141,12 +144,12 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     def enter_room(
         self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
     ) -> None:
-        if kept := self._kept(sid, namespace, session):
+        if kept := self._kept(session):
             run_blocking(kept.change_room("join", sid, room, namespace or "/"))
         elif emitter := self._pushing():
             emitter.enter_room(sid, namespace, room, session=session)
         elif self.bridge:
-            self.bridge.change_room("join", sid, room, namespace or "/", session)
+            run_blocking(self.bridge.wait_for(self.bridge.change_room("join", sid, room, namespace or "/", session)))
         else:
             for one in self._own_targets(sid, namespace, session):
                 super().enter_room(one, room, namespace)
@@ -154,23 +157,23 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     def leave_room(
         self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
     ) -> None:
-        if kept := self._kept(sid, namespace, session):
+        if kept := self._kept(session):
             run_blocking(kept.change_room("leave", sid, room, namespace or "/"))
         elif emitter := self._pushing():
             emitter.leave_room(sid, namespace, room, session=session)
         elif self.bridge:
-            self.bridge.change_room("leave", sid, room, namespace or "/", session)
+            run_blocking(self.bridge.wait_for(self.bridge.change_room("leave", sid, room, namespace or "/", session)))
         else:
             for one in self._own_targets(sid, namespace, session):
                 super().leave_room(one, room, namespace)
 
     def close_room(self, room: Any, namespace: str | None = None) -> None:
-        if kept := self._kept(room, namespace, None):
+        if kept := self._kept(None):
             run_blocking(kept.close_room(room, namespace or "/"))
         elif emitter := self._pushing():
             emitter.close_room(room, namespace)
         elif self.bridge:
-            self.bridge.close_room(room, namespace or "/")
+            run_blocking(self.bridge.wait_for(self.bridge.close_room(room, namespace or "/")))
         else:
             super().close_room(room, namespace)
 
@@ -182,7 +185,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         *,
         session: Filter | None = None,
     ) -> None:
-        if kept := self._kept(sid, namespace, session, ignore_queue):
+        if kept := self._kept(session, ignore_queue or self._is_own(sid, namespace)):
             run_blocking(kept.disconnect(sid, namespace or "/"))
         elif emitter := self._pushing():
             emitter.disconnect(sid, namespace, session=session)

@@ -10,7 +10,8 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Hashable
-from contextvars import Context
+from concurrent.futures import Future
+from contextvars import Context, ContextVar
 from typing import Any
 
 from .dispatcher import Job
@@ -76,6 +77,10 @@ class Lane:
         self.waits = 0
 
 
+# The lane of the calling job, and the value that `Lane.thread` has while the job's thread serves that lane.
+own_lane = ContextVar[tuple[Lane, object] | None]("flotilla_lane", default=None)
+
+
 class Threads:
     """`submit` and `run_turn` are for the thread of the link."""
 
@@ -88,6 +93,7 @@ class Threads:
         self._lock = threading.Lock()
         self._settled = eio.create_event()
         self._has_started_job = False
+        self._native_id: int | None = None
 
     async def call(self, function: Callable[..., Any], *args: object) -> Any:
         return function(*args)
@@ -99,8 +105,38 @@ class Threads:
                 self._active.add(self._lanes[lane])
             self._lanes[lane].jobs.append((job, is_exclusive, context))
 
+    async def wait(self, _lane: Hashable, outcome: Future[Any], seconds: float) -> None:
+        """Ends the turn at once, so that the frame leaves. The lane keeps its thread, and so starts no other job."""
+        lane, thread = own_lane.get() or (None, None)
+        with self._lock:
+            is_watched = lane is not None and lane.thread is thread and lane.progress is not None
+            if lane and is_watched:
+                lane.progress = None
+                self._active.discard(lane)
+                if not self._active:
+                    self._settled.set()
+        try:
+            self._block(outcome, seconds)
+        finally:
+            with self._lock:
+                if lane and is_watched and not lane.is_exclusive:
+                    lane.progress = Progress()
+                    self._active.add(lane)
+
+    def _block(self, outcome: Future[Any], seconds: float) -> None:
+        if self._eio.async_mode == "threading" or threading.get_native_id() == self._native_id:
+            is_done = self._eio.create_event()
+            outcome.add_done_callback(lambda _outcome: is_done.set())
+            is_done.wait(seconds)
+            return
+        # A greenlet of the link cannot wake another thread.
+        deadline = time.monotonic() + seconds
+        while not outcome.done() and time.monotonic() < deadline:
+            time.sleep(0.002)
+
     def run_turn(self) -> None:
         """Starts the submitted jobs, and returns when each of them has ended or waits."""
+        self._native_id = threading.get_native_id()
         # A thread that waits for the interpreter's lock wakes up once in each switch interval. So it is not still.
         interval, pause = 2 * sys.getswitchinterval(), 0.002
         while self._start_lanes():
@@ -174,6 +210,7 @@ class Threads:
         while taken := self._take(lane, thread):
             job, context = taken
             try:
+                context.run(own_lane.set, (lane, thread))
                 context.run(run_blocking, job())
             except BaseException:
                 # `sys.exit` and the timeouts of gevent end only their handler.

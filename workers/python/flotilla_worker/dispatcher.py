@@ -5,6 +5,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from .compatibility import Compatibility
+from .confirmations import Confirmations
 from .failures import advice, should_retry
 from .members import FIRST_ASK, Members
 from .outbox import Outbox
@@ -43,6 +44,7 @@ class Dispatcher:
         presence: Presence,
         members: Members,
         emits: StandbyEmits,
+        confirmations: Confirmations,
     ) -> None:
         self.outbox = outbox
         self.has_sessions = has_sessions(welcome)
@@ -53,6 +55,8 @@ class Dispatcher:
         self._spawn = spawn
         self._on_end = on_end
         self._emits = emits
+        self._confirmations = confirmations
+        confirmations.note_link(welcome, outbox)
         self._presence, self._members = presence, members
         presence.note_link(welcome)
         members.note_link(welcome, outbox)
@@ -62,6 +66,8 @@ class Dispatcher:
         self._sent_back: dict[str, None] = {}
 
     def receive(self, frame: Frame) -> None:
+        if frame[0] in ("answered", "sockets", "warning"):
+            self._confirmations.receive(frame)
         match frame:
             case ["event" | "connected" | "disconnected" | "room" | "rooms" | "session", number, *_] if (
                 number in self._sockets
@@ -69,11 +75,15 @@ class Dispatcher:
                 self._receive_for(self._sockets[number], frame)
             case ["lease", _, is_active, *_]:
                 self._emits.note_role(is_active is True)
+                if self._emits.is_muted:
+                    self._confirmations.settle_all(None)
             case ["workers", count, *_]:
                 self._emits.worker_count = count
             case ["connect", number, connection, _, _, stage, *_]:
                 self._emits.note_role(True)
-                socket = self._sockets[number] = Socket(self.outbox, self.questions, frame, self.has_sessions)
+                confirmations = self._confirmations if self.compatibility.has("awaited_rooms") else None
+                socket = Socket(self.outbox, self.questions, frame, self.has_sessions, confirmations)
+                self._sockets[number] = socket
                 self._spawn(self._admit(socket, connection, stage))
             case ["namespace", question, name, *_]:
                 self.outbox.send("verdict", question, None if name in self._handlers else "Invalid namespace")
@@ -196,6 +206,9 @@ class Dispatcher:
     def close_connections(self, _waited: float) -> bool:
         return True
 
+    def awaits_rooms(self) -> bool:
+        return False
+
     def prepare_release(self) -> None:
         self._emits.note_closing()
         self._touched.update(self._sockets.values())
@@ -215,6 +228,7 @@ class Dispatcher:
         self._on_end()
         self.questions.abandon()
         self._members.note_end_of_link()
+        self._confirmations.note_end_of_link()
         for socket in list(self._sockets.values()):
             lives_on = is_released or socket.connection["remote"]
             if lives_on and not self._reports_handover:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec
 
 from .codec import arguments, encode
-from .payload import room_name, room_names, target_rooms, to_json
+from .payload import guests_of, room_name, room_names, target_rooms, to_json
 from .push import PushClient
 from .session import Filter, checked_filter
 
@@ -21,6 +21,8 @@ def target(namespace: str | None, rooms: object, skip: object, session: Filter |
     to: dict[str, Any] = {"everyone": True} if rooms is None else {"rooms": room_names(rooms)}
     if skip is not None:
         to["except"] = room_names(skip)
+        if len(to.get("rooms", ())) == 1 and (sid := to["rooms"][0]) in to["except"]:
+            to |= {"rooms": [guests_of(sid)], "except": [name for name in to["except"] if name != sid]}
     if session is not None:
         to["session"] = checked_filter(session)
     return {"namespace": namespace or "/", **to}
@@ -97,7 +99,8 @@ class Emitter:
         self._change("leave", sid, namespace, session, rooms=[room_name(room)])
 
     def close_room(self, room: object, namespace: str | None = None) -> None:
-        self._change("leave", room_name(room), namespace, None, rooms=[room_name(room)])
+        name = room_name(room)
+        self._client().call("leave", to_json({"to": target(namespace, name, None, None), "rooms": [name]}))
 
     def disconnect(
         self,
@@ -119,7 +122,8 @@ class Emitter:
 
     def _change(self, name: str, sid: str | None, namespace: str | None, session: Filter | None, **fields: Any) -> None:
         check_sockets(sid, session)
-        self._client().call(name, to_json({"to": target(namespace, sid, None, session), **fields}))
+        guests = None if sid is None else [guests_of(one) for one in room_names(sid)]
+        self._client().call(name, to_json({"to": target(namespace, sid, guests, session), **fields}))
 
     def close(self) -> None:
         """Closes the connections that are kept for the next call."""

@@ -102,6 +102,9 @@ class Receiver(Protocol):
     def close_connections(self, waited: float, /) -> bool:
         """Called from the start of a handover until it returns true, with the seconds since then. Events go on."""
 
+    def awaits_rooms(self) -> bool:
+        """Whether events still wait for their joins and leaves. The next worker would not get these events."""
+
     def prepare_release(self) -> None:
         """Called before the last message whose `data` reaches the next worker. With placement, lets the sockets go."""
 
@@ -148,6 +151,10 @@ class Uplink:
         if self._link:
             self._link.is_last = True
             self._link.leaving.set()
+
+    def reset(self) -> None:
+        """Lets `serve` run again after it has returned."""
+        self._link, self._exit, self._is_stopping = None, None, False
 
     async def serve(self, nodes: Nodes) -> None:
         """Serves until `stop`. Raises `ConfigurationError` if the nodes refuse the worker before its first link."""
@@ -296,6 +303,9 @@ class Link:
             await asyncio.sleep(0.005)
         self._outbox.send("drain")
         await self._websocket.patiently(self._drained.wait())
+        began = time.monotonic() - waited
+        while self._receiver.awaits_rooms() and (waited := time.monotonic() - began) < drain_seconds():  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
         waits = handover_waits(self._welcome, waited)
         await self._finish_handlers(next(waits))
         self._receiver.prepare_release()

@@ -127,6 +127,13 @@ def room_names(*rooms: object) -> list[str]:
     ]
 
 
+def guests_of(sid: str) -> str:
+    """The nodes' name for the other sockets in the room of a socket's id. The id itself selects them and the socket."""
+    return f"flotilla:room:{sid}"
+
+
 def target_rooms(to: object, room: object) -> object:
     """The rooms of python-socketio's `to` and `room`, or `None` for all. But an empty list reaches nobody."""
-    return to or room or next((rooms for rooms in (to, room) if isinstance(rooms, list | tuple | set)), None)
+    if to or room is not None:
+        return to or room
+    return to if isinstance(to, list | tuple | set) else None

@@ -64,6 +64,8 @@ class Nodes:
         self.namespaces = namespaces
         # Gets a `welcome`, and returns why the worker cannot use that node.
         self.objection: Callable[[dict[str, Any]], str | None] = lambda _welcome: None
+        # Further fields of the hello.
+        self.extras: dict[str, object] = {}
         urls = [link_url(part) for part in (url or os.environ.get("FLOTILLA_URL", "")).split(",")]
         key = (key or os.environ.get("FLOTILLA_KEY", "")).strip()
         if not (key.isascii() and key.isprintable()):
@@ -84,7 +86,7 @@ class Nodes:
     def hello(self) -> str:
         application = os.environ.get("FLOTILLA_APPLICATION", "")
         abilities = {"lease": True, "presence": True, "sockets_parts": True, "namespaces": self.namespaces.for_hello()}
-        return to_json({"version": 1, "name": worker_name(), "application": application, **abilities})
+        return to_json({"version": 1, "name": worker_name(), "application": application, **abilities, **self.extras})
 
     def check(self, welcome: dict[str, Any]) -> None:
         if objection := self.objection(welcome):

@@ -4,9 +4,11 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any
 
+from .confirmations import Confirmation, Confirmations
 from .outbox import Outbox
-from .payload import Frame, encode_args, room_names, socket_frame, to_json
+from .payload import Frame, encode_args, encode_frame, room_names, socket_frame, to_json
 from .questions import Questions
+from .refusals import ClusterError
 from .session import SessionCopy, require_sessions
 
 # Stages of the frame `connect`.
@@ -18,7 +20,14 @@ HANDOVER = "handover"
 class Socket:
     """Calls take effect in the order in which they are made. `data` must be JSON, and moves to the next worker."""
 
-    def __init__(self, outbox: Outbox, questions: Questions, frame: Frame, has_sessions: bool) -> None:
+    def __init__(
+        self,
+        outbox: Outbox,
+        questions: Questions,
+        frame: Frame,
+        has_sessions: bool,
+        confirmations: Confirmations | None = None,
+    ) -> None:
         _, number, _, sid, namespace, stage, auth, connection, rooms, data, *rest = frame
         self.id: str = sid
         self.namespace: str = namespace
@@ -35,6 +44,7 @@ class Socket:
         self._has_sessions = has_sessions
         self._outbox = outbox
         self._questions = questions
+        self._confirmations = confirmations
         self._saved_data = to_json(self.data)
 
     def emit(self, event: str, *args: object) -> None:
@@ -51,18 +61,36 @@ class Socket:
             self._outbox.write(socket_frame("send", self.number, encode_args((event, *args)), (0, ask)))
             return await answer
 
-    def join(self, *rooms: object) -> None:
-        """Each argument is a room, or an iterable of rooms."""
-        names = room_names(*rooms)
-        self._outbox.send("join", self.number, names)
-        self.rooms.update(names)
+    def join(self, *rooms: object) -> Any:
+        """Each argument is a room, or an iterable of rooms.
 
-    def leave(self, *rooms: object) -> None:
+        With the behaviour `awaited_rooms`, returns an awaitable that ends when the join has taken effect on all nodes.
+        """
         names = room_names(*rooms)
-        # After a handover, the socket lives on. A `leave` would end its user's membership, without a grace period.
-        if not self.has_ended:
-            self._outbox.send("leave", self.number, names)
+        confirmation = self._change_rooms("join", names)
+        self.rooms.update(names)
+        return confirmation
+
+    def leave(self, *rooms: object) -> Any:
+        """See `join`."""
+        names = room_names(*rooms)
+        confirmation = self._change_rooms("leave", names)
         self.rooms.difference_update(names)
+        return confirmation
+
+    def _change_rooms(self, kind: str, names: list[str]) -> Confirmation | None:
+        frame = encode_frame(kind, self.number, names)
+        # After a handover, the socket lives on. A `leave` would end its user's membership, without a grace period.
+        if kind == "join" or not self.has_ended:
+            if self._confirmations and not self._outbox.is_closed:
+                return self._confirmations.send(frame, self._outbox.write, self.namespace, self.id)
+            self._outbox.write(frame)
+        if not self._confirmations:
+            return None
+        is_lost = kind == "join" and self._outbox.is_closed
+        return Confirmation.immediate(
+            ClusterError("the link of this socket has ended", "Unreachable") if is_lost else None
+        )
 
     @property
     def session(self) -> Mapping[str, Any]:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
 from .compatibility import Compatibility
+from .confirmations import Confirmation, Confirmations
 from .dispatcher import Dispatcher, Handler
 from .fetches import Fetches, Rows
 from .link import Uplink
@@ -35,6 +36,7 @@ class Worker:
         self._fetches = Fetches(self.linked)
         self._is_serving = False
         self._emits = StandbyEmits(log)
+        self._confirmations = Confirmations()
         self._presence, self._members = Presence(log, can_await=True), Members(lambda: self._is_serving)
 
     def on(self, event: str, namespace: str = "/") -> Callable[[H], H]:
@@ -82,9 +84,9 @@ class Worker:
         skip: Rooms = (),
         namespace: str = "/",
         session: Filter | None = None,
-    ) -> None:
-        """Adds the selected sockets of all nodes to `rooms`. An empty `to` selects nobody."""
-        self._select("sockets_join", namespace, to, skip, session, room_names(*rooms))
+    ) -> Any:
+        """Adds the selected sockets of all nodes to `rooms`. An empty `to` selects nobody. Returns as `Socket.join`."""
+        return self._change_rooms("sockets_join", namespace, to, skip, session, room_names(*rooms))
 
     def sockets_leave(
         self,
@@ -93,8 +95,22 @@ class Worker:
         skip: Rooms = (),
         namespace: str = "/",
         session: Filter | None = None,
-    ) -> None:
-        self._select("sockets_leave", namespace, to, skip, session, room_names(*rooms))
+    ) -> Any:
+        return self._change_rooms("sockets_leave", namespace, to, skip, session, room_names(*rooms))
+
+    def _change_rooms(
+        self, kind: str, namespace: str, to: Rooms | None, skip: Rooms, session: Filter | None, rooms: list[str]
+    ) -> Confirmation | None:
+        # Before the first link, only the caller knows whether the nodes select the behaviour.
+        if self._dispatcher and not self._dispatcher.compatibility.has("awaited_rooms"):
+            self._select(kind, namespace, to, skip, session, rooms)
+            return None
+        if not (frame := self._selection(kind, namespace, to, skip, rooms)):
+            return Confirmation.immediate()
+        frame = self._checked(frame, session)
+        if self._emits.is_muted:
+            return Confirmation.immediate()
+        return self._confirmations.send(frame, self._emits.write, namespace)
 
     def disconnect_sockets(
         self,
@@ -145,21 +161,30 @@ class Worker:
         self, kind: str, namespace: str, to: Rooms | None, skip: Rooms, session: Filter | None, last: object
     ) -> bool:
         """Returns whether it has sent the frame."""
+        if frame := self._selection(kind, namespace, to, skip, last):
+            self._write(frame, session, kind == "fetch")
+        return frame is not None
+
+    def _selection(self, kind: str, namespace: str, to: Rooms | None, skip: Rooms, last: object) -> Payload | None:
+        """Returns `None` if `to` selects nobody."""
         if not namespace.startswith("/"):
             raise ValueError(f"A namespace starts with a slash: /{namespace}")
         rooms = [] if to is None else room_names(to)
-        if rooms or to is None:
-            self._write(encode_frame(kind, namespace, rooms, room_names(skip), last), session, kind == "fetch")
-        return bool(rooms) or to is None
+        return encode_frame(kind, namespace, rooms, room_names(skip), last) if rooms or to is None else None
 
     def _write(self, frame: Payload, session: Filter | None, is_query: bool = False) -> None:
+        frame = self._checked(frame, session)
+        (self._dispatcher.outbox if self._dispatcher and is_query else self._emits).write(frame)
+
+    def _checked(self, frame: Payload, session: Filter | None) -> Payload:
+        """Adds the filter. Raises if the worker cannot send the frame."""
         if session is not None:
             frame = filtered(frame, session)
         self._require_serving()
         dispatcher = self._dispatcher
         if session is not None and dispatcher and not dispatcher.outbox.is_closed:
             require_sessions(dispatcher.has_sessions)
-        (dispatcher.outbox if dispatcher and is_query else self._emits).write(frame)
+        return frame
 
     def is_active(self) -> bool:
         """False for a standby of the placement "single", and for a worker without a link."""
@@ -177,13 +202,14 @@ class Worker:
 
     async def serve(self) -> None:
         """Serves until `stop`, and dials the next node when a link ends. Raises `ConfigurationError`."""
-        self._compatibility = Compatibility()
+        Compatibility()  # Raises for an invalid variable.
         self._is_serving, self._fetches = True, Fetches(self.linked)
         try:
             await self._uplink.serve(Nodes(self._namespaces, self._url, self._key))
         finally:
             self._is_serving = False
             self._fetches.end()
+            self._confirmations.note_end_of_link()
             self._emits.note_stop()
 
     def _open(self, _url: str, _local_host: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
@@ -196,6 +222,7 @@ class Worker:
             self._presence,
             self._members,
             self._emits,
+            self._confirmations,
         )
         self._emits.note_link(welcome, outbox)
         self._dispatcher = dispatcher

@@ -1,0 +1,100 @@
+// A Python server starts again for each test of a suite, and `compatibility` restores the workers and standbys of 0.1.3.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import net from "node:net";
+import { hostname } from "node:os";
+import { describe, test } from "node:test";
+import { Cluster, Process, path, within } from "./lib/cluster.mjs";
+import { startKeyed } from "./lib/keyed.mjs";
+import { launch } from "./lib/launch.mjs";
+import { scriptedNode } from "./lib/scripted.mjs";
+
+const CONNECTION = { id: "c", url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
+
+const WITHOUT_PATH = {
+  aiohttp: `
+from aiohttp import web
+sio = socketio.AsyncServer(async_mode="aiohttp")
+sio.on("say", print)
+async def paid(request):
+    await sio.emit("paid")
+app = web.Application()
+app.router.add_post("/paid", paid)
+web.run_app(app, host="127.0.0.1", port=0)`,
+  tornado: `
+import asyncio, tornado.web
+async def main():
+    sio = socketio.AsyncServer(async_mode="tornado")
+    sio.on("say", print)
+    tornado.web.Application([]).listen(0, "127.0.0.1")
+    await asyncio.Event().wait()
+asyncio.run(main())`,
+};
+
+/** Starts a standby whose active worker responds with `response`. Without one, the active worker is out of reach. */
+async function startStandby(t, kind, compatibility, response) {
+  const active = net.createServer((socket) => socket.once("data", () => socket.end(response)).on("error", () => {}));
+  t.after(() => active.close());
+  await once(active.listen(0, "127.0.0.1"), "listening");
+  const [cluster, node] = [new Cluster(), await scriptedNode(t)];
+  t.after(() => cluster.stop());
+  const worker = await startKeyed(cluster, kind, [node]);
+  const link = await node.link({ placement: "single", compatibility }, ["lease", 600_000, false, null]);
+  // A standby cannot reach the loopback address of another machine.
+  const address = { url: `http://127.0.0.1:${active.address().port}`, machine: response ? hostname() : "elsewhere" };
+  link.ws.on("message", (message) => {
+    for (const [kind, , , ask] of [JSON.parse(message)].flat().slice(1))
+      if (kind === "server_emit") link.send(["answer", ask, [address], 0], ["answered", ask, true]);
+  });
+  await link.take("server_emit");
+  return () => within("a response", fetch(`${worker.url}/page`, { method: "POST" }), () => worker.output);
+}
+
+describe("a Python process", { concurrency: 4 }, () => {
+  for (const KIND of ["asgi", "mounted", "wsgi"]) {
+    for (const FACTORY of ["", "1"]) {
+      test(`serves in each test of a suite: ${KIND}, ${FACTORY ? "a new" : "the same"} application`, async (t) => {
+        const node = await scriptedNode(t);
+        const env = { KIND, FACTORY, FLOTILLA_URL: node.workersUrl, PYTHONPATH: path("python") };
+        const file = path("test/apps/server_for_each_test.py");
+        const suite = new Process(path(".venv/bin/python"), [file], env, { stdio: "pipe" });
+        t.after(() => suite.stop("SIGKILL"));
+        for (const round of [0, 1, 2]) {
+          const link = await node.link({}, ["connect", 1, 1, "s1", "/", 0, {}, CONNECTION, [], {}]);
+          await link.take("accept");
+          link.send(["connected", 1], ["event", 1, ["name"], 0, 1]);
+          assert.deepEqual((await link.take("ack"))[2], [FACTORY ? round : "shared"]);
+          suite.child.stdin.write("\n");
+        }
+        assert.equal(await within("the end", suite.ended, () => suite.output), 0, suite.output);
+      });
+    }
+  }
+
+  for (const [name, code] of Object.entries(WITHOUT_PATH)) {
+    for (const [FLOTILLA_COMPATIBILITY, message] of [
+      ["", /accepts no connections for Socket.IO/],
+      ["0.1.3", /becomes a worker/],
+    ]) {
+      test(`${name} without Socket.IO's path, with "${FLOTILLA_COMPATIBILITY}": ${message.source}`, async (t) => {
+        const env = { FLOTILLA_URL: (await scriptedNode(t)).workersUrl, FLOTILLA_COMPATIBILITY };
+        await launch(t, ["python", "-c", `import flotilla_socketio as socketio${code}`], env).says(message);
+      });
+    }
+  }
+
+  for (const kind of ["fastapi", "threads"]) {
+    test(`${kind}: with 0.1.3, a standby responds with 503 if it cannot reach the active worker`, async (t) => {
+      const post = await startStandby(t, kind, "0.1.3");
+      assert.equal((await post()).status, 503);
+    });
+
+    test(`${kind}: a standby passes on a response with a repeated Transfer-Encoding`, async (t) => {
+      const head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\ntransfer-encoding: chunked\r\n\r\n";
+      const post = await startStandby(t, kind, null, `HTTP/1.1 100 Continue\r\n\r\n${head}4\r\nahoy\r\n0\r\n\r\n`);
+      const response = await post();
+      assert.deepEqual([response.status, await response.text()], [200, "ahoy"]);
+    });
+  }
+});
