@@ -15,9 +15,9 @@ function connect(s, { c = s, stage = 0, rooms = [], data = {}, session = {} } = 
   return ["connect", s, c, `s${s}`, "/", stage, {}, { ...CONNECTION, id: `c${c}` }, rooms, data, session];
 }
 
-async function start(t, welcome) {
+async function start(t, welcome, drainTimeout = 0) {
   const node = await scriptedNode(t);
-  const io = new Server({ flotilla: { url: node.workersUrl, drainTimeout: 0 } });
+  const io = new Server({ flotilla: { url: node.workersUrl, drainTimeout } });
   t.after(() => io.close());
   const settings = { compatibility: "0.1.5", features: FEATURES, max_data_bytes: 10_000, ...welcome };
   const [link] = await Promise.all([node.link(settings), io.start()]);
@@ -165,6 +165,23 @@ test("a lost link ends the wait, and the held events come before the disconnect"
   await next.take("sockets_join");
   next.send(["sockets", (await next.take("fetch"))[4], [], true]);
   assert.equal(await within("the change", change), "confirmed");
+});
+
+test("a stopping worker releases its clients only after their held events", async (t) => {
+  const { io, link, admit, sync } = await start(t, {}, 600_000);
+  const seen = listenAfter(io, (socket) => socket.join("deck"));
+  await admit(1, say(1, "a"));
+  const question = (await sync()).findLast(([kind]) => kind === "sockets_join")[5];
+  // Each look at the clock takes 100 ms, so the worker's short wait for running handlers ends soon.
+  let now = performance.now();
+  const clock = t.mock.method(performance, "now", () => (now += 100));
+  const closed = io.close();
+  await until("many looks at the clock", () => clock.mock.callCount() > 50);
+  await sync();
+  assert.equal(link.isReleased, false);
+  link.send(["answered", question, true]);
+  await within("the close", closed);
+  assert.deepEqual(seen, ["changed s1", "a"]);
 });
 
 test("a flood of events is not held without a limit", async (t) => {

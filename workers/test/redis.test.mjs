@@ -6,8 +6,9 @@ import { Emitter } from "@flotilla/socket.io/emitter";
 import { Emitter as RedisEmitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";
 import { ask, connect, next, open } from "./lib/clients.mjs";
-import { startCluster, until, within } from "./lib/cluster.mjs";
+import { Cluster, startCluster, until, within } from "./lib/cluster.mjs";
 import { isPython, spawnApp, startApp, startRedis } from "./lib/redis.mjs";
+import { releasedProgram } from "./lib/releases.mjs";
 
 const sorted = (values) => [...values].sort();
 
@@ -97,11 +98,10 @@ function startTraffic(t, count, urlOf) {
 
 describe("beside Redis", { concurrency: 2 }, () => {
   test("a combination that would lose messages is refused at the start", async (t) => {
-    const cluster = await startCluster(t, 1, { "namespaces./chat.recovery.max_age": "1m" });
+    const cluster = await startCluster(t, 1);
     const REDIS = (await startRedis(t)).url;
     const refusals = [
       [["classic", "flask"], { REDIS: undefined }, /is keep, but .* no (adapter|message queue)/],
-      [["classic", "asyncio", "flask"], {}, /does not work with namespaces."\/chat".recovery/],
       [["classic", "asyncio"], { FLOTILLA_HANDOVER: "seamless" }, /needs the handover "reconnect"/],
       [["classic"], { FLOTILLA_ADAPTER: "redis" }, /Set it to keep, or remove it/],
     ];
@@ -111,6 +111,36 @@ describe("beside Redis", { concurrency: 2 }, () => {
         assert.match(app.output, reason);
       }
     }
+  });
+
+  test("a released node with recovery is refused, because it would recover moved clients", async (t) => {
+    const program = releasedProgram(t, "0.1.4");
+    if (!program) return;
+    const cluster = new Cluster([program]);
+    t.after(() => cluster.stop());
+    await cluster.start(1, { "namespaces./chat.recovery.max_age": "1m" });
+    const REDIS = (await startRedis(t)).url;
+    for (const app of ["classic", "asyncio", "flask"].map((KIND) =>
+      spawnApp(cluster, cluster.nodes[0], { KIND, REDIS }),
+    )) {
+      assert.notEqual(await within("the refusal", app.ended, () => app.output), 0);
+      assert.match(app.output, /does not work with namespaces."\/chat".recovery/);
+    }
+  });
+
+  test("the client of a killed worker is disconnected, and does not recover its socket", async (t) => {
+    const cluster = await startCluster(t, 1, { "namespaces./.recovery.max_age": "1m" });
+    const [node] = cluster.nodes;
+    const env = { KIND: "classic", REDIS: (await startRedis(t)).url };
+    const worker = await startApp(cluster, node, env);
+    const client = await listener(t, node.url, []);
+    const { id } = client;
+    await untilHeard(client, "hall", [client]);
+    await Promise.all([next(client, "disconnect"), worker.stop("SIGKILL")]);
+    await startApp(cluster, node, env);
+    await next(client.connect(), "connect");
+    assert.equal(client.recovered, false);
+    assert.notEqual(client.id, id);
   });
 
   for (const KIND of ["classic", "sharded", "streams", "asyncio", "flask"]) {

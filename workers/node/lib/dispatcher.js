@@ -342,7 +342,12 @@ class Dispatcher {
     const drainedAt = performance.now();
     if (handover === "reconnect") this.#endConnections(() => false);
     else if (this.#hasPlacement) await this.#until(isQuiet, timeLeft);
-    else await this.#until(isIdle, Math.min(RELEASE_WAIT_MS, drainTimeout));
+    else {
+      // The next worker would handle a client's later events before the held ones.
+      await this.#until(() => ![...this.#connections.values()].some(({ heldFrames }) => heldFrames?.size), timeLeft);
+      timeLeft -= performance.now() - drainedAt;
+      await this.#until(isIdle, Math.min(RELEASE_WAIT_MS, drainTimeout));
+    }
     for (const handle of this.handles.values()) handle.saveData();
     if (this.#hasPlacement && this.link.isOpen) {
       // Applications save a document when its last client has gone. The next worker must not load it before that.

@@ -26,6 +26,10 @@ class HeldFrames {
     return this.#waits > 0 || this.#isHandling || this.#frames.length > 0;
   }
 
+  get size() {
+    return this.#frames.length;
+  }
+
   /** @param {Promise<void>} change never rejects */
   async holdUntil(change) {
     this.#waits += 1;
