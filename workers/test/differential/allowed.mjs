@@ -8,7 +8,7 @@ import { isWorker } from "./setups.mjs";
  * @property {string} quote
  * @property {(call: any, caller: any) => boolean} [avoids] whether neither system makes this call
  * @property {(call: any, caller: any) => any} [officially] the call that has the documented effect on official servers
- * @property {(key: string, value: any) => any} [normalises] a reviver for the observations of both systems
+ * @property {(key: string, value: any, setup: any) => any} [normalises] a reviver for the observations of both systems
  */
 
 const isEmptyList = (value) => Array.isArray(value) && value.length === 0;
@@ -62,14 +62,14 @@ export const ALLOWED = {
   },
   /** Without the newer behaviour, another process must not emit before the barrier. */
   awaitedRooms: {
-    link: "upgrading.md",
-    quote: "awaited_rooms",
+    link: "upgrading.md#behaviour-of-015",
+    quote: "An emit of another process can overtake the change",
     avoids: (_call, { plan, follows }) => Boolean(follows) && plan.setup.compatibility === "none",
   },
   /** Without the newer behaviour, the interpreter changes no rooms when its handlers run again after a handover. */
   secondRun: {
-    link: "upgrading.md",
-    quote: "handover_drops_writes",
+    link: "upgrading.md#behaviour-of-015",
+    quote: "The second run restores rooms",
   },
   emitterToEmptyList: {
     link: "node.md#emit-from-another-process",
@@ -89,13 +89,40 @@ export const ALLOWED = {
   },
   /** Officially, the room can only have guests in other processes. */
   pythonEmitToOwnSid: {
-    link: "upgrading.md",
-    quote: "sid_is_a_room",
+    link: "upgrading.md#behaviour-of-015",
+    quote: "The emit reaches only that client",
     officially(call, { plan, place }) {
       const rooms = [call.options?.to?.$tuple ?? call.options?.to ?? call.options?.room].flat();
       const isOwn = plan.sockets.some((socket) => socket.label === rooms[0] && socket.place === place);
       if (call.on !== "sio" || rooms.length > 1 || !isOwn || !isOldWorker(plan.setup, place)) return call;
       return { ...call, options: { ...call.options, ignore_queue: true } };
+    },
+  },
+  pythonCloseOfSid: {
+    link: "python.md#differences-from-python-socketio",
+    quote: "`close_room(sid)` raises no error",
+    avoids: ({ method, args }, { plan, label }) =>
+      method === "close_room" && (args[0] === label || Object.hasOwn(plan.state, args[0])),
+  },
+  pythonCallbackOfRoom: {
+    link: "python.md#differences-from-python-socketio",
+    quote: "Runs for each client that acknowledges",
+    normalises(key, value, { system }) {
+      if (key !== "log" || system !== "moved") return value;
+      const isFirst = (entry) => entry === value.find(({ origin }) => origin === entry.origin);
+      return value.filter((entry) => !entry.origin.endsWith("to anybody") || isFirst(entry));
+    },
+  },
+  pythonSkipOfEmitter: {
+    link: "python.md#differences-from-python-socketio",
+    quote: "An emitter's `skip_sid` also skips the guests",
+    avoids({ on, options }, { plan, earlier }) {
+      if (on !== "emitter" || plan.setup.system !== "moved" || !options?.skip_sid) return false;
+      if (options.to === options.skip_sid) return false;
+      const hasGuest = (sid) =>
+        earlier.some(({ method, args }) => method === "enter_room" && args[1] === sid) ||
+        Object.values(plan.state).some(({ id, rooms }) => id !== sid && rooms.includes(sid));
+      return [options.skip_sid].flat().some(hasGuest);
     },
   },
   pythonToEmptyList: {
@@ -124,5 +151,7 @@ export function forOfficial(action, plan) {
   return { ...action, scripts: Object.fromEntries(scripts) };
 }
 
-export const normalised = (observation) =>
-  using("normalises").reduce((value, reviver) => JSON.parse(JSON.stringify(value), reviver), observation);
+export function normalised(observation, setup) {
+  const revive = (key, value) => using("normalises").reduce((made, change) => change(key, made, setup), value);
+  return JSON.parse(JSON.stringify(observation), revive);
+}

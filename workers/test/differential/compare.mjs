@@ -32,8 +32,8 @@ function withoutChance(key, value) {
 }
 
 /** @param {Observation} observation */
-function facts(observation) {
-  const { packets, sockets, log } = JSON.parse(JSON.stringify(normalised(observation)), withoutChance);
+function facts(observation, setup) {
+  const { packets, sockets, log } = JSON.parse(JSON.stringify(normalised(observation, setup)), withoutChance);
   for (const entry of log)
     if (SET_RESULTS.includes(entry.what) && Array.isArray(entry.value)) entry.value = sortedBy(entry.value, text);
   const all = { "results and handlers": sortedBy(log, text) };
@@ -49,9 +49,9 @@ function facts(observation) {
  * @param {Observation} ours
  * @returns {string[]} the lines that describe the differences
  */
-export function differences(official, ours) {
-  const expected = facts(official);
-  const actual = facts(ours);
+export function differences(official, ours, setup) {
+  const expected = facts(official, setup);
+  const actual = facts(ours, setup);
   return Object.keys(expected)
     .filter((name) => !isDeepStrictEqual(expected[name], actual[name]))
     .flatMap((name) => [`${name}:`, `  official: ${text(expected[name])}`, `  Flotilla: ${text(actual[name])}`]);

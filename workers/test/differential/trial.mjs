@@ -63,9 +63,10 @@ export class Trial {
     const rewritten = actions.map((action) => forOfficial(action, plan));
     let observations = await both([official.play(rewritten), ours.play(actions)]);
     // A difference counts only if it outlasts a further barrier.
-    if (differences(...observations).length > 0) observations = await both([official.settle(), ours.settle()]);
+    if (differences(...observations, this.setup).length > 0)
+      observations = await both([official.settle(), ours.settle()]);
     plan.state = observations[0].sockets;
-    return differences(...observations);
+    return differences(...observations, this.setup);
   }
 
   async stop() {

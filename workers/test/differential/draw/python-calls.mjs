@@ -31,10 +31,11 @@ const tuple = (items) => items.map(($tuple) => ({ $tuple }));
 /** Redis turns `(None,)` into no argument. */
 const data = weighted([3, value], [1, tuple(values.filter((items) => items.length !== 1 || items[0] !== null))]);
 const event = fc.tuple(fc.constant(EVENT), data);
-/** A client's answer repeats the data, and Redis cannot carry an answer with bytes. */
-const question = fc.tuple(fc.constant(EVENT), json);
-/** All clients give the same answer to this event. */
-const eventForAnybody = fc.tuple(fc.constant({ $event: " to anybody" }), json);
+/**
+ * All clients give the same answer to this event, because the first answer of a room counts, and a sid is a room.
+ * The answer repeats the data, and Redis cannot carry an answer with bytes.
+ */
+const question = fc.tuple(fc.constant({ $event: " to anybody" }), json);
 
 const anyId = weighted([1, socketId], [1, ownId]);
 const to = weighted(
@@ -68,10 +69,7 @@ const HAS_RESULT = { hasResult: true };
 const query = weighted(
   [3, call("sio", "call", question, fc.record({ to: connectedId }), HAS_RESULT)],
   [2, call("sio", "emit", question, fc.record({ to: connectedId, callback: fc.constant(true) }))],
-  [
-    1,
-    call("sio", "emit", eventForAnybody, fc.record({ to: fc.constantFrom("a", "b", 7), callback: fc.constant(true) })),
-  ],
+  [1, call("sio", "emit", question, fc.record({ to: fc.constantFrom("a", "b", 7), callback: fc.constant(true) }))],
   [
     1,
     call(
@@ -89,10 +87,14 @@ const ofProcess = weighted([4, emit], [3, change], [1, query]);
 const disconnect = call("sio", "disconnect", fc.tuple(anyId));
 const byEmitter = (calls) => calls.map((drawn) => ({ ...drawn, on: "emitter" }));
 
+/** A disconnect may or may not come before the answer to a callback. */
+const withoutRace = (scripts) =>
+  scripts.filter((calls) => calls.at(-1).method !== "disconnect" || !calls.some(({ options }) => options.callback));
+
 export const PYTHON_CALLS = {
   ownRoomChange,
-  ofProcess: script(ofProcess, disconnect),
-  ofSocket: script(weighted([6, ofProcess], [3, ownRoomChange], [2, dataChange]), disconnect),
+  ofProcess: withoutRace(script(ofProcess, disconnect)),
+  ofSocket: withoutRace(script(weighted([6, ofProcess], [3, ownRoomChange], [2, dataChange]), disconnect)),
   ofEmitter: script(weighted([1, emitterEmit], [1, byEmitter(change)]), byEmitter(disconnect)),
   emit: weighted([2, emit], [1, emitterEmit]),
   /** `send` does not name its script. */
