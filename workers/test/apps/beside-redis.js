@@ -13,7 +13,8 @@ const ADAPTERS = {
 };
 const http = createServer();
 const io = new Server(http);
-const redis = REDIS && new (require("ioredis"))(REDIS);
+// ioredis crashes if a new namespace subscribes just before the ready check.
+const redis = REDIS && new (require("ioredis"))(REDIS, { enableReadyCheck: false });
 if (redis) io.adapter(ADAPTERS[KIND](redis));
 
 const CALLS = {
