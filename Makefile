@@ -414,7 +414,7 @@ packages-check: tools ## The licences of the dependencies, and the versions of t
 	deploy/notices.py > /dev/null
 	deploy/release.py --versions
 
-packages-test: programs kubernetes $(JS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The packages, and docs/production.md on three network namespaces.
+packages-test: programs $(JS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The packages, and docs/production.md on three network namespaces.
 	rm -rf target/$@ && PATH="$(CURDIR)/workers/.venv/bin:$$PATH" deploy/dist.sh $(PROGRAMS)/flotilla target/$@
 	FLOTILLA_DIST=$(CURDIR)/target/$@ node --test --test-reporter=spec --test-concurrency=1 --test-timeout=900000 $(JS)/packages/*.test.mjs
 
