@@ -47,6 +47,17 @@ export const ALLOWED = {
     link: "guarantees.md#workers",
     quote: "a worker's emits, joins, leaves",
   },
+  /** `disconnect(true)` in one namespace may end the socket of another after the emits of that socket's handlers. */
+  orderOfNamespaces: {
+    link: "guarantees.md#message-ordering",
+    quote: "Different namespaces have no common order",
+    normalises(key, observation) {
+      if (key !== "" || !observation?.sharing) return observation;
+      for (const label of observation.sharing.filter((label) => !(label in observation.sockets)))
+        observation.packets[label] = observation.packets[label].filter(({ event }) => !event.startsWith(`${label} `));
+      return observation;
+    },
+  },
   /** A server event reaches the processes that have the dynamic namespace. A new worker may not have it. */
   namespacesAfterHandover: {
     link: "worker-deployments.md#choose-a-handover",

@@ -9,6 +9,7 @@ import { Client, openConnection } from "./client.mjs";
  * @typedef {object} Observation Sockets have their labels in place of their ids.
  * @property {Record<string, { event: string, args: unknown[] }[]>} packets of each client
  * @property {Record<string, object>} sockets the rooms and data of each connected socket, and its process
+ * @property {string[]} sharing the sockets whose connection has had another socket
  * @property {{ origin: string, what: string, value: unknown }[]} log results of calls, and what handlers have seen
  */
 
@@ -102,7 +103,9 @@ export class Player {
     const clients = [...this.#clients.values()];
     const labels = new Map(clients.map(({ id, label }) => [id, label]));
     const packets = Object.fromEntries(clients.map(({ label, packets }) => [label, packets]));
-    return mapValues({ packets, sockets: this.#sockets, log: this.#log }, (item) => labels.get(item) ?? item);
+    const isSharing = (client) => clients.some((other) => other !== client && other.connection === client.connection);
+    const sharing = clients.filter(isSharing).map(({ label }) => label);
+    return mapValues({ packets, sockets: this.#sockets, sharing, log: this.#log }, (item) => labels.get(item) ?? item);
   }
 
   async #isQuietRound() {

@@ -87,7 +87,7 @@ const betweenServers = weighted(
 
 const ofProcess = weighted(
   [8, emit],
-  [6, roomChange("io", anyTarget)],
+  [6, maybeAwaited(roomChange("io", anyTarget))],
   [5, query],
   [1, changeOfFetched],
   [1, betweenServers],
@@ -116,6 +116,8 @@ const farewell = fc.array(weighted([2, emit], [2, socketEmit]), { maxLength: 2 }
 
 export const NODE_CALLS = {
   ownRoomChange,
+  roomChange: roomChange("io", target),
+  emitterEmit,
   ofProcess: script(ofProcess, disconnectOfProcess),
   ofSocket: script(ofSocket, disconnectOfSocket),
   ofEmitter: script(

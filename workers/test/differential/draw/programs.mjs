@@ -27,6 +27,8 @@ export function programs(setup) {
     [10, inProcess(calls.ofEmitter)],
     [5, inProcess(fc.tuple(calls.alone))],
     [6, step("relay", { socket: pick, change: calls.ownRoomChange, place, emit: calls.emit })],
+    // A server would emit to its own clients before Redis has brought it the change. An emitter has no clients.
+    [3, step("relay", { socket: pick, change: calls.roomChange, place, emit: calls.emitterEmit })],
     [8, connect],
     [2, step("leave", { socket: pick })],
     [2, step("close", { socket: pick })],

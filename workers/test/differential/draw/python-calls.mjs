@@ -93,6 +93,8 @@ const withoutRace = (scripts) =>
 
 export const PYTHON_CALLS = {
   ownRoomChange,
+  roomChange: change,
+  emitterEmit,
   ofProcess: withoutRace(script(ofProcess, disconnect)),
   ofSocket: withoutRace(script(weighted([6, ofProcess], [3, ownRoomChange], [2, dataChange]), disconnect)),
   ofEmitter: script(weighted([1, emitterEmit], [1, byEmitter(change)]), byEmitter(disconnect)),
