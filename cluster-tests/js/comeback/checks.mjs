@@ -108,7 +108,7 @@ export const ALWAYS = {
 
   *unrecovered(story, setup) {
     // A released node has no way back to the older behaviour.
-    const endsForRoom = has(setup, "reconnect_ends_socket_that_loses_rights") || setup.releasedNodes;
+    const endsForRoom = has(setup, "reconnect_undoes_calls") || setup.releasedNodes;
     for (const tab of story.tabs.filter(({ canRecover }) => canRecover)) {
       for (const { at, previous, isRecovered } of tab.connections) {
         if (isRecovered || !(previous?.socket.settled < previous?.ended)) continue;

@@ -13,7 +13,7 @@ const BEHAVIOURS = {
   retry_without_worker: "0.1.3",
   standby_forwards: "0.1.3",
   standby_serves_when_alone: "0.1.4",
-  reconnect_ends_socket_that_loses_rights: "0.1.4",
+  reconnect_undoes_calls: "0.1.4",
   reconnect_gives_new_socket: "0.1.5",
 };
 
