@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { next } from "../../../workers/test/lib/clients.mjs";
 import { startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { serve } from "../../../workers/test/lib/servers.mjs";
-import { connect, heardBy, ok, open, start } from "./push.mjs";
+import { call, connect, heardBy, ok, open, start } from "./push.mjs";
 
 const OLD = { compatibility: "0.1.2" };
 
@@ -29,3 +29,27 @@ test("after a logout while the client was offline, its next login gets a new soc
   await next(page.connect(), "connect");
   assert.deepEqual([page.recovered, await heardBy(node, [page])], [false, [[]]]);
 });
+
+for (const [compatibility, expected] of [
+  ["", 429],
+  ["0.1.3", 200],
+]) {
+  test(`with "${compatibility}", sockets responds with ${expected} to a key for / before a worker has connected`, async (t) => {
+    const key = "the-key-for-the-main-namespace";
+    const cluster = await startCluster(t, 1, {
+      compatibility,
+      "raft.durability": "os",
+      "push.address": "127.0.0.1:0",
+      "push.keys": `[{ key = "${key}", namespaces = ["/"] }]`,
+      "namespaces./.recovery.max_age": "5m",
+    });
+    const [first] = cluster.nodes;
+    await serve(t, cluster);
+    await next(open(t, first.url, {}, { reconnection: false }), "connect");
+    await first.until("the socket", async () => (await first.metric("flotilla_sockets")) === 1);
+    await first.stop("SIGKILL");
+    const node = await cluster.resume(first);
+    const answer = await call(node, "sockets", { to: { everyone: true } }, { authorization: `Bearer ${key}` });
+    assert.equal(answer.status, expected, JSON.stringify(answer));
+  });
+}

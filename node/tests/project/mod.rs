@@ -1,6 +1,7 @@
 //! Checks the project itself: the structure of its code, its docs and its examples.
 
 mod architecture;
+mod behaviours;
 mod examples;
 mod import_circles;
 mod links;
