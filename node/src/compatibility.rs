@@ -39,6 +39,11 @@ behaviours! {
     WebhookIgnoresWords = [0, 1, 4],
     /// `sockets` with a key for `/` is refused until a worker has named its namespaces.
     SocketsAwaitNamespaces = [0, 1, 4],
+    /// After `reconnect`, a client gets a new socket unless its token grants each room that a call
+    /// gave. Otherwise it recovers its socket without these rooms.
+    ReconnectUndoesCalls = [0, 1, 4],
+    /// `reconnect` ends the sockets, and older tokens are asked for once more.
+    ReconnectGivesNewSocket = [0, 1, 5],
     /// A node does not start with a URL or a file's path as a signing secret.
     GuessableSecretsRefused = [0, 1, 5],
 }

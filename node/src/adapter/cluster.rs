@@ -259,11 +259,7 @@ impl Cluster {
             if let Some(to) = broadcast.target.notice_receiver(&broadcast.payload) {
                 self.handle_notice(from, to, &broadcast.payload);
             }
-            if let Some(request) = broadcast.ack {
-                // If this fails, the sender stops waiting at its timeout.
-                let _ = self.peers.send(from, Message::AckCount { request, sockets: 0 });
-            }
-            return;
+            return self.report_no_sockets(from, &broadcast);
         };
         let reservation = self.broadcast_budget.reserve(broadcast.bytes());
         match (adapter.inbound.try_reserve(), reservation) {

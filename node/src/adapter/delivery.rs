@@ -249,7 +249,14 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
             adapter.report_change(&socket, SocketChange::Left(&rooms));
             adapter.local.commit_rooms(&socket, &rooms, RoomAction::Leave)
         }
-        Effect::Disconnect { socket, close, .. } => adapter.disconnect_local(&socket, close),
+        Effect::Disconnect { socket, close, .. } => {
+            if let Some(listener) = adapter.last_rooms_listener.get()
+                && adapter.local.get(&socket).is_some()
+            {
+                listener(socket, adapter.local.rooms_of(&socket));
+            }
+            adapter.disconnect_local(&socket, close)
+        }
         Effect::Close { socket, motive, .. } => adapter.close_connection(&socket, motive),
         Effect::SessionChanged { socket, value, .. } => {
             adapter.report_change(&socket, SocketChange::Session(&value));
@@ -292,7 +299,10 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
         // The connection has removed the socket already.
         Effect::SocketGone { .. } => {}
         // These do not get here.
-        Effect::NodeUp { .. } | Effect::NodeDown { .. } | Effect::Ticket(..) => {}
+        Effect::NodeUp { .. }
+        | Effect::NodeDown { .. }
+        | Effect::Ticket(..)
+        | Effect::Reconnect(_) => {}
     }
     OutgoingEvents::default()
 }

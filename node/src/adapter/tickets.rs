@@ -83,6 +83,7 @@ impl<'a> LookAhead<'a> {
             | Effect::Notice { .. }
             | Effect::Ticket(..)
             | Effect::SocketTaken { .. }
+            | Effect::Reconnect(_)
             | Effect::NodeUp { .. }
             | Effect::DisconnectMissed { .. }
             | Effect::NodeDown { .. } => {}

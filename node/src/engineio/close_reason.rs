@@ -212,6 +212,8 @@ pub(crate) enum ServerCause {
     ConnClosed,
     #[error("a worker closed it, or its key has moved to another worker")]
     WorkerClosed,
+    #[error("it may have missed packets of a kept adapter while it had no worker")]
+    KeptAdapter,
     #[error("no worker has taken a new socket")]
     NoWorker,
     #[error("the application or an admin called disconnect(true)")]
@@ -270,7 +272,7 @@ impl ServerCause {
             | Self::ApiStopped
             | Self::PacketsLost
             | Self::SocketLost => CloseReason::ServerShutdown,
-            Self::ConnClosed | Self::WorkerClosed => CloseReason::ForcedClose,
+            Self::ConnClosed | Self::WorkerClosed | Self::KeptAdapter => CloseReason::ForcedClose,
             Self::Disconnected
             | Self::SocketRecovered
             | Self::SessionUnavailable

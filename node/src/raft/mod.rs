@@ -57,6 +57,7 @@ use parcels::Parcels;
 pub use crate::state;
 pub use apply::apply_outputs::Peer;
 pub use apply::delivery_batch::{BatchGuard, UnhandledBatches};
+pub(crate) use apply::recent_reconnects::{NewSocket, RecentReconnects, ShownToken};
 pub use base::cluster_clock::Clock;
 pub(crate) use base::cluster_clock::system_clock;
 pub use base::planted::{ParcelBug, PlantedBug};
@@ -177,6 +178,11 @@ impl Raft {
     pub(crate) fn is_transferring(&self) -> bool {
         self.shared.client_pool.transfers.log.has_moved_within(RECENT)
             && self.shared.member_state.lease().is_held(Instant::now())
+    }
+
+    /// The calls of `reconnect` that this node has applied lately.
+    pub(crate) fn recent_reconnects(&self) -> std::sync::MutexGuard<'_, RecentReconnects> {
+        self.shared.outputs.recent_reconnects()
     }
 
     pub(crate) fn parcels(&self) -> &Parcels {

@@ -30,7 +30,7 @@ mod workers;
 
 pub use apply::Verdict;
 pub use apply::effect::Recovered;
-pub(crate) use apply::effect::{CloseMotive, MissedDisconnect};
+pub(crate) use apply::effect::{CloseMotive, MissedDisconnect, ReconnectCall};
 pub(crate) use apply::socket_changes::RoomAction;
 pub(crate) use change::Login;
 pub use change::feature_level::FeatureLevel;
@@ -39,8 +39,8 @@ pub(crate) use change::level_three::{Once, SessionEdit, SessionMerge, WorkerStep
 pub(crate) use change::log_position::EmptySpan;
 pub use change::log_position::LogPosition;
 pub(crate) use change::login::{
-    MAX_USER_BYTES, Revoke, RightHash, USER_KEY, USER_ROOM, UserHash, right_to_join, right_to_room,
-    rights_to_values, user_hash,
+    MAX_USER_BYTES, ReconnectMode, Revoke, RightHash, USER_KEY, USER_ROOM, UserHash, right_to_join,
+    right_to_room, rights_to_values, user_hash,
 };
 pub(crate) use change::notice::AddressedNotice;
 pub(crate) use change::outcome::ClaimRefusal;

@@ -1,7 +1,7 @@
 //! One local socket, shared by its connection and the adapter.
 
 use std::any::Any;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use super::phase::{Phase, SharedPhase};
@@ -44,6 +44,12 @@ pub struct Recipient {
     has_outgoing_listeners: AtomicBool,
     /// In [`Phase::Rejected`]: the client has got a CONNECT and a DISCONNECT, and no CONNECT_ERROR.
     pub(crate) got_missed_disconnect: AtomicBool,
+    /// False if its client must get a new socket at each connect, even with recovery.
+    is_recoverable: AtomicBool,
+    /// The agent of the worker that serves the socket, or 0.
+    worker: AtomicU64,
+    /// The agent of a worker that has stopped. Its last packets may still be on their way.
+    stopped_worker: AtomicU64,
     pending_acks: Mutex<PendingAcks>,
     handler: OnceLock<Weak<dyn SocketHandler>>,
 }
@@ -64,6 +70,9 @@ impl Recipient {
             phase: SharedPhase::default(),
             has_outgoing_listeners: AtomicBool::new(false),
             got_missed_disconnect: AtomicBool::new(false),
+            is_recoverable: AtomicBool::new(true),
+            worker: AtomicU64::new(0),
+            stopped_worker: AtomicU64::new(0),
             pending_acks: Mutex::default(),
             handler: OnceLock::new(),
         }
@@ -100,6 +109,38 @@ impl Recipient {
         has_outgoing_listeners: bool,
     ) -> bool {
         self.has_outgoing_listeners.swap(has_outgoing_listeners, Ordering::Relaxed)
+    }
+
+    /// With `false`, a new socket gets no `pid`, and a connected one ends with its connection.
+    pub(crate) fn set_recoverable(&self, is_recoverable: bool) {
+        self.is_recoverable.store(is_recoverable, Ordering::Release);
+    }
+
+    pub(in crate::adapter) fn is_recoverable(&self) -> bool {
+        self.is_recoverable.load(Ordering::Acquire)
+    }
+
+    /// The worker of this agent serves the socket from now on.
+    pub(crate) fn set_worker(&self, agent: u64) {
+        self.worker.store(agent, Ordering::Release);
+    }
+
+    /// The socket leaves its worker. If that worker stops, its last packets still reach the socket.
+    pub(crate) fn leave_worker(&self, worker_stops: bool) {
+        let agent = self.worker.load(Ordering::Acquire);
+        if worker_stops && agent != 0 {
+            self.stopped_worker.store(agent, Ordering::Release);
+        }
+        self.set_worker(0);
+    }
+
+    /// Whether a packet with this [`Target::worker`](crate::state::Target::worker) is for the socket.
+    pub(in crate::adapter) fn is_served_by(&self, worker: Option<u64>) -> bool {
+        // `leave_worker` writes in the opposite order, so that no moment has neither value.
+        worker.is_none_or(|agent| {
+            self.worker.load(Ordering::Acquire) == agent
+                || self.stopped_worker.load(Ordering::Acquire) == agent
+        })
     }
 
     pub fn phase(&self) -> Phase {

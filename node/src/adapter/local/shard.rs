@@ -228,12 +228,15 @@ impl Shard {
     ) {
         self.visit += 1;
         let Self { slots, sockets, rooms, visit, indexed, orphaned, .. } = self;
+        let worker = target.worker();
         let mut visit_socket = |socket: &mut LocalSocket, slot: u32| {
             if socket.visited == *visit || is_skipped(orphaned, slot, plane) {
                 return;
             }
             socket.visited = *visit;
-            if passes_filters(socket, slot, target, plane, rooms) {
+            if socket.recipient.is_served_by(worker)
+                && passes_filters(socket, slot, target, plane, rooms)
+            {
                 visitor(socket);
             }
         };
@@ -283,12 +286,14 @@ impl Shard {
     ) {
         self.visit += 1;
         let Self { sockets, rooms, visit, orphaned, .. } = self;
+        let worker = target.worker();
         for room in part {
             for (slot, membership) in rooms.get(room).into_iter().flatten() {
                 if membership.counts(plane)
                     && !is_skipped(orphaned, *slot, plane)
                     && let Some(socket) = &mut sockets[*slot as usize]
                     && std::mem::replace(&mut socket.visited, *visit) != *visit
+                    && socket.recipient.is_served_by(worker)
                     && passes_filters(socket, *slot, target, plane, rooms)
                 {
                     visitor(socket);

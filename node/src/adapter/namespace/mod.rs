@@ -3,10 +3,12 @@
 //! - `sockets`: proposes new sockets, joins and leaves, and the ends of sockets.
 //! - `emits`: sends a packet through the log or directly, and queues the ack of a handler behind it.
 //! - `fan_out`: puts a packet into the outboxes of this node.
+//! - `probes`: waits until the other nodes have applied this node's changes.
 //! - `watchers`: sends the list of a room's members to a new watcher.
 
 pub(super) mod emits;
 pub(super) mod fan_out;
+pub(super) mod probes;
 pub(super) mod sockets;
 mod watchers;
 
@@ -15,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use arc_swap::ArcSwap;
+use bytestring::ByteString;
 use tokio::sync::mpsc;
 
 use super::acks::pending_packets::PendingPackets;
@@ -42,6 +45,8 @@ use crate::state::{Namespace, NodeId, SocketId, State, Target};
 
 /// A broadcast that waits for the delivery task, with its sender and its share of the budget.
 pub(super) type InboundBroadcast = (NodeId, Broadcast, Reservation);
+
+type LastRoomsListener = Box<dyn Fn(SocketId, Vec<ByteString>) + Send + Sync>;
 
 /// The adapter of one namespace on this node.
 ///
@@ -77,6 +82,10 @@ pub struct Adapter {
     pub(super) projections: ArcSwap<Vec<Arc<Projection>>>,
     /// Called in the delivery task with each local socket whose session has changed.
     pub(super) session_listener: OnceLock<Box<dyn Fn(SocketId) + Send + Sync>>,
+    /// Called in the delivery task with a local socket and its rooms, just before its disconnect.
+    pub(super) last_rooms_listener: OnceLock<LastRoomsListener>,
+    /// The log index that the other nodes have confirmed. Held while a probe is on its way.
+    confirmed_index: tokio::sync::Mutex<u64>,
     pub(super) is_retired: AtomicBool,
     pub(super) inbound: mpsc::Sender<InboundBroadcast>,
     pub(super) unhandled: UnhandledBatches,
@@ -109,6 +118,8 @@ impl Adapter {
             sockets_with_listeners: AtomicUsize::new(0),
             projections: ArcSwap::default(),
             session_listener: OnceLock::new(),
+            last_rooms_listener: OnceLock::new(),
+            confirmed_index: tokio::sync::Mutex::new(0),
             is_retired: AtomicBool::new(false),
             inbound,
             unhandled,
@@ -176,6 +187,14 @@ impl Adapter {
     /// the first call has an effect.
     pub(crate) fn on_session_change(&self, listener: impl Fn(SocketId) + Send + Sync + 'static) {
         self.session_listener.get_or_init(|| Box::new(listener));
+    }
+
+    /// The same for the rooms that a socket has when a change disconnects it.
+    pub(crate) fn on_last_rooms(
+        &self,
+        listener: impl Fn(SocketId, Vec<ByteString>) + Send + Sync + 'static,
+    ) {
+        self.last_rooms_listener.get_or_init(|| Box::new(listener));
     }
 
     pub fn node_id(&self) -> NodeId {

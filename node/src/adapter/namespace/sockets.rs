@@ -135,6 +135,11 @@ impl Adapter {
         }
     }
 
+    /// `None` if the client must not recover this socket.
+    pub(in crate::adapter) fn recovery_of(&self, recipient: &Recipient) -> Option<&Recovery> {
+        self.recovery.as_ref().filter(|_| recipient.is_recoverable())
+    }
+
     fn socket_up(
         &self,
         socket: &Connecting,
@@ -150,7 +155,7 @@ impl Adapter {
             session,
             keep_session_ms: keep.map_or(0, |keep| keep.as_millis() as u64),
             rooms,
-            recovery: self.recovery.as_ref().map(Recovery::terms),
+            recovery: self.recovery_of(&socket.recipient).map(Recovery::terms),
         }))
     }
 
@@ -301,7 +306,7 @@ impl Adapter {
 
     pub(in crate::adapter) fn connect_packet(&self, socket: &Connecting) -> Arc<Encoded> {
         let id = socket.recipient.id;
-        let json = match (socket.recipient.outbox.revision(), &self.recovery) {
+        let json = match (socket.recipient.outbox.revision(), self.recovery_of(&socket.recipient)) {
             // The client knows its id already, and its protocol has no payload here.
             (Revision::V3, _) => String::new(),
             (Revision::V4, None) => format!(r#"{{"sid":"{id}"}}"#),

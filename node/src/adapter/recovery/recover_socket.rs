@@ -153,7 +153,7 @@ impl Adapter {
     /// with its `socket.data`, and its client can come back. Otherwise the socket ends.
     pub fn lose_connection(&self, recipient: &Recipient) {
         let (socket, claim) = (recipient.id, recipient.claim);
-        if self.recovery.is_none()
+        if self.recovery_of(recipient).is_none()
             || !may_recover(recipient.phase(), claim, recipient.outbox.revision())
         {
             return self.leave_namespace(recipient);

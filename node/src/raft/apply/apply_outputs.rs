@@ -2,7 +2,7 @@
 //! proposals, and its own registration.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::{fmt, mem};
 
 use bytestring::ByteString;
@@ -14,6 +14,7 @@ use super::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent, UnhandledBat
 use super::in_flight_waiters::InFlightWaiters;
 use super::own_packets::OwnPackets;
 use super::own_registration::RegistrationCell;
+use super::recent_reconnects::RecentReconnects;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::planted::Planted;
 use crate::raft::base::receipt::Receipt;
@@ -102,6 +103,7 @@ pub(crate) struct ApplyOutputs {
     /// Why an entry could not be applied. This ends consensus, and openraft may only report a
     /// consequence of it.
     pub(super) failure: OnceLock<String>,
+    recent_reconnects: Mutex<RecentReconnects>,
     pub(crate) planted: Planted,
 }
 
@@ -118,6 +120,7 @@ impl ApplyOutputs {
             queues: Mutex::default(),
             departures: watch::Sender::new(0),
             failure: OnceLock::new(),
+            recent_reconnects: Mutex::default(),
             planted: Planted::default(),
         }
     }
@@ -129,6 +132,10 @@ impl ApplyOutputs {
     /// Why consensus has ended. `otherwise` is the reason that openraft gives.
     pub(crate) fn failure(&self, otherwise: &impl ToString) -> String {
         self.failure.get().cloned().unwrap_or_else(|| otherwise.to_string())
+    }
+
+    pub(crate) fn recent_reconnects(&self) -> MutexGuard<'_, RecentReconnects> {
+        self.recent_reconnects.lock().expect("nothing panics while it holds the calls")
     }
 
     pub(crate) fn set_boot(&self, boot: u64) {

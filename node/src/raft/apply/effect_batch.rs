@@ -106,6 +106,11 @@ impl EffectBatch {
             Effect::Packet(packet, _) => return if_live(&packet.namespace),
             Effect::Ticket(ticket, _) => return if_live(&ticket.namespace),
             Effect::Notice { namespace, .. } => return if_live(namespace),
+            // This node may not have the namespace yet.
+            Effect::Reconnect(call) => {
+                outputs.recent_reconnects().add(call, tokio::time::Instant::now());
+                return None;
+            }
             Effect::NodeUp { owner } => {
                 self.node_up(outputs, view, *owner);
                 return None;

@@ -7,5 +7,6 @@ pub(super) mod effect_batch;
 pub(super) mod in_flight_waiters;
 pub(super) mod own_packets;
 pub(super) mod own_registration;
+pub(super) mod recent_reconnects;
 pub(super) mod state_machine;
 pub(super) mod view;

@@ -71,6 +71,10 @@ impl Operator {
         self
     }
 
+    pub(crate) fn with_target(self, target: Target) -> Self {
+        Self { target, ..self }
+    }
+
     /// An operator for one socket, without the other members of the room that has its id as name.
     pub(crate) fn for_socket(adapter: Arc<Adapter>, id: SocketId) -> Self {
         Self { target: Target::by_id(id.into_rooms()), ..Self::new(adapter) }

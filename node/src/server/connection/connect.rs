@@ -19,7 +19,7 @@ use futures_util::FutureExt as _;
 use tokio::time::Instant;
 use tracing::{debug, error};
 
-use super::login::{Login, log_in};
+use super::login::{Login, log_in, start_over_if_outdated};
 use crate::adapter::{Claim, ConnectSession, Encoded, Phase, RefusedConnect};
 use crate::compatibility::Behaviour;
 use crate::engineio::{DISCONNECTS_TARGET, Revision, ServerCause};
@@ -200,6 +200,9 @@ async fn register_socket(
     };
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     while enter(&mut turn, socket).await {
+        if claim.is_none() && start_over_if_outdated(socket, &rooms) {
+            return;
+        }
         if let Some(login) = &mut login {
             login.repair(socket);
         }
@@ -219,6 +222,10 @@ async fn register_socket(
                 socket.session_ref().into_iter().for_each(|session_ref| session_ref.set_created());
                 if let Some(login) = login {
                     login.finish(socket, &outcome).await;
+                }
+                // A call may have come just before the socket or its session in the log.
+                if claim.is_none() {
+                    start_over_if_outdated(socket, &rooms);
                 }
                 return;
             }

@@ -5,7 +5,9 @@
 //! grants too little: see `state/recovery/socket_rights.rs`.
 
 use std::future::poll_fn;
+use std::time::{Duration, UNIX_EPOCH};
 
+use bytestring::ByteString;
 use futures_util::FutureExt as _;
 use serde_json::Map;
 use tokio::sync::OwnedRwLockReadGuard;
@@ -17,6 +19,7 @@ use crate::auth::{Grant, Rights, TokenRefusal, Tokens, USER_KEY};
 use crate::engineio::{DISCONNECTS_TARGET, ServerCause};
 use crate::errors::ErrorKind;
 use crate::metrics::push_metrics::TokenOutcome;
+use crate::raft::{NewSocket, ShownToken};
 use crate::server::base::token_refusals;
 use crate::server::broadcast::room_names;
 use crate::server::objects::socket_object::{ConnectionUser, HeldToken, Socket};
@@ -141,6 +144,37 @@ pub(super) fn merge(socket: &Socket, edit: SessionEdit) -> Result<Change, ErrorK
 pub(super) fn start_over(socket: &Socket, cause: ServerCause) {
     socket.adapter().leave_namespace(socket.recipient());
     socket.recipient().outbox.close_because(cause);
+}
+
+/// Ends a new socket whose permissions may be older than a call of `reconnect`, and returns true.
+pub(super) fn start_over_if_outdated(socket: &Socket, rooms: &[ByteString]) -> bool {
+    let raft = socket.cluster().raft();
+    if raft.recent_reconnects().is_empty(Instant::now()) {
+        return false;
+    }
+    let held = socket.token().map(|token| token.clone());
+    let token = held.as_ref().and_then(|token| {
+        let user = state::user_hash(token.rights.session.get(USER_KEY)?.as_str()?);
+        Some(ShownToken { user, issued_ms: token.issued_ms })
+    });
+    let mut session = Map::clone(&socket.session().get());
+    session.extend(held.into_iter().flat_map(|token| Map::clone(&token.rights.session)));
+    let claim = socket.raw_auth().and_then(|auth| socket.adapter().claim_of(auth));
+    let opened = UNIX_EPOCH + Duration::from_millis(socket.handshake().issued_ms);
+    let new = NewSocket {
+        namespace: socket.namespace_name(),
+        rooms,
+        session: &session,
+        token,
+        previous: claim.map(|claim| claim.socket),
+        connection_age: opened.elapsed().unwrap_or_default(),
+    };
+    let must_reconnect = raft.recent_reconnects().must_reconnect(&new, Instant::now());
+    if must_reconnect {
+        socket.recipient().set_recoverable(false);
+        socket.recipient().outbox.close_because(ServerCause::AskedToReconnect);
+    }
+    must_reconnect
 }
 
 impl Login {

@@ -23,7 +23,7 @@ impl State {
                     visited(namespace, target) * rooms.len().max(1)
                 }
                 Change::DisconnectMatching { namespace, target, .. }
-                | Change::ReconnectMatching { namespace, target } => visited(namespace, target),
+                | Change::ReconnectMatching { namespace, target, .. } => visited(namespace, target),
                 Change::SessionMerge(merge) if change.is_wide() => {
                     visited(&merge.namespace, &merge.target)
                 }

@@ -6,8 +6,10 @@ use smallvec::SmallVec;
 
 use crate::socketio::Payload;
 use crate::state::change::id::{SessionId, SocketId};
+use crate::state::change::login::UserHash;
 use crate::state::change::notice::AddressedNotice;
 use crate::state::change::session_value::SessionValue;
+use crate::state::change::target::Target;
 use crate::state::change::ticket::Ticket;
 use crate::state::change::{Change, ClaimKey, Namespace, NodeId, Owner, Packet, Rooms};
 use crate::state::recovery::claim_backlog::Backlog;
@@ -96,6 +98,8 @@ pub(crate) enum Effect {
         owner: Owner,
         missed: Box<MissedDisconnect>,
     },
+    /// Every node must check its next new sockets against this call.
+    Reconnect(Box<ReconnectCall>),
     NodeUp {
         owner: Owner,
     },
@@ -126,6 +130,16 @@ impl Effect {
 pub(crate) enum CloseMotive {
     Revoked,
     Reconnect,
+}
+
+/// A `reconnect` that has ended its sockets.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ReconnectCall {
+    pub(crate) namespace: Namespace,
+    pub(crate) target: Target,
+    /// The users of these sockets. Their next sockets may not match the target.
+    pub(crate) users: Vec<UserHash>,
+    pub(crate) stamp_ms: u64,
 }
 
 /// A recovered socket, with its state at the claim's position in the log.

@@ -1,18 +1,21 @@
 //! Applies what tokens cause: logins, revocations, and requests to connect again.
 
+use std::sync::Arc;
+
 use serde_json::json;
 
-use super::effect::{CloseMotive, Effect, Effects};
+use super::effect::{CloseMotive, Effect, Effects, ReconnectCall};
+use super::socket_changes::RoomAction;
 use crate::state::State;
 use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SessionBits, SocketBits, SocketId};
 use crate::state::change::login::{
-    Revoke, RightHash, USER_KEY, USER_ROOM, right_to_room, rights_to_value, rights_to_values,
-    user_hash,
+    ReconnectMode, Revoke, RightHash, USER_KEY, USER_ROOM, right_to_room, rights_to_value,
+    rights_to_values, user_hash,
 };
 use crate::state::change::outcome::{ClaimRefusal, Outcome};
 use crate::state::change::target::{SessionFilter, Target};
-use crate::state::change::{Change, ChangeContext, Login, Namespace, Owner, SocketClaim};
+use crate::state::change::{Change, ChangeContext, Login, Namespace, Owner, Rooms, SocketClaim};
 use crate::state::recovery::departures::Departure;
 use crate::state::recovery::socket_rights::{Decision, RightsEvent, SocketRights};
 use crate::state::revocations::Revocation;
@@ -37,12 +40,19 @@ impl State {
             Some(Change::SocketUp(_)) => {}
             Some(Change::SocketClaim(claim)) => {
                 let unknown = SocketRights::default();
-                match self.rights_at_claim(claim).unwrap_or(&unknown).decide(event) {
-                    Some(Decision { granted, .. }) if granted.is_empty() => changes.truncate(1),
-                    Some(Decision { granted, .. }) if changes.len() > 1 => {
-                        keep_granted(&mut changes, &granted);
-                    }
-                    _ => return Outcome::Refused(ClaimRefusal::OtherPid),
+                let decision = self.rights_at_claim(claim).unwrap_or(&unknown).decide(event);
+                let decision = decision.filter(|it| it.granted.is_empty() || changes.len() > 1);
+                let Some(Decision { granted, lost_rooms, .. }) = decision else {
+                    return Outcome::Refused(ClaimRefusal::OtherPid);
+                };
+                if !lost_rooms.is_empty() && !self.take_rooms(context, claim, &lost_rooms, effects)
+                {
+                    return Outcome::Refused(ClaimRefusal::OtherPid);
+                }
+                if granted.is_empty() {
+                    changes.truncate(1);
+                } else {
+                    keep_granted(&mut changes, &granted);
                 }
             }
             _ if self.owns(context, &id)
@@ -62,6 +72,32 @@ impl State {
             self.note_rights(&id, RightsEvent::Call(&self.inherited_values(&id)));
         }
         Outcome::Applied
+    }
+
+    /// Takes rooms from a claimed socket, as if it had never been in them. Returns false, and
+    /// changes no room, if the claim cannot recover the socket.
+    fn take_rooms(
+        &mut self,
+        context: ChangeContext,
+        claim: &SocketClaim,
+        lost: &[RightHash],
+        effects: &mut Effects,
+    ) -> bool {
+        let id = claim.socket.to_bits();
+        self.drop_if_ended(&id);
+        let has_pid = self.sockets.get(&id).is_some_and(|row| row.pid == claim.pid.to_bits());
+        let Some(history) = self.history(&id).filter(|it| has_pid && !it.is_disconnected) else {
+            return false;
+        };
+        let stays = history.intervals.iter().map(|interval| &*interval.room);
+        let rooms = stays.filter(|room| lost.binary_search(&right_to_room(room)).is_ok());
+        let rooms: Rooms = rooms.map(Into::into).collect();
+        let socket = (claim.socket, &id);
+        self.apply_room_action(context, socket, None, rooms.clone(), RoomAction::Leave, effects);
+        if let Some(window) = self.windows.get_mut(&claim.namespace) {
+            Arc::make_mut(window).forget_stays(&id, &rooms);
+        }
+        true
     }
 
     /// The values that calls may have put into a session before this new socket began to share it.
@@ -142,16 +178,25 @@ impl State {
         // Sorted, so that the order is the same with and without an index of the sessions.
         sockets.sort_unstable();
         for id in sockets {
-            self.drop_if_ended(&id);
-            match self.close(&id, CloseMotive::Revoked) {
-                Some(effect) => {
-                    self.mark_disconnected(&id);
-                    effects.push(effect);
-                }
-                None => self.end_unrecoverable(&id, context.stamp_ms, Departure::Disconnected),
-            }
+            effects.extend(self.close_and_end(context, &id, CloseMotive::Revoked));
         }
         Outcome::Applied
+    }
+
+    /// Like [`close`](Self::close), but the client cannot recover the socket.
+    fn close_and_end(
+        &mut self,
+        context: ChangeContext,
+        id: &SocketBits,
+        motive: CloseMotive,
+    ) -> Option<Effect> {
+        self.drop_if_ended(id);
+        let close = self.close(id, motive);
+        match close {
+            Some(_) => self.mark_disconnected(id),
+            None => self.end_unrecoverable(id, context.stamp_ms, Departure::Disconnected),
+        }
+        close
     }
 
     /// The sockets of a user that connected before level 4. Only their session and their room say
@@ -178,17 +223,36 @@ impl State {
     /// node counts as dead. Other sockets of its session get it too, because they share its values.
     pub(super) fn reconnect_matching(
         &mut self,
-        namespace: &Namespace,
-        target: &Target,
+        context: ChangeContext,
+        namespace: Namespace,
+        target: Target,
+        mode: ReconnectMode,
         effects: &mut Effects,
     ) -> Outcome {
+        let selected = self.select(&namespace, &target);
+        if mode == ReconnectMode::NewSocket {
+            let users = selected.iter().map(|id| self.sockets.user(id)).filter(|user| *user != 0);
+            let call = ReconnectCall {
+                namespace,
+                target,
+                users: users.collect(),
+                stamp_ms: context.stamp_ms,
+            };
+            effects.push(Effect::Reconnect(Box::new(call)));
+            for id in selected {
+                for id in self.recoverable_beside(&id).into_iter().chain([id]) {
+                    effects.extend(self.close_and_end(context, &id, CloseMotive::Reconnect));
+                }
+            }
+            return Outcome::Applied;
+        }
         let marks = self.feature_level >= FeatureLevel::FIFTH && self.has_windows();
-        for id in self.select(namespace, target) {
+        for id in selected {
             let close = self.close(&id, CloseMotive::Reconnect);
             if marks {
-                self.note_rights(&id, RightsEvent::Reconnect);
+                self.mark_reconnect(&id, mode);
                 for other in self.recoverable_beside(&id) {
-                    self.note_rights(&other, RightsEvent::Reconnect);
+                    self.mark_reconnect(&other, mode);
                     // It may have been recovered on another connection.
                     effects.extend(self.close(&other, CloseMotive::Reconnect));
                 }
@@ -196,6 +260,16 @@ impl State {
             effects.extend(close);
         }
         Outcome::Applied
+    }
+
+    fn mark_reconnect(&mut self, id: &SocketBits, mode: ReconnectMode) {
+        if mode == ReconnectMode::RequireGiven {
+            return self.note_rights(id, RightsEvent::Reconnect);
+        }
+        let row = self.sockets.get(id).filter(|_| self.has_rights_from_calls(id));
+        let rooms = row.into_iter().flat_map(|row| row.rooms.iter());
+        let rooms: Vec<_> = rooms.map(|room| right_to_room(room)).collect();
+        self.note_rights(id, RightsEvent::ReconnectInRooms(&rooms));
     }
 
     /// `None` if the socket has no connection.

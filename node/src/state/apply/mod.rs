@@ -232,8 +232,8 @@ impl State {
                 self.revocations.expire(context.stamp_ms);
                 Outcome::Applied
             }
-            Change::ReconnectMatching { namespace, target } => {
-                self.reconnect_matching(&namespace, &target, effects)
+            Change::ReconnectMatching { namespace, target, mode } => {
+                self.reconnect_matching(context, namespace, *target, mode, effects)
             }
             Change::PresenceStep(step) => self.presence_step(context, *step, effects),
             Change::PresenceTold { end } => {

@@ -2,6 +2,7 @@
 
 use super::Change;
 use super::feature_level::FeatureLevel;
+use super::login::ReconnectMode;
 
 /// Derives the name, number and feature level of each kind from one table.
 macro_rules! change_kinds {
@@ -22,9 +23,7 @@ macro_rules! change_kinds {
                 }
             }
 
-            /// The lowest feature level at which a node may propose this change. A node with an
-            /// older version stops when it finds an unknown change in the log.
-            pub(crate) fn since(&self) -> FeatureLevel {
+            fn kind_since(&self) -> FeatureLevel {
                 match self {
                     $(Self::$variant { .. } => FeatureLevel::$level,)*
                 }
@@ -82,6 +81,17 @@ impl Change {
 
     /// The index of [`NodeUp`](Self::NodeUp) in [`KINDS`](Self::KINDS).
     pub(in crate::state) const NODE_UP_KIND: usize = ChangeKind::NodeUp as usize;
+
+    /// The lowest feature level at which a node may propose this change. A node with an older
+    /// version stops when it finds an unknown change in the log, and ignores an unknown field.
+    pub(crate) fn since(&self) -> FeatureLevel {
+        match self {
+            Self::ReconnectMatching { mode, .. } if *mode != ReconnectMode::RequireGiven => {
+                FeatureLevel::SIXTH
+            }
+            _ => self.kind_since(),
+        }
+    }
 
     pub(crate) fn kind_name(&self) -> &'static str {
         Self::KINDS[self.kind()]

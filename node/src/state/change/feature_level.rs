@@ -45,8 +45,12 @@ impl FeatureLevel {
     /// A step of presence records the URL of the webhook, and the times for "last seen".
     pub(crate) const FIFTH: Self = Self(5);
 
+    /// Adds snapshots of format 9, and the modes of `ReconnectMatching`. A packet can be for the
+    /// sockets of one worker (`Target::worker`). All nodes act on `kept_adapter` of a worker.
+    pub(crate) const SIXTH: Self = Self(6);
+
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::FIFTH;
+    pub const LATEST: Self = Self::SIXTH;
 
     /// The level with this number. A version without feature levels sends 0, which means level 1.
     pub const fn from_number(number: u32) -> Self {

@@ -29,6 +29,18 @@ pub(crate) struct Revoke {
     pub(crate) keep_ms: u64,
 }
 
+/// What becomes of a socket after `reconnect`. It is part of the change, because the nodes may
+/// disagree on `compatibility`. All modes but the first need feature level 6.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReconnectMode {
+    /// A recovery needs a token that grants all that calls have given.
+    RequireGiven,
+    /// The same, but the socket leaves the given rooms that the token lacks, and still recovers.
+    LeaveGivenRooms,
+    /// The socket ends.
+    NewSocket,
+}
+
 fn hash(parts: &[&str]) -> u64 {
     let mut hash = Sha256::new();
     for part in parts {

@@ -21,7 +21,7 @@ use feature_level::FeatureLevel;
 use id::{Pid, SessionId, SocketId};
 use level_three::{Once, SessionMerge, WorkerStep};
 use log_position::{EmptySpan, LogPosition};
-use login::{Revoke, RightHash, UserHash};
+use login::{ReconnectMode, Revoke, RightHash, UserHash};
 use notice::AddressedNotice;
 use presence::PresenceStep;
 use target::Target;
@@ -197,10 +197,11 @@ pub(crate) enum Change {
     /// The leader removes the revocations whose tokens have all expired.
     RevocationsExpired,
     /// The owners close the connections of all matching sockets, so that their clients connect
-    /// again. They can recover their sockets.
+    /// again.
     ReconnectMatching {
         namespace: Namespace,
         target: Box<Target>,
+        mode: ReconnectMode,
     },
     PresenceStep(Box<PresenceStep>),
     /// The backend has confirmed the events of presence with numbers below `end`.

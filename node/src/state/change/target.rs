@@ -23,6 +23,14 @@ pub struct Target {
 /// empty room, and selects all members of the rooms.
 const BY_ID: &str = "flotilla:by-id";
 
+/// In the same place, this prefix and the id of an agent restrict a packet to the sockets of
+/// [one worker](Target::worker).
+const OF_WORKER: &str = "flotilla:of-worker:";
+
+fn is_marker(room: &str) -> bool {
+    room == BY_ID || room.starts_with(OF_WORKER)
+}
+
 impl Target {
     /// Selects the sockets with these ids. Unlike a target with the same `rooms`, it leaves out
     /// other sockets that have joined these rooms.
@@ -41,15 +49,27 @@ impl Target {
         }
     }
 
-    /// Leaves out the members of these rooms. Ignores the reserved name that marks a target as
-    /// [by id](Self::by_id), because clients may choose the names.
+    /// Restricts a packet to the sockets that the worker of `agent` serves. Needs feature level 6,
+    /// because older nodes would deliver the packet to all sockets of the target.
+    pub(crate) fn restrict_to_worker(&mut self, agent: u64) {
+        self.except.insert(0, format!("{OF_WORKER}{agent:x}").into());
+    }
+
+    /// The agent of the worker to whose sockets a packet is restricted. Only the node of a socket
+    /// knows its worker, so the state ignores this restriction, and replays no such packet.
+    pub(crate) fn worker(&self) -> Option<u64> {
+        u64::from_str_radix(self.except.first()?.strip_prefix(OF_WORKER)?, 16).ok()
+    }
+
+    /// Leaves out the members of these rooms. Ignores the reserved names that mark a target as
+    /// [by id](Self::by_id) or for [one worker](Self::worker), because clients may choose the names.
     pub(crate) fn exclude(&mut self, rooms: impl IntoIterator<Item = ByteString>) {
-        self.except.extend(rooms.into_iter().filter(|room| room != BY_ID));
+        self.except.extend(rooms.into_iter().filter(|room| !is_marker(room)));
     }
 
     /// The rooms whose members the target leaves out.
     pub(crate) fn excluded_rooms(&self) -> &[ByteString] {
-        &self.except[usize::from(self.is_by_id())..]
+        &self.except[usize::from(self.except.first().is_some_and(|first| is_marker(first)))..]
     }
 
     /// Whether a recovery window can tell for certain who missed a packet with this target, after
@@ -194,6 +214,17 @@ mod tests {
             filter: Some(SessionFilter::try_from(filter).unwrap()),
         };
         assert!((4000..4100).contains(&target.bytes()), "{}", target.bytes());
+    }
+
+    #[test]
+    fn excluded_room_cannot_restrict_a_target_to_a_worker() {
+        let mut restricted = Target { except: smallvec!["muted".into()], ..Target::default() };
+        restricted.restrict_to_worker(u64::MAX);
+        assert_eq!(restricted.worker(), Some(u64::MAX));
+        assert_eq!(restricted.excluded_rooms(), ["muted"]);
+        let mut chosen = Target::default();
+        chosen.exclude(restricted.except);
+        assert_eq!(chosen.worker(), None);
     }
 
     #[test]

@@ -140,7 +140,8 @@ fn is_match(
     let is_selected_by = |room: &bytestring::ByteString| {
         if target.is_by_id() { is_own_room(socket, room) } else { was_in(room) }
     };
-    (target.rooms.is_empty() || target.rooms.iter().any(is_selected_by))
+    target.worker().is_none()
+        && (target.rooms.is_empty() || target.rooms.iter().any(is_selected_by))
         && !target.excluded_rooms().iter().any(was_in)
         && target.filter.as_ref().is_none_or(|filter| {
             match history.session_at(*position, session) {

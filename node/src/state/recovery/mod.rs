@@ -200,7 +200,7 @@ impl State {
             && self.history(id).is_some_and(|history| !history.rights.required.is_empty())
     }
 
-    fn has_rights_from_calls(&self, id: &SocketBits) -> bool {
+    pub(super) fn has_rights_from_calls(&self, id: &SocketBits) -> bool {
         self.history(id).is_some_and(|history| !history.rights.from_calls.is_empty())
     }
 

@@ -23,7 +23,7 @@ use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::target::Target;
-use crate::state::change::{ClaimKey, NodeId, Packet, RecoveryTerms};
+use crate::state::change::{ClaimKey, NodeId, Packet, RecoveryTerms, Rooms};
 
 /// The recovery window of one namespace. It exists while the namespace has recoverable sockets or
 /// kept disconnects.
@@ -140,6 +140,13 @@ impl RecoveryWindow {
         let exclusions = (level >= FeatureLevel::SECOND).then_some(&self.exclusions);
         if let Some(history) = self.sockets.get_mut(socket) {
             Arc::make_mut(history).forget_past(oldest, exclusions);
+        }
+    }
+
+    /// Forgets that a socket was ever in these rooms, which it must have left.
+    pub(in crate::state) fn forget_stays(&mut self, socket: &SocketBits, rooms: &Rooms) {
+        if let Some(history) = self.sockets.get_mut(socket) {
+            Arc::make_mut(history).forget_rooms(rooms, &self.exclusions);
         }
     }
 

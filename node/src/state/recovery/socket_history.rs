@@ -9,6 +9,7 @@ use super::socket_rights::SocketRights;
 use super::value_rooms::ValueRoom;
 use crate::state::change::ClaimKey;
 use crate::state::change::NodeId;
+use crate::state::change::Rooms;
 use crate::state::change::log_position::{EmptySpan, LogPosition};
 use crate::state::change::session_value::SessionValue;
 
@@ -175,6 +176,17 @@ impl SocketHistory {
             let version = self.versions.remove(0);
             bytes -= len(&version);
             self.incomplete_until = self.incomplete_until.max(version.0);
+        }
+    }
+
+    /// Drops the intervals of rooms that the socket has left, so that no recovery replays their
+    /// packets. Moves `incomplete_until` to the last packet that has excluded the socket by them.
+    pub(super) fn forget_rooms(&mut self, rooms: &Rooms, exclusions: &ExclusionIndex) {
+        let is_named =
+            |interval: &mut RoomInterval| rooms.iter().any(|room| **room == *interval.room);
+        for interval in self.intervals.extract_if(.., is_named) {
+            let excluding = exclusions.last_in(&interval.room, interval.joined..interval.left);
+            self.incomplete_until = self.incomplete_until.max(excluding.unwrap_or_default());
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! `docs/authentication.md` has the table "Permission rules". A recovery never removes a room or
 //! a value, because the missed packets and the application's state may depend on it. The state
-//! refuses the claim instead, and the client gets a new socket.
+//! refuses the claim instead, and the client gets a new socket. The one exception is
+//! [`SocketRights::unconfirmed_rooms`].
 
 use crate::state::change::login::RightHash;
 
@@ -16,6 +17,9 @@ pub(in crate::state) struct SocketRights {
     pub(in crate::state) from_calls: Box<[RightHash]>,
     /// `reconnect` has ended the socket's connection, even if its node does not know that yet.
     pub(in crate::state) must_reconnect: bool,
+    /// The rooms that calls gave before a `reconnect` in the mode `LeaveGivenRooms`. A claim takes
+    /// away those that its token lacks, together with their missed packets.
+    pub(in crate::state) unconfirmed_rooms: Box<[RightHash]>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +38,8 @@ pub(in crate::state) enum RightsEvent<'a> {
     Loss(&'a [RightHash]),
     /// The call `reconnect`.
     Reconnect,
+    /// The same in the mode `LeaveGivenRooms`, with all rooms of the socket.
+    ReconnectInRooms(&'a [RightHash]),
 }
 
 /// The result of an event that is allowed.
@@ -41,18 +47,26 @@ pub(in crate::state) struct Decision {
     pub(in crate::state) next: SocketRights,
     /// The rights of a claim's token that the socket must get now, sorted.
     pub(in crate::state) granted: Box<[RightHash]>,
+    /// The rooms that the socket must leave before its claim, sorted.
+    pub(in crate::state) lost_rooms: Box<[RightHash]>,
 }
 
 impl SocketRights {
     /// Returns `None` if the state must refuse the event.
     pub(in crate::state) fn decide(&self, event: RightsEvent<'_>) -> Option<Decision> {
         let (mut next, mut granted) = (self.clone(), Box::default());
+        let mut lost_rooms = Box::<[RightHash]>::default();
         let has_token = !self.required.is_empty();
         match event {
             RightsEvent::Token(_) | RightsEvent::Reclaim if self.must_reconnect => return None,
             RightsEvent::Token(token) => next.required = token.into(),
             RightsEvent::Claim(token) => {
                 if self.required.iter().any(|right| token.binary_search(right).is_err()) {
+                    return None;
+                }
+                lost_rooms = difference(&std::mem::take(&mut next.unconfirmed_rooms), token);
+                // A later call has given the room again, but not the packets in between.
+                if lost_rooms.iter().any(|room| self.from_calls.binary_search(room).is_ok()) {
                     return None;
                 }
                 if self.must_reconnect {
@@ -69,12 +83,20 @@ impl SocketRights {
             RightsEvent::Shared(given) if has_token => next.required = union(&self.required, given),
             RightsEvent::Loss(lost) => next.from_calls = difference(&self.from_calls, lost),
             RightsEvent::Reconnect => {
-                next.required = union(&self.required, &self.from_calls);
+                let given = union(&self.from_calls, &std::mem::take(&mut next.unconfirmed_rooms));
+                next.required = union(&self.required, &given);
+                (next.from_calls, next.must_reconnect) = (Box::default(), true);
+            }
+            RightsEvent::ReconnectInRooms(rooms) => {
+                let values = difference(&self.from_calls, rooms);
+                let given_rooms = difference(&self.from_calls, &values);
+                next.required = union(&self.required, &values);
+                next.unconfirmed_rooms = union(&self.unconfirmed_rooms, &given_rooms);
                 (next.from_calls, next.must_reconnect) = (Box::default(), true);
             }
             RightsEvent::Reclaim | RightsEvent::Call(_) | RightsEvent::Shared(_) => {}
         }
-        Some(Decision { next, granted })
+        Some(Decision { next, granted, lost_rooms })
     }
 
     /// Whether a token or a call has given this right.

@@ -65,7 +65,7 @@ pub(super) fn disconnect(n: u8) -> Change {
 }
 
 /// The positions of the packets that a claim returns. None if the state refuses the claim.
-fn missed(applied: &Applied) -> Option<Vec<LogPosition>> {
+pub(super) fn missed(applied: &Applied) -> Option<Vec<LogPosition>> {
     applied.effects.iter().find_map(|effect| match effect {
         Effect::SocketRecovered { recovered, .. } => {
             Some(recovered.backlog.packets().iter().map(|packet| packet.place).collect())

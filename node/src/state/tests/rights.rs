@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use serde_json::{Map, Value};
 
 use super::logins::{login, merge, recovery, step};
-use super::recovery::{LARGE_WINDOW, claim, detached, up};
+use super::recovery::{LARGE_WINDOW, claim, detached, disconnect, missed, packet, up};
 use super::*;
 
 /// A room, or a value of the session's key `role`.
@@ -96,7 +96,12 @@ fn change(n: u8, right: Right, gives: bool, is_call: bool) -> Change {
 }
 
 fn reconnect(n: u8) -> Change {
-    Change::ReconnectMatching { namespace: "/".into(), target: to(&[socket(n).as_str()]).into() }
+    reconnect_in(ReconnectMode::RequireGiven, n)
+}
+
+fn reconnect_in(mode: ReconnectMode, n: u8) -> Change {
+    let target = to(&[socket(n).as_str()]).into();
+    Change::ReconnectMatching { namespace: "/".into(), target, mode }
 }
 
 fn reclaim(n: u8, key: u64) -> Change {
@@ -273,4 +278,78 @@ fn calls_leave_no_record_below_level_five() {
     let [room, role] = [Right::Room("a"), Right::Role("admin")].map(|it| change(1, it, true, true));
     log.propose_all(2, 0, vec![room, role, reconnect(1)]);
     assert_eq!(rights(&log), before);
+}
+
+#[test]
+fn reconnect_for_a_new_socket_ends_each_kind_of_socket() {
+    let mut log = Log::at(FeatureLevel::SIXTH);
+    for n in 1..=3 {
+        Model::connect(&mut log, n, Rights::new());
+        step(&mut log, 2, change(n, Right::Room("a"), true, false));
+    }
+    step(&mut log, 2, reconnect_in(ReconnectMode::NewSocket, 1));
+    step(&mut log, 1, detached(2, 0));
+    step(&mut log, 2, reconnect_in(ReconnectMode::NewSocket, 2));
+    let recover = |log: &mut Log, n| step(log, 2, recovery(n, &["user:ann"], &json!({}))).outcome;
+    assert_eq!(recover(&mut log, 1), Outcome::Refused(ClaimRefusal::Disconnected));
+    log.declare_down(2, 1, 0);
+    step(&mut log, 2, reconnect_in(ReconnectMode::NewSocket, 3));
+    for n in 1..=3 {
+        assert_ne!(recover(&mut log, n), Outcome::Applied);
+    }
+}
+
+/// The socket has got the room `a` from a call, and `reconnect` has followed.
+fn with_unconfirmed_room() -> Log {
+    let mut log = Log::at(FeatureLevel::SIXTH);
+    Model::connect(&mut log, 1, Rights::new());
+    step(&mut log, 2, change(1, Right::Room("a"), true, true));
+    step(&mut log, 2, reconnect_in(ReconnectMode::LeaveGivenRooms, 1));
+    log
+}
+
+#[test]
+fn no_recovery_replays_the_packets_of_a_room_that_reconnect_has_taken() {
+    for leaves_first in [false, true] {
+        let mut log = with_unconfirmed_room();
+        log.propose_all(2, 0, vec![packet(to(&["a"])), packet(to(&["user:ann"]))]);
+        let expected = vec![LogPosition { index: log.index, position: 1 }];
+        if leaves_first {
+            step(&mut log, 2, change(1, Right::Room("a"), false, true));
+        }
+        assert_eq!(State::decode(log.state.encode()).unwrap(), log.state);
+        for _attempt in 0..2 {
+            let applied = step(&mut log, 2, recovery(1, &["user:ann"], &json!({})));
+            assert_eq!(missed(&applied).as_ref(), Some(&expected));
+            assert_eq!(log.rooms_of_socket(1), ["user:ann"]);
+        }
+    }
+}
+
+#[test]
+fn socket_is_not_recovered_if_leaving_a_given_room_is_not_enough() {
+    let leave_rooms = || reconnect_in(ReconnectMode::LeaveGivenRooms, 1);
+    for later in [
+        vec![packet(Target { except: rooms(&["a"]), ..Target::default() })],
+        vec![change(1, Right::Role("admin"), true, true), leave_rooms()],
+        vec![change(1, Right::Room("a"), true, true)],
+        vec![reconnect(1)],
+        vec![packet(to(&["a"])), disconnect(1)],
+    ] {
+        let mut log = with_unconfirmed_room();
+        log.propose_all(2, 0, later.clone());
+        let applied = step(&mut log, 2, recovery(1, &["user:ann"], &json!({})));
+        assert!(matches!(applied.outcome, Outcome::Refused(_)), "{later:?}");
+        let replays = |effect: &Effect| matches!(effect, Effect::DisconnectMissed { .. });
+        assert!(!applied.effects.iter().any(replays), "{later:?}");
+    }
+}
+
+#[test]
+fn packet_for_one_worker_is_never_replayed() {
+    let mut log = Log::at(FeatureLevel::SIXTH);
+    let mut target = Target::default();
+    target.restrict_to_worker(9);
+    log.propose_all(1, 0, vec![up(1, LARGE_WINDOW, &[]), packet(target)]);
+    assert_eq!(missed(&step(&mut log, 2, claim(1, LogPosition::default(), 7))), Some(Vec::new()));
 }

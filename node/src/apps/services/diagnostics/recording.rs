@@ -117,6 +117,10 @@ impl Emit {
         }
         let subject = subject.filter(|subject| !matches!(subject, Subject::Room(_)));
         let Explanation { recipients, reached, notes, sockets, .. } = self.explain(subject);
+        // The state does not know which of the matching sockets the worker serves.
+        if self.target.worker().is_some() && reached.unwrap_or(recipients > 0) {
+            return json!({"matching": recipients});
+        }
         let nearest = sockets.into_iter().map(|socket| socket.reasons).min_by_key(Vec::len);
         let why = nearest.filter(|reasons| !reasons.is_empty()).unwrap_or(notes);
         let why = (!reached.unwrap_or(recipients > 0) && !why.is_empty()).then(|| why.join("; "));

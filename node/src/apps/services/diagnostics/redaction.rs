@@ -93,6 +93,9 @@ pub(super) fn target(target: &Target) -> Value {
     if !target.excluded_rooms().is_empty() {
         to["except"] = names(target.excluded_rooms());
     }
+    if target.worker().is_some() {
+        to["own_sockets"] = true.into();
+    }
     if let Some(filter) = &target.filter {
         let pairs = filter.pairs().iter().take(MAX_LISTED);
         to["session"] = pairs.map(|(key, it)| (shorten(key), session_value(key, it))).collect();

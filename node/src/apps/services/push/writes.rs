@@ -8,13 +8,14 @@ use super::calls::{Recipients, Write};
 use super::{Answer, Push};
 use crate::adapter::{EmitFlags, EmitOutcome, FinishEmit};
 use crate::apps::services::presence;
+use crate::compatibility::Behaviour;
 use crate::metrics::CLIENT_LIMITS;
 use crate::metrics::push_metrics::{ErrorCode, REPEATS};
 use crate::server::{room_names, without_duplicates};
 use crate::state::open::{Change, Outcome};
 use crate::state::{
-    FeatureLevel, MAX_REVOCATIONS, NO_AUDIENCE, Namespace, Once, Packet, Rooms, SessionEdit,
-    Target, user_hash,
+    FeatureLevel, MAX_REVOCATIONS, NO_AUDIENCE, Namespace, Once, Packet, ReconnectMode, Rooms,
+    SessionEdit, Target, user_hash,
 };
 
 impl Push {
@@ -78,6 +79,7 @@ impl Push {
             self.require_member(true)?;
             let calls = match needed {
                 FeatureLevel::THIRD => "set_session and Idempotency-Key",
+                FeatureLevel::SIXTH => "calls of reconnect with this node's compatibility",
                 _ => "revoke and reconnect",
             };
             let problem = format!(
@@ -224,11 +226,29 @@ impl Push {
             Write::Disconnect { close } => {
                 Change::DisconnectMatching { namespace, target: target.into(), close }
             }
-            Write::Reconnect => Change::ReconnectMatching { namespace, target: target.into() },
+            Write::Reconnect => Change::ReconnectMatching {
+                namespace,
+                target: target.into(),
+                mode: self.reconnect_mode(),
+            },
             Write::Revoke(_) => unreachable!("it has no target, and is handled above"),
             Write::SetSession(edit) => return self.merge(namespace, target, edit).map(Some),
         };
         Ok(Some(change))
+    }
+
+    /// Below feature level 6, a lost replay is an acceptable fallback. A kept permission is not.
+    fn reconnect_mode(&self) -> ReconnectMode {
+        let cluster = self.io.cluster();
+        if cluster.has(Behaviour::ReconnectGivesNewSocket) {
+            ReconnectMode::NewSocket
+        } else if cluster.has(Behaviour::ReconnectUndoesCalls)
+            || cluster.raft().feature_level() < FeatureLevel::SIXTH
+        {
+            ReconnectMode::RequireGiven
+        } else {
+            ReconnectMode::LeaveGivenRooms
+        }
     }
 
     fn merge(

@@ -12,8 +12,8 @@ use crate::socketio::Payload;
 use crate::state::open::Change;
 use crate::state::{
     AddressedNotice, EmptySpan, FeatureLevel, LogPosition, Login, NodeUp, Once, Packet, Pid,
-    RecoveryTerms, Revoke, SessionEdit, SessionFilter, SessionId, SessionMerge, SocketClaim,
-    SocketId, SocketUp, Target, Ticket, WorkerStep,
+    ReconnectMode, RecoveryTerms, Revoke, SessionEdit, SessionFilter, SessionId, SessionMerge,
+    SocketClaim, SocketId, SocketUp, Target, Ticket, WorkerStep,
 };
 
 pub(super) fn change_to_wire(change: &Change) -> proto::Change {
@@ -167,8 +167,14 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
             keep_ms: revoke.keep_ms,
         }),
         Change::RevocationsExpired => Kind::RevocationsExpired(proto::RevocationsExpired {}),
-        Change::ReconnectMatching { namespace, target } => {
+        Change::ReconnectMatching { namespace, target, mode } => {
+            let mode = match mode {
+                ReconnectMode::RequireGiven => proto::ReconnectMode::RequireGiven,
+                ReconnectMode::LeaveGivenRooms => proto::ReconnectMode::LeaveGivenRooms,
+                ReconnectMode::NewSocket => proto::ReconnectMode::NewSocket,
+            };
             Kind::ReconnectMatching(proto::ReconnectMatching {
+                mode: mode.into(),
                 namespace: text_to_wire(namespace),
                 target: Some(target_to_wire(target)),
             })
@@ -309,6 +315,12 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
         Kind::ReconnectMatching(reconnect) => Change::ReconnectMatching {
             namespace: text(reconnect.namespace)?,
             target: Box::new(target(reconnect.target)?),
+            mode: match proto::ReconnectMode::try_from(reconnect.mode) {
+                Ok(proto::ReconnectMode::RequireGiven) => ReconnectMode::RequireGiven,
+                Ok(proto::ReconnectMode::LeaveGivenRooms) => ReconnectMode::LeaveGivenRooms,
+                Ok(proto::ReconnectMode::NewSocket) => ReconnectMode::NewSocket,
+                Err(_) => return Err(WireError::Malformed),
+            },
         },
         Kind::PresenceStep(step) => Change::PresenceStep(Box::new(step_from_wire(&step))),
         Kind::PresenceTold(proto::PresenceTold { end }) => Change::PresenceTold { end },
@@ -512,6 +524,17 @@ pub(super) mod tests {
             Change::ReconnectMatching {
                 namespace: namespace.clone(),
                 target: target.clone().into(),
+                mode: ReconnectMode::RequireGiven,
+            },
+            Change::ReconnectMatching {
+                namespace: namespace.clone(),
+                target: target.clone().into(),
+                mode: ReconnectMode::LeaveGivenRooms,
+            },
+            Change::ReconnectMatching {
+                namespace: namespace.clone(),
+                target: target.clone().into(),
+                mode: ReconnectMode::NewSocket,
             },
             Change::WindowKeys(vec!["user".into(), "ü".into()]),
             Change::EmptySpans {

@@ -58,7 +58,7 @@ fn variable_bytes(change: &Change) -> usize {
             text(namespace) + target.max_wire_bytes() + texts(rooms)
         }
         Change::DisconnectMatching { namespace, target, .. }
-        | Change::ReconnectMatching { namespace, target } => {
+        | Change::ReconnectMatching { namespace, target, .. } => {
             text(namespace) + target.max_wire_bytes()
         }
         Change::SessionPut { value, .. } => text(value),
@@ -133,7 +133,7 @@ mod tests {
             Change::Join { rooms, .. } | Change::Leave { rooms, .. } => *rooms = to.rooms,
             Change::JoinMatching { namespace, target, .. }
             | Change::LeaveMatching { namespace, target, .. }
-            | Change::ReconnectMatching { namespace, target }
+            | Change::ReconnectMatching { namespace, target, .. }
             | Change::DisconnectMatching { namespace, target, .. } => {
                 (*namespace, **target) = (text, to)
             }

@@ -103,6 +103,8 @@ struct RoutedSocket {
     /// The revision of the session that the worker has.
     session_revision: u64,
     unanswered: Unanswered,
+    /// Its rooms when the application disconnected it.
+    last_rooms: Option<Box<[ByteString]>>,
 }
 
 #[derive(Default)]
@@ -121,6 +123,8 @@ struct Worker {
     checks_requests: bool,
     /// Whether the worker knows the frame `presence`.
     takes_presence: bool,
+    /// `kept_adapter` of its hello. Its clients miss packets whenever they are without it.
+    keeps_adapter: bool,
     namespaces: Vec<String>,
     /// Where the answer to each open question goes, by the number of the question.
     questions: FastMap<u64, oneshot::Sender<ByteString>>,
@@ -265,6 +269,7 @@ impl Router {
             has_stale_session: false,
             session_revision: 0,
             unanswered: Unanswered::default(),
+            last_rooms: None,
         };
         self.sockets.insert(number, routed);
         self.by_claim.insert(claim_key(socket), number);
@@ -450,6 +455,13 @@ impl Router {
             }
         };
         self.push_for(number, item);
+    }
+
+    /// The reports of the last joins and leaves may come too late for [`handle_room`](Self::handle_room).
+    fn handle_last_rooms(&mut self, id: SocketId, rooms: Vec<ByteString>) {
+        if let Some(socket) = self.by_id.get(&id).and_then(|number| self.sockets.get_mut(number)) {
+            socket.last_rooms = Some(rooms.into());
+        }
     }
 
     fn handle_disconnected(&mut self, number: SocketNumber, reason: &'static str) {

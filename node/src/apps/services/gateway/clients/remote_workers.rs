@@ -31,12 +31,22 @@ impl Gateway {
     pub(crate) fn handle_agent_notice(self: &Arc<Self>, notice: Notice) {
         let (mut workers, channel) = (lock(&self.remote_workers), notice.channel);
         let Some(worker) = workers.get_mut(&channel) else {
-            let NoticeContent::Offer { incarnation, checks_requests, takes_presence, namespaces } =
-                notice.content
+            let NoticeContent::Offer {
+                incarnation,
+                checks_requests,
+                takes_presence,
+                namespaces,
+                kept_adapter,
+            } = notice.content
             else {
                 return self.refuse_notice(channel.node, &notice);
             };
-            let (id, wake) = self.router().add_worker(channel.agent, channel.slot, checks_requests);
+            let (id, wake) = self.router().add_worker(
+                channel.agent,
+                channel.slot,
+                checks_requests,
+                kept_adapter,
+            );
             self.router().set_takes_presence(id, takes_presence);
             self.router().set_namespaces(id, namespaces);
             let (frames, replies) = (Unconfirmed::new(), InOrder::new());
@@ -57,7 +67,7 @@ impl Gateway {
             worker.replies.insert(number, notice);
         }
         while let Some(Notice { content, text, attachments, .. }) = worker.replies.pop() {
-            has_ended |= matches!(content, NoticeContent::Replies { is_last: true, .. });
+            let is_last = matches!(content, NoticeContent::Replies { is_last: true, .. });
             let frames = parse_message(&text, attachments).into_iter().flatten();
             let has_failed = matches!(content, NoticeContent::Replies { has_failed: true, .. });
             for command in frames.filter_map(|frame| frame.command) {
@@ -70,6 +80,10 @@ impl Gateway {
             }
             if has_failed {
                 self.router().handle_failure(worker.id);
+            }
+            if is_last {
+                self.router().drain_worker(worker.id);
+                has_ended = true;
             }
             if matches!(content, NoticeContent::Replies { needs_confirmation: true, .. }) {
                 self.notify(

@@ -76,9 +76,15 @@ impl Router {
         agent: u64,
         slot: RouterSlot,
         checks_requests: bool,
+        keeps_adapter: bool,
     ) -> (WorkerId, Arc<Notify>) {
-        let worker =
-            Worker { agent, queue: WorkerQueue::new(slot), checks_requests, ..Worker::default() };
+        let worker = Worker {
+            agent,
+            queue: WorkerQueue::new(slot),
+            checks_requests,
+            keeps_adapter,
+            ..Worker::default()
+        };
         let (id, wake) = (WorkerId(self.next_number()), worker.wake.clone());
         self.workers.insert(id, worker);
         self.assign_waiting();
@@ -174,6 +180,8 @@ impl Router {
     /// Takes all connections and items from a worker. Returns the number of connections.
     fn hand_over(&mut self, id: WorkerId, cause: HandoverCause) -> u64 {
         let Some(worker) = self.workers.get_mut(&id) else { return 0 };
+        // A worker that only this router has lost may go on serving other clients.
+        let worker_stops = worker.queue.is_draining();
         worker.queue.start_draining();
         for (number, item) in worker.queue.take_items().rev() {
             if let Some(connection) = number.and_then(|number| self.connections.get_mut(&number)) {
@@ -181,6 +189,14 @@ impl Router {
             }
         }
         let connections = take(&mut worker.queue.connections);
+        let own = connections.iter().filter_map(|number| self.connections.get(number));
+        let sockets = own.flat_map(|connection| &connection.sockets);
+        for routed in sockets.filter_map(|socket| self.sockets.get(socket)) {
+            routed.socket.recipient().leave_worker(worker_stops);
+            if worker.keeps_adapter && routed.progress.is_decided() {
+                routed.close_for_kept_adapter();
+            }
+        }
         connections.iter().for_each(|number| self.reset_connection(*number, cause));
         self.assign_waiting();
         connections.len() as u64
@@ -208,6 +224,11 @@ impl Router {
             }
             let before = batch.frames.count;
             let (sockets, connections) = (&mut self.sockets, &self.connections);
+            if let Item::Connect(socket, stage, _) = &item
+                && let Some(routed) = sockets.get(socket)
+            {
+                routed.enter_worker(worker, *stage);
+            }
             let mut writer = ItemWriter { batch: &mut batch, slot, sockets, connections };
             // A question has no connection, and its frame does not use this number.
             writer.write(connection.unwrap_or(ConnectionNumber(0)).with_slot(slot), &item);
@@ -369,8 +390,8 @@ impl Router {
         let Some(RoutedSocket { socket, .. }) = self.socket_of(worker, number) else { return };
         match action {
             SocketAction::Emit { event, .. } => drop(socket.emit_payload(event)),
-            SocketAction::Rooms { rooms, joins: true } => drop(socket.join(rooms)),
-            SocketAction::Rooms { rooms, joins: false } => drop(socket.leave(rooms)),
+            SocketAction::Rooms { rooms, joins: true, .. } => drop(socket.join(rooms)),
+            SocketAction::Rooms { rooms, joins: false, .. } => drop(socket.leave(rooms)),
             SocketAction::Disconnect { close } => drop(socket.disconnect(close)),
             SocketAction::SetSession(edit) => socket.edit_session_early(*edit),
         }
@@ -483,6 +504,26 @@ impl Router {
 }
 
 impl RoutedSocket {
+    /// The worker is about to get the socket's `connect` frame.
+    fn enter_worker(&self, worker: &Worker, stage: Stage) {
+        let recipient = self.socket.recipient();
+        recipient.set_worker(worker.agent);
+        if stage == Stage::Asking {
+            recipient.set_recoverable(!worker.keeps_adapter);
+        } else if worker.keeps_adapter {
+            self.close_for_kept_adapter();
+        }
+    }
+
+    /// Nobody stores the packets from outside the cluster. So a client that may have missed some
+    /// must get a new socket.
+    fn close_for_kept_adapter(&self) {
+        if !self.progress.has_ended() {
+            self.socket.recipient().set_recoverable(false);
+            self.socket.conn().close_because(ServerCause::KeptAdapter);
+        }
+    }
+
     /// Returns the events that the next worker must get again: see `gateway.redeliver`.
     fn leave_worker(&mut self, socket: SocketNumber, cause: HandoverCause) -> Vec<Item> {
         (self.has_stale_rooms, self.has_stale_session) = (false, false);
@@ -555,6 +596,14 @@ impl ItemWriter<'_> {
                     "disconnected",
                     format_args!("{},{}", socket.with_slot(slot), Json(reason)),
                 );
+                if let Some(rooms) =
+                    self.sockets.get(socket).and_then(|it| it.last_rooms.as_deref())
+                {
+                    updates.push(AgentUpdate::Rooms {
+                        socket: socket.with_slot(slot),
+                        rooms: rooms.to_vec(),
+                    });
+                }
                 updates.push(AgentUpdate::Disconnected(socket.with_slot(slot)));
             }
             Item::Upgraded => frames.push("upgraded", format_args!("{connection},\"websocket\"")),

@@ -124,6 +124,11 @@ impl Gateway {
             .0
             .adapter
             .on_session_change(move |socket| gateway.router().handle_session(socket));
+        let gateway = self.clone();
+        namespace
+            .0
+            .adapter
+            .on_last_rooms(move |socket, rooms| gateway.router().handle_last_rooms(socket, rooms));
         self.watch_rooms(namespace);
     }
 

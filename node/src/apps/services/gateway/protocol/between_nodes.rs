@@ -43,6 +43,8 @@ pub(crate) enum NoticeContent {
         takes_presence: bool,
         #[serde(default)]
         namespaces: Vec<String>,
+        #[serde(default)]
+        kept_adapter: bool,
     },
     /// From a router: the text has `count` frames for the worker.
     Frames {

@@ -12,9 +12,15 @@ use serde_json::value::RawValue;
 use super::SocketNumber;
 use crate::adapter::EmitFlags;
 use crate::server::ConnectError;
-use crate::server::room_names::{to_join, to_select};
+use crate::server::room_names::{name_for_worker, to_join, to_select};
 use crate::socketio::{Elements, Payload, to_well_formed};
 use crate::state::{SessionEdit, SessionFilter};
+
+/// A flag of `emit`: only the sockets of this worker get the packet.
+const OWN_SOCKETS: u64 = 4;
+
+/// A flag of `emit`: a socket's id in `except` does not exclude the other members of its room.
+const EXCEPT_SOCKETS: u64 = 8;
 
 /// The first message of a worker.
 #[derive(Debug, Deserialize)]
@@ -35,6 +41,9 @@ pub(crate) struct Hello {
     /// Whether the worker reads the frame `sockets_part`.
     #[serde(default)]
     pub(crate) sockets_parts: bool,
+    /// Whether the worker's clients also get packets from outside the cluster, through the worker.
+    #[serde(default)]
+    pub(crate) kept_adapter: bool,
     /// The namespaces that the worker serves, or `*` for any. Empty if it does not say.
     #[serde(default)]
     pub(crate) namespaces: Vec<String>,
@@ -85,10 +94,20 @@ pub(crate) enum WorkerReply {
 
 #[derive(Debug)]
 pub(crate) enum SocketAction {
-    Emit { event: Payload, flags: EmitFlags, ask: u64, timeout: Duration },
-    Rooms { rooms: Vec<ByteString>, joins: bool },
+    Emit { event: Payload, flags: EmitFlags, own_sockets: bool, ask: u64, timeout: Duration },
+    Rooms { rooms: Vec<ByteString>, joins: bool, ask: u64 },
     Disconnect { close: bool },
     SetSession(Box<SessionEdit>),
+}
+
+impl SocketAction {
+    /// 0 if the worker awaits no `answered` frame.
+    pub(crate) fn ask(&self) -> u64 {
+        match self {
+            Self::Emit { ask, .. } | Self::Rooms { ask, .. } => *ask,
+            Self::Disconnect { .. } | Self::SetSession(_) => 0,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -147,7 +166,8 @@ impl CommandParser<'_> {
             // them.
             "send" => {
                 let (socket, emit) = (self.socket(), self.emit());
-                WorkerCommand::Socket(socket?, emit?)
+                let (emit, _bits) = emit?;
+                WorkerCommand::Socket(socket?, emit)
             }
             "where" => {
                 let filter =
@@ -199,7 +219,12 @@ impl CommandParser<'_> {
         Some(match kind {
             "emit" => {
                 let (selection, emit) = (self.selection(), self.emit());
-                WorkerCommand::Selected(selection?, emit?)
+                let mut selection = selection?;
+                let (emit, bits) = emit?;
+                if bits & EXCEPT_SOCKETS != 0 {
+                    selection.except.retain(|room| name_for_worker(room) == &**room);
+                }
+                WorkerCommand::Selected(selection, emit)
             }
             "sockets_join" => WorkerCommand::Selected(self.selection()?, self.change(true)?),
             "sockets_leave" => WorkerCommand::Selected(self.selection()?, self.change(false)?),
@@ -233,7 +258,8 @@ impl CommandParser<'_> {
         Payload::parse(json?, attachments).ok().filter(|payload| payload.attachments.len() == count)
     }
 
-    fn emit(&mut self) -> Option<SocketAction> {
+    /// Also returns the `flags` of the frame.
+    fn emit(&mut self) -> Option<(SocketAction, u64)> {
         let event = self.payload().filter(|event| event.event_name().is_some())?;
         let (bits, ask) = (self.number()?, self.number()?);
         let flags = EmitFlags {
@@ -243,7 +269,8 @@ impl CommandParser<'_> {
         };
         let millis = self.number().filter(|millis| *millis > 0);
         let timeout = millis.map_or(Duration::MAX, Duration::from_millis);
-        Some(SocketAction::Emit { event, flags, ask, timeout })
+        let own_sockets = bits & OWN_SOCKETS != 0;
+        Some((SocketAction::Emit { event, flags, own_sockets, ask, timeout }, bits))
     }
 
     fn selection(&mut self) -> Option<Selection> {
@@ -258,7 +285,8 @@ impl CommandParser<'_> {
     }
 
     fn change(&mut self, joins: bool) -> Option<SocketAction> {
-        Some(SocketAction::Rooms { rooms: to_join(self.value()?), joins })
+        let rooms = to_join(self.value()?);
+        Some(SocketAction::Rooms { rooms, joins, ask: self.number().unwrap_or(0) })
     }
 
     fn disconnect(&mut self) -> Option<SocketAction> {

@@ -51,13 +51,20 @@ impl Notice {
 
 fn content_to_wire(content: &NoticeContent) -> Content {
     match *content {
-        NoticeContent::Offer { incarnation, checks_requests, takes_presence, ref namespaces } => {
+        NoticeContent::Offer {
+            incarnation,
+            checks_requests,
+            takes_presence,
+            ref namespaces,
+            kept_adapter,
+        } => {
             let namespaces = namespaces.clone();
             Content::Offer(proto::Offer {
                 incarnation,
                 checks_requests,
                 takes_presence,
                 namespaces,
+                kept_adapter,
             })
         }
         NoticeContent::Frames { number, count, ref updates } => {
@@ -80,7 +87,14 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
             checks_requests,
             takes_presence,
             namespaces,
-        }) => NoticeContent::Offer { incarnation, checks_requests, takes_presence, namespaces },
+            kept_adapter,
+        }) => NoticeContent::Offer {
+            incarnation,
+            checks_requests,
+            takes_presence,
+            namespaces,
+            kept_adapter,
+        },
         Content::Frames(proto::Frames { number, count, updates }) => {
             let updates = updates.into_iter().map(update_from_wire).collect::<Option<_>>()?;
             NoticeContent::Frames { number, count: count.try_into().ok()?, updates }
@@ -185,6 +199,7 @@ mod tests {
                 checks_requests: true,
                 takes_presence: true,
                 namespaces: vec!["/".to_owned()],
+                kept_adapter: true,
             },
             NoticeContent::Frames { number: 1, count: 2, updates },
             NoticeContent::Replies {

@@ -19,11 +19,27 @@ pub(super) struct AgentSocket {
     pub(super) id: SocketId,
     pub(super) namespace: Arc<UsedNamespace>,
     pub(super) is_connected: bool,
-    /// Emits with an ack, which cannot be sent before the socket is connected.
+    /// Whether the worker has sent `accept`, or has got the socket as a connected one.
+    pub(super) is_accepted: bool,
+    /// Actions with an ask, which cannot be answered before the socket is connected.
     pub(super) deferred: Vec<SocketAction>,
     pub(super) rooms: KnownRooms,
     /// The last ack for the socket that goes through the log.
     pub(super) last_ack: Ticket,
+}
+
+impl AgentSocket {
+    /// The router has carried out the joins and leaves already. They run again for their answers,
+    /// without the rooms that a later frame has changed back.
+    fn take_deferred(&mut self) -> Vec<SocketAction> {
+        let mut deferred = std::mem::take(&mut self.deferred);
+        for action in &mut deferred {
+            if let SocketAction::Rooms { rooms, joins, .. } = action {
+                rooms.retain(|room| self.rooms.contains(room) == *joins);
+            }
+        }
+        deferred
+    }
 }
 
 /// A namespace that this node keeps, even if it has no client in it.
@@ -67,6 +83,45 @@ impl WorkerAgent {
         }
     }
 
+    /// Queues `room` frames for the sockets that end in a batch, so that their disconnect handlers
+    /// see the last joins and leaves. Must be called before the batch is queued.
+    pub(super) fn report_last_rooms(&mut self, updates: &[AgentUpdate]) {
+        for pair in updates.windows(2) {
+            let [AgentUpdate::Rooms { socket, rooms }, AgentUpdate::Disconnected(ended)] = pair
+            else {
+                continue;
+            };
+            let Some(known) = self.sockets.get_mut(socket).filter(|_| socket == ended) else {
+                continue;
+            };
+            let last: BTreeSet<_> = rooms.iter().cloned().collect();
+            let mut changed: Vec<_> =
+                known.rooms.rooms.symmetric_difference(&last).cloned().collect();
+            changed.retain(|room| known.rooms.handle_report(room, last.contains(room)));
+            for room in changed {
+                let name = Json(name_for_worker(&room));
+                self.queue_frame("room", format_args!("{socket},{name},{}", last.contains(&room)));
+            }
+        }
+    }
+
+    /// Called for each socket that was removed from `sockets`.
+    pub(super) fn forget_socket(&mut self, number: SocketNumber, socket: &AgentSocket) {
+        self.claims.remove(number);
+        socket.deferred.iter().for_each(|action| self.skip(action));
+        if socket.is_accepted {
+            self.served.remove(number, socket.id);
+        }
+    }
+
+    pub(super) fn mark_accepted(&mut self, number: SocketNumber) {
+        if let Some(socket) = self.sockets.get_mut(&number)
+            && !std::mem::replace(&mut socket.is_accepted, true)
+        {
+            self.served.add(number, socket.id);
+        }
+    }
+
     pub(super) fn handle_update(&mut self, slot: RouterSlot, update: AgentUpdate) {
         match update {
             AgentUpdate::Socket { socket, connection, id, namespace, rooms, .. } => {
@@ -80,6 +135,7 @@ impl WorkerAgent {
                         id,
                         namespace,
                         is_connected: false,
+                        is_accepted: false,
                         deferred: Vec::new(),
                         rooms,
                         last_ack: 0,
@@ -90,9 +146,10 @@ impl WorkerAgent {
                 }
             }
             AgentUpdate::Connected(number) => {
+                self.mark_accepted(number);
                 let Some(socket) = self.sockets.get_mut(&number) else { return };
                 socket.is_connected = true;
-                for action in std::mem::take(&mut socket.deferred) {
+                for action in socket.take_deferred() {
                     self.persistently(|agent| {
                         agent.act_on_socket(number, action);
                         agent.flush_message();
@@ -100,9 +157,8 @@ impl WorkerAgent {
                 }
             }
             AgentUpdate::Disconnected(number) => {
-                self.claims.remove(number);
                 let Some(socket) = self.sockets.remove(&number) else { return };
-                socket.deferred.iter().for_each(|action| self.skip(action));
+                self.forget_socket(number, &socket);
             }
             AgentUpdate::Closed(connection) => {
                 if let Some(channel) = self.channels.get_mut(&slot) {
@@ -145,6 +201,10 @@ pub(super) struct KnownRooms {
 }
 
 impl KnownRooms {
+    pub(super) fn contains(&self, room: &ByteString) -> bool {
+        self.rooms.contains(room)
+    }
+
     /// Returns whether this changes the rooms.
     pub(super) fn set(&mut self, room: &ByteString, is_member: bool) -> bool {
         if is_member {

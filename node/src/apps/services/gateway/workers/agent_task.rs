@@ -20,7 +20,7 @@ use crate::apps::services::gateway::protocol::{
 use crate::apps::services::gateway::{Gateway, Placement, lock, ticks};
 use crate::fairness::yield_to_ready;
 use crate::metrics::worker_metrics::LINKS_REFUSED;
-use crate::state::NodeId;
+use crate::state::{FeatureLevel, NodeId};
 
 /// How many notices may wait for an agent. Further ones are dropped, and their routers repeat
 /// them.
@@ -56,8 +56,12 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
         tokio::join!(stream.close(end), agent.finish(inputs));
         return;
     }
-    (agent.worker, inputs.router) =
-        gateway.router().add_worker(agent.id, OWN_SLOT, agent.hello.allow_request);
+    (agent.worker, inputs.router) = gateway.router().add_worker(
+        agent.id,
+        OWN_SLOT,
+        agent.hello.allow_request,
+        agent.hello.kept_adapter,
+    );
     gateway.router().set_takes_presence(agent.worker, agent.hello.presence);
     gateway.router().set_namespaces(agent.worker, agent.hello.namespaces.clone());
     lock(&gateway.agents).insert(agent.id, notice_sender);
@@ -78,6 +82,18 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
 impl WorkerAgent {
     fn welcome(&mut self) {
         let Gateway { config, node, .. } = &*self.gateway;
+        let mut features = vec![
+            "sessions",
+            "presence",
+            "namespaces",
+            "own_sockets",
+            "except_sockets",
+            "confirmed_rooms",
+        ];
+        // The node of each client must act on this one.
+        if self.gateway.level() >= FeatureLevel::SIXTH {
+            features.push("kept_adapter");
+        }
         let welcome = json!({
             "version": VERSION,
             "node": node.name,
@@ -88,7 +104,7 @@ impl WorkerAgent {
             "timeout_ms": config.worker_timeout.as_millis() as u64,
             "max_message_bytes": config.max_message_bytes,
             "max_data_bytes": config.max_data_bytes,
-            "features": ["sessions", "presence", "namespaces"],
+            "features": features,
             "compatibility": node.compatibility,
             "presence": node.notifies_workers,
             "placement": node.placement.as_ref().map(Placement::kind),

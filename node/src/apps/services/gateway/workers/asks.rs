@@ -32,6 +32,13 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_OPEN_ASKS: usize = 100_000;
 
 impl WorkerAgent {
+    /// Ends an ask without answers, unless it is 0.
+    pub(super) fn answer(&mut self, ask: u64, is_complete: bool) {
+        if ask != 0 {
+            self.queue(None, answered(ask, is_complete));
+        }
+    }
+
     /// Passes the acks of clients to the worker: an `answer` frame for each, and then `answered`.
     pub(super) fn stream_answers(&mut self, open: OpenAsk) {
         let OpenAsk { ask, mut answers, timeout, namespace, target } = open;
@@ -139,7 +146,7 @@ impl WorkerAgent {
 
     /// Runs `work` in a task that ends with the agent. The worker gets the resulting frames, or
     /// `failed` if `work` times out or returns `None`.
-    fn spawn_ask(
+    pub(super) fn spawn_ask(
         &mut self,
         ask: u64,
         timeout: Duration,
@@ -166,7 +173,7 @@ impl WorkerAgent {
     }
 }
 
-fn answered(ask: u64, is_complete: bool) -> Frames {
+pub(super) fn answered(ask: u64, is_complete: bool) -> Frames {
     Frames::one("answered", format_args!("{ask},{is_complete}"))
 }
 

@@ -250,7 +250,14 @@ impl WorkerAgent {
                 let (checks_requests, takes_presence) =
                     (self.hello.allow_request, self.hello.presence);
                 let namespaces = self.hello.namespaces.clone();
-                NoticeContent::Offer { incarnation, checks_requests, takes_presence, namespaces }
+                let kept_adapter = self.hello.kept_adapter;
+                NoticeContent::Offer {
+                    incarnation,
+                    checks_requests,
+                    takes_presence,
+                    namespaces,
+                    kept_adapter,
+                }
             };
             self.gateway.notify(channel.node, channel.id, channel.frames.received(), content);
             let is_late =
@@ -304,7 +311,7 @@ impl WorkerAgent {
     fn close_channel(&mut self, slot: RouterSlot) {
         let Some(channel) = self.channels.remove(&slot) else { return };
         let sockets: Vec<_> = self.sockets.extract_if(|number, _| number.slot() == slot).collect();
-        sockets.iter().for_each(|(number, _)| self.claims.remove(*number));
+        sockets.iter().for_each(|(number, socket)| self.forget_socket(*number, socket));
         if !matches!(self.phase, AgentPhase::Releasing(_)) {
             for (socket, _) in sockets {
                 self.queue_frame("disconnected", format_args!("{socket},\"transport close\""));

@@ -11,7 +11,9 @@ mod fetch;
 mod listing;
 mod metered_stream;
 mod outages;
+mod own_sockets;
 mod pending_changes;
+mod room_asks;
 mod warnings;
 mod worker_actions;
 mod worker_commands;
@@ -38,6 +40,7 @@ use crate::state::{Incarnation, NodeId};
 use agent_sockets::AgentSocket;
 use channels::RouterChannel;
 use claim_order::ClaimOrder;
+use own_sockets::ServedSockets;
 use pending_changes::PendingChanges;
 
 /// While this many bytes wait to be written to a worker, its agent takes no frames from its own
@@ -66,6 +69,7 @@ struct WorkerAgent {
     last_hint: Option<Instant>,
     /// The sockets of the worker, by the numbers that it knows.
     sockets: FastMap<SocketNumber, AgentSocket>,
+    served: ServedSockets,
     claims: ClaimOrder,
     /// The sockets for which the worker gets a `rooms` frame as soon as `outgoing` has capacity.
     stale_rooms: BTreeSet<SocketNumber>,
@@ -113,6 +117,7 @@ impl WorkerAgent {
             channels: BTreeMap::new(),
             last_slot: OWN_SLOT,
             sockets: FastMap::default(),
+            served: ServedSockets::default(),
             claims: ClaimOrder::default(),
             stale_rooms: BTreeSet::new(),
             incoming: VecDeque::new(),
@@ -163,6 +168,7 @@ impl WorkerAgent {
         // polls again before it sleeps.
         self.finish_steps(&mut Context::from_waker(Waker::noop()));
         self.order_claims(&mut batch);
+        self.report_last_rooms(&batch.updates);
         self.queue(Some(slot), batch.frames);
         batch.updates.into_iter().for_each(|update| self.handle_update(slot, update));
         self.settle_claims();

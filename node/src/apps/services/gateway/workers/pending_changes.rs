@@ -23,11 +23,13 @@ pub(super) type Ticket = u64;
 /// Work that the agent does once the change of the step, and all earlier changes, are committed or
 /// have failed.
 pub(super) enum PendingStep {
-    /// An emit, a change of rooms or a disconnect. If it fails, the worker gets a warning, except
+    /// An emit or a disconnect. If it fails, the worker gets a warning, except
     /// for [`ErrorKind::Gone`].
     Action,
-    /// An action that joins or leaves rooms, for one socket.
-    Rooms(SocketNumber),
+    /// An action that joins or leaves rooms.
+    Rooms(RoomChange),
+    /// An ask that waits for the earlier changes. Those with a ticket above `after` were pending.
+    Barrier { ask: u64, namespace: Arc<UsedNamespace>, after: Ticket },
     /// An action that ends one socket, and its connection too if the flag is set.
     Disconnect(SocketNumber, bool),
     /// An action that changes a session.
@@ -57,6 +59,16 @@ pub(super) struct OpenAsk {
     pub(super) timeout: Duration,
     pub(super) namespace: Arc<UsedNamespace>,
     pub(super) target: ActionTarget,
+}
+
+/// A join or a leave.
+pub(super) struct RoomChange {
+    /// 0 if the worker does not await its end.
+    pub(super) ask: u64,
+    pub(super) namespace: Arc<UsedNamespace>,
+    pub(super) target: ActionTarget,
+    /// The one socket of a join has too many rooms. The state reports that only to its own node.
+    pub(super) exceeds_limit: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -124,6 +136,10 @@ pub(super) struct PendingChanges {
     last_packet: Option<LastPacket>,
     /// The last [`PendingStep::OwnReply`].
     pub(super) last_own_reply: Ticket,
+    /// The last join or leave that has failed, with the cause.
+    pub(super) last_failed_rooms: Option<(Ticket, ErrorKind)>,
+    /// The last join or leave.
+    pub(super) last_room_change: Ticket,
     /// The last step that a direct emit must not overtake.
     pub(super) last_before_direct: Ticket,
 }
@@ -199,6 +215,11 @@ impl PendingChanges {
     /// Whether the step with this ticket is still pending.
     pub(super) fn has(&self, ticket: Ticket) -> bool {
         ticket > self.finished
+    }
+
+    /// The last step that has left the queue.
+    pub(super) fn finished(&self) -> Ticket {
+        self.finished
     }
 
     pub(super) fn len(&self) -> usize {

@@ -40,6 +40,11 @@ impl WorkerAgent {
         }
     }
 
+    pub(super) fn warn_of_action(&mut self, refused: Refused, error: ErrorKind) {
+        let problem = format!("an emit, join, leave or disconnect has failed: {error}");
+        self.warn(refused, error.as_str(), &problem);
+    }
+
     /// Python workers of 0.1.2 recognize this warning by its first words.
     pub(super) fn warn_of_session(&mut self, socket: SocketNumber, error: ErrorKind) {
         let problem = format!("a session was not set: {error}");

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::WorkerAgent;
 use super::agent_sockets::UsedNamespace;
-use super::pending_changes::{ActionTarget, OpenAsk, PendingStep, Ticket};
+use super::pending_changes::{ActionTarget, OpenAsk, PendingStep, RoomChange, Ticket};
 use super::warnings::{Refused, code};
 use crate::adapter::EmitFlags;
 use crate::apps::services::gateway::protocol::{
@@ -16,7 +16,7 @@ use crate::apps::services::gateway::protocol::{
 use crate::server::{Agreed, IntoRooms as _, Operator};
 use crate::state::{FeatureLevel, Namespace, SessionEdit, SessionFilter, SocketId, Target};
 
-/// How many emits with an ack may wait for their socket to connect. Further ones are dropped.
+/// How many actions with an ask may wait for their socket to connect. Further ones are dropped.
 const MAX_DEFERRED: usize = 64;
 
 /// The time between two warnings about the type of a session filter.
@@ -31,33 +31,36 @@ impl WorkerAgent {
             }
             Some(_) => {
                 let problem = format!(
-                    "more than {MAX_DEFERRED} emits with an ack wait for their socket to connect"
+                    "more than {MAX_DEFERRED} emits with an ack, joins or leaves wait for their socket to connect"
                 );
-                let ask = if let SocketAction::Emit { ask, .. } = action { ask } else { 0 };
-                self.warn(Refused::Ask(ask), code::TOO_MANY_ASKS, &problem);
+                self.warn(Refused::Ask(action.ask()), code::TOO_MANY_ASKS, &problem);
                 return self.skip(&action);
             }
             None => return self.skip(&action),
         };
         let (id, namespace) = (socket.id, socket.namespace.clone());
-        if let SocketAction::Rooms { rooms, joins } = &mut action {
+        if let SocketAction::Rooms { rooms, joins, ask } = &mut action {
             // A socket always stays in the room of its own id.
             rooms.retain(|room| name_for_worker(room) != id.as_str());
             if rooms.is_empty() {
-                return;
+                return self.answer(*ask, true);
             }
             rooms.iter().for_each(|room| socket.rooms.handle_own_change(room, *joins));
         }
         let adapter = &namespace.adapter;
         match action {
             // The direct emits of this node see such a change at once, so they need not wait.
-            SocketAction::Rooms { rooms, joins } if number.slot() == OWN_SLOT => {
+            SocketAction::Rooms { rooms, joins, ask } if number.slot() == OWN_SLOT => {
                 let receipt = if joins {
                     adapter.join(id, rooms.into())
                 } else {
                     adapter.leave(id, rooms.into())
                 };
-                self.track_action(receipt.into(), PendingStep::Rooms(number), None);
+                let target = ActionTarget::Socket(number);
+                self.track_rooms(
+                    receipt.into(),
+                    RoomChange { ask, namespace, target, exceeds_limit: false },
+                );
             }
             SocketAction::SetSession(edit) => self.set_session(adapter.name(), number, id, *edit),
             action => self.act(
@@ -71,13 +74,17 @@ impl WorkerAgent {
 
     /// Drops an action. If the worker waits for answers, tells it that none will come.
     pub(super) fn skip(&mut self, action: &SocketAction) {
-        if let SocketAction::Emit { ask: ask @ 1.., .. } = action {
-            self.queue_frame("answered", format_args!("{ask},false"));
-        }
+        self.answer(action.ask(), false);
     }
 
     pub(super) fn act_on_selection(&mut self, selection: Selection, action: SocketAction) {
-        let (operator, namespace) = self.select(selection);
+        let (mut operator, namespace) = self.select(selection);
+        if let SocketAction::Emit { own_sockets: true, ask, .. } = action {
+            let Some(target) = self.own_target(&namespace.adapter, operator.target()) else {
+                return self.answer(ask, true);
+            };
+            operator = operator.with_target(target);
+        }
         self.act(operator, namespace, action, ActionTarget::Selection);
     }
 
@@ -133,7 +140,7 @@ impl WorkerAgent {
         target: ActionTarget,
     ) {
         match action {
-            SocketAction::Emit { event, flags, ask, timeout } => {
+            SocketAction::Emit { event, flags, ask, timeout, .. } => {
                 if namespace.adapter.is_direct(flags) {
                     self.flush_replies();
                 } else {
@@ -153,17 +160,15 @@ impl WorkerAgent {
                     self.track_action(emit, PendingStep::Ask(open), Some(&name));
                 }
             }
-            SocketAction::Rooms { rooms, joins } => {
+            SocketAction::Rooms { rooms, joins, ask } => {
+                let exceeds_limit = ask != 0 && joins && self.lacks_any(target, &rooms);
                 let change = if joins {
                     operator.sockets_join(rooms)
                 } else {
                     operator.sockets_leave(rooms)
                 };
-                let step = match target {
-                    ActionTarget::Socket(number) => PendingStep::Rooms(number),
-                    ActionTarget::Selection => PendingStep::Action,
-                };
-                self.pending.last_before_direct = self.track_action(change, step, None);
+                self.pending.last_before_direct =
+                    self.track_rooms(change, RoomChange { ask, namespace, target, exceeds_limit });
             }
             SocketAction::Disconnect { close } => {
                 self.flush_replies_to_log();
@@ -193,7 +198,7 @@ impl WorkerAgent {
         }
     }
 
-    fn track_action(
+    pub(super) fn track_action(
         &mut self,
         action: Agreed,
         step: PendingStep,

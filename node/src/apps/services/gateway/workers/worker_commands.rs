@@ -49,11 +49,22 @@ impl WorkerAgent {
         }
     }
 
-    /// Whether a frame would overtake pending changes, because it does not go through the log.
+    /// Whether a frame would overtake pending changes, because it does not go through the log, or
+    /// because the agent selects its recipients.
     fn must_wait(&self, frame: &WorkerFrame) -> bool {
         match &frame.command {
             Some(WorkerCommand::Release | WorkerCommand::Reply(_, WorkerReply::Close)) => {
                 !self.pending.is_empty()
+            }
+            Some(WorkerCommand::Selected(
+                selection,
+                SocketAction::Emit { own_sockets: true, .. },
+            )) if self.pending.has(self.pending.last_room_change)
+                && self.must_list_sockets(
+                    &self.gateway.use_namespace(&selection.namespace).adapter,
+                ) =>
+            {
+                true
             }
             _ if !self.pending.has(self.pending.last_before_direct) => false,
             Some(WorkerCommand::Socket(number, SocketAction::Emit { flags, .. })) => self
@@ -69,13 +80,14 @@ impl WorkerAgent {
 
     fn run_frame(&mut self, mut frame: WorkerFrame) {
         // The agent keeps the names of a socket's rooms, too.
-        if let Some(WorkerCommand::Socket(number, SocketAction::Rooms { rooms, joins })) =
+        if let Some(WorkerCommand::Socket(number, SocketAction::Rooms { rooms, joins, ask })) =
             &mut frame.command
             && let Some(socket) = self.sockets.get(number)
         {
             if *joins && !socket.namespace.adapter.admits_room_names(rooms) {
                 let problem = "a join has failed, because the name of a room is too long";
-                return self.warn(Refused::Frame, ErrorKind::RoomNameTooLong.as_str(), problem);
+                self.warn(Refused::Ask(*ask), ErrorKind::RoomNameTooLong.as_str(), problem);
+                return self.answer(*ask, false);
             }
             rooms.retain(|room| socket.namespace.adapter.may_have_members(room));
         }
@@ -105,6 +117,7 @@ impl WorkerAgent {
             }
             Some(WorkerCommand::Reply(number, WorkerReply::Accept)) => {
                 self.claims.handle_accept(SocketNumber(number));
+                self.mark_accepted(SocketNumber(number));
                 self.pass_on(number, frame)
             }
             // A worker refuses the socket that it replaces. Its client must not take that as final.
@@ -117,9 +130,14 @@ impl WorkerAgent {
             Some(WorkerCommand::Socket(number, ref action))
                 if self.record_if_early(number, action) =>
             {
+                self.confirm_early_rooms(number, action);
                 self.pass_on(number.0, frame)
             }
             Some(WorkerCommand::Socket(number, action)) => self.act_on_socket(number, action),
+            Some(WorkerCommand::Selected(
+                selection,
+                SocketAction::Rooms { rooms, ask: ask @ 1.., .. },
+            )) if rooms.is_empty() => self.confirm_earlier_changes(&selection.namespace, ask),
             Some(WorkerCommand::Selected(selection, action)) => {
                 self.act_on_selection(selection, action)
             }
@@ -162,7 +180,7 @@ impl WorkerAgent {
         else {
             return false;
         };
-        if let SocketAction::Rooms { rooms, joins } = action {
+        if let SocketAction::Rooms { rooms, joins, .. } = action {
             for room in rooms {
                 socket.rooms.set(room, *joins);
             }
@@ -273,10 +291,7 @@ impl WorkerAgent {
             _ if self.outage.lost_action.is_some() => {}
             (PendingStep::Failure, _) => self.gateway.router().handle_failure(self.worker),
             (
-                PendingStep::Action
-                | PendingStep::Rooms(_)
-                | PendingStep::Disconnect(..)
-                | PendingStep::Session(_),
+                PendingStep::Action | PendingStep::Disconnect(..) | PendingStep::Session(_),
                 Ok(()) | Err(ErrorKind::Gone),
             )
             | (PendingStep::Ack { .. }, Ok(()))
@@ -287,18 +302,10 @@ impl WorkerAgent {
                 }
                 self.warn_of_session(socket, error)
             }
-            (
-                step @ (PendingStep::Action | PendingStep::Rooms(_) | PendingStep::Disconnect(..)),
-                Err(error),
-            ) => {
-                let problem = format!("an emit, join, leave or disconnect has failed: {error}");
-                self.warn(Refused::Frame, error.as_str(), &problem);
-                match step {
-                    PendingStep::Rooms(socket) => self.restore_rooms(socket),
-                    PendingStep::Disconnect(socket, close) => {
-                        self.disconnect_at_router(socket, close)
-                    }
-                    _ => {}
+            (step @ (PendingStep::Action | PendingStep::Disconnect(..)), Err(error)) => {
+                self.warn_of_action(Refused::Frame, error);
+                if let PendingStep::Disconnect(socket, close) = step {
+                    self.disconnect_at_router(socket, close);
                 }
             }
             (PendingStep::Ack { socket, ack, answer }, Err(_)) => {
@@ -313,11 +320,15 @@ impl WorkerAgent {
                     }
                 }
             }
+            (PendingStep::Rooms(change), result) => self.finish_rooms(change, result),
+            (PendingStep::Barrier { ask, namespace, after }, _) => {
+                self.finish_barrier(ask, namespace, after)
+            }
             (PendingStep::Ask(open), Ok(())) => self.stream_answers(*open),
             (PendingStep::Ask(open), Err(error)) => {
                 let problem = format!("an emit has failed: {error}");
                 self.warn(Refused::Ask(open.ask), error.as_str(), &problem);
-                self.queue_frame("answered", format_args!("{},false", open.ask));
+                self.answer(open.ask, false);
             }
             (PendingStep::Fetch(selection, ask, confirmed), _) => {
                 self.fetch(selection, ask, confirmed)

@@ -52,6 +52,11 @@ impl SocketProgress {
         self.sent_connect != SentConnect::NotYet
     }
 
+    /// Whether the socket is past the verdict of its first worker. A refused one ends next.
+    pub(crate) fn is_decided(&self) -> bool {
+        self.phase != ConnectPhase::Asking
+    }
+
     pub(crate) fn has_ended(&self) -> bool {
         self.has_ended
     }

@@ -1,0 +1,110 @@
+//! Waits until the other nodes have applied the log as far as this node has.
+//!
+//! A node selects the recipients of a direct packet from its own state. So a join counts for the
+//! direct packets of all nodes only when all of them have applied it.
+//!
+//! A *probe* is a direct packet with an ack that matches no socket. A node of any version holds it
+//! until it has caught up with the sender, and then reports that it has no recipients.
+
+use std::time::Duration;
+
+use bytestring::ByteString;
+use smallvec::smallvec;
+
+use super::Adapter;
+use crate::adapter::acks::ack_collectors::AnswersFuture;
+use crate::adapter::cluster::Cluster;
+use crate::adapter::packets::emit_flags::DeliveryMode;
+use crate::peers::{Broadcast, Message};
+use crate::socketio::Payload;
+use crate::state::{FeatureLevel, Namespace, NodeId, Target};
+
+const ROOM: &str = "flotilla:probe";
+
+/// After this time, a probe or its answer counts as lost.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause before a probe is sent again.
+const RETRY: Duration = Duration::from_millis(100);
+
+impl Adapter {
+    /// Resolves when the other live nodes have applied all that this node has applied now. The
+    /// caller must limit the wait. Concurrent callers share their probes.
+    ///
+    /// In a replicated namespace, this leaves out the nodes to which this node has no link. Only a
+    /// volatile emit depends on their state, and a broken link must not delay all joins.
+    pub(crate) async fn wait_for_peers(&self) {
+        let cluster = &self.cluster;
+        let needed = cluster.raft.applied_index();
+        let mut confirmed = self.confirmed_index.lock().await;
+        let applied = cluster.raft.applied_index();
+        while *confirmed < needed {
+            let mut peers = cluster.other_nodes();
+            peers
+                .retain(|peer| self.mode == DeliveryMode::Direct || cluster.is_connected_to(*peer));
+            let mut probes = vec![cluster.send_probe(self.name.clone(), &peers, applied)];
+            // An older node answers at once if it lacks the namespace.
+            if self.name != "/" && cluster.raft.feature_level() < FeatureLevel::SIXTH {
+                probes.push(cluster.send_probe(Namespace::from_static("/"), &peers, applied));
+            }
+            let mut is_complete = true;
+            for probe in probes {
+                is_complete &= probe.answers(PROBE_TIMEOUT).await.is_complete;
+            }
+            if is_complete {
+                *confirmed = applied;
+            } else {
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+}
+
+impl Cluster {
+    fn send_probe(&self, namespace: Namespace, peers: &[NodeId], applied: u64) -> AnswersFuture {
+        let (key, answers) = self.ack_collectors.open();
+        self.ack_collectors.feed(key, |collector| collector.handle_asked(peers.iter().copied()));
+        let room = ByteString::from_static(ROOM);
+        let probe = Broadcast {
+            namespace,
+            applied,
+            target: Target {
+                rooms: smallvec![room.clone()],
+                except: smallvec![room],
+                filter: None,
+            },
+            payload: Payload {
+                json: ByteString::from_static(r#"["probe"]"#),
+                attachments: Vec::new(),
+            },
+            volatile: false,
+            ack: Some(key),
+            uncompressed: false,
+        };
+        for &peer in peers {
+            if self.peers.send(peer, Message::Broadcast(probe.clone())).is_err() {
+                self.ack_collectors.feed(key, |collector| collector.handle_unreached(peer));
+            }
+        }
+        answers
+    }
+
+    /// Reports that a packet with an ack has no recipients, because this node lacks its namespace.
+    pub(in crate::adapter) fn report_no_sockets(&self, to: NodeId, packet: &Broadcast) {
+        let Some(request) = packet.ack else { return };
+        let peers = self.peers.clone();
+        // If this fails, the sender stops waiting at its timeout.
+        let report = move || _ = peers.send(to, Message::AckCount { request, sockets: 0 });
+        if packet.target.rooms.first().is_none_or(|room| room != ROOM) {
+            return report();
+        }
+        // This node can still emit to the namespace.
+        let raft = self.raft.clone();
+        let applied = packet.applied;
+        self.spawn(async move {
+            if tokio::time::timeout(PROBE_TIMEOUT, raft.handed_over(applied)).await.is_ok() {
+                report();
+            }
+        });
+    }
+}

@@ -1,0 +1,105 @@
+//! Tracks the joins and leaves of a worker, and tells it when they have taken effect on all nodes.
+
+use std::sync::Arc;
+
+use bytestring::ByteString;
+
+use super::WorkerAgent;
+use super::agent_sockets::UsedNamespace;
+use super::asks::answered;
+use super::pending_changes::{ActionTarget, PendingStep, RoomChange, Ticket};
+use super::warnings::Refused;
+use crate::apps::services::gateway::protocol::{Frames, Json, SocketAction, SocketNumber};
+use crate::server::{Agreed, ErrorKind};
+
+/// An answer waits this many times `cluster.lease` for other nodes. The cluster declares a silent
+/// node dead before that, even if it must elect a leader first.
+const LEASES: u32 = 3;
+
+impl WorkerAgent {
+    pub(super) fn track_rooms(&mut self, result: Agreed, change: RoomChange) -> Ticket {
+        self.pending.last_room_change = self.track_action(result, PendingStep::Rooms(change), None);
+        self.pending.last_room_change
+    }
+
+    /// Whether `target` is one socket, and the agent has not recorded all these rooms for it.
+    pub(super) fn lacks_any(&self, target: ActionTarget, rooms: &[ByteString]) -> bool {
+        let ActionTarget::Socket(number) = target else { return false };
+        let known = self.sockets.get(&number);
+        known.is_some_and(|socket| !rooms.iter().all(|room| socket.rooms.contains(room)))
+    }
+
+    /// Handles the ask of an action that the router carries out, because the socket is not
+    /// connected yet.
+    pub(super) fn confirm_early_rooms(&mut self, number: SocketNumber, action: &SocketAction) {
+        let &SocketAction::Rooms { ref rooms, joins, ask: ask @ 1.. } = action else { return };
+        if self.sockets.get(&number).is_some_and(|socket| socket.is_accepted) {
+            self.act_on_socket(number, SocketAction::Rooms { rooms: rooms.clone(), joins, ask });
+        } else {
+            // Middleware may await the answer, and the socket connects only after its middleware.
+            self.answer(ask, true);
+        }
+    }
+
+    /// Handles a `sockets_join` or `sockets_leave` without rooms, which only has an ask.
+    pub(super) fn confirm_earlier_changes(&mut self, namespace: &str, ask: u64) {
+        let namespace = self.gateway.use_namespace(namespace);
+        let after = self.pending.finished();
+        self.pending.push(None, PendingStep::Barrier { ask, namespace, after });
+    }
+
+    pub(super) fn finish_barrier(
+        &mut self,
+        ask: u64,
+        namespace: Arc<UsedNamespace>,
+        after: Ticket,
+    ) {
+        match self.pending.last_failed_rooms {
+            Some((failed, error)) if failed > after => self.fail_ask(ask, error),
+            _ => self.answer_after_peers(ask, namespace),
+        }
+    }
+
+    /// This node has applied the change, or the change has failed.
+    pub(super) fn finish_rooms(&mut self, change: RoomChange, result: Result<(), ErrorKind>) {
+        let RoomChange { ask, namespace, target, exceeds_limit } = change;
+        match result {
+            Ok(()) if ask == 0 => {}
+            Err(ErrorKind::Gone) => self.answer(ask, false),
+            Ok(()) if self.is_gone(target) => self.answer(ask, false),
+            Ok(()) if !exceeds_limit => self.answer_after_peers(ask, namespace),
+            Ok(()) | Err(_) => {
+                let error = result.err().unwrap_or(ErrorKind::TooManyRooms);
+                self.pending.last_failed_rooms = Some((self.pending.finished(), error));
+                self.fail_ask(ask, error);
+                if let ActionTarget::Socket(number) = target {
+                    self.restore_rooms(number);
+                }
+            }
+        }
+    }
+
+    fn fail_ask(&mut self, ask: u64, error: ErrorKind) {
+        self.warn_of_action(Refused::Ask(ask), error);
+        self.answer(ask, false);
+    }
+
+    fn answer_after_peers(&mut self, ask: u64, namespace: Arc<UsedNamespace>) {
+        let problem = Json("a join or leave is committed, but a node has not confirmed it in time");
+        let code = Json(ErrorKind::Timeout.as_str());
+        let mut failed = Frames::one("warning", format_args!("{problem},{code},{ask},0"));
+        failed.append(answered(ask, false));
+        self.spawn_ask(ask, self.gateway.node.lease * LEASES, failed, async move {
+            namespace.adapter.wait_for_peers().await;
+            Some(answered(ask, true))
+        });
+    }
+
+    /// A change for the socket of another node succeeds even if that socket has ended.
+    fn is_gone(&self, target: ActionTarget) -> bool {
+        let ActionTarget::Socket(number) = target else { return false };
+        let raft = self.gateway.io.cluster().raft();
+        let known = self.sockets.get(&number);
+        known.is_none_or(|socket| raft.read_state(|state| state.socket(socket.id).is_none()))
+    }
+}
