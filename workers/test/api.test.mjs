@@ -246,3 +246,10 @@ test("another worker sees socket.data that was changed through a kept reference"
   user.status = "away";
   await until("the second status", async () => (await status()) === "away");
 });
+
+test("a server-side event does not wait for workers that lack its namespace", async (t) => {
+  const [asker, answerer] = [await serve(t), await serve(t), await serve(t)];
+  answerer.of("/team-1").on("count", (answer) => answer(7));
+  await until("all workers", async () => (await asker.sockets.adapter.serverCount()) === 3);
+  assert.deepEqual(await asker.of("/team-1").serverSideEmitWithAck("count"), [7]);
+});

@@ -139,7 +139,7 @@ describe("beside Redis", { concurrency: 2 }, () => {
     await Promise.all([next(client, "disconnect"), worker.stop("SIGKILL")]);
     await startApp(cluster, node, env);
     await next(client.connect(), "connect");
-    assert.equal(client.recovered, false);
+    assert.ok(!client.recovered);
     assert.notEqual(client.id, id);
   });
 

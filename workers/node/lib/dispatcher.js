@@ -272,7 +272,9 @@ class Dispatcher {
     };
     if (args[0] === PROBE_EVENT) return answer(true);
     if (args[0] === ACTIVE_EVENT) return answer(this.#worker.standby.answer());
-    namespace?._onServerSideEmit(q === 0 ? args : [...args, answer]);
+    if (namespace) namespace._onServerSideEmit(q === 0 ? args : [...args, answer]);
+    // As with Redis, a process without this dynamic namespace does not count.
+    else if (q !== 0) this.link.send("server_answer", q, []);
   }
 
   /**

@@ -69,7 +69,10 @@ class ServerEvents {
     /** @type {unknown[]} */
     const answers = [];
     const ask = questions.ask(
-      { answer: ([value]) => answers.push(value), end: (isComplete, code) => end(isComplete, answers, code) },
+      {
+        answer: (values) => answers.push(...values.slice(0, 1)),
+        end: (isComplete, code) => end(isComplete, answers, code),
+      },
       // Between two links, the frame waits in the backlog.
       isStarted && !link ? undefined : ATTEMPT_MS,
       link?.watchTransfers(),
