@@ -97,13 +97,14 @@ describe("awaited rooms", { concurrency: 2 }, () => {
         assert.match(worker.output, /may not have taken effect: NoQuorum/);
       });
 
-      await t.test("connect waits neither for the rooms of its new socket nor for close_room", async () => {
+      await t.test("connect waits for close_room, but not for the rooms of its new socket", async () => {
         const steps = [
           ["enter_room", ["s3", "a"]],
           ["close_room", ["b"]],
         ];
         link.send(connect(3, { steps }));
         assert.deepEqual(await link.take("join"), ["join", 3, ["a"]]);
+        link.send(["answered", (await link.take("sockets_leave")).at(-1), true]);
         await link.take("accept");
       });
 
@@ -147,6 +148,14 @@ describe("awaited rooms", { concurrency: 2 }, () => {
       });
     });
   }
+
+  test("flotilla_worker takes a socket out of the guests in the room of its own id", async (t) => {
+    const link = await (await start(t, "awaited_rooms.py")).relink(CURRENT);
+    link.send(["room", 1, "s1", true]);
+    const [, , alone] = await link.take("join");
+    assert.deepEqual(await link.take("sockets_leave"), ["sockets_leave", "/", alone, [], ["s1"]]);
+    assert.deepEqual(await link.take("leave"), ["leave", 1, alone]);
+  });
 
   test("flotilla_worker returns an awaitable, which raises for a failure", async (t) => {
     const { relink } = await start(t, "awaited_rooms.py");

@@ -99,6 +99,32 @@ emitter.enter_room("a", "/", "${host.id}")`;
     });
   }
 
+  for (const FLOTILLA_COMPATIBILITY of ["", "0.1.5"]) {
+    test(`the calls of a connect handler keep their order, with "${FLOTILLA_COMPATIBILITY}"`, async (t) => {
+      const cluster = await startCluster(t, 1);
+      const clients = await hostAndGuest(t, cluster, { MODE: "asgi", FLOTILLA_COMPATIBILITY });
+      for (const client of clients) await run(client, ["enter_room", [client.id, "a"]]);
+      const steps = [
+        ["enter_room", ["$sid", "a"]],
+        say("before", { to: "a" }),
+        say("filtered", { to: "a", session: { team: 7 } }),
+        ["close_room", ["a"]],
+        say("empty", { to: "a" }),
+        ["enter_room", [clients[0].id, "a"]],
+        ["enter_room", ["$sid", "a"]],
+        say("after", { to: "a" }),
+        say("bye", { to: clients[1].id }),
+        ["disconnect", [clients[1].id]],
+      ];
+      const late = Object.assign(open(t, cluster.nodes[0].url, { auth: { steps } }), { heard: [] });
+      late.on("said", (text) => late.heard.push(text));
+      await Promise.all([next(late, "connect"), next(clients[1], "disconnect")]);
+      await run(late, say("last", { to: "a" }));
+      const all = ["before", "after", "last"];
+      assert.deepEqual([...(await heard([late, clients[0]])), clients[1].heard], [all, all, ["before", "bye"]]);
+    });
+  }
+
   for (const MODE of ["asgi", "threading"]) {
     test(`a kept manager, with ${MODE}`, { concurrency: 1 }, async (t) => {
       const [cluster, redis] = await Promise.all([startCluster(t, 1), startRedis(t)]);
@@ -165,7 +191,7 @@ emitter.enter_room("a", "/", "${host.id}")`;
 
     for (const features of [["own_sockets", "except_sockets"], []]) {
       const link = await node.link({ features });
-      assert.equal(link.hello.kept_adapter, true);
+      assert.equal((await until("the hello", () => link.hello)).kept_adapter, true);
       for (const s of [1, 2, 3, 4]) {
         const connection = {
           id: `c${s}`,

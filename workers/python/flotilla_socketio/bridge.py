@@ -9,6 +9,7 @@ from typing import Any, Protocol
 from flotilla_worker.codec import arguments, encode
 from flotilla_worker.compatibility import Compatibility
 from flotilla_worker.confirmations import EMPTY_ROOM, TIMEOUT, Confirmation, Confirmations, Write
+from flotilla_worker.guests import guests_of
 from flotilla_worker.members import Members
 from flotilla_worker.namespaces import Namespaces
 from flotilla_worker.outbox import Outbox
@@ -16,13 +17,12 @@ from flotilla_worker.payload import (
     Payload,
     encode_frame,
     frame_with_args,
-    guests_of,
     room_name,
     room_names,
     socket_frame,
 )
 from flotilla_worker.presence import Presence
-from flotilla_worker.session import Filter, checked_filter, filtered, has_sessions, require_sessions
+from flotilla_worker.session import ABSENT, Filter, checked_filter, filtered, has_sessions, is_same, require_sessions
 from flotilla_worker.settings import ConfigurationError, Nodes
 from flotilla_worker.socket import NEW
 from flotilla_worker.standby_emits import StandbyEmits
@@ -36,7 +36,7 @@ from .proxy import ClientPort
 from .registry import Registry
 from .sessions import Session
 from .settings import keeps_adapter, log, reconnects_at_handover, session_keys
-from .socket import RunningEvent, Socket, current, current_event
+from .socket import Held, RunningEvent, Socket, current, current_event
 from .standby import Standby
 
 # Flags of the frame `emit`: only the sockets of this worker, and an id in `except` names only its socket.
@@ -304,7 +304,7 @@ class Bridge:
 
     def _send(self, socket: Socket, args: Payload, callback: Callable[..., object] | None) -> None:
         frame = socket_frame("send", socket.number, args, (0, self._ask(callback, socket)))
-        if not (self._hold(socket, frame) or self._hold(current.get(), frame)):
+        if not (self._hold(socket, Held(frame)) or self._hold(current.get(), Held(frame, lambda: (frame, None)))):
             socket.outbox.write(frame)
 
     def _broadcast(
@@ -322,12 +322,29 @@ class Bridge:
         caller = current.get()
         if caller and self._is_too_early(caller, rooms, session):
             skip = [*skip, caller.sid]
-        frame = frame_with_args(
-            ("emit", namespace, rooms, skip), args, (self._except_flag(skip), self._ask(callback), 0)
+        ask = self._ask(callback)
+
+        def frame_except(names: list[str]) -> Payload:
+            return frame_with_args(("emit", namespace, rooms, names), args, (self._except_flag(names), ask, 0))
+
+        frame = self._filtered(frame_except(skip), session)
+        if not (caller and caller.held is not None and not caller.has_ended):
+            return self.emits.write(frame)
+        wanted = dict(session or {})
+        is_recipient = (
+            caller.namespace == namespace
+            and caller.sid not in skip
+            and caller.rooms.keys().isdisjoint(skip)
+            and (not rooms or self._reaches_early(caller, rooms, session))
+            and all(is_same(caller.shared.values.get(key, ABSENT), value) for key, value in wanted.items())
         )
-        frame = self._filtered(frame, session)
-        if not self._hold(caller, frame):
-            self.emits.write(frame)
+
+        def split() -> tuple[Payload, Payload | None]:
+            others = frame_except([*skip, caller.sid])
+            own = socket_frame("send", caller.number, args, (0, self._ask(callback, caller))) if is_recipient else None
+            return filtered(others, wanted) if wanted else others, own
+
+        self._hold(caller, Held(frame, split))
 
     def _is_too_early(self, socket: Socket, rooms: list[str], session: Filter | None) -> bool:
         return socket.held is not None and socket.is_connecting and not self._reaches_early(socket, rooms, session)
@@ -338,12 +355,17 @@ class Bridge:
             return any(room == socket.sid or room in socket.rooms for room in rooms)
         return session is not None or not hasattr(self.server.manager, "is_pre_connected")
 
-    def _hold(self, socket: Socket | None, frame: Payload) -> bool:
+    def _hold(self, socket: Socket | None, held: Held) -> bool:
         if socket is None or socket.held is None or socket.has_ended:
             return False
-        socket.outbox.check(frame)
-        socket.held.append(frame)
+        socket.outbox.check(held.frame)
+        socket.held.append(held)
         return True
+
+    def _keep_order(self) -> None:
+        """Called before a change that is not held, and that the caller's held emits must precede."""
+        if caller := current.get():
+            caller.release_for_others()
 
     def change_room(
         self, kind: str, sid: object, room: object, namespace: str, session: Filter | None, is_awaited: bool = True
@@ -359,7 +381,11 @@ class Bridge:
         if self._is_muted() or (kind == "join" and name == sid):
             return None
         with self.registry.lock:
-            if session is not None or not (socket := self._local(sid, namespace)):
+            socket = self._local(sid, namespace) if session is None else None
+            # A held emit leaves out its new socket by itself if that joins the room later.
+            if kind == "leave" or socket is not current.get():
+                self._keep_order()
+            if not socket:
                 frame = self._selection(f"sockets_{kind}", sid, namespace, session, [name])
                 return self._write_change(frame, self.emits.write, namespace, EMPTY_ROOM, is_awaited)
             (self.registry.enter if kind == "join" else self.registry.leave)(socket, room)
@@ -382,12 +408,13 @@ class Bridge:
         if self._is_muted():
             return None
         with self.registry.lock:
+            self._keep_order()
             for socket in self.registry.members(namespace, names):
                 self.registry.leave(socket, room)
+                # The cluster cannot select a socket that is not connected yet.
+                if socket.held is not None:
+                    socket.send("leave", names)
             frame = encode_frame("sockets_leave", namespace, names, [], names)
-            # A held frame leaves after the `connect` handler, so that handler cannot wait for it.
-            if self._hold(current.get(), frame):
-                return None
             return self._write_change(frame, self.emits.write, namespace, EMPTY_ROOM, True)
 
     def _write_change(
@@ -432,6 +459,8 @@ class Bridge:
             socket, dispatcher = self._local(sid, namespace) if session is None else None, self._dispatcher
             if self._is_muted() and (socket is not current.get() or (socket and socket.is_handed_over)):
                 return
+            if socket is not current.get():
+                self._keep_order()
             if not (socket and dispatcher):
                 return self.emits.write(self._selection("sockets_disconnect", sid, namespace, session, False))
             if socket.is_connecting:

@@ -82,7 +82,7 @@ class Registry:
             if self.get(socket.sid, socket.namespace) is not socket:
                 socket.first_rooms = [room for room in socket.first_rooms if room != name] + [name] * is_member
             elif name == socket.sid:
-                socket.note_being_own_guest(is_member)
+                socket.own_room.note(is_member)
             elif not is_member:
                 self.leave(socket, name)
             else:
@@ -94,7 +94,7 @@ class Registry:
 
     def set_rooms(self, socket: Socket, names: list[str]) -> None:
         with self.lock:
-            for name in socket.rooms.keys() - names:
+            for name in {*socket.rooms, socket.sid}.difference(names):
                 self.mirror(socket, name, False)
             for name in names:
                 self.mirror(socket, name, True)

@@ -3,8 +3,10 @@
 import contextvars
 import copy
 import json
-from typing import Any
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
+from flotilla_worker.guests import OwnRoom
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import Frame, Payload, to_json
 from flotilla_worker.session import ABSENT, SessionCopy, is_same
@@ -15,6 +17,14 @@ from .sessions import Session, json_of, keys_of, pack, unpack
 
 # Keys of `socket.data` beside those of the session.
 FLASK_SESSION, LAST_CONNECTION = "flotilla:flask", "flotilla:connection"
+
+
+class Held(NamedTuple):
+    """A frame that waits until a new socket is connected."""
+
+    frame: Payload
+    # If the frame has other recipients: returns a frame for these, and one for the new socket if it is a recipient.
+    split: Callable[[], tuple[Payload, Payload | None]] | None = None
 
 
 class Socket:
@@ -51,9 +61,9 @@ class Socket:
         has_reconnected = self._can_recover and self._data.get(LAST_CONNECTION) != self.eio_sid
         self.is_taken_over: bool = stage == RECOVERED and not has_reconnected
         # The emits of the `connect` handler, until the socket can receive them.
-        self.held: list[Payload] | None = [] if stage == NEW else None
+        self.held: list[Held] | None = [] if stage == NEW else None
         self.has_verdict = False
-        self._is_own_guest = False
+        self.own_room = OwnRoom(outbox, number, namespace, sid)
         # Until the end of the `connect` handler.
         self.is_connecting = True
         # From the end of the `connect` handler to the start of the `disconnect` handler.
@@ -69,23 +79,20 @@ class Socket:
     def send(self, kind: str, *elements: object) -> None:
         self.outbox.send(kind, self.number, *elements)
 
-    def note_being_own_guest(self, is_guest: bool) -> None:
-        """A join of many sockets can put this one among the guests in the room of its own id. This undoes that.
-
-        Other processes select this socket as "its id, except its guests", and so could not even disconnect it.
-        """
-        if is_guest and not self._is_own_guest:
-            # The nodes ignore the socket's id in a `leave`, and only a room of its own selects the socket alone.
-            alone = [f"$flotilla:only:{self.sid}"]
-            self.send("join", alone)
-            self.outbox.send("sockets_leave", self.namespace, alone, [], [self.sid])
-            self.send("leave", alone)
-        self._is_own_guest = is_guest
-
     def release_held(self) -> None:
         held, self.held = self.held or [], None
-        for frame in held:
+        for frame, _ in held:
             self.outbox.write(frame)
+
+    def release_for_others(self) -> None:
+        """Called before a change that must not overtake the held emits. Only this socket's copies still wait."""
+        if not self.held:
+            return
+        parts = [split() if split else (None, frame) for frame, split in self.held]
+        self.held = [Held(own) for _, own in parts if own]
+        for others, _ in parts:
+            if others:
+                self.outbox.write(others)
 
     @property
     def flask_session(self) -> Session | None:

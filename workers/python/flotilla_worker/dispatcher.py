@@ -119,10 +119,13 @@ class Dispatcher:
                 self._spawn(self._handle(socket, "connection", []))
             case ["disconnected", _, reason, *_]:
                 self._disconnect(socket, reason)
+            case ["room", _, room, joined, *_] if room == socket.id:
+                socket.own_room.note(joined)
             case ["room", _, room, joined, *_]:
                 (socket.rooms.add if joined else socket.rooms.discard)(room)
             case ["rooms", _, rooms, *_]:
                 socket.rooms = {socket.id, *rooms}
+                socket.own_room.note(socket.id in rooms)
             case ["session", _, session, *_]:
                 socket.session_copy.report(session)
 

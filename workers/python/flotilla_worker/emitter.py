@@ -7,7 +7,8 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec
 
 from .codec import arguments, encode
-from .payload import guests_of, room_name, room_names, target_rooms, to_json
+from .guests import guests_of
+from .payload import room_name, room_names, target_rooms, to_json
 from .push import PushClient
 from .session import Filter, checked_filter
 

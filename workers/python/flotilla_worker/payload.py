@@ -127,11 +127,6 @@ def room_names(*rooms: object) -> list[str]:
     ]
 
 
-def guests_of(sid: str) -> str:
-    """The nodes' name for the other sockets in the room of a socket's id. The id itself selects them and the socket."""
-    return f"flotilla:room:{sid}"
-
-
 def target_rooms(to: object, room: object) -> object:
     """The rooms of python-socketio's `to` and `room`, or `None` for all. But an empty list reaches nobody."""
     if to or room is not None:

@@ -5,6 +5,7 @@ from types import MappingProxyType
 from typing import Any
 
 from .confirmations import Confirmation, Confirmations
+from .guests import OwnRoom
 from .outbox import Outbox
 from .payload import Frame, encode_args, encode_frame, room_names, socket_frame, to_json
 from .questions import Questions
@@ -38,6 +39,8 @@ class Socket:
         # Grows with each move of this client's placement key. A database can refuse late writes by it.
         self.epoch: int | None = connection.get("epoch")
         self.rooms: set[str] = {sid, *rooms}
+        self.own_room = OwnRoom(outbox, number, namespace, sid)
+        self.own_room.note(sid in rooms)
         self.data: dict[str, Any] = data or {}
         self.number: int = number
         self.session_copy = SessionCopy(rest[0] if rest else {})

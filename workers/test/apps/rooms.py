@@ -28,9 +28,10 @@ class Manager(socketio.RedisManager):
             super()._handle_emit(message)
 
 
-def prepare(sio, step):
-    """A step is the name of a method, its arguments, and perhaps its options."""
+def prepare(sio, sid, step):
+    """A step is the name of a method, its arguments, and perhaps its options. "$sid" is the caller's sid."""
     name, args, *options = step
+    args = [sid if value == "$sid" else value for value in args]
     options = options[0] if options else {}
     if options.get("callback"):
         options["callback"] = notes.append
@@ -47,10 +48,10 @@ def prepare(sio, step):
 async def serve_with_asyncio():
     sio = socketio.AsyncServer(async_mode="asgi", client_manager=REDIS and AsyncManager(REDIS))
 
-    async def run(_sid, *steps):
+    async def run(sid, *steps):
         results = []
         for step in steps:
-            result = prepare(sio, step)()
+            result = prepare(sio, sid, step)()
             results.append(await result if asyncio.iscoroutine(result) else result)
         return results
 
@@ -70,8 +71,8 @@ async def serve_with_asyncio():
 def serve_blocking():
     sio = socketio.Server(async_mode=MODE, client_manager=REDIS and Manager(REDIS))
 
-    def run(_sid, *steps):
-        return [prepare(sio, step)() for step in steps]
+    def run(sid, *steps):
+        return [prepare(sio, sid, step)() for step in steps]
 
     def connect(sid, _environ, auth):
         run(sid, *(auth or {}).get("steps", []))
