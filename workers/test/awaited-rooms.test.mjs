@@ -135,7 +135,7 @@ test("nothing waits without the setting, without an await, or in the middleware"
   }
 });
 
-test("a failed change resolves with a warning, and socket.rooms shows the truth", async (t) => {
+test("a failed change resolves with a warning, and a report of the rooms is not held", async (t) => {
   const { io, link, admit, confirm, warns } = await start(t);
   const seen = listenAfter(io, async (socket) => {
     await socket.join("deck");
