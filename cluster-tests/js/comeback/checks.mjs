@@ -37,6 +37,12 @@ function copiesOf(tries) {
   return tries.length + tries.filter(mayRepeat).length;
 }
 
+/** Whether `reconnect` may have come after `call`, and before `socket` has got a later note. */
+function meetsReconnect({ changes, notes }, socket, call) {
+  const later = socket.received.find(({ note }) => notes.get(note)[0].at > call.confirmed);
+  return changes.some(({ name, user, at, over }) => name === "reconnect" && user === socket.tab.user && over > call.at && at < later.at);
+}
+
 /** What must never happen. @type {Rules} */
 export const ALWAYS = {
   *doubled(story) {
@@ -68,7 +74,8 @@ export const ALWAYS = {
   },
 
   /** A socket has no gap, also across recoveries. The rule `deaf` makes each one that lives get a further note. */
-  *lost(story, { handlers }) {
+  *lost(story, setup) {
+    const { handlers } = setup;
     for (const socket of socketsOf(story)) {
       const [got, decider] = [new Set(socket.received.map(({ note }) => note)), roomsOf(story, socket)];
       const end = Math.max(...[...got].map((note) => story.notes.get(note)[0].at));
@@ -76,7 +83,11 @@ export const ALWAYS = {
         // With the webhook's idempotency key, an ack can confirm the effect of an earlier try.
         const { at } = call.note && handlers === "webhook" ? story.notes.get(call.note)[0] : call;
         const isDue = call.note && !got.has(call.note) && at > socket.settled && call.confirmed < end;
-        if (isDue && decider(call.room, at, call.confirmed)?.isIn) yield [socket.tab.name, `lacks ${describe(call)}`, { call, socket }];
+        const cause = isDue && decider(call.room, at, call.confirmed);
+        if (!cause?.isIn) continue;
+        // The older `reconnect` takes away the backend's rooms, with the notes that the socket has yet to get.
+        const isWithheld = !has(setup, "reconnect_undoes_calls") && cause.user && meetsReconnect(story, socket, call);
+        if (!isWithheld) yield [socket.tab.name, `lacks ${describe(call)}`, { call, socket }];
       }
     }
   },

@@ -110,8 +110,13 @@ const CASES = {
 
 const eventsOf = (history) => [event("step", { isLast: true }), open("ann"), history].flat(Infinity).map((one, at) => ({ at, ...one }));
 
+const ALL = CHOICES.compatibility.values;
+
 /** Histories, and the values of `compatibility` with which each breaks a rule. */
 const VERSIONED = [
+  ["lost", "reconnect withholds a note of an added room", [false, "0.1.5"], [order("join", "guests"), emit(1, "guests"), order("reconnect"), reconnect("ann"), emit(2), got([2])]],
+  ["lost", "reconnect withholds a note of a token's room", ALL, [emit(1), order("reconnect"), reconnect("ann"), emit(2), got([2])]],
+  ["lost", "a note is missing before reconnect", ALL, [order("join", "guests"), emit(1, "guests"), emit(2), got([2]), order("reconnect")]],
   ["forbidden", "a socket outlives reconnect", ["0.1.5"], [order("reconnect"), reconnect("ann"), emit(1), got([1])]],
   ["forbidden", "an offline socket outlives reconnect", ["0.1.5"], [event("disconnect"), order("reconnect"), connect("ann"), emit(1), got([1])]],
   ["unrecovered", "reconnect ends a socket that loses no room", [false, "0.1.2", "0.1.3"], [order("reconnect"), reconnect("new")]],
@@ -123,7 +128,7 @@ const VERSIONED = [
 for (const [rule, name, versions, history] of VERSIONED) {
   test(`${rule}: compatibility decides whether ${name}`, () => {
     const isWrong = (compatibility) => check({ [rule]: RULES[rule] }, read(eventsOf(history)), { ...SETUP, compatibility }).length > 0;
-    assert.deepEqual(CHOICES.compatibility.values.filter(isWrong), versions);
+    assert.deepEqual(ALL.filter(isWrong), versions);
   });
 }
 
