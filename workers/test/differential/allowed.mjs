@@ -14,6 +14,9 @@ import { isWorker } from "./setups.mjs";
 const isEmptyList = (value) => Array.isArray(value) && value.length === 0;
 const isOldWorker = (setup, place) => isWorker(setup, place) && setup.compatibility === "none";
 const isServerEvent = ({ method }) => method.startsWith("serverSideEmit");
+const methodOf = ({ method, args }) => (method === "forEachFetched" ? args[0] : method);
+const isChange = (call) => /join|leave|_room$|disconnect/i.test(methodOf(call));
+const isEmit = (call) => ["emit", "emitUntilTimeout", "call"].includes(methodOf(call));
 const NOBODY = "a room without members";
 
 /** @type {Record<string, Difference>} */
@@ -58,6 +61,13 @@ export const ALLOWED = {
       return observation;
     },
   },
+  /** A later leave or disconnect takes another way than a direct emit, and can overtake it. So can a join. */
+  orderOfDirectEmits: {
+    link: "guarantees.md#direct-delivery",
+    quote: "only among the direct packets of one sender",
+    avoids: (call, { plan, namespace, earlier }) =>
+      plan.program.delivery === "direct" && namespace === "main" && isChange(call) && earlier.some(isEmit),
+  },
   /** A server event reaches the processes that have the dynamic namespace. A new worker may not have it. */
   namespacesAfterHandover: {
     link: "worker-deployments.md#choose-a-handover",
@@ -74,7 +84,7 @@ export const ALLOWED = {
   /** Without the newer behaviour, another process must not emit before the barrier. */
   awaitedRooms: {
     link: "upgrading.md#behaviour-of-015",
-    quote: "An emit of another process can overtake the change",
+    quote: "an emit of another process can overtake the change",
     avoids: (_call, { plan, follows }) => Boolean(follows) && plan.setup.compatibility === "none",
   },
   /** Without the newer behaviour, the interpreter changes no rooms when its handlers run again after a handover. */
@@ -114,6 +124,25 @@ export const ALLOWED = {
     quote: "`close_room(sid)` raises no error",
     avoids: ({ method, args }, { plan, label }) =>
       method === "close_room" && (args[0] === label || Object.hasOwn(plan.state, args[0])),
+  },
+  /** python-socketio refuses the room of a sid to the other sockets of the same process. */
+  pythonRefusedGuest: {
+    link: "python.md#differences-from-python-socketio",
+    quote: "the socket is a guest for a moment",
+    avoids({ on, method, args }, { plan, place }) {
+      if (method !== "enter_room" || args[0] === args[1]) return false;
+      const [guest, host] = args.map((label) => plan.sockets.find((socket) => socket.label === label));
+      return guest.place === host?.place && (on === "emitter" || place !== host.place);
+    },
+  },
+  pythonManagerRooms: {
+    link: "python.md#differences-from-python-socketio",
+    quote: "`sio.manager.rooms` has the string if the join came from another process",
+    normalises(_key, entry) {
+      if (entry?.what !== "own_rooms") return entry;
+      const members = entry.value.flatMap(({ room, ids }) => ids.map((id) => ({ room, id })));
+      return { ...entry, value: members };
+    },
   },
   pythonCallbackOfRoom: {
     link: "python.md#differences-from-python-socketio",
