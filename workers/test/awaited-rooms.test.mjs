@@ -1,6 +1,7 @@
 // An awaited join or leave in Node.js, and the second run after a handover. The node is scripted, except in the last test.
 
 import assert from "node:assert/strict";
+import { AsyncResource } from "node:async_hooks";
 import { after, test } from "node:test";
 import { Server } from "@flotilla/socket.io";
 import { ask, connect as connectClient } from "./lib/clients.mjs";
@@ -218,7 +219,7 @@ async function takeOver(t, compatibility, data) {
     await new Promise(setImmediate);
     socket.join(["staff", 7]);
     socket.leave("given");
-    socket.nsp.in("others").socketsJoin("staff");
+    socket.nsp.in(7).socketsJoin("crew");
     await new Promise((resolve) => started.io.once("go", resolve));
     socket.on("enter", (room) => void socket.join(room));
   });
@@ -227,21 +228,51 @@ async function takeOver(t, compatibility, data) {
   return { ...started, socket: started.io.sockets.sockets.get("s1") };
 }
 
-const WRITES = ["set_session", "join", "leave", "sockets_join"];
+const WRITES = ["set_session", "join", "leave", "join", "sockets_join"];
 const writesIn = (frames) => frames.map(([kind]) => kind).filter((kind) => WRITES.includes(kind));
 
 test("a second run restores no room and no session value, while the writes of other code count", async (t) => {
-  const { link, socket, sync } = await takeOver(t, "0.1.5");
+  const { link, socket, sync, warns } = await takeOver(t, "0.1.5");
   assert.deepEqual(await sync(), []);
   assert.deepEqual(socket.rooms, new Set(["s1", 7, "given"]));
   assert.deepEqual(socket.session, { user: "ann" });
 
   socket.leave("given");
   assert.deepEqual(await sync(), [["leave", 1, ["given"]]]);
+  await warns(/code outside the awaited connection handler has changed the rooms/);
   link.send(["server_event", "/", ["go"], 0]);
   await link.take("accept");
   link.send(["event", 1, ["enter", "deck"], 0, 0]);
   assert.deepEqual(await sync(), [["join", 1, ["deck"]]]);
+});
+
+test("callbacks with the async context of another socket are judged by the socket that they change", async (t) => {
+  const { io, link, sync } = await start(t);
+  // The callbacks of a driver have the context of the call that has opened its connection.
+  let inDriver;
+  const callbacks = [];
+  io.use((socket, next) => {
+    inDriver ??= AsyncResource.bind((callback) => callback());
+    callbacks.push(() => next(void socket.join("team")));
+  });
+  link.send(connect(1, { stage: 2 }), connect(2), connect(3, { stage: 2 }));
+  await until("the middleware", () => callbacks.length === 3);
+  inDriver(() => io.in("others").socketsLeave("team"));
+  for (const callback of callbacks.reverse()) inDriver(callback);
+  const writes = (await sync()).filter(([kind]) => kind === "join" || kind === "sockets_leave");
+  assert.deepEqual(writes, [
+    ["sockets_leave", "/", ["others"], [], ["team"]],
+    ["join", 2, ["team"]],
+  ]);
+});
+
+test("by default, a worker that lacks a namespace gives no answer, which a released asker would misread", async (t) => {
+  const { link, sync } = await start(t, { compatibility: null });
+  const answers = [];
+  link.ws.on("message", (text) => answers.push(...JSON.parse(text).filter((frame) => frame[0] === "server_answer")));
+  link.send(["server_event", "/team-1", ["count"], 7]);
+  await sync();
+  assert.deepEqual(answers, [["server_answer", 1, [true]]]);
 });
 
 test("without the setting, the writes of a second run count, with a warning", async (t) => {

@@ -10,7 +10,7 @@ const { inParts } = require("./questions");
 const { compareByName, prepareForRooms } = require("./room-index");
 const { exceededLimit, roomName, roomNames } = require("./rooms");
 const { takeNotes } = require("./saved-data");
-const { dropsWrite } = require("./second-run");
+const { applyCall, callingSocket, dropsWrite } = require("./second-run");
 const { filterOwnSockets, sessionsByHandshake } = require("./session-api");
 const { handleOf, hookNamespace } = require("./socket");
 const { warnOnce } = require("./warnings");
@@ -105,7 +105,7 @@ class ClusterAdapter extends Adapter {
     const names = roomNames(rooms).filter((room) => room !== id);
     if (names.length === 0) return this.#index(id, rooms);
     const present = this.#roomsOf(id, rooms);
-    if (dropsWrite("rooms", () => names.some((name) => !present.has(name)))) {
+    if (dropsWrite(this.handles.get(id), "rooms", () => names.some((name) => !present.has(name)))) {
       this.#index(id, new Set([...rooms].filter((room) => present.has(room))));
       return Promise.resolve();
     }
@@ -121,7 +121,8 @@ class ClusterAdapter extends Adapter {
     const name = roomName(room);
     // The cluster keeps this room. Applications leave it so that `adapter.rooms` lists only their own rooms.
     if (name === id) return super.del(id, id);
-    if (dropsWrite("rooms", () => Boolean(this.sids.get(id)?.has(name)))) return Promise.resolve();
+    if (dropsWrite(this.handles.get(id), "rooms", () => Boolean(this.sids.get(id)?.has(name))))
+      return Promise.resolve();
     const result = this.#sendChange(id, "leave", [name]);
     super.del(id, this.sids.get(id)?.has(room) ? room : name);
     return result;
@@ -150,7 +151,7 @@ class ClusterAdapter extends Adapter {
     if (!handle || handle.hasEnded || handle.connection.readyState !== "open") this.handles.delete(id);
     else {
       const names = roomNames(this.sids.get(id)).filter((room) => room !== id);
-      if (dropsWrite("rooms", () => names.length > 0)) return;
+      if (dropsWrite(handle, "rooms", () => names.length > 0)) return;
       this.#sendChange(id, "leave", names);
     }
     super.delAll(id);
@@ -307,16 +308,31 @@ class ClusterAdapter extends Adapter {
 
   /** @type {Adapter["addSockets"]} */
   addSockets(options, rooms) {
-    if (dropsWrite("rooms", () => false)) return;
+    if (this.#dropsCall(options, rooms, true)) return;
     this.#change("sockets_join", options, roomNames(rooms), () => super.addSockets(options, rooms));
   }
 
   /** @type {Adapter["delSockets"]} */
   delSockets(options, rooms) {
-    if (dropsWrite("rooms", () => false)) return;
+    if (this.#dropsCall(options, rooms, false)) return;
     // Only members can leave, so the other sockets of the namespace need no visit.
     const members = options.rooms.size > 0 ? options : { ...options, rooms: new Set(rooms) };
     this.#change("sockets_leave", options, roomNames(rooms), () => super.delSockets(members, rooms));
+  }
+
+  /**
+   * Whether a `socketsJoin` or `socketsLeave` comes from a second run, and selects the socket of that run.
+   * @param {BroadcastOptions} options
+   * @param {string[]} rooms
+   * @param {boolean} isJoin
+   */
+  #dropsCall(options, rooms, isJoin) {
+    const handle = callingSocket();
+    if (!handle || this.handles.get(handle.id) !== handle) return false;
+    const isMember = (/** @type {string} */ name) => name === handle.id || handle.socket.rooms.has(name);
+    const isTarget = options.rooms.size === 0 || roomNames(options.rooms).some(isMember);
+    if (!isTarget || roomNames(options.except).some(isMember)) return false;
+    return dropsWrite(handle, "rooms", () => roomNames(rooms).some((name) => isMember(name) !== isJoin));
   }
 
   /** @type {Adapter["disconnectSockets"]} */
@@ -333,7 +349,7 @@ class ClusterAdapter extends Adapter {
   #change(kind, options, argument, changeOwnSockets) {
     const { local, session } = options.flags ?? {};
     // This worker's copy of a session can be old, so the cluster alone applies a filter.
-    if (local || !session) changeOwnSockets();
+    if (local || !session) applyCall(changeOwnSockets);
     if (!local) this.#worker.writeEffect(`${this.#target(kind, options)},${JSON.stringify(argument)}]`);
   }
 

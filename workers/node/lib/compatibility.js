@@ -10,6 +10,7 @@ const BEHAVIOURS = {
   standby_serves_when_alone: "0.1.4",
   awaited_rooms: "0.1.5",
   handover_drops_writes: "0.1.5",
+  missing_namespace_is_skipped: "0.1.5",
 };
 
 /** Applies without `compatibility`. It never changes, so that an upgrade disturbs no program. */

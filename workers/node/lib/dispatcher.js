@@ -273,8 +273,9 @@ class Dispatcher {
     if (args[0] === PROBE_EVENT) return answer(true);
     if (args[0] === ACTIVE_EVENT) return answer(this.#worker.standby.answer());
     if (namespace) namespace._onServerSideEmit(q === 0 ? args : [...args, answer]);
-    // As with Redis, a process without this dynamic namespace does not count.
-    else if (q !== 0) this.link.send("server_answer", q, []);
+    // As with Redis, a process without this dynamic namespace does not count. Released askers misread this answer.
+    else if (q !== 0 && this.#worker.behaviours.has("missing_namespace_is_skipped"))
+      this.link.send("server_answer", q, []);
   }
 
   /**

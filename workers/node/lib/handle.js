@@ -244,7 +244,7 @@ class SocketHandle {
   setSession(changes) {
     this.dispatcher.requireSessions();
     const { values } = this.session;
-    if (dropsWrite("session", () => !isDeepStrictEqual(values, applyChanges(values, changes)))) return;
+    if (dropsWrite(this, "session", () => !isDeepStrictEqual(values, applyChanges(values, changes)))) return;
     this.session.write(changes);
     this.send("set_session", changes.set, changes.remove);
   }
