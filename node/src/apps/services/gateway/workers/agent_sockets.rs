@@ -8,10 +8,10 @@ use bytestring::ByteString;
 use super::pending_changes::Ticket;
 use super::{AgentPhase, WorkerAgent};
 use crate::adapter::Adapter;
-use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::protocol::{
     AgentUpdate, Json, RouterSlot, SocketAction, SocketNumber, name_for_worker, names_for_worker,
 };
+use crate::apps::services::gateway::{FastMap, Gateway};
 use crate::server::NamespaceGuard;
 use crate::state::{MAX_ROOMS, SocketId};
 
@@ -39,6 +39,29 @@ impl AgentSocket {
             }
         }
         deferred
+    }
+}
+
+/// An index of the sockets that the worker has accepted.
+#[derive(Default)]
+pub(super) struct ServedSockets {
+    /// How many sockets have each id. That is more than one only during a recovery.
+    pub(super) ids: FastMap<SocketId, u32>,
+    /// Includes all sockets that this node's state does not have yet.
+    pub(super) newest: BTreeSet<SocketNumber>,
+}
+
+impl ServedSockets {
+    fn add(&mut self, number: SocketNumber, id: SocketId) {
+        *self.ids.entry(id).or_default() += 1;
+        self.newest.insert(number);
+    }
+
+    fn remove(&mut self, number: SocketNumber, id: SocketId) {
+        self.newest.remove(&number);
+        if let Some(count @ 2..) = self.ids.remove(&id) {
+            self.ids.insert(id, count - 1);
+        }
     }
 }
 

@@ -37,10 +37,9 @@ use super::protocol::{
 };
 use super::{FastMap, Gateway};
 use crate::state::{Incarnation, NodeId};
-use agent_sockets::AgentSocket;
+use agent_sockets::{AgentSocket, ServedSockets};
 use channels::RouterChannel;
 use claim_order::ClaimOrder;
-use own_sockets::ServedSockets;
 use pending_changes::PendingChanges;
 
 /// While this many bytes wait to be written to a worker, its agent takes no frames from its own

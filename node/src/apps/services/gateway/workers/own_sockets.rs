@@ -4,37 +4,10 @@
 //! So the packet has the same size for any number of recipients. Older nodes and recovery windows
 //! do not know the worker of a socket. With either, the agent lists the recipients by their ids.
 
-use std::collections::BTreeSet;
-
 use super::WorkerAgent;
-use super::agent_sockets::AgentSocket;
+use super::agent_sockets::{AgentSocket, ServedSockets};
 use crate::adapter::Adapter;
-use crate::apps::services::gateway::FastMap;
-use crate::apps::services::gateway::protocol::SocketNumber;
 use crate::state::{FeatureLevel, MANY_SOCKETS, Rooms, SocketId, State, Target};
-
-/// An index of the sockets that the worker has accepted.
-#[derive(Default)]
-pub(super) struct ServedSockets {
-    /// How many sockets have each id. That is more than one only during a recovery.
-    ids: FastMap<SocketId, u32>,
-    /// Includes all sockets that this node's state does not have yet.
-    newest: BTreeSet<SocketNumber>,
-}
-
-impl ServedSockets {
-    pub(super) fn add(&mut self, number: SocketNumber, id: SocketId) {
-        *self.ids.entry(id).or_default() += 1;
-        self.newest.insert(number);
-    }
-
-    pub(super) fn remove(&mut self, number: SocketNumber, id: SocketId) {
-        self.newest.remove(&number);
-        if let Some(count @ 2..) = self.ids.remove(&id) {
-            self.ids.insert(id, count - 1);
-        }
-    }
-}
 
 impl WorkerAgent {
     /// The list comes from this node's state. So the emit must wait for earlier joins and leaves.

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytestring::ByteString;
 use tokio::sync::oneshot;
 
 use super::agent_sockets::UsedNamespace;
@@ -67,8 +68,9 @@ pub(super) struct RoomChange {
     pub(super) ask: u64,
     pub(super) namespace: Arc<UsedNamespace>,
     pub(super) target: ActionTarget,
-    /// The one socket of a join has too many rooms. The state reports that only to its own node.
-    pub(super) exceeds_limit: bool,
+    /// A room that may exceed the limit of the join's one socket. The state reports that failure
+    /// only to the socket's own node.
+    pub(super) excess_room: Option<ByteString>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

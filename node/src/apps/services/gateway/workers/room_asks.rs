@@ -22,11 +22,15 @@ impl WorkerAgent {
         self.pending.last_room_change
     }
 
-    /// Whether `target` is one socket, and the agent has not recorded all these rooms for it.
-    pub(super) fn lacks_any(&self, target: ActionTarget, rooms: &[ByteString]) -> bool {
-        let ActionTarget::Socket(number) = target else { return false };
-        let known = self.sockets.get(&number);
-        known.is_some_and(|socket| !rooms.iter().all(|room| socket.rooms.contains(room)))
+    /// The first of these rooms that the agent has not recorded, if `target` is one socket.
+    pub(super) fn unrecorded_room(
+        &self,
+        target: ActionTarget,
+        rooms: &[ByteString],
+    ) -> Option<ByteString> {
+        let ActionTarget::Socket(number) = target else { return None };
+        let known = &self.sockets.get(&number)?.rooms;
+        rooms.iter().find(|room| !known.contains(room)).cloned()
     }
 
     /// Handles the ask of an action that the router carries out, because the socket is not
@@ -62,14 +66,15 @@ impl WorkerAgent {
 
     /// This node has applied the change, or the change has failed.
     pub(super) fn finish_rooms(&mut self, change: RoomChange, result: Result<(), ErrorKind>) {
-        let RoomChange { ask, namespace, target, exceeds_limit } = change;
-        match result {
+        let RoomChange { ask, namespace, target, excess_room } = change;
+        if result.is_ok() && ask == 0 && excess_room.is_none() {
+            return;
+        }
+        match result.and_then(|()| self.check_socket(target, excess_room)) {
             Ok(()) if ask == 0 => {}
+            Ok(()) => self.answer_after_peers(ask, namespace),
             Err(ErrorKind::Gone) => self.answer(ask, false),
-            Ok(()) if self.is_gone(target) => self.answer(ask, false),
-            Ok(()) if !exceeds_limit => self.answer_after_peers(ask, namespace),
-            Ok(()) | Err(_) => {
-                let error = result.err().unwrap_or(ErrorKind::TooManyRooms);
+            Err(error) => {
                 self.pending.last_failed_rooms = Some((self.pending.finished(), error));
                 self.fail_ask(ask, error);
                 if let ActionTarget::Socket(number) = target {
@@ -95,11 +100,20 @@ impl WorkerAgent {
         });
     }
 
-    /// A change for the socket of another node succeeds even if that socket has ended.
-    fn is_gone(&self, target: ActionTarget) -> bool {
-        let ActionTarget::Socket(number) = target else { return false };
-        let raft = self.gateway.io.cluster().raft();
-        let known = self.sockets.get(&number);
-        known.is_none_or(|socket| raft.read_state(|state| state.socket(socket.id).is_none()))
+    /// A change for the socket of another node succeeds even if that socket has ended, or has too
+    /// many rooms.
+    fn check_socket(
+        &self,
+        target: ActionTarget,
+        excess_room: Option<ByteString>,
+    ) -> Result<(), ErrorKind> {
+        let ActionTarget::Socket(number) = target else { return Ok(()) };
+        let id = self.sockets.get(&number).ok_or(ErrorKind::Gone)?.id;
+        self.gateway.io.cluster().raft().read_state(|state| {
+            let socket = state.socket(id).ok_or(ErrorKind::Gone)?;
+            let has_room =
+                excess_room.is_none_or(|room| socket.rooms().any(|joined| *joined == *room));
+            if has_room { Ok(()) } else { Err(ErrorKind::TooManyRooms) }
+        })
     }
 }

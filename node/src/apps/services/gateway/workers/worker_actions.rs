@@ -59,7 +59,7 @@ impl WorkerAgent {
                 let target = ActionTarget::Socket(number);
                 self.track_rooms(
                     receipt.into(),
-                    RoomChange { ask, namespace, target, exceeds_limit: false },
+                    RoomChange { ask, namespace, target, excess_room: None },
                 );
             }
             SocketAction::SetSession(edit) => self.set_session(adapter.name(), number, id, *edit),
@@ -161,14 +161,14 @@ impl WorkerAgent {
                 }
             }
             SocketAction::Rooms { rooms, joins, ask } => {
-                let exceeds_limit = ask != 0 && joins && self.lacks_any(target, &rooms);
+                let excess_room = if joins { self.unrecorded_room(target, &rooms) } else { None };
                 let change = if joins {
                     operator.sockets_join(rooms)
                 } else {
                     operator.sockets_leave(rooms)
                 };
                 self.pending.last_before_direct =
-                    self.track_rooms(change, RoomChange { ask, namespace, target, exceeds_limit });
+                    self.track_rooms(change, RoomChange { ask, namespace, target, excess_room });
             }
             SocketAction::Disconnect { close } => {
                 self.flush_replies_to_log();

@@ -1,0 +1,79 @@
+// A worker that speaks the frames of docs/worker-protocol.md itself, on a link to a real node.
+
+import { once } from "node:events";
+import { WebSocket } from "ws";
+import { until, within } from "./until.mjs";
+
+let lastAsk = 0;
+
+class RawWorker {
+  /** The frames of the node that no call of `take` has returned yet. */
+  frames = [];
+  /** The number of each socket, by its id. */
+  sockets = new Map();
+  /** Returns the frames that answer the `connect` of a new client. */
+  onConnect = (number) => [["accept", number]];
+
+  constructor(ws) {
+    this.ws = ws;
+    ws.on("message", (text) => {
+      const [, ...frames] = JSON.parse(text);
+      this.frames.push(...frames);
+      this.send(...frames.flatMap((frame) => this.#reply(frame)), ["done", frames.length]);
+    });
+  }
+
+  #reply([kind, number, , id, , stage]) {
+    if (kind === "namespace") return [["verdict", number, null]];
+    if (kind !== "connect") return [];
+    this.sockets.set(id, number);
+    return stage === 0 ? this.onConnect(number) : [["accept", number]];
+  }
+
+  /** Sends the frames in one message. */
+  send(...frames) {
+    this.ws.send(JSON.stringify([0, ...frames]));
+  }
+
+  has(kind, first) {
+    return this.frames.some((frame) => frame[0] === kind && frame[1] === first);
+  }
+
+  /** Waits for a frame of this kind, and with this first element if one is given. */
+  take(kind, first) {
+    const find = () => {
+      const at = this.frames.findIndex((frame) => frame[0] === kind && (first === undefined || frame[1] === first));
+      return at >= 0 && this.frames.splice(at, 1)[0];
+    };
+    return until(`the frame ${kind} ${first ?? ""}`, find, () => this.frames.slice(-20));
+  }
+
+  /** Resolves to `complete` of the ask, to its answers, and to the codes of its warnings. */
+  async answered(ask) {
+    const [, , complete] = await this.take("answered", ask);
+    const answers = this.frames.filter((frame) => frame[0] === "answer" && frame[1] === ask);
+    const warnings = this.frames.filter((frame) => frame[0] === "warning" && frame[3] === ask);
+    return { complete, answers: answers.map((frame) => frame[2][0]), codes: warnings.map((frame) => frame[2]) };
+  }
+
+  /** Hands the clients over, and keeps the link. */
+  async release() {
+    this.send(["drain"]);
+    await this.take("drained");
+    this.send(["release"]);
+    await this.take("released");
+  }
+}
+
+export const newAsk = () => (lastAsk += 1);
+
+/** Resolves to a worker that has its `welcome`, and that ends with the test `t`. */
+export async function rawWorker(t, cluster, node, hello = {}) {
+  const ws = new WebSocket(`${node.workersUrl}/v1/workers`, { headers: { authorization: `Bearer ${cluster.key}` } });
+  t.after(() => ws.terminate());
+  await within("a link", once(ws, "open"));
+  const worker = new RawWorker(ws);
+  ws.send(JSON.stringify({ version: 1, namespaces: ["*"], ...hello }));
+  [, worker.welcome] = await worker.take("welcome");
+  return worker;
+}
