@@ -242,7 +242,15 @@ impl Observer for Recorder {
             if !is_shown {
                 continue;
             }
-            lock(&watch.recording).add_for(socket, budget, kind, |entry| match activity {
+            let mut recording = lock(&watch.recording);
+            let Some(hidden) = recording.hidden_acks(socket) else { continue };
+            if let Activity::Event(event, id) = activity
+                && redaction::is_hidden_event(event)
+            {
+                hidden.to_client = hidden.to_client.max(id);
+            }
+            let hidden = *hidden;
+            recording.add_for(socket, budget, kind, |entry| match activity {
                 Activity::Event(event, id) => {
                     entry.with_event(event, filter).with(json!({"ack": id}))
                 }
@@ -252,9 +260,13 @@ impl Observer for Recorder {
                 Activity::Replayed(event) => entry.with_event(event, filter),
                 Activity::Ack(id, pieces, attachments) => {
                     let (json, attachments) = (pieces.concat().into(), attachments.to_vec());
-                    entry.with_ack(id, &Payload { json, attachments }, filter)
+                    entry
+                        .with_ack(id, &Payload { json, attachments }, filter)
+                        .hide_arguments_if(Some(id) <= hidden.to_client)
                 }
-                Activity::ClientAck(id, ack) => entry.with_ack(id, ack, filter),
+                Activity::ClientAck(id, ack) => {
+                    entry.with_ack(id, ack, filter).hide_arguments_if(hidden.from_client)
+                }
                 Activity::Disconnected(reason, cause) => {
                     entry.with(json!({"reason": reason, "why": cause.map(ToString::to_string)}))
                 }
@@ -294,7 +306,11 @@ impl Observer for Recorder {
     ) {
         for watch in self.watches.load().iter().filter(|watch| watch.filter.shows_event(event)) {
             let mut recording = lock(&watch.recording);
+            let is_hidden = redaction::is_hidden_event(event);
             for &(socket, pushed) in sockets {
+                if is_hidden && let Some(hidden) = recording.hidden_acks(socket) {
+                    hidden.from_client = true;
+                }
                 let (kind, why) = match pushed {
                     Pushed::Queued => ("deliver", None),
                     Pushed::Dropped if is_volatile => {

@@ -16,6 +16,7 @@ use super::explanation::Explanation;
 use super::redaction;
 use super::subject::Subject;
 use crate::adapter::{EmitOutcome, Recipient};
+use crate::apps::services::admin_ui::hidden_values::HIDDEN;
 use crate::apps::services::admin_ui::journal::{Journal, JournalCursor};
 use crate::random;
 use crate::socketio::Payload;
@@ -158,6 +159,13 @@ impl Entry {
         self.with(json!({"ack": id})).with_arguments(ack, ack.elements().text(), filter)
     }
 
+    pub(super) fn hide_arguments_if(mut self, is_hidden: bool) -> Self {
+        if is_hidden && self.arguments.take().is_some() {
+            self.fields["args"] = HIDDEN.into();
+        }
+        self
+    }
+
     fn with_arguments(mut self, payload: &Payload, text: &str, filter: &WatchFilter) -> Self {
         let is_long = text.len() > MAX_ARGUMENT_BYTES;
         self.arguments = (filter.payloads && !is_long).then(|| text.to_owned());
@@ -196,10 +204,20 @@ pub(super) enum Budget {
     Emits,
 }
 
+/// The acks of a socket that may answer an event whose arguments are hidden.
+#[derive(Clone, Copy, Default)]
+pub(super) struct HiddenAcks {
+    /// The highest ack id of such an event of the client.
+    pub(super) to_client: Option<u64>,
+    /// The client has got such an event. The hook for deliveries has no ack id.
+    pub(super) from_client: bool,
+}
+
 /// What the hooks have noted since the last poll.
 #[derive(Default)]
 pub(super) struct Recording {
     pub(super) sockets: HashMap<SocketId, WatchedSocket>,
+    hidden_acks: HashMap<SocketId, HiddenAcks>,
     entries: Vec<Entry>,
     /// For each [`Budget`], including the skipped entries.
     counts: [usize; 3],
@@ -232,8 +250,14 @@ impl Recording {
         }
     }
 
+    /// `None` unless the socket is watched.
+    pub(super) fn hidden_acks(&mut self, socket: SocketId) -> Option<&mut HiddenAcks> {
+        self.sockets.contains_key(&socket).then(|| self.hidden_acks.entry(socket).or_default())
+    }
+
     pub(super) fn take_entries(&mut self) -> Vec<Entry> {
         self.sockets.retain(|_, socket| socket.recipient.strong_count() > 0);
+        self.hidden_acks.retain(|id, _| self.sockets.contains_key(id));
         let mut entries = std::mem::take(&mut self.entries);
         let skipped = std::mem::take(&mut self.counts).iter().sum::<usize>() - entries.len();
         if skipped > 0 {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::apps::services::admin_ui::hidden_values::{HIDDEN, is_secret_name};
 use crate::limits::shorten;
 use crate::server::room_names::name_for_worker;
-use crate::socketio::to_well_formed;
+use crate::socketio::{Payload, to_well_formed};
 use crate::state::Target;
 
 const MAX_LISTED: usize = 20;
@@ -33,9 +33,18 @@ pub(super) fn hide_tokens(value: &mut Value) {
     }
 }
 
+fn is_hidden_name(name: &str) -> bool {
+    is_secret_name(name) || name.eq_ignore_ascii_case("login")
+}
+
+/// Whether the arguments of this event are hidden. Its ack must then be hidden too.
+pub(super) fn is_hidden_event(event: &Payload) -> bool {
+    event.event_name().is_some_and(|name| is_hidden_name(&name))
+}
+
 fn hide_by_name(name: &str, value: &mut Value) {
     match value {
-        _ if is_secret_name(name) || name.eq_ignore_ascii_case("login") => *value = HIDDEN.into(),
+        _ if is_hidden_name(name) => *value = HIDDEN.into(),
         Value::Array(items) => items.iter_mut().for_each(|item| hide_by_name("", item)),
         Value::Object(object) => object.iter_mut().for_each(|(key, it)| hide_by_name(key, it)),
         _ => {}
