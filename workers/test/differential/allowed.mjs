@@ -17,6 +17,9 @@ const isServerEvent = ({ method }) => method.startsWith("serverSideEmit");
 const methodOf = ({ method, args }) => (method === "forEachFetched" ? args[0] : method);
 const isChange = (call) => /join|leave|_room$|disconnect/i.test(methodOf(call));
 const isEmit = (call) => ["emit", "emitUntilTimeout", "call"].includes(methodOf(call));
+const hasGuest = (sid, { plan, earlier }) =>
+  earlier.some(({ method, args }) => method === "enter_room" && args[1] === sid) ||
+  Object.values(plan.state).some(({ id, rooms }) => id !== sid && rooms.includes(sid));
 const NOBODY = "a room without members";
 
 /** @type {Record<string, Difference>} */
@@ -67,6 +70,15 @@ export const ALLOWED = {
     quote: "only among the direct packets of one sender",
     avoids: (call, { plan, namespace, earlier }) =>
       plan.program.delivery === "direct" && namespace === "main" && isChange(call) && earlier.some(isEmit),
+  },
+  missingNamespace: {
+    link: "node.md#differences-from-socketio",
+    quote: "its ack fails after 5 s if a worker lacks the dynamic namespace",
+    avoids: ({ method }, { plan: { setup }, namespace }) =>
+      method === "serverSideEmitWithAck" &&
+      namespace === "dynamic" &&
+      setup.system === "moved" &&
+      setup.compatibility === "none",
   },
   /** A server event reaches the processes that have the dynamic namespace. A new worker may not have it. */
   namespacesAfterHandover: {
@@ -144,6 +156,26 @@ export const ALLOWED = {
       return { ...entry, value: members };
     },
   },
+  pythonRemovalOfGuests: {
+    link: "python.md#differences-from-python-socketio",
+    quote: "For the sid of another process, they also affect its guests",
+    avoids({ on, method, args }, caller) {
+      if (caller.plan.setup.compatibility !== "none") return false;
+      if (method !== "leave_room" && !(method === "disconnect" && on !== "socket")) return false;
+      const socket = caller.plan.connected.find(({ label }) => label === args[0]);
+      return (on === "emitter" || socket?.place !== caller.place) && hasGuest(args[0], caller);
+    },
+  },
+  pythonOrderInConnect: {
+    link: "python.md#differences-from-python-socketio",
+    quote: "Other calls can overtake them",
+    avoids: (call, { plan, place, script, earlier }) =>
+      plan.setup.language === "python" &&
+      isOldWorker(plan.setup, place) &&
+      script === "onConnect" &&
+      isChange(call) &&
+      earlier.some(({ method }) => method === "emit" || method === "close_room"),
+  },
   pythonCallbackOfRoom: {
     link: "python.md#differences-from-python-socketio",
     quote: "Runs for each client that acknowledges",
@@ -156,13 +188,9 @@ export const ALLOWED = {
   pythonSkipOfEmitter: {
     link: "python.md#differences-from-python-socketio",
     quote: "An emitter's `skip_sid` also skips the guests",
-    avoids({ on, options }, { plan, earlier }) {
-      if (on !== "emitter" || plan.setup.system !== "moved" || !options?.skip_sid) return false;
-      if (options.to === options.skip_sid) return false;
-      const hasGuest = (sid) =>
-        earlier.some(({ method, args }) => method === "enter_room" && args[1] === sid) ||
-        Object.values(plan.state).some(({ id, rooms }) => id !== sid && rooms.includes(sid));
-      return [options.skip_sid].flat().some(hasGuest);
+    avoids({ on, options }, caller) {
+      if (on !== "emitter" || caller.plan.setup.system !== "moved" || !options?.skip_sid) return false;
+      return options.to !== options.skip_sid && [options.skip_sid].flat().some((sid) => hasGuest(sid, caller));
     },
   },
   pythonToEmptyList: {

@@ -50,8 +50,9 @@ export class Plan {
     if (step.kind !== "relay") return [{ kind: step.kind, label, args: step.args }];
     // An awaited join or leave, and at once an emit of any process.
     const change = this.#withCalls("process", { label, place, namespace }, [{ ...step.change, awaits: true }]);
-    const emit = this.#withCalls("process", { place: step.place, namespace, follows: change.length > 0 }, [step.emit]);
-    return [...change, ...emit];
+    if (change.length === 0) return [];
+    const emitter = { place: step.place, namespace, follows: true };
+    return [...change, ...this.#withCalls("process", emitter, [step.emit], change[0].calls)];
   }
 
   #connect({ place, via, namespace: pick, sharesConnection, scripts }) {
@@ -63,24 +64,31 @@ export class Plan {
     const host = sharesConnection ? this.connected.find(isFree) : undefined;
     const socket = { label, place: host?.place ?? place, namespace, connection: host?.connection ?? label };
     this.sockets.push(socket);
-    const planned = Object.entries(scripts).map(([script, calls]) => [
-      script,
-      Array.isArray(calls) ? this.#calls({ ...socket, script }, calls) : calls,
-    ]);
-    const all = { ...Object.fromEntries(planned), repeatsRoomChanges: this.setup.compatibility !== "none" };
-    return { kind: "connect", ...socket, via, beside: host?.label, scripts: all };
+    const plan = (script, before) => this.#calls({ ...socket, script }, scripts[script] ?? [], before);
+    const middleware = plan("middleware");
+    const planned = {
+      ...scripts,
+      middleware,
+      onConnect: plan("onConnect", middleware),
+      onDisconnecting: plan("onDisconnecting"),
+      onDisconnect: plan("onDisconnect"),
+      repeatsRoomChanges: this.setup.compatibility !== "none",
+    };
+    return { kind: "connect", ...socket, via, beside: host?.label, scripts: planned };
   }
 
-  #withCalls(kind, caller, drawn) {
-    const calls = this.#calls(caller, drawn);
+  #withCalls(kind, caller, drawn, before) {
+    const calls = this.#calls(caller, drawn, before);
     return calls.length > 0 ? [{ kind, ...caller, calls }] : [];
   }
 
-  #calls(caller, drawn) {
+  /** `before` has the calls that precede these without a barrier. */
+  #calls(caller, drawn, before = []) {
     const calls = [];
     for (const call of drawn) {
       const resolved = this.#resolve(call, caller);
-      if (resolved && !isAvoided(resolved, { ...caller, plan: this, earlier: calls })) calls.push(resolved);
+      if (resolved && !isAvoided(resolved, { ...caller, plan: this, earlier: [...before, ...calls] }))
+        calls.push(resolved);
     }
     return calls;
   }

@@ -42,14 +42,19 @@ export class System {
   }
 
   #startApp(place) {
-    const { language, system, handlers, routing } = this.setup;
+    const { language, system, compatibility, handlers, routing } = this.setup;
     const env = { PLACE: place, REDIS: this.#redis?.url, HANDLERS: handlers };
     if (!isWorker(this.setup, place)) return new App().start(this.#cluster, language, undefined, env);
     const node = this.#cluster.nodes[place];
+    const moved = {
+      FLOTILLA_HANDOVER: "seamless",
+      FLOTILLA_PUSH_URL: `http://${node.addresses.push}`,
+      // An emitter has no link on which it could learn the setting of the nodes.
+      FLOTILLA_COMPATIBILITY: language === "python" && compatibility !== "none" ? compatibility : undefined,
+    };
     return new App().start(this.#cluster, language, node, {
       ...env,
-      ...(system === "moved" ? { FLOTILLA_HANDOVER: "seamless" } : { FLOTILLA_ADAPTER: "keep" }),
-      ...(system === "moved" && { FLOTILLA_PUSH_URL: `http://${node.addresses.push}` }),
+      ...(system === "moved" ? moved : { FLOTILLA_ADAPTER: "keep" }),
       FLOTILLA_PUSH_KEY: this.#cluster.key,
       FLOTILLA_WORKER_NAME: routing === "pinned" ? `worker-${place}` : `worker-${place}-${this.#handovers}`,
       PACKAGES,
