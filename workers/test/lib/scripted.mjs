@@ -26,6 +26,7 @@ export async function scriptedNode(t, options) {
     const send = (...list) => ws.send(JSON.stringify([0, ...list]));
     ws.once("message", (hello) => {
       link.hello = JSON.parse(hello);
+      links.push(link);
       ws.on("message", (text) => {
         for (const frame of JSON.parse(text).slice(1)) {
           link.isReleased ||= frame[0] === "release";
@@ -40,7 +41,6 @@ export async function scriptedNode(t, options) {
       return frames.splice(0, frames.findIndex(([first]) => first === kind) + 1).at(-1);
     };
     const link = { ws, frames, send, take, hello: undefined, isReleased: false };
-    links.push(link);
   });
   return {
     workersUrl: `ws://127.0.0.1:${port.address().port}`,
