@@ -108,6 +108,25 @@ describe("awaited rooms", { concurrency: 2 }, () => {
         await link.take("accept");
       });
 
+      await t.test("beyond 1,024 waiting events, the oldest starts", async () => {
+        link.send(run(1, 0, JOIN));
+        const [, , , ask] = await link.take("join");
+        link.send(run(1, 10), ...Array.from({ length: 1023 }, () => run(1, 0)));
+        await notesOf(link);
+        link.send(run(1, 11));
+        assert.equal((await link.take("ack"))[4], 10);
+        link.send(["answered", ask, true]);
+        assert.equal((await link.take("ack"))[4], 11);
+      });
+
+      await t.test("a background task's join delays no event", async () => {
+        link.send(run(1, 0, ["background", JOIN]));
+        const [, , , ask] = await link.take("join");
+        link.send(run(1, 12));
+        assert.equal((await link.take("ack"))[4], 12);
+        link.send(["answered", ask, true]);
+      });
+
       await t.test("a lost link ends the wait, and the waiting event runs before disconnect", async () => {
         link.send(run(1, 8, JOIN), run(1, 9, ["note", ["late"]]));
         await link.take("join");

@@ -76,54 +76,94 @@ describe("recipients", { concurrency: 2 }, () => {
         assert.deepEqual(await heard(clients), [[], ["game", "all"]]);
       });
 
-      await t.test("they do not follow their host into a room, or out of the server", async () => {
-        await run(host, ["enter_room", [host.id, host.id]]);
-        await run(guest, ["enter_room", [host.id, "a"]], say("a", { to: "a" }));
-        const code = `from flotilla_worker import Emitter
+      await t.test(
+        "they do not follow their host into a room, and with removal_spares_guests not out of the server",
+        async () => {
+          await run(host, ["enter_room", [host.id, host.id]]);
+          await run(guest, ["enter_room", [host.id, "a"]], say("a", { to: "a" }));
+          const code = `from flotilla_worker import Emitter
 emitter = Emitter()
 emitter.enter_room("${host.id}", "/", "b")
 emitter.emit("said", "b", to="b")
 emitter.emit("said", "guests", to="${host.id}", skip_sid="${host.id}")
 emitter.enter_room("a", "/", "${host.id}")`;
-        const env = { FLOTILLA_PUSH_URL: cluster.nodes[0].pushUrl, FLOTILLA_PUSH_KEY: PUSH_KEY };
-        assert.deepEqual(await runJob(t, code, env), [0, ""]);
-        assert.deepEqual(await heard(clients), [["a", "b"], ["guests"]]);
-        // The last call has made the host its own guest, until its worker has undone that.
-        await until("a host that others can select", async () => {
-          await run(guest, ["enter_room", [host.id, "c"]]);
-          return (await run(host, ["rooms", [host.id]]))[0].includes("c");
-        });
-        await Promise.all([next(host, "disconnect"), run(guest, ["disconnect", [host.id]])]);
-        assert.deepEqual(await heard([guest]), [[]]);
-      });
+          const env = { FLOTILLA_PUSH_URL: cluster.nodes[0].pushUrl, FLOTILLA_PUSH_KEY: PUSH_KEY };
+          assert.deepEqual(await runJob(t, code, env), [0, ""]);
+          assert.deepEqual(await heard(clients), [["a", "b"], ["guests"]]);
+          // The last call has made the host its own guest, until its worker has undone that.
+          await until("a host that others can select", async () => {
+            await run(guest, ["enter_room", [host.id, "c"]]);
+            return (await run(host, ["rooms", [host.id]]))[0].includes("c");
+          });
+          const ends = (isRoom ? [host] : clients).map((client) => next(client, "disconnect"));
+          guest.emit("run", ["disconnect", [host.id]]);
+          await Promise.all(ends);
+          if (isRoom) assert.deepEqual(await heard([guest]), [[]]);
+        },
+      );
     });
   }
 
-  for (const FLOTILLA_COMPATIBILITY of ["", "0.1.5"]) {
-    test(`the calls of a connect handler keep their order, with "${FLOTILLA_COMPATIBILITY}"`, async (t) => {
-      const cluster = await startCluster(t, 1);
-      const clients = await hostAndGuest(t, cluster, { MODE: "asgi", FLOTILLA_COMPATIBILITY });
-      for (const client of clients) await run(client, ["enter_room", [client.id, "a"]]);
-      const steps = [
-        ["enter_room", ["$sid", "a"]],
-        say("before", { to: "a" }),
-        say("filtered", { to: "a", session: { team: 7 } }),
-        ["close_room", ["a"]],
-        say("empty", { to: "a" }),
-        ["enter_room", [clients[0].id, "a"]],
-        ["enter_room", ["$sid", "a"]],
-        say("after", { to: "a" }),
-        say("bye", { to: clients[1].id }),
-        ["disconnect", [clients[1].id]],
-      ];
-      const late = Object.assign(open(t, cluster.nodes[0].url, { auth: { steps } }), { heard: [] });
-      late.on("said", (text) => late.heard.push(text));
-      await Promise.all([next(late, "connect"), next(clients[1], "disconnect")]);
-      await run(late, say("last", { to: "a" }));
-      const all = ["before", "after", "last"];
-      assert.deepEqual([...(await heard([late, clients[0]])), clients[1].heard], [all, all, ["before", "bye"]]);
-    });
-  }
+  test("with connect_keeps_order, the calls of a connect handler keep their order", async (t) => {
+    const cluster = await startCluster(t, 1);
+    const clients = await hostAndGuest(t, cluster, { MODE: "asgi", FLOTILLA_COMPATIBILITY: "0.1.5" });
+    for (const client of clients) await run(client, ["enter_room", [client.id, "a"]]);
+    const steps = [
+      ["enter_room", ["$sid", "a"]],
+      say("before", { to: "a" }),
+      say("filtered", { to: "a", session: { team: 7 } }),
+      ["close_room", ["a"]],
+      say("empty", { to: "a" }),
+      ["enter_room", [clients[0].id, "a"]],
+      ["enter_room", ["$sid", "a"]],
+      say("after", { to: "a" }),
+      say("bye", { to: clients[1].id }),
+      ["disconnect", [clients[1].id]],
+    ];
+    const late = Object.assign(open(t, cluster.nodes[0].url, { auth: { steps } }), { heard: [] });
+    late.on("said", (text) => late.heard.push(text));
+    await Promise.all([next(late, "connect"), next(clients[1], "disconnect")]);
+    await run(late, say("last", { to: "a" }));
+    const all = ["before", "after", "last"];
+    assert.deepEqual([...(await heard([late, clients[0]])), clients[1].heard], [all, all, ["before", "bye"]]);
+  });
+
+  test("the emits of a connect handler wait for its socket, unless a later call would overtake them", async (t) => {
+    const [cluster, node] = [new Cluster(), await scriptedNode(t)];
+    t.after(() => cluster.stop());
+    cluster.spawn(APP, [node], { MODE: "asgi" });
+    const connection = {
+      id: "c",
+      url: "/",
+      headers: {},
+      address: "127.0.0.1",
+      secure: false,
+      remote: false,
+      protocol: 4,
+    };
+    for (const [compatibility, change, before, after] of [
+      [null, ["enter_room", ["far", "lobby"]], [], ["emit"]],
+      ["0.1.5", ["leave_room", ["s1", "waiting"]], [], ["emit"]],
+      ["0.1.5", ["leave_room", ["s1", "lobby"]], [], ["emit", "send"]],
+      ["0.1.5", ["enter_room", ["far", "other"]], [], ["emit"]],
+      ["0.1.5", ["enter_room", ["far", "lobby"]], ["emit"], ["send"]],
+    ]) {
+      const steps = [["enter_room", ["s1", "lobby"]], say("joined", { to: "lobby" }), change];
+      const link = await node.link({ compatibility }, ["connect", 1, 1, "s1", "/", 0, { steps }, connection, [], {}]);
+      const packetsBefore = async (last) => {
+        const kinds = await until(last, () => {
+          const fetch = link.frames.find(([kind]) => kind === "fetch");
+          if (fetch) link.send(["sockets", fetch[4], [], true]);
+          return link.frames.some(([kind]) => kind === last) && link.frames.splice(0).map(([kind]) => kind);
+        });
+        return kinds.filter((kind) => kind === "emit" || kind === "send");
+      };
+      assert.deepEqual(await packetsBefore("accept"), before, String(change));
+      link.send(["connected", 1], ["event", 1, ["run"], 0, 1]);
+      assert.deepEqual(await packetsBefore("ack"), after, String(change));
+      link.ws.terminate();
+    }
+  });
 
   for (const MODE of ["asgi", "threading"]) {
     test(`a kept manager, with ${MODE}`, { concurrency: 1 }, async (t) => {

@@ -57,8 +57,11 @@ class Runner(Protocol):
     async def call(self, function: Callable[..., Any], *args: object) -> Any:
         """Calls code of the application."""
 
-    async def wait(self, lane: Hashable, outcome: Future[Any], seconds: float) -> None:
-        """Waits for the node where python-socketio would not wait. So no later job of the lane starts meanwhile."""
+    async def wait(self, outcome: Future[Any], seconds: float) -> None:
+        """Waits for the node where python-socketio would not wait.
+
+        If the caller is a job, the later jobs of its lane wait too, up to `MAX_HELD_JOBS` and `MAX_HELD_SECONDS`.
+        """
 
 
 class Bridge:
@@ -133,6 +136,7 @@ class Bridge:
             self.warn_once("sessions", "FLOTILLA_SESSION_KEYS has no effect until all nodes run 0.1.2 or later")
         with self.registry.lock:
             self.compatibility = Compatibility(welcome)
+            self.registry.mirrors_guests = self.compatibility.has("sid_is_a_room")
             dispatcher = self._dispatcher = Dispatcher(self, outbox, welcome)
             self.standby.note_link(welcome, local_host)
             self.client_port = ClientPort.of(url, welcome)
@@ -304,7 +308,11 @@ class Bridge:
 
     def _send(self, socket: Socket, args: Payload, callback: Callable[..., object] | None) -> None:
         frame = socket_frame("send", socket.number, args, (0, self._ask(callback, socket)))
-        if not (self._hold(socket, Held(frame)) or self._hold(current.get(), Held(frame, lambda: (frame, None)))):
+        if socket.held is not None and self._hold(socket, Held(frame)):
+            return
+        caller = current.get()
+        may_hold = caller is not None and caller.held is not None
+        if not (may_hold and self._hold(caller, Held.for_others(frame, frozenset([socket.sid]), False))):
             socket.outbox.write(frame)
 
     def _broadcast(
@@ -344,7 +352,7 @@ class Bridge:
             own = socket_frame("send", caller.number, args, (0, self._ask(callback, caller))) if is_recipient else None
             return filtered(others, wanted) if wanted else others, own
 
-        self._hold(caller, Held(frame, split))
+        self._hold(caller, Held(frame, split, frozenset([*rooms, *skip]), True))
 
     def _is_too_early(self, socket: Socket, rooms: list[str], session: Filter | None) -> bool:
         return socket.held is not None and socket.is_connecting and not self._reaches_early(socket, rooms, session)
@@ -362,10 +370,10 @@ class Bridge:
         socket.held.append(held)
         return True
 
-    def _keep_order(self) -> None:
-        """Called before a change that is not held, and that the caller's held emits must precede."""
-        if caller := current.get():
-            caller.release_for_others()
+    def _keep_order(self, is_overtaken: Callable[[Held], bool]) -> None:
+        """Called before a change for other sockets, which does not wait for the caller's connect."""
+        if (caller := current.get()) and self.compatibility.has("connect_keeps_order"):
+            caller.release_for_others(is_overtaken)
 
     def change_room(
         self, kind: str, sid: object, room: object, namespace: str, session: Filter | None, is_awaited: bool = True
@@ -383,8 +391,10 @@ class Bridge:
         with self.registry.lock:
             socket = self._local(sid, namespace) if session is None else None
             # A held emit leaves out its new socket by itself if that joins the room later.
-            if kind == "leave" or socket is not current.get():
-                self._keep_order()
+            if not socket or socket is not current.get():
+                self._keep_order(lambda held: name in held.names)
+            elif kind == "leave" and self.compatibility.has("connect_keeps_order"):
+                socket.keep_own_copies(name)
             if not socket:
                 frame = self._selection(f"sockets_{kind}", sid, namespace, session, [name])
                 return self._write_change(frame, self.emits.write, namespace, EMPTY_ROOM, is_awaited)
@@ -399,22 +409,27 @@ class Bridge:
             return self._write_change(frame, socket.outbox.write, namespace, socket.sid, is_awaited)
 
     def _selection(self, kind: str, sid: object, namespace: str, session: Filter | None, last: object) -> Payload:
-        """For a socket of another worker, without the guests in the room of its id. Or for the sockets of a filter."""
+        """For a socket of another worker, or for those of a filter."""
         rooms = [] if sid is None and session is not None else [room_name(sid)]
-        return self._filtered(encode_frame(kind, namespace, rooms, [*map(guests_of, rooms)], last), session)
+        spares_guests = kind == "sockets_join" or self.compatibility.has("removal_spares_guests")
+        guests = [*map(guests_of, rooms)] if spares_guests else []
+        return self._filtered(encode_frame(kind, namespace, rooms, guests, last), session)
 
     def close_room(self, room: object, namespace: str) -> Confirmation | None:
         names = [room_name(room)]
         if self._is_muted():
             return None
         with self.registry.lock:
-            self._keep_order()
+            keeps_order = self.compatibility.has("connect_keeps_order")
+            self._keep_order(lambda held: names[0] in held.names)
             for socket in self.registry.members(namespace, names):
                 self.registry.leave(socket, room)
                 # The cluster cannot select a socket that is not connected yet.
-                if socket.held is not None:
+                if keeps_order and socket.held is not None:
                     socket.send("leave", names)
             frame = encode_frame("sockets_leave", namespace, names, [], names)
+            if not keeps_order and self._hold(current.get(), Held(frame)):
+                return None
             return self._write_change(frame, self.emits.write, namespace, EMPTY_ROOM, True)
 
     def _write_change(
@@ -433,11 +448,10 @@ class Bridge:
         """Never raises, because the loops of an application must outlast an outage, as they do with Redis."""
         if not confirmation:
             return
-        caller = current.get()
         if event := current_event.get():
             self.waiting_events.append(event)
         try:
-            await self.runner.wait(caller.eio_sid if caller else object(), confirmation.outcome, TIMEOUT)
+            await self.runner.wait(confirmation.outcome, TIMEOUT)
         finally:
             if event:
                 self.waiting_events.pop()
@@ -459,8 +473,8 @@ class Bridge:
             socket, dispatcher = self._local(sid, namespace) if session is None else None, self._dispatcher
             if self._is_muted() and (socket is not current.get() or (socket and socket.is_handed_over)):
                 return
-            if socket is not current.get():
-                self._keep_order()
+            if not socket or socket is not current.get():
+                self._keep_order(lambda held: held.is_broadcast or session is not None or sid in held.names)
             if not (socket and dispatcher):
                 return self.emits.write(self._selection("sockets_disconnect", sid, namespace, session, False))
             if socket.is_connecting:

@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 # Handlers are coroutines here, also for a server with threads. There they block, and never yield.
 Job = Callable[[], Coroutine[Any, Any, None]]
 Refusal = dict[str, Any]
+# The limits for the jobs of one connection that wait behind a join. Beyond them, the oldest job starts.
+MAX_HELD_JOBS, MAX_HELD_SECONDS = 1024, 30
 
 # The reasons of Socket.IO, and those that python-socketio has for them.
 REASONS = {

@@ -25,6 +25,13 @@ class Held(NamedTuple):
     frame: Payload
     # If the frame has other recipients: returns a frame for these, and one for the new socket if it is a recipient.
     split: Callable[[], tuple[Payload, Payload | None]] | None = None
+    # The rooms and sids that select or exclude those other recipients.
+    names: frozenset[str] = frozenset()
+    is_broadcast: bool = False
+
+    @classmethod
+    def for_others(cls, frame: Payload, names: frozenset[str], is_broadcast: bool) -> "Held":
+        return cls(frame, lambda: (frame, None), names, is_broadcast)
 
 
 class Socket:
@@ -81,18 +88,27 @@ class Socket:
 
     def release_held(self) -> None:
         held, self.held = self.held or [], None
-        for frame, _ in held:
-            self.outbox.write(frame)
+        for item in held:
+            self.outbox.write(item.frame)
 
-    def release_for_others(self) -> None:
-        """Called before a change that must not overtake the held emits. Only this socket's copies still wait."""
-        if not self.held:
-            return
-        parts = [split() if split else (None, frame) for frame, split in self.held]
-        self.held = [Held(own) for _, own in parts if own]
+    def release_for_others(self, is_overtaken: Callable[[Held], bool]) -> None:
+        """Releases the frames up to the last one that a change would overtake. This socket's copies still wait."""
+        held = self.held or []
+        count = max((index + 1 for index, item in enumerate(held) if item.split and is_overtaken(item)), default=0)
+        parts = [item.split() if item.split else (None, item.frame) for item in held[:count]]
+        held[:count] = [Held(own) for _, own in parts if own]
         for others, _ in parts:
             if others:
                 self.outbox.write(others)
+
+    def keep_own_copies(self, room: str) -> None:
+        """Called before the socket leaves a room. It must still get the emits that are held for that room."""
+        held = self.held or []
+        for index, item in reversed([*enumerate(held)]):
+            if item.split and room in item.names:
+                others, own = item.split()
+                for_others = Held.for_others(others, item.names, item.is_broadcast)
+                held[index : index + 1] = [for_others, Held(own)] if own else [for_others]
 
     @property
     def flask_session(self) -> Session | None:

@@ -4,13 +4,17 @@ import asyncio
 import contextlib
 import contextvars
 import inspect
+import time
 from collections.abc import Callable, Hashable, Iterator
 from concurrent.futures import Future
 from typing import Any
 
 from flotilla_worker.link import Uplink
 
-from .dispatcher import Job
+from .dispatcher import MAX_HELD_JOBS, MAX_HELD_SECONDS, Job
+
+# The task of the calling job, and its lane. Tasks that a handler creates inherit the value, but are other tasks.
+own_job = contextvars.ContextVar[tuple[object, Hashable] | None]("flotilla_job", default=None)
 
 
 class Lane:
@@ -19,9 +23,13 @@ class Lane:
     def __init__(self) -> None:
         self.lock = asyncio.Lock()
         self.users = 0
-        # The jobs that wait for the node, and the event for the end of such a wait.
+        # The jobs that wait for the node, and the event that makes the next job look again.
         self.waits = 0
-        self.wait_ended = asyncio.Event()
+        self.has_changed = asyncio.Event()
+
+    @property
+    def is_full(self) -> bool:
+        return self.users - self.waits > MAX_HELD_JOBS
 
 
 class Tasks:
@@ -30,31 +38,34 @@ class Tasks:
     def __init__(self, uplink: Uplink) -> None:
         self._uplink = uplink
         self._lanes: dict[Hashable, Lane] = {}
-        self._loop: asyncio.AbstractEventLoop | None = None
 
     async def call(self, function: Callable[..., Any], *args: object) -> Any:
         result = function(*args)
         return await result if inspect.iscoroutine(result) else result
 
     def submit(self, lane: Hashable, job: Job, is_exclusive: bool, context: contextvars.Context) -> None:
-        self._loop = asyncio.get_running_loop()
         self._uplink.spawn(self._run(lane, job, is_exclusive), context)
 
     async def _run(self, key: Hashable, job: Job, is_exclusive: bool) -> None:
         if is_exclusive or key in self._lanes:
+            deadline = time.monotonic() + MAX_HELD_SECONDS
             with self._use(key) as lane:
+                if lane.is_full:
+                    lane.has_changed.set()
                 async with lane.lock:
-                    while lane.waits:
-                        lane.wait_ended.clear()
-                        await lane.wait_ended.wait()
+                    while lane.waits and not lane.is_full and time.monotonic() < deadline:
+                        lane.has_changed.clear()
+                        with contextlib.suppress(TimeoutError):
+                            async with asyncio.timeout(deadline - time.monotonic()):
+                                await lane.has_changed.wait()
                     if is_exclusive:
                         return await job()
+        own_job.set((asyncio.current_task(), key))
         await job()
 
-    async def wait(self, lane: Hashable, outcome: Future[Any], seconds: float) -> None:
-        # The application can call from a second event loop, which must not touch the lanes.
-        is_own_loop = asyncio.get_running_loop() is self._loop
-        with self._hold(lane) if is_own_loop else contextlib.nullcontext():
+    async def wait(self, outcome: Future[Any], seconds: float) -> None:
+        task, key = own_job.get() or (None, None)
+        with self._hold(key) if task is asyncio.current_task() else contextlib.nullcontext():
             await asyncio.wait([asyncio.wrap_future(outcome)], timeout=seconds)
 
     @contextlib.contextmanager
@@ -65,7 +76,7 @@ class Tasks:
                 yield
             finally:
                 lane.waits -= 1
-                lane.wait_ended.set()
+                lane.has_changed.set()
 
     @contextlib.contextmanager
     def _use(self, key: Hashable) -> Iterator[Lane]:

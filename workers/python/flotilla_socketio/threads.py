@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from contextvars import Context, ContextVar
 from typing import Any
 
-from .dispatcher import Job
+from .dispatcher import MAX_HELD_JOBS, MAX_HELD_SECONDS, Job
 from .settings import log
 
 # A handler that keeps waking up counts as waiting after so many probes that found it asleep. A probe counts several
@@ -70,11 +70,14 @@ class Lane:
 
     def __init__(self, key: Hashable) -> None:
         self.key = key
-        self.jobs = deque[tuple[Job, bool, Context]]()
+        # Each job, whether it is exclusive, its context, and the time of its arrival.
+        self.jobs = deque[tuple[Job, bool, Context, float]]()
         self.thread: object | None = None
         self.progress: Progress | None = None
         self.is_exclusive = False
         self.waits = 0
+        # Whether a job that is not exclusive waits for the node, and keeps the lane.
+        self.is_held = False
 
 
 # The lane of the calling job, and the value that `Lane.thread` has while the job's thread serves that lane.
@@ -103,31 +106,58 @@ class Threads:
             if lane not in self._lanes:
                 self._lanes[lane] = Lane(lane)
                 self._active.add(self._lanes[lane])
-            self._lanes[lane].jobs.append((job, is_exclusive, context))
+            own = self._lanes[lane]
+            own.jobs.append((job, is_exclusive, context, time.monotonic()))
+            if len(own.jobs) > MAX_HELD_JOBS:
+                self._let_go(own)
 
-    async def wait(self, _lane: Hashable, outcome: Future[Any], seconds: float) -> None:
+    async def wait(self, outcome: Future[Any], seconds: float) -> None:
         """Ends the turn at once, so that the frame leaves. The lane keeps its thread, and so starts no other job."""
         lane, thread = own_lane.get() or (None, None)
-        with self._lock:
-            is_watched = lane is not None and lane.thread is thread and lane.progress is not None
-            if lane and is_watched:
-                lane.progress = None
-                self._active.discard(lane)
-                if not self._active:
-                    self._settled.set()
+        began = time.monotonic()
+        if not lane or (held_until := self._hold(lane, thread)) is None:
+            return self._block(outcome, seconds)
         try:
-            self._block(outcome, seconds)
+            self._block(outcome, min(seconds, held_until - began))
         finally:
             with self._lock:
-                if lane and is_watched and not lane.is_exclusive:
-                    lane.progress = Progress()
-                    self._active.add(lane)
+                if lane.thread is thread and lane.is_held:
+                    if outcome.done():
+                        lane.is_held, lane.progress = False, Progress()
+                        self._active.add(lane)
+                    else:
+                        self._let_go(lane)
+        if not outcome.done():
+            self._block(outcome, began + seconds - time.monotonic())
+
+    def _hold(self, lane: Lane, thread: object) -> float | None:
+        """Returns the time until which the lane's jobs may wait, or `None` if a turn has passed the caller by."""
+        with self._lock:
+            if lane.thread is not thread or not lane.progress:
+                return None
+            lane.progress, lane.is_held = None, not lane.is_exclusive
+            self._active.discard(lane)
+            held_until = (lane.jobs[0][3] if lane.jobs else time.monotonic()) + MAX_HELD_SECONDS
+            if len(lane.jobs) > MAX_HELD_JOBS or held_until <= time.monotonic():
+                self._let_go(lane)
+            if not self._active:
+                self._settled.set()
+            return held_until
+
+    def _let_go(self, lane: Lane) -> None:
+        """Gives a held lane to another thread."""
+        if lane.is_held:
+            lane.is_held, lane.thread = False, None
+            if lane.jobs:
+                self._active.add(lane)
+            else:
+                self._remove(lane)
 
     def _block(self, outcome: Future[Any], seconds: float) -> None:
         if self._eio.async_mode == "threading" or threading.get_native_id() == self._native_id:
             is_done = self._eio.create_event()
             outcome.add_done_callback(lambda _outcome: is_done.set())
-            is_done.wait(seconds)
+            is_done.wait(max(seconds, 0))
             return
         # A greenlet of the link cannot wake another thread.
         deadline = time.monotonic() + seconds
@@ -219,7 +249,7 @@ class Threads:
     def _take(self, lane: Lane, thread: object) -> tuple[Job, Context] | None:
         with self._lock:
             if lane.thread is thread and lane.jobs:
-                job, lane.is_exclusive, context = lane.jobs.popleft()
+                job, lane.is_exclusive, context, _ = lane.jobs.popleft()
                 lane.progress, self._has_started_job = Progress(), True
                 # After an exclusive job that has waited, no turn waits for the lane. Its next job must be watched.
                 self._active.add(lane)

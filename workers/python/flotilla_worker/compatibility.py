@@ -21,6 +21,8 @@ BEHAVIOURS = {
     "standby_serves_when_alone": "0.1.4",
     "awaited_rooms": "0.1.5",
     "sid_is_a_room": "0.1.5",
+    "removal_spares_guests": "0.1.5",
+    "connect_keeps_order": "0.1.5",
 }
 # Programs without the setting rely on this version, so it never changes.
 DEFAULT_VERSION = "0.1.4"

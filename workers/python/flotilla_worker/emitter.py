@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec
 
 from .codec import arguments, encode
+from .compatibility import Compatibility
 from .guests import guests_of
 from .payload import room_name, room_names, target_rooms, to_json
 from .push import PushClient
@@ -123,7 +124,8 @@ class Emitter:
 
     def _change(self, name: str, sid: str | None, namespace: str | None, session: Filter | None, **fields: Any) -> None:
         check_sockets(sid, session)
-        guests = None if sid is None else [guests_of(one) for one in room_names(sid)]
+        spares_guests = name == "join" or Compatibility().has("removal_spares_guests")
+        guests = [guests_of(one) for one in room_names(sid)] if spares_guests and sid is not None else None
         self._client().call(name, to_json({"to": target(namespace, sid, guests, session), **fields}))
 
     def close(self) -> None:

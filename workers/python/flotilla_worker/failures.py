@@ -78,16 +78,19 @@ def is_temporary(error: BaseException) -> bool | None:
         return False
     if not is_own_login(error) and (status := http_status(error)):
         return is_temporary_status(status)
-    # Libraries wrap a bad token in errors of any name, such as simplejwt's `TokenBackendError`.
-    if not isinstance(error, ConnectionError | TimeoutError) and is_raised_from_failed_login(error):
-        return False
     if has_name(error, OUTAGE):
-        return True
+        return not (is_ambiguous(error) and is_raised_from_failed_login(error))
     return False if has_name(error, BAD_INPUT) or is_failed_login(error) else None
 
 
 def has_name(error: BaseException, words: re.Pattern[str]) -> bool:
     return any(words.search(kind.__name__) for kind in type(error).__mro__)
+
+
+def is_ambiguous(error: BaseException) -> bool:
+    """The backend of a login can be a server or a mere algorithm, as for simplejwt's `TokenBackendError`."""
+    outages = {match[0] for kind in type(error).__mro__ for match in OUTAGE.finditer(kind.__name__)}
+    return outages == {"BackendError"} and has_name(error, BAD_LOGIN)
 
 
 def is_own_login(error: BaseException) -> bool:

@@ -101,8 +101,8 @@ class Worker:
     def _change_rooms(
         self, kind: str, namespace: str, to: Rooms | None, skip: Rooms, session: Filter | None, rooms: list[str]
     ) -> Confirmation | None:
-        # Before the first link, only the caller knows whether the nodes select the behaviour.
-        if self._dispatcher and not self._dispatcher.compatibility.has("awaited_rooms"):
+        compatibility = self._dispatcher.compatibility if self._dispatcher else Compatibility()
+        if not compatibility.has("awaited_rooms"):
             self._select(kind, namespace, to, skip, session, rooms)
             return None
         if not (frame := self._selection(kind, namespace, to, skip, rooms)):

@@ -39,6 +39,8 @@ def prepare(sio, sid, step):
         return lambda: notes.append(*args)
     if name == "notes":
         return lambda: [*notes]
+    if name == "background":
+        return lambda: bool(sio.start_background_task(prepare(sio, sid, args)))
     if name == "pid":
         return os.getpid
     target = sio.bridge.kept._manager if name.startswith("manager.") else sio
@@ -60,7 +62,7 @@ async def serve_with_asyncio():
 
     async def disconnect(sid, _reason):
         await sio.leave_room(sid, "hall")
-        print("left after", notes, flush=True)
+        os.write(1, f"left after {notes}\n".encode())
 
     for handler in (run, connect, disconnect):
         sio.event(handler)
@@ -79,7 +81,7 @@ def serve_blocking():
 
     def disconnect(sid, _reason):
         sio.leave_room(sid, "hall")
-        print("left after", notes, flush=True)
+        os.write(1, f"left after {notes}\n".encode())
 
     for handler in (run, connect, disconnect):
         sio.event(handler)
