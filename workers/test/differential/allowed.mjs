@@ -29,7 +29,8 @@ export const ALLOWED = {
     quote: 'Are strings, so `7` and `"7"` are one room',
     normalises(key, value) {
       if (key === "rooms" && Array.isArray(value)) return value.map(String);
-      if (value?.what === "allRooms" && Array.isArray(value.value)) return { ...value, value: value.value.map(String) };
+      if (value?.what === "allRooms" && Array.isArray(value.value))
+        return { ...value, value: [...new Set(value.value.map(String))] };
       return key === "room" ? String(value) : value;
     },
   },

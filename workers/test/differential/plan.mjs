@@ -14,7 +14,7 @@ import { isAvoided } from "./allowed.mjs";
 const choose = (items, pick) => items[pick % items.length];
 
 export class Plan {
-  /** @type {{ label: string, place: number, namespace: string, connection: string }[]} also those that have ended */
+  /** @type {{ label: string, place: number, namespace: string, connection: string, isRefused: boolean }[]} */
   sockets = [];
   /** The rooms and data of the connected sockets, by label, as the official system has them. */
   state = {};
@@ -63,7 +63,7 @@ export class Plan {
       !this.sockets.some((other) => other.connection === connection && other.namespace === namespace);
     const host = sharesConnection ? this.connected.find(isFree) : undefined;
     const socket = { label, place: host?.place ?? place, namespace, connection: host?.connection ?? label };
-    this.sockets.push(socket);
+    this.sockets.push({ ...socket, isRefused: scripts.isRefused });
     const plan = (script, before) => this.#calls({ ...socket, script }, scripts[script] ?? [], before);
     const middleware = plan("middleware");
     const planned = {
@@ -96,8 +96,9 @@ export class Plan {
   /** Returns nothing if the call needs a socket that does not exist. */
   #resolve(call, { label, namespace, script }) {
     const labelsOf = (sockets) => sockets.filter((socket) => socket.namespace === namespace).map(({ label }) => label);
+    const hasId = (socket) => !socket.isRefused || socket.label === label;
     // Most ids are those of connected sockets.
-    const ids = [...labelsOf(this.connected), ...labelsOf(this.sockets).slice(-3)];
+    const ids = [...labelsOf(this.connected), ...labelsOf(this.sockets.filter(hasId)).slice(-3)];
     let isComplete = true;
     const need = (found) => {
       isComplete &&= found !== undefined;
