@@ -5,7 +5,7 @@ import { programs } from "./draw/programs.mjs";
 import { Trial } from "./trial.mjs";
 
 /** A failure that is a timeout makes each attempt slow. */
-const SHRINK_MS = 90_000;
+const SHRINK_MS = 120_000;
 
 const keyOf = ({ first, steps, ...rest }, length) => JSON.stringify([rest, [...first, ...steps].slice(0, length)]);
 
@@ -16,15 +16,17 @@ const keyOf = ({ first, steps, ...rest }, length) => JSON.stringify([rest, [...f
 export async function search(setup, seed, count) {
   const trial = new Trial(setup);
   const result = { programs: 0, steps: 0 };
+  const passed = new Set();
   let smallest;
   let deadline = Infinity;
 
   async function passes(program) {
     // A program ends at its first difference, so the steps behind that do not matter.
     if (smallest && keyOf(program, smallest.steps) === smallest.key) return false;
-    if (Date.now() > deadline) return true;
-    const failure = await trial.run(program);
+    if (Date.now() > deadline || passed.has(keyOf(program, smallest?.steps))) return true;
+    const failure = await trial.run(program, smallest?.steps);
     if (!smallest) Object.assign(result, { programs: result.programs + 1, steps: trial.steps });
+    if (!failure && smallest) passed.add(keyOf(program, smallest.steps));
     if (!failure) return true;
     if (!smallest) deadline = Date.now() + SHRINK_MS;
     smallest = { ...failure, key: keyOf(program, failure.steps) };

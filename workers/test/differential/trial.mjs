@@ -34,7 +34,7 @@ export class Trial {
   }
 
   /** @returns {Promise<{ report: string, steps: number } | undefined>} a failure, and the number of steps up to it */
-  async run(program) {
+  async run(program, maxSteps = Infinity) {
     if (this.#systems.length === 0) await this.start();
     const players = this.#systems.map((system) => new Player(system, program.delivery));
     const plan = new Plan(this.setup, program);
@@ -42,7 +42,7 @@ export class Trial {
     let steps = 0;
     let found = [];
     try {
-      for (const step of [...program.first, ...program.steps]) {
+      for (const step of [...program.first, ...program.steps].slice(0, maxSteps)) {
         steps += 1;
         const actions = plan.actionsOf(step);
         lines.push(...actions.map((action) => `  ${printAction(action, this.setup)}`));

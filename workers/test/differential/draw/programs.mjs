@@ -35,14 +35,15 @@ export function programs(setup) {
     [2, step("echo", { socket: pick, args: values })],
     [hasHandovers(setup) ? 3 : 0, step("handover", { place })],
   );
+  // A failure shrinks in this order, and fewer steps make each further attempt quicker.
   return fc.record({
+    steps: fc.array(anyStep, { maxLength: 40, size: "max" }),
+    first: fc.array(connect, { minLength: 1, maxLength: 6, size: "max" }),
     delivery: fc.constantFrom("replicated", "direct"),
     namespaces: weighted(
       [3, fc.constant(["main"])],
       [1, fc.constant(["dynamic"])],
       [2, fc.constant(["main", "dynamic"])],
     ),
-    first: fc.array(connect, { minLength: 1, maxLength: 6, size: "max" }),
-    steps: fc.array(anyStep, { maxLength: 40, size: "max" }),
   });
 }
