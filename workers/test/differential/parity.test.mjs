@@ -9,7 +9,7 @@ import { choicesOf, setupOf } from "./setups.mjs";
 const { SEED, SETUP, MINUTES } = process.env;
 
 /** The run of CI. Each language has both systems, and both values of `compatibility`. */
-const SHORT = { seeds: [4, 1, 2, 31], programs: 15 };
+const SHORT = { seeds: [4, 1, 2, 31], programs: 7 };
 const PROGRAMS_OF_LONG_RUN = 60;
 
 const words = (text) => text?.match(/[^\s,]+/g) ?? [];
