@@ -13,6 +13,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use tracing::{info, warn};
 
+use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::LogId;
 use crate::raft::config::Durability;
 use crate::raft::membership::member::status::Status;
@@ -38,6 +39,23 @@ const STOP_TOGETHER: Duration = Duration::from_millis(200);
 
 /// Time between two checks whether this node still votes.
 const VOTE_PAUSE: Duration = Duration::from_millis(50);
+
+/// Keeps this node from starting an election. After an election timeout, openraft would give up a
+/// transfer and campaign. This node would usually win, because it has the longest log.
+struct CampaignPause<'a>(&'a Consensus);
+
+impl<'a> CampaignPause<'a> {
+    fn begin(consensus: &'a Consensus) -> Self {
+        consensus.runtime_config().elect(false);
+        Self(consensus)
+    }
+}
+
+impl Drop for CampaignPause<'_> {
+    fn drop(&mut self) {
+        self.0.runtime_config().elect(true);
+    }
+}
 
 impl Raft {
     /// Tells the cluster that this node accepts no more clients. The node can still propose
@@ -129,7 +147,14 @@ impl Raft {
         if !self.shared.leads() {
             return;
         }
-        let Some(target) = self.transfer_target().await else { return };
+        if let Some(target) = self.transfer_target().await {
+            self.hand_over(target).await;
+        }
+    }
+
+    /// If `target` does not take over, the other voters hold an election.
+    pub(in crate::raft) async fn hand_over(&self, target: NodeId) {
+        let _pause = CampaignPause::begin(&self.shared.consensus);
         let mut known_leader = self.shared.known_leader.clone();
         if let Err(error) = self.shared.consensus.trigger().transfer_leader(target).await {
             warn!(%error, "could not begin to hand over leadership");

@@ -141,6 +141,19 @@ impl RaftShared {
         self.known_leader.borrow().id() == Some(self.me)
     }
 
+    /// Waits briefly until an entry of the current term is committed, and returns whether it is.
+    /// openraft refuses a change of the membership before that.
+    pub(crate) async fn has_commit_of_term(&self) -> bool {
+        let wait = self.consensus.wait(Some(self.settings.election_timeout_max));
+        let committed = wait.metrics(
+            |metrics| {
+                metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term)
+            },
+            "a commit of this term",
+        );
+        committed.await.is_ok()
+    }
+
     /// Whether a quorum has confirmed this leader so recently that no other node can lead.
     pub(crate) fn leads_with_quorum(&self) -> bool {
         if self.consensus.as_leader().is_err() {

@@ -228,6 +228,26 @@ async fn draining_leader_does_not_transfer_leadership_to_a_dead_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn leader_does_not_campaign_while_it_waits_for_a_successor() {
+    let mut nodes = Machines::new(3, 3).await.start_all().await;
+    let at = leader(&nodes).await;
+    let leaving = nodes.remove(at);
+    for node in &nodes {
+        node.raft.shared.consensus.runtime_config().elect(false);
+    }
+    let dead = nodes.remove(0);
+    let target = dead.raft.node_id();
+    dead.kill().await;
+    let term = leaving.raft.stats().term;
+    tokio::select! {
+        biased;
+        () = leaving.raft.hand_over(target) => {}
+        () = eventually("a campaign", || leaving.raft.stats().term > term) => panic!("it campaigns"),
+    }
+    eventually("it campaigns afterwards", || leaving.raft.stats().term > term).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn node_whose_consensus_has_ended_reports_it_and_drains_at_once() {
     let mut machines = Machines::new(1, 1).await;
     machines.tune = |options| {

@@ -63,6 +63,8 @@ fn refuse_too_old(
 async fn set_member(shared: &RaftShared, node: NodeId, member: &MemberInfo) -> bool {
     let changed = match shared.members().get(&node) {
         Some(known) if known == member => return true,
+        // The node asks again.
+        _ if !shared.has_commit_of_term().await => return false,
         Some(_) => {
             info!(node, name = member.name, address = member.address, "a member has a new address");
             let nodes = BTreeMap::from([(node, member.clone())]);

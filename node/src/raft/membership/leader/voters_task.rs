@@ -123,6 +123,9 @@ pub(in crate::raft::membership) async fn maintain_membership(shared: &RaftShared
             },
             None => continue,
         };
+        if !shared.has_commit_of_term().await {
+            continue;
+        }
         info!(?change, "changing the membership");
         match shared.consensus.change_membership(change, retain).await {
             // Another change may be necessary.
