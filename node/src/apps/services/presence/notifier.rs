@@ -82,6 +82,8 @@ impl PresenceTasks {
             };
             if let Err(failure) = sent.unwrap_or_else(|_elapsed| Err(Failure::timeout())) {
                 PRESENCE_BATCHES.failed.add(1);
+                // A backend that serves clients but keeps refusing presence gets its full pause.
+                let may_end_early = failure.is_outage && pacing.is_first_failure();
                 let pause = pacing.handle_failure(count, &failure);
                 let problem = &failure.problem;
                 if log.handle_failure(&failure, Instant::now()) {
@@ -94,7 +96,7 @@ impl PresenceTasks {
                 tokio::select! {
                     biased;
                     () = self.until_dropped(oldest.seq) => pacing = Pacing::default(),
-                    () = self.pause_after(&failure, pause) => {}
+                    () = self.pause_after(&failure, pause, may_end_early) => {}
                 }
                 continue;
             }
@@ -114,11 +116,11 @@ impl PresenceTasks {
     }
 
     /// Waits for `pause`, or longer if the backend has asked for that.
-    async fn pause_after(&self, failure: &Failure, pause: Duration) {
+    async fn pause_after(&self, failure: &Failure, pause: Duration, may_end_early: bool) {
         let asked = asked_pause(failure, self.io.cluster().has(Behaviour::LongRetryAfter));
         // A success for a client's event shows that a maintenance is over.
         let outage_ends = async {
-            while !failure.is_outage || self.webhook().is_some_and(Webhook::is_unavailable) {
+            while !may_end_early || self.webhook().is_some_and(Webhook::is_unavailable) {
                 sleep(FIRST_PAUSE).await;
             }
         };

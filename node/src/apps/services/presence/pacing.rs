@@ -49,6 +49,11 @@ impl Pacing {
         *self = Self { max_events, ..Self::default() };
     }
 
+    /// Whether no batch has failed since the last success.
+    pub(super) fn is_first_failure(&self) -> bool {
+        self.pause == FIRST_PAUSE
+    }
+
     /// True after one of the failures of an event that keeps failing.
     pub(super) fn must_name_event(&self) -> bool {
         self.single_failures == FAILURES_TO_NAME
