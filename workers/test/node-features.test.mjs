@@ -237,6 +237,16 @@ test("on three nodes", async (t) => {
     }
   });
 
+  await t.test("a worker learns the changes of others, but not its own quick joins and leaves", async (t) => {
+    const { worker, other, near } = await twoWorkers(t, cluster, "/");
+    const join = ["join", near.number, ["deck"]];
+    const leave = ["leave", near.number, ["deck"]];
+    for (const frames of [[join, leave], [join], [leave, join]]) await confirm(worker, ...frames);
+    await confirm(other, ["sockets_leave", "/", [near.id], [], ["deck"]]);
+    assert.deepEqual(await worker.take("room", near.number), ["room", near.number, "deck", false]);
+    assert.ok(!worker.has("room", near.number));
+  });
+
   await t.test("a join before accept is confirmed at once, and one after accept at the connect", async (t) => {
     await untilWorkers(cluster.nodes, 0);
     const worker = await rawWorker(t, cluster, first);

@@ -253,7 +253,8 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
             if let Some(listener) = adapter.last_rooms_listener.get()
                 && adapter.local.get(&socket).is_some()
             {
-                listener(socket, adapter.local.rooms_of(&socket));
+                let rooms = || adapter.local.rooms_of(&socket);
+                listener(socket, adapter.local.with_pending_calls(&socket, rooms));
             }
             adapter.disconnect_local(&socket, close)
         }
@@ -310,6 +311,9 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
 fn handle_broadcast(adapter: &Adapter, from: NodeId, broadcast: &Broadcast) {
     if let Some(to) = broadcast.target.notice_receiver(&broadcast.payload) {
         return adapter.cluster.handle_notice(from, to, &broadcast.payload);
+    }
+    if adapter.cluster.is_unconfirmed_probe(broadcast) {
+        return;
     }
     let requester = broadcast.ack.map(|key| Requester { node: from, key });
     let Broadcast { volatile, uncompressed, .. } = *broadcast;

@@ -130,6 +130,22 @@ impl Local {
         socket.map_or_else(Vec::new, |socket| socket.rooms.to_vec())
     }
 
+    /// Returns the rooms that `read` gives for a socket, with its pending joins and leaves applied.
+    pub(super) fn with_pending_calls(
+        &self,
+        id: &SocketId,
+        read: impl FnOnce() -> Vec<ByteString>,
+    ) -> Vec<ByteString> {
+        // The calls are read first, so that a call that ends meanwhile is not missed.
+        let calls = self.shard(id).pending_calls(id);
+        let mut rooms = read();
+        for (room, joins) in calls {
+            rooms.retain(|other| *other != room);
+            rooms.extend(joins.then_some(room));
+        }
+        rooms
+    }
+
     pub fn set_session(&self, id: &SocketId, value: Arc<SessionValue>) {
         let mut shard = self.shard(id);
         if let Some(slot) = shard.slots.get(id).copied()
@@ -191,7 +207,9 @@ impl Local {
                 watcher.count(&own_room(socket.recipient.id), 1);
             }
             for (room, members) in &shard.rooms {
-                watcher.count(room, members.values().filter(|member| member.is_member()).count());
+                let members =
+                    members.values().filter(|member| member.is_member_in(watcher.plane()));
+                watcher.count(room, members.count());
             }
             shard.watchers.push(watcher.clone());
         }

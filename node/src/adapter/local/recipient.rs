@@ -116,7 +116,7 @@ impl Recipient {
         self.is_recoverable.store(is_recoverable, Ordering::Release);
     }
 
-    pub(in crate::adapter) fn is_recoverable(&self) -> bool {
+    pub(crate) fn is_recoverable(&self) -> bool {
         self.is_recoverable.load(Ordering::Acquire)
     }
 

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tracing::{error, warn};
 
+use super::room_membership::Plane;
 use crate::state::{Namespace, SocketId};
 
 /// An event of the official in-memory adapter. It covers only sockets of this node, and includes
@@ -49,6 +50,11 @@ pub(in crate::adapter) type Listener = Box<dyn Fn(RoomEvent) + Send + Sync>;
 /// Observes the rooms of all shards. Called while a shard is locked, so it may only store the
 /// information.
 pub(in crate::adapter) trait RoomWatcher: std::fmt::Debug + Send + Sync {
+    /// The membership that the watcher follows. `None`: a socket is a member while either counts.
+    fn plane(&self) -> Option<Plane> {
+        None
+    }
+
     /// Adds members that the room had before the watcher was added.
     fn count(&self, room: &ByteString, members: usize);
 
@@ -59,7 +65,10 @@ pub(in crate::adapter) trait RoomWatcher: std::fmt::Debug + Send + Sync {
 
 /// Counts the members of each room in all shards, and queues events for the listener.
 #[derive(Debug)]
-pub(in crate::adapter) struct RoomEventWatcher(Mutex<MemberCounts>);
+pub(in crate::adapter) struct RoomEventWatcher {
+    counts: Mutex<MemberCounts>,
+    plane: Option<Plane>,
+}
 
 #[derive(Debug)]
 struct MemberCounts {
@@ -76,6 +85,7 @@ impl RoomEventWatcher {
     /// calls `on_dropped` once the listener has caught up.
     pub(in crate::adapter) fn new(
         namespace: Namespace,
+        plane: Option<Plane>,
         listener: Listener,
         on_dropped: impl Fn() + Send,
     ) -> (Arc<Self>, impl Future<Output = ()> + Send) {
@@ -93,15 +103,20 @@ impl RoomEventWatcher {
                 on_dropped();
             }
         };
-        (Arc::new(Self(Mutex::new(counts))), run_listener(namespace, events, listener, caught_up))
+        let watcher = Self { counts: Mutex::new(counts), plane };
+        (Arc::new(watcher), run_listener(namespace, events, listener, caught_up))
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, MemberCounts> {
-        self.0.lock().expect("nothing panics while it holds the counts")
+        self.counts.lock().expect("nothing panics while it holds the counts")
     }
 }
 
 impl RoomWatcher for RoomEventWatcher {
+    fn plane(&self) -> Option<Plane> {
+        self.plane
+    }
+
     fn count(&self, room: &ByteString, members: usize) {
         if members > 0 {
             *self.lock().members.entry(room.clone()).or_default() += members;
@@ -171,9 +186,10 @@ mod tests {
     async fn listener_is_told_once_that_events_were_dropped() {
         for (joins, expected) in [(10, 0), (WAITING_EVENTS + 10, 1)] {
             let told = AtomicUsize::new(0);
-            let (watcher, listening) = RoomEventWatcher::new("/".into(), Box::new(drop), || {
-                told.fetch_add(1, Ordering::Relaxed);
-            });
+            let (watcher, listening) =
+                RoomEventWatcher::new("/".into(), None, Box::new(drop), || {
+                    told.fetch_add(1, Ordering::Relaxed);
+                });
             let (room, socket) = ("deck".into(), SocketId::random());
             (0..joins).for_each(|_| watcher.joined(&room, socket));
             drop(watcher);

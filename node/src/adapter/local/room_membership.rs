@@ -62,6 +62,16 @@ impl RoomMembership {
         self.replicated || self.direct
     }
 
+    /// Without a plane, the same as [`is_member`](Self::is_member).
+    pub(super) fn is_member_in(self, plane: Option<Plane>) -> bool {
+        plane.map_or_else(|| self.is_member(), |plane| self.counts(plane))
+    }
+
+    /// Whether the last call is a join, if any call has no answer yet.
+    pub(super) fn pending_join(self) -> Option<bool> {
+        (self.pending > 0).then_some(self.direct)
+    }
+
     pub(super) fn is_unused(self) -> bool {
         !self.is_member() && self.pending == 0
     }

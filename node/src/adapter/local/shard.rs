@@ -49,6 +49,17 @@ impl Shard {
         self.sockets[slot as usize].as_ref().map(|socket| &socket.recipient)
     }
 
+    /// The rooms with a pending call for a socket, each with whether the last call is a join.
+    pub(super) fn pending_calls(&self, id: &SocketId) -> Vec<(ByteString, bool)> {
+        let Some(slot) = self.slots.get(id) else { return Vec::new() };
+        let rooms = self.sockets[*slot as usize].iter().flat_map(|socket| &socket.rooms);
+        let call = |room: &ByteString| {
+            let joins = self.rooms.get(room)?.get(slot)?.pending_join()?;
+            Some((room.clone(), joins))
+        };
+        rooms.filter_map(call).collect()
+    }
+
     /// Adds a socket whose id is not in this shard.
     pub(super) fn insert(
         &mut self,
@@ -174,10 +185,13 @@ impl Shard {
         }
         let is_empty = members.is_empty();
         let (name, id) = (row.key(), socket.recipient.id);
-        match (before.is_some_and(RoomMembership::is_member), membership.is_member()) {
-            (false, true) => self.watchers.iter().for_each(|watcher| watcher.joined(name, id)),
-            (true, false) => self.watchers.iter().for_each(|watcher| watcher.left(name, id)),
-            (false, false) | (true, true) => {}
+        for watcher in &self.watchers {
+            let plane = watcher.plane();
+            match (before.unwrap_or_default().is_member_in(plane), membership.is_member_in(plane)) {
+                (false, true) => watcher.joined(name, id),
+                (true, false) => watcher.left(name, id),
+                (false, false) | (true, true) => {}
+            }
         }
         match (before.is_some(), !is_unused) {
             (false, true) => socket.rooms.push(name.clone()),
@@ -199,10 +213,11 @@ impl Shard {
     }
 
     fn notify_left(&self, slot: u32, room: &ByteString, id: SocketId) {
-        let is_member =
-            |members: &RoomMembers| members.get(&slot).is_some_and(|member| member.is_member());
-        if !self.watchers.is_empty() && self.rooms.get(room).is_some_and(is_member) {
-            self.watchers.iter().for_each(|watcher| watcher.left(room, id));
+        for watcher in &self.watchers {
+            let member = self.rooms.get(room).and_then(|members| members.get(&slot));
+            if member.is_some_and(|member| member.is_member_in(watcher.plane())) {
+                watcher.left(room, id);
+            }
         }
     }
 

@@ -4,12 +4,14 @@
 //! direct packets of all nodes only when all of them have applied it.
 //!
 //! A *probe* is a direct packet with an ack that matches no socket. A node of any version holds it
-//! until it has caught up with the sender, and then reports that it has no recipients.
+//! until it has caught up with the sender, and then reports that it has no recipients. If a node
+//! gives up waiting, it does not report, unless it runs 0.1.4 or older.
 
 use std::time::Duration;
 
 use bytestring::ByteString;
 use smallvec::smallvec;
+use tokio::time::Instant;
 
 use super::Adapter;
 use crate::adapter::acks::ack_collectors::AnswersFuture;
@@ -21,11 +23,17 @@ use crate::state::{FeatureLevel, Namespace, NodeId, Target};
 
 const ROOM: &str = "flotilla:probe";
 
-/// After this time, a probe or its answer counts as lost.
+/// After this time, a probe or its answer counts as lost. It doubles with each retry, so that a slow
+/// link only adds latency.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause before a probe is sent again.
 const RETRY: Duration = Duration::from_millis(100);
+
+fn is_probe(packet: &Broadcast) -> bool {
+    let is_first_in = |rooms: &[ByteString]| rooms.first().is_some_and(|room| room == ROOM);
+    is_first_in(&packet.target.rooms) && is_first_in(&packet.target.except)
+}
 
 impl Adapter {
     /// Resolves when the other live nodes have applied all that this node has applied now. The
@@ -38,6 +46,7 @@ impl Adapter {
         let needed = cluster.raft.applied_index();
         let mut confirmed = self.confirmed_index.lock().await;
         let applied = cluster.raft.applied_index();
+        let mut limit = PROBE_TIMEOUT;
         while *confirmed < needed {
             let mut peers = cluster.other_nodes();
             peers
@@ -47,13 +56,17 @@ impl Adapter {
             if self.name != "/" && cluster.raft.feature_level() < FeatureLevel::SIXTH {
                 probes.push(cluster.send_probe(Namespace::from_static("/"), &peers, applied));
             }
+            let sent = Instant::now();
             let mut is_complete = true;
             for probe in probes {
-                is_complete &= probe.answers(PROBE_TIMEOUT).await.is_complete;
+                is_complete &= probe.answers(limit).await.is_complete;
             }
             if is_complete {
                 *confirmed = applied;
             } else {
+                if sent.elapsed() >= limit {
+                    limit *= 2;
+                }
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -89,13 +102,18 @@ impl Cluster {
         answers
     }
 
+    /// Whether this node has given up waiting for the log, and must not report. The sender retries.
+    pub(in crate::adapter) fn is_unconfirmed_probe(&self, packet: &Broadcast) -> bool {
+        is_probe(packet) && self.raft.applied_index() < packet.applied
+    }
+
     /// Reports that a packet with an ack has no recipients, because this node lacks its namespace.
     pub(in crate::adapter) fn report_no_sockets(&self, to: NodeId, packet: &Broadcast) {
         let Some(request) = packet.ack else { return };
         let peers = self.peers.clone();
         // If this fails, the sender stops waiting at its timeout.
         let report = move || _ = peers.send(to, Message::AckCount { request, sockets: 0 });
-        if packet.target.rooms.first().is_none_or(|room| room != ROOM) {
+        if !is_probe(packet) {
             return report();
         }
         // This node can still emit to the namespace.

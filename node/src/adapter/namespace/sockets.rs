@@ -395,6 +395,16 @@ impl Adapter {
         self.propose_join_matching(Change::Login(Box::new(login)))
     }
 
+    /// The committed rooms of a socket of this node, with its pending joins and leaves applied. So
+    /// they match the events of [`watch_rooms_and_drops`](Self::watch_rooms_and_drops).
+    pub(crate) fn rooms_as_called(&self, socket: SocketId) -> Vec<ByteString> {
+        self.local.with_pending_calls(&socket, || {
+            let view = self.view();
+            let rooms = view.socket(socket).map(|row| row.rooms().map(ByteString::from).collect());
+            rooms.unwrap_or_default()
+        })
+    }
+
     /// The rooms of a socket of this node, also those that it is about to join or leave.
     pub(crate) fn local_rooms_of(&self, socket: SocketId) -> Vec<ByteString> {
         self.local.rooms_of(&socket)
@@ -408,18 +418,27 @@ impl Adapter {
     /// Calls `listener` for each change in this node's rooms from now on, in order, in a task of
     /// its own.
     pub fn watch_rooms(&self, listener: impl Fn(RoomEvent) + Send + Sync + 'static) {
-        self.watch_rooms_and_drops(listener, || {});
+        self.add_room_listener(None, listener, || {});
     }
 
-    /// Like `watch_rooms`. If the listener was so slow that events were dropped, calls
-    /// `on_dropped` once it has caught up.
+    /// Like `watch_rooms`, but reports each join and leave of this node at its call, and only once.
+    /// If the listener was so slow that events were dropped, calls `on_dropped` once it has caught up.
     pub(crate) fn watch_rooms_and_drops(
         &self,
         listener: impl Fn(RoomEvent) + Send + Sync + 'static,
         on_dropped: impl Fn() + Send + 'static,
     ) {
+        self.add_room_listener(Some(Plane::Direct), listener, on_dropped);
+    }
+
+    fn add_room_listener(
+        &self,
+        plane: Option<Plane>,
+        listener: impl Fn(RoomEvent) + Send + Sync + 'static,
+        on_dropped: impl Fn() + Send + 'static,
+    ) {
         let (watcher, run_listener) =
-            RoomEventWatcher::new(self.name.clone(), Box::new(listener), on_dropped);
+            RoomEventWatcher::new(self.name.clone(), plane, Box::new(listener), on_dropped);
         self.local.watch(watcher);
         self.cluster.spawn(run_listener);
     }

@@ -192,6 +192,9 @@ async fn register_socket(
     mut login: Option<Login>,
 ) {
     let adapter = socket.adapter();
+    if claim.is_some() && !socket.recipient().is_recoverable() {
+        return refuse_recovery(socket, RecoveryRefusal::UnknownSocket);
+    }
     let rooms = if let Some(claim) = &mut claim {
         turn.aside(socket.find_previous_socket(claim), ready(())).await;
         Rooms::new()

@@ -190,7 +190,7 @@ impl NamespaceHandle {
 }
 
 impl NamespaceInner {
-    /// Like [`NamespaceHandle::on_room_event`]. Calls `on_dropped` after events were dropped.
+    /// Reports joins and leaves at their calls. Calls `on_dropped` after events were dropped.
     pub(crate) fn watch_rooms_and_drops(
         &self,
         listener: impl Fn(RoomEvent) + Send + Sync + 'static,

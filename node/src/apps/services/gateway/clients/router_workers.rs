@@ -681,5 +681,5 @@ fn write_question(frames: &mut Frames, number: u64, question: &WorkerQuestion) {
 
 /// The rooms of a socket, without the one that is named after its id.
 fn rooms(socket: &Socket) -> Vec<ByteString> {
-    socket.rooms().split_off(1)
+    socket.adapter().rooms_as_called(socket.id())
 }
