@@ -120,6 +120,7 @@ describe("a standby", { concurrency: true }, () => {
             .catch((error) => (error instanceof TypeError ? "closed" : error));
           assert.ok([500, "closed"].includes(outcome), String(outcome));
           assert.equal(broken.accepted.length, 1);
+          if (sent === "" && kind !== "node") await warns(/active worker broke before its response/);
         }
       });
 

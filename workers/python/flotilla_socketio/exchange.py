@@ -5,7 +5,7 @@ import contextlib
 import itertools
 import re
 import string
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
 from typing import NamedTuple
 from urllib.parse import quote
 
@@ -170,7 +170,7 @@ class Exchange:
             uploading.cancel()
             writer.close()
 
-    def run_blocking(self, stream: Stream, body: Iterator[bytes]) -> Iterator[Head | bytes]:
+    def run_blocking(self, stream: Stream, body: Iterator[bytes]) -> Generator[Head | bytes, None, None]:
         with stream.socket:
             for data in itertools.chain([self.head], map(self._encode, body)):
                 try:

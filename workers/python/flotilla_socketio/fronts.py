@@ -12,9 +12,11 @@ from urllib.parse import quote
 
 import h11
 
+from flotilla_worker.settings import log
+
 from . import middleware
 from .environ import Environ
-from .exchange import PART_BYTES, Exchange, Head, Request
+from .exchange import PART_BYTES, BrokenResponseError, Exchange, Head, Request
 from .proxy import body_length
 from .standby import Outcome, Standby
 
@@ -40,6 +42,12 @@ OUTCOMES: dict[Outcome, tuple[Answer, ...]] = {
     Outcome.HERE: (None,),
     Outcome.NOBODY: plain(503, "no active worker can take this request"),
 }
+
+
+def unanswered(error: Exception) -> tuple[Answer, ...]:
+    """The request may have had its effect, so it must not run again. A 503 would deny that effect."""
+    log.warning("the connection to the active worker broke before its response: %r", error)
+    return plain(500, "the active worker has not responded")
 
 
 def check_path(own_path: str) -> str:
@@ -93,6 +101,12 @@ async def answer_async(
                         failures.append(error)
                         continue
                     async with contextlib.aclosing(Exchange(request).run_async(*streams, body)) as parts:
+                        try:
+                            head = await anext(parts)
+                        except (OSError, BrokenResponseError) as error:
+                            answers = unanswered(error)
+                            break
+                        yield head
                         async for part in parts:
                             yield part
                     return
@@ -253,6 +267,13 @@ def answer_blocking(
                     except OSError as error:
                         failures.append(error)
                         continue
-                    yield from Exchange(request).run_blocking(stream, body)
+                    with contextlib.closing(Exchange(request).run_blocking(stream, body)) as parts:
+                        try:
+                            head = next(parts)
+                        except (OSError, BrokenResponseError) as error:
+                            answers = unanswered(error)
+                            break
+                        yield head
+                        yield from parts
                     return
     yield from answers
