@@ -6,6 +6,7 @@ import { connect, next } from "./lib/clients.mjs";
 import { Cluster, FLOTILLA, Process, startCluster, until } from "./lib/cluster.mjs";
 import { newAsk, rawWorker } from "./lib/raw-worker.mjs";
 import { releasedProgram } from "./lib/releases.mjs";
+import { isStopped } from "./lib/usage.mjs";
 
 const SETTINGS = { "namespaces./direct.delivery": "direct", "namespaces./kept.recovery.max_age": "2m" };
 const NAMESPACES = ["/", "/direct", "/kept"];
@@ -69,11 +70,22 @@ async function checkOwnSockets(t, cluster, namespace) {
   const { worker, other, near, far, foreign, clients } = await twoWorkers(t, cluster, namespace);
   const game = near.id;
   assert.deepEqual(await confirm(worker, ["sockets_join", namespace, [foreign.id], [], [game, "lobby"]]), CONFIRMED);
-  worker.send(
+  // A later change can overtake a direct emit. The answers to an emit show that the earlier ones have arrived.
+  const send = async (...frames) => {
+    worker.send(...frames);
+    if (namespace !== "/direct") return;
+    const ask = newAsk();
+    worker.send(["emit", namespace, [far.id], [], ["barrier"], 0, 0, ask, 0]);
+    await worker.answered(ask);
+  };
+  for (const client of clients) client.on("barrier", (ack) => ack());
+  await send(
     note(namespace, [], "all"),
     note(namespace, ["lobby"], "nobody"),
     ["join", near.number, ["private"]],
     note(namespace, ["private"], "private"),
+  );
+  await send(
     ["sockets_join", namespace, [far.id], [], [game, "lobby"]],
     note(namespace, [game], "game"),
     note(namespace, [], "outside", { except: ["lobby"] }),
@@ -81,9 +93,8 @@ async function checkOwnSockets(t, cluster, namespace) {
     note(namespace, [game], "nobody", { except: [near.id], flags: 0 }),
     ["set_session", far.number, { team: "red" }, []],
     ["where", { team: "red" }, ...note(namespace, [], "red")],
-    ["leave", far.number, ["lobby"]],
-    note(namespace, ["lobby"], "nobody"),
   );
+  worker.send(["leave", far.number, ["lobby"]], note(namespace, ["lobby"], "nobody"));
   assert.deepEqual(await heardBy(worker, clients), [
     ["all", "private", "game", "outside"],
     ["all", "game", "guests", "red"],
@@ -115,6 +126,7 @@ async function checkPausedNode(t, cluster) {
   const asks = [newAsk(), newAsk()];
   paused.child.kill("SIGSTOP");
   t.after(() => paused.child.kill("SIGCONT"));
+  await until("the pause", () => isStopped(paused));
   worker.send(["join", far.number, ["deck"], asks[0]], ["sockets_join", "/direct", [], [], [], asks[1]]);
   // A direct emit waits for the commit of the join.
   await heardBy(worker, clients);

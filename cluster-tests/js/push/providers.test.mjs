@@ -162,15 +162,16 @@ test("token check says what a token gives, or why it is refused", async () => {
   const padded = Buffer.concat([Buffer.of(0), Buffer.from(RS256.n, "base64url")]).toString("base64");
   const keys = [jwk(RSA, { n: padded }), jwk(ed, { kid: "ed" }), jwk(p384, { kid: "p384" }), jwk(p521, { kid: "p521" }), jwk(RSA, { kid: "wraps", key_ops: ["encrypt"] })];
   const settings = settingsFor(file(JSON.stringify({ keys })), `rooms = ["team:{teams}"]\nsession_claims = ["plan"]`);
+  // Standard output and standard error arrive in any order.
   const cases = [
-    [sign({ ...SHOP, teams: ["red"] }), 0, /kid "p521": its crv.*user: +"7"\nsession: +\{"user":"7"\}\nrooms: +\["user:7","team:red"\].*lacks: +the claims \["plan"\]/s],
+    [sign({ ...SHOP, teams: ["red"] }), 0, /^(?=.*kid "p521": its crv).*user: +"7"\nsession: +\{"user":"7"\}\nrooms: +\["user:7","team:red"\].*lacks: +the claims \["plan"\]/s],
     [sign(SHOP, RSA.privateKey, { alg: "PS512" }), 0, /user:/],
     [sign(SHOP, ed.privateKey, { alg: "Ed25519", kid: "ed" }), 0, /user:/],
     [sign(SHOP, p384.privateKey, { alg: "ES384", kid: "p384" }), 0, /user:/],
     [sign(SHOP, p521.privateKey, { alg: "ES512", kid: "p521" }), 1, /BadToken.*ES512 is not supported/],
     [sign(SHOP, RSA.privateKey, { kid: "wraps" }), 1, /BadToken.*is skipped, because its use, key_ops/],
     [sign(SHOP, Buffer.alloc(32), { alg: "HS256" }), 1, /BadToken.*needs auth.secrets/],
-    [sign({ ...SHOP, aud: undefined, azp: "shop" }), 1, /claims: .*"azp":"shop".*BadToken.*auth.claims.audience/s],
+    [sign({ ...SHOP, aud: undefined, azp: "shop" }), 1, /^(?=.*claims: [^\n]*"azp":"shop").*BadToken[^\n]*auth.claims.audience/s],
     [sign({ ...SHOP, session: "abc" }), 1, /BadToken.*auth.claims.session/],
     ["a.b.c.d.e", 1, /BadToken.*encrypted/],
   ];

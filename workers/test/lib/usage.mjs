@@ -19,6 +19,11 @@ function* readThreads({ pid }, file) {
   }
 }
 
+/** Whether SIGSTOP has reached all threads. Until then, the others go on. @param {Running} running */
+export function isStopped(running) {
+  return [...readThreads(running, "status")].every(([, status]) => /^State:\s+T/m.test(status));
+}
+
 /** Exact enough for a single call. A thread that starts and ends between two readings is missed. @param {Running} running */
 export function threadsCpuMs(running) {
   const times = threadTimes.get(running) ?? new Map();
