@@ -8,7 +8,7 @@ import session from "express-session";
 import Koa from "koa";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { Cluster, until } from "./lib/cluster.mjs";
-import { pair, serve as serveAny } from "./lib/servers.mjs";
+import { nextWarning, pair, serve as serveAny } from "./lib/servers.mjs";
 
 const socketIo = createRequire(import.meta.url)("@flotilla/socket.io");
 
@@ -20,15 +20,22 @@ after(() => cluster.stop());
 /** A server that leaves no clients to the next test. */
 const serve = (t, options) => serveAny(t, cluster, { flotilla: { handover: "reconnect" }, ...options });
 
-/** Two workers at two nodes, each with one client. */
+/** Two workers at two nodes, each with one client. Both know each other, and both sockets. */
 async function twoWorkers(t) {
   const start = async (node) => {
     const io = await serve(t, { node });
     const [client, socket] = await pair(t, io, node.url);
-    await until("two workers", async () => (await io.of("/").adapter.serverCount()) === 2);
     return { io, client, socket };
   };
-  return Promise.all([start(nodes[0]), start(nodes[1])]);
+  const workers = await Promise.all([start(nodes[0]), start(nodes[1])]);
+  const ids = (sockets) => String(sockets.map(({ id }) => id).sort());
+  const both = ids(workers.map(({ socket }) => socket));
+  for (const { io } of workers) {
+    await until("two workers", async () => (await io.of("/").adapter.serverCount()) === 2);
+    // A node selects from its own copy of the state, which can lag behind that of the client's node.
+    await until("both sockets", async () => ids(await io.fetchSockets()) === both);
+  }
+  return workers;
 }
 
 test("binary data and acks travel both ways, through the application's port and through another node", async (t) => {
@@ -144,8 +151,9 @@ test("odd rooms, odd data and oversized packets do not end the link", async (t) 
     io.to(odd).emit("hello");
     await ask(socket, "echo");
   }
+  const warned = nextWarning(t, /gateway\.max_message_bytes/);
   socket.emit("huge", Buffer.alloc(70_000_000));
-  assert.match((await next(process, "warning")).message, /gateway\.max_message_bytes/);
+  await warned;
   await ask(socket, "echo");
 });
 
@@ -164,10 +172,10 @@ test("a volatile packet is dropped only directly behind another packet", async (
 });
 
 test("a Redis adapter and the options of Engine.IO are named in warnings", async (t) => {
-  const [io, warning] = await Promise.all([serve(t, { pingInterval: 1 }), next(process, "warning")]);
+  const [io, warning] = await Promise.all([serve(t, { pingInterval: 1 }), nextWarning(t, /settings of all nodes/)]);
   assert.match(warning.message, /^\[engine\]\nping_interval = "1ms"$/m);
   io.adapter(() => assert.fail("the adapter was used"));
-  assert.match((await next(process, "warning")).message, /adapter is ignored/);
+  await nextWarning(t, /adapter is ignored/);
 });
 
 test("express-session finds the session of the page, and a middleware that answers refuses the client", async (t) => {

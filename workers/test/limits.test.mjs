@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ask, connect, next, open } from "./lib/clients.mjs";
-import { path, startCluster, until, within } from "./lib/cluster.mjs";
+import { path, startCluster, until, untilWorkers, within } from "./lib/cluster.mjs";
 import { startLoad } from "./lib/load.mjs";
 
 /** Sends 100 MB, half of it by polling. Resolves to the promises of the acks when the node has stopped reading. */
@@ -20,6 +20,7 @@ async function flood(node, clients) {
 test("without a worker, clients stay, their events wait, and new clients get an error and try again", async (t) => {
   const cluster = await startCluster(t, 3, { "gateway.no_worker_timeout": "3s" });
   const worker = await cluster.worker("counter.js");
+  await untilWorkers(cluster.nodes, 1);
   const load = await startLoad(t, cluster.nodes);
   await load.progress(5);
   await worker.stop("SIGKILL");

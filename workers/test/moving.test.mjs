@@ -12,7 +12,7 @@ import { Server } from "@flotilla/socket.io";
 import { differingSettings } from "../node/lib/node-settings.js";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { Cluster, FLOTILLA, path, startCluster, until, within } from "./lib/cluster.mjs";
-import { connected, serve as serveAny } from "./lib/servers.mjs";
+import { connected, nextWarning, serve as serveAny } from "./lib/servers.mjs";
 
 const REGISTER = { NODE_OPTIONS: `--require "${path("node/register.js")}"` };
 const RECONNECTING = { reconnection: true, reconnectionDelay: 10 };
@@ -43,18 +43,7 @@ const failure = async (app) => {
   return app.output;
 };
 
-/** Resolves to the message of the next warning that matches. */
-function warning(t, pattern) {
-  const messages = [];
-  const listener = ({ message }) => messages.push(message);
-  process.on("warning", listener);
-  t.after(() => process.off("warning", listener));
-  return until(
-    `a warning with ${pattern}`,
-    () => messages.find((message) => pattern.test(message)),
-    () => messages,
-  );
-}
+const warning = async (t, pattern) => (await nextWarning(t, pattern)).message;
 
 test("without FLOTILLA_URL, npm's server runs after one line of notice, except in production", async (t) => {
   const app = startPlain(t, { FLOTILLA_URL: undefined, INTERNAL: "1" });

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect, next } from "./lib/clients.mjs";
-import { Cluster, FLOTILLA, Process, startCluster, until } from "./lib/cluster.mjs";
+import { Cluster, FLOTILLA, Process, startCluster, until, untilWorkers } from "./lib/cluster.mjs";
 import { newAsk, rawWorker } from "./lib/raw-worker.mjs";
 import { releasedProgram } from "./lib/releases.mjs";
 import { isStopped } from "./lib/usage.mjs";
@@ -45,12 +45,6 @@ async function heardBy(worker, clients) {
   const heard = () => clients.map((client) => client.heard);
   await until("the last note", () => heard().every((notes) => notes.at(-1) === "end"), heard);
   return heard().map((notes) => notes.splice(0).slice(0, -1));
-}
-
-async function untilWorkers(nodes, count) {
-  const known = async (node) =>
-    (await node.metric("flotilla_workers")) + (await node.metric("flotilla_remote_workers"));
-  for (const node of nodes) await node.until(`${count} workers`, async () => (await known(node)) === count);
 }
 
 /** The first worker has a client at each of two nodes. The second worker's client is at the second node. */
@@ -325,7 +319,8 @@ test("beside a node of 0.1.4", async (t) => {
   await cluster.start(3, { ...SETTINGS, "cluster.max_feature_level": 5 });
   await t.test("the node announces no kept_adapter", async (t) => {
     const { welcome } = await rawWorker(t, cluster, cluster.nodes[0], { kept_adapter: true });
-    assert.deepEqual(welcome.features.slice(3), ["own_sockets", "except_sockets", "confirmed_rooms"]);
+    assert.deepEqual(welcome.features.slice(3, 6), ["own_sockets", "except_sockets", "confirmed_rooms"]);
+    assert.ok(!welcome.features.includes("kept_adapter"));
   });
   await t.test("a join in a direct namespace waits for that node", (t) => checkPausedNode(t, cluster));
   for (const namespace of ["/", "/direct"])

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { join } from "node:path";
 import { test } from "node:test";
-import { Cluster, FLOTILLA } from "./lib/cluster.mjs";
+import { Cluster, FLOTILLA, until } from "./lib/cluster.mjs";
 import { startLoad } from "./lib/load.mjs";
 import { NEWEST_RELEASE, RELEASES, hasSources, releasedProgram, unpackRelease } from "./lib/releases.mjs";
 
@@ -25,9 +25,13 @@ for (const [release, app] of cases) {
     t.after(() => cluster.stop());
     await cluster.start(3);
     const [releasedNode, currentNode] = cluster.nodes;
-    const { members } = await currentNode.status();
     const [, current] = output(FLOTILLA, "--version").split(" ");
-    assert.deepEqual(members.map(({ version }) => version).sort(), [release, current, current].sort());
+    const versions = async () => String((await currentNode.status()).members.map(({ version }) => version).sort());
+    await until(
+      "all versions",
+      async () => (await versions()) === String([release, current, current].sort()),
+      versions,
+    );
 
     const released = unpackRelease(release, cluster.directory);
     async function startReleased(node) {

@@ -31,7 +31,7 @@ async function alone(t, options) {
 const SETUPS = {
   "in a cluster": async (t, options) => {
     const servers = [await inCluster(t, nodes[0], options), await inCluster(t, nodes[1], options)];
-    await until("two workers", async () => (await servers[0].of("/").adapter.serverCount()) === 2);
+    for (const io of servers) await until("two workers", async () => (await io.of("/").adapter.serverCount()) === 2);
     return { servers, urls: nodes.map(({ url }) => url) };
   },
   "without a cluster": async (t, options) => {

@@ -99,12 +99,11 @@ export class Cluster {
     this.programs = programs;
   }
 
-  /** Starts one node or three, and waits until all of them vote. */
+  /** Starts one node or three, and waits until each of them knows that all vote. */
   async start(count, settings = {}) {
     while (this.nodes.length < count) await this.addNode(settings);
-    const [first] = this.nodes;
-    const voters = async () => (await first.status()).members.filter(({ role }) => role !== "learner").length;
-    await first.until(`${count} voters`, async () => (await voters()) === count);
+    const voters = async (node) => (await node.status()).members.filter(({ role }) => role !== "learner").length;
+    for (const node of this.nodes) await node.until(`${count} voters`, async () => (await voters(node)) === count);
     return this;
   }
 
@@ -162,6 +161,13 @@ export class Cluster {
     await Promise.all(this.#processes.map((running) => running.stop("SIGKILL")));
     rmSync(this.directory, { recursive: true, force: true });
   }
+}
+
+/** Waits until each of the nodes knows exactly `count` workers, its own and those of other nodes. */
+export async function untilWorkers(nodes, count) {
+  const known = async (node) =>
+    (await node.metric("flotilla_workers")) + (await node.metric("flotilla_remote_workers"));
+  for (const node of nodes) await node.until(`${count} workers`, async () => (await known(node)) === count);
 }
 
 /** A cluster that ends with the test `t`. */

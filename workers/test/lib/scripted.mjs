@@ -42,10 +42,15 @@ export async function scriptedNode(t, options) {
     };
     const link = { ws, frames, send, take, hello: undefined, isReleased: false };
   });
+  /** A worker gives a link up if its `welcome` is late, and opens another one. */
+  function nextOpenLink() {
+    const link = links.shift();
+    return link && link.ws.readyState === link.ws.OPEN && link;
+  }
   return {
     workersUrl: `ws://127.0.0.1:${port.address().port}`,
     async link(welcome, ...frames) {
-      const link = await until("a link", () => links.shift());
+      const link = await until("a link", nextOpenLink);
       link.send(["welcome", { ...WELCOME, ...welcome }], ...frames);
       return link;
     },

@@ -19,6 +19,19 @@ export async function serve(t, cluster, { node = cluster.nodes[0], app, flotilla
   return Object.assign(io, { url: `http://127.0.0.1:${http.address().port}` });
 }
 
+/** Resolves to the next warning of this process whose message matches. Call it before the cause. */
+export function nextWarning(t, pattern) {
+  const warnings = [];
+  const listener = (warning) => warnings.push(warning);
+  process.on("warning", listener);
+  t.after(() => process.off("warning", listener));
+  return until(
+    `a warning with ${pattern}`,
+    () => warnings.find(({ message }) => pattern.test(message)),
+    () => warnings.map(({ message }) => message),
+  );
+}
+
 /** Resolves to both ends of a new socket: `[client, socket]`. */
 export const pair = (t, namespace, url, options) =>
   Promise.all([connect(t, url, options), next(namespace, "connection")]);
