@@ -49,7 +49,7 @@ async function notesOf(link) {
 describe("awaited rooms", { concurrency: 2 }, () => {
   for (const MODE of ["asgi", "threading", "gevent"]) {
     test(`python-socketio with ${MODE}`, { concurrency: 1 }, async (t) => {
-      const { worker, relink } = await start(t, "rooms.py", { MODE });
+      const { worker, relink } = await start(t, "rooms.py", { MODE, FLOTILLA_WORKER_DRAIN_TIMEOUT: "60000" });
       let link = await relink(CURRENT);
 
       await t.test("a client's next event waits for all joins of a handler, and other clients do not", async () => {
@@ -67,7 +67,8 @@ describe("awaited rooms", { concurrency: 2 }, () => {
         link.send(run(1, 3, JOIN, ["call", ["question"], { to: "s1" }]), run(1, 4));
         link.send(["answered", (await link.take("join"))[3], true]);
         await until("the second ack", () => link.frames.some((frame) => frame[0] === "ack" && frame[4] === 4));
-        link.send(["answer", link.frames.find(([kind]) => kind === "send")[5], ["yes"], 0]);
+        const question = await until("the question", () => link.frames.find(([kind]) => kind === "send"));
+        link.send(["answer", question[5], ["yes"], 0]);
         await link.take("ack");
         assert.deepEqual((await link.take("ack"))[2], [[null, "yes"]]);
       });
@@ -94,7 +95,7 @@ describe("awaited rooms", { concurrency: 2 }, () => {
         }
         assert.equal((await link.take("ack"))[4], 7);
         assert.deepEqual((await notesOf(link)).slice(2), ["NoQuorum", "TooManyRooms"]);
-        assert.match(worker.output, /may not have taken effect: NoQuorum/);
+        await worker.until("a warning", () => /may not have taken effect: NoQuorum/.test(worker.output));
       });
 
       await t.test("connect waits for close_room, but not for the rooms of its new socket", async () => {
@@ -133,6 +134,8 @@ describe("awaited rooms", { concurrency: 2 }, () => {
         await notesOf(link);
         link.ws.terminate();
         await worker.until("the disconnect handler", () => /left after .*'late'/.test(worker.output));
+        // A late handler of the three sockets would wait for the next link, and hold up the same socket there.
+        await worker.until("all disconnect handlers", () => worker.output.match(/left after/g).length === 3);
       });
 
       await t.test("at a released node, a fetch confirms the join", async () => {

@@ -20,7 +20,9 @@ test("jobs reach clients through the HTTP API", async (t) => {
   /** Runs a job whose last emit is "end". Resolves to the events of both clients before that. */
   async function eventsOf(t, code, more) {
     const ends = [ann, bob].map((client) => next(client, "end"));
-    assert.deepEqual(await runJob(t, code, { ...env, ...more }), [0, ""]);
+    const [status, output] = await runJob(t, code, { ...env, ...more });
+    // A job that lasts for 5 s says that it is no worker.
+    assert.deepEqual([status, output.replace(/^this process has FLOTILLA_URL, but .*\n/m, "")], [0, ""]);
     await Promise.all(ends);
     return records.map((events) => events.splice(0).slice(0, -1));
   }

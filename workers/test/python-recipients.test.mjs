@@ -68,6 +68,8 @@ describe("recipients", { concurrency: 2 }, () => {
           late.on("said", (text) => late.heard.push(text)),
           "connect",
         );
+        // The emit leaves when the worker of `late`, which may not be the host's, knows that the socket is connected.
+        await run(late);
         assert.deepEqual((await heard([...clients, late])).map(String).sort(), ["", "", "early"]);
       });
 
@@ -259,6 +261,6 @@ emitter.enter_room("a", "/", "${host.id}")`;
       else assert.deepEqual(targets.sort(), [1, 2, 4]);
       link.ws.terminate();
     }
-    assert.match(worker.output, /still sends.*: emit with event 'said', room 'hall'/);
+    await worker.until("a warning", () => /still sends.*: emit with event 'said', room 'hall'/.test(worker.output));
   });
 });

@@ -44,8 +44,11 @@ test("the Python worker", async (t) => {
   });
 
   await t.test("disconnects a socket, and runs its handler", async () => {
+    // The clients of earlier cases may leave meanwhile.
+    const reasons = [];
+    client.on("left", (reason) => reasons.push(reason));
     (await connect(t, url)).emit("kick me");
-    assert.equal(await next(client, "left"), "server namespace disconnect");
+    await worker.until("the disconnect handler", () => reasons.includes("server namespace disconnect"));
   });
 
   await t.test("does not pass on the event whose handler has ended the process", async () => {
