@@ -46,6 +46,12 @@ behaviours! {
     ReconnectGivesNewSocket = [0, 1, 5],
     /// A node does not start with a URL or a file's path as a signing secret.
     GuessableSecretsRefused = [0, 1, 5],
+    /// One end of a broken link goes out of service, even if no client has needed that link.
+    EveryLinkCounts = [0, 1, 5],
+    /// The close for an expiring token begins early, so that the client's last events are handled.
+    CloseBeforeExpiry = [0, 1, 5],
+    /// A planned close lets a client close its WebSocket first, if the client asks for that.
+    ClientClosesFirst = [0, 1, 5],
 }
 
 /// The release whose behaviour the application expects.

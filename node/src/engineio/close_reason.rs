@@ -212,6 +212,8 @@ pub(crate) enum ServerCause {
     ConnClosed,
     #[error("a worker closed it, or its key has moved to another worker")]
     WorkerClosed,
+    #[error("its worker stops, and lets the client reconnect")]
+    WorkerHandover,
     #[error("it may have missed packets of a kept adapter while it had no worker")]
     KeptAdapter,
     #[error("no worker has taken a new socket")]
@@ -228,10 +230,14 @@ pub(crate) enum ServerCause {
     SocketNotCommitted,
     #[error("the client's token has expired")]
     TokenExpired,
+    #[error("the client's token is about to expire")]
+    TokenExpiring,
     #[error("a backend has revoked the client's token")]
     TokenRevoked,
     #[error("the client must connect again, to show a new token")]
     AskedToReconnect,
+    #[error("the rights of the client's token were applied only in part")]
+    RightsIncomplete,
     #[error("the keys of auth.jwks were unavailable, or may be out of date")]
     TokenKeysUnavailable,
     #[error("the client's token is not valid yet")]
@@ -245,14 +251,17 @@ pub(crate) enum ServerCause {
 }
 
 impl ServerCause {
-    /// Whether the connection ends only because a node stops.
-    pub(crate) fn is_node_stop(self) -> bool {
+    /// Whether nothing has failed and nobody has turned the client away, so that the node can wait
+    /// for the client's last events (`transport/connection/planned_close.rs`).
+    pub(crate) fn is_planned(self) -> bool {
         matches!(
             self,
             Self::Drained
                 | Self::RelayDrained
-                | Self::CutOff
-                | Self::Unspecified(CloseReason::ServerShutdown)
+                | Self::Rebalanced
+                | Self::WorkerHandover
+                | Self::AskedToReconnect
+                | Self::TokenExpiring
         )
     }
 
@@ -272,11 +281,15 @@ impl ServerCause {
             | Self::ApiStopped
             | Self::PacketsLost
             | Self::SocketLost => CloseReason::ServerShutdown,
-            Self::ConnClosed | Self::WorkerClosed | Self::KeptAdapter => CloseReason::ForcedClose,
+            Self::ConnClosed | Self::WorkerClosed | Self::WorkerHandover | Self::KeptAdapter => {
+                CloseReason::ForcedClose
+            }
             Self::Disconnected
             | Self::SocketRecovered
             | Self::SessionUnavailable
             | Self::TokenExpired
+            | Self::TokenExpiring
+            | Self::RightsIncomplete
             | Self::TokenRevoked
             | Self::AskedToReconnect
             | Self::TokenKeysUnavailable

@@ -21,7 +21,10 @@ declare_counters! {
     /// Packets that were not delivered: `volatile` (the client could not take it at that moment, or
     /// its node was not reachable), `outbox_full` (a volatile packet did not fit), `slow_consumer`
     /// (its client was disconnected because it read too slowly), `peer_refused` (another node could
-    /// not take it), `inbound_full` (too much from other nodes was waiting on this one).
+    /// not take it), `inbound_full` (too much from other nodes was waiting on this one). Events of
+    /// clients that reached no handler: `event_ended` (the socket or its connection had ended),
+    /// `event_refused` (by a limit, a drain or the protocol), `event_unhandled` (no handler takes
+    /// it), `event_worker` (dropped by a worker, or on the way to it).
     "flotilla_drops_total" by reason {
         /// Volatile packets that the client could not take at once, or whose peer was unreachable.
         pub static DROPS_VOLATILE = "volatile";
@@ -33,6 +36,10 @@ declare_counters! {
         pub static PEER_MESSAGES_REFUSED = "peer_refused";
         /// Messages from peers: their queue or their budget was full.
         pub static DROPS_INBOUND_FULL = "inbound_full";
+        pub(crate) static DROPS_EVENT_ENDED = "event_ended";
+        pub(crate) static DROPS_EVENT_REFUSED = "event_refused";
+        pub(crate) static DROPS_EVENT_UNHANDLED = "event_unhandled";
+        pub(crate) static DROPS_EVENT_WORKER = "event_worker";
     }
 
     /// Packets in parcels: `sent`, `unkept` (no keeper took them, so they went through the log),

@@ -2,14 +2,14 @@
 //! the last changes. The other tasks end after that, and raft stops last.
 //!
 //! Socket.IO cannot make a client wait before it is disconnected, so an event from a client may
-//! be in flight when the server closes. This is least likely directly after an ack. Therefore
-//! clients leave in these steps:
+//! be in flight when the server closes, and gets no ack. This is least likely directly after an
+//! ack. Therefore clients leave in these steps:
 //!
 //! 1. `/readyz` answers 503. For `drain_delay`, the node serves clients as before, and accepts new
 //!    ones, so that no client is refused until the load balancer has noticed.
 //! 2. One after the other, the connections are asked to end (`transport/shutdown.rs`).
 //!    The clients leave evenly over at most half of `drain_timeout`, so that they do not all
-//!    connect to the other nodes in the same moment. `transport/connection/ending.rs`
+//!    connect to the other nodes in the same moment. `transport/connection/planned_close.rs`
 //!    describes how a connection ends.
 //! 3. The port stays open until the last polling client has left, because these clients come
 //!    through it.

@@ -22,6 +22,7 @@ mod value;
 
 #[doc(hidden)]
 pub use client::client_limits::Limits;
+pub(crate) use client::dropped_events::DroppedEvents;
 #[doc(hidden)]
 pub use client::message_decoding::Received;
 pub(crate) use client::namespace_map::{InNamespace, NamespaceMap};

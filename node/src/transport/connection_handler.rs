@@ -17,6 +17,9 @@ use crate::state::SocketId;
 
 use super::embedding::engine_hooks::{Engine, Forbidden};
 
+/// See [`ConnectionHandler::drop_counter`].
+pub(crate) type DropCounter = Box<dyn FnMut(Message) + Send>;
+
 /// Handles the messages of one connection. The connection's task owns it, and makes one call at a
 /// time. To send packets or to close the connection, the handler uses the outbox.
 pub trait ConnectionHandler: Send + 'static {
@@ -50,9 +53,19 @@ pub trait ConnectionHandler: Send + 'static {
     fn awaits_namespace(&self) -> bool {
         false
     }
-    /// Whether the client may recover its sockets over another connection.
+    /// The transport does not call this. A program may still implement it.
+    #[doc(hidden)]
     fn may_recover(&self) -> bool {
         false
+    }
+    /// Whether the client has said that it closes its WebSocket when it gets an invalid packet. A
+    /// planned close then sends one.
+    fn client_closes_first(&self) -> bool {
+        false
+    }
+    /// A function that gets the messages that arrive after [`handle_close`](Self::handle_close).
+    fn drop_counter(&self) -> Option<Box<dyn FnMut(Message) + Send>> {
+        None
     }
     /// The handshake of the connection, if the handler keeps it. The log line about the close then
     /// has the client's address and the age of the connection.
@@ -88,6 +101,11 @@ pub trait Accept: Send + Sync + 'static {
     /// Checks a handshake before it is accepted. The request comes without its body.
     fn admit(&self, _request: Parts) -> BoxFuture<'static, Result<Admitted, Denied>> {
         Box::pin(std::future::ready(Ok(Admitted::default())))
+    }
+    /// Whether this node is out of service or cut off from the others. The transport asks when it
+    /// cannot reach the owner of a connection: another node may then be able to.
+    fn is_cut_off(&self) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
     }
     /// The application's hooks. The transport asks once, at its start.
     fn engine(&self) -> Arc<Engine> {

@@ -18,6 +18,7 @@ mod connection;
 mod connection_handler;
 pub(crate) mod embedding;
 mod http;
+mod late_input;
 mod moves;
 mod polling;
 mod relay;
@@ -41,6 +42,7 @@ use http::cors::Cors;
 use http::stream_pacer::StreamPacer;
 use shutdown::{ACK_WAIT, STEP, ShutdownPhases};
 
+pub(crate) use connection_handler::DropCounter;
 pub use connection_handler::{Accept, Admitted, ConnectionHandler, Denied, Handshake, Refusal};
 pub use embedding::either_response::{EitherBody, EitherFuture};
 pub(crate) use embedding::engine_hooks::HandshakeRefusal;

@@ -1,7 +1,7 @@
 //! Closes some connections for a rebalance, so that their clients move to other nodes.
 //!
-//! A connection ends as in a drain (`connection/ending.rs`). But this node keeps running, so a busy
-//! connection is never cut off: it stays.
+//! A connection ends as in a drain (`connection/planned_close.rs`). But this node keeps running,
+//! so a busy connection is never cut off: it stays.
 
 use std::sync::Arc;
 use std::time::Duration;

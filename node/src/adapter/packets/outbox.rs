@@ -83,6 +83,8 @@ struct OutboxQueue {
     taken: OutboxSize,
     waker: Option<Waker>,
     closing: Option<ServerCause>,
+    /// A cause to close was not a planned one. It need not be the first cause.
+    is_abrupt: bool,
     /// The client is too slow for its remaining packets, so the task must not flush them.
     is_discarded: bool,
     nudged: bool,
@@ -144,6 +146,7 @@ impl Outbox {
             taken: OutboxSize::default(),
             waker: None,
             closing: None,
+            is_abrupt: false,
             is_discarded: false,
             nudged: false,
             is_shared: false,
@@ -225,13 +228,19 @@ impl Outbox {
         self.close_because(ServerCause::Unspecified(reason));
     }
 
-    /// Like [`close`](Self::close), with the cause for the log.
+    /// Like [`close`](Self::close), with the cause for the log. A later cause that is not planned
+    /// still stops a planned close from waiting for the client.
     pub(crate) fn close_because(&self, cause: ServerCause) {
         let mut inner = self.lock();
-        if inner.closing.is_none() {
-            inner.closing = Some(cause);
+        if !inner.is_abrupt {
+            inner.closing.get_or_insert(cause);
+            inner.is_abrupt = !cause.is_planned();
             wake(inner);
         }
+    }
+
+    pub(crate) fn is_closed_abruptly(&self) -> bool {
+        self.lock().is_abrupt
     }
 
     /// Closes the connection and drops its queued packets, because all outboxes together are too
@@ -288,6 +297,16 @@ impl Outbox {
         let mut inner = self.lock();
         if inner.closing.is_some() || inner.nudged {
             inner.nudged = false;
+            return Poll::Ready(());
+        }
+        inner.watch(context);
+        Poll::Pending
+    }
+
+    /// Like [`poll_nudge`](Self::poll_nudge), but a planned close does not make it ready.
+    pub(crate) fn poll_nudge_while_closing(&self, context: &Context<'_>) -> Poll<()> {
+        let mut inner = self.lock();
+        if std::mem::take(&mut inner.nudged) || inner.is_abrupt {
             return Poll::Ready(());
         }
         inner.watch(context);
@@ -365,6 +384,7 @@ fn close_slow_consumer(mut inner: MutexGuard<'_, OutboxQueue>, cause: ServerCaus
     inner.queue = VecDeque::new();
     inner.bytes = 0;
     inner.closing.get_or_insert(cause);
+    inner.is_abrupt = true;
     inner.is_discarded = true;
     metrics::DROPS_SLOW_CONSUMER.add(dropped as u64);
     wake(inner);
@@ -568,6 +588,21 @@ mod tests {
         outbox.mark_stalled(OutboxSize { bytes: 0, packets: 3 });
         assert_eq!(outbox.push(packet()), Pushed::Dropped);
         assert_eq!(outbox.closing(), Some(CloseReason::SlowConsumer));
+    }
+
+    #[test]
+    fn revocation_interrupts_a_planned_close_and_keeps_its_cause() {
+        let (outbox, count) = (Outbox::new(LIMITS), Arc::<Count>::default());
+        let waker = Waker::from(count.clone());
+        let poll = || outbox.poll_nudge_while_closing(&Context::from_waker(&waker));
+        outbox.close_because(ServerCause::AskedToReconnect);
+        outbox.close_because(ServerCause::Drained);
+        assert!(poll().is_pending());
+        outbox.close_because(ServerCause::TokenRevoked);
+        assert_eq!(count.0.load(Ordering::Relaxed), 1);
+        outbox.close_because(ServerCause::Drained);
+        assert!(poll().is_ready() && outbox.is_closed_abruptly());
+        assert_eq!(outbox.close_cause(), Some(ServerCause::AskedToReconnect));
     }
 
     #[test]

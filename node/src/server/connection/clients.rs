@@ -18,8 +18,11 @@ use crate::transport::{
     Accept, Admitted, ConnectionHandler, Denied, Engine, Handshake, Refusal, Transport,
 };
 
-/// The interval between two checks whether all connections have ended.
-const CLOSE_POLL: Duration = Duration::from_millis(20);
+/// The interval between two checks of a condition that has no notification.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How long a node that has lost most of its links waits for them, or for the end of its lease.
+const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Io {
     /// Connects the server with its transport, which is created later. Only the first call has an
@@ -54,7 +57,7 @@ impl Io {
             if transport.connection_count() == 0 {
                 return;
             }
-            tokio::time::sleep(CLOSE_POLL).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
@@ -64,6 +67,14 @@ impl Io {
             || EngineConfig::default().max_payload_bytes,
             |transport| transport.max_payload_bytes(),
         )
+    }
+
+    /// Whether more live nodes are out of this node's reach than within it.
+    fn is_in_minority(&self) -> bool {
+        let cluster = self.cluster();
+        let peers = cluster.other_nodes();
+        let unreachable = peers.iter().filter(|peer| !cluster.is_connected_to(**peer)).count();
+        unreachable > peers.len() + 1 - unreachable
     }
 
     fn transport(&self) -> Option<Arc<Transport>> {
@@ -76,16 +87,34 @@ impl Accept for Io {
         if self.0.is_closed.load(Ordering::Relaxed) {
             return Err(Refusal::Draining);
         }
-        match self.cluster().raft().current_status() {
-            Status::Ready => Ok(()),
+        let raft = self.cluster().raft();
+        match raft.current_status() {
+            Status::Ready if !raft.is_out_of_service() => Ok(()),
             Status::Draining => Err(Refusal::Draining),
-            Status::Starting | Status::Fenced | Status::Down => Err(Refusal::NoQuorum),
+            Status::Ready | Status::Starting | Status::Fenced | Status::Down => {
+                Err(Refusal::NoQuorum)
+            }
         }
     }
 
     fn accept(&self, handshake: Arc<Handshake>, outbox: Arc<Outbox>) -> Box<dyn ConnectionHandler> {
         let connect_by = Instant::now() + self.0.settings.connect_timeout;
         Box::new(ConnectionSockets::new(self.clone(), handshake, outbox, connect_by))
+    }
+
+    /// Neither sign suffices alone: links also break while a peer stands still for a moment, and
+    /// the lease can end when the owner that has died was the leader.
+    fn is_cut_off(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            let deadline = Instant::now() + CUT_OFF_TIMEOUT;
+            while self.is_in_minority() {
+                if self.ready().is_err() || Instant::now() >= deadline {
+                    return true;
+                }
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+            false
+        })
     }
 
     fn engine(&self) -> Arc<Engine> {

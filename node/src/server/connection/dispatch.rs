@@ -32,7 +32,7 @@ pub(in crate::server) fn event(
 ) {
     let Some(Interceptors { incoming, middleware }) = socket.interceptors() else {
         let occasion = Occasion::Event { name, payload, ack_id, answered: None };
-        return handle(name, &Context { socket, occasion });
+        return handle(name, &Context { socket, occasion }, false);
     };
     let answered = ack_id.filter(|_| !incoming.is_empty()).map(|_| AckOnce::default());
     let observed = answered.as_ref().map(AckOnce::for_observers);
@@ -40,12 +40,14 @@ pub(in crate::server) fn event(
     for listener in &incoming {
         handler::run(listener, &Context { socket, occasion }, socket.cluster());
     }
+    let had_listener = !incoming.is_empty();
     if middleware.is_empty() {
         let occasion = Occasion::Event { name, payload, ack_id, answered: answered.as_ref() };
-        return handle(name, &Context { socket, occasion });
+        return handle(name, &Context { socket, occasion }, had_listener);
     }
     let event = Event::new(socket.clone(), name, payload, ack_id.is_some());
-    let checked = handle_if_allowed(middleware, event, ack_id, answered, payload.clone());
+    let checked =
+        handle_if_allowed(middleware, event, ack_id, answered, payload.clone(), had_listener);
     handler::run_for_event(Box::pin(checked), socket, Some(payload));
 }
 
@@ -53,12 +55,14 @@ pub(in crate::server) fn event(
 /// the client waits for an ack, the answer is an error.
 pub(in crate::server) fn refuse_rate_limited(socket: &Socket, ack_id: Option<u64>) {
     metrics::RATE_LIMITED.events.add(1);
+    metrics::DROPS_EVENT_REFUSED.add(1);
     answer_with_error(socket, ack_id, "too many events (limits.event_rate)");
 }
 
 /// Refuses an event, because too many handlers of its connection wait.
 pub(super) fn refuse_overloading(socket: &Socket, ack_id: Option<u64>) {
     metrics::CLIENT_LIMITS.events_refused.add(1);
+    metrics::DROPS_EVENT_REFUSED.add(1);
     answer_with_error(socket, ack_id, "too many events wait for their handlers");
 }
 
@@ -71,12 +75,14 @@ fn answer_with_error(socket: &Socket, ack_id: Option<u64>, message: &str) {
 
 /// Answers an event with the error `Draining` at once, so that its connection can end.
 pub(super) fn refuse_while_draining(socket: &Socket, ack_id: u64) {
+    metrics::DROPS_EVENT_REFUSED.add(1);
     let json = r#"[{"error":{"message":"Draining"}}]"#.into();
     socket.answer_now(ack_id, &Payload { json, attachments: Vec::new() });
 }
 
-/// Calls the handlers of an event that the middleware has let pass.
-fn handle(name: &str, context: &Context<'_>) {
+/// Calls the handlers of an event that the middleware has let pass. `had_listener`: a catch-all
+/// listener has got the event.
+fn handle(name: &str, context: &Context<'_>, had_listener: bool) {
     let socket = context.socket;
     let handlers = socket.namespace_inner().handlers();
     let (shared, own) = (handlers.events.of(name), socket.take_own_handlers(name));
@@ -109,6 +115,8 @@ fn handle(name: &str, context: &Context<'_>) {
     let needs_fallback = fallbacks > 0 && !companions.is_known;
     if is_handled || needs_fallback {
         companions.disable_default_answer();
+    } else if !companions.is_known && !had_listener {
+        metrics::DROPS_EVENT_UNHANDLED.add(1);
     }
     if needs_fallback {
         for handler in handlers.fallbacks.iter() {
@@ -125,10 +133,12 @@ async fn handle_if_allowed(
     ack_id: Option<u64>,
     answered: Option<AckOnce>,
     payload: Payload,
+    had_listener: bool,
 ) {
     let _guard = AckGuard::new(event.socket().clone(), ack_id);
     for run in middleware {
         if let Err(error) = run(event.clone()).await {
+            metrics::DROPS_EVENT_REFUSED.add(1);
             return report_error(event.socket(), &error);
         }
     }
@@ -137,7 +147,10 @@ async fn handle_if_allowed(
         let name = event.name();
         let answered = answered.as_ref();
         let occasion = Occasion::Event { name, payload: &payload, ack_id, answered };
-        handle(name, &Context { socket: event.socket(), occasion });
+        handle(name, &Context { socket: event.socket(), occasion }, had_listener);
+    } else {
+        metrics::DROPS_EVENT_ENDED.add(1);
+        event.socket().report(Activity::EventDropped(&payload, "the socket has ended"));
     }
 }
 

@@ -267,7 +267,7 @@ impl Login {
                 return socket.recipient().outbox.close_because(ServerCause::TokenRevoked);
             }
             Outcome::SessionTooLarge | Outcome::SessionsFull | Outcome::TooManyRooms => {
-                return start_over(socket, ServerCause::AskedToReconnect);
+                return start_over(socket, ServerCause::RightsIncomplete);
             }
             _ if socket.recovered() => return,
             _ => {}

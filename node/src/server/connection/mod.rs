@@ -39,11 +39,14 @@ use super::namespace::namespace_table::NamespaceGuard;
 use super::objects::server_object::Io;
 use super::objects::socket_object::{SharedConnection, Socket};
 use crate::adapter::{Activity, Adapter, Outbox};
-use crate::engineio::{CloseReason, DISCONNECTS_TARGET, Message, ServerCause, TransportKind};
+use crate::compatibility::Behaviour;
+use crate::engineio::{
+    CloseReason, DISCONNECTS_TARGET, Message, ServerCause, TransportKind, query_parameter,
+};
 use crate::limits::RateUsage;
 use crate::socketio::{InNamespace, NamespaceMap, Output, Payload};
 use crate::state::{SessionId, SocketId};
-use crate::transport::{ConnectionHandler, Handshake};
+use crate::transport::{ConnectionHandler, DropCounter, Handshake};
 use crate::{metrics, socketio};
 
 /// One connection and its sockets. The connection's task owns this value.
@@ -177,9 +180,12 @@ impl ConnectionSockets {
             let now = Instant::now();
             self.sockets.iter_mut().for_each(|entry| entry.events.allow_for(pause, now));
         }
-        let Some(entry) = self.sockets.get_mut(namespace) else { return };
+        let Some(entry) = self.sockets.get_mut(namespace) else {
+            return metrics::DROPS_EVENT_ENDED.add(1);
+        };
         entry.socket.report(Activity::Event(payload, ack_id));
         if !entry.socket.is_connected() {
+            metrics::DROPS_EVENT_ENDED.add(1);
             return entry.socket.report(Activity::EventDropped(payload, "the socket has ended"));
         }
         if let Some(id) = ack_id
@@ -305,8 +311,16 @@ impl ConnectionHandler for ConnectionSockets {
             || !self.sockets.iter().all(SocketEntry::has_run_connect_handlers)
     }
 
-    fn may_recover(&self) -> bool {
-        self.sockets.iter().any(|entry| entry.socket.adapter().recovery().is_some())
+    /// A handshake does not show which library the client uses, so the client has to ask.
+    fn client_closes_first(&self) -> bool {
+        let query = self.shared.handshake.url.split_once('?').map_or("", |(_path, query)| query);
+        self.io.cluster().has(Behaviour::ClientClosesFirst)
+            && query_parameter(query, "flotilla_close").is_some_and(|side| side == "client")
+    }
+
+    fn drop_counter(&self) -> Option<DropCounter> {
+        let mut dropped = socketio::DroppedEvents::new(self.io.cluster().encoder().decoder());
+        Some(Box::new(move |message| dropped.count(message)))
     }
 
     fn handshake(&self) -> Option<&Handshake> {

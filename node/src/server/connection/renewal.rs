@@ -15,6 +15,7 @@ use tracing::debug;
 use super::ConnectionSockets;
 use super::login::{as_stored, has_logins, merge, record, start_over};
 use crate::auth::{Credentials, Grant, MayJoin, Rights, TokenRefusal, Tokens, USER_KEY};
+use crate::compatibility::Behaviour;
 use crate::engineio::ServerCause;
 use crate::errors::ErrorKind;
 use crate::metrics::push_metrics::{TOKEN_EXPIRIES, TokenOutcome};
@@ -34,6 +35,11 @@ const RETRY: Duration = Duration::from_millis(200);
 /// How long a token waits for the CONNECTs before it. Their middleware may never answer, and later
 /// CONNECTs and joins wait for the token.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long before the expiry the close begins, so that the client's last events arrive while its
+/// token is valid. The official client waits at least as long before it reconnects, so it cannot
+/// come back with the same token.
+const CLOSE_AHEAD: Duration = Duration::from_millis(500);
 
 /// Why the old token stays.
 #[derive(Debug, thiserror::Error)]
@@ -89,19 +95,36 @@ impl ConnectionSockets {
     /// When the connection must look at its tokens again.
     pub(super) fn token_expiry(&self) -> Option<Instant> {
         let expires_at = self.shared.user()?.expires_at;
-        self.outbox.closing().is_none().then_some(expires_at)
+        match self.outbox.closing() {
+            None => Some(self.close_time(expires_at)),
+            // A planned close handles events, but not beyond the expiry.
+            Some(_) => (!self.outbox.is_closed_abruptly()).then_some(expires_at),
+        }
+    }
+
+    fn close_time(&self, expires_at: Instant) -> Instant {
+        if self.io.cluster().has(Behaviour::CloseBeforeExpiry) {
+            expires_at.checked_sub(CLOSE_AHEAD).unwrap_or(expires_at)
+        } else {
+            expires_at
+        }
     }
 
     /// Closes the connection, unless each socket with a token has a later one by now.
     pub(super) fn handle_token_expiry(&self, now: Instant) {
         let Some(mut user) = self.shared.user() else { return };
         let expiries = self.sockets.iter().filter_map(|it| Some(it.socket.token()?.expires_at));
-        if let Some(first) = expiries.min().filter(|first| *first > now) {
-            user.expires_at = first;
-        } else {
-            drop(user);
-            TOKEN_EXPIRIES.add(1);
-            self.outbox.close_because(ServerCause::TokenExpired);
+        let expires_at = expiries.min().unwrap_or(user.expires_at);
+        user.expires_at = expires_at;
+        drop(user);
+        if self.close_time(expires_at) <= now {
+            TOKEN_EXPIRIES.add(u64::from(self.outbox.closing().is_none()));
+            let cause = if expires_at <= now {
+                ServerCause::TokenExpired
+            } else {
+                ServerCause::TokenExpiring
+            };
+            self.outbox.close_because(cause);
         }
     }
 }
@@ -163,7 +186,7 @@ impl Renewal {
         if results.iter().any(Result::is_ok) {
             // A repeat selects sockets by the new rights, so it would skip those that failed.
             let failed = sockets.into_iter().zip(&results).filter(|(_, result)| result.is_err());
-            failed.for_each(|(socket, _)| start_over(socket, ServerCause::AskedToReconnect));
+            failed.for_each(|(socket, _)| start_over(socket, ServerCause::RightsIncomplete));
         }
         results.into_iter().collect::<Result<(), _>>().map(|()| expires_at)
     }
@@ -207,7 +230,7 @@ impl Renewal {
             }
             // The socket has a part of each token's rights now.
             Outcome::TooManyRooms => {
-                start_over(socket, ServerCause::AskedToReconnect);
+                start_over(socket, ServerCause::RightsIncomplete);
                 return Err(ErrorKind::TooManyRooms.into());
             }
             _ if socket.recipient().phase().is_ending() => {}

@@ -26,8 +26,8 @@ use crate::state::SocketId;
 /// If you add or remove a handler while an event is handled, the change applies from the next event
 /// on. A panic ends only its handler. When the node stops, it drops the handlers that still run.
 ///
-/// An event that arrives while a stopping node closes its connection gets no ack. If it came by
-/// WebSocket, its handler still runs, unless the connection has a socket that can be recovered.
+/// An event that arrives while the node closes its connection for a planned operation, such as a
+/// drain, gets no ack. If it came by WebSocket, its handler still runs.
 #[diagnostic::on_unimplemented(
     message = "a handler has to be an `async` function with up to six arguments",
     label = "this cannot handle an event",
@@ -115,6 +115,9 @@ pub(crate) fn run(handler: &BoxHandler, context: &Context<'_>, cluster: &Cluster
         },
         Ok(Err(error)) => {
             metrics::EVENTS_REFUSED.add(1);
+            if let Occasion::Event { .. } = context.occasion {
+                metrics::DROPS_EVENT_REFUSED.add(1);
+            }
             report(context, &error);
         }
         Err(_) => log_panic(Some(context.socket.id())),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::metrics;
 use crate::socketio::{Packet, ProtocolError};
 
 /// The packet that waits for its attachments, if there is one. It is boxed because every
@@ -16,6 +17,14 @@ struct Incomplete {
     missing: usize,
     parts: Vec<Bytes>,
     bytes: usize,
+}
+
+impl Drop for Attachments {
+    fn drop(&mut self) {
+        if self.0.as_ref().is_some_and(|incomplete| matches!(incomplete.packet, Packet::Event(_))) {
+            metrics::DROPS_EVENT_ENDED.add(1);
+        }
+    }
 }
 
 impl Attachments {

@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use bytestring::ByteString;
 
+use super::dropped_events::DroppedEvents;
 use super::{Client, v4};
 use crate::engineio::{Message, Revision};
+use crate::metrics;
 use crate::socketio::payload::event_name;
 use crate::socketio::{Packet, ProtocolError, codec};
 
@@ -32,6 +34,10 @@ impl Client {
     /// one. Pass the packet to [`handle_packet`](Self::handle_packet) before the next message.
     pub fn decode(&mut self, message: Message) -> Option<Received> {
         if self.closed {
+            // The decoder of another parser may have failed.
+            if self.decoder.is_none() {
+                DroppedEvents::DefaultParser.count(message);
+            }
             return None;
         }
         debug_assert!(self.output.is_none(), "outputs are taken before the next input");
@@ -48,6 +54,8 @@ impl Client {
         match decoded {
             Ok(decoded) => decoded.map(|(packet, parts)| Received { packet, parts }),
             Err(error) => {
+                // Its type is unknown, and nearly all such messages are events.
+                metrics::DROPS_EVENT_REFUSED.add(1);
                 self.close(error);
                 None
             }

@@ -7,6 +7,7 @@
 
 mod attachments;
 pub(super) mod client_limits;
+pub(super) mod dropped_events;
 pub(super) mod message_decoding;
 pub(super) mod namespace_map;
 mod v4;
@@ -20,6 +21,7 @@ use tokio::time::Instant;
 use super::json::surrogates::into_well_formed;
 use super::{Body, Decoder, Packet, Payload, ProtocolError, codec};
 use crate::engineio::{Message, Revision};
+use crate::metrics;
 use attachments::Attachments;
 use client_limits::Limits;
 use message_decoding::Received;
@@ -229,7 +231,9 @@ impl Client {
     /// already sent events to it, the connection closes, as it does for later events.
     pub fn handle_rejected(&mut self, namespace: &str) {
         self.forget(namespace);
-        if !self.take_early(namespace).is_empty() {
+        let early = self.take_early(namespace);
+        if !early.is_empty() {
+            metrics::DROPS_EVENT_REFUSED.add(count_events(&early));
             self.close(ProtocolError::NotConnected);
         }
     }
@@ -312,7 +316,9 @@ impl Client {
                     Some(_) | None => Ok(connected.then_some(Output::Disconnect { namespace })),
                 }
             }
-            Packet::Event(body) => self.handle_event(body, parts),
+            Packet::Event(body) => {
+                self.handle_event(body, parts).inspect_err(|_| metrics::DROPS_EVENT_REFUSED.add(1))
+            }
             Packet::Ack(body) => {
                 let connected = self.check_connected(&body.namespace)?;
                 let (namespace, id) = (body.namespace.clone(), body.id);
@@ -349,8 +355,14 @@ impl Client {
             }
             NamespaceState::Connecting
             | NamespaceState::Provisional
-            | NamespaceState::Connected
-            | NamespaceState::DisconnectedByServer(_) => Ok(None),
+            | NamespaceState::Connected => {
+                metrics::DROPS_EVENT_UNHANDLED.add(1);
+                Ok(None)
+            }
+            NamespaceState::DisconnectedByServer(_) => {
+                metrics::DROPS_EVENT_ENDED.add(1);
+                Ok(None)
+            }
             NamespaceState::Leaving => Err(ProtocolError::NotConnected),
         }
     }
@@ -459,6 +471,18 @@ struct EarlyEvents {
     provisional_bytes: usize,
     /// Events whose namespaces have accepted the client.
     ready: VecDeque<Output>,
+}
+
+impl Drop for EarlyEvents {
+    /// Events remain only if the connection has ended.
+    fn drop(&mut self) {
+        let remaining = self.waiting.values().flatten().chain(&self.ready);
+        metrics::DROPS_EVENT_ENDED.add(count_events(remaining));
+    }
+}
+
+fn count_events<'a>(outputs: impl IntoIterator<Item = &'a Output>) -> u64 {
+    outputs.into_iter().filter(|output| matches!(output, Output::Event { .. })).count() as u64
 }
 
 impl EarlyEvents {

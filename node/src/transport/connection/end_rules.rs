@@ -2,7 +2,7 @@
 
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-use crate::engineio::{CloseCause, CloseReason, ServerCause};
+use crate::engineio::{CloseCause, CloseReason};
 use crate::transport::websocket::Closing;
 
 /// How far a connection has come. The stage only moves forward.
@@ -18,17 +18,18 @@ pub(super) enum ConnectionStage {
 
 impl ConnectionStage {
     /// The stage that follows a cause to end. Only the first cause counts. A later cause can only
-    /// end [`Self::LastInput`].
+    /// end the last input.
     pub(super) fn after(self, cause: CloseCause, mode: EndMode) -> Self {
         match self {
             Self::Open => Self::Ending(cause, mode),
+            Self::Ending(first, EndMode::LastInput) => Self::Ending(first, EndMode::Flush),
             Self::LastInput => Self::Closed,
             Self::Ending(..) | Self::Closed => self,
         }
     }
 
     pub(super) fn takes_input(self) -> bool {
-        matches!(self, Self::Open | Self::LastInput)
+        matches!(self, Self::Open | Self::Ending(_, EndMode::LastInput) | Self::LastInput)
     }
 
     pub(super) fn is_ended_by_close_packet(self) -> bool {
@@ -48,13 +49,11 @@ pub(super) enum EndMode {
 }
 
 impl EndMode {
-    /// `is_asked_to_end`: a node that stops has asked this connection to end.
-    pub(super) fn of(cause: CloseCause, is_asked_to_end: bool) -> Self {
+    pub(super) fn of(cause: CloseCause) -> Self {
         match cause {
             // A slow consumer does not read, and its queue has been dropped.
             _ if cause.reason() == CloseReason::SlowConsumer => Self::Abort,
-            CloseCause::Server(cause) if cause.is_node_stop() && is_asked_to_end => Self::LastInput,
-            CloseCause::Server(ServerCause::Rebalanced) => Self::LastInput,
+            CloseCause::Server(cause) if cause.is_planned() => Self::LastInput,
             CloseCause::Server(_) => Self::Flush,
             _ => Self::Abort,
         }
@@ -106,17 +105,20 @@ fn close_code(cause: CloseCause) -> Option<CloseCode> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engineio::ServerCause;
 
     #[test]
-    fn only_closes_by_the_server_flush_and_only_a_drain_takes_more_input() {
-        for (cause, is_asked_to_end, mode) in [
-            (CloseCause::NoPong, true, EndMode::Abort),
-            (ServerCause::OutboxBytes.into(), true, EndMode::Abort),
-            (ServerCause::Disconnected.into(), true, EndMode::Flush),
-            (ServerCause::CutOff.into(), false, EndMode::Flush),
-            (ServerCause::Drained.into(), true, EndMode::LastInput),
-        ] {
-            assert_eq!(EndMode::of(cause, is_asked_to_end), mode, "{cause}");
+    fn only_closes_by_the_server_flush_and_only_planned_ones_take_more_input() {
+        use ServerCause::*;
+        assert_eq!(EndMode::of(CloseCause::NoPong), EndMode::Abort);
+        assert_eq!(EndMode::of(OutboxBytes.into()), EndMode::Abort);
+        for cause in [Disconnected, ConnClosed, WorkerClosed, CutOff, TokenRevoked, TokenExpired] {
+            assert_eq!(EndMode::of(cause.into()), EndMode::Flush, "{cause}");
+        }
+        for cause in
+            [Drained, RelayDrained, Rebalanced, WorkerHandover, AskedToReconnect, TokenExpiring]
+        {
+            assert_eq!(EndMode::of(cause.into()), EndMode::LastInput, "{cause}");
         }
     }
 
@@ -126,6 +128,8 @@ mod tests {
         let ending = ConnectionStage::Open.after(CloseCause::NoPong, EndMode::Abort);
         assert_eq!(fail(ending), ConnectionStage::Ending(CloseCause::NoPong, EndMode::Abort));
         assert!(!fail(ConnectionStage::LastInput).takes_input());
+        let planned = ConnectionStage::Open.after(ServerCause::Drained.into(), EndMode::LastInput);
+        assert!(planned.takes_input() && !fail(planned).takes_input());
     }
 
     #[test]

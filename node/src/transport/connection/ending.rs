@@ -3,9 +3,9 @@
 //! 1. Every cause goes to [`ConnectionTask::end_because`]. `end_rules.rs` decides what happens to
 //!    the packets that are under way.
 //! 2. [`ConnectionTask::end`] logs and counts the reason, closes the outbox and tells the handler.
-//!    If the node stops, `handle_last_input` first handles the last input. If the client has left,
+//!    For a planned cause, `planned_close.rs` first handles the last input. If the client has left,
 //!    `await_admission` first saves its early events.
-//! 3. `end_websocket` or `end_polling` closes the transport.
+//! 3. `end_websocket` or `end_polling` closes the transport. Events that still arrive are counted.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -16,16 +16,16 @@ use tokio::time::{Instant, timeout_at};
 use tracing::{Level, debug, event};
 
 use super::connection_registry::RegistryGuard;
-use super::end_rules::{ConnectionStage, EndMode, OpenWork, closing};
-use super::{ActiveTransport, ConnectionTask, Wake};
-use crate::adapter::{Encoded, MoveStage, Outbox};
+use super::end_rules::{ConnectionStage, EndMode, closing};
+use super::{ActiveTransport, ConnectionTask};
+use crate::adapter::{Encoded, Outbox};
 use crate::engineio::{CloseCause, CloseReason, DISCONNECTS_TARGET, Packet, ServerCause};
 use crate::metrics;
 use crate::state::SocketId;
 use crate::transport::connection_handler::Handshake;
+use crate::transport::late_input::LateInput;
 use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
 use crate::transport::polling::{Polling, PollingCommand, PollingEvent, PostAnswer};
-use crate::transport::shutdown::ShutdownPhases;
 use crate::transport::websocket::frames::Frame;
 use crate::transport::websocket::{CLOSE_TIMEOUT, WebSocket, encoded};
 
@@ -51,7 +51,7 @@ impl ConnectionTask {
     pub(super) fn end_because(&mut self, cause: impl Into<CloseCause>) {
         // The core may have found a cause whose output the task has not handled yet.
         let cause = self.core.close_cause().unwrap_or_else(|| cause.into());
-        let mode = EndMode::of(cause, self.outbox.is_asked_to_end());
+        let mode = EndMode::of(cause);
         if mode == EndMode::Abort {
             // The core then ignores the remaining packets of a POST.
             self.core.close_because(cause);
@@ -60,7 +60,7 @@ impl ConnectionTask {
     }
 
     /// The last step of every connection.
-    pub(super) async fn end(mut self: Box<Self>, cause: CloseCause, mode: EndMode) {
+    pub(super) async fn end(mut self: Box<Self>, cause: CloseCause, mut mode: EndMode) {
         if cause.has_client_left() && self.awaits_admission() {
             Box::pin(self.await_admission(cause)).await;
         }
@@ -76,12 +76,22 @@ impl ConnectionTask {
             metrics::REBALANCED_CONNECTIONS.add(1);
         }
         // From now on the outbox drops new packets. The queued ones stay in it.
-        self.outbox.close(reason);
-        if mode == EndMode::LastInput {
+        let mut close_by = None;
+        if let (CloseCause::Server(planned), EndMode::LastInput) = (cause, mode) {
+            self.outbox.close_because(planned);
             self.stage = ConnectionStage::LastInput;
-            self.handle_last_input(cause).await;
+            close_by = Box::pin(self.handle_last_input(cause)).await;
+            if self.core.close_cause().is_some() {
+                // The client has closed, or has broken a rule.
+                mode = EndMode::Abort;
+            }
         }
+        self.outbox.close(reason);
         self.stage = ConnectionStage::Closed;
+        let mut late = LateInput::default();
+        if matches!(cause, CloseCause::Server(_)) && self.core.close_cause().is_none() {
+            self.call_handler(|handler| late = LateInput::new(handler.drop_counter()));
+        }
         self.call_handler(|handler| {
             handler.note_close_cause(reason, &cause);
             handler.handle_close(reason);
@@ -89,20 +99,27 @@ impl ConnectionTask {
         let Self { mut transport, outbox, registration, handler, .. } = *self;
         drop(handler);
         if let ActiveTransport::Polling(polling) = &mut transport
-            && mode == EndMode::Flush
+            && mode != EndMode::Abort
             && let Some(Some(websocket)) =
-                registration.phases().until_cut_off(finish_upgrade(polling)).await
+                registration.phases().until_cut_off(finish_upgrade(polling, &mut late)).await
         {
             transport = ActiveTransport::WebSocket(websocket);
         }
         match transport {
             ActiveTransport::Polling(polling) => {
-                end_polling(polling, &outbox, registration, cause, mode).await;
+                end_polling(polling, &outbox, registration, cause, mode, &mut late).await;
             }
-            ActiveTransport::WebSocket(websocket) => {
+            ActiveTransport::WebSocket(mut websocket) => {
                 let phases = registration.phases();
                 let _flushing = registration.into_flushing(&outbox);
-                phases.until_cut_off(end_websocket(websocket, &outbox, cause, mode)).await;
+                let ended = async {
+                    if let Some(close_by) = close_by {
+                        // Another cause may have cut the planned close short.
+                        let _ = timeout_at(close_by, websocket.discard_input(&mut late)).await;
+                    }
+                    end_websocket(websocket, &outbox, cause, mode, &mut late).await;
+                };
+                phases.until_cut_off(ended).await;
             }
         }
     }
@@ -170,136 +187,18 @@ impl ConnectionTask {
     }
 }
 
-/// Ends the connections of a node that stops, each when its client has all its acks.
-///
-/// A connection that is asked to end works as before until no ack is due and there is nothing to
-/// read or write. Then the client learns of the end:
-///
-/// - A polling client gets its last packets, and its next poll fails. If no poll is open, the node
-///   waits for the next one (`polling/last_poll.rs`): two seconds, unless its port is closed
-///   already.
-/// - The node closes its side of a WebSocket. It still handles what the client sent before it saw
-///   the close.
-/// - A client that may recover its sockets is an exception: its sockets are detached before the
-///   WebSocket is closed, so that another node finds them free. What the client sends at that
-///   moment is lost. A rebalance makes no such exception: this node keeps running, and can hand
-///   the sockets over.
-impl ConnectionTask {
-    /// Whether the connection can end now, provided that there is nothing to read or to write.
-    pub(super) fn may_end(&self) -> bool {
-        let may_move =
-            || self.outbox.has_move_stage(MoveStage::WhenIdle) && !self.handler.awaits_namespace();
-        (self.outbox.is_asked_to_end() || may_move()) && self.open_work().allows_end()
-    }
-
-    fn open_work(&self) -> OpenWork {
-        let is_transport_busy = match &self.transport {
-            ActiveTransport::Polling(polling) => polling.has_post() || polling.probe.is_some(),
-            ActiveTransport::WebSocket(websocket) => websocket.is_stalled(),
-        };
-        OpenWork {
-            has_unanswered: !self.outbox.is_all_answered() || self.handler.holds_messages(),
-            is_transferring: is_transport_busy || self.post_connect_delay.deadline().is_some(),
-            has_unread_input: self.is_websocket() && self.outbox.is_input_paused(),
-            is_overdue: self.outbox.is_overdue(),
-        }
-    }
-
-    /// Why the connection was asked to end.
-    pub(super) fn drain_cause(&self) -> ServerCause {
-        if !self.outbox.is_asked_to_end() {
-            ServerCause::Rebalanced
-        } else if self.registration.phases().is_draining() {
-            ServerCause::Drained
-        } else {
-            ServerCause::RelayDrained
-        }
-    }
-
-    /// Handles what the client still sends before it learns of the end.
-    ///
-    /// If the client may recover its sockets, a drain leaves the WebSocket open here: the close
-    /// must follow after the sockets are detached.
-    async fn handle_last_input(&mut self, cause: CloseCause) {
-        self.await_last_poll().await;
-        let detaches_first = self.handler.may_recover() && cause != ServerCause::Rebalanced.into();
-        // The client may have upgraded instead of polling.
-        if self.is_websocket() && self.stage.takes_input() && !detaches_first {
-            self.close_and_read(cause).await;
-        }
-    }
-
-    /// Serves a polling client until a poll is open for the close packet, or until it upgrades.
-    async fn await_last_poll(&mut self) {
-        let phases = self.registration.phases();
-        let mut last_poll = LastPoll::new(phases.last_poll_timeout(), Instant::now());
-        while self.stage.takes_input()
-            && let ActiveTransport::Polling(polling) = &self.transport
-        {
-            let queued = polling.pending.len() + self.outbox.queued_packets();
-            match last_poll.next_step(polling.has_poll(), queued, Instant::now()) {
-                LastPollStep::Close => return,
-                LastPollStep::SendQueued => self.answer_poll(),
-                LastPollStep::WaitUntil(deadline) => match self.next_input(&phases, deadline).await
-                {
-                    Some(Wake::Requests(PollingEvent::Command(PollingCommand::Poll(answer)))) => {
-                        self.open_http_poll(answer)
-                    }
-                    Some(Wake::Requests(event)) => self.handle_polling_event(event),
-                    Some(Wake::Received(Ok(received))) => self.handle_received(received),
-                    Some(Wake::Received(Err(error))) => self.handle_stream_lost(Some(&error)),
-                    _ => return,
-                },
-            }
-            self.handle_outputs();
-        }
-    }
-
-    /// Returns `None` at `deadline`, or when the node cuts off its clients.
-    async fn next_input(&mut self, phases: &ShutdownPhases, deadline: Instant) -> Option<Wake> {
-        let input = timeout_at(deadline, poll_fn(|context| self.poll_transport(context)));
-        phases.until_cut_off(input).await?.ok()
-    }
-
-    /// Closes our side, and handles what the client sends before it closes its own side. Acks
-    /// cannot reach the client any more.
-    async fn close_and_read(&mut self, cause: CloseCause) {
-        let ActiveTransport::WebSocket(websocket) = &mut self.transport else { return };
-        let phases = self.registration.phases();
-        let flush_by = Instant::now() + FLUSH_TIMEOUT;
-        let outbox = &self.outbox;
-        let closing = closing(cause, websocket.needs_close_frame);
-        let finished = async {
-            websocket.flush_outbox(outbox, flush_by).await
-                && websocket.finish(closing, flush_by).await
-        };
-        if phases.until_cut_off(finished).await != Some(true) {
-            return;
-        }
-        let until = Instant::now() + CLOSE_TIMEOUT;
-        while self.stage.takes_input() {
-            let Some(Wake::Received(Ok(received))) = self.next_input(&phases, until).await else {
-                return;
-            };
-            self.handle_received(received);
-            self.handle_outputs();
-        }
-    }
-}
-
 /// Lets a client finish an upgrade that is under way, and returns its WebSocket then. Once its probe
 /// is answered, the official client does not poll again, even if the WebSocket closes. It would
 /// learn of the end only by its ping timeout.
-async fn finish_upgrade(polling: &mut Polling) -> Option<WebSocket> {
+async fn finish_upgrade(polling: &mut Polling, late: &mut LateInput) -> Option<WebSocket> {
     let mut probe = polling.take_probe()?;
     let upgrade = async {
         loop {
-            // The client upgrades only when it has no open request.
-            polling.answer_post(PostAnswer::Taken);
+            // The client upgrades only when it has no open request. `next_http_poll` answers a POST.
             polling.answer_poll(VecDeque::new(), Some(&encoded(&Packet::Noop)), Instant::now());
             let mut received = tokio::select! {
                 received = poll_fn(|context| probe.poll_read(context)) => received.ok()?,
-                () = next_http_poll(polling) => continue,
+                () = next_http_poll(polling, late) => continue,
             };
             if received.is_empty() {
                 return None;
@@ -322,6 +221,7 @@ async fn end_websocket(
     outbox: &Outbox,
     cause: CloseCause,
     mode: EndMode,
+    late: &mut LateInput,
 ) {
     let flush_by = Instant::now() + FLUSH_TIMEOUT;
     let can_close = match mode {
@@ -333,7 +233,11 @@ async fn end_websocket(
         EndMode::Flush | EndMode::LastInput => websocket.flush_outbox(outbox, flush_by).await,
     };
     let closing = closing(cause, websocket.needs_close_frame);
-    if can_close { websocket.close(closing, flush_by).await } else { websocket.abort() }
+    if can_close {
+        websocket.close_counting(closing, flush_by, late).await
+    } else {
+        websocket.abort()
+    }
 }
 
 /// Answers the last poll with a close packet, or with a noop if the client itself has closed.
@@ -346,6 +250,7 @@ async fn end_polling(
     registration: RegistryGuard,
     cause: CloseCause,
     mode: EndMode,
+    late: &mut LateInput,
 ) {
     let reason = cause.reason();
     drop(polling.take_probe());
@@ -358,24 +263,27 @@ async fn end_polling(
             queued.clear();
             let is_client_close = reason == CloseReason::TransportClose;
             if let Some(post) = polling.take_post().filter(|_| is_client_close) {
-                let _ = tokio::time::timeout(POLL_GRACE, next_http_poll(&mut polling)).await;
+                let _ = tokio::time::timeout(POLL_GRACE, next_http_poll(&mut polling, late)).await;
                 drop(registration);
+                discard_post(&mut polling, late);
                 polling.answer_poll(queued, Some(&encoded(&Packet::Noop)), Instant::now());
                 let _ = post.answer.send(PostAnswer::Taken);
                 return;
             }
         }
-        EndMode::Flush => {
-            polling.answer_post(PostAnswer::Taken);
+        EndMode::Flush | EndMode::LastInput => {
             let phases = registration.phases();
-            let is_shutdown = reason == CloseReason::ServerShutdown;
-            let timeout = if is_shutdown { phases.last_poll_timeout() } else { FLUSH_TIMEOUT };
-            let flushed = flush_polling(&mut polling, outbox, &mut queued, timeout);
+            let timeout = match (reason, mode) {
+                // `handle_last_input` has waited that long already.
+                (CloseReason::ServerShutdown, EndMode::LastInput) => Duration::ZERO,
+                (CloseReason::ServerShutdown, _) => phases.last_poll_timeout(),
+                _ => FLUSH_TIMEOUT,
+            };
+            let flushed = flush_polling(&mut polling, outbox, &mut queued, timeout, late);
             let flushed = outbox.until_discarded(flushed);
             phases.until_cut_off(phases.until_polling_ends(flushed)).await;
+            discard_post(&mut polling, late);
         }
-        // `handle_last_input` has waited for the polls already.
-        EndMode::LastInput => queued.clear(),
     }
     drop(registration);
     if cause.expects_return() {
@@ -391,6 +299,7 @@ async fn flush_polling(
     outbox: &Outbox,
     queued: &mut VecDeque<Arc<Encoded>>,
     timeout: Duration,
+    late: &mut LateInput,
 ) {
     if polling.has_poll() && queued.is_empty() {
         return;
@@ -404,7 +313,7 @@ async fn flush_polling(
                 outbox.mark_writable(false);
             }
             LastPollStep::WaitUntil(deadline) => {
-                if timeout_at(deadline, next_http_poll(polling)).await.is_err() {
+                if timeout_at(deadline, next_http_poll(polling, late)).await.is_err() {
                     return;
                 }
             }
@@ -417,20 +326,33 @@ async fn flush_polling(
 
 /// Waits for a poll. The client may also post, because it does not know yet that the connection
 /// has ended.
-async fn next_http_poll(polling: &mut Polling) {
+async fn next_http_poll(polling: &mut Polling, late: &mut LateInput) {
     while !polling.has_poll() {
         match poll_fn(|context| polling.poll_event(context, true)).await {
             PollingEvent::Command(PollingCommand::Poll(answer)) => polling.open_http_poll(answer),
             PollingEvent::Command(PollingCommand::Post(post)) => {
+                discard_post(polling, late);
                 polling.open_post(post);
+            }
+            PollingEvent::PostBody(body) => {
+                late.handle_payload(polling.encoding(), &body.unwrap_or_default());
                 polling.answer_post(PostAnswer::Taken);
             }
             PollingEvent::Command(PollingCommand::WebSocket(_) | PollingCommand::EndPoll)
-            | PollingEvent::PostBody(_)
             | PollingEvent::PollAborted
             | PollingEvent::NewProbe(_) => {}
         }
     }
+}
+
+/// Answers the open POST without waiting for its body.
+fn discard_post(polling: &mut Polling, late: &mut LateInput) {
+    let Some(mut post) = polling.take_post() else { return };
+    if let Ok(Ok(body)) = post.body.try_recv() {
+        late.handle_payload(polling.encoding(), &body);
+    }
+    // This fails if the client has gone away.
+    let _ = post.answer.send(PostAnswer::Taken);
 }
 
 /// The time since the handshake, in whole milliseconds.

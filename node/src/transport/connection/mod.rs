@@ -13,6 +13,7 @@
 pub(super) mod connection_registry;
 mod end_rules;
 mod ending;
+mod planned_close;
 mod timers;
 
 use std::collections::VecDeque;
@@ -492,6 +493,7 @@ impl ConnectionTask {
         };
         counter.add(1);
         if self.is_websocket() {
+            metrics::DROPS_EVENT_REFUSED.add(u64::from(cause == CloseCause::MessageTooLong));
             self.end_because(cause);
         } else {
             self.core.handle_probe_lost();

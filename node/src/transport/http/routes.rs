@@ -99,6 +99,9 @@ impl Transport {
             // The owner has already run its hooks and added its headers.
             Relayed::Answered(response) => return (response, HeaderMap::new()),
             Relayed::AnswerHere(request) => request,
+            Relayed::CutOff => {
+                return (unavailable("the node cannot reach the others".to_owned()), headers);
+            }
             Relayed::Unanswered => {
                 return (self.refuse(RequestError::UnknownSid.into(), &info, hooks), headers);
             }

@@ -126,6 +126,7 @@ async fn receive_body(
         Ok(Ok(body)) => Ok(body),
         Ok(Err(BodyError::TooLong)) => {
             metrics::PROTOCOL_ERRORS.too_long.add(1);
+            metrics::DROPS_EVENT_REFUSED.add(1);
             Err((StatusCode::PAYLOAD_TOO_LARGE, CloseCause::PostTooLong))
         }
         Ok(Err(BodyError::Lost)) => Err((StatusCode::BAD_REQUEST, CloseCause::PostAborted)),

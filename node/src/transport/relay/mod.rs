@@ -8,7 +8,8 @@
 //!    node is the owner, or if another node has relayed it already.
 //! 2. This node opens a tunnel to the owner (`peers/tunnels.rs`): one gRPC call for each
 //!    request, on an HTTP/2 connection beside the link between the nodes. If the owner does not
-//!    answer within a second, this node answers as for an unknown sid.
+//!    answer within a second, this node answers as for an unknown sid. If this node is cut off
+//!    itself, it answers 503 instead.
 //! 3. This node speaks HTTP/1.1 through the tunnel, as a client would.
 //! 4. After the handshake of a WebSocket, `splice.rs` passes bytes on in both directions. Bytes
 //!    that a slow client does not read fill the flow-control window of the gRPC call, then the
@@ -53,7 +54,11 @@ pub(super) enum Relayed {
     /// reached. In that case the answer is the one for an unknown sid, because this node does not
     /// know the connection either.
     AnswerHere(Request<RequestBody>),
-    /// The owner was lost, or this node stopped, before the answer came.
+    /// This node cannot reach the owner, but another node may. The owner has not got the request,
+    /// so a load balancer can safely repeat even a POST.
+    CutOff,
+    /// The owner was lost, or this node stopped, before the answer came. The owner may have
+    /// handled the request.
     Unanswered,
 }
 
@@ -108,6 +113,9 @@ impl Transport {
                 match error {
                     OpenError::UnknownOwner => metrics::RELAY_FAILURES.unknown_owner.add(1),
                     OpenError::Unreachable(_) => metrics::RELAY_FAILURES.unreachable.add(1),
+                }
+                if self.acceptor.is_cut_off().await {
+                    return Relayed::CutOff;
                 }
                 return Relayed::AnswerHere(request);
             }

@@ -29,7 +29,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Splice<S> {
         Self { stream, tunnel, to_owner: from_client, to_client: from_owner, is_open: true }
     }
 
-    /// Runs until the owner has ended the connection, or one side is lost.
+    /// Runs until both sides have ended the connection, or one side is lost.
     pub(super) async fn run(mut self) -> io::Result<()> {
         let ended = poll_fn(|context| {
             if let Poll::Ready(failed @ Err(_)) = self.poll_to_owner(context) {
@@ -45,10 +45,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Splice<S> {
             }
             return Err(error);
         }
-        // If a stream is dropped with unread bytes in it, the system resets it, and the client may
-        // lose the last bytes that were sent to it.
-        let _ =
-            tokio::time::timeout(CLOSE_TIMEOUT, poll_fn(|context| self.poll_rest(context))).await;
+        let rest = async {
+            // After a planned close, the owner handles events until the client has closed.
+            if poll_fn(|context| self.poll_to_owner(context)).await.is_err() {
+                // If a stream is dropped with unread bytes in it, the system resets it, and the
+                // client may lose the last bytes that were sent to it.
+                let _ = poll_fn(|context| self.poll_rest(context)).await;
+            }
+        };
+        // Boxed, because each relayed stream has memory for this future.
+        let _ = Box::pin(tokio::time::timeout(CLOSE_TIMEOUT, rest)).await;
         Ok(())
     }
 

@@ -28,6 +28,7 @@ use crate::adapter::{Deflate, Encoded, Outbox};
 use crate::engineio::{Encoding, Packet};
 
 use super::http::stream::{HttpStream, Stream};
+use super::late_input::LateInput;
 use frames::{FrameReader, FrameWriter, Scratch, close_content};
 
 /// An open WebSocket. While it is idle, it holds no buffer.
@@ -174,7 +175,17 @@ impl WebSocket {
     /// A client that has already closed its side waits for the end of the stream (RFC 6455,
     /// section 7.1.1), so a plain TCP stream is dropped at once. Nothing is written if the stream
     /// has failed, or after [`finish`](Self::finish).
-    pub(crate) async fn close(mut self, closing: Closing, flush_by: Instant) {
+    pub(crate) async fn close(self, closing: Closing, flush_by: Instant) {
+        self.close_counting(closing, flush_by, &mut LateInput::default()).await;
+    }
+
+    /// Like [`close`](Self::close). `late` gets what the client still sends.
+    pub(crate) async fn close_counting(
+        mut self,
+        closing: Closing,
+        flush_by: Instant,
+        late: &mut LateInput,
+    ) {
         if self.client == ClientSide::Gone || self.is_finished {
             return;
         }
@@ -183,9 +194,9 @@ impl WebSocket {
         }
         if self.write_close(closing, flush_by).await {
             // A plain TCP stream ends in order when it is dropped. Other streams may need the
-            // `shutdown` in `read_to_end`: TLS sends its `close_notify` only there.
+            // `shutdown` in `shut_down`: TLS sends its `close_notify` only there.
             if self.client == ClientSide::Open || !matches!(self.stream, Stream::Tcp(_)) {
-                let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.read_to_end()).await;
+                let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.shut_down(late)).await;
             }
         } else {
             self.abort();
@@ -227,10 +238,31 @@ impl WebSocket {
         }
     }
 
-    async fn read_to_end(&mut self) -> io::Result<()> {
+    async fn shut_down(&mut self, late: &mut LateInput) -> io::Result<()> {
         self.stream.shutdown().await?;
-        while !poll_fn(|context| self.poll_read(context)).await?.is_empty() {}
-        Ok(())
+        self.read_to_end(late).await
+    }
+
+    /// Reads until the client ends the stream, unless it has closed already.
+    pub(crate) async fn discard_input(&mut self, late: &mut LateInput) {
+        if self.client == ClientSide::Open {
+            let ended = self.read_to_end(late).await;
+            self.client = if ended.is_ok() { ClientSide::Closed } else { ClientSide::Gone };
+        }
+    }
+
+    async fn read_to_end(&mut self, late: &mut LateInput) -> io::Result<()> {
+        loop {
+            let mut received = poll_fn(|context| self.poll_read(context)).await?;
+            if received.is_empty() {
+                return Ok(());
+            }
+            late.handle_frames(self.encoding(), &mut self.reader, received.bytes());
+            drop(received);
+            if self.reader.has_inflated_much() {
+                tokio::task::yield_now().await;
+            }
+        }
     }
 }
 
