@@ -11,6 +11,7 @@ const BEHAVIOURS = {
   awaited_rooms: "0.1.5",
   handover_drops_writes: "0.1.5",
   missing_namespace_is_skipped: "0.1.5",
+  cut_handler_closes: "0.1.5",
 };
 
 /** Applies without `compatibility`. It never changes, so that an upgrade disturbs no program. */

@@ -1,13 +1,18 @@
 // The connections and sockets of one link: passes the node's frames to them, and hands them over at the end.
 "use strict";
 
+const { version } = require("../package.json");
 const { selectBehaviours } = require("./compatibility");
+const { CutHandlers } = require("./cut-handlers");
+const { reportDropped } = require("./dropped-events");
 const { Connection } = require("./engine");
 const { SocketHandle, Stage } = require("./handle");
 const { Link } = require("./link");
+const { findArrival } = require("./move");
 const { recoverySetting } = require("./node-settings");
 const { SESSIONS_FIX } = require("./options");
 const { PAST_ADAPTER_EVENT, PROBE_EVENT } = require("./server-events");
+const { untilNodeAnswers } = require("./silent-node");
 const { ACTIVE_EVENT } = require("./standby");
 const { clearInterval, delay, performance, setImmediate, setInterval, setTimeout } = require("./timers");
 const { warn } = require("./warnings");
@@ -77,6 +82,8 @@ class Dispatcher {
   state = "dialling";
   /** @type {string | undefined} why this worker has refused the node */
   objection;
+  /** @type {string | undefined} how the cluster knows this link */
+  linkId;
   #hasPlacement = false;
   /** By the last frame `lease`. */
   #isChosen = false;
@@ -97,22 +104,36 @@ class Dispatcher {
   #worker;
   /** @type {string[] | undefined} what the node was told last, unless it is too old for that */
   #namespaces;
+  #hello;
+  /** @type {AbortController | undefined} ends the search for the next node, after `move` */
+  #move;
+  /** @type {AbortController | undefined} ends the search for a node that answers, while the link is silent */
+  #inquiry;
 
   /**
    * @param {import("./worker").Worker} worker
-   * @param {URL} url
+   * @param {import("./dialer").Attempt} attempt that has opened its WebSocket
+   * @param {string} [replaces] the `linkId` of the link that the worker has lost
    */
-  constructor(worker, url) {
+  constructor(worker, { url, ws }, replaces) {
     this.#worker = worker;
     this.url = url;
     this.questions = worker.questions;
     const { name, application, keepsAdapter } = worker.options;
     const allow_request = worker.engine.checksHandshakes;
     const namespaces = (this.#namespaces = namespacesOf(worker.server));
-    const abilities = { lease: true, presence: true, sockets_parts: true, kept_adapter: keepsAdapter };
-    const hello = { version: 1, name, application, allow_request, ...abilities, namespaces };
+    const abilities = { lease: true, presence: true, sockets_parts: true, moves: true, kept_adapter: keepsAdapter };
+    this.#hello = {
+      version: 1,
+      package: `node ${version}`,
+      name,
+      application,
+      allow_request,
+      ...abilities,
+      namespaces,
+    };
     /** @type {Link} */
-    this.link = new Link(url, worker.options, hello, this);
+    this.link = new Link(ws, { ...this.#hello, replaces }, this);
   }
 
   /** With the placement "single". A connection can come before the lease that says so. */
@@ -167,13 +188,64 @@ class Dispatcher {
     if (!forSocket) return this.#otherFrames[frame[0]]?.(frame);
     const handle = this.handles.get(frame[1]);
     if (handle) forSocket(handle, frame);
+    else if (frame[0] === "event") reportDropped(this, frame[1], "socket_ended", frame[2][0]);
+  }
+
+  noteDropped() {
+    this.#worker.backlogReports.dropped += 1;
+  }
+
+  /** @param {import("./link").Welcome} welcome of the first node, or of the node to which the link has moved */
+  #configure(welcome) {
+    this.linkId = welcome.link;
+    this.features = new Set(welcome.features);
+    this.maxDataBytes = welcome.max_data_bytes;
+    if (!this.features.has("namespaces")) this.#namespaces = undefined;
+    this.#hasPlacement = Boolean(welcome.placement);
+    const behaviours = (this.#worker.behaviours = selectBehaviours(welcome));
+    this.dropsSecondWrites = this.#worker.options.handover === "seamless" && behaviours.has("handover_drops_writes");
+    this.link.configure(welcome, behaviours.has("worker_lease"));
+  }
+
+  /**
+   * Continues at another node, with all sockets, open questions and the lease.
+   * @param {string} ticket
+   */
+  async #moveLink(ticket) {
+    if (this.#move || this.stoppedAt !== 0) return;
+    const move = (this.#move = new AbortController());
+    const hello = { ...this.#hello, namespaces: this.#namespaces, ticket };
+    const arrival = await findArrival(this.#worker.options, this.url, hello, move.signal);
+    const isWanted = !move.signal.aborted && this.link.isOpen;
+    move.abort();
+    this.#move = undefined;
+    if (!isWanted) return arrival?.ws.abandon();
+    if (!arrival) return this.link.send("moved", null);
+    this.link.move(arrival.ws, arrival.welcome.arrival);
+    this.url = arrival.url;
+    this.#namespaces = hello.namespaces;
+    this.#configure(arrival.welcome);
+    this.#worker.adoptNode(arrival.url, arrival.welcome);
+  }
+
+  /** Gives a silent link up before its timeout, if a node answers. */
+  async checkSilence() {
+    if (!this.link.isOverdue) {
+      this.#inquiry?.abort();
+      this.#inquiry = undefined;
+    } else if (!this.#inquiry) {
+      const inquiry = (this.#inquiry = new AbortController());
+      await untilNodeAnswers(this.#worker.options, this.url, inquiry.signal);
+      const isLost = !inquiry.signal.aborted && this.link.isOverdue;
+      inquiry.abort();
+      if (isLost) this.link.fail({ reason: "it is silent, although a node answers new connections" });
+    }
   }
 
   /** @type {Record<string, (frame: any[]) => void>} */
   #otherFrames = {
     welcome: ([, welcome]) => {
-      this.features = new Set(welcome.features);
-      const couldRecover = this.#worker.options.keepsAdapter && !this.features.has("kept_adapter");
+      const couldRecover = this.#worker.options.keepsAdapter && !welcome.features?.includes("kept_adapter");
       const recovery = couldRecover && recoverySetting(welcome.settings);
       if (recovery) {
         this.objection = `FLOTILLA_ADAPTER=keep does not work with ${recovery} of the node at ${this.url.host}: a client would recover without the packets of old servers. Remove that setting until the move is complete`;
@@ -181,12 +253,7 @@ class Dispatcher {
       }
       this.state = "serving";
       this.#sweeps ??= setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
-      this.maxDataBytes = welcome.max_data_bytes;
-      if (!this.features.has("namespaces")) this.#namespaces = undefined;
-      this.#hasPlacement = Boolean(welcome.placement);
-      const behaviours = (this.#worker.behaviours = selectBehaviours(welcome));
-      this.dropsSecondWrites = this.#worker.options.handover === "seamless" && behaviours.has("handover_drops_writes");
-      this.link.configure(welcome, behaviours.has("worker_lease"));
+      this.#configure(welcome);
       this.#worker.linked(this.url, welcome);
     },
     lease: ([, , isActive]) => {
@@ -220,6 +287,11 @@ class Dispatcher {
       warn(`The node at ${this.url.host} reports: ${explained(message)}`, code);
       this.questions.end(ask, false, code, message);
       this.handles.get(s)?.session.refused();
+    },
+    move: ([, ticket]) => this.#moveLink(ticket),
+    resumed: ([, local]) => {
+      const numbers = new Set(local);
+      for (const [c, { details }] of this.#connections) details.remote = !numbers.has(c);
     },
     stopping: () => this.handOver(),
     drained: () => (this.state = "drained"),
@@ -308,6 +380,7 @@ class Dispatcher {
   /** Saves changes of `data` that were made through a kept reference, and so have touched no socket. */
   #sweep() {
     this.#reportNamespaces();
+    this.#worker.backlogReports.check(this);
     const deadline = performance.now() + SWEEP_MS;
     this.#unswept ??= this.handles.values();
     while (this.#unswept && performance.now() < deadline) {
@@ -338,8 +411,10 @@ class Dispatcher {
       this.runningHandlers === 0 &&
       ![...this.handles.values()].some((handle) => handle.isBusy(performance.now() - drainTimeout));
     const isQuiet = () => performance.now() - this.lastUnackedAt >= QUIET_MS && isIdle();
+    const cutHandlers = new CutHandlers(this, drainTimeout);
     this.stoppedAt = performance.now();
-    if (handover === "reconnect") await this.#closeConnections();
+    this.#move?.abort();
+    if (handover === "reconnect") await this.#closeConnections(cutHandlers);
     let timeLeft = drainTimeout - (performance.now() - this.stoppedAt);
     await this.#ask("drain", "drained");
     const drainedAt = performance.now();
@@ -354,6 +429,7 @@ class Dispatcher {
     for (const handle of this.handles.values()) handle.saveData();
     if (this.#hasPlacement && this.link.isOpen) {
       // Applications save a document when its last client has gone. The next worker must not load it before that.
+      cutHandlers.note(this.handles.values());
       this.#endConnections(() => true);
       await this.#until(isIdle, Math.max(timeLeft - (performance.now() - drainedAt), RELEASE_WAIT_MS));
       timeLeft -= performance.now() - drainedAt;
@@ -363,6 +439,8 @@ class Dispatcher {
     await this.#ask("release", "released");
     await this.#until(isQuiet, timeLeft - RELEASE_WAIT_MS);
     if (this.#worker.isStopped) await this.#until(() => this.#worker.standby.openRequests === 0, PASS_ON_WAIT_MS);
+    cutHandlers.note(this.handles.values());
+    cutHandlers.report(this.#worker.behaviours.has("cut_handler_closes"));
   }
 
   /**
@@ -380,15 +458,16 @@ class Dispatcher {
    * Closes each connection at a moment when it waits for nothing. The worker does not drain meanwhile: the nodes would
    * keep new events for the next worker, which cannot handle them. A client that never pauses waits only for its events
    * from before the stop.
+   * @param {CutHandlers} cutHandlers
    */
-  async #closeConnections() {
+  async #closeConnections(cutHandlers) {
     const { drainTimeout } = this.#worker.options;
     const open = new Set(this.#connections.values());
     /** @param {Connection} connection */
     const close = (connection) => {
       for (const handle of connection.handles) handle.saveData();
-      connection.closeReason = "server shutting down";
-      connection.close();
+      connection.closeForStop();
+      cutHandlers.note(connection.handles, this.stoppedAt);
       open.delete(connection);
     };
     await this.#until(() => {
@@ -402,7 +481,7 @@ class Dispatcher {
       return open.size === 0;
     }, drainTimeout);
     open.forEach(close);
-    // The node sends the events that it has read, and then `closed`.
+    // A released node sends the events that it has read, and then `closed`. After `drain`, it would keep them.
     await this.#until(() => this.#connections.size === 0, RELEASE_WAIT_MS);
   }
 
@@ -418,6 +497,8 @@ class Dispatcher {
   /** Cleans up after the link has closed. If the link broke, the clients of its node count as disconnected. */
   async end() {
     clearInterval(this.#sweeps);
+    this.#move?.abort();
+    this.#inquiry?.abort();
     this.questions.abandonAll();
     this.#worker.standby.unlinked();
     // No other worker gets the held events, and the code after an `await` may add a listener for the end.

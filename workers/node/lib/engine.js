@@ -268,6 +268,14 @@ class Connection extends EventEmitter {
     this.link.send("close", this.number);
   }
 
+  /** Closes the connection because the worker stops. The events that the client has sent until then still arrive. */
+  closeForStop() {
+    this.closeReason = "server shutting down";
+    if (this.readyState !== "open") return;
+    this.readyState = "closing";
+    this.link.send("close", this.number, true);
+  }
+
   /** @param {string} reason */
   end(reason) {
     this.readyState = "closed";

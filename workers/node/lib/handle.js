@@ -3,6 +3,7 @@
 
 const { isDeepStrictEqual } = require("node:util");
 const { debug } = require("./debug");
+const { observeException, reportDropped } = require("./dropped-events");
 const { PacketType } = require("./engine");
 const { encode } = require("./payload");
 const { PendingAcks } = require("./pending-acks");
@@ -36,6 +37,8 @@ class SocketHandle {
   #runningHandlers = 0;
   /** The running handlers that began before the worker was told to stop. */
   #earlyHandlers = 0;
+  /** @type {Set<import("./pending-acks").PendingEvent> | undefined} the client's events among the running handlers */
+  #runningEvents;
   #canRecover;
   #pendingAcks = new PendingAcks();
   /** @type {((error?: Error) => void) | undefined} continues behind the middleware */
@@ -154,10 +157,13 @@ class SocketHandle {
    */
   receive(args, ack) {
     // The node does not hold events back for ever while a middleware of the engine hangs.
-    if (!this.socket) return this.reconnect();
+    if (!this.socket) {
+      this.reportDropped("socket_ended", args[0]);
+      return this.reconnect();
+    }
     if (ack === 0) this.lastUnackedAt = this.dispatcher.lastUnackedAt = this.link.readAt;
     if (ack !== 0 && (this.socket.listenerCount(args[0]) > 0 || this.socket.listenersAny().length > 0)) {
-      this.#pendingAcks.add(ack, this.link.readAt);
+      this.#pendingAcks.add(ack, this.link.readAt, args[0]);
     }
     this.touch();
     if (debug.enabled) debug("got event %j from %s", args, this.id);
@@ -220,23 +226,78 @@ class SocketHandle {
   }
 
   /**
-   * Calls a handler. If it returns a promise, a handover waits for it.
+   * The names of the events whose handlers have not finished, by whether their client waits for an ack.
+   * @param {number} since the time before which an unanswered event counts only if its handler's promise is pending
+   * @param {number} until
+   */
+  unfinishedEvents(since, until) {
+    const running = [...(this.#runningEvents ?? [])]
+      .filter(({ time }) => time <= until)
+      .map(({ name }) => String(name));
+    const withAck = this.#pendingAcks
+      .events()
+      .filter(({ name, time }) => time <= until && (time >= since || running.includes(String(name))))
+      .map(({ name }) => String(name));
+    return { withAck, withoutAck: running.filter((name) => !withAck.includes(name)) };
+  }
+
+  /**
+   * @param {import("./dropped-events").Cause} cause
+   * @param {unknown} event
+   * @param {unknown} [error]
+   */
+  reportDropped(cause, event, error) {
+    reportDropped(this.dispatcher, this.number, cause, event, error);
+  }
+
+  /**
+   * Calls a handler. If it returns a promise, a handover waits for it. Its errors go on as without this package.
    * @param {Function} handler
    * @param {unknown} self
    * @param {unknown[]} args
+   * @param {unknown} [event] the name, if this is the handler of a client's event
    */
-  call(handler, self, args) {
-    const result = handler.apply(self, args);
-    if (!(result instanceof Promise)) return result;
+  call(handler, self, args, event) {
+    let result;
+    let hasReturned = false;
+    try {
+      result = handler.apply(self, args);
+      hasReturned = true;
+    } finally {
+      if (!hasReturned && event !== undefined) this.#reportException(event);
+    }
+    return result instanceof Promise ? this.#follow(result, event) : result;
+  }
+
+  /** @param {unknown} event */
+  #reportException(event) {
+    observeException((error) => this.reportDropped("handler_failed", event, error));
+  }
+
+  /**
+   * @param {Promise<unknown>} result of a handler
+   * @param {unknown} event
+   */
+  #follow(result, event) {
     const early = this.dispatcher.stoppedAt === 0 ? 1 : 0;
+    const running = { name: event, time: this.link.readAt };
+    if (event !== undefined) (this.#runningEvents ??= new Set()).add(running);
     this.#earlyHandlers += early;
     this.#runningHandlers += 1;
     this.dispatcher.runningHandlers += 1;
-    return result.finally(() => {
+    /** @param {unknown} [value] */
+    const end = (value) => {
+      this.#runningEvents?.delete(running);
       this.#earlyHandlers -= early;
       this.#runningHandlers -= 1;
       this.dispatcher.runningHandlers -= 1;
       this.touch();
+      return value;
+    };
+    return result.then(end, (error) => {
+      end();
+      if (event !== undefined) this.reportDropped("handler_failed", event, error);
+      throw error;
     });
   }
 

@@ -1,6 +1,8 @@
-// The WebSocket to one node: reads frames one by one, and writes all frames of one turn of the event loop as one message.
+// The WebSocket to a node: reads frames one by one, and writes all frames of one turn of the event loop as one message.
 "use strict";
 
+const { DIAL_TIMEOUT_MS, NO_ANSWER } = require("./dialer");
+const { Heartbeat } = require("./heartbeat");
 const { Lease } = require("./lease");
 const { NO_ATTACHMENTS, decode } = require("./payload");
 const {
@@ -13,16 +15,16 @@ const {
   setTimeout,
 } = require("./timers");
 const { warn } = require("./warnings");
-const { WebSocketClient } = require("./websocket");
+const { NO_LISTENER } = require("./websocket");
 
+/** @import { WebSocketClient } from "./websocket" */
 /**
- * @typedef {{ heartbeat_ms: number, timeout_ms: number, max_message_bytes: number, max_data_bytes: number }} Limits
- * @typedef {Limits & { port: number, tls: boolean, path: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
+ * @typedef {{ heartbeat_ms: number, timeout_ms: number, silence_ms?: number, max_message_bytes: number, max_data_bytes: number }} Limits
+ * @typedef {Limits & { link?: string, arrival?: string, port: number, tls: boolean, path: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
  * @typedef {import("./websocket").Failure} Failure
- * @typedef {{ receive(frame: any[]): void, saveData(): void }} Receiver
+ * @typedef {{ receive(frame: any[]): void, saveData(): void, noteDropped(): void, checkSilence(): void }} Receiver
  */
 
-const DIAL_TIMEOUT_MS = 10_000;
 const CLOSE_TIMEOUT_MS = 5000;
 /** Room in a message for its brackets and its `done` frame. */
 const ENVELOPE_BYTES = 64;
@@ -30,6 +32,8 @@ const ENVELOPE_BYTES = 64;
 const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
 const RESOLVED = Promise.resolve();
 const NO_MESSAGE = [0];
+/** Replaces a frame that must only count for `done`. */
+const IGNORED = ["ignored"];
 
 /**
  * @param {string} frame
@@ -47,6 +51,13 @@ class Link {
   /** When the last message was read, by `performance.now()`. */
   readAt = 0;
   #ws;
+  /** @type {WebSocketClient | undefined} during a move: the previous WebSocket, until its last frame is read */
+  #previous;
+  /** @type {Heartbeat | undefined} */
+  #heartbeat;
+  #welcomeTimer;
+  /** @type {(failure: Failure) => void} */
+  #resolveClosed = () => {};
   #lease = new Lease(() =>
     this.#ws.fail({ reason: "it has not renewed the lease, so this worker has given up its placement keys" }),
   );
@@ -56,7 +67,6 @@ class Link {
   #partialReads = 0;
   #receiver;
   #maxBytes = Infinity;
-  #silentMs = 0;
   /** @type {any[]} the last text message, which may wait for its attachments */
   #message = NO_MESSAGE;
   /** @type {Buffer[]} */
@@ -72,38 +82,82 @@ class Link {
   #isFlushScheduled = false;
 
   /**
-   * @param {URL} url
-   * @param {import("./options").Options} options
+   * @param {WebSocketClient} ws open
    * @param {object} hello
    * @param {Receiver} receiver
    */
-  constructor(url, { key, tls }, hello, receiver) {
+  constructor(ws, hello, receiver) {
     this.#receiver = receiver;
-    /** @type {(failure: Failure) => void} */
-    let resolveClosed;
     /** @type {Promise<Failure>} */
-    this.closed = new Promise((resolve) => (resolveClosed = resolve));
-    this.#ws = new WebSocketClient(
-      url,
-      { authorization: `Bearer ${key}`, tls },
-      {
-        open: () => this.#ws.send(JSON.stringify(hello)),
-        message: (data) => this.#read(data),
-        ping: () => (this.#hasCompleted = true),
-        bytes: () => this.#noteBytes(),
-        close: (failure) => {
-          clearTimeout(this.timer);
-          this.#lease.cancel();
-          // The frames that were read before are handled first.
-          setImmediate(resolveClosed, failure);
-        },
-      },
-    );
-    this.timer = setTimeout(() => this.#ws.fail({ reason: "it does not answer" }), DIAL_TIMEOUT_MS);
+    this.closed = new Promise((resolve) => (this.#resolveClosed = resolve));
+    this.#ws = ws;
+    this.#listen(ws);
+    ws.send(JSON.stringify(hello));
+    this.#welcomeTimer = setTimeout(() => this.#ws.fail(NO_ANSWER), DIAL_TIMEOUT_MS);
+  }
+
+  /** @param {WebSocketClient} ws */
+  #listen(ws) {
+    ws.listener = {
+      open() {},
+      message: (data) => this.#read(data),
+      ping: () => (this.#hasCompleted = true),
+      bytes: () => this.#noteBytes(),
+      close: (failure) => this.#end(failure),
+    };
+  }
+
+  /** @param {Failure} failure */
+  #end(failure) {
+    for (const ws of [this.#ws, this.#previous]) {
+      ws?.fail(failure);
+      if (ws) ws.listener = NO_LISTENER;
+    }
+    clearTimeout(this.#welcomeTimer);
+    this.#lease.cancel();
+    const reason = this.#heartbeat?.stop() ?? failure.reason;
+    // The frames that were read before are handled first.
+    setImmediate(this.#resolveClosed, { ...failure, reason });
+  }
+
+  /**
+   * Continues the link on another WebSocket. That one brings no frame until the previous one is closed.
+   * @param {WebSocketClient} ws
+   * @param {string | undefined} arrival the token of its `welcome`
+   */
+  move(ws, arrival) {
+    this.flush(`,${JSON.stringify(["moved", arrival])}`);
+    this.#previous = this.#ws;
+    this.#ws = ws;
+    ws.listener = { ...NO_LISTENER, close: (failure) => this.#end(failure) };
+  }
+
+  /**
+   * @param {any[]} frame of the previous WebSocket
+   * @returns {any[]} the frame to handle
+   */
+  #filterPrevious(frame) {
+    if (frame[0] === "moved") {
+      this.#previous?.abandon();
+      this.#previous = undefined;
+      this.#listen(this.#ws);
+    }
+    // The worker has left the node that stops.
+    return frame[0] === "stopping" || frame[0] === "move" ? IGNORED : frame;
   }
 
   get isOpen() {
     return this.#ws.isOpen;
+  }
+
+  /** The size of all messages for the present WebSocket. */
+  get queuedBytes() {
+    return this.#ws.queuedBytes;
+  }
+
+  /** The part of `queuedBytes` that still waits in this process. */
+  get unsentBytes() {
+    return this.#ws.socket.writableLength;
   }
 
   get localAddress() {
@@ -125,23 +179,30 @@ class Link {
    * @param {Welcome} welcome
    * @param {boolean} obeysLease
    */
-  configure({ heartbeat_ms, timeout_ms, max_message_bytes }, obeysLease) {
+  configure(welcome, obeysLease) {
     if (!obeysLease) this.#lease.cancel();
-    this.#maxBytes = max_message_bytes - ENVELOPE_BYTES;
-    clearTimeout(this.timer);
-    let partialReads = 0;
-    // Counts intervals and reads no clock, so that a blocked event loop does not look like a silent node.
-    this.timer = setInterval(() => {
+    this.#maxBytes = welcome.max_message_bytes - ENVELOPE_BYTES;
+    clearTimeout(this.#welcomeTimer);
+    this.#heartbeat?.stop();
+    let partialReads = this.#partialReads;
+    const heartbeat = new Heartbeat(welcome, () => {
+      const { timeout } = heartbeat;
       // The node's pings wait behind its large message, so they get an answer in advance.
-      if (partialReads !== this.#partialReads && this.isOpen) this.#ws.pong();
+      if (partialReads !== this.#partialReads) (this.#previous ?? this.#ws).pong();
       partialReads = this.#partialReads;
-      this.#silentMs += heartbeat_ms;
-      if (this.#silentMs > timeout_ms) this.#ws.fail({ reason: `it was silent for ${timeout_ms} ms` });
-    }, heartbeat_ms);
+      if (timeout) this.#ws.fail({ reason: timeout });
+      else this.#receiver.checkSilence();
+    });
+    this.#heartbeat = heartbeat;
+  }
+
+  /** Whether the node has been silent for so long that the cluster may have given it up. */
+  get isOverdue() {
+    return Boolean(this.#heartbeat?.isOverdue);
   }
 
   #noteBytes() {
-    this.#silentMs = 0;
+    this.#heartbeat?.noteBytes();
     if (!this.#hasCompleted) this.#partialReads += 1;
     this.#lease.noteBytes(!this.#hasCompleted);
     this.#hasCompleted = false;
@@ -163,7 +224,7 @@ class Link {
       const message = this.#message;
       this.#message = NO_MESSAGE;
       for (let index = 1; index < message.length; index++) {
-        const frame = message[index];
+        const frame = this.#previous ? this.#filterPrevious(message[index]) : message[index];
         if (frame[0] === "lease") this.#lease.renew(frame[1]);
         else if (frame[0] === "released") this.#lease.cancel();
         if ((frame[0] === "event" || frame[0] === "answer") && frame[3] > 0)
@@ -211,6 +272,7 @@ class Link {
       const fix = bytes + ENVELOPE_BYTES > MAX_MESSAGE_BYTES ? "Send it in parts, or by HTTP" : "Raise it on the nodes";
       const limit = this.#maxBytes + ENVELOPE_BYTES;
       warn(`A packet of ${bytes} bytes was dropped, because gateway.max_message_bytes is ${limit}. ${fix}`);
+      this.#receiver.noteDropped();
       return false;
     }
     if (this.#bytes + bytes > this.#maxBytes) this.#sendMessage();
@@ -230,12 +292,16 @@ class Link {
     });
   }
 
-  /** Sends effects, `socket.data` and `done` together: the node applies all of them or none. */
-  flush() {
+  /**
+   * Sends effects, `socket.data` and `done` together: the node applies all of them or none.
+   * @param {string} [last] a comma and a frame that follows `done`
+   */
+  flush(last = "") {
     this.step += 1;
     this.#receiver.saveData();
     if (this.#handled > 0) this.#frames += `,["done",${this.#handled}]`;
     this.#handled = 0;
+    this.#frames += last;
     if (this.#frames !== "") this.#sendMessage();
   }
 

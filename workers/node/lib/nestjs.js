@@ -15,13 +15,13 @@ function watchNestHandlers() {
     if (!adapter || hooked.has(adapter)) continue;
     hooked.add(adapter);
     const { bindMessageHandlers } = adapter;
-    /** @type {(socket: object, handlers: { callback: Function }[], ...rest: unknown[]) => void} */
+    /** @type {(socket: object, handlers: { message: string, callback: Function }[], ...rest: unknown[]) => void} */
     adapter.bindMessageHandlers = function (socket, handlers, ...rest) {
       const handle = handleOf(socket);
-      /** @param {{ callback: Function }} handler */
+      /** @param {{ message: string, callback: Function }} handler */
       const counted = (handler) => ({
         ...handler,
-        callback: (/** @type {unknown[]} */ ...args) => handle.call(handler.callback, undefined, args),
+        callback: (/** @type {unknown[]} */ ...args) => handle.call(handler.callback, undefined, args, handler.message),
       });
       return bindMessageHandlers.call(this, socket, handle ? handlers.map(counted) : handlers, ...rest);
     };

@@ -8,6 +8,9 @@ const { isDeepStrictEqual } = require("node:util");
 /** Stands for a function in the options. No setting can express it. */
 const FUNCTION = Symbol("function");
 
+/** The highest value of `gateway.worker_timeout`. */
+const DAY_MS = 24 * 60 * 60 * 1000;
+
 /** @param {string | string[] | undefined} value */
 const list = (value) => (typeof value === "string" ? value.split(",").map((item) => item.trim()) : value);
 
@@ -157,6 +160,14 @@ function differingSettings(options, namespaces, settings) {
     if (!Object.hasOwn(SETTINGS, option)) continue;
     const [key, fallback, convert] = SETTINGS[option];
     compare(key, convert ? convert(value) : value, fallback);
+  }
+  // Applications raise `pingTimeout` for handlers that block. Those now delay the worker's pongs, and not the client's.
+  const [, defaultInterval] = SETTINGS.pingInterval;
+  const [, defaultTimeout] = SETTINGS.pingTimeout;
+  const pingTimeout = Number(options.pingTimeout);
+  if (pingTimeout > Number(defaultTimeout) && pingTimeout > settings["gateway.worker_timeout"]) {
+    const wanted = Math.min(Number(options.pingInterval ?? defaultInterval) + pingTimeout, DAY_MS);
+    compare("gateway.worker_timeout", wanted, undefined);
   }
   const recovery = options.connectionStateRecovery;
   for (const namespace of recovery ? namespaces : []) {

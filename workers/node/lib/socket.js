@@ -17,6 +17,12 @@ const HANDLER_WAIT_MS = 5000;
 const LISTENER_WAIT_MS = 1000;
 const RESERVED_EVENTS = new Set(["error", "disconnect", "disconnecting"]);
 
+/**
+ * @param {string} event
+ * @returns {string | undefined} nothing if Socket.IO itself emits the event
+ */
+const clientEvent = (event) => (RESERVED_EVENTS.has(event) ? undefined : event);
+
 /** @param {object} socket */
 const handleOf = (socket) => /** @type {SocketHandle} */ (Socket.findHandle(socket));
 
@@ -91,8 +97,9 @@ class Socket extends official.Socket {
   on(event, listener) {
     const handle = Socket.findHandle(this);
     if (!handle || typeof listener !== "function") return super.on(event, listener);
+    const name = clientEvent(event);
     /** @param {unknown[]} args */
-    const counted = (...args) => handle.call(listener, this, args);
+    const counted = (...args) => handle.call(listener, this, args, name);
     // `off` and `listeners` look through a wrapper that has this property.
     return super.on(event, Object.assign(counted, { listener }));
   }
@@ -109,7 +116,7 @@ class Socket extends official.Socket {
       if (hasRun) return undefined;
       hasRun = true;
       this.off(event, counted);
-      return handleOf(this).call(listener, this, args);
+      return handleOf(this).call(listener, this, args, clientEvent(event));
     };
     return super.on(event, Object.assign(counted, { listener }));
   }
@@ -118,7 +125,7 @@ class Socket extends official.Socket {
   onevent({ data: args, id }) {
     if (id !== undefined) args.push(this.ack(id));
     const catchAll = this.listenersAny();
-    if (catchAll.length > 0) for (const listener of [...catchAll]) handleOf(this).call(listener, this, args);
+    if (catchAll.length > 0) for (const listener of [...catchAll]) handleOf(this).call(listener, this, args, args[0]);
     this.dispatch(args);
   }
 
@@ -128,7 +135,13 @@ class Socket extends official.Socket {
    */
   dispatch(event) {
     if (this.fns.length > 0) super.dispatch(event);
-    else if (this.connected) this.emitUntyped(...event);
+    else if (!this.connected || !this.emitUntyped(...event)) this.#reportUnheard(event[0]);
+  }
+
+  /** @param {unknown} name of an event that gets no listener of its own */
+  #reportUnheard(name) {
+    if (this.listenersAny().length > 0) return;
+    this.#handle.reportDropped(this.connected ? "no_listener" : "socket_ended", name);
   }
 
   /**
@@ -141,6 +154,8 @@ class Socket extends official.Socket {
     handle.eventsInMiddleware += 1;
     super.run(event, (/** @type {Error | undefined} */ error) => {
       handle.eventsInMiddleware -= 1;
+      if (error) handle.reportDropped("rejected", event[0], error);
+      else if (!this.connected || this.listenerCount(event[0]) === 0) this.#reportUnheard(event[0]);
       proceed(error);
     });
   }

@@ -8,6 +8,7 @@ const { createHash, randomBytes } = require("node:crypto");
 const { validateHeaderValue } = require("node:http");
 const net = require("node:net");
 const tls = require("node:tls");
+const { setTimeout } = require("./timers");
 const { FrameReader, FrameWriter, Opcode } = require("./websocket-frames");
 
 /**
@@ -27,8 +28,14 @@ const READ_BYTES = 64 * 1024;
 const MAX_RESPONSE_BYTES = 16 * 1024;
 const CloseCode = { NORMAL: 1000, NONE: 1005, ABNORMAL: 1006 };
 const ENDED = "the connection ended";
+const ABANDON_TIMEOUT_MS = 5000;
+
+/** @type {Listener} */
+const NO_LISTENER = { open() {}, message() {}, ping() {}, bytes() {}, close() {} };
 
 class WebSocketClient {
+  /** The size of all frames so far, whether they are sent or still wait. */
+  queuedBytes = 0;
   /** @type {"opening" | "open" | "closing"} */
   #state = "opening";
   /** @type {Failure | undefined} the first cause of the end */
@@ -37,11 +44,10 @@ class WebSocketClient {
   #response = "";
   #nonce = randomBytes(16).toString("base64");
   #reader = new FrameReader({
-    message: (data) => this.isOpen && this.#listener.message(data),
+    message: (data) => this.isOpen && this.listener.message(data),
     control: (opcode, payload) => this.#handleControl(opcode, payload),
   });
   #writer = new FrameWriter();
-  #listener;
 
   /**
    * @param {URL} url
@@ -50,7 +56,8 @@ class WebSocketClient {
    */
   constructor(url, options, listener) {
     validateHeaderValue("authorization", options.authorization);
-    this.#listener = listener;
+    /** @type {Listener} the owner of the connection may replace it */
+    this.listener = listener;
     const isSecure = url.protocol === "wss:";
     const host = url.hostname.replace(/^\[|\]$/g, "");
     const buffer = Buffer.allocUnsafe(READ_BYTES);
@@ -66,7 +73,7 @@ class WebSocketClient {
     this.socket.on("error", (error) => this.fail({ reason: error.message || String(error) }));
     this.socket.on("close", () => {
       this.#state = "closing";
-      listener.close(this.#failure ?? { status: CloseCode.ABNORMAL, reason: ENDED });
+      this.listener.close(this.#failure ?? { status: CloseCode.ABNORMAL, reason: ENDED });
     });
   }
 
@@ -88,6 +95,14 @@ class WebSocketClient {
     if (this.#state === "opening") return this.fail({ reason: "the worker has stopped" });
     this.#write(Opcode.CLOSE, Buffer.of(CloseCode.NORMAL >> 8, CloseCode.NORMAL & 0xff));
     this.#state = "closing";
+  }
+
+  /** Closes the connection in the background: it calls no listener, and does not keep the process alive. */
+  abandon() {
+    this.listener = NO_LISTENER;
+    this.close();
+    this.socket.unref();
+    setTimeout(() => this.socket.destroy(), ABANDON_TIMEOUT_MS).unref();
   }
 
   /**
@@ -128,7 +143,7 @@ class WebSocketClient {
     } catch (error) {
       return this.fail({ reason: /** @type {Error} */ (error).message });
     }
-    this.#listener.bytes();
+    this.listener.bytes();
   }
 
   /** @param {string} response all bytes so far */
@@ -148,7 +163,7 @@ class WebSocketClient {
       return this.fail({ reason: "its answer has a wrong Sec-WebSocket-Accept" });
     this.#response = undefined;
     this.#state = "open";
-    this.#listener.open();
+    this.listener.open();
     const frames = Buffer.from(response.slice(end + 4), "latin1");
     if (frames.length > 0) this.#read(frames, frames.length);
   }
@@ -160,7 +175,7 @@ class WebSocketClient {
   #handleControl(opcode, payload) {
     if (opcode === Opcode.PING) {
       this.#write(Opcode.PONG, payload);
-      this.#listener.ping();
+      this.listener.ping();
     } else if (opcode === Opcode.CLOSE) {
       const status = payload.length >= 2 ? payload.readUInt16BE() : CloseCode.NONE;
       this.#failure ??= { status, reason: payload.toString(undefined, 2) || ENDED };
@@ -174,8 +189,11 @@ class WebSocketClient {
    * @param {string | Buffer} payload
    */
   #write(opcode, payload) {
-    if (this.isOpen) this.socket.write(this.#writer.write(opcode, payload, this.socket.writableLength === 0));
+    if (!this.isOpen) return;
+    const frame = this.#writer.write(opcode, payload, this.socket.writableLength === 0);
+    this.queuedBytes += frame.length;
+    this.socket.write(frame);
   }
 }
 
-module.exports = { WebSocketClient };
+module.exports = { NO_LISTENER, WebSocketClient };

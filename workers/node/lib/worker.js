@@ -4,7 +4,9 @@
 const { randomInt } = require("node:crypto");
 const { EventEmitter, once } = require("node:events");
 const { outsideRequests } = require("./async-context");
+const { BacklogReports } = require("./backlog-reports");
 const { selectBehaviours } = require("./compatibility");
+const { Dialer, NOT_NEEDED, urlsAfter } = require("./dialer");
 const { Dispatcher } = require("./dispatcher");
 const { Engine } = require("./engine");
 const { Fetches } = require("./fetches");
@@ -73,6 +75,7 @@ class Worker {
   engine = new Engine();
   questions = new Questions();
   presence = new Presence();
+  backlogReports = new BacklogReports();
   /** @type {Fetches} */
   fetches = new Fetches(this);
   /** @type {RoomChanges} */
@@ -100,6 +103,8 @@ class Worker {
   /** @type {import("./proxy").ClientAddress | undefined} */
   #clientAddress;
   #reportedSettings = "";
+  /** @type {WeakMap<URL, URL>} for an address without its path, the given one. A link replaces that, but a proxy's 404 can pass */
+  #givenUrls = new WeakMap();
   /** @type {Promise<void> | undefined} the same for all callers of `start`, so that one of them can handle it */
   #refusal;
   /** @type {[string, readonly Buffer[]][]} */
@@ -144,6 +149,7 @@ class Worker {
       this.standby.started();
       const stop = new AbortController();
       const ended = outsideRequests(() => this.#keepLinked(stop.signal)).finally(() => {
+        stop.abort();
         this.#run = undefined;
         unwatchProcess(this);
         this.standbyEmits.noteStop(this.#backlog.length);
@@ -186,32 +192,43 @@ class Worker {
     let failures = 0;
     /** @type {Set<URL>} One node alone may refuse because it lags behind a change of the settings. */
     const refusing = new Set();
-    /** @type {URL | undefined} replaces an address with a path only if it gives a link, because a proxy's 404 can pass */
-    let fallback;
-    for (let turn = randomInt(urls.length); !signal.aborted;) {
-      const given = urls[turn % urls.length];
-      const url = fallback ?? given;
-      const dispatcher = (this.#dispatcher = new Dispatcher(this, url));
-      const failure = await dispatcher.link.closed;
-      failures = dispatcher.state === "dialling" ? failures + 1 : 0;
-      if (failures === 0) await dispatcher.end();
+    /** @type {URL[]} addresses without their paths */
+    const fallbacks = [];
+    /** @type {string | undefined} */
+    let lostLink;
+    const dialer = new Dialer(this.options, signal);
+    let nextUrl = urlsAfter(urls, urls[randomInt(urls.length)]);
+    for (;;) {
+      const attempt = await dialer.next(() => fallbacks.shift() ?? nextUrl());
+      if (!attempt || signal.aborted) return attempt?.ws.fail(NOT_NEEDED);
+      const dispatcher = attempt.failure ? undefined : (this.#dispatcher = new Dispatcher(this, attempt, lostLink));
+      const failure = /** @type {import("./link").Failure} */ (attempt.failure ?? (await dispatcher?.link.closed));
+      // The link may have moved.
+      const { url } = dispatcher ?? attempt;
+      const given = this.#givenUrls.get(url) ?? url;
+      failures += 1;
+      if (dispatcher && dispatcher.state !== "dialling") {
+        failures = 0;
+        lostLink = dispatcher.state === "released" ? undefined : dispatcher.linkId;
+        nextUrl = urlsAfter(urls, given);
+        await dispatcher.end();
+      }
       if (signal.aborted) return;
-      if (fallback && failures === 0) given.pathname = WORKERS_PATH;
-      fallback = undefined;
       if (failure.status === 404 && url.pathname !== WORKERS_PATH && !this.#clientAddress) {
         if (!refusing.has(given))
           warn(`${url.host} has no ${url.pathname}. Trying ${WORKERS_PATH}. Only a proxy needs a path in FLOTILLA_URL`);
-        fallback = new URL(WORKERS_PATH, url);
+        const fallback = new URL(WORKERS_PATH, url);
+        this.#givenUrls.set(fallback, given);
+        fallbacks.push(fallback);
         continue;
       }
-      turn += 1;
-      const fault = dispatcher.objection ?? misconfiguration(url, failure, this.options.application);
+      const fault = dispatcher?.objection ?? misconfiguration(url, failure, this.options.application);
       const isNewFault = fault !== undefined && !refusing.has(given);
       if (fault) refusing.add(given);
       else refusing.delete(given);
-      const isLasting = refusing.size === urls.length || failure.status === OTHER_APPLICATION || dispatcher.objection;
+      const isLasting = refusing.size === urls.length || failure.status === OTHER_APPLICATION || dispatcher?.objection;
       if (isLasting && !this.#clientAddress) throw new Error(fault);
-      if (isNewFault || (dispatcher.state !== "released" && failures <= urls.length)) {
+      if (isNewFault || (dispatcher?.state !== "released" && failures <= urls.length)) {
         warn(
           fault ??
             `No link to the node at ${url.host}: ${failure.reason}. Trying the nodes of FLOTILLA_URL until one answers`,
@@ -227,17 +244,29 @@ class Worker {
    * @param {import("./link").Welcome} welcome
    */
   linked(url, welcome) {
-    const { port, tls, path } = welcome;
-    const node = new URL(this.options.clientUrl || `${tls ? "https" : "http"}://${url.hostname}:${port}`);
-    this.#clientAddress = { node, path: path.replace(/\/$/, "") };
-    this.#compareSettings(url, welcome);
-    this.engine.isFailureFinal = !this.behaviours.has("retry_after_middleware_failure");
+    const given = this.#givenUrls.get(url);
+    if (given) given.pathname = WORKERS_PATH;
+    this.adoptNode(url, welcome);
     this.standbyEmits.linked(welcome);
     this.#sendBacklog();
     this.fetches.retry();
     this.presence.linked(welcome);
     this.standby.linked(welcome);
     this.#events.emit("linked");
+  }
+
+  /**
+   * Called for each new link, and when a link has moved to another node.
+   * @param {URL} url
+   * @param {import("./link").Welcome} welcome
+   */
+  adoptNode(url, welcome) {
+    const { port, tls, path } = welcome;
+    const node = new URL(this.options.clientUrl || `${tls ? "https" : "http"}://${url.hostname}:${port}`);
+    this.#clientAddress = { node, path: path.replace(/\/$/, "") };
+    this.#compareSettings(url, welcome);
+    this.engine.isFailureFinal = !this.behaviours.has("retry_after_middleware_failure");
+    this.backlogReports.restart();
   }
 
   /** Called when a lease or a connection has shown whether this worker is active. */
@@ -265,7 +294,7 @@ class Worker {
    * @param {URL} url
    * @param {import("./link").Welcome} welcome
    */
-  #compareSettings({ host }, { path, settings }) {
+  #compareSettings({ host }, { path, settings, timeout_ms }) {
     const { keepsAdapter } = this.options;
     if (keepsAdapter && this.givenOptions.connectionStateRecovery)
       warnOnce("recovery", "connectionStateRecovery has no effect for moved clients while FLOTILLA_ADAPTER is keep");
@@ -273,6 +302,7 @@ class Worker {
     const toml = differingSettings(this.givenOptions, namespaces, {
       ...settings,
       "engine.path": path.replace(/\/$/, ""),
+      "gateway.worker_timeout": timeout_ms,
     });
     if (toml === "" || toml === this.#reportedSettings) return;
     this.#reportedSettings = toml;
@@ -323,7 +353,10 @@ class Worker {
    * @param {readonly Buffer[]} attachments
    */
   #store(frame, attachments) {
-    if (this.#backlogBytes > MAX_BACKLOG_BYTES) return false;
+    if (this.#backlogBytes > MAX_BACKLOG_BYTES) {
+      this.backlogReports.dropped += 1;
+      return false;
+    }
     this.#backlog.push([frame, attachments]);
     this.#backlogBytes += frameBytes(frame, attachments);
     if (this.#backlogBytes > MAX_BACKLOG_BYTES)

@@ -1,0 +1,42 @@
+// Tells the node about the events of clients that no handler has completed. The node counts them, and `watch` shows them.
+"use strict";
+
+const { nextTick } = require("./timers");
+
+/** @typedef {"no_listener" | "rejected" | "handler_failed" | "socket_ended" | "cut"} Cause */
+
+const MAX_NAME_CHARS = 100;
+const MAX_DETAIL_CHARS = 200;
+
+/**
+ * @param {import("./dispatcher").Dispatcher} dispatcher
+ * @param {number} s the socket
+ * @param {Cause} cause
+ * @param {unknown} event its name
+ * @param {any} [error] whatever the application has thrown
+ */
+function reportDropped({ features, link }, s, cause, event, error) {
+  if (!features.has("reports")) return;
+  const message = typeof error === "string" ? error : error?.message;
+  const detail = typeof message === "string" ? message.slice(0, MAX_DETAIL_CHARS).toWellFormed() : null;
+  link.send("dropped", s, cause, String(event).slice(0, MAX_NAME_CHARS).toWellFormed(), detail);
+}
+
+/**
+ * Learns the exception that is being thrown without catching it. After a `catch` and a `throw`, Node.js would print a
+ * line of this package as the place of the crash.
+ * @param {(error?: unknown) => void} report gets nothing if the application catches the exception
+ */
+function observeException(report) {
+  let hasReported = false;
+  /** @param {unknown} [error] */
+  const end = (error) => {
+    process.off("uncaughtExceptionMonitor", end);
+    if (!hasReported) report(error);
+    hasReported = true;
+  };
+  process.on("uncaughtExceptionMonitor", end);
+  nextTick(end);
+}
+
+module.exports = { observeException, reportDropped };

@@ -1,0 +1,72 @@
+// Finds the node that takes a worker's link over, after the present node has sent `move`.
+"use strict";
+
+const { DIAL_TIMEOUT_MS, Dialer, NOT_NEEDED, NO_ANSWER, urlsAfter } = require("./dialer");
+const { clearTimeout, delay, setTimeout } = require("./timers");
+const { NO_LISTENER } = require("./websocket");
+
+/** @import { Welcome } from "./link" */
+/** @import { WebSocketClient } from "./websocket" */
+
+/** A single URL can be that of a balancer, which chooses a node for each attempt. */
+const MIN_ATTEMPTS = 8;
+const PAUSE_MS = 20;
+
+/**
+ * @param {import("./options").Options} options
+ * @param {URL} present the URL of the link
+ * @param {object} hello with the ticket
+ * @param {AbortSignal} signal must be aborted after the call, too
+ * @returns {Promise<{ url: URL, ws: WebSocketClient, welcome: Welcome } | undefined>} nothing if no node takes the link
+ */
+async function findArrival(options, present, hello, signal) {
+  const dialer = new Dialer(options, signal);
+  const nextUrl = urlsAfter(options.urls, present);
+  let attemptsLeft = Math.max(MIN_ATTEMPTS, 2 * options.urls.length);
+  for (;;) {
+    const attempt = await dialer.next(() => (attemptsLeft-- > 0 ? nextUrl() : undefined));
+    if (!attempt) return undefined;
+    const { url, ws, failure } = attempt;
+    const welcome = failure ? undefined : await greet(ws, hello, signal);
+    if (welcome?.arrival && ws.isOpen) return { url, ws, welcome };
+    ws.abandon();
+    await delay(PAUSE_MS);
+  }
+}
+
+/**
+ * @param {WebSocketClient} ws
+ * @param {object} hello
+ * @param {AbortSignal} signal
+ * @returns {Promise<Welcome | undefined>}
+ */
+function greet(ws, hello, signal) {
+  return new Promise((resolve) => {
+    const timer = setTimeout(() => ws.fail(NO_ANSWER), DIAL_TIMEOUT_MS);
+    const cancel = () => ws.fail(NOT_NEEDED);
+    /** @param {Welcome} [welcome] */
+    const end = (welcome) => {
+      clearTimeout(timer);
+      signal.removeEventListener("abort", cancel);
+      resolve(welcome);
+    };
+    signal.addEventListener("abort", cancel);
+    ws.listener = { ...NO_LISTENER, message: (data) => end(readWelcome(data)), close: () => end() };
+    ws.send(JSON.stringify(hello));
+  });
+}
+
+/**
+ * @param {string | Buffer} message
+ * @returns {Welcome | undefined}
+ */
+function readWelcome(message) {
+  try {
+    const [, [kind, welcome]] = JSON.parse(String(message));
+    return kind === "welcome" ? welcome : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+module.exports = { findArrival };
