@@ -1,12 +1,10 @@
 // A fault that passes fails no call of an application, and gives no client or worker a final answer.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
-import { createConnection, createServer } from "node:net";
-import { pipeline } from "node:stream";
 import { test } from "node:test";
 import { Server } from "@flotilla/socket.io";
 import { Fetches } from "../node/lib/fetches.js";
+import { balancer } from "./lib/balancer.mjs";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { Cluster, path, startCluster, until, within } from "./lib/cluster.mjs";
 import { WELCOME, scriptedNode } from "./lib/scripted.mjs";
@@ -163,24 +161,15 @@ test("fetchSockets gives the remaining sockets when the worker's node is killed"
   const [staying] = await Promise.all([connect(t, second.url), connect(t, killed.url)]);
 
   let isAlive = true;
-  const io = await serve(t, cluster, { flotilla: { url: await relay(t, () => (isAlive ? killed : second)) } });
+  const io = await serve(t, cluster, {
+    flotilla: { url: (await balancer(t, () => (isAlive ? killed : second))).workersUrl },
+  });
   killed.child.kill("SIGSTOP");
   const sockets = io.fetchSockets();
   isAlive = false;
   await killed.stop("SIGKILL");
   assert.deepEqual(ids(await within("the sockets", sockets)), [staying.id]);
 });
-
-/** Resolves to the URL of a balancer for workers. */
-async function relay(t, chooseNode) {
-  const balancer = createServer((worker) => {
-    const [host, port] = chooseNode().addresses.gateway.split(":");
-    pipeline(worker, createConnection(Number(port), host), worker, () => {});
-  }).listen(0, "127.0.0.1");
-  t.after(() => balancer.close());
-  await once(balancer, "listening");
-  return `ws://127.0.0.1:${balancer.address().port}`;
-}
 
 test("a client gets connect_error while a middleware of the engine fails, and connects afterwards", async (t) => {
   const cluster = await startCluster(t, 1);
