@@ -6,6 +6,7 @@ import { test } from "node:test";
 import { WebSocketServer } from "ws";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { Cluster, path, startCluster, within } from "./lib/cluster.mjs";
+import { scriptedNode } from "./lib/scripted.mjs";
 
 test("the Python worker", async (t) => {
   const cluster = await startCluster(t, 1);
@@ -59,51 +60,48 @@ test("the Python worker", async (t) => {
   });
 });
 
-/** Starts `counter.py` at a port that answers like a node, but never pings. `admit` decides on each attempt. */
+/** Starts `counter.py` at a scripted node, which never pings. `admit` decides on each attempt. */
 async function linkToSilentNode(t, admit, env) {
-  const cluster = new Cluster();
-  const node = new WebSocketServer({ host: "127.0.0.1", port: 0, verifyClient: admit });
-  t.after(() => cluster.stop().then(() => node.close()));
-  await once(node, "listening");
-  const workersUrl = `ws://127.0.0.1:${node.address().port}`;
-  return { node, worker: cluster.spawn(path("test/apps/counter.py"), [{ workersUrl }], env) };
+  const [cluster, node] = [new Cluster(), await scriptedNode(t, { verifyClient: admit })];
+  t.after(() => cluster.stop());
+  return { node, worker: cluster.spawn(path("test/apps/counter.py"), [node], env) };
 }
 
-const WELCOME = ["welcome", { max_message_bytes: 100_000 }];
-
 test("an emit from a thread wakes the Python worker", async (t) => {
-  const { node } = await linkToSilentNode(t, () => true);
-  const link = await next(node, "connection");
-  const received = [];
-  link.on("message", (text) => {
-    received.push(String(text));
-    if (String(text).includes("from a thread")) link.emit("woken");
-  });
-  // The timer of the worker's own ping would also wake its loop.
-  link.on("ping", () => received.push("ping"));
+  // The worker's timers also wake its loop. In this mode, asyncio refuses an unsafe call from another thread.
+  const { node } = await linkToSilentNode(t, () => true, { PYTHONASYNCIODEBUG: "1" });
   const socket = ["connect", 1, 1, "id", "/", 0, {}, {}, [], {}];
-  link.send(JSON.stringify([0, WELCOME, socket, ["event", 1, ["emit from a thread"], 0, 0]]));
-  await next(link, "woken");
-  assert.ok(!received.includes("ping"));
+  const link = await node.link({}, socket, ["event", 1, ["emit from a thread"], 0, 0]);
+  assert.deepEqual((await link.take("send"))[2], ["from a thread"]);
 });
 
 test("a Python worker that has served dials on when a node refuses its key", async (t) => {
-  let attempts = 0;
-  const { node, worker } = await linkToSilentNode(t, () => ++attempts !== 2);
-  const link = await next(node, "connection");
-  link.send(JSON.stringify([0, WELCOME]));
+  let isKeyKnown = true;
+  const { node, worker } = await linkToSilentNode(t, () => isKeyKnown);
+  const link = await node.link();
   await worker.until("a linked worker", () => /^ready$/m.test(worker.output));
-  link.close();
-  await next(node, "connection");
-  assert.equal(attempts, 3);
+  isKeyKnown = false;
+  link.ws.close();
   await worker.until("the cause in the log", () => worker.output.includes("refused the key"));
+  isKeyKnown = true;
+  await (await node.link()).take("done");
 });
 
 test("a Python worker names its application, and ends if the cluster runs another", async (t) => {
-  const { node, worker } = await linkToSilentNode(t, () => true, { FLOTILLA_APPLICATION: "shop" });
-  const link = await next(node, "connection");
-  assert.equal(JSON.parse(await next(link, "message")).application, "shop");
-  link.close(4409, "The cluster runs another application.");
+  const node = new WebSocketServer({ host: "127.0.0.1", port: 0 });
+  const cluster = new Cluster();
+  t.after(() => cluster.stop().then(() => node.close()));
+  await once(node, "listening");
+  let hello;
+  node.on("connection", (link) =>
+    link.once("message", (text) => {
+      hello = JSON.parse(text);
+      link.close(4409, "The cluster runs another application.");
+    }),
+  );
+  const workersUrl = `ws://127.0.0.1:${node.address().port}`;
+  const worker = cluster.spawn(path("test/apps/counter.py"), [{ workersUrl }], { FLOTILLA_APPLICATION: "shop" });
   assert.equal(await within("the end of the worker", worker.ended), 1);
+  assert.equal(hello.application, "shop");
   assert.match(worker.output, /refused this worker: The cluster runs another application/);
 });

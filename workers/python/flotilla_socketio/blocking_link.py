@@ -4,21 +4,20 @@ import contextlib
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
-from typing import Any
-from urllib.parse import urlsplit
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple
 
 from websockets.exceptions import WebSocketException
 from websockets.frames import Frame as WireFrame
 from websockets.frames import Opcode
+from websockets.uri import parse_uri
 
-from flotilla_worker.lease import Lease, LeaseExpiredError
-from flotilla_worker.link import LEASE_SETTLE, NODE_WAIT, PASS_ON_WAIT, OpenReceiver, handover_waits
-from flotilla_worker.outbox import Outbox
+from flotilla_worker.link_core import LinkCore, Node, OpenReceiver, ends_move
+from flotilla_worker.outbox import Message
 from flotilla_worker.payload import Frame, parse_message, restore_attachments
-from flotilla_worker.settings import Nodes, drain_seconds
+from flotilla_worker.settings import DIAL_WAIT, MOVE_PAUSE, NODE_WAIT, PROBE_PAUSE, Nodes, dial_order
 
-from .blocking_socket import BlockingWebSocket, open_stream
+from .blocking_socket import BlockingWebSocket, open_stream, resolve
 from .threads import Threads
 
 # A signal handler, or a thread beside greenlets, cannot wake the link. So the link also looks by itself.
@@ -27,36 +26,39 @@ POLL_SECONDS = 0.05
 READ_SECONDS = 0.1
 
 
-class BlockingUplink:
-    def __init__(self, eio: Any, threads: Threads, open_receiver: OpenReceiver) -> None:
-        self.eio = eio
-        self.threads = threads
-        self.open_receiver = open_receiver
-        self.is_stopping = False
+class Dialled(NamedTuple):
+    websocket: BlockingWebSocket
+    node: Node
+    # The first message, which begins with `welcome`.
+    frames: list[Frame]
 
-    def serve(self, nodes: Nodes) -> None:
-        """Serves until `is_stopping`. Raises `ConfigurationError` for a refusal before the first link."""
-        while not self.is_stopping:
-            url = nodes.next_url()
-            try:
-                self._serve_node(nodes, url)
-            except (OSError, WebSocketException) as error:
-                self.eio.sleep(nodes.failed(url, error))
 
-    def _serve_node(self, nodes: Nodes, url: str) -> None:
-        parts = urlsplit(url)
-        is_secure = parts.scheme == "wss"
-        stream = open_stream(
-            self.eio.async_mode, parts.hostname or "", parts.port or (443 if is_secure else 80), is_secure
-        )
-        websocket = BlockingWebSocket(self.eio, stream, url, nodes.headers)
-        with stream.socket:
-            stream.socket.settimeout(NODE_WAIT)
-            websocket.send(nodes.hello())
-            frames = read_frames(websocket)
-            nodes.check(frames[0][1])
-            nodes.linked()
-            BlockingLink(self, websocket, url, frames).serve()
+def dial(eio: Any, nodes: Nodes, url: str, ticket: str | None = None) -> Dialled:
+    """With the `ticket` of a move, the node must continue the present link."""
+    websocket = open_websocket(eio, url, nodes.headers, nodes.dial_seconds)
+    stream = websocket.stream
+    try:
+        stream.socket.settimeout(NODE_WAIT)
+        websocket.send(nodes.hello(ticket))
+        frames = read_frames(websocket)
+        nodes.check(frames[0][1], ticket)
+        return Dialled(websocket, Node(url, stream.socket.getsockname()[0], frames[0][1]), frames)
+    except BaseException:
+        stream.socket.close()
+        raise
+
+
+def open_websocket(eio: Any, url: str, headers: dict[str, str], seconds: float) -> BlockingWebSocket:
+    def attempt(address: str) -> BlockingWebSocket:
+        stream = open_stream(eio.async_mode, uri.host, uri.port, uri.secure, seconds, address)
+        return BlockingWebSocket(eio, stream, url, headers, seconds)
+
+    uri = parse_uri(url)
+    *others, last = dial_order(uri.host, resolve(eio.async_mode, uri.host, uri.port))
+    for address in others:
+        with contextlib.suppress(OSError):
+            return attempt(address)
+    return attempt(last)
 
 
 def read_frames(websocket: BlockingWebSocket) -> list[Frame]:
@@ -66,110 +68,146 @@ def read_frames(websocket: BlockingWebSocket) -> list[Frame]:
     return frames
 
 
-class Watch:
-    """Notices a silent node and the end of the lease, in the thread that reads."""
+def close(websocket: BlockingWebSocket) -> None:
+    """Waits for the node's close frame. No other thread may use the WebSocket."""
+    websocket.on_read = None
+    with websocket.stream.socket, contextlib.suppress(OSError, WebSocketException):
+        websocket.stream.socket.settimeout(NODE_WAIT)
+        websocket.send_close()
+        websocket.recv()
 
-    def __init__(self, websocket: BlockingWebSocket, welcome: dict[str, Any]) -> None:
-        self.lease = Lease()
-        self._websocket = websocket
-        self._heartbeat, self._timeout_ms = welcome["heartbeat_ms"] / 1000, welcome["timeout_ms"]
-        self._silent_reads = 0
-        self._read_began = self._answered_at = time.monotonic()
 
-    def note_read(self, frames: list[WireFrame] | None) -> None:
-        if frames is None:
-            self._note_silence()
-        else:
-            self._silent_reads = 0
-            if not any(frame.fin and frame.opcode is not Opcode.BINARY for frame in frames):
-                self._note_partial_read()
-        self._read_began = time.monotonic()
-        # Frames that go on arriving must not hide the end of the lease.
-        seconds = LEASE_SETTLE if self._read_began >= self.lease.ends_at else READ_SECONDS
-        if seconds != self._websocket.stream.socket.gettimeout():
-            self._websocket.stream.socket.settimeout(seconds)
+class BlockingUplink:
+    def __init__(self, eio: Any, threads: Threads, open_receiver: OpenReceiver) -> None:
+        self.eio = eio
+        self.threads = threads
+        self.open_receiver = open_receiver
+        self.is_stopping = False
 
-    def _note_silence(self) -> None:
-        # After a pause of the process, bytes may wait. So only a later read that finds nothing ends the lease.
-        if self._read_began >= self.lease.ends_at:
-            raise LeaseExpiredError
-        # Counts reads and reads no clock, so that a pause does not look like a silent node.
-        self._silent_reads += 1
-        if self._silent_reads * READ_SECONDS * 1000 > self._timeout_ms:
-            raise TimeoutError(f"the node was silent for {self._timeout_ms} ms")
+    @property
+    def running_handlers(self) -> int:
+        return self.threads.running
 
-    def _note_partial_read(self) -> None:
-        self.lease.note_partial_read()
-        if time.monotonic() - self._answered_at > self._heartbeat:
-            # The node's pings wait behind its large message, so they get an answer in advance.
-            self._answered_at = time.monotonic()
-            self._websocket.send_pong()
+    def serve(self, nodes: Nodes) -> None:
+        """Serves until `is_stopping`. Raises `ConfigurationError` for a refusal before the first link."""
+        while not self.is_stopping:
+            try:
+                dialled = dial(self.eio, nodes, nodes.next_url())
+                nodes.linked()
+                BlockingLink(self, nodes, dialled).serve()
+            except (OSError, WebSocketException) as error:
+                self.eio.sleep(nodes.failed(error))
 
 
 class BlockingLink:
     """One thread reads. The other runs the turns and writes, so no message leaves in the middle of a turn."""
 
-    def __init__(self, uplink: BlockingUplink, websocket: BlockingWebSocket, url: str, frames: list[Frame]) -> None:
-        self._uplink = uplink
+    def __init__(self, uplink: BlockingUplink, nodes: Nodes, dialled: Dialled) -> None:
+        self._eio = uplink.eio
         self._threads = uplink.threads
-        self._websocket = websocket
-        self._inbox = deque([frames])
+        self._nodes = nodes
+        # These differ only during a move.
+        self._reading = self._writing = dialled.websocket
+        self._inbox = deque[list[Frame]]()
+        # The result of the dials for a move. `None` if all have failed.
+        self._arrivals = deque[Dialled | None]()
         self._failure: Exception | None = None
-        self._steps: set[str] = set()
+        self._has_ended = False
         self._has_work = uplink.eio.create_event()
         self._native_id = threading.get_native_id()
-        self._outbox = Outbox(frames[0][1]["max_message_bytes"], self._wake)
-        self._welcome = frames[0][1]
-        self._watch = Watch(websocket, self._welcome)
-        self._watch.lease.note_frames(frames)
-        websocket.on_read = self._watch.note_read
-        websocket.stream.socket.settimeout(READ_SECONDS)
-        local_host = websocket.stream.socket.getsockname()[0]
-        self._receiver = uplink.open_receiver(url, local_host, self._welcome, self._outbox)
+        self._read_began = time.monotonic()
+        self._core = LinkCore(uplink, nodes, dialled.node, self._wake, time.monotonic)
+        self._watch(dialled.websocket)
+        self._note_frames(dialled.frames)
 
     def _wake(self) -> None:
-        if self._uplink.eio.async_mode == "threading" or threading.get_native_id() == self._native_id:
+        if self._eio.async_mode == "threading" or threading.get_native_id() == self._native_id:
             self._has_work.set()
 
     def serve(self) -> None:
-        reader = self._uplink.eio.start_background_task(self._read)
+        reader = self._eio.start_background_task(self._read)
         try:
-            self._work_until(lambda: self._uplink.is_stopping or "stopping" in self._steps, float("inf"))
-            self._hand_over()
+            self._work_until(lambda: self._core.is_leaving, float("inf"))
+            for wait in self._core.hand_over():
+                self._work()
+                self._work_until(wait.is_over, wait.seconds)
             # The node answers after it has read everything. Closing at once could discard the last message.
             with contextlib.suppress(OSError, WebSocketException):
-                self._websocket.send_close()
+                self._writing.send_close()
                 deadline = time.monotonic() + NODE_WAIT
                 while not self._failure and time.monotonic() < deadline:
-                    self._uplink.eio.sleep(0.002)
+                    self._eio.sleep(0.002)
         finally:
-            self._websocket.stream.interrupt()
+            self._has_ended = True
+            self._interrupt()
             reader.join()
-            self._outbox.close()
-            self._receiver.end("released" in self._steps)
+            self._core.end()
             self._threads.run_turn()
+            self._drop_arrivals()
+            self._reading.stream.socket.close()
+            self._writing.stream.socket.close()
+
+    def _interrupt(self) -> None:
+        """Ends a read or a write that waits for a node."""
+        self._reading.stream.interrupt()
+        self._writing.stream.interrupt()
+
+    def _watch(self, websocket: BlockingWebSocket) -> None:
+        websocket.on_read = self._note_read
+        websocket.stream.socket.settimeout(READ_SECONDS)
+
+    def _note_frames(self, frames: list[Frame]) -> None:
+        self._core.liveness.note_frames(frames, time.monotonic())
+        self._inbox.append(frames)
+        self._wake()
 
     def _read(self) -> None:
         try:
             while True:
-                frames = read_frames(self._websocket)
-                self._watch.lease.note_frames(frames)
-                self._inbox.append(frames)
-                self._wake()
+                self._note_frames(frames := read_frames(self._reading))
+                if self._reading is not self._writing and ends_move(frames):
+                    self._eio.start_background_task(close, self._reading)
+                    self._reading = self._writing
         except Exception as error:
             self._failure = error if isinstance(error, OSError | WebSocketException) else OSError(repr(error))
-            # Ends a write that waits for the node.
-            self._websocket.stream.interrupt()
+            self._interrupt()
             self._wake()
 
-    def _work_until(self, condition: Callable[[], bool], seconds: float) -> bool:
+    def _note_read(self, frames: list[WireFrame] | None) -> None:
+        liveness, socket = self._core.liveness, self._reading.stream.socket
+        self._core.look()
+        if frames is None:
+            liveness.note_silence(self._read_began, socket.gettimeout() or 0)
+            if liveness.starts_probe():
+                self._eio.start_background_task(self._probe, liveness.reads)
+        else:
+            is_partial = not any(frame.fin and frame.opcode is not Opcode.BINARY for frame in frames)
+            if liveness.note_read(is_partial, time.monotonic()):
+                self._reading.send_pong()
+        self._read_began = time.monotonic()
+        # Frames that go on arriving must not hide the end of the lease.
+        if (seconds := liveness.poll_seconds(self._read_began, READ_SECONDS)) != socket.gettimeout():
+            socket.settimeout(seconds)
+
+    def _probe(self, reads: int) -> None:
+        """Looks for a node that responds, as long as the linked one stays silent."""
+        for url in self._nodes.other_urls():
+            if self._has_ended or reads != self._core.liveness.reads:
+                return
+            with contextlib.suppress(OSError, WebSocketException):
+                open_websocket(self._eio, url, self._nodes.headers, DIAL_WAIT).stream.socket.close()
+                self._nodes.preferred_url = url
+                return self._core.liveness.note_other_node(reads)
+            self._eio.sleep(PROBE_PAUSE)
+
+    def _work_until(self, condition: Callable[[], bool], seconds: float) -> None:
         deadline = time.monotonic() + seconds
         while True:
             self._has_work.clear()
             is_met = condition()
             self._work()
             if is_met or time.monotonic() > deadline:
-                return is_met
+                return
             if not condition():
                 self._has_work.wait(POLL_SECONDS)
 
@@ -178,48 +216,47 @@ class BlockingLink:
         if self._failure:
             raise self._failure
         frames = [frame for _ in range(len(self._inbox)) for frame in self._inbox.popleft()]
-        for frame in frames:
-            if frame[0] in ("stopping", "drained", "released"):
-                self._steps.add(frame[0])
-            else:
-                self._receiver.receive(frame)
+        if (ticket := self._core.receive(frames)) is not None:
+            self._eio.start_background_task(self._dial_for_move, ticket)
         self._threads.run_turn()
-        self._receiver.save_data()
-        if messages := self._outbox.take_messages(len(frames)):
-            try:
-                self._websocket.send(*messages)
-            except OSError as error:
-                raise self._failure or error from None
+        self._write(self._writing, self._core.take_messages())
+        if self._arrivals:
+            self._switch(self._arrivals.popleft())
 
-    def _hand_over(self) -> None:
-        began = time.monotonic()
-        while not self._receiver.close_connections(waited := time.monotonic() - began):
-            self._work_until(lambda: False, 0.005)
-        self._ask("drain", "drained")
-        began = time.monotonic() - waited
-        while self._receiver.awaits_rooms() and (waited := time.monotonic() - began) < drain_seconds():
-            self._work_until(lambda: not self._receiver.awaits_rooms(), 0.005)
-        waits = handover_waits(self._welcome, waited)
-        self._finish_handlers(next(waits))
-        self._receiver.prepare_release()
-        # Starts the handlers of `disconnect`.
-        self._work()
-        self._finish_handlers(next(waits))
-        self._receiver.note_release()
-        self._ask("release", "released")
-        self._finish_handlers(next(waits))
-        if self._uplink.is_stopping:
-            self._work_until(lambda: not self._receiver.is_passing_on(), PASS_ON_WAIT)
+    def _write(self, websocket: BlockingWebSocket, messages: Iterable[Message]) -> None:
+        try:
+            for message in messages:
+                websocket.send(*message)
+        except (OSError, WebSocketException) as error:
+            raise self._failure or error from None
 
-    def _finish_handlers(self, seconds: float) -> None:
-        self._work_until(lambda: not self._threads.running, seconds)
+    def _dial_for_move(self, ticket: str) -> None:
+        dialled = None
+        try:
+            for url in self._nodes.urls_for_move():
+                if dialled or self._has_ended or self._core.is_leaving:
+                    break
+                try:
+                    dialled = dial(self._eio, self._nodes, url, ticket)
+                except (OSError, WebSocketException):
+                    self._eio.sleep(MOVE_PAUSE)
+        finally:
+            self._arrivals.append(dialled)
+            self._wake()
+            if self._has_ended:
+                self._drop_arrivals()
 
-    def _ask(self, request: str, answer: str) -> None:
-        self._outbox.send(request)
-        # Returns when the request and all before it are written, however long that takes.
-        self._work()
-        before = None
-        while before != (before := self._watch.lease.partial_reads):
-            if self._work_until(lambda: answer in self._steps, NODE_WAIT):
-                return
-        raise TimeoutError(f"the node has not answered {request}")
+    def _switch(self, dialled: Dialled | None) -> None:
+        if not dialled:
+            self._core.stay()
+        elif messages := self._core.switch(dialled.node):
+            self._watch(dialled.websocket)
+            previous, self._writing = self._writing, dialled.websocket
+            self._write(previous, messages)
+        else:
+            dialled.websocket.stream.socket.close()
+
+    def _drop_arrivals(self) -> None:
+        with contextlib.suppress(IndexError):
+            if dialled := self._arrivals.popleft():
+                dialled.websocket.stream.socket.close()

@@ -13,7 +13,7 @@ from websockets.frames import Frame, Opcode
 from websockets.protocol import State
 from websockets.uri import parse_uri
 
-from flotilla_worker.link import NODE_WAIT
+from flotilla_worker.settings import NODE_WAIT
 
 # The package that has `socket` and `ssl`, for each `async_mode`.
 PACKAGES = {"gevent": "gevent.", "gevent_uwsgi": "gevent.", "eventlet": "eventlet.green."}
@@ -32,9 +32,17 @@ class Stream:
             self.socket.shutdown(socket.SHUT_RDWR)
 
 
-def open_stream(async_mode: str, host: str, port: int, is_secure: bool, timeout: float = NODE_WAIT) -> Stream:
+def resolve(async_mode: str, host: str, port: int) -> Any:
     package = PACKAGES.get(async_mode, "")
-    connection = importlib.import_module(f"{package}socket").create_connection((host, port), timeout)
+    return importlib.import_module(f"{package}socket").getaddrinfo(host, port, 0, socket.SOCK_STREAM)
+
+
+def open_stream(
+    async_mode: str, host: str, port: int, is_secure: bool, timeout: float = NODE_WAIT, address: str | None = None
+) -> Stream:
+    """`address` selects one of the addresses of `host`."""
+    package = PACKAGES.get(async_mode, "")
+    connection = importlib.import_module(f"{package}socket").create_connection((address or host, port), timeout)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if is_secure:
         ssl = importlib.import_module(f"{package}ssl")
@@ -71,7 +79,7 @@ class Lock:
 class BlockingWebSocket:
     """One thread receives, and any thread may send."""
 
-    def __init__(self, eio: Any, stream: Stream, url: str, headers: dict[str, str]) -> None:
+    def __init__(self, eio: Any, stream: Stream, url: str, headers: dict[str, str], timeout: float = NODE_WAIT) -> None:
         self.stream = stream
         # Gets the frames of each read, or `None` after a timeout of the socket. Without it, a timeout is an error.
         self.on_read: Callable[[list[Frame] | None], None] | None = None
@@ -80,13 +88,13 @@ class BlockingWebSocket:
         self._protocol_lock, self._socket_lock = Lock(eio), Lock(eio)
         try:
             self._protocol = ClientProtocol(parse_uri(url), max_size=None)
-            self._shake_hands(headers)
+            self._shake_hands(headers, timeout)
         except BaseException:
             stream.socket.close()
             raise
 
-    def _shake_hands(self, headers: dict[str, str]) -> None:
-        self.stream.socket.settimeout(NODE_WAIT)
+    def _shake_hands(self, headers: dict[str, str], timeout: float) -> None:
+        self.stream.socket.settimeout(timeout)
         request = self._protocol.connect()
         request.headers.update(headers)
         with self._writing():

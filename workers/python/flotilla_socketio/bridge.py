@@ -10,6 +10,7 @@ from flotilla_worker.codec import arguments, encode
 from flotilla_worker.compatibility import Compatibility
 from flotilla_worker.confirmations import EMPTY_ROOM, TIMEOUT, Confirmation, Confirmations, Write
 from flotilla_worker.guests import guests_of
+from flotilla_worker.link_core import Node
 from flotilla_worker.members import Members
 from flotilla_worker.namespaces import Namespaces
 from flotilla_worker.outbox import Outbox
@@ -31,7 +32,7 @@ from .contexts import inherit, running_context
 from .dispatcher import Dispatcher, Job
 from .kept_manager import NO_QUEUE, KeptManager, is_queue, object_to_recovery
 from .middleware import Replay
-from .options import node_settings
+from .options import node_settings, worker_timeout
 from .proxy import ClientPort
 from .registry import Registry
 from .sessions import Session
@@ -129,23 +130,30 @@ class Bridge:
             self._warnings.add(subject)
             log.warning("%s", message)
 
-    def link(self, url: str, local_host: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
-        if lines := "\n".join(node_settings(self._options, welcome.get("settings", {}))):
+    def link(self, node: Node, outbox: Outbox) -> Dispatcher:
+        self.note_node(node, outbox)
+        with self.registry.lock:
+            dispatcher = self._dispatcher = Dispatcher(self, outbox, node.welcome)
+            self.emits.note_link(node.welcome, outbox)
+        log.info("linked to the node %s", node.welcome["node"])
+        return dispatcher
+
+    def note_node(self, node: Node, outbox: Outbox) -> None:
+        """Called for a new link, and when the link moves."""
+        welcome = node.welcome
+        settings = node_settings(self._options, welcome.get("settings", {})) + worker_timeout(self._options, welcome)
+        if lines := "\n".join(settings):
             self.warn_once("settings", f"options of this server need these settings on the nodes:\n{lines}")
         if self.session_keys and not has_sessions(welcome):
             self.warn_once("sessions", "FLOTILLA_SESSION_KEYS has no effect until all nodes run 0.1.2 or later")
         with self.registry.lock:
             self.compatibility = Compatibility(welcome)
             self.registry.mirrors_guests = self.compatibility.has("sid_is_a_room")
-            dispatcher = self._dispatcher = Dispatcher(self, outbox, welcome)
-            self.standby.note_link(welcome, local_host)
-            self.client_port = ClientPort.of(url, welcome)
-            self.emits.note_link(welcome, outbox)
+            self.standby.note_link(welcome, node.local_host)
+            self.client_port = ClientPort.of(node.url, welcome)
             self.confirmations.note_link(welcome, outbox)
         self.presence.note_link(welcome)
         self.members.note_link(welcome, outbox)
-        log.info("linked to the node %s", welcome["node"])
-        return dispatcher
 
     def unlink(self) -> None:
         with self.registry.lock:

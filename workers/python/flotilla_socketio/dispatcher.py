@@ -10,14 +10,15 @@ from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: 
 
 from flotilla_worker.codec import arguments, decode
 from flotilla_worker.failures import advice, is_temporary_status, should_retry
-from flotilla_worker.link import RELEASE_WAIT
+from flotilla_worker.link_core import RELEASE_WAIT, Node
 from flotilla_worker.members import FIRST_ASK
+from flotilla_worker.open_events import BINARY_REFUSED, HANDLER_FAILED, NO_LISTENER, SOCKET_ENDED, OpenEvents
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import JSON_ERRORS, Frame, socket_frame
 from flotilla_worker.presence import Batch
 from flotilla_worker.refusals import NodeWarning
 from flotilla_worker.session import has_sessions
-from flotilla_worker.settings import drain_seconds
+from flotilla_worker.settings import drain_seconds, has_reports
 from flotilla_worker.socket import HANDOVER, NEW, RECOVERED
 
 from .contexts import inherit, inherit_from_middleware
@@ -54,9 +55,8 @@ class UnavailableError(Exception):
 
 class Dispatcher:
     def __init__(self, bridge: "Bridge", outbox: Outbox, welcome: dict[str, Any]) -> None:
-        self.has_sessions = has_sessions(welcome)
-        self.features: list[str] = welcome.get("features", [])
         self.outbox = outbox
+        self.events = OpenEvents(outbox, log)
         self._bridge = bridge
         bridge.nodes.namespaces.note_link(welcome, outbox)
         self._server = bridge.server
@@ -64,18 +64,30 @@ class Dispatcher:
         self._sockets: dict[int, Socket] = {}
         self._connections: dict[int, list[Socket]] = {}
         self._touched: set[Socket] = set()
-        self._compatibility = bridge.compatibility
-        self._reports_handover = bool(welcome.get("placement")) and self._compatibility.has("disconnect_at_handover")
         # By the last frame `lease`.
         self._is_chosen = False
         self._has_let_go = False
         # The node counts an event as done while it still waits behind a join. So it must run after the link has ended.
         self._open_at_end: set[Socket] = set()
-        self._last_event = 0
         self._unstarted_events: set[int] = set()
         # With the handover `reconnect`: the number of the last event before it, and the connections that it has closed.
         self._last_early_event: int | None = None
         self._closed: set[int] = set()
+        self._note_welcome(welcome)
+
+    def _note_welcome(self, welcome: dict[str, Any]) -> None:
+        self.has_sessions = has_sessions(welcome)
+        self.features: list[str] = welcome.get("features", [])
+        self.events.note_welcome(welcome)
+        self._compatibility = self._bridge.compatibility
+        self._reports_handover = bool(welcome.get("placement")) and self._compatibility.has("disconnect_at_handover")
+        # Both came with the same version. Older nodes pass on no events after a `close`.
+        self._has_planned_close = has_reports(welcome)
+
+    def note_move(self, node: Node) -> None:
+        self._bridge.note_node(node, self.outbox)
+        self._note_welcome(node.welcome)
+        log.info("moved to the node %s", node.welcome["node"])
 
     @property
     def is_active(self) -> bool:
@@ -93,6 +105,12 @@ class Dispatcher:
             case ["event" | "connected" | "disconnected" | "room" | "rooms" | "session", number, *_]:
                 if socket := self._sockets.get(number):
                     self._receive_for(socket, frame)
+                elif frame[0] == "event":
+                    self.events.drop(number, SOCKET_ENDED, frame[2][0])
+            case ["resumed", connections, *_]:
+                local = set(connections)
+                for socket in [*self._sockets.values()]:
+                    socket.connection["remote"] = socket.connection_number not in local
             case ["connect", _, connection, *_]:
                 self._bridge.nodes.namespaces.report()
                 self._bridge.emits.note_role(True)
@@ -134,8 +152,14 @@ class Dispatcher:
     def _receive_for(self, socket: Socket, frame: Frame) -> None:
         match frame:
             case ["event", _, [event, *args], count, ack, *_]:
-                if event not in self._server.reserved_events and self._allows(count):
-                    job = partial(self._handle, socket, event, args, ack, self._count_event(socket))
+                if event in self._server.reserved_events:
+                    self.events.drop(socket.number, NO_LISTENER, event)
+                elif not self._allows(count):
+                    self.events.drop(socket.number, BINARY_REFUSED, event)
+                else:
+                    number = self.events.add(socket.number, socket.connection_number, event, ack)
+                    self._unstarted_events.add(number)
+                    job = partial(self._handle, socket, event, args, ack, number)
                     is_exclusive = not self._server.async_handlers
                     context = socket.context if is_exclusive else Context()
                     self._bridge.runner.submit(socket.eio_sid, job, is_exclusive, context)
@@ -147,7 +171,9 @@ class Dispatcher:
                     self._submit(socket, self._admit, socket)
             case ["disconnected", _, reason, *_]:
                 self._forget(socket)
-                self._submit(socket, self.close, socket, REASONS.get(reason, "transport error"))
+                is_closed = socket.connection_number in self._closed
+                reason = "server disconnect" if is_closed else REASONS.get(reason, "transport error")
+                self._submit(socket, self.close, socket, reason)
             case ["room", _, room, is_member, *_]:
                 if not self._registry.mirror(socket, room, is_member) and self._compatibility.has("sid_is_a_room"):
                     log.warning("python-socketio does not let socket %s enter the room of socket %s", socket.sid, room)
@@ -159,12 +185,6 @@ class Dispatcher:
                     before = socket.shared.values
                     socket.shared.report(session)
                     socket.follow_session(before)
-
-    def _count_event(self, socket: Socket) -> int:
-        self._last_event += 1
-        socket.open_events.add(self._last_event)
-        self._unstarted_events.add(self._last_event)
-        return self._last_event
 
     def _allows(self, attachments: int) -> bool:
         if not attachments or attachments <= max_attachments(self._server.packet_class):
@@ -310,7 +330,7 @@ class Dispatcher:
     async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int, number: int) -> None:
         self._unstarted_events.discard(number)
         if not socket.is_open and socket not in self._open_at_end:
-            return socket.open_events.discard(number)
+            return self.events.fail(number, SOCKET_ENDED)
         if self._server.async_handlers and self._server.is_asyncio_based():
             inherit(socket.context)
         current.set(socket)
@@ -321,14 +341,19 @@ class Dispatcher:
         try:
             trigger, args = self._server._trigger_event, decode(args, self._decoder)
             result = await self._bridge.runner.call(trigger, event, socket.namespace, socket.sid, *args)
+            if result is self._server.not_handled or (result is None and lacks_method(self._server, socket, event)):
+                self.events.fail(number, NO_LISTENER)
             if ack and running.gets_ack and result is not self._server.not_handled:
                 answer = self._bridge.encode(arguments(result))
                 self.outbox.write(socket_frame("ack", socket.number, answer, (ack,)))
-        except Exception:
+        except BaseException as error:
+            self.events.fail(number, HANDLER_FAILED, error)
+            if not isinstance(error, Exception):
+                raise
             log.exception("the handler of %r failed for socket %s", event, socket.sid)
         finally:
             socket.running_handlers.pop()
-            socket.open_events.discard(number)
+            self.events.finish(number)
         self.touch(socket)
 
     async def _call_back(self, callback: Callable[..., object], args: list[Any]) -> None:
@@ -383,10 +408,9 @@ class Dispatcher:
         if not self._bridge.reconnects:
             return True
         if self._last_early_event is None:
-            self._last_early_event = self._last_event
-        last = self._last_event if waited < RELEASE_WAIT else self._last_early_event
-        sockets = [*self._sockets.values()] if waited < drain_seconds() else []
-        busy = {socket.connection_number for socket in sockets if min(socket.open_events, default=last + 1) <= last}
+            self._last_early_event = self.events.last_number
+        last = self.events.last_number if waited < RELEASE_WAIT else self._last_early_event
+        busy = self.events.busy_connections(last) & {*self._connections} if waited < drain_seconds() else set()
         self._close_all_but(busy - self._closed)
         return busy <= self._closed
 
@@ -398,9 +422,18 @@ class Dispatcher:
         self._touched.update(sockets)
         self.save_data()
         for number in numbers:
-            self.outbox.send("close", number)
+            self.outbox.send(*(("close", number, True) if self._has_planned_close else ("close", number)))
+        # After a planned close, the events that the client has sent meanwhile still arrive.
+        if not self._has_planned_close:
+            self._end_sockets(sockets)
+
+    def _end_sockets(self, sockets: list[Socket]) -> None:
         for socket in sockets:
             self._submit(socket, self.close, socket, "server disconnect")
+
+    def note_drained(self) -> None:
+        if self._bridge.reconnects and self._has_planned_close:
+            self._end_sockets([*self._sockets.values()])
 
     def awaits_rooms(self) -> bool:
         return self._compatibility.has("awaited_rooms") and bool(self._unstarted_events or self._bridge.waiting_events)
@@ -445,6 +478,18 @@ class Dispatcher:
                 self._registry.remove(socket)
             else:
                 self._submit(socket, self.close, socket, "transport close")
+
+
+def lacks_method(server: Any, socket: Socket, event: object) -> bool:
+    """Whether an event has gone to a class for its namespace, which acknowledges it even without a method for it."""
+    classes = server.namespace_handlers
+    if not classes or not (handler := classes.get(socket.namespace, classes.get("*"))):
+        return False
+    if any(name in server.handlers.get(space, ()) for space in (socket.namespace, "*") for name in (event, "*")):
+        return False
+    # A class with its own `trigger_event` may handle any event.
+    package = getattr(handler.trigger_event, "__module__", "").partition(".")[0]
+    return package in ("socketio", "flask_socketio") and not hasattr(handler, f"on_{event}")
 
 
 def lacks_parameter(error: TypeError) -> bool:

@@ -2,6 +2,7 @@
 
 import inspect
 import json
+import math
 from typing import Any
 
 from engineio.base_server import BaseServer as EngineServer  # type: ignore[import-untyped]
@@ -41,6 +42,10 @@ NODE_SETTINGS = {
 }
 # A node closes the connection of a client whose packet has more.
 MAX_ATTACHMENTS = 10
+# As in the package for Node.js, a limit beyond this is no limit.
+MAX_PAYLOAD_BYTES = 2**30
+# The defaults of python-engineio, and the highest `gateway.worker_timeout`, in seconds.
+PING_INTERVAL, PING_TIMEOUT, MAX_WORKER_TIMEOUT = 25, 20, 24 * 60 * 60
 
 
 def parameters(server_class: Any) -> list[str]:
@@ -115,6 +120,19 @@ def node_settings(options: Options, actual: dict[str, Any]) -> list[str]:
     ]
 
 
+def worker_timeout(options: Options, welcome: dict[str, Any]) -> list[str]:
+    """Returns a line of TOML if the node gives a blocked worker up sooner than the server's clients would.
+
+    Applications raise `ping_timeout` for handlers that block, and for breakpoints.
+    """
+    timeout = options.get("ping_timeout") or PING_TIMEOUT
+    interval = options.get("ping_interval") or PING_INTERVAL
+    seconds = min(timeout + (interval[0] if isinstance(interval, tuple) else interval), MAX_WORKER_TIMEOUT)
+    if timeout > PING_TIMEOUT and 1000 * min(timeout, seconds) > welcome.get("timeout_ms", math.inf):
+        return [f'gateway.worker_timeout = "{round(1000 * seconds)}ms"']
+    return []
+
+
 def compared(option: str, value: Any, actual: dict[str, Any]) -> tuple[object, object]:
     """Returns the value of an option and that of its setting, both in the form of the setting."""
     has = actual.get(NODE_SETTINGS[option])
@@ -123,7 +141,7 @@ def compared(option: str, value: Any, actual: dict[str, Any]) -> tuple[object, o
         case "ping_interval" | "ping_timeout":
             return f"{round(1000 * (value[0] if isinstance(value, tuple) else value))}ms", f"{has}ms"
         case "max_http_buffer_size":
-            return int(value), has
+            return int(min(value, MAX_PAYLOAD_BYTES)), has
         case "compression_threshold":
             return int(value), (actual.get("engine.http_compression") or {}).get("threshold_bytes")
         case "cookie" if value and not isinstance(value, bool):

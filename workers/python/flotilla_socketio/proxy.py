@@ -13,7 +13,7 @@ from websockets.datastructures import Headers as WebSocketHeaders
 from websockets.exceptions import WebSocketException
 from websockets.frames import CloseCode
 
-from flotilla_worker.link import NODE_WAIT
+from flotilla_worker.settings import NODE_WAIT
 
 from .active_port import Address, address_in
 from .blocking_socket import BlockingWebSocket, Stream, open_stream

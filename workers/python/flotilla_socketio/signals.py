@@ -15,8 +15,7 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any, NamedTuple
 
-from flotilla_worker.link import NODE_WAIT
-from flotilla_worker.settings import drain_seconds
+from flotilla_worker.settings import NODE_WAIT, drain_seconds
 
 from . import patching
 from .settings import log

@@ -80,8 +80,6 @@ class Socket:
         self.is_handed_over = False
         # One item for each running handler of an event. Threads can share a list, but not a counter.
         self.running_handlers: list[str] = []
-        # The numbers of its events whose handlers have not ended, or not even begun.
-        self.open_events: set[int] = set()
 
     def send(self, kind: str, *elements: object) -> None:
         self.outbox.send(kind, self.number, *elements)

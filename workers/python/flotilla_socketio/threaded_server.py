@@ -10,10 +10,9 @@ from typing import Any
 from socketio import middleware, server  # type: ignore[import-untyped]
 
 from flotilla_worker import ConfigurationError
-from flotilla_worker.link import NODE_WAIT
 from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
-from flotilla_worker.settings import drain_seconds
+from flotilla_worker.settings import NODE_WAIT, drain_seconds
 
 from . import fronts, process
 from .base_server import BaseServer, prepare

@@ -15,12 +15,14 @@ class Backlog:
         self._log = log
         self._frames: list[Payload] = []
         self._bytes = 0
+        self._dropped = 0
 
     def __len__(self) -> int:
         return len(self._frames)
 
     def add(self, frame: Payload) -> None:
         if self._bytes > MAX_BYTES:
+            self._dropped += 1
             return
         self._frames.append(frame)
         self._bytes += frame.size
@@ -29,6 +31,8 @@ class Backlog:
 
     def move_to(self, outbox: Outbox) -> None:
         frames, self._frames, self._bytes = self._frames, [], 0
+        outbox.dropped += self._dropped
+        self._dropped = 0
         for frame in frames:
             try:
                 outbox.write(frame)

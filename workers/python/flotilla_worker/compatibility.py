@@ -23,6 +23,7 @@ BEHAVIOURS = {
     "sid_is_a_room": "0.1.5",
     "removal_spares_guests": "0.1.5",
     "connect_keeps_order": "0.1.5",
+    "cut_handler_closes": "0.1.5",
 }
 # Programs without the setting rely on this version, so it never changes.
 DEFAULT_VERSION = "0.1.4"

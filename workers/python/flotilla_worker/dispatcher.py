@@ -7,7 +7,9 @@ from typing import Any
 from .compatibility import Compatibility
 from .confirmations import Confirmations
 from .failures import advice, should_retry
+from .link_core import Node
 from .members import FIRST_ASK, Members
+from .open_events import HANDLER_FAILED, NO_LISTENER, SOCKET_ENDED, OpenEvents
 from .outbox import Outbox
 from .payload import JSON_ERRORS, Frame, encode_args, socket_frame
 from .presence import Batch, Presence
@@ -47,23 +49,31 @@ class Dispatcher:
         confirmations: Confirmations,
     ) -> None:
         self.outbox = outbox
-        self.has_sessions = has_sessions(welcome)
-        self.compatibility = Compatibility(welcome)
-        self._reports_handover = bool(welcome.get("placement")) and self.compatibility.has("disconnect_at_handover")
+        self.events = OpenEvents(outbox, log)
         self.questions = Questions()
         self._handlers = handlers
         self._spawn = spawn
         self._on_end = on_end
         self._emits = emits
         self._confirmations = confirmations
-        confirmations.note_link(welcome, outbox)
         self._presence, self._members = presence, members
-        presence.note_link(welcome)
-        members.note_link(welcome, outbox)
         self._sockets: dict[int, Socket] = {}
         self._touched: set[Socket] = set()
         # The ids of connected sockets that a handler has refused once, the oldest first.
         self._sent_back: dict[str, None] = {}
+        self._note_welcome(welcome)
+
+    def _note_welcome(self, welcome: dict[str, Any]) -> None:
+        self.has_sessions = has_sessions(welcome)
+        self.compatibility = Compatibility(welcome)
+        self._reports_handover = bool(welcome.get("placement")) and self.compatibility.has("disconnect_at_handover")
+        self.events.note_welcome(welcome)
+        self._confirmations.note_link(welcome, self.outbox)
+        self._presence.note_link(welcome)
+        self._members.note_link(welcome, self.outbox)
+
+    def note_move(self, node: Node) -> None:
+        self._note_welcome(node.welcome)
 
     def receive(self, frame: Frame) -> None:
         if frame[0] in ("answered", "sockets", "warning"):
@@ -73,6 +83,12 @@ class Dispatcher:
                 number in self._sockets
             ):
                 self._receive_for(self._sockets[number], frame)
+            case ["event", number, [event, *_], *_]:
+                self.events.drop(number, SOCKET_ENDED, event)
+            case ["resumed", connections, *_]:
+                local = set(connections)
+                for socket in self._sockets.values():
+                    socket.connection["remote"] = socket.connection_number not in local
             case ["lease", _, is_active, *_]:
                 self._emits.note_role(is_active is True)
                 if self._emits.is_muted:
@@ -111,9 +127,16 @@ class Dispatcher:
 
     def _receive_for(self, socket: Socket, frame: Frame) -> None:
         match frame:
-            case ["event", _, [str(event), *args], _, ack, *_]:
-                if event not in RESERVED_EVENTS and event in self._handlers[socket.namespace]:
-                    self._spawn(self._handle(socket, event, args, ack))
+            case ["event", _, [event, *args], _, ack, *_]:
+                if (
+                    isinstance(event, str)
+                    and event not in RESERVED_EVENTS
+                    and event in self._handlers[socket.namespace]
+                ):
+                    number = self.events.add(socket.number, socket.connection_number, event, ack)
+                    self._spawn(self._handle(socket, event, args, ack, number))
+                else:
+                    self.events.drop(socket.number, NO_LISTENER, event)
             case ["connected", *_]:
                 socket.connected = True
                 self._spawn(self._handle(socket, "connection", []))
@@ -141,14 +164,19 @@ class Dispatcher:
                 self.outbox.wake()
         return result
 
-    async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int = 0) -> None:
+    async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int = 0, number: int = 0) -> None:
+        """`number` is that of a client's event in `events`."""
         try:
             result = await self._call(socket, event, args)
             if ack:
                 values = () if result is None else result if isinstance(result, tuple) else (result,)
                 self.outbox.write(socket_frame("ack", socket.number, encode_args(values), (ack,)))
-        except Exception:
+        except BaseException as error:
+            self.events.fail(number, HANDLER_FAILED, error)
+            if not isinstance(error, Exception):
+                raise
             log.exception("the handler of %r failed for socket %s", event, socket.id)
+        self.events.finish(number)
 
     async def _admit(self, socket: Socket, connection: int, stage: int) -> None:
         try:
@@ -208,6 +236,9 @@ class Dispatcher:
 
     def close_connections(self, _waited: float) -> bool:
         return True
+
+    def note_drained(self) -> None:
+        pass
 
     def awaits_rooms(self) -> bool:
         return False

@@ -1,136 +1,142 @@
-"""Keeps one link to the cluster with asyncio: reads, writes, hands the clients over, and dials the next node."""
+"""Keeps one link to the cluster with asyncio: dials, reads, writes and waits. `link_core.py` makes the decisions."""
 
 import asyncio
 import contextlib
 import contextvars
-import functools
+import socket
 import threading
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from typing import Any, Protocol
+from collections.abc import Awaitable, Coroutine, Iterable
+from typing import Any, NamedTuple, TypeVar
 
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import WebSocketException
 from websockets.frames import Opcode
 from websockets.protocol import State
+from websockets.uri import parse_uri
 
-from .lease import Lease, LeaseExpiredError
-from .outbox import Outbox
+from .link_core import LinkCore, Node, OpenReceiver, ends_move
+from .liveness import LEASE_SETTLE, Liveness
+from .outbox import Message
 from .payload import Frame, parse_message, restore_attachments
-from .settings import Nodes, drain_seconds
+from .settings import DIAL_WAIT, MOVE_PAUSE, NODE_WAIT, PROBE_PAUSE, Nodes, dial_order
 
-# Seconds for which clients wait at a handover for running handlers, so that the next worker gets their data.
-RELEASE_WAIT = 0.5
-# Seconds in which a node must answer a dial, the hello, `drain` or `release`, unless a large message is under way.
-NODE_WAIT = 10
-# Seconds for which a stopping worker stays for the HTTP requests that it passes on to the active one.
-PASS_ON_WAIT = 2
-# Seconds between two looks at a lease that is about to end or has ended, and at one that lasts.
-LEASE_SETTLE, LEASE_POLL = 0.005, 0.25
+T = TypeVar("T")
+
+# Seconds between two looks at the node's silence, and at a step of the handover.
+WATCH_INTERVAL, HANDOVER_INTERVAL = 0.25, 0.002
 
 
 class WatchedConnection(ClientConnection):
-    """Notices a silent node. The library's own ping cannot, while it waits behind data that the node does not read."""
+    """Reports each read. The library's own ping cannot notice a silent node, while it waits behind unsent data."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self.lease = Lease()
-        self._reads = 0
+        # Set while the link reads this connection.
+        self.liveness: Liveness | None = None
         # Whether the current read has completed a text message or a ping.
         self._has_completed = False
 
     def data_received(self, data: bytes) -> None:
-        self._reads += 1
         self._has_completed = False
         super().data_received(data)
-        if not self._has_completed:
-            self.lease.note_partial_read()
+        needs_pong = self.liveness and self.liveness.note_read(not self._has_completed, time.monotonic())
+        if needs_pong and self.protocol.state is State.OPEN:
+            self.protocol.send_pong(b"")
+            self.send_data()
 
     def process_event(self, event: Any) -> None:
         self._has_completed |= getattr(event, "fin", True) and getattr(event, "opcode", None) is not Opcode.BINARY
         super().process_event(event)
 
-    async def patiently(self, work: Awaitable[object]) -> None:
-        """Raises `TimeoutError` after `NODE_WAIT` in which no large message has made progress, in either direction."""
-        task, before = asyncio.ensure_future(work), None
-        try:
-            while before != (before := (self.lease.partial_reads, self.transport.get_write_buffer_size())):
-                if (await asyncio.wait([task], timeout=NODE_WAIT))[0]:
-                    task.result()
-                    return
-            raise TimeoutError("the node has not answered in time")
-        finally:
-            task.cancel()
+    @property
+    def unsent_bytes(self) -> int:
+        return 0 if self.transport.is_closing() else self.transport.get_write_buffer_size()
 
-    async def watch_lease(self) -> None:
-        while True:
-            now, reads = time.monotonic(), self._reads
-            # After a blocked event loop, bytes may wait. So only a later poll that finds nothing ends the lease.
-            await asyncio.sleep(min(max(self.lease.ends_at - now, LEASE_SETTLE), LEASE_POLL))
-            if now >= self.lease.ends_at:
-                # In uvloop, a timer that is overdue can run before the poll.
-                await asyncio.sleep(LEASE_SETTLE)
-            if now >= self.lease.ends_at and reads == self._reads:
-                self.transport.abort()
-                raise LeaseExpiredError
+    async def read_frames(self) -> list[Frame]:
+        count, frames = parse_message(await self.recv())
+        if count:
+            restore_attachments(frames, [await self.recv() for _ in range(count)])
+        return frames
 
-    async def watch(self, heartbeat_ms: int, timeout_ms: int) -> None:
-        # Counts intervals and reads no clock, so that a blocked event loop does not look like a silent node.
-        silent_ms = 0
-        while silent_ms < timeout_ms:
-            reads, partial_reads, unsent = self._reads, self.lease.partial_reads, self.transport.get_write_buffer_size()
-            await asyncio.sleep(heartbeat_ms / 1000)
-            is_alive = self._reads != reads or self.transport.get_write_buffer_size() < unsent
-            if self.lease.partial_reads != partial_reads and self.protocol.state is State.OPEN:
-                # The node's pings wait behind its large message, so they get an answer in advance.
-                self.protocol.send_pong(b"")
-                self.send_data()
-            silent_ms = 0 if is_alive else silent_ms + heartbeat_ms
-        self.transport.abort()
-        raise TimeoutError(f"the node was silent for {timeout_ms} ms")
+    async def write_messages(self, messages: Iterable[Message]) -> None:
+        for message in messages:
+            for part in message:
+                await self.send(part)
 
 
-class Receiver(Protocol):
-    """The sockets of one link."""
-
-    def receive(self, frame: Frame) -> None:
-        """Starts the handlers of a frame."""
-
-    def save_data(self) -> None:
-        """Called before each message to the node."""
-
-    def close_connections(self, waited: float, /) -> bool:
-        """Called from the start of a handover until it returns true, with the seconds since then. Events go on."""
-
-    def awaits_rooms(self) -> bool:
-        """Whether events still wait for their joins and leaves. The next worker would not get these events."""
-
-    def prepare_release(self) -> None:
-        """Called before the last message whose `data` reaches the next worker. With placement, lets the sockets go."""
-
-    def note_release(self) -> None:
-        """Called before the frame `release`, after which other workers can have the placement keys."""
-
-    def is_passing_on(self) -> bool:
-        """Whether HTTP requests of the application's port need the link."""
-
-    def end(self, is_released: bool) -> None:
-        """Called when the link has closed, after a handover or without one."""
+class Dialled(NamedTuple):
+    websocket: WatchedConnection
+    node: Node
+    # The first message, which begins with `welcome`.
+    frames: list[Frame]
 
 
-# Gets the URL of the node, this end's IP address, the content of the `welcome`, and the outbox of the new link.
-OpenReceiver = Callable[[str, str, dict[str, Any], Outbox], Receiver]
+async def dial(nodes: Nodes, url: str, ticket: str | None = None) -> Dialled:
+    """With the `ticket` of a move, the node must continue the present link."""
+    websocket = await in_time(open_websocket(url, nodes.headers), nodes.dial_seconds)
+    try:
+        await websocket.send(nodes.hello(ticket))
+        frames = await in_time(websocket.read_frames(), NODE_WAIT)
+        nodes.check(frames[0][1], ticket)
+    except BaseException as error:
+        if isinstance(error, TimeoutError | asyncio.CancelledError):
+            websocket.transport.abort()
+        await websocket.close()
+        raise
+    return Dialled(websocket, Node(url, websocket.local_address[0], frames[0][1]), frames)
+
+
+async def in_time(work: Awaitable[T], seconds: float) -> T:
+    try:
+        async with asyncio.timeout(seconds):
+            return await work
+    except TimeoutError:
+        raise TimeoutError(f"the node has not responded in {seconds} s") from None
+
+
+async def open_websocket(url: str, headers: dict[str, str]) -> WatchedConnection:
+    async def attempt(**address: Any) -> WatchedConnection:
+        websocket = await connect(
+            url,
+            additional_headers=headers,
+            compression=None,
+            max_size=None,
+            proxy=None,
+            open_timeout=None,
+            ping_interval=None,
+            create_connection=WatchedConnection,
+            **address,
+        )
+        assert isinstance(websocket, WatchedConnection)
+        return websocket
+
+    uri = parse_uri(url)
+    found = await asyncio.get_running_loop().getaddrinfo(uri.host, uri.port, type=socket.SOCK_STREAM)
+    *others, last = dial_order(uri.host, found)
+    for host in others:
+        with contextlib.suppress(OSError):
+            return await attempt(host=host, port=uri.port)
+    return await (attempt(host=last, port=uri.port) if others else attempt())
 
 
 class Uplink:
     """The links of one worker, one after the other, and the tasks of its handlers."""
 
     def __init__(self, open_receiver: OpenReceiver) -> None:
-        self._open_receiver = open_receiver
+        self.open_receiver = open_receiver
         self._tasks: set[asyncio.Task[None]] = set()
         self._link: Link | None = None
         self._is_stopping = False
         self._exit: SystemExit | None = None
+
+    @property
+    def is_stopping(self) -> bool:
+        return self._is_stopping
+
+    @property
+    def running_handlers(self) -> int:
+        return len(self._tasks)
 
     def spawn(self, work: Coroutine[Any, Any, None], context: contextvars.Context | None = None) -> None:
         """Runs a handler. A handover waits for it."""
@@ -149,7 +155,6 @@ class Uplink:
     def stop(self) -> None:
         self._is_stopping = True
         if self._link:
-            self._link.is_last = True
             self._link.leaving.set()
 
     def reset(self) -> None:
@@ -159,85 +164,46 @@ class Uplink:
     async def serve(self, nodes: Nodes) -> None:
         """Serves until `stop`. Raises `ConfigurationError` if the nodes refuse the worker before its first link."""
         while not self._is_stopping:
-            url, failure = nodes.next_url(), None
+            failure = None
             try:
-                await self._serve_node(nodes, url)
+                await self._serve_node(nodes)
             except* (OSError, WebSocketException) as errors:
                 failure = errors.exceptions[0]
             if failure:
-                await asyncio.sleep(nodes.failed(url, failure))
+                await asyncio.sleep(nodes.failed(failure))
         if self._exit:
             raise self._exit
 
-    async def _serve_node(self, nodes: Nodes, url: str) -> None:
-        async with connect(
-            url,
-            additional_headers=nodes.headers,
-            compression=None,
-            max_size=None,
-            proxy=None,
-            open_timeout=NODE_WAIT,
-            ping_interval=None,
-            create_connection=WatchedConnection,
-        ) as websocket:
-            assert isinstance(websocket, WatchedConnection)
-            await websocket.send(nodes.hello())
-            frames = await asyncio.wait_for(read_frames(websocket), NODE_WAIT)
-            if self._is_stopping:
-                return
-            nodes.check(frames[0][1])
-            nodes.linked()
-            open_receiver = functools.partial(self._open_receiver, url, websocket.local_address[0])
-            self._link = Link(websocket, frames[0][1], open_receiver, self._tasks)
-            await self._link.serve(frames)
-
-
-async def read_frames(websocket: WatchedConnection) -> list[Frame]:
-    count, frames = parse_message(await websocket.recv())
-    if count:
-        restore_attachments(frames, [await websocket.recv() for _ in range(count)])
-    websocket.lease.note_frames(frames)
-    return frames
-
-
-def handover_waits(welcome: dict[str, Any], waited: float) -> Iterator[float]:
-    """Yields the seconds that handlers still get: before `prepare_release`, before `release`, and after it."""
-    seconds = max(drain_seconds() - waited, min(RELEASE_WAIT, drain_seconds()))
-    if not welcome.get("placement"):
-        yield from (min(RELEASE_WAIT, seconds), 0, seconds - RELEASE_WAIT)
-        return
-    # Applications save a document when its last client has gone. The next worker must not load it before that.
-    deadline = time.monotonic() + seconds
-    yield seconds
-    yield max(deadline - time.monotonic(), RELEASE_WAIT)
-    yield deadline - time.monotonic()
+    async def _serve_node(self, nodes: Nodes) -> None:
+        dialled = await dial(nodes, nodes.next_url())
+        try:
+            if not self._is_stopping:
+                nodes.linked()
+                self._link = Link(self, nodes, dialled)
+                await self._link.serve()
+        finally:
+            await dialled.websocket.close()
 
 
 class Link:
-    """The WebSocket to one node, from its `welcome` on."""
+    """From a `welcome` to the handover. A move replaces its WebSocket."""
 
-    def __init__(
-        self,
-        websocket: WatchedConnection,
-        welcome: dict[str, Any],
-        open_receiver: Callable[[dict[str, Any], Outbox], Receiver],
-        tasks: set[asyncio.Task[None]],
-    ) -> None:
-        self.leaving, self._drained, self._released = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        self._steps = {"stopping": self.leaving, "drained": self._drained, "released": self._released}
-        self.is_last = False
-        self._websocket = websocket
+    def __init__(self, uplink: Uplink, nodes: Nodes, dialled: Dialled) -> None:
+        self.leaving = asyncio.Event()
+        self._nodes = nodes
+        # These differ only during a move.
+        self._reading = self._writing = dialled.websocket
         # The node limits the frames that are not done. A message that is being written must not hold up the lease.
         self._inbox = asyncio.Queue[list[Frame]]()
-        self._welcome = welcome
-        self._tasks = tasks
         self._loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
-        self._handled = 0
+        self._group = asyncio.TaskGroup()
+        self._tasks: set[asyncio.Task[None]] = set()
         self._has_work = asyncio.Event()
         # Held while a message is handled, so that its effects are not sent without its `done`.
         self._turn = asyncio.Lock()
-        self._outbox = Outbox(welcome["max_message_bytes"], self._wake)
-        self._receiver = open_receiver(welcome, self._outbox)
+        self._core = LinkCore(uplink, nodes, dialled.node, self._wake, time.monotonic)
+        self._reading.liveness = self._core.liveness
+        self._note_frames(dialled.frames)
 
     def _wake(self) -> None:
         if threading.get_ident() == self._thread:
@@ -245,43 +211,91 @@ class Link:
         with contextlib.suppress(RuntimeError):  # The loop has closed.
             self._loop.call_soon_threadsafe(self._has_work.set)
 
-    async def serve(self, first_frames: list[Frame]) -> None:
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        task = self._group.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def serve(self) -> None:
         try:
-            async with asyncio.TaskGroup() as group:
-                self._inbox.put_nowait(first_frames)
-                tasks = [group.create_task(work) for work in (self._read(), self._handle(), self._write())]
-                if self._welcome.get("placement"):
-                    tasks.append(group.create_task(self._websocket.watch_lease()))
-                if heartbeat_ms := self._welcome.get("heartbeat_ms"):
-                    tasks.append(group.create_task(self._websocket.watch(heartbeat_ms, self._welcome["timeout_ms"])))
+            async with self._group:
+                for work in (self._read(), self._handle(), self._write(), self._watch()):
+                    self._start(work)
                 await self.leaving.wait()
                 await self._hand_over()
-                for task in tasks:
+                for task in self._tasks:
                     task.cancel()
+        except Exception:
+            # A silent node would not respond to a close frame.
+            self._writing.transport.abort()
+            raise
         finally:
-            self._outbox.close()
-            self._receiver.end(self._released.is_set())
+            self._core.end()
+            if self._reading is not self._writing:
+                self._reading.transport.abort()
+            await self._writing.close()
+
+    def _note_frames(self, frames: list[Frame]) -> None:
+        self._core.liveness.note_frames(frames, time.monotonic())
+        self._inbox.put_nowait(frames)
 
     async def _read(self) -> None:
         try:
             while True:
-                self._inbox.put_nowait(await read_frames(self._websocket))
+                self._note_frames(frames := await self._reading.read_frames())
+                if self._reading is not self._writing and ends_move(frames):
+                    self._leave_previous_node()
         except WebSocketException:
+            if self._reading is not self._writing:
+                # The next node reads nothing yet, so a write can hold up the inbox.
+                self._writing.transport.abort()
             await self._inbox.join()
             raise
+
+    def _leave_previous_node(self) -> None:
+        previous, self._reading = self._reading, self._writing
+        previous.liveness = None
+        self._reading.liveness = self._core.liveness
+        self._start(close(previous))
+
+    async def _watch(self) -> None:
+        liveness = self._core.liveness
+        while True:
+            began = time.monotonic()
+            reads = liveness.reads
+            unsent = self._writing.unsent_bytes
+            seconds = liveness.poll_seconds(began, WATCH_INTERVAL)
+            await asyncio.sleep(seconds)
+            if began >= liveness.lease_ends_at:
+                # In uvloop, a timer that is overdue can run before the poll.
+                await asyncio.sleep(LEASE_SETTLE)
+            self._core.look()
+            if reads == liveness.reads:
+                liveness.note_silence(began, seconds, has_written=self._writing.unsent_bytes < unsent)
+                if liveness.starts_probe():
+                    self._start(self._probe(reads))
+
+    async def _probe(self, reads: int) -> None:
+        """Looks for a node that responds, as long as the linked one stays silent."""
+        for url in self._nodes.other_urls():
+            if reads != self._core.liveness.reads:
+                return
+            with contextlib.suppress(OSError, WebSocketException):
+                (await in_time(open_websocket(url, self._nodes.headers), DIAL_WAIT)).transport.abort()
+                self._nodes.preferred_url = url
+                return self._core.liveness.note_other_node(reads)
+            await asyncio.sleep(PROBE_PAUSE)
 
     async def _handle(self) -> None:
         while True:
             frames = await self._inbox.get()
             async with self._turn:
-                for frame in frames:
-                    if step := self._steps.get(frame[0]):
-                        step.set()
-                    else:
-                        self._receiver.receive(frame)
+                if (ticket := self._core.receive(frames)) is not None:
+                    self._start(self._move(ticket))
+                if self._core.is_leaving:
+                    self.leaving.set()
                 # Lets each new handler run up to its first wait.
                 await asyncio.sleep(0)
-                self._handled += len(frames)
                 self._has_work.set()
             self._inbox.task_done()
 
@@ -291,34 +305,55 @@ class Link:
 
     async def _flush(self) -> None:
         async with self._turn:
-            self._receiver.save_data()
             self._has_work.clear()
-            handled, self._handled = self._handled, 0
-            for message in self._outbox.take_messages(handled):
-                await self._websocket.send(message)
+            await self._writing.write_messages(self._core.take_messages())
+
+    async def _move(self, ticket: str) -> None:
+        for url in self._nodes.urls_for_move():
+            if self._core.is_leaving:
+                break
+            try:
+                dialled = await dial(self._nodes, url, ticket)
+            except (OSError, WebSocketException):
+                await asyncio.sleep(MOVE_PAUSE)
+            else:
+                return await self._switch(dialled)
+        self._core.stay()
+
+    async def _switch(self, dialled: Dialled) -> None:
+        try:
+            async with self._turn:
+                if messages := self._core.switch(dialled.node):
+                    previous, self._writing = self._writing, dialled.websocket
+                    await previous.write_messages(messages)
+        finally:
+            if self._writing is not dialled.websocket:
+                dialled.websocket.transport.abort()
 
     async def _hand_over(self) -> None:
-        began = time.monotonic()
-        while not self._receiver.close_connections(waited := time.monotonic() - began):  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
-        self._outbox.send("drain")
-        await self._websocket.patiently(self._drained.wait())
-        began = time.monotonic() - waited
-        while self._receiver.awaits_rooms() and (waited := time.monotonic() - began) < drain_seconds():  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
-        waits = handover_waits(self._welcome, waited)
-        await self._finish_handlers(next(waits))
-        self._receiver.prepare_release()
-        await self._finish_handlers(next(waits))
-        self._receiver.note_release()
-        self._outbox.send("release")
-        await self._websocket.patiently(self._released.wait())
-        await self._finish_handlers(next(waits))
-        deadline = time.monotonic() + PASS_ON_WAIT
-        while self.is_last and self._receiver.is_passing_on() and time.monotonic() < deadline:  # noqa: ASYNC110
-            await asyncio.sleep(0.002)
+        for wait in self._core.hand_over():
+            await self._flush_patiently()
+            deadline = time.monotonic() + wait.seconds
+            while not wait.is_over() and time.monotonic() < deadline:  # noqa: ASYNC110
+                await asyncio.sleep(HANDOVER_INTERVAL)
+            await self._flush_patiently()
 
-    async def _finish_handlers(self, seconds: float) -> None:
-        if self._tasks:
-            await asyncio.wait(self._tasks, timeout=seconds)
-        await self._websocket.patiently(self._flush())
+    async def _flush_patiently(self) -> None:
+        """Raises `TimeoutError` after `NODE_WAIT` in which no large message has made progress, in either direction."""
+        flush = asyncio.create_task(self._flush())
+        before = None
+        try:
+            while before != (before := (self._core.liveness.partial_reads, self._writing.unsent_bytes)):
+                if (await asyncio.wait([flush], timeout=NODE_WAIT))[0]:
+                    return flush.result()
+            raise TimeoutError("the node has not read in time")
+        finally:
+            flush.cancel()
+
+
+async def close(websocket: WatchedConnection) -> None:
+    """Also ends the connection if the caller is cancelled."""
+    try:
+        await websocket.close()
+    finally:
+        websocket.transport.abort()

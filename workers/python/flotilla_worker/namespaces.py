@@ -17,7 +17,7 @@ class Namespaces:
         self._outbox: Outbox | None = None
 
     def for_hello(self) -> list[str]:
-        self._told = self._current()
+        self._told = self.current()
         return self._told
 
     def note_link(self, welcome: dict[str, Any], outbox: "Outbox") -> None:
@@ -26,10 +26,15 @@ class Namespaces:
 
     def report(self) -> None:
         """An application can add handlers while it runs."""
-        if self._outbox and (names := self._current()) != self._told:
+        if self._outbox and (names := self.current()) != self._told:
             self._told = names
             self._outbox.send("namespaces", names)
 
-    def _current(self) -> list[str]:
+    def note_move(self) -> None:
+        """A report since the hello has gone to the previous node."""
+        self._told = []
+        self.report()
+
+    def current(self) -> list[str]:
         names = self._served()
         return ["*"] if len(names) > MAX_NAMED else sorted({"/", *map(str, names)})

@@ -5,7 +5,8 @@ import logging
 import os
 import platform
 import random
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -13,6 +14,19 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from .namespaces import Namespaces
 from .payload import to_json
+
+# Equal to the version in pyproject.toml.
+VERSION = "0.1.5"
+# Seconds in which a node must answer the hello, `drain` or `release`, unless a large message is under way.
+NODE_WAIT = 10
+# Seconds in which a node must open a WebSocket. The time doubles after so many timeouts, up to `NODE_WAIT`.
+DIAL_WAIT, TIMEOUTS_TO_DOUBLE = 2, 3
+# For a move: the seconds in which dials may begin, and those between two dials.
+MOVE_WAIT, MOVE_PAUSE = 4, 0.02
+# Behind a balancer, a move may need so many dials to reach a node that takes it.
+MIN_MOVE_DIALS = 8
+# Seconds between two dials that look for another node, while the linked one is silent.
+PROBE_PAUSE = 0.2
 
 URL_FIX = "Set FLOTILLA_URL to the gateway.address of one or more nodes, such as ws://10.0.0.1:6001"
 KEY_FIX = "Set FLOTILLA_KEY to one of the gateway.keys of the nodes"
@@ -41,6 +55,16 @@ def drain_seconds() -> float:
     if not milliseconds.isdecimal():
         raise ConfigurationError("Set FLOTILLA_WORKER_DRAIN_TIMEOUT to a number of milliseconds, such as 5000")
     return int(milliseconds) / 1000
+
+
+def has_reports(welcome: dict[str, Any]) -> bool:
+    return "reports" in welcome.get("features", ())
+
+
+def dial_order(host: str, found: Iterable[Any]) -> list[str]:
+    """Takes the result of `getaddrinfo`. The order is random, so that a silent node does not come first each time."""
+    addresses = list({address[0] for *_, address in found})
+    return random.sample(addresses, len(addresses)) if len(addresses) > 1 else [host]
 
 
 def link_url(address: str) -> str:
@@ -72,32 +96,78 @@ class Nodes:
             raise ConfigurationError(f"The key must be printable ASCII. {KEY_FIX}")
         self.headers = {"Authorization": f"Bearer {key}".strip()}
         drain_seconds()
-        self._count = len(set(urls))
+        urls = list(dict.fromkeys(urls))
+        self._count = len(urls)
         # One node alone may refuse because it lags behind a change of the settings.
         self._refusing: set[str] = set()
-        self._urls = itertools.cycle(random.sample(urls, len(urls)))
+        self._urls = random.sample(urls, len(urls))
+        # The index of the URL that is in use.
+        self._turn = -1
+        # The URL that the next link tries first.
+        self.preferred_url: str | None = None
+        # The id of the last link, if it has ended without a handover. The cluster may not have noticed that yet.
+        self.lost_link: str | None = None
         self._failures = 0
+        self._timeouts = 0
         self._was_linked = False
         self._logged_faults: set[str] = set()
 
     def next_url(self) -> str:
-        return next(self._urls)
+        url = self.preferred_url or next(self.other_urls())
+        self.preferred_url = None
+        self._turn = self._urls.index(url)
+        return url
 
-    def hello(self) -> str:
-        application = os.environ.get("FLOTILLA_APPLICATION", "")
-        abilities = {"lease": True, "presence": True, "sockets_parts": True, "namespaces": self.namespaces.for_hello()}
-        return to_json({"version": 1, "name": worker_name(), "application": application, **abilities, **self.extras})
+    def other_urls(self) -> Iterator[str]:
+        """Goes round without end. Includes the present URL, which may belong to a balancer."""
+        return itertools.islice(itertools.cycle(self._urls), self._turn + 1, None)
 
-    def check(self, welcome: dict[str, Any]) -> None:
+    @property
+    def dial_seconds(self) -> int:
+        """Short at first, so that a silent node costs little. A slow network gets more time later."""
+        return min(DIAL_WAIT << min(self._timeouts // TIMEOUTS_TO_DOUBLE, 8), NODE_WAIT)
+
+    def urls_for_move(self) -> Iterator[str]:
+        deadline = time.monotonic() + MOVE_WAIT
+        urls = itertools.islice(self.other_urls(), max(MIN_MOVE_DIALS, 2 * self._count))
+        return itertools.takewhile(lambda _url: time.monotonic() < deadline, urls)
+
+    def hello(self, ticket: str | None = None) -> str:
+        hello = {
+            "version": 1,
+            "name": worker_name(),
+            "application": os.environ.get("FLOTILLA_APPLICATION", ""),
+            "package": f"python {VERSION}",
+            "lease": True,
+            "moves": True,
+            "presence": True,
+            "sockets_parts": True,
+            **self.extras,
+        }
+        if ticket is not None:
+            return to_json(hello | {"namespaces": self.namespaces.current(), "ticket": ticket})
+        if self.lost_link is not None:
+            hello["replaces"] = self.lost_link
+        return to_json(hello | {"namespaces": self.namespaces.for_hello()})
+
+    def check(self, welcome: dict[str, Any], ticket: str | None) -> None:
+        if ticket is not None and "arrival" not in welcome:
+            raise UnfitNodeError("the node has not taken the ticket")
         if objection := self.objection(welcome):
             raise UnfitNodeError(objection)
 
     def linked(self) -> None:
-        self._failures, self._was_linked = 0, True
+        self._failures = self._timeouts = 0
+        self._was_linked = True
         self._logged_faults.clear()
 
-    def failed(self, url: str, error: BaseException) -> float:
+    def moved(self, url: str) -> None:
+        self._turn = self._urls.index(url)
+        self.namespaces.note_move()
+
+    def failed(self, error: BaseException) -> float:
         """Returns the seconds until the next attempt. Raises if all nodes refuse the worker before its first link."""
+        url = self._urls[self._turn]
         node = urlsplit(url).netloc
         fault = misconfiguration(node, error)
         (self._refusing.add if fault else self._refusing.discard)(url)
@@ -105,6 +175,7 @@ class Nodes:
         if (is_lasting or isinstance(error, UnfitNodeError)) and not self._was_linked:
             raise ConfigurationError(fault) from None
         self._failures += 1
+        self._timeouts += isinstance(error, TimeoutError)
         if fault and fault not in self._logged_faults:
             self._logged_faults.add(fault)
             log.warning("no link: %s", fault)

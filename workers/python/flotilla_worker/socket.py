@@ -29,7 +29,7 @@ class Socket:
         has_sessions: bool,
         confirmations: Confirmations | None = None,
     ) -> None:
-        _, number, _, sid, namespace, stage, auth, connection, rooms, data, *rest = frame
+        _, number, connection_number, sid, namespace, stage, auth, connection, rooms, data, *rest = frame
         self.id: str = sid
         self.namespace: str = namespace
         self.recovered: bool = stage == RECOVERED
@@ -43,6 +43,7 @@ class Socket:
         self.own_room.note(sid in rooms)
         self.data: dict[str, Any] = data or {}
         self.number: int = number
+        self.connection_number: int = connection_number
         self.session_copy = SessionCopy(rest[0] if rest else {})
         self._has_sessions = has_sessions
         self._outbox = outbox

@@ -10,6 +10,7 @@ from .confirmations import Confirmation, Confirmations
 from .dispatcher import Dispatcher, Handler
 from .fetches import Fetches, Rows
 from .link import Uplink
+from .link_core import Node
 from .members import Members, RoomMember, member_rooms, wait_with_asyncio
 from .namespaces import Namespaces
 from .outbox import Outbox
@@ -212,7 +213,8 @@ class Worker:
             self._confirmations.note_end_of_link()
             self._emits.note_stop()
 
-    def _open(self, _url: str, _local_host: str, welcome: dict[str, Any], outbox: Outbox) -> Dispatcher:
+    def _open(self, node: Node, outbox: Outbox) -> Dispatcher:
+        welcome = node.welcome
         dispatcher = Dispatcher(
             outbox,
             welcome,

@@ -1,0 +1,256 @@
+"""The decisions of one link, for asyncio and for threads: counts frames, moves to another node, and hands over.
+
+It does no I/O. `link.py` and `flotilla_socketio.blocking_link` read, write and wait for it.
+"""
+
+import enum
+import math
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple, Protocol
+
+from .backlog_report import BacklogReport
+from .liveness import Liveness
+from .open_events import OpenEvents
+from .outbox import Message, Outbox
+from .payload import Frame, to_json
+from .settings import NODE_WAIT, Nodes, drain_seconds, has_reports, log
+
+# Seconds for which clients wait at a handover for running handlers, so that the next worker gets their data.
+RELEASE_WAIT = 0.5
+# Seconds for which a stopping worker stays for the HTTP requests that it passes on to the active one.
+PASS_ON_WAIT = 2
+
+
+class Node(NamedTuple):
+    """The node at the other end of a WebSocket."""
+
+    url: str
+    # This end's IP address.
+    local_host: str
+    welcome: dict[str, Any]
+
+
+class Receiver(Protocol):
+    """The sockets of one link."""
+
+    events: OpenEvents
+
+    def receive(self, frame: Frame) -> None:
+        """Starts the handlers of a frame."""
+
+    def save_data(self) -> None:
+        """Called before each message to the node."""
+
+    def note_move(self, node: Node) -> None:
+        """The link continues at another node, with all its sockets, numbers and open questions."""
+
+    def close_connections(self, waited: float, /) -> bool:
+        """Called from the start of a handover until it returns true, with the seconds since then. Events go on."""
+
+    def note_drained(self) -> None:
+        """No further event comes."""
+
+    def awaits_rooms(self) -> bool:
+        """Whether events still wait for their joins and leaves. The next worker would not get these events."""
+
+    def prepare_release(self) -> None:
+        """Called before the last message whose `data` reaches the next worker. With placement, lets the sockets go."""
+
+    def note_release(self) -> None:
+        """Called before the frame `release`, after which other workers can have the placement keys."""
+
+    def is_passing_on(self) -> bool:
+        """Whether HTTP requests of the application's port need the link."""
+
+    def end(self, is_released: bool) -> None:
+        """Called when the link has closed, after a handover or without one."""
+
+
+OpenReceiver = Callable[[Node, Outbox], Receiver]
+
+
+class Host(Protocol):
+    """The part of a worker that outlasts its links."""
+
+    open_receiver: OpenReceiver
+
+    @property
+    def is_stopping(self) -> bool: ...
+
+    @property
+    def running_handlers(self) -> int: ...
+
+
+class Wait(NamedTuple):
+    """The caller writes all frames, serves until `is_over` or for `seconds`, and writes all frames again."""
+
+    is_over: Callable[[], bool]
+    seconds: float
+
+
+class Move(enum.Enum):
+    NONE = enum.auto()
+    DIALLING = enum.auto()
+    # The worker writes to the next node, and still handles frames of the previous one.
+    SWITCHING = enum.auto()
+
+
+class LinkCore:
+    """The reader of a link uses only `liveness` and `look`. All other calls must not overlap."""
+
+    def __init__(
+        self, host: Host, nodes: Nodes, node: Node, wake: Callable[[], None], clock: Callable[[], float]
+    ) -> None:
+        """`wake` is called when `take_messages` has something to return."""
+        self.liveness = Liveness(node.welcome, clock())
+        self._host = host
+        self._nodes = nodes
+        self._clock = clock
+        self._has_placement = bool(node.welcome.get("placement"))
+        self._outbox = Outbox(node.welcome["max_message_bytes"], wake)
+        self._backlog = BacklogReport(self._outbox)
+        self._backlog.is_wanted = has_reports(node.welcome)
+        self._id: str | None = node.welcome.get("link")
+        self._handled = 0
+        # Which of the frames `stopping`, `drained` and `released` have come.
+        self._steps: set[str] = set()
+        self._move = Move.NONE
+        self._receiver = host.open_receiver(node, self._outbox)
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether the handover is due or has begun."""
+        return self._host.is_stopping or "stopping" in self._steps
+
+    def look(self) -> None:
+        """Called several times a second."""
+        now = self._clock()
+        self.liveness.note_awake(now)
+        self._backlog.look(now)
+
+    def receive(self, frames: list[Frame]) -> str | None:
+        """Returns a ticket if the caller must dial the next node, and then call `switch` or `stay`."""
+        ticket = None
+        for frame in frames:
+            kind = frame[0]
+            if kind not in ("move", "moved", "stopping", "drained", "released"):
+                self._pass_on(frame)
+            elif kind == "move":
+                if self._move is Move.NONE and not self.is_leaving:
+                    self._move = Move.DIALLING
+                    ticket = frame[1]
+            elif kind == "moved":
+                self._move = Move.NONE
+            elif self._move is not Move.SWITCHING:
+                self._steps.add(kind)
+        self._handled += len(frames)
+        return ticket
+
+    def _pass_on(self, frame: Frame) -> None:
+        try:
+            self._receiver.receive(frame)
+        except Exception:
+            # The node would give the frame to the next link or worker, which would fail too.
+            log.exception("the frame %r of the node cannot be handled", frame[0])
+
+    def take_messages(self) -> Iterator[Message]:
+        """The effects, `data` and `done` so far. The caller writes each message before it takes the next."""
+        self._receiver.save_data()
+        handled, self._handled = self._handled, 0
+        return self._with_reports(self._outbox.take_messages(handled))
+
+    def _with_reports(self, messages: list[tuple[Message, int]]) -> Iterator[Message]:
+        for message, size in messages:
+            if report := self._backlog.take_message():
+                yield [report]
+            yield message
+            self._outbox.note_written(size)
+        if report := self._backlog.take_message():
+            yield [report]
+
+    def switch(self, node: Node) -> list[Message] | None:
+        """Returns the last messages for the previous node. `None` means that the caller must close the new WebSocket.
+
+        The caller reads the previous WebSocket up to the frame `moved`, and then closes it.
+        """
+        if self.is_leaving:
+            return None
+        messages = list(self.take_messages())
+        messages.append([to_json([0, ["moved", node.welcome["arrival"]]])])
+        self._move = Move.SWITCHING
+        self._id = node.welcome.get("link")
+        self._outbox.max_bytes = node.welcome["max_message_bytes"]
+        self._backlog.is_wanted = has_reports(node.welcome)
+        self.liveness.note_welcome(node.welcome)
+        self._nodes.moved(node.url)
+        self._receiver.note_move(node)
+        return messages
+
+    def stay(self) -> None:
+        """No other node has taken the link."""
+        self._move = Move.NONE
+        if not self.is_leaving:
+            self._outbox.send("moved", None)
+
+    def hand_over(self) -> Iterator[Wait]:
+        """Passes the sockets to other workers. Raises `TimeoutError` if the node does not respond."""
+        receiver, clock = self._receiver, self._clock
+        began = clock()
+        yield Wait(lambda: receiver.close_connections(clock() - began), math.inf)
+        # The time that the node takes does not count for the handlers.
+        remaining = drain_seconds() - (clock() - began)
+        yield from self._ask("drain", "drained")
+        deadline = clock() + remaining
+        receiver.note_drained()
+        yield Wait(lambda: not receiver.awaits_rooms(), remaining)
+        seconds = max(deadline - clock(), min(RELEASE_WAIT, drain_seconds()))
+        waits = placement_waits(seconds, clock) if self._has_placement else plain_waits(seconds)
+        yield self._for_handlers(next(waits))
+        receiver.prepare_release()
+        yield self._for_handlers(next(waits))
+        receiver.note_release()
+        yield from self._ask("release", "released")
+        yield self._for_handlers(next(waits))
+        yield Wait(lambda: not (self._host.is_stopping and receiver.is_passing_on()), PASS_ON_WAIT)
+        # If the process lives on, only the handlers of events lose something: their acks.
+        receiver.events.cut(self._host.running_handlers if self._host.is_stopping else 0)
+        yield Wait(lambda: True, 0)
+
+    def _for_handlers(self, seconds: float) -> Wait:
+        return Wait(lambda: not self._host.running_handlers, seconds)
+
+    def _ask(self, request: str, response: str) -> Iterator[Wait]:
+        """Waits as long as a large message from the node makes progress."""
+        self._outbox.send(request)
+        before = None
+        while before != (before := self.liveness.partial_reads):
+            yield Wait(lambda: response in self._steps, NODE_WAIT)
+            if response in self._steps:
+                return
+        raise TimeoutError(f"the node has not answered {request}")
+
+    def end(self) -> None:
+        """Called when the reader has stopped."""
+        self.liveness.note_awake(self._clock())
+        self._nodes.lost_link = None if "released" in self._steps else self._id
+        self._outbox.close()
+        self._receiver.events.note_end_of_link()
+        self._receiver.end("released" in self._steps)
+
+
+def plain_waits(seconds: float) -> Iterator[float]:
+    """Yields the seconds that handlers still get: before `prepare_release`, before `release`, and after it."""
+    yield from (min(RELEASE_WAIT, seconds), 0, seconds - RELEASE_WAIT)
+
+
+def placement_waits(seconds: float, clock: Callable[[], float]) -> Iterator[float]:
+    """Applications save a document when its last client has gone. The next worker must not load it before that."""
+    deadline = clock() + seconds
+    yield seconds
+    yield max(deadline - clock(), RELEASE_WAIT)
+    yield deadline - clock()
+
+
+def ends_move(frames: list[Frame]) -> bool:
+    """Whether these are the last frames of the previous node."""
+    return any(frame[0] == "moved" for frame in frames)

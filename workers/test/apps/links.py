@@ -1,0 +1,82 @@
+"""Prints when its handlers run. MODE is "worker" for flotilla_worker, or the `async_mode` of python-socketio."""
+
+import asyncio
+import ctypes
+import json
+import os
+
+import flotilla_socketio as socketio
+from flotilla_worker import Worker
+
+MODE = os.environ["MODE"]
+OPTIONS = json.loads(os.environ.get("OPTIONS", "{}"))
+
+
+def note(*words):
+    os.write(1, f"{' '.join(words)}\n".encode())
+
+
+def add_plain_handlers(on):
+    def fail(_socket):
+        raise KeyError("order")
+
+    on("fail")(fail)
+    on("large")(lambda _socket, size: "x" * size)
+    on("measure")(lambda _socket, data: len(data))
+    # This call keeps the interpreter's lock, so it also blocks other threads.
+    on("block")(lambda _socket, seconds: ctypes.PyDLL(None).sleep(seconds))
+
+
+def run_worker():
+    worker = Worker()
+    add_plain_handlers(worker.on)
+    worker.on("connect")(lambda socket: note("connect", socket.id))
+    worker.on("disconnect")(lambda socket, reason: note("disconnect", socket.id, reason))
+    worker.on("epoch")(lambda socket: socket.epoch)
+
+    @worker.on("ask")
+    async def ask(socket):
+        return (await socket.call("question"))[0]
+
+    asyncio.run(worker.run())
+
+
+def add_handlers(sio, namespace_class):
+    class Shop(namespace_class):
+        def on_buy(self, _sid):
+            pass
+
+    add_plain_handlers(sio.on)
+    sio.register_namespace(Shop("/shop"))
+    sio.on("connect", lambda sid, _environ: note("connect", sid))
+    sio.on("disconnect", lambda sid, reason: note("disconnect", sid, reason))
+    sio.on("epoch", sio.epoch)
+
+
+async def run_with_asyncio():
+    sio = socketio.AsyncServer(async_mode="asgi", **OPTIONS)
+    add_handlers(sio, socketio.AsyncNamespace)
+
+    @sio.event
+    async def ask(sid):
+        return await sio.call("question", to=sid)
+
+    await sio.start()
+    await asyncio.Event().wait()
+
+
+def run_blocking():
+    sio = socketio.Server(async_mode=MODE, **OPTIONS)
+    add_handlers(sio, socketio.Namespace)
+    sio.on("ask", lambda sid: sio.call("question", to=sid))
+    sio.start()
+    while True:
+        sio.sleep(60)
+
+
+if MODE == "worker":
+    run_worker()
+elif MODE == "asgi":
+    asyncio.run(run_with_asyncio())
+else:
+    run_blocking()
