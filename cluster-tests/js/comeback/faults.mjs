@@ -45,9 +45,14 @@ const LEASE = 4;
 const LONG_HANG = 15;
 
 const sickNode = ["leader", "follower", "workersNode"];
+const rule = ["dropped", "refused"];
 const nodeIn = ({ roles }, role) => roles[role] ?? roles.otherFollower;
 
 const delaySyncs = (node, seconds, during) => node.inject(`syncs of ${seconds} s`, () => node.machine.delaySyncs(seconds, during));
+
+/** The pairs for `Site.block`. */
+const directions = (one, other, way) => ({ both: [[one, other], [other, one]], out: [[one, other]], in: [[other, one]] })[way];
+const way = ["both", "out", "in"];
 
 /** `roles` has the nodes and the worker as they were before the step. @type {Record<string, Kind>} */
 export const FAULTS = {
@@ -71,8 +76,8 @@ export const FAULTS = {
     run: ({ site, roles }, { node, seconds }) => site.partition([roles[node]], site.without(roles[node]), seconds),
   },
   "a follower loses its link to the leader": {
-    values: { seconds: [2, 5, 9] },
-    run: ({ site, roles }, { seconds }) => site.partition([roles.follower], [roles.leader], seconds),
+    values: { seconds: [2, 5, 9], way, rule },
+    run: ({ site, roles }, { seconds, way, rule }) => site.block(directions(roles.follower, roles.leader, way), rule, seconds),
   },
   "the quorum is lost": {
     values: { survivor: node, by: ["kill", "pause", "partition"], seconds: [2, 5, 8] },
@@ -91,7 +96,7 @@ export const FAULTS = {
     async run(round, { node, sync, seconds }) {
       const sick = nodeIn(round, node);
       const idle = await connectIdle(round, sick);
-      await delaySyncs(sick, sync, () => wait(seconds).then(() => untilServed(round, idle)));
+      await delaySyncs(sick, sync, () => wait(seconds).then(() => untilServed(round, sick, idle)));
     },
   },
   "a disk hangs": {
@@ -103,7 +108,7 @@ export const FAULTS = {
       await delaySyncs(sick, Infinity, async () => {
         // At first, the node still serves from its memory.
         await round.site.until(`an unready ${sick.id}`, async () => !(await statusOf(sick)).ready, () => statusOf(sick));
-        await untilServed(round, idle);
+        await untilServed(round, sick, idle);
       });
     },
   },
@@ -114,13 +119,25 @@ export const FAULTS = {
   },
   "a link to the leader stays cut": {
     ...LASTING,
-    values: { node: ["follower", "workersNode"] },
-    async run(round, { node }) {
+    values: { node: ["follower", "workersNode"], way, rule },
+    async run(round, { node, way, rule }) {
       const { leader, follower } = round.roles;
       const sick = nodeIn(round, node) === leader ? follower : nodeIn(round, node);
+      // After an election, the cut is between followers. The last release does not cure that.
       const hasOtherLeader = async () => (await statusOf(leader)).members?.some(({ name, role }) => role === "leader" && name !== leader.id);
       const idle = await connectIdle(round, sick);
-      await round.site.partition([sick], [leader], LEASE, () => untilServed(round, idle, hasOtherLeader));
+      const isOver = round.setup.releasedNodes ? hasOtherLeader : undefined;
+      await round.site.block(directions(sick, leader, way), rule, LEASE, () => untilServed(round, sick, idle, isOver));
+    },
+  },
+  "a link between followers stays cut": {
+    ...LASTING,
+    fits: ({ releasedNodes }) => !releasedNodes,
+    values: { way, rule },
+    async run(round, { way, rule }) {
+      const { follower, otherFollower } = round.roles;
+      const idle = await connectIdle(round, follower);
+      await round.site.block(directions(follower, otherFollower, way), rule, LEASE, () => untilServed(round, follower, idle));
     },
   },
   "a node stays isolated": {
@@ -130,7 +147,7 @@ export const FAULTS = {
     async run(round, { node }) {
       const sick = nodeIn(round, node);
       const idle = await connectIdle(round, sick);
-      await round.site.partition([sick], round.site.nodes, LEASE, () => untilServed(round, idle));
+      await round.site.partition([sick], round.site.nodes, LEASE, () => untilServed(round, sick, idle));
     },
   },
   "a clock is wrong": {
@@ -141,7 +158,7 @@ export const FAULTS = {
       return sick.machine.shiftClock(offset, async () => {
         await wait(seconds);
         // This client connects during the fault, so the node must accept a new token.
-        await untilServed(round, await connectIdle(round, sick));
+        await untilServed(round, sick, await connectIdle(round, sick));
       });
     },
   },

@@ -1,11 +1,16 @@
-// Delays the syncs of a process and shifts its wall clock, through LD_PRELOAD. machine.mjs sets the values.
+// Gives a process a slow or full disk, a wrong wall clock, and its own routes to other nodes, through LD_PRELOAD.
+// machine.mjs sets the values.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <errno.h>
 #include <fcntl.h>
+#include <netinet/in.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -14,6 +19,12 @@
 static const volatile struct {
     double sync_seconds;
     double clock_offset_seconds;
+    double is_disk_full;
+    // The port 0 ends the list.
+    struct {
+        double port;
+        double proxy_port;
+    } routes[];
 } *faults;
 
 static int (*read_clock)(clockid_t, struct timespec *);
@@ -46,3 +57,23 @@ static int sync_late(long call, int file) {
 int fsync(int file) { return sync_late(SYS_fsync, file); }
 
 int fdatasync(int file) { return sync_late(SYS_fdatasync, file); }
+
+ssize_t write(int file, const void *bytes, size_t length) {
+    struct stat status;
+    if (faults && faults->is_disk_full && fstat(file, &status) == 0 && S_ISREG(status.st_mode)) {
+        errno = ENOSPC;
+        return -1;
+    }
+    return syscall(SYS_write, file, bytes, length);
+}
+
+// All nodes dial the same address of a peer. This gives each direction between two nodes a proxy of its own.
+int connect(int socket, const struct sockaddr *address, socklen_t length) {
+    if (address->sa_family != AF_INET) return syscall(SYS_connect, socket, address, length);
+    struct sockaddr_in target = *(const struct sockaddr_in *)address;
+    int port = ntohs(target.sin_port);
+    for (int at = 0; faults->routes[at].port; at++) {
+        if (faults->routes[at].port == port) target.sin_port = htons(faults->routes[at].proxy_port);
+    }
+    return syscall(SYS_connect, socket, &target, sizeof target);
+}

@@ -1,13 +1,14 @@
-// The disk and the clock of one node.
+// The disk, the clock and the routes of one node.
 
 import { execFileSync } from "node:child_process";
 import { appendFileSync, readdirSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { crc32 } from "node:zlib";
+import { portOf } from "./network.mjs";
 
 /** The fields of `faults` in machine.c. */
-const [SYNC, CLOCK] = [0, 1];
+const [SYNC, CLOCK, FULL] = [0, 1, 2];
 
 const [SECTOR_BYTES, HEAD_BYTES] = [512, 12];
 
@@ -19,10 +20,11 @@ export function buildShim(directory) {
 }
 
 export class Machine {
-  #faults = new Float64Array(2);
+  #faults;
 
-  /** @param {string} shim @param {string} dataDir */
-  constructor(shim, dataDir) {
+  /** @param {string} shim @param {string} dataDir @param {{proxy: string, target: string}[]} routes the node reaches each target through its proxy */
+  constructor(shim, dataDir, routes) {
+    this.#faults = new Float64Array([0, 0, 0, ...routes.flatMap(({ proxy, target }) => [portOf(target), portOf(proxy)]), 0, 0]);
     this.dataDir = dataDir;
     this.env = { LD_PRELOAD: shim, MACHINE_FAULTS: `${dataDir}.faults` };
     writeFileSync(this.env.MACHINE_FAULTS, this.#faults);
@@ -44,6 +46,12 @@ export class Machine {
   shiftClock(seconds, during) {
     this.#set(CLOCK, seconds);
     return during().finally(() => this.#set(CLOCK, 0));
+  }
+
+  /** @param {() => Promise<unknown>} during */
+  fillDisk(during) {
+    this.#set(FULL, 1);
+    return during().finally(() => this.#set(FULL, 0));
   }
 
   /** Appends a record to the log of a stopped node. It has its full length, but its last sectors are zeros. @param {number} sectors */

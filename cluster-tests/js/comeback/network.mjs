@@ -1,83 +1,125 @@
-// TCP proxies, which can hold back all bytes between two nodes, and break the connections of clients.
+// TCP proxies, which can drop or refuse connections as a firewall does, and break the connections of clients.
 // They run in a thread of their own, so that the work of the clients delays no heartbeat.
 
 import { once } from "node:events";
-import { readFileSync, readdirSync, readlinkSync } from "node:fs";
 import { connect, createServer } from "node:net";
 import { setPriority } from "node:os";
 import { Worker, isMainThread, parentPort, workerData } from "node:worker_threads";
 
-/** @typedef {{pid: number, to: string}} Cut The connections of this process to this proxy carry nothing. */
+/** @typedef {Map<string, "dropped" | "refused">} Blocks The rule of each blocked proxy, by its address. */
 
 /** With a long queue, a busy machine would accept each connection only after its node has given it up, and so never catch up. */
 const BACKLOG = 16;
 
-const portOf = (address) => Number(address.split(":")[1]);
+export const portOf = (address) => Number(address.split(":")[1]);
 
 /**
+ * `setBlocks` replaces all rules. Both functions resolve when the proxies have obeyed.
  * @param {{after(end: () => unknown): void}} hooks
  * @param {{proxy: string, target: string}[]} routes
- * @returns {Promise<{setCuts(cuts: Cut[]): void, breakAt(proxies: string[]): void}>}
+ * @returns {Promise<{setBlocks(blocks: Blocks): Promise<unknown>, breakAt(proxies: string[]): Promise<unknown>}>}
  */
 export async function startNetwork(hooks, routes) {
   const thread = new Worker(new URL(import.meta.url), { workerData: routes });
   hooks.after(() => thread.terminate());
-  await once(thread, "message");
-  return { setCuts: (cuts) => thread.postMessage({ cuts }), breakAt: (proxies) => thread.postMessage({ proxies }) };
+  let lastOrder = once(thread, "message");
+  await lastOrder;
+  function send(order) {
+    lastOrder = lastOrder.then(() => {
+      thread.postMessage(order);
+      return once(thread, "message");
+    });
+    return lastOrder;
+  }
+  return { setBlocks: (blocks) => send({ blocks }), breakAt: (proxies) => send({ proxies }) };
 }
 
-/** Returns an empty list after an error, as for a process or a file that has just ended. */
-function attempt(call) {
-  try {
-    return call();
-  } catch {
-    return [];
+/** One connection through a proxy. While packets are dropped, neither its bytes nor its end get through. */
+class Link {
+  #far;
+  /** The writes and closes that wait for the repair. */
+  #held = [];
+
+  constructor(route, near) {
+    this.route = route;
+    this.near = near;
+    this.#forward(near, () => this.#far);
+    // The target never learns of a connection that is given up before the repair.
+    near.on("close", () => this.#far || route.links.delete(this));
+  }
+
+  #forward(from, to) {
+    const pass = (step) => (this.route.rule === "dropped" ? this.#held.push(step) : step());
+    from.on("data", (bytes) => pass(() => to()?.write(bytes)));
+    from.on("error", () => {});
+    from.on("close", () => pass(() => this.route.links.delete(this) && to()?.destroySoon()));
+  }
+
+  flow() {
+    if (!this.#far) {
+      this.#far = connect({ host: "127.0.0.1", port: portOf(this.route.target), noDelay: true });
+      this.#forward(this.#far, () => this.near);
+    }
+    for (const step of this.#held.splice(0)) step();
+  }
+
+  destroy() {
+    this.route.links.delete(this);
+    this.near.destroy();
+    this.#far?.destroy();
   }
 }
 
-/** All peers dial the same address, so only Linux's table of sockets tells them apart. Returns `from to` with the ports of each cut connection. */
-function findConnections(cuts) {
-  if (cuts.length === 0) return [];
-  const rows = [...readFileSync("/proc/net/tcp", "latin1").matchAll(/:(\w{4}) \w+:(\w{4}) 01(?: +\S+){5} +(\d+)/g)];
-  return cuts.flatMap(({ pid, to }) => {
-    const files = attempt(() => readdirSync(`/proc/${pid}/fd`)).flatMap((fd) => attempt(() => readlinkSync(`/proc/${pid}/fd/${fd}`)));
-    const own = rows.filter(([, , far, inode]) => parseInt(far, 16) === portOf(to) && files.includes(`socket:[${inode}]`));
-    return own.map(([, near]) => `${parseInt(near, 16)} ${portOf(to)}`);
-  });
+class Route {
+  links = new Set();
+  /** A route that does not listen yet refuses connections. */
+  rule = "refused";
+  #server = createServer({ noDelay: true }, (near) => this.#accept(near));
+
+  constructor({ proxy, target }) {
+    this.proxy = proxy;
+    this.target = target;
+  }
+
+  #accept(near) {
+    const link = new Link(this, near);
+    this.links.add(link);
+    if (!this.rule) link.flow();
+  }
+
+  breakLinks() {
+    for (const link of this.links) link.destroy();
+  }
+
+  async setRule(rule) {
+    const before = this.rule;
+    if (rule === before) return;
+    this.rule = rule;
+    if (rule === "refused") {
+      this.#server.close();
+      this.breakLinks();
+    } else if (before === "refused") {
+      await once(this.#server.listen(portOf(this.proxy), "127.0.0.1", BACKLOG), "listening");
+    } else if (!rule) {
+      for (const link of this.links) link.flow();
+    }
+  }
 }
 
 async function serve(routes) {
-  // A real network does not wait for the CPU. On Linux, this applies only to the thread, and needs root.
-  attempt(() => setPriority(-10));
-  const [links, unsorted] = [new Set(), []];
-  let cuts = [];
-  function apply(someLinks, someCuts) {
-    const held = findConnections(someCuts);
-    for (const { ports, ends } of someLinks) for (const end of ends) end[held.includes(ports) ? "pause" : "resume"]();
+  try {
+    // A real network does not wait for the CPU. On Linux, this applies only to the thread.
+    setPriority(-10);
+  } catch {
+    // Only root may do that.
   }
-  function accept(near, { proxy, target }) {
-    const far = connect({ host: "127.0.0.1", port: portOf(target), noDelay: true });
-    const link = { proxy, ports: `${near.remotePort} ${portOf(proxy)}`, ends: [near, far] };
-    links.add(link);
-    for (const [from, to] of [link.ends, link.ends.toReversed()]) {
-      from.pause().on("data", (bytes) => to.write(bytes));
-      from.on("error", () => {}).on("close", () => links.delete(link) && to.destroySoon());
-    }
-    far.on("connect", () => {
-      if (!cuts.some(({ to }) => to === proxy)) apply([link], []);
-      // The table of sockets is expensive to read, so new connections share one look at it.
-      else if (unsorted.push(link) === 1) setTimeout(() => apply(unsorted.splice(0), cuts), 200);
-    });
+  async function obey({ blocks, proxies }) {
+    if (blocks) await Promise.all(routes.map((route) => route.setRule(blocks.get(route.proxy))));
+    else for (const route of routes) if (proxies.includes(route.proxy)) route.breakLinks();
+    parentPort.postMessage("done");
   }
-  for (const route of routes) {
-    const server = createServer({ noDelay: true }, (near) => accept(near, route));
-    await once(server.listen(portOf(route.proxy), "127.0.0.1", BACKLOG), "listening");
-  }
-  parentPort.on("message", (order) => {
-    if (order.cuts) apply(links, (cuts = order.cuts));
-    else for (const { proxy, ends } of links) if (order.proxies.includes(proxy)) for (const end of ends) end.destroy();
-  });
-  parentPort.postMessage("ready");
+  parentPort.on("message", obey);
+  await obey({ blocks: new Map() });
 }
 
-if (!isMainThread) await serve(workerData);
+if (!isMainThread) await serve(workerData.map((route) => new Route(route)));

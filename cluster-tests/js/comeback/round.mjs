@@ -52,6 +52,7 @@ export class Round {
     this.#keepTabs();
     await this.#check();
     while (this.#steps < steps) await this.#step(this.#steps++, this.#steps === steps);
+    await this.site.untilStatesAreEqual();
     const count = (type) => history.events.filter((event) => event.type === type).length;
     const recoveries = read(history.events).tabs.flatMap(({ connections }) => connections.filter(({ isRecovered }) => isRecovered));
     const summary = `${count("call")} calls, ${count("receive")} deliveries, ${count("connect")} connects, ${recoveries.length} recoveries`;

@@ -47,13 +47,16 @@ function needsOf({ tabs, calls, notes }, name, since, canMove) {
 
 /**
  * Waits until each tab has got an ack for a new event, and a new note. The idle client needs the same, unless its node closes it.
- * @param {Round} round @param {Socket} idle @param {() => Promise<unknown>} [isOver] whether the fault has ended by itself
+ * @param {Round} round @param {{isReleased: boolean}} sick @param {Socket} idle @param {() => Promise<unknown>} [isOver] whether the fault has ended by itself
  */
-export async function untilServed({ history, setup, site, users, backend }, idle, isOver) {
-  // A client in Python keeps its address. The balancer does not read /readyz, so it keeps sending polls to the faulty node.
-  const canMove = ({ client, profile }) => (setup.balancer ? !profile.transports.includes("polling") : Boolean(client));
+export async function untilServed({ history, setup, site, users, backend }, sick, idle, isOver) {
+  // A client in Python keeps its address.
+  const canMove = ({ client, profile }) => (setup.balancer ? !isHeld(profile) : Boolean(client));
+  // A faulty node of 0.1.4 keeps the TCP connections of polling clients, and its workers.
+  const isHeld = ({ transports }) => sick.isReleased && setup.balancer === "tcp" && transports.includes("polling");
+  const holdsAllWorkers = sick.isReleased && site.hasAllWorkers(sick);
   const since = history.now();
-  let waiting = users.tabs.map((tab) => ({ tab }));
+  let waiting = holdsAllWorkers ? [] : users.tabs.map((tab) => ({ tab }));
   async function probe() {
     const story = read(history.events);
     waiting = waiting.map(({ tab }) => ({ tab, needs: needsOf(story, tab.name, since, canMove(tab)) })).filter(({ needs }) => needs.length > 0);

@@ -8,12 +8,13 @@ import { Cluster, FLOTILLA, Process, path } from "../../../workers/test/lib/clus
 import { portReserver } from "../../../workers/test/lib/ports.mjs";
 import { NEWEST_RELEASE, programOf, unpackRelease } from "../../../workers/test/lib/releases.mjs";
 import { Service } from "../../../workers/test/lib/service.mjs";
-import { startBalancer } from "../lib/haproxy.mjs";
+import { HAPROXY, haproxyConfig } from "../lib/manual-configs.mjs";
 import { PATIENCE, until } from "../lib/until.mjs";
 import { KEY } from "../push/push.mjs";
 import { Machine, buildShim } from "./machine.mjs";
 import { startNetwork } from "./network.mjs";
 import { MAX_AGE, hasWorkers, settingsOf } from "./setups.mjs";
+import { untilStatesAreEqual } from "./states.mjs";
 
 /** The feature level of the newest release. */
 const LAST_LEVEL = 5;
@@ -48,7 +49,9 @@ export class Site {
   entrances = [];
   #cluster = new Cluster();
   #services = [];
-  #partitions = new Set();
+  /** The route from each node to each other node. */
+  #directions = [];
+  #cuts = new Set();
   #network;
 
   /** @param {import("./round.mjs").Round} round */
@@ -63,16 +66,26 @@ export class Site {
     const reserve = async () => `127.0.0.1:${await reservePort()}`;
     const [all, front] = [Array.from({ length: setup.nodes }, () => ({})), await reserve()];
     for (const addresses of all) {
-      for (const port of ["listen", "admin", "cluster", "push", "gateway", "proxy"]) addresses[port] = await reserve();
+      for (const port of ["listen", "admin", "cluster", "push", "gateway"]) addresses[port] = await reserve();
     }
     const routes = [];
     for (const target of setup.balancer ? [front] : all.map(({ listen }) => listen)) routes.push({ proxy: await reserve(), target });
     this.entrances = routes.map(({ proxy }) => proxy);
-    this.#network = await startNetwork(hooks, [...routes, ...all.map(({ proxy, cluster }) => ({ proxy, target: cluster }))]);
+    for (const from of all) {
+      for (const to of all) if (from !== to) this.#directions.push({ from: from.cluster, target: to.cluster, proxy: await reserve() });
+    }
+    this.#network = await startNetwork(hooks, [...routes, ...this.#directions]);
     this.#startNodes(all, settings);
     if (hasWorkers(setup)) await this.#startWorkers(reserve);
     await this.untilWhole();
-    if (setup.balancer) hooks.after((await startBalancer(setup.balancer, this.nodes, this.directory, "check", front.split(":")[1])).stop);
+    if (setup.balancer) await this.#startBalancer(front);
+  }
+
+  async #startBalancer(address) {
+    const file = join(this.directory, "haproxy.cfg");
+    writeFileSync(file, haproxyConfig(this.setup.balancer, this.nodes, address));
+    this.run("balancer", "haproxy", () => new Process(HAPROXY, ["-db", "-f", file]));
+    await this.until("HAProxy", () => fetch(`http://${address}`).then(Boolean, () => false));
   }
 
   #isReleased(choice, at) {
@@ -81,16 +94,15 @@ export class Site {
 
   #startNodes(all, settings) {
     const shim = buildShim(this.directory);
-    for (const [at, { proxy, ...addresses }] of all.entries()) {
+    for (const [at, addresses] of all.entries()) {
       const id = `n${at + 1}`;
       const isReleased = this.#isReleased("releasedNodes", at);
-      const machine = new Machine(shim, join(this.directory, id));
+      const machine = new Machine(shim, join(this.directory, id), this.#directions.filter(({ from }) => from === addresses.cluster));
       const args = Object.entries({
         ...Object.fromEntries(Object.entries(addresses).map(([port, address]) => [`${port}.address`, address])),
         "node.name": id,
         data_dir: machine.dataDir,
-        "cluster.advertise": proxy,
-        "cluster.seeds": all.map(({ proxy }) => proxy),
+        "cluster.seeds": all.map(({ cluster }) => cluster),
         "gateway.keys": this.#cluster.key,
         "push.keys": KEY,
         "log.filter": process.env.LOG || "info,openraft=error,flotilla::disconnects=debug",
@@ -99,7 +111,7 @@ export class Site {
       }).flatMap(([key, value]) => ["--set", `${key}=${value}`]);
       const env = this.setup.compatibility ? { FLOTILLA_COMPATIBILITY: this.setup.compatibility } : {};
       const node = this.run("node", id, (name) => this.#watch(name, new Process(isReleased ? programOf(NEWEST_RELEASE) : FLOTILLA, args, { ...env, ...machine.env })));
-      this.nodes.push(Object.assign(node, { machine, addresses, proxy, url: `http://${addresses.listen}`, workersUrl: `ws://${addresses.gateway}` }));
+      this.nodes.push(Object.assign(node, { isReleased, machine, addresses, url: `http://${addresses.listen}`, workersUrl: `ws://${addresses.gateway}` }));
     }
   }
 
@@ -107,8 +119,6 @@ export class Site {
     for (const stream of [running.child.stdout, running.child.stderr]) {
       createInterface(stream).on("line", (line) => TROUBLE.test(line) && this.history.add("trouble", { part: "node", name, cause: TROUBLE.exec(line)[0] }));
     }
-    // A partition also holds for the new process.
-    setImmediate(() => this.#applyPartitions());
     return running;
   }
 
@@ -164,19 +174,26 @@ export class Site {
   }
 
   /** No node of `some` reaches one of `others`. Clients and workers still reach all. `during` runs after the `seconds`, and prolongs the partition. */
-  async partition(some, others, seconds, during) {
-    this.history.add("trouble", { part: "node", name: some.map(({ id }) => id).join(), cause: "partition" });
+  partition(some, others, seconds, during) {
     const pairs = some.flatMap((one) => others.flatMap((other) => (one === other ? [] : [[one, other], [other, one]])));
-    this.#partitions.add(pairs);
-    this.#applyPartitions();
-    await delay(seconds * 1000);
-    await during?.();
-    this.#partitions.delete(pairs);
-    this.#applyPartitions();
+    return this.block(pairs, "dropped", seconds, during);
   }
 
-  #applyPartitions() {
-    this.#network.setCuts([...this.#partitions].flat().map(([from, to]) => ({ pid: from.process.pid, to: to.proxy })));
+  /** Blocks the connections that the first node of each pair opens to the second. @param {"dropped" | "refused"} rule */
+  async block(pairs, rule, seconds, during) {
+    this.history.add("trouble", { part: "node", name: pairs.map(([from, to]) => `${from.id}>${to.id}`).join(), cause: "partition" });
+    const isBlocked = ({ from, target }) => pairs.some(([one, other]) => one.addresses.cluster === from && other.addresses.cluster === target);
+    const cut = this.#directions.filter(isBlocked).map(({ proxy }) => [proxy, rule]);
+    this.#cuts.add(cut);
+    await this.#applyCuts();
+    await delay(seconds * 1000);
+    await during?.();
+    this.#cuts.delete(cut);
+    await this.#applyCuts();
+  }
+
+  #applyCuts() {
+    return this.#network.setBlocks(new Map([...this.#cuts].flat()));
   }
 
   /** Requests the application's own page at the port of each worker. The page has the name of the process that has made it. */
@@ -216,6 +233,15 @@ export class Site {
       ready && level >= LAST_LEVEL && members.filter(({ role }) => role !== "learner").length === this.nodes.length;
     for (const node of this.nodes) await this.until(`a ready ${node.id}`, async () => isWhole(await statusOf(node)), () => statusOf(node));
     for (const worker of this.workers) await this.#nodeOf(worker);
+  }
+
+  /** Users keep renewing their tokens, so this may take several attempts. */
+  untilStatesAreEqual() {
+    return untilStatesAreEqual(this.nodes, START_PATIENCE);
+  }
+
+  hasAllWorkers(node) {
+    return this.workers.length > 0 && this.workers.every((worker) => isLinked(node, worker));
   }
 
   #nodeOf(worker) {

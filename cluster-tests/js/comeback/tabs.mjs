@@ -23,7 +23,7 @@ function readToken(token) {
 }
 
 /** A TCP connection for each poll costs too much on a busy machine. */
-class PollingAgent extends Agent {
+export class PollingAgent extends Agent {
   reuseSocket(socket, request) {
     super.reuseSocket(socket, request);
     // Otherwise xmlhttprequest-ssl retries after a reset, with a request that it never sends.

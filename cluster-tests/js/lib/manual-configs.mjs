@@ -1,0 +1,81 @@
+// Takes the configurations of nodes and balancers from the manual, and gives them the ports of a test.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
+import { path } from "../../../workers/test/lib/cluster.mjs";
+
+export const { HAPROXY = "/usr/sbin/haproxy", NGINX = "/usr/sbin/nginx" } = process.env;
+
+const PRODUCTION = readFileSync(path("../docs/production.md"), "utf8");
+const BALANCER = readFileSync(path("../docs/balancer.md"), "utf8");
+
+function find(text, pattern) {
+  const found = pattern.exec(text);
+  assert.ok(found, `the manual no longer has ${pattern}`);
+  return found[1];
+}
+
+function codeBlocks(heading) {
+  const section = find(BALANCER, new RegExp(`^## ${heading}$(.*?)^## `, "ms"));
+  return [...section.matchAll(/^```\w*\n(.*?)^```/gms)].map(([, code]) => code);
+}
+
+/** `flotilla.toml` of the production guide. The caller must override the names and the addresses. */
+export function nodeConfig() {
+  const file = find(PRODUCTION, /^cat > etc\/flotilla.toml <<END\n(.*?)^END/ms);
+  return file.replace(/THIS_MACHINE|\$N\d|0\.0\.0\.0/g, "127.0.0.1");
+}
+
+/** Repeats each line for the first server once for each node, and removes the lines for the other servers. */
+function withServers(config, nodes) {
+  const PORTS = { 3001: "listen", 4001: "admin" };
+  const lineFor = (line, { id, addresses }) =>
+    line
+      .replace(/server \S+ 10\./, `server ${id} 10.`)
+      .replace(/10\.0\.0\.1|\b[34]001\b/g, (found) =>
+        PORTS[found] ? addresses[PORTS[found]].split(":")[1] : "127.0.0.1",
+      );
+  const result = config
+    .replace(/^ *server .*10\.0\.0\.[23]:3001.*\n/gm, "")
+    .replace(/^ *server .*10\.0\.0\.1:3001.*\n/gm, (line) => nodes.map((node) => lineFor(line, node)).join(""));
+  assert.doesNotMatch(result, /10\.0\.0\.|\bport 4001\b/, "an address of the manual is left");
+  return result;
+}
+
+/** Without TLS, the change of the user, the application's pages and the HTTP API. */
+function productionHaproxy() {
+  const script = find(PRODUCTION, /^(servers\(\).*?^END)$/ms).replace("cat > etc/haproxy/haproxy.cfg", "cat");
+  const env = { PATH: process.env.PATH, N1: "10.0.0.1", N2: "10.0.0.2", N3: "10.0.0.3" };
+  return execFileSync("sh", ["-c", script], { env, encoding: "utf8" })
+    .replace(/^(backend pages|listen push)\n( .*\n)*/gm, "")
+    .replace(/^ +(user|group|default_backend) .*\n/gm, "");
+}
+
+/** @param {"production" | "tcp" | "http"} variant @param {string} address */
+export function haproxyConfig(variant, nodes, address) {
+  const [tcp, httpDefaults] = codeBlocks("HAProxy");
+  const variants = {
+    production: productionHaproxy,
+    tcp: () => tcp,
+    http: () => httpDefaults + find(tcp, /^(listen .*)/ms),
+  };
+  const config = variants[variant]();
+  assert.equal(config.match(/^ *bind /gm).length, 1, "HAProxy must listen at one address");
+  return withServers(config.replace(/^( *bind) .*/m, `$1 ${address}`), nodes);
+}
+
+/** For one process, which writes only into `directory`. @param {string} address @param {string} directory */
+export function nginxConfig(nodes, address, directory) {
+  const [site] = codeBlocks("nginx");
+  assert.equal(site.match(/^ *listen /gm).length, 1, "nginx must listen at one address");
+  const folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
+  return [
+    `daemon off; master_process off; pid ${directory}/nginx.pid; error_log stderr warn; events {}`,
+    "http {",
+    "access_log off;",
+    ...folders.map((name) => `${name}_temp_path ${directory}/nginx-${name};`),
+    withServers(site.replace(/^( *listen) .*/m, `$1 ${address};`), nodes),
+    "}",
+  ].join("\n");
+}
