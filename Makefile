@@ -22,7 +22,7 @@ SKIP_PASSED ?=
 SUITES ?=
 # 2/4 runs the second quarter of the parts. 0 lifts their deadlines, as the options for long runs do.
 SHARD ?=
-DEADLINES ?= $(if $(MINUTES)$(FAULTS)$(FUZZ_SECONDS),0,1)
+DEADLINES ?= $(if $(MINUTES)$(FAULTS)$(ROWS)$(FUZZ_SECONDS),0,1)
 # The targets of Rust that `make cross-types` checks.
 SYSTEMS ?= aarch64-apple-darwin aarch64-unknown-linux-gnu
 # `make quick` names the suites for the changes since this commit.
@@ -48,6 +48,10 @@ FAULTS ?=
 ROUNDS ?=
 RELEASED ?=
 MINUTES ?=
+# Options of `make faults-test` and `make fault-table`: see cluster-tests/README.md. They take RELEASED too.
+ROWS ?=
+LANES ?=
+STEADY ?=
 
 # The commits of the releases, the oldest first.
 RELEASES := $(shell sed -n 's/^"[0-9.]*" = "\([0-9a-f]*\)"$$/\1/p' cluster-tests/released/suites/suites.toml 2> /dev/null)
@@ -73,6 +77,8 @@ CHROMIUM ?= /usr/bin/chromium
 export CHROMIUM
 HAPROXY ?= /usr/sbin/haproxy
 export HAPROXY
+NGINX ?= /usr/sbin/nginx
+export NGINX
 
 FLOTILLA := target/release/flotilla
 CLUSTER = target/$(PROFILE)/cluster --nodes $(NODES) --port $(PORT) --dir target/$@ \
@@ -101,9 +107,9 @@ HELP_MEASURE := bench.*|compare|soak
 help: ## Lists these commands.
 	@$(call help_group,Run and build,$(HELP_USE),none)
 	@$(call help_group,\nDevelop,$(HELP_DEVELOP),none)
-	@$(call help_group,\nSingle test suites,.*-test|reference,$(HELP_DEVELOP))
+	@$(call help_group,\nSingle test suites,.*-test|fault-table|reference,$(HELP_DEVELOP))
 	@$(call help_group,\nMeasure,$(HELP_MEASURE),none)
-	@$(call help_group,\nOther,.*,$(HELP_USE)|$(HELP_DEVELOP)|$(HELP_MEASURE)|.*-test|reference)
+	@$(call help_group,\nOther,.*,$(HELP_USE)|$(HELP_DEVELOP)|$(HELP_MEASURE)|.*-test|fault-table|reference)
 
 .PHONY: tools npm-packages pip-packages kubernetes
 setup: tools web npm-packages pip-packages kubernetes ## Installs what the tests need. Without root, prints one command for the packages of the system.
@@ -236,7 +242,7 @@ shell-check: tools ## Lints of all shell scripts.
 	cluster-tests/runner/lint.py --language shell
 
 # The summary repeats the variables that change what the parts test.
-VARIANT := $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAULTS MINUTES PLAIN,$(if $(filter-out file,$(origin $(name))),$(name)="$($(name))")))
+VARIANT := $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAULTS ROWS MINUTES PLAIN,$(if $(filter-out file,$(origin $(name))),$(name)="$($(name))")))
 RUN_PARTS = $(RUNNER) --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) $(if $(filter 1,$(SKIP_PASSED)),--skip-passed) \
 	$(if $(SHARD),--shard $(SHARD)) $(if $(filter 0,$(DEADLINES)),--no-deadlines)
 
@@ -461,6 +467,14 @@ storms-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Many clients at on
 .PHONY: comeback-test
 comeback-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The whole product, with random set-ups, actions and faults; MINUTES=30 runs longer.
 	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(PROGRAMS)/flotilla} node --test --test-reporter=spec --test-concurrency=4 $(JS)/comeback/*.test.mjs
+
+.PHONY: faults-test fault-table
+faults-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The known rows of the fault table, without its time limits.
+	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(PROGRAMS)/flotilla} node --test --test-reporter=spec $(JS)/faults/*.test.mjs
+
+fault-table: TOOLS_FOR = faults-test
+fault-table: tools build $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Each lasting fault of a node or a link must do no more harm than kill -9; ROWS=pattern.
+	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(FLOTILLA)} TIMED=1 ROWS="$${ROWS:-.}" node --test-reporter=spec $(JS)/faults/table.test.mjs
 
 example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
 	@PORT=$(PORT) FLOTILLA_BIN="$(CURDIR)/target/$(PROFILE)/flotilla" exec node workers/example/run.mjs

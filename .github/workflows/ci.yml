@@ -169,6 +169,7 @@ jobs:
           - make upgrades-test
           - make sim-test PLAIN=1
           - make comeback-test MINUTES=30
+          - make fault-table
           - make parity-test MINUTES=30
           - FLOTILLA_FAULTS=500 make cluster-test ONLY="faults::"
           - make fuzz-test FUZZ_SECONDS=600

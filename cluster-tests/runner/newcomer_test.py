@@ -21,7 +21,7 @@ COPIED = [
     "cluster-tests/released/suites/suites.toml",
 ]
 REAL = "bash sh env make nice sed mkdir dirname flock"
-FAKE = """cargo cc c++ node npm chromium haproxy redis-server openssl pkg-config prometheus promtool php go git
+FAKE = """cargo cc c++ node npm chromium haproxy nginx redis-server openssl pkg-config prometheus promtool php go git
     curl jq ip lintian shellcheck"""
 # What these tests do not run. With --old-file, make takes them as done.
 BUILT = ["--old-file=programs", "--old-file=cluster-tests/js/node_modules/.package-lock.json"]
@@ -53,7 +53,8 @@ class Machine(unittest.TestCase):
             (self.bin / name).unlink()
 
     def make(self, *arguments: str, **variables: str) -> int:
-        variables |= {"PATH": str(self.bin), "CHROMIUM": f"{self.bin}/chromium", "HAPROXY": f"{self.bin}/haproxy"}
+        variables |= {name.upper(): f"{self.bin}/{name}" for name in ["chromium", "haproxy", "nginx"]}
+        variables["PATH"] = str(self.bin)
         options = {"cwd": self.tree, "env": variables, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         done = subprocess.run(["make", *arguments], **options, text=True)
         self.output = done.stdout

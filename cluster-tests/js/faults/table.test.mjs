@@ -1,0 +1,65 @@
+// Runs rows of the fault table side by side. `ROWS` is a regular expression for their names.
+
+import assert from "node:assert/strict";
+import { fork } from "node:child_process";
+import { once } from "node:events";
+import { availableParallelism } from "node:os";
+import { test } from "node:test";
+import { setTimeout as delay } from "node:timers/promises";
+import { NEWEST_RELEASE, hasSources, releasedProgram } from "../../../workers/test/lib/releases.mjs";
+import { ROWS } from "./rows.mjs";
+
+const PATTERN = process.env.ROWS || "^known/";
+const LANES = Number(process.env.LANES || 5 * availableParallelism());
+
+/** Starting a row takes most of its CPU time, so the lanes start one after another. */
+const STAGGER = 3000;
+
+/** One process, which is replaced after a failed row. */
+class Lane {
+  #child;
+
+  /** Resolves to the summary of the row. @param {string} name */
+  async run(name) {
+    if (!this.#child) {
+      this.#child = fork(new URL("lane.mjs", import.meta.url), { execArgv: [] });
+      this.ended = once(this.#child, "exit").then(([code, signal]) => [
+        { failure: `the row's process has ended with ${code ?? signal}` },
+      ]);
+    }
+    this.#child.send(name);
+    const [{ summary, failure }] = await Promise.race([once(this.#child, "message"), this.ended]);
+    if (!failure) return summary;
+    await this.stop();
+    throw Object.assign(new Error(failure), { stack: failure });
+  }
+
+  async stop() {
+    this.#child?.kill();
+    this.#child = undefined;
+    await this.ended;
+  }
+}
+
+test("no fault is worse than kill -9", { concurrency: true }, async (t) => {
+  if (process.env.RELEASED === "1" && !(releasedProgram(t, NEWEST_RELEASE) && hasSources(t, NEWEST_RELEASE))) return;
+  const names = ROWS.map(({ name }) => name).filter((name) => new RegExp(PATTERN).test(name));
+  assert.ok(names.length > 0, `no row matches ROWS=${PATTERN}`);
+  const waiting = names.values();
+  const failed = new Set(names);
+  async function runLane(_, at) {
+    const lane = new Lane();
+    t.after(() => lane.stop());
+    await delay(at * STAGGER);
+    for (const name of waiting) {
+      await t.test(name, async (t) => {
+        t.diagnostic(await lane.run(name));
+        failed.delete(name);
+      });
+    }
+    await lane.stop();
+  }
+  await Promise.all(Array.from({ length: Math.min(LANES, names.length) }, runLane));
+  t.diagnostic(`${names.length - failed.size} of ${names.length} rows have passed; the table has ${ROWS.length}`);
+  if (failed.size > 0) t.diagnostic(`failed: ${[...failed].join(" ")}`);
+});
