@@ -90,6 +90,21 @@ describe("a Python process", { concurrency: 4 }, () => {
       assert.equal((await post()).status, 503);
     });
 
+    test(`${kind}: a worker says why it cannot pass clients on to its node`, async (t) => {
+      const [cluster, node] = [new Cluster(), await scriptedNode(t)];
+      t.after(() => cluster.stop());
+      // The local port of a connection refuses all dials, and no other process can get it.
+      const holder = net.connect(new URL(node.workersUrl).port, "127.0.0.1").on("error", () => {});
+      t.after(() => holder.destroy());
+      await once(holder, "connect");
+      const port = holder.localPort;
+      const worker = await startKeyed(cluster, kind, [node]);
+      await (await node.link({ port })).take("done");
+      const response = await within("a response", fetch(`${worker.url}/live/socket.io/?EIO=4&transport=polling`));
+      assert.equal(response.status, 503);
+      await worker.until("the cause", () => /cannot be reached.*FLOTILLA_CLIENT_URL/.test(worker.output));
+    });
+
     test(`${kind}: a standby passes on a response with a repeated Transfer-Encoding`, async (t) => {
       const head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\ntransfer-encoding: chunked\r\n\r\n";
       const post = await startStandby(t, kind, null, `HTTP/1.1 100 Continue\r\n\r\n${head}4\r\nahoy\r\n0\r\n\r\n`);

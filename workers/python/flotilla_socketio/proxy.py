@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
@@ -18,6 +18,7 @@ from flotilla_worker.settings import NODE_WAIT
 from .active_port import Address, address_in
 from .blocking_socket import BlockingWebSocket, Stream, open_stream
 from .environ import Environ, as_latin1
+from .settings import log
 
 Headers = list[tuple[str, str]]
 # The proxy sets these headers itself.
@@ -46,6 +47,10 @@ TOO_LARGE = Response(
     "413 Content Too Large", [("Content-Type", "text/plain")], b"the body exceeds max_http_buffer_size"
 )
 PREFLIGHT = Response("204 No Content", [], b"")
+UNREACHED = (
+    "clients at the application's port get 503, because the node's port %s:%d cannot be reached: %r. "
+    "If a proxy or a container changes that port, set FLOTILLA_CLIENT_URL"
+)
 
 
 class ClientPort(NamedTuple):
@@ -82,8 +87,25 @@ class ClientPort(NamedTuple):
         return "\r\n".join(lines).encode("latin-1", "replace") + body
 
 
+# The ports whose last dial has failed.
+unreached_ports: set[ClientPort] = set()
+
+
 def client_url() -> Address | None:
     return address_in("FLOTILLA_CLIENT_URL", "http://10.0.0.1:3001")
+
+
+@contextlib.contextmanager
+def dialling(node: ClientPort) -> Iterator[None]:
+    """The client gets only a 503, so the log must name the cause."""
+    try:
+        yield
+    except OSError as error:
+        if node not in unreached_ports:
+            unreached_ports.add(node)
+            log.warning(UNREACHED, node.host, node.port, error)
+        raise
+    unreached_ports.discard(node)
 
 
 def as_sent(text: str, environ: Environ) -> str:
@@ -175,8 +197,9 @@ class AsyncProxy:
             if not (part := await environ["wsgi.input"].read(body_length(environ) - len(body))):
                 break
             body += part
-        dialling = asyncio.open_connection(node.host, node.port, ssl=node.is_secure or None)
-        reader, writer = await asyncio.wait_for(dialling, NODE_WAIT)
+        with dialling(node):
+            opening = asyncio.open_connection(node.host, node.port, ssl=node.is_secure or None)
+            reader, writer = await asyncio.wait_for(opening, NODE_WAIT)
         self._closers.add(writer.close)
         try:
             writer.write(node.request(environ, peer_address(environ), body))
@@ -187,18 +210,19 @@ class AsyncProxy:
 
     async def _forward_websocket(self, node: ClientPort, environ: Environ) -> Any:
         tls: dict[str, Any] = {"server_hostname": node.host} if node.is_secure else {}
-        upstream = await connect(
-            node.websocket_url(environ),
-            host=node.host,
-            port=node.port,
-            additional_headers=websocket_headers(environ, peer_address(environ)),
-            user_agent_header=None,
-            compression=None,
-            max_size=None,
-            proxy=None,
-            ping_interval=None,
-            **tls,
-        )
+        with dialling(node):
+            upstream = await connect(
+                node.websocket_url(environ),
+                host=node.host,
+                port=node.port,
+                additional_headers=websocket_headers(environ, peer_address(environ)),
+                user_agent_header=None,
+                compression=None,
+                max_size=None,
+                proxy=None,
+                ping_interval=None,
+                **tls,
+            )
 
         async def pass_up(client: Any) -> None:
             with contextlib.suppress(Exception):
@@ -274,7 +298,8 @@ class BlockingProxy:
 
     def _forward_http(self, node: ClientPort, environ: Environ) -> Response:
         body = environ["wsgi.input"].read(body_length(environ)) if body_length(environ) else b""
-        stream = open_stream(self._eio.async_mode, node.host, node.port, node.is_secure)
+        with dialling(node):
+            stream = open_stream(self._eio.async_mode, node.host, node.port, node.is_secure)
         self._closers.add(stream.interrupt)
         try:
             stream.socket.sendall(node.request(environ, environ.get("REMOTE_ADDR", ""), body))
@@ -284,7 +309,8 @@ class BlockingProxy:
             stream.socket.close()
 
     def _dial(self, node: ClientPort, environ: Environ) -> BlockingWebSocket:
-        stream = open_stream(self._eio.async_mode, node.host, node.port, node.is_secure)
+        with dialling(node):
+            stream = open_stream(self._eio.async_mode, node.host, node.port, node.is_secure)
         headers = websocket_headers(environ, environ.get("REMOTE_ADDR", ""))
         return BlockingWebSocket(self._eio, stream, node.websocket_url(environ), dict(headers))
 
