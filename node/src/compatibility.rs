@@ -46,6 +46,8 @@ behaviours! {
     ReconnectGivesNewSocket = [0, 1, 5],
     /// A node does not start with a URL or a file's path as a signing secret.
     GuessableSecretsRefused = [0, 1, 5],
+    /// New clients spread over all workers, unless `gateway.prefer_own_workers` is set.
+    EvenWorkers = [0, 1, 5],
     /// One end of a broken link goes out of service, even if no client has needed that link.
     EveryLinkCounts = [0, 1, 5],
     /// The close for an expiring token begins early, so that the client's last events are handled.

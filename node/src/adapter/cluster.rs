@@ -12,15 +12,17 @@ use hashbrown::HashMap;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::error;
+use tracing::{error, warn};
 
 use super::acks::Requester;
 use super::acks::ack_collectors::AckCollectors;
+use super::acks::moved_acks::Diversions;
 use super::delivery;
 use super::local::recipient::Recipient;
 use super::namespace::Adapter;
+use super::node_messages::calls::CallHandlers;
 use super::node_messages::inbound_budget::{InboundBudget, report_dropped};
-use super::node_messages::questions::{QuestionHandler, Questions};
+use super::node_messages::questions::Questions;
 use super::observer::ObserverSlot;
 use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoder::Encoder;
@@ -29,7 +31,7 @@ use super::postponed_ends::PostponedEnds;
 use super::recovery::RecoveryConfig;
 use crate::compatibility::{Behaviour, Compatibility};
 use crate::errors::ErrorKind;
-use crate::peers::{Broadcast, Inbound, Message, Peers, ack_with_socket, split_ack};
+use crate::peers::{Broadcast, Inbound, Message, Peers, SendError, ack_with_socket, split_ack};
 use crate::raft::{Raft, Receipt, Status, UnhandledBatches};
 use crate::socketio::Payload;
 use crate::state::open::Change;
@@ -40,9 +42,10 @@ pub struct Cluster {
     pub(super) raft: Arc<Raft>,
     pub(super) peers: Peers,
     pub(super) ack_collectors: Arc<AckCollectors>,
+    pub(super) diversions: Diversions,
     pub(super) questions: Questions,
     pub(super) notice_handler: OnceLock<NoticeHandler>,
-    pub(super) rebalance_handler: OnceLock<QuestionHandler>,
+    pub(super) call_handlers: CallHandlers,
     pub(super) close_listener: OnceLock<CloseListener>,
     /// Unset if no room has presence.
     presence_rooms: OnceLock<PresenceRooms>,
@@ -83,9 +86,10 @@ impl Cluster {
             raft,
             peers,
             ack_collectors: Arc::default(),
+            diversions: Diversions::default(),
             questions: Questions::default(),
             notice_handler: OnceLock::new(),
-            rebalance_handler: OnceLock::new(),
+            call_handlers: CallHandlers::default(),
             close_listener: OnceLock::new(),
             presence_rooms: OnceLock::new(),
             compatibility: OnceLock::new(),
@@ -329,8 +333,8 @@ impl Cluster {
         self.postponed_ends.lock().expect("nothing panics while it holds the postponed ends")
     }
 
-    /// Sends a report to the node that waits for acks, which may be this one.
-    pub(super) fn report_ack(&self, requester: Requester, report: AckReport) {
+    /// Only for [`report_ack`](Self::report_ack), which knows whether the wait has moved.
+    pub(super) fn send_ack_report(&self, requester: Requester, report: AckReport) {
         let me = self.raft.node_id();
         if requester.node == me {
             self.ack_collectors.feed(requester.key, |collector| match report {
@@ -355,7 +359,10 @@ impl Cluster {
         };
         // If this fails, that node stops waiting at its timeout, and returns the answers that it
         // has.
-        let _ = self.peers.send(requester.node, message);
+        if self.peers.send(requester.node, message) == Err(SendError::TooLarge) {
+            warn!("dropped a client's ack, because it exceeds 32 MiB and is for another node");
+            self.send_ack_report(requester, AckReport::Dropped);
+        }
     }
 }
 

@@ -15,7 +15,7 @@
 //! - `cluster`: all adapters of this node, and what they share.
 //! - `postponed_ends`: the ends of sockets that `cluster` must propose again.
 //! - `observer`: the hooks for the command `watch`.
-//! - `node_messages`: questions and notices between nodes.
+//! - `node_messages`: questions, calls and notices between nodes.
 
 mod acks;
 mod cluster;
@@ -31,6 +31,7 @@ mod tickets;
 
 pub use acks::Answers;
 pub use acks::ack_collectors::AnswersFuture;
+pub(crate) use acks::moved_acks::{AckDiversion, MovedCollector};
 pub use cluster::Cluster;
 pub use local::Local;
 pub(crate) use local::connecting::PidBinding;
@@ -41,10 +42,11 @@ pub use local::room_membership::Plane;
 pub use namespace::Adapter;
 pub use namespace::sockets::ConnectSession;
 pub(crate) use namespace::sockets::MAX_ROOM_NAME_BYTES;
-pub(crate) use node_messages::questions::REBALANCE_NAMESPACE;
+pub(crate) use node_messages::calls::{CallFailure, NodeCall};
 pub use node_messages::questions::{InboundQuestion, Reply};
 pub(crate) use observer::{
-    Activity, EmitOutcome, FinishEmit, OBSERVER_NAMESPACE, Observer, RefusedConnect, SocketChange,
+    Activity, DirectEmit, EmitOutcome, EventProblem, FinishEmit, Observer, RefusedConnect,
+    SocketChange,
 };
 pub(crate) use packets::connection_control::MoveStage;
 pub(crate) use packets::deflated_frames::Deflate;

@@ -64,6 +64,8 @@ impl SettingsReport {
             (lacks("apps"), "apps", apps.to_owned()),
             // No other node has to take the clients, so Ctrl-C need not spread them over time.
             (lacks("drain_rate"), "drain_rate", "1000000".to_owned()),
+            // A worker may stand at a breakpoint.
+            (lacks("gateway.worker_timeout"), "gateway.worker_timeout", "1h".to_owned()),
             (lacks("push.address"), "push.address", "127.0.0.1:7001".to_owned()),
             (lacks("presence.rooms"), "presence.rooms", "user:*".to_owned()),
             (lacks("log.filter"), "log.filter", LOG_FILTER.to_owned()),

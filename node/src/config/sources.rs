@@ -118,7 +118,11 @@ pub(super) fn merge_with(
     let mut given = BTreeSet::new();
     collect_keys("", &settings, &mut given);
     refuse_unknown_keys("", &settings).map_err(|problem| places.error(problem))?;
-    let config = convert(settings, &places)?;
+    let mut config = convert(settings, &places)?;
+    if !given.contains("outbox.max_bytes") {
+        let base = &mut config.base;
+        base.outbox.max_bytes = base.outbox.max_bytes.max(base.engine.max_payload_bytes);
+    }
     Ok(SettingsReport { config, places, given, source_warnings: warnings })
 }
 

@@ -116,7 +116,9 @@ settings! {
         bounds = "needs `cluster.secret` or `cluster.tls`";
 
     /// Bytes that may wait for one client: [outboxes](#slow-clients-and-backpressure)
-    "outbox.max_bytes" => base.outbox.max_bytes, bounds = "at least `engine.max_payload_bytes`";
+    "outbox.max_bytes" => base.outbox.max_bytes,
+        bounds = "at least `engine.max_payload_bytes`",
+        default = "`64 MiB`, or `engine.max_payload_bytes` if that is larger";
     /// Packets that may wait for one client
     "outbox.max_packets" => base.outbox.max_packets, bounds = "at least 16";
     /// What happens at these limits: `disconnect` or `drop_volatile`
@@ -279,7 +281,7 @@ settings! {
     "gateway.keys" => base.gateway.keys, bounds = "at least 16 characters of ASCII, no spaces";
     /// Retry an event at the next worker if a failed worker has handled it but sent no ack
     "gateway.redeliver" => base.gateway.redeliver;
-    /// A worker that sends nothing for this long is lost. It gets four pings in this time
+    /// A worker that sends nothing for this long is lost. Raise it for handlers that block
     "gateway.worker_timeout" => base.gateway.worker_timeout, bounds = "at most a day";
     /// How long a new client [waits for a worker](worker-failures.md#no-worker)
     "gateway.no_worker_timeout" => base.gateway.no_worker_timeout, bounds = "at most a day";
@@ -300,6 +302,9 @@ settings! {
     /// Which clients [must have the same worker](worker-placement.md). The same on every node
     "gateway.placement" => placement: Option<Placement> = None,
         bounds = "`single`, `namespace`, `query:NAME` or `cookie:NAME`";
+    /// Give new clients to the [workers of this node](worker-placement.md#without-placement), if it has any
+    "gateway.prefer_own_workers" => prefer_own_workers: Option<bool> = None,
+        default = "`true`; `false` with `compatibility = \"0.1.5\"`";
 
     /// Address of the [HTTP API for backends](push.md)
     "push.address" => push.address,

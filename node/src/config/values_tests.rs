@@ -29,6 +29,7 @@ fn refused(key: &str, value: &str) -> String {
 const SWITCHES: &[&str] = &[
     "cluster.allow_plain",
     "admin_ui.readonly",
+    "gateway.prefer_own_workers",
     "gateway.redeliver",
     "engine.add_trailing_slash",
     "engine.allow_eio3",
@@ -293,7 +294,7 @@ fn error_names_the_expected_value() {
         ),
         ("engine.cookie", "7", "7 is not true, false or a table"),
         ("raft", "\"on\"", "\"on\" is not a table of settings"),
-        ("node.name", "true", "must be a text"),
+        ("node.name", "true", "must be a string"),
     ];
     for (key, value, reason) in cases {
         let error = refused(key, value);
@@ -484,7 +485,7 @@ fn errors_never_contain_secrets() {
     let error = FullConfig::from_sources(&Args::default(), [variable]).unwrap_err().to_string();
     assert_eq!(
         error,
-        "environment variable FLOTILLA_SESSION__SECRETS: session.secrets.0: this is not a text; put it in quotes"
+        "environment variable FLOTILLA_SESSION__SECRETS: session.secrets.0: this is not a string; put it in quotes"
     );
     let secrets = "session.secrets = ['hunter7274']\nadmin.token = 'a-long-hunter-7274'";
     let config = load(secrets).unwrap();

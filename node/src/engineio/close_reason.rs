@@ -216,6 +216,8 @@ pub(crate) enum ServerCause {
     WorkerHandover,
     #[error("it may have missed packets of a kept adapter while it had no worker")]
     KeptAdapter,
+    #[error("no worker can take an event or a socket; a warning of this node names it")]
+    Undeliverable,
     #[error("no worker has taken a new socket")]
     NoWorker,
     #[error("the application or an admin called disconnect(true)")]
@@ -295,6 +297,7 @@ impl ServerCause {
             | Self::TokenKeysUnavailable
             | Self::TokenTooEarly
             | Self::NoWorker
+            | Self::Undeliverable
             | Self::SessionsFull
             | Self::SocketNotCommitted => CloseReason::ForcedServerClose,
             Self::ProtocolError(reason) | Self::Unspecified(reason) => reason,

@@ -74,6 +74,10 @@ declare_gauges! {
         "flotilla_worker_waiting_connections" { worker_waiting_connections: u64 }
         /// Connections that are not read, because too much waits for a worker.
         "flotilla_worker_paused_connections" { worker_paused_connections: u64 }
+        /// Workers of this node whose emits and acks wait for 5 s or longer.
+        "flotilla_workers_overloaded" { workers_overloaded: u64 }
+        /// Emits and acks that wait inside the workers of this node, by their own reports.
+        "flotilla_worker_backlog_bytes" { worker_backlog_bytes: u64 }
         /// Members, whether they run or not: `voter`, `learner`. Cluster-wide.
         "flotilla_members" by role { members: Rows<f64> }
         /// Members that the cluster has declared dead, or that this node cannot reach.
@@ -90,6 +94,8 @@ declare_gauges! {
         "flotilla_raft_open_sync_seconds" { open_sync_seconds: f64 }
         /// How long this node has known of a log entry that it has not applied.
         "flotilla_raft_lag_seconds" { lag_seconds: f64 }
+        /// 1 while this node has let its clients and workers go because of a fault, else 0.
+        "flotilla_out_of_service" { is_out_of_service: bool }
         /// 1 if this node passes its clients to workers, else 0.
         "flotilla_gateway_enabled" { has_gateway: bool }
         /// Share of `max_age` that the kept packets cover, in the worst namespace. It is 1 unless
@@ -109,6 +115,8 @@ declare_gauges! {
         "flotilla_presence_queue_events" { presence_queue_events: u64 }
         /// How long the oldest unconfirmed event of presence has waited. Cluster-wide.
         "flotilla_presence_queue_age_seconds" { presence_queue_age_seconds: u64 }
+        /// How long the oldest event of a client has waited for its request to the webhook.
+        "flotilla_webhook_queue_age_seconds" { webhook_queue_age_seconds: u64 }
     }
 }
 

@@ -12,9 +12,14 @@ declare_counters! {
     /// Workers that were refused: wrong key, path, version or TLS, too many, or the node is not
     /// ready.
     "flotilla_worker_links_refused_total" { pub(crate) static LINKS_REFUSED; }
+    /// Workers that have moved their link from this node to another, with their sockets.
+    "flotilla_worker_link_moves_total" { pub(crate) static LINK_MOVES; }
+    /// Emits and other calls that workers have dropped: too large, or too many without a link.
+    "flotilla_worker_emits_dropped_total" { pub(crate) static EMITS_DROPPED; }
     /// Clients that were told to try again, because no worker took them in time.
     "flotilla_worker_clients_turned_away_total" { pub(crate) static CLIENTS_TURNED_AWAY; }
-    /// Clients that were disconnected, because their worker had dropped their socket.
+    /// Clients that were disconnected, because their worker had dropped their socket, or this
+    /// node could not reach it.
     "flotilla_worker_sockets_unserved_total" { pub(crate) static SOCKETS_UNSERVED; }
     /// Frames of workers that were invalid or could not be carried out. The worker gets a warning.
     "flotilla_worker_frames_refused_total" { pub(crate) static FRAMES_REFUSED; }

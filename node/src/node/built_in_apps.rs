@@ -16,7 +16,7 @@ use crate::auth::Tokens;
 use crate::config::{App, CompressionConfig, Config, FullConfig, ParserChoice};
 use crate::net::ClientTls;
 use crate::server::Io;
-use crate::transport::{Accept, Pages};
+use crate::transport::{Accept, Pace, Pages};
 
 /// Registers the namespaces and handlers of the built-in applications.
 pub(super) fn register(io: &Io, config: &Config, addresses: &Addresses) {
@@ -151,7 +151,9 @@ pub(super) fn start_gateway(
         client_path: config.engine.path.clone(),
         tls,
         lease: config.cluster.lease,
+        drain_pace: Pace { rate: config.drain_rate, limit: config.drain_timeout / 2 },
         placement: placement.clone(),
+        prefers_own_workers: full.prefer_own_workers,
         notifies_workers: *presence_notify == Some(PresenceNotify::Application),
         compatibility: full.expected_version().map(str::to_owned),
         settings: settings_for_workers(config, *websocket_compression),

@@ -85,6 +85,14 @@ impl WorkerTable {
     ) -> Outcome {
         self.remove_ended(nodes, now);
         let at = self.rows.iter().position(|row| row.owner == owner && row.agent == agent);
+        // From feature level 6 on, a link can move to another node. Its keys keep their epochs.
+        if let WorkerStep::Up { name, .. } = step
+            && let Some(row) =
+                self.rows.iter_mut().find(|row| row.agent == agent && row.name == name)
+        {
+            row.owner = owner;
+            return Outcome::Applied;
+        }
         match (step, at) {
             (WorkerStep::Up { name, application }, None) => {
                 if let Some(other) = self.rows.iter().find(|row| *row.application != *application) {

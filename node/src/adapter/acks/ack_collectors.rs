@@ -11,6 +11,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tokio::sync::oneshot;
 
+use super::moved_acks::MovedCollector;
 use super::{AckCollector, Answers, SocketAnswer, SocketAnswers};
 use crate::random;
 use crate::socketio::Payload;
@@ -44,10 +45,13 @@ impl AckCollectors {
     /// Creates a collector. Its key travels with the packet.
     pub(in crate::adapter) fn open(self: &Arc<Self>) -> (u64, AnswersFuture) {
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
+        (key, self.insert(key, AckCollector::new()))
+    }
+
+    pub(super) fn insert(self: &Arc<Self>, key: u64, collector: AckCollector) -> AnswersFuture {
         let (done, answers) = oneshot::channel();
-        self.lock()
-            .insert(key, OpenCollector { collector: AckCollector::new(), done, reader: None });
-        (key, AnswersFuture { key, ack_collectors: self.clone(), answers })
+        self.lock().insert(key, OpenCollector { collector, done, reader: None });
+        AnswersFuture { key, ack_collectors: self.clone(), answers }
     }
 
     /// Updates a collector if it is still open. Completes it if no more answers can come.
@@ -61,8 +65,8 @@ impl AckCollectors {
         if entry.collector.is_over()
             && let Some(mut entry) = open.remove(&key)
         {
-            drop(open);
-            // The receiver may have been dropped at this moment.
+            // Sent under the lock, so that `export` finds either the collector or its answers. The
+            // receiver may have been dropped at this moment.
             let _ = entry.done.send(entry.collector.take());
         }
     }
@@ -93,6 +97,22 @@ pub struct AnswersFuture {
 }
 
 impl AnswersFuture {
+    pub(crate) fn key(&self) -> u64 {
+        self.key
+    }
+
+    /// Ends the wait on this node. Returns the unread answers, and the collector if more can come.
+    pub(crate) fn export(mut self) -> (Answers, Option<MovedCollector>) {
+        let open = self.ack_collectors.lock().remove(&self.key);
+        match open {
+            Some(mut open) => {
+                let moved = MovedCollector::new(self.key, &open.collector);
+                (open.collector.take().into(), Some(moved))
+            }
+            None => (self.answers.try_recv().unwrap_or_default().into(), None),
+        }
+    }
+
     /// Takes the answers that have come since the last call. Returns `Break` with the last answers
     /// when no more can come.
     pub(crate) fn poll_more(

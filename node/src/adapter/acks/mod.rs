@@ -14,6 +14,7 @@
 
 pub(super) mod ack_collectors;
 mod ack_order;
+pub(super) mod moved_acks;
 pub(super) mod overdue_event;
 pub(super) mod pending_packets;
 

@@ -33,8 +33,13 @@ impl Cluster {
             ack: None,
             uncompressed: false,
         };
-        // If the queue for the peer is full, `send` counts the refused message.
+        // `send` counts a refused message. The channel repeats it, and ends if that does not help.
         let _ = self.peers.send(to, Message::Broadcast(broadcast));
+    }
+
+    /// Tells the health check that clients need the link to `node`, because of its workers.
+    pub(crate) fn note_needed(&self, node: NodeId) {
+        self.peers.note_needed(node);
     }
 
     /// Sends a notice through the log. A node that has the namespace handles the notice between

@@ -110,12 +110,19 @@ impl GatewayConfig {
 
     /// The time between two pings to a worker.
     pub(super) fn heartbeat(&self) -> Duration {
-        (self.worker_timeout / PINGS_UNTIL_LOST).max(Duration::from_millis(1))
+        (self.worker_timeout / FEWEST_PINGS).clamp(Duration::from_millis(1), LONGEST_HEARTBEAT)
+    }
+
+    /// The number of pings within `worker_timeout`.
+    pub(super) fn pings_until_lost(&self) -> u32 {
+        (self.worker_timeout.div_duration_f64(self.heartbeat()).round() as u32).max(FEWEST_PINGS)
     }
 }
 
-/// The number of pings within `worker_timeout`.
-pub(super) const PINGS_UNTIL_LOST: u32 = 4;
+const FEWEST_PINGS: u32 = 4;
+
+/// Workers notice a silent node by the pings, and the node measures their backlog by the pongs.
+const LONGEST_HEARTBEAT: Duration = Duration::from_secs(1);
 
 fn require(holds: bool, key: &'static str, reason: &'static str) -> Result<(), InvalidSetting> {
     if holds { Ok(()) } else { Err(InvalidSetting { key, reason }) }

@@ -23,6 +23,7 @@ mod clients;
 mod config;
 mod placement;
 mod protocol;
+mod report;
 #[cfg(feature = "planted-bugs")]
 #[doc(hidden)]
 pub mod simulated;
@@ -36,27 +37,32 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use hashbrown::HashMap;
 use serde_json::Value;
-use tokio::sync::mpsc;
-use tokio::time::{Interval, MissedTickBehavior};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::metrics::NodeGauges;
+use crate::compatibility::Behaviour;
+use crate::metrics::DROPS_EVENT_WORKER;
 use crate::net::ClientTls;
 use crate::server::{Io, ParentNamespace};
 use crate::socketio::Payload;
 use crate::state::{FeatureLevel, NodeId};
+use crate::transport::Pace;
 use clients::{RemoteWorkers, Router};
 use protocol::{ChannelId, Notice, NoticeContent};
+use workers::Arrival;
 
 pub(crate) use clients::WorkerNamespaces;
 pub use config::GatewayConfig;
 pub use placement::Placement;
+pub(crate) use report::{GatewayReport, WorkerReport};
 
 /// How often a node that stops checks whether its workers have left.
 const FINISH_POLL: Duration = Duration::from_millis(10);
 
-/// How long a node that stops waits for its workers, after its clients have left.
+/// How long a node that stops waits for its workers, after its clients have left. A move and
+/// paced closes extend it.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The hash map of the gateway. Its hasher is faster than that of the standard library. The seed
@@ -75,12 +81,26 @@ pub(crate) struct Gateway {
     router: Mutex<Router>,
     /// Locked before `router`, if both are needed.
     remote_workers: Mutex<RemoteWorkers>,
-    /// For each agent, its queue of notices from other nodes.
-    agents: Mutex<FastMap<u64, mpsc::Sender<(NodeId, Notice)>>>,
+    /// The agents of this node by their ids.
+    agents: Mutex<FastMap<u64, AgentEntry>>,
+    /// The links of workers that are moving to this node. Locked before `router`.
+    arrivals: Mutex<FastMap<u64, Arrival>>,
+    /// Has one permit, for the worker that is asked to move to a node with fewer workers.
+    spreading_turn: Arc<Semaphore>,
     /// Whether a client has found no worker in time, since a handshake last found one.
     has_waited_in_vain: AtomicBool,
-    /// Cancelled when the workers must leave this node. They then get the frame `stopping`.
+    waited_in_vain_at: Mutex<Option<Instant>>,
+    /// Cancelled when the workers must leave this node, because it stops.
     stopping: CancellationToken,
+    /// Until when a node that stops waits for its workers.
+    workers_deadline: Mutex<Instant>,
+}
+
+struct AgentEntry {
+    /// Its queue of notices from other nodes.
+    notices: mpsc::Sender<(NodeId, Notice)>,
+    /// `None` once its link has ended.
+    report: Option<WorkerReport>,
 }
 
 /// The facts about its node that the gateway needs.
@@ -93,7 +113,11 @@ pub(crate) struct NodeDetails {
     pub(crate) tls: Option<ClientTls>,
     /// The setting `cluster.lease`.
     pub(crate) lease: Duration,
+    /// How fast the clients of a node that stops may reconnect.
+    pub(crate) drain_pace: Pace,
     pub(crate) placement: Option<Placement>,
+    /// The setting `gateway.prefer_own_workers`.
+    pub(crate) prefers_own_workers: Option<bool>,
     /// Whether `presence.notify` is `application`.
     pub(crate) notifies_workers: bool,
     /// The setting `compatibility`, which also applies to workers.
@@ -108,17 +132,23 @@ impl Gateway {
     pub(crate) fn start(io: &Io, config: GatewayConfig, node: NodeDetails) -> Arc<Self> {
         io.prefix_id_rooms();
         let config = Arc::new(config);
+        let prefers_own =
+            node.prefers_own_workers.unwrap_or_else(|| !io.cluster().has(Behaviour::EvenWorkers));
         let gateway = Arc::new_cyclic(|gateway: &Weak<Self>| Self {
             io: io.clone(),
             parent: clients::add_parent(io, gateway.clone()),
-            router: Mutex::new(Router::new(config.clone(), node.placement.clone())),
+            router: Mutex::new(Router::new(config.clone(), node.placement.clone(), prefers_own)),
             reloaded: ArcSwap::new(config.clone()),
             config,
             node,
             remote_workers: Mutex::default(),
             agents: Mutex::default(),
+            arrivals: Mutex::default(),
+            spreading_turn: Arc::new(Semaphore::new(1)),
             has_waited_in_vain: AtomicBool::new(false),
+            waited_in_vain_at: Mutex::default(),
             stopping: CancellationToken::new(),
+            workers_deadline: Mutex::new(Instant::now()),
         });
         gateway.add_hooks();
         let weak = Arc::downgrade(&gateway);
@@ -131,6 +161,7 @@ impl Gateway {
             io.cluster().spawn(gateway.clone().place_connections());
         }
         io.cluster().spawn(gateway.clone().watch_adoptions());
+        io.cluster().spawn(gateway.clone().watch_unreached_workers());
         gateway
     }
 
@@ -146,11 +177,6 @@ impl Gateway {
             self.reloaded.store(Arc::new(config.clone()));
         }
         is_safe
-    }
-
-    /// The gauges of the gateway. All others are zero.
-    pub(crate) fn gauges(&self) -> NodeGauges {
-        self.router().gauges()
     }
 
     /// Whether this node has clients for workers, but no worker.
@@ -169,14 +195,31 @@ impl Gateway {
     /// Lets the workers handle the last disconnects and leave. Called when all clients have left.
     pub(crate) async fn finish(&self) {
         self.stopping.cancel();
-        let finished = async {
-            while !lock(&self.agents).is_empty() || self.gauges().worker_pending_frames > 0 {
-                tokio::time::sleep(FINISH_POLL).await;
+        self.wait_for_workers_until(Instant::now() + FINISH_TIMEOUT);
+        while self.has_workers_or_events() {
+            if Instant::now() >= *lock(&self.workers_deadline) {
+                warn!("workers have not left in time");
+                break;
             }
-        };
-        if tokio::time::timeout(FINISH_TIMEOUT, finished).await.is_err() {
-            warn!("workers have not left in time");
+            tokio::time::sleep(FINISH_POLL).await;
         }
+        let unsent = self.router().unsent_events();
+        if unsent > 0 {
+            DROPS_EVENT_WORKER.add(unsent as u64);
+            warn!(events = unsent, "the node stops, and drops events that no worker has taken");
+        }
+    }
+
+    fn has_workers_or_events(&self) -> bool {
+        let has_agents = !lock(&self.agents).is_empty();
+        let router = self.router();
+        has_agents || router.gauges().worker_pending_frames > 0 || router.unsent_events() > 0
+    }
+
+    /// Lets [`finish`](Self::finish) wait at least until then.
+    fn wait_for_workers_until(&self, time: Instant) {
+        let mut deadline = lock(&self.workers_deadline);
+        *deadline = time.max(*deadline);
     }
 
     fn handle_notice(self: &Arc<Self>, from: NodeId, payload: &Payload) {
@@ -192,11 +235,26 @@ impl Gateway {
         if notice.channel.node == from {
             return self.handle_agent_notice(notice);
         }
-        let agent = lock(&self.agents).get(&notice.channel.agent).cloned();
-        match agent {
+        match self.agent_queue(notice.channel.agent) {
             // If the queue is full, the other node sends its frames again.
             Some(agent) => drop(agent.try_send((from, notice))),
             None => self.refuse_notice(from, &notice),
+        }
+    }
+
+    fn agent_queue(&self, agent: u64) -> Option<mpsc::Sender<(NodeId, Notice)>> {
+        lock(&self.agents).get(&agent).map(|entry| entry.notices.clone())
+    }
+
+    /// Ends a link that its worker has given up. If this gets lost, the link times out.
+    fn replace_link(&self, agent: u64) {
+        if let Some(queue) = self.agent_queue(agent) {
+            let channel = ChannelId { node: self.io.cluster().raft().node_id(), agent, slot: 0 };
+            drop(queue.try_send((channel.node, Notice::new(channel, 0, NoticeContent::Replaced))));
+        } else if self.level() >= FeatureLevel::SIXTH
+            && let Some(channel) = self.channel_of(agent)
+        {
+            self.notify(channel.node, channel, 0, NoticeContent::Replaced);
         }
     }
 

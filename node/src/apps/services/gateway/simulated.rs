@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{Gateway, GatewayConfig, NodeDetails, Placement};
 use crate::net::BoxedIo;
 use crate::server::Io;
+use crate::transport::Pace;
 
 /// Starts a gateway. Returns the function that takes the stream of a worker.
 pub fn start(io: &Io, lease: Duration, placement: Option<Placement>) -> impl Fn(BoxedIo) + use<> {
@@ -17,7 +18,9 @@ pub fn start(io: &Io, lease: Duration, placement: Option<Placement>) -> impl Fn(
         client_path: String::new(),
         tls: None,
         lease,
+        drain_pace: Pace { rate: None, limit: Duration::ZERO },
         placement,
+        prefers_own_workers: None,
         notifies_workers: false,
         compatibility: None,
         settings: serde_json::Value::Null,

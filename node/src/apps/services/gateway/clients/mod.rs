@@ -8,12 +8,18 @@
 //! This file tells it what happens to clients: connects, events, changes of rooms, and ends.
 //! `router_workers.rs` has its methods for workers. The other files call it for the gateway.
 
+mod dropped_events;
+mod moving_workers;
 mod placing;
+mod planned_closes;
 mod presence_workers;
 mod remote_workers;
 mod router_workers;
 mod routing;
 mod server_hooks;
+mod suspects;
+mod unanswered;
+mod unreached_workers;
 mod worker_namespaces;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,13 +33,15 @@ use super::FastMap;
 use super::config::GatewayConfig;
 use super::placement::Placement;
 use super::protocol::{ConnectionNumber, SLOTS, SocketNumber, UNWANTED_ACK};
-use crate::metrics::NodeGauges;
+use crate::adapter::{AckDiversion, Activity};
+use crate::metrics::{DROPS_EVENT_ENDED, NodeGauges};
 use crate::server::{Ack, Conn, ConnectError, Reason, Socket};
 use crate::socketio::Payload;
 use crate::state::SocketId;
-use routing::{
-    ConnectPhase, ConnectionQueue, Item, NeededFrame, SocketProgress, WorkerQueue, payload_bytes,
-};
+use moving_workers::Hold;
+use routing::{ConnectPhase, ConnectionQueue, Item, NeededFrame, SocketProgress, WorkerQueue};
+use suspects::Suspicion;
+use unanswered::Unanswered;
 
 pub(super) use remote_workers::RemoteWorkers;
 pub(super) use routing::{WorkerId, WorkerQuestion};
@@ -59,6 +67,8 @@ pub(super) struct Router {
     sockets: FastMap<SocketNumber, RoutedSocket>,
     /// An index of the connections without a worker and without a key, the oldest first.
     waiting: BTreeSet<ConnectionNumber>,
+    /// The setting `gateway.prefer_own_workers`.
+    prefers_own: bool,
     placement: Option<Placement>,
     /// The connections that wait for the worker of their key.
     unplaced: BTreeSet<(u64, ConnectionNumber)>,
@@ -103,6 +113,7 @@ struct RoutedSocket {
     /// The revision of the session that the worker has.
     session_revision: u64,
     unanswered: Unanswered,
+    suspicion: Suspicion,
     /// Its rooms when the application disconnected it.
     last_rooms: Option<Box<[ByteString]>>,
 }
@@ -128,6 +139,13 @@ struct Worker {
     namespaces: Vec<String>,
     /// Where the answer to each open question goes, by the number of the question.
     questions: FastMap<u64, oneshot::Sender<ByteString>>,
+    /// The connections that the worker has closed as planned, until they have ended.
+    closing: BTreeSet<ConnectionNumber>,
+    /// The worker has sent `drain`, which waits for these connections.
+    awaits_closes: bool,
+    hold: Hold,
+    /// For the emits that waited for acks when the worker last moved its link.
+    ack_diversion: Option<AckDiversion>,
     /// Wakes the task that sends the items.
     wake: Arc<Notify>,
 }
@@ -142,9 +160,14 @@ impl Worker {
 }
 
 impl Router {
-    pub(super) fn new(config: Arc<GatewayConfig>, placement: Option<Placement>) -> Self {
+    pub(super) fn new(
+        config: Arc<GatewayConfig>,
+        placement: Option<Placement>,
+        prefers_own: bool,
+    ) -> Self {
         Self {
             config,
+            prefers_own,
             last_number: 0,
             workers: BTreeMap::new(),
             worker_available: Arc::default(),
@@ -165,7 +188,7 @@ impl Router {
     }
 
     pub(super) fn gauges(&self) -> NodeGauges {
-        let own = self.workers.values().filter(|worker| !worker.queue.is_remote()).count();
+        let own = self.workers.values().filter(|worker| !worker.queue.is_remote).count();
         let paused = self.connections.values().filter(|connection| connection.queue.is_paused());
         let pending = self.workers.values().map(|worker| worker.queue.pending());
         NodeGauges {
@@ -177,6 +200,10 @@ impl Router {
             worker_paused_connections: paused.count() as u64,
             ..NodeGauges::default()
         }
+    }
+
+    pub(super) fn worker_count(&self) -> usize {
+        self.workers.len()
     }
 
     pub(super) fn lacks_workers(&self) -> bool {
@@ -269,6 +296,7 @@ impl Router {
             has_stale_session: false,
             session_revision: 0,
             unanswered: Unanswered::default(),
+            suspicion: Suspicion::default(),
             last_rooms: None,
         };
         self.sockets.insert(number, routed);
@@ -326,9 +354,10 @@ impl Router {
             return;
         }
         for item in self.withdraw_socket(previous) {
-            if let Item::Event { payload, ack, read_at, .. } = item {
+            if let Item::Event { payload, ack, read_at, is_suspect, .. } = item {
                 let ack = if ack == 0 { 0 } else { UNWANTED_ACK };
-                self.push_for(number, Item::Event { socket: number, payload, ack, read_at });
+                let event = Item::Event { socket: number, payload, ack, read_at, is_suspect };
+                self.push_for(number, event);
             }
         }
     }
@@ -421,14 +450,22 @@ impl Router {
         payload: Payload,
         read_at: Instant,
     ) {
-        let Some(number) = self.number_of(socket) else { return };
-        let Some(routed) = self.sockets.get_mut(&number) else { return };
+        let routed = self.number_of(socket).and_then(|it| Some((it, self.sockets.get_mut(&it)?)));
+        let Some((number, routed)) = routed else {
+            DROPS_EVENT_ENDED.add(1);
+            return socket.report(Activity::EventDropped(&payload, "its socket had ended"));
+        };
         let ack = ack_id.filter(|id| *id <= MAX_ACK_ID).map_or(0, |id| id + 1);
         if ack != 0 {
             routed.unanswered.add(ack, read_at, Ack::new(socket.clone(), ack_id, None));
         }
         let connection = routed.connection;
-        self.push(connection, Item::Event { socket: number, payload, ack, read_at });
+        let Some(routed) = self.connections.get_mut(&connection) else { return };
+        if routed.queue.worker().is_none() {
+            dropped_events::report_no_worker(socket, &payload);
+        }
+        routed.queue.push(Item::Event { socket: number, payload, ack, read_at, is_suspect: false });
+        self.forward(connection);
     }
 
     /// Reports that a socket has joined or left a room, or (`None`) that its rooms may have
@@ -489,6 +526,7 @@ impl Router {
             self.handle_disconnected(socket, reason);
         }
         self.push(number, Item::Closed(reason));
+        self.finish_planned_close(number);
         self.remove_if_unknown(number);
     }
 }
@@ -516,73 +554,4 @@ fn handshake_bytes(socket: &Socket) -> usize {
 
 fn claim_key(socket: &Socket) -> (SocketId, u64) {
     (socket.id(), socket.recipient().claim)
-}
-
-const MAX_EVENTS: usize = 1024;
-
-/// The events of a socket whose ack is missing.
-///
-/// A node that stops waits for these acks, and `gateway.redeliver` repeats these events. At the
-/// limits, the oldest entries are dropped. Their acks still reach the client.
-#[derive(Default)]
-struct Unanswered {
-    events: VecDeque<UnansweredEvent>,
-    bytes: usize,
-}
-
-struct UnansweredEvent {
-    ack: u64,
-    read_at: Instant,
-    /// Only with `gateway.redeliver`, once a worker has handled the event.
-    kept: Option<Payload>,
-    _keeps_connection_open: Ack,
-}
-
-impl Unanswered {
-    fn add(&mut self, ack: u64, read_at: Instant, guard: Ack) {
-        if self.events.len() == MAX_EVENTS {
-            self.remove_at(0);
-        }
-        self.events.push_back(UnansweredEvent {
-            ack,
-            read_at,
-            kept: None,
-            _keeps_connection_open: guard,
-        });
-    }
-
-    /// When the event was read, if it is still remembered.
-    fn read_at(&self, ack: u64) -> Option<Instant> {
-        self.events.iter().find(|event| event.ack == ack).map(|event| event.read_at)
-    }
-
-    fn remove(&mut self, ack: u64) {
-        if let Some(position) = self.events.iter().position(|event| event.ack == ack) {
-            self.remove_at(position);
-        }
-    }
-
-    /// Keeps a handled event, unless it is answered already.
-    fn keep(&mut self, ack: u64, payload: Payload, max_bytes: usize) {
-        let mut events = self.events.iter_mut();
-        let Some(event) = events.find(|event| event.ack == ack && event.kept.is_none()) else {
-            return;
-        };
-        self.bytes += payload_bytes(&payload);
-        event.kept = Some(payload);
-        while self.bytes > max_bytes {
-            self.remove_at(0);
-        }
-    }
-
-    /// Takes the kept events, with their acks.
-    fn take_kept(&mut self) -> Vec<(u64, Payload)> {
-        self.bytes = 0;
-        self.events.iter_mut().filter_map(|event| Some((event.ack, event.kept.take()?))).collect()
-    }
-
-    fn remove_at(&mut self, position: usize) {
-        let kept = self.events.remove(position).and_then(|event| event.kept);
-        self.bytes -= kept.as_ref().map_or(0, payload_bytes);
-    }
 }

@@ -8,12 +8,20 @@ use tracing::warn;
 
 use super::WorkerId;
 use crate::apps::services::gateway::protocol::{
-    ChannelId, ChannelLoss, FrameBatch, InOrder, Liveness, Notice, NoticeContent, SocketNumber,
-    TICK, Unconfirmed, WorkerCommand, WorkerReply, parse_message,
+    AgentCommand, ChannelId, ChannelLoss, FrameBatch, InOrder, Liveness, Notice, NoticeContent,
+    RouterSlot, SocketNumber, TICK, Unconfirmed, UnsentParts, WorkerCommand, WorkerReply,
+    parse_message,
 };
 use crate::apps::services::gateway::{FastMap, Gateway, lock, ticks};
 use crate::fairness::yield_to_ready;
 use crate::socketio::Payload;
+use crate::state::{FeatureLevel, NodeId};
+
+/// Nodes below feature level 6 take no parts. So an item and its batch must fit into one message.
+const MAX_UNSPLIT_BYTES: usize = 31 << 20;
+
+/// A further part of a large notice is sent only while fewer notices than this are unconfirmed.
+const PARTS_UNDER_WAY: usize = 8;
 
 pub(crate) type RemoteWorkers = FastMap<ChannelId, RemoteWorker>;
 
@@ -22,7 +30,10 @@ pub(crate) struct RemoteWorker {
     liveness: Liveness,
     /// The notices with frames, each with the number of its frames.
     frames: Unconfirmed<(usize, Payload)>,
+    /// Further frames wait behind these.
+    parts: UnsentParts,
     replies: InOrder<Notice>,
+    wake: Arc<Notify>,
 }
 
 impl Gateway {
@@ -31,37 +42,17 @@ impl Gateway {
     pub(crate) fn handle_agent_notice(self: &Arc<Self>, notice: Notice) {
         let (mut workers, channel) = (lock(&self.remote_workers), notice.channel);
         let Some(worker) = workers.get_mut(&channel) else {
-            let NoticeContent::Offer {
-                incarnation,
-                checks_requests,
-                takes_presence,
-                namespaces,
-                kept_adapter,
-            } = notice.content
-            else {
-                return self.refuse_notice(channel.node, &notice);
-            };
-            let (id, wake) = self.router().add_worker(
-                channel.agent,
-                channel.slot,
-                checks_requests,
-                kept_adapter,
-            );
-            self.router().set_takes_presence(id, takes_presence);
-            self.router().set_namespaces(id, namespaces);
-            let (frames, replies) = (Unconfirmed::new(), InOrder::new());
-            workers.insert(
-                channel,
-                RemoteWorker { id, liveness: Liveness::of_agent(incarnation), frames, replies },
-            );
-            return self.io.cluster().spawn(self.clone().run_channel(channel, wake));
+            return self.handle_offer(&mut workers, notice);
         };
         worker.liveness.handle_notice();
         worker.frames.confirm(notice.received);
+        if !worker.parts.is_empty() {
+            worker.wake.notify_one();
+        }
         let mut has_ended = matches!(notice.content, NoticeContent::Closed);
         if has_ended && notice.received > 0 {
-            let unreceived = worker.frames.since(0).map(|(_, (count, _))| count).sum();
-            self.router().handle_given_up(worker.id, unreceived);
+            let unconfirmed: usize = worker.frames.since(0).map(|(_, (count, _))| count).sum();
+            self.router().handle_given_up(worker.id, unconfirmed + worker.parts.frames());
         }
         if let NoticeContent::Replies { number, .. } = notice.content {
             worker.replies.insert(number, notice);
@@ -74,6 +65,15 @@ impl Gateway {
                 match command {
                     WorkerCommand::Reply(socket, WorkerReply::Ack(_, ack)) if has_failed => {
                         self.router().withhold_ack(SocketNumber(socket).without_slot(), ack);
+                    }
+                    WorkerCommand::OfAgent(AgentCommand::Hold(keys)) => {
+                        self.hold_worker(worker.id, keys)
+                    }
+                    WorkerCommand::OfAgent(AgentCommand::State { arrival, part, is_last }) => {
+                        has_ended |= !self.add_state(arrival, &part, is_last);
+                    }
+                    WorkerCommand::OfAgent(AgentCommand::Blame) => {
+                        self.router().handle_blame(worker.id)
                     }
                     command => self.router().handle_command(worker.id, command, Instant::now),
                 }
@@ -99,6 +99,72 @@ impl Gateway {
         }
     }
 
+    /// Handles the first notice of a channel.
+    fn handle_offer(self: &Arc<Self>, workers: &mut RemoteWorkers, notice: Notice) {
+        let channel = notice.channel;
+        let NoticeContent::Offer {
+            incarnation,
+            checks_requests,
+            takes_presence,
+            namespaces,
+            kept_adapter,
+            resumes,
+        } = notice.content
+        else {
+            return self.refuse_notice(channel.node, &notice);
+        };
+        // The worker would get clients, but none of their frames. The agent repeats its offer.
+        if !self.io.cluster().is_connected_to(channel.node) {
+            return;
+        }
+        let ChannelId { node, agent, slot } = channel;
+        let added = if resumes {
+            self.resume_worker(workers, node, agent, slot)
+        } else {
+            Some(self.router().add_worker(agent, slot, checks_requests, kept_adapter))
+        };
+        let Some((id, wake)) = added else {
+            return self.notify(node, channel, 0, NoticeContent::Closed);
+        };
+        self.router().set_takes_presence(id, takes_presence);
+        self.router().set_namespaces(id, namespaces);
+        let worker = RemoteWorker {
+            id,
+            liveness: Liveness::of_agent(incarnation),
+            frames: Unconfirmed::new(),
+            parts: UnsentParts::default(),
+            replies: InOrder::new(),
+            wake: wake.clone(),
+        };
+        workers.insert(channel, worker);
+        self.io.cluster().spawn(self.clone().run_channel(channel, wake));
+    }
+
+    /// Gives a held worker to its agent at `node`, and closes the channel to its old agent.
+    pub(super) fn resume_worker(
+        &self,
+        workers: &mut RemoteWorkers,
+        node: NodeId,
+        agent: u64,
+        slot: RouterSlot,
+    ) -> Option<(WorkerId, Arc<Notify>)> {
+        let is_remote = node != self.io.cluster().raft().node_id();
+        let (id, wake) = self.router().resume_worker(agent, slot, node, is_remote)?;
+        for (old, _) in workers.extract_if(|_, worker| worker.id == id) {
+            self.notify(old.node, old, 0, NoticeContent::Closed);
+        }
+        Some((id, wake))
+    }
+
+    /// The channel to this agent of another node.
+    pub(crate) fn channel_of(&self, agent: u64) -> Option<ChannelId> {
+        lock(&self.remote_workers).keys().find(|channel| channel.agent == agent).copied()
+    }
+
+    pub(crate) fn worker_count_at(&self, node: NodeId) -> usize {
+        lock(&self.remote_workers).keys().filter(|channel| channel.node == node).count()
+    }
+
     fn close_channel(&self, workers: &mut RemoteWorkers, channel: ChannelId) {
         if let Some(worker) = workers.remove(&channel) {
             self.router().remove_worker(worker.id, Instant::now());
@@ -116,7 +182,9 @@ impl Gateway {
             };
             yield_to_ready().await;
             let mut workers = lock(&self.remote_workers);
-            let Some(worker) = workers.get_mut(&channel) else { return };
+            // A worker that has moved away and back has a new task for the same channel.
+            let worker = workers.get_mut(&channel).filter(|it| Arc::ptr_eq(&it.wake, &wake));
+            let Some(worker) = worker else { return };
             if !is_tick {
                 self.send_frames(channel, worker);
             } else if let Some(cause) = self.check_channel(channel, worker) {
@@ -128,7 +196,14 @@ impl Gateway {
     }
 
     fn send_frames(&self, channel: ChannelId, worker: &mut RemoteWorker) {
-        let FrameBatch { frames, updates } = self.router().next_batch(worker.id);
+        if !worker.parts.is_empty() {
+            return self.send_parts(channel, worker);
+        }
+        let level = self.level();
+        let has_parts = level >= FeatureLevel::SIXTH;
+        let max_bytes = if has_parts { usize::MAX } else { MAX_UNSPLIT_BYTES };
+        let FrameBatch { frames, updates, is_suspect } =
+            self.router().next_batch(worker.id, max_bytes);
         if frames.count == 0 && updates.is_empty() {
             return;
         }
@@ -136,11 +211,31 @@ impl Gateway {
             number: worker.frames.next_number(),
             count: frames.count,
             updates,
+            is_suspect,
         };
         let notice = Notice::new(channel, worker.replies.received(), content);
-        let payload = notice.with(frames.text, frames.attachments).encode(self.level());
+        let payload = notice.with(frames.text, frames.attachments).encode(level);
+        if has_parts && let Some(parts) = UnsentParts::of(&payload, frames.count) {
+            worker.parts = parts;
+            return self.send_parts(channel, worker);
+        }
         worker.frames.push((frames.count, payload.clone()));
         self.io.cluster().send_notice(channel.node, None, payload);
+    }
+
+    fn send_parts(&self, channel: ChannelId, worker: &mut RemoteWorker) {
+        while !worker.parts.is_empty() && worker.frames.len() < PARTS_UNDER_WAY {
+            let (part, frames) = worker.parts.take();
+            let is_last = worker.parts.is_empty();
+            let content = NoticeContent::Part { number: worker.frames.next_number(), is_last };
+            let notice = Notice::new(channel, worker.replies.received(), content);
+            let payload = notice.with("", vec![part]).encode(self.level());
+            worker.frames.push((frames, payload.clone()));
+            self.io.cluster().send_notice(channel.node, None, payload);
+            if is_last {
+                worker.wake.notify_one();
+            }
+        }
     }
 
     /// Sends a heartbeat, and repeats lost frames. Returns the cause if the worker is lost.
@@ -150,7 +245,11 @@ impl Gateway {
     fn check_channel(&self, channel: ChannelId, worker: &mut RemoteWorker) -> Option<ChannelLoss> {
         let cluster = self.io.cluster();
         let is_reachable = cluster.is_connected_to(channel.node);
-        self.router().set_reachable(worker.id, is_reachable);
+        let is_taken_out = cluster.raft().is_peer_taken_out(channel.node);
+        self.router().set_reachable(worker.id, is_reachable && !is_taken_out);
+        if self.router().has_connections(worker.id) {
+            cluster.note_needed(channel.node);
+        }
         self.notify(channel.node, channel, worker.replies.received(), NoticeContent::Heartbeat);
         let is_late =
             cluster.may_have_backlog_from(channel.node) && worker.liveness.excuse_silence();
@@ -163,6 +262,8 @@ impl Gateway {
             }
         }
         let alive = cluster.raft().read_state(|state| state.alive(channel.node));
-        worker.liveness.handle_tick(alive)
+        let stuck = worker.frames.is_stuck().then_some(ChannelLoss::Stuck);
+        let cut = worker.liveness.handle_link(is_reachable, is_taken_out);
+        worker.liveness.handle_tick(alive).or(cut).or(stuck)
     }
 }

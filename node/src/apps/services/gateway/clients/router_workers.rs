@@ -11,12 +11,15 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use super::dropped_events::refuse_event;
+use super::moving_workers::Hold;
 use super::routing::{ConnectPhase, Item, Stage, WorkerQueue, choose_worker};
+use super::suspects::{MAX_ATTEMPTS, Suspicion, is_suspect};
 use super::{
     RoutedConnection, RoutedSocket, Router, Worker, WorkerId, WorkerQuestion, is_superseded,
 };
 use crate::apps::services::gateway::protocol::{
-    AgentUpdate, ConnectionNumber, FrameBatch, Frames, Json, OWN_SLOT, RouterSlot, SocketAction,
+    AgentUpdate, ConnectionNumber, FrameBatch, Frames, Json, RouterSlot, SocketAction,
     SocketNumber, UNWANTED_ACK, WorkerCommand, WorkerReply, names_for_worker, without_slot,
 };
 use crate::apps::services::gateway::{FastMap, Gateway, ticks};
@@ -105,7 +108,8 @@ impl Router {
 
     /// The worker for a new connection.
     pub(super) fn choose_worker(&self) -> Option<WorkerId> {
-        choose_worker(self.workers.iter().map(|(id, worker)| (*id, &worker.queue)), &self.config)
+        let queues = self.workers.iter().map(|(id, worker)| (*id, &worker.queue));
+        choose_worker(queues, &self.config, self.prefers_own)
     }
 
     /// Gives the connections without a worker to workers, the oldest first.
@@ -145,6 +149,10 @@ impl Router {
         }
     }
 
+    pub(super) fn has_connections(&self, id: WorkerId) -> bool {
+        self.workers.get(&id).is_some_and(|worker| !worker.queue.connections.is_empty())
+    }
+
     pub(super) fn set_reachable(&mut self, id: WorkerId, is_reachable: bool) {
         if let Some(worker) = self.workers.get_mut(&id)
             && worker.queue.set_reachable(is_reachable)
@@ -179,6 +187,10 @@ impl Router {
 
     /// Takes all connections and items from a worker. Returns the number of connections.
     fn hand_over(&mut self, id: WorkerId, cause: HandoverCause) -> u64 {
+        let culprits = match cause {
+            HandoverCause::Released => Vec::new(),
+            HandoverCause::Lost { .. } => self.mark_suspects(id),
+        };
         let Some(worker) = self.workers.get_mut(&id) else { return 0 };
         // A worker that only this router has lost may go on serving other clients.
         let worker_stops = worker.queue.is_draining();
@@ -197,8 +209,14 @@ impl Router {
                 routed.close_for_kept_adapter();
             }
         }
+        for socket in culprits {
+            self.discard_socket(socket, "its workers were lost while they ran its handlers");
+        }
         connections.iter().for_each(|number| self.reset_connection(*number, cause));
         self.assign_waiting();
+        if self.active_workers().next().is_none() {
+            connections.iter().for_each(|number| self.report_waiting_events(*number));
+        }
         connections.len() as u64
     }
 
@@ -212,14 +230,35 @@ impl Router {
         self.forward(number);
     }
 
-    /// Takes the items that the worker may get now. Wakes the caller again if more are ready.
-    pub(crate) fn next_batch(&mut self, id: WorkerId) -> FrameBatch {
+    /// Takes the items that the worker may get now. Wakes the caller again if more are ready. An
+    /// item above `max_bytes` is refused.
+    pub(crate) fn next_batch(&mut self, id: WorkerId, max_bytes: usize) -> FrameBatch {
         let mut batch = FrameBatch::default();
         let Some(worker) = self.workers.get_mut(&id) else { return batch };
+        if worker.hold != Hold::None {
+            if replace(&mut worker.hold, Hold::Confirmed) == Hold::Unconfirmed {
+                batch.updates.push(AgentUpdate::Drained);
+            }
+            return batch;
+        }
         let slot = worker.queue.slot;
-        while let Some((connection, item)) = worker.queue.pop_unsent(&self.config) {
+        let is_remote = worker.queue.is_remote;
+        let mut too_large = Vec::new();
+        loop {
+            let next = worker.queue.unsent().next();
+            let is_next_suspect = next.is_some_and(|item| is_suspect(item, &self.sockets));
+            // A suspect has a batch of its own.
+            if batch.frames.count > 0 && (batch.is_suspect || is_next_suspect) {
+                worker.wake.notify_one();
+                break;
+            }
+            let Some((connection, item)) = worker.queue.pop_unsent(&self.config) else { break };
             if let Item::AgentUpdate(update) = item {
                 batch.updates.push(*update);
+                continue;
+            }
+            if item.bytes() > max_bytes {
+                too_large.push(item);
                 continue;
             }
             let before = batch.frames.count;
@@ -229,10 +268,12 @@ impl Router {
             {
                 routed.enter_worker(worker, *stage);
             }
-            let mut writer = ItemWriter { batch: &mut batch, slot, sockets, connections };
+            let mut writer =
+                ItemWriter { batch: &mut batch, slot, is_remote, sockets, connections };
             // A question has no connection, and its frame does not use this number.
             writer.write(connection.unwrap_or(ConnectionNumber(0)).with_slot(slot), &item);
             if batch.frames.count > before {
+                batch.is_suspect = is_next_suspect;
                 worker.queue.push_sent(connection, item);
             }
             if batch.frames.bytes() >= BATCH_BYTES || batch.updates.len() >= BATCH_UPDATES {
@@ -240,6 +281,7 @@ impl Router {
                 break;
             }
         }
+        too_large.iter().for_each(|item| self.refuse_large(item));
         // Items without a frame leave the queue here. No `done` will come for them.
         self.resume_clients(id);
         batch
@@ -262,10 +304,13 @@ impl Router {
             }
             WorkerCommand::Done(count) => self.handle_done(worker, count, now()),
             WorkerCommand::Namespaces(names) => self.set_namespaces(worker, names),
-            WorkerCommand::Drain => self.drain_worker(worker),
+            WorkerCommand::Drain => self.drain_after_closes(worker),
             WorkerCommand::Release => self.release_worker(worker),
-            // The agent carries these out.
+            // The agent or the channel carries these out.
             WorkerCommand::Selected(..)
+            | WorkerCommand::Moved(_)
+            | WorkerCommand::Backlog(_)
+            | WorkerCommand::OfAgent(_)
             | WorkerCommand::Fetch(..)
             | WorkerCommand::Members { .. }
             | WorkerCommand::ServerEmit { .. } => {}
@@ -293,7 +338,11 @@ impl Router {
                     let _ = requester.send(text);
                 }
             }
-            WorkerReply::Close => {
+            WorkerReply::Dropped(event) => self.handle_dropped(SocketNumber(number), &event),
+            WorkerReply::Close { planned_in: Some(delay) } => {
+                self.close_as_planned(worker, ConnectionNumber(number), delay)
+            }
+            WorkerReply::Close { planned_in: None } => {
                 if let Some(connection) = self.connections.get(&ConnectionNumber(number)) {
                     connection.conn.close_because(ServerCause::WorkerClosed);
                 }
@@ -368,6 +417,9 @@ impl Router {
             }
             ConnectPhase::Decided => return,
             ConnectPhase::Connected | ConnectPhase::Served => {}
+        }
+        if !routed.progress.has_ended() {
+            routed.suspicion = Suspicion::default();
         }
         if let Err(error) = verdict
             && !routed.progress.has_ended()
@@ -537,20 +589,28 @@ impl RoutedSocket {
             warn!(%socket, "client turned away: its workers were lost before their verdict");
             self.middleware = None;
         }
-        kept.map(|(ack, payload)| Item::Event { socket, payload, ack, read_at: at }).collect()
+        let redeliver = |(ack, payload, attempts)| {
+            if attempts >= MAX_ATTEMPTS {
+                refuse_event(&self.socket, &payload, "three workers were lost before its ack");
+                return None;
+            }
+            Some(Item::Event { socket, payload, ack, read_at: at, is_suspect: false })
+        };
+        kept.filter_map(redeliver).collect()
     }
 }
 
 struct ItemWriter<'a> {
     batch: &'a mut FrameBatch,
     slot: RouterSlot,
+    is_remote: bool,
     sockets: &'a mut FastMap<SocketNumber, RoutedSocket>,
     connections: &'a FastMap<ConnectionNumber, RoutedConnection>,
 }
 
 impl ItemWriter<'_> {
     fn write(&mut self, connection: ConnectionNumber, item: &Item) {
-        let (FrameBatch { frames, updates }, slot) = (&mut *self.batch, self.slot);
+        let (FrameBatch { frames, updates, .. }, slot) = (&mut *self.batch, self.slot);
         match item {
             Item::Event { socket, payload, ack, .. } => {
                 let (socket, args, count) =
@@ -635,7 +695,7 @@ impl ItemWriter<'_> {
             "url": handshake.url,
             "headers": handshake.headers,
             "query": handshake.query,
-            "remote": self.slot != OWN_SLOT,
+            "remote": self.is_remote,
             "epoch": epoch,
         });
         let number = number.with_slot(self.slot);
@@ -673,6 +733,7 @@ fn write_question(frames: &mut Frames, number: u64, question: &WorkerQuestion) {
             frames.push("namespace", format_args!("{number},{text}"))
         }
         WorkerQuestion::Presence(text) => frames.push("presence", format_args!("{number},{text}")),
+        WorkerQuestion::Forwarded(frame) => frames.push_text(frame),
         WorkerQuestion::ServerEvent(text) => {
             frames.push("server_event", format_args!("{text},{number}"))
         }

@@ -220,7 +220,7 @@ impl Gateway {
             Err(NoWorker)
         };
         timeout(self.config.no_worker_timeout, asking).await.unwrap_or_else(|_elapsed| {
-            self.has_waited_in_vain.store(true, Ordering::Relaxed);
+            self.note_wait_in_vain();
             Err(NoWorker)
         })
     }
@@ -272,7 +272,7 @@ impl Gateway {
                 }
                 Err(_) if may_wait() => {}
                 Ok(Err(_)) | Err(_) => {
-                    self.has_waited_in_vain.store(true, Ordering::Relaxed);
+                    self.note_wait_in_vain();
                     break Err(turn_away(&socket));
                 }
             }

@@ -45,6 +45,9 @@ pub(crate) enum NoticeContent {
         namespaces: Vec<String>,
         #[serde(default)]
         kept_adapter: bool,
+        /// The worker has moved to the agent's node, and the router holds it.
+        #[serde(default)]
+        resumes: bool,
     },
     /// From a router: the text has `count` frames for the worker.
     Frames {
@@ -52,7 +55,17 @@ pub(crate) enum NoticeContent {
         count: usize,
         #[serde(rename = "notes")]
         updates: Vec<AgentUpdate>,
+        /// See [`FrameBatch`](super::FrameBatch).
+        #[serde(default)]
+        is_suspect: bool,
     },
+    /// From a router, from feature level 6 on: the attachment is a part of an encoded `Frames`.
+    Part {
+        number: u64,
+        is_last: bool,
+    },
+    /// From any node, from feature level 6 on: the worker has given this link up for a new one.
+    Replaced,
     /// From an agent: the text is a message with replies of the worker.
     Replies {
         number: u64,

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::SocketNumber;
+use super::{ArrivalToken, SocketNumber};
 use crate::adapter::EmitFlags;
 use crate::server::ConnectError;
 use crate::server::room_names::{name_for_worker, to_join, to_select};
@@ -21,6 +21,9 @@ const OWN_SOCKETS: u64 = 4;
 
 /// A flag of `emit`: a socket's id in `except` does not exclude the other members of its room.
 const EXCEPT_SOCKETS: u64 = 8;
+
+/// The closes of a worker are spread over at most this time. Packages wait 10 s for `drained`.
+pub(crate) const LONGEST_CLOSE_DELAY: Duration = Duration::from_secs(4);
 
 /// The first message of a worker.
 #[derive(Debug, Deserialize)]
@@ -47,6 +50,18 @@ pub(crate) struct Hello {
     /// The namespaces that the worker serves, or `*` for any. Empty if it does not say.
     #[serde(default)]
     pub(crate) namespaces: Vec<String>,
+    /// The language and version of the worker's package.
+    #[serde(default)]
+    pub(crate) package: Option<String>,
+    /// Whether the worker answers the frame `move`.
+    #[serde(default)]
+    pub(crate) moves: bool,
+    /// From that frame, if this link is to continue another one.
+    #[serde(default)]
+    pub(crate) ticket: Option<String>,
+    /// `link` of the last `welcome`, if the worker has lost that link.
+    #[serde(default)]
+    pub(crate) replaces: Option<String>,
 }
 
 #[derive(Debug)]
@@ -78,6 +93,52 @@ pub(crate) enum WorkerCommand {
     Done(usize),
     Drain,
     Release,
+    /// `None` if the worker has found no node to move to.
+    Moved(Option<ArrivalToken>),
+    Backlog(Backlog),
+    /// Invalid if a worker sends it.
+    OfAgent(AgentCommand),
+}
+
+/// The frames that an agent adds to the replies of its worker, for the router of another node.
+#[derive(Debug)]
+pub(crate) enum AgentCommand {
+    /// The worker moves. With the keys of its emits that wait for acks.
+    Hold(Vec<u64>),
+    /// A part of the agent's state, for the link that waits at the router's node.
+    State { arrival: u64, part: Bytes, is_last: bool },
+    /// The worker was lost while it had only the router's oldest unhandled frame.
+    Blame,
+}
+
+/// What waits inside a worker for its node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Backlog {
+    pub(crate) bytes: u64,
+    pub(crate) age: Duration,
+    /// The frames that the worker has dropped since its last report.
+    pub(crate) dropped: u64,
+}
+
+/// An event of a client that no handler of the worker has completed.
+#[derive(Debug)]
+pub(crate) struct DroppedEvent {
+    pub(crate) cause: DropCause,
+    pub(crate) name: String,
+    /// The message of the application's error, or empty.
+    pub(crate) detail: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DropCause {
+    NoListener,
+    Rejected,
+    HandlerFailed,
+    SocketEnded,
+    Cut,
+    #[serde(other)]
+    Other,
 }
 
 #[derive(Debug)]
@@ -89,7 +150,11 @@ pub(crate) enum WorkerReply {
     Data(ByteString),
     /// The JSON text of a `verdict` or a `server_answer`.
     Answer(ByteString),
-    Close,
+    Close {
+        /// Set if the worker closes the connection because it stops. Only an agent adds a delay.
+        planned_in: Option<Duration>,
+    },
+    Dropped(Box<DroppedEvent>),
 }
 
 #[derive(Debug)]
@@ -193,7 +258,8 @@ impl CommandParser<'_> {
             "server_answer" => {
                 WorkerCommand::Reply(self.number()?, WorkerReply::Answer(self.text("[")?))
             }
-            "close" => WorkerCommand::Reply(self.number()?, WorkerReply::Close),
+            "close" => WorkerCommand::Reply(self.number()?, self.close()),
+            "dropped" => WorkerCommand::Reply(self.number()?, self.dropped()?),
             "join" => WorkerCommand::Socket(self.socket()?, self.change(true)?),
             "leave" => WorkerCommand::Socket(self.socket()?, self.change(false)?),
             "disconnect" => WorkerCommand::Socket(self.socket()?, self.disconnect()?),
@@ -210,6 +276,22 @@ impl CommandParser<'_> {
             "namespaces" => WorkerCommand::Namespaces(self.value()?),
             "drain" => WorkerCommand::Drain,
             "release" => WorkerCommand::Release,
+            "moved" => {
+                let token: Option<String> = self.value()?;
+                WorkerCommand::Moved(token.map(|token| token.parse()).transpose().ok()?)
+            }
+            "backlog" => WorkerCommand::Backlog(Backlog {
+                bytes: self.amount()?,
+                age: Duration::from_millis(self.amount()?),
+                dropped: self.amount()?,
+            }),
+            "hold" => WorkerCommand::OfAgent(AgentCommand::Hold(self.value()?)),
+            "state" => WorkerCommand::OfAgent(AgentCommand::State {
+                arrival: self.number()?,
+                is_last: self.value()?,
+                part: self.attachments.next()?,
+            }),
+            "blame" => WorkerCommand::OfAgent(AgentCommand::Blame),
             kind => return self.with_target(kind),
         })
     }
@@ -236,6 +318,26 @@ impl CommandParser<'_> {
 
     fn number(&mut self) -> Option<u64> {
         self.elements.next()?.parse().ok()
+    }
+
+    /// A measured value, which may have a fraction.
+    fn amount(&mut self) -> Option<u64> {
+        self.value::<f64>().map(|amount| amount as u64)
+    }
+
+    fn close(&mut self) -> WorkerReply {
+        let is_planned = self.value() == Some(true);
+        let planned_in = is_planned.then(|| Duration::from_millis(self.number().unwrap_or(0)));
+        WorkerReply::Close { planned_in }
+    }
+
+    fn dropped(&mut self) -> Option<WorkerReply> {
+        let event = DroppedEvent {
+            cause: self.value()?,
+            name: self.value()?,
+            detail: self.value().unwrap_or_default(),
+        };
+        Some(WorkerReply::Dropped(Box::new(event)))
     }
 
     fn socket(&mut self) -> Option<SocketNumber> {

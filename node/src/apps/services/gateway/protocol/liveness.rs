@@ -8,6 +8,10 @@ const TICKS_UNTIL_LOST: u32 = 40;
 /// The other end sends a notice at each tick. After this many without one, it is late.
 const TICKS_UNTIL_LATE: u32 = 2;
 
+/// A router gives up a node that is out of service after this many ticks. The log brings the last
+/// replies of its workers meanwhile.
+const TICKS_AFTER_TAKEN_OUT: u32 = 4;
+
 /// Why the other end of a channel is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ChannelLoss {
@@ -15,6 +19,14 @@ pub(crate) enum ChannelLoss {
     NodeEnded,
     #[error("the node has sent no notice for 20 s")]
     Silent,
+    #[error("this node has had no connection to it for 20 s")]
+    Unreachable,
+    #[error("the node is out of service")]
+    TakenOut,
+    #[error("the node confirms no frames, although it is reachable")]
+    Stuck,
+    #[error("the node has not resumed the worker after its move")]
+    NotResumed,
 }
 
 /// What one end of a channel knows about the node at the other end.
@@ -26,18 +38,41 @@ pub(crate) struct Liveness {
     ended_ticks: u32,
     /// How many such ticks the channel survives.
     grace_ticks: u32,
+    unreachable_ticks: u32,
+    taken_out_ticks: u32,
 }
 
 impl Liveness {
     /// For an agent that offers its worker to a router.
     pub(crate) fn of_router(incarnation: Incarnation) -> Self {
-        Self { incarnation, silent_ticks: None, ended_ticks: 0, grace_ticks: 0 }
+        Self {
+            incarnation,
+            silent_ticks: None,
+            ended_ticks: 0,
+            grace_ticks: 0,
+            unreachable_ticks: 0,
+            taken_out_ticks: 0,
+        }
     }
 
     /// For a router that has got an offer. The log may bring replies of the worker until its node
     /// is declared dead. The delivery tasks then get one more tick to deliver the last ones.
     pub(crate) fn of_agent(incarnation: Incarnation) -> Self {
-        Self { incarnation, silent_ticks: Some(0), ended_ticks: 0, grace_ticks: 1 }
+        Self { silent_ticks: Some(0), grace_ticks: 1, ..Self::of_router(incarnation) }
+    }
+
+    pub(crate) fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    /// For a router, at each tick. Notices can still arrive while the other direction is broken.
+    pub(crate) fn handle_link(&mut self, is_up: bool, is_taken_out: bool) -> Option<ChannelLoss> {
+        self.unreachable_ticks = if is_up { 0 } else { self.unreachable_ticks + 1 };
+        self.taken_out_ticks = if is_taken_out { self.taken_out_ticks + 1 } else { 0 };
+        if self.taken_out_ticks >= TICKS_AFTER_TAKEN_OUT {
+            return Some(ChannelLoss::TakenOut);
+        }
+        (self.unreachable_ticks >= TICKS_UNTIL_LOST).then_some(ChannelLoss::Unreachable)
     }
 
     pub(crate) fn handle_notice(&mut self) {
@@ -72,6 +107,15 @@ mod tests {
         let mut agent = Liveness::of_agent(7);
         let losses = [None, Some(7), None, None].map(|alive| agent.handle_tick(alive));
         assert_eq!(losses, [None, None, None, Some(ChannelLoss::NodeEnded)]);
+    }
+
+    #[test]
+    fn router_gives_up_a_node_that_it_hears_but_cannot_reach() {
+        let mut agent = Liveness::of_agent(7);
+        let loss = |tick| Some((tick, agent.handle_link(false, false)?));
+        assert_eq!((1..100).find_map(loss), Some((TICKS_UNTIL_LOST, ChannelLoss::Unreachable)));
+        let loss = |tick| Some((tick, agent.handle_link(true, true)?));
+        assert_eq!((1..100).find_map(loss), Some((TICKS_AFTER_TAKEN_OUT, ChannelLoss::TakenOut)));
     }
 
     #[test]

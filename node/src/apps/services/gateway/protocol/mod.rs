@@ -3,6 +3,8 @@
 mod between_nodes;
 mod from_worker;
 mod liveness;
+mod move_tokens;
+mod notice_parts;
 mod notice_wire;
 mod resending;
 mod router_numbers;
@@ -11,13 +13,15 @@ mod to_worker;
 pub(super) use crate::server::room_names::{name_for_worker, names_for_worker};
 pub(super) use between_nodes::{ChannelId, Notice, NoticeContent, TICK};
 pub(super) use from_worker::{
-    Hello, Selection, SocketAction, WorkerCommand, WorkerFrame, WorkerReply, attachment_count,
-    parse_message,
+    AgentCommand, Backlog, DropCause, DroppedEvent, Hello, LONGEST_CLOSE_DELAY, Selection,
+    SocketAction, WorkerCommand, WorkerFrame, WorkerReply, attachment_count, parse_message,
 };
 pub(super) use liveness::{ChannelLoss, Liveness};
+pub(super) use move_tokens::{ArrivalToken, MoveTicket};
+pub(super) use notice_parts::{ReceivedParts, UnsentParts};
 pub(super) use resending::{InOrder, Unconfirmed};
 pub(super) use router_numbers::{
-    ConnectionNumber, OWN_SLOT, RouterSlot, SLOTS, SocketNumber, slot_of, without_slot,
+    ConnectionNumber, FIRST_SLOT, RouterSlot, SLOTS, SocketNumber, slot_of, without_slot,
 };
 pub(super) use to_worker::{AgentUpdate, FrameBatch, Frames, Json, OLDEST_CLAIM, UNWANTED_ACK};
 

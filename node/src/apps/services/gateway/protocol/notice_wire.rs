@@ -57,6 +57,7 @@ fn content_to_wire(content: &NoticeContent) -> Content {
             takes_presence,
             ref namespaces,
             kept_adapter,
+            resumes,
         } => {
             let namespaces = namespaces.clone();
             Content::Offer(proto::Offer {
@@ -65,12 +66,15 @@ fn content_to_wire(content: &NoticeContent) -> Content {
                 takes_presence,
                 namespaces,
                 kept_adapter,
+                resumes,
             })
         }
-        NoticeContent::Frames { number, count, ref updates } => {
+        NoticeContent::Frames { number, count, ref updates, is_suspect } => {
             let updates = updates.iter().map(update_to_wire).collect();
-            Content::Frames(proto::Frames { number, count: count as u64, updates })
+            Content::Frames(proto::Frames { number, count: count as u64, updates, is_suspect })
         }
+        NoticeContent::Part { number, is_last } => Content::Part(proto::Part { number, is_last }),
+        NoticeContent::Replaced => Content::Replaced(proto::Empty {}),
         NoticeContent::Replies { number, is_last, needs_confirmation, has_failed } => {
             Content::Replies(proto::Replies { number, is_last, needs_confirmation, has_failed })
         }
@@ -88,17 +92,21 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
             takes_presence,
             namespaces,
             kept_adapter,
+            resumes,
         }) => NoticeContent::Offer {
             incarnation,
             checks_requests,
             takes_presence,
             namespaces,
             kept_adapter,
+            resumes,
         },
-        Content::Frames(proto::Frames { number, count, updates }) => {
+        Content::Frames(proto::Frames { number, count, updates, is_suspect }) => {
             let updates = updates.into_iter().map(update_from_wire).collect::<Option<_>>()?;
-            NoticeContent::Frames { number, count: count.try_into().ok()?, updates }
+            NoticeContent::Frames { number, count: count.try_into().ok()?, updates, is_suspect }
         }
+        Content::Part(proto::Part { number, is_last }) => NoticeContent::Part { number, is_last },
+        Content::Replaced(_) => NoticeContent::Replaced,
         Content::Replies(proto::Replies { number, is_last, needs_confirmation, has_failed }) => {
             NoticeContent::Replies { number, is_last, needs_confirmation, has_failed }
         }
@@ -200,8 +208,11 @@ mod tests {
                 takes_presence: true,
                 namespaces: vec!["/".to_owned()],
                 kept_adapter: true,
+                resumes: true,
             },
-            NoticeContent::Frames { number: 1, count: 2, updates },
+            NoticeContent::Frames { number: 1, count: 2, updates, is_suspect: true },
+            NoticeContent::Part { number: 2, is_last: true },
+            NoticeContent::Replaced,
             NoticeContent::Replies {
                 number: 3,
                 is_last: true,

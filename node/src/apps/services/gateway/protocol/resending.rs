@@ -8,6 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 const TICKS_UNTIL_RESEND: u32 = 3;
 const MAX_TICKS_UNTIL_RESEND: u32 = 12;
 
+/// Messages that were repeated this often without any confirmation will never arrive. That takes
+/// 28 s in which the peer is reachable and no data is under way.
+const MAX_REPEATS: u32 = 6;
+
 /// How many out-of-order messages are kept. Further ones are dropped, and their sender repeats
 /// them.
 const MAX_EARLY: usize = 16_384;
@@ -18,6 +22,8 @@ pub(crate) struct Unconfirmed<T> {
     messages: VecDeque<T>,
     idle_ticks: u32,
     ticks_until_resend: u32,
+    /// Since the last confirmation.
+    repeats: u32,
 }
 
 impl<T> Unconfirmed<T> {
@@ -27,11 +33,21 @@ impl<T> Unconfirmed<T> {
             messages: VecDeque::new(),
             idle_ticks: 0,
             ticks_until_resend: TICKS_UNTIL_RESEND,
+            repeats: 0,
         }
     }
 
     pub(crate) fn next_number(&self) -> u64 {
         self.first + self.messages.len() as u64
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.messages.len()
+    }
+
+    /// Whether further repeats are useless, so that the channel must end.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.repeats >= MAX_REPEATS
     }
 
     pub(crate) fn push(&mut self, message: T) {
@@ -43,6 +59,7 @@ impl<T> Unconfirmed<T> {
         while self.first < received && self.messages.pop_front().is_some() {
             self.first += 1;
             (self.idle_ticks, self.ticks_until_resend) = (0, TICKS_UNTIL_RESEND);
+            self.repeats = 0;
         }
     }
 
@@ -74,6 +91,7 @@ impl<T> Unconfirmed<T> {
         let is_due = is_reachable && self.idle_ticks >= self.ticks_until_resend;
         if is_due {
             self.idle_ticks = 0;
+            self.repeats += 1;
             self.ticks_until_resend = MAX_TICKS_UNTIL_RESEND.min(2 * self.ticks_until_resend);
         }
         is_due
@@ -126,6 +144,16 @@ mod tests {
         sender.confirm(receiver.received());
         assert_eq!([(); 3].map(|()| sender.handle_tick(true)), [false; 3]);
         assert_eq!(sender.next_number(), 3);
+    }
+
+    #[test]
+    fn sender_is_stuck_only_while_no_repeat_brings_a_confirmation() {
+        let mut sender = Unconfirmed::new();
+        "ab".chars().for_each(|message| sender.push(message));
+        let is_stuck = |_tick: &u32| sender.handle_tick(true) && sender.is_stuck();
+        assert_eq!((1..100).find(is_stuck), Some(57));
+        sender.confirm(1);
+        assert!(!sender.is_stuck());
     }
 
     #[test]

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 /// Tells the routers of one agent apart. Less than [`SLOTS`].
 pub(crate) type RouterSlot = u64;
 
-/// The slot of the router on the agent's own node.
-pub(crate) const OWN_SLOT: RouterSlot = 0;
+/// The slot of the router on the node where the worker has linked. A move keeps all slots.
+pub(crate) const FIRST_SLOT: RouterSlot = 0;
 
 /// A router's numbers are multiples of this, so that the remainder is free for the slot. For
 /// example, a worker's number 2051 is number 2048 of the router in slot 3.

@@ -76,6 +76,12 @@ impl Frames {
         }
     }
 
+    /// The text of each frame.
+    pub(crate) fn split(&self) -> Vec<String> {
+        let list = ["[0", &self.text, "]"].concat();
+        Elements::of(&list).skip(1).map(str::to_owned).collect()
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.text.len() + self.attached_bytes
     }
@@ -91,6 +97,8 @@ impl Frames {
 pub(crate) struct FrameBatch {
     pub(crate) frames: Frames,
     pub(crate) updates: Vec<AgentUpdate>,
+    /// The batch has one frame, which may have ended another worker: see `clients/suspects.rs`.
+    pub(crate) is_suspect: bool,
 }
 
 /// A change that a router reports to an agent, which does not parse the router's frames. For
@@ -120,6 +128,7 @@ pub(crate) enum AgentUpdate {
         socket: SocketNumber,
         rooms: Vec<ByteString>,
     },
+    /// The router sends no more frames, after `drain` or `hold`.
     Drained,
     Released,
 }

@@ -16,7 +16,7 @@ static WARNINGS: WarningLimit = WarningLimit::new();
 
 impl WorkerAgent {
     /// Changes the frames of a batch that name another connection of a socket than the worker has.
-    pub(super) fn order_claims(&mut self, FrameBatch { frames, updates }: &mut FrameBatch) {
+    pub(super) fn order_claims(&mut self, FrameBatch { frames, updates, .. }: &mut FrameBatch) {
         let mut must_rewrite = self.claims.has_superseded();
         for update in updates {
             match *update {
@@ -92,7 +92,8 @@ impl WorkerAgent {
             if raft.read_state(|state| state.socket(id).is_some_and(|it| it.owner().node == node)) {
                 self.count_unserved(number);
                 self.claims.remove(number);
-                let close = WorkerCommand::Reply(connection.0, WorkerReply::Close);
+                let close =
+                    WorkerCommand::Reply(connection.0, WorkerReply::Close { planned_in: None });
                 self.reply_for_worker(
                     connection.0,
                     frame(format!(r#"["close",{connection}]"#), close),

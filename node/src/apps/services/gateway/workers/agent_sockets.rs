@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytestring::ByteString;
+use serde::{Deserialize, Serialize};
 
 use super::pending_changes::Ticket;
 use super::{AgentPhase, WorkerAgent};
@@ -145,6 +146,17 @@ impl WorkerAgent {
         }
     }
 
+    /// Carries out the actions that have waited for a socket to connect.
+    pub(super) fn run_deferred(&mut self, number: SocketNumber) {
+        let Some(socket) = self.sockets.get_mut(&number) else { return };
+        for action in socket.take_deferred() {
+            self.persistently(|agent| {
+                agent.act_on_socket(number, action);
+                agent.flush_message();
+            });
+        }
+    }
+
     pub(super) fn handle_update(&mut self, slot: RouterSlot, update: AgentUpdate) {
         match update {
             AgentUpdate::Socket { socket, connection, id, namespace, rooms, .. } => {
@@ -172,11 +184,9 @@ impl WorkerAgent {
                 self.mark_accepted(number);
                 let Some(socket) = self.sockets.get_mut(&number) else { return };
                 socket.is_connected = true;
-                for action in socket.take_deferred() {
-                    self.persistently(|agent| {
-                        agent.act_on_socket(number, action);
-                        agent.flush_message();
-                    });
+                // During a move, the next agent runs them when it has arrived.
+                if !self.is_arriving && !matches!(self.phase, AgentPhase::Moving(_)) {
+                    self.run_deferred(number);
                 }
             }
             AgentUpdate::Disconnected(number) => {
@@ -216,7 +226,7 @@ impl WorkerAgent {
 ///
 /// The router reports every change, also the worker's own. The agent must not pass those back to
 /// the worker, because a late report of a join would undo the leave that followed it.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct KnownRooms {
     rooms: BTreeSet<ByteString>,
     /// The changes of the worker that the router has not reported yet.

@@ -5,19 +5,21 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, Interval};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
+use super::agent_state::AgentState;
 use super::worker_stream::{StreamEnd, WorkerMessage, WorkerStream};
 use super::{AgentPhase, Listing, WorkerAgent};
 use crate::apps::services::gateway::protocol::{
-    Frames, Hello, Notice, OWN_SLOT, TICK, VERSION, parse_message,
+    FIRST_SLOT, Frames, Hello, Notice, TICK, VERSION, parse_message,
 };
-use crate::apps::services::gateway::{Gateway, Placement, lock, ticks};
+use crate::apps::services::gateway::{AgentEntry, Gateway, Placement, lock, ticks};
 use crate::fairness::yield_to_ready;
 use crate::metrics::worker_metrics::LINKS_REFUSED;
 use crate::state::{FeatureLevel, NodeId};
@@ -36,52 +38,84 @@ const MAX_PENDING_CHANGES: usize = 4096;
 /// is pending.
 const MAX_PROPOSED_BYTES: usize = 4 << 20;
 
+/// A worker may give its node up after this much more silence than `cluster.lease`.
+const SILENCE_MARGIN: Duration = Duration::from_secs(2);
+
 /// The sources of work for an agent, other than its worker.
-struct AgentInputs {
-    router: Arc<Notify>,
-    notices: mpsc::Receiver<(NodeId, Notice)>,
-    answers: mpsc::Receiver<Frames>,
-    ticks: Interval,
+pub(super) struct AgentInputs {
+    pub(super) router: Arc<Notify>,
+    pub(super) notices: mpsc::Receiver<(NodeId, Notice)>,
+    pub(super) answers: mpsc::Receiver<Frames>,
+    pub(super) ticks: Interval,
 }
 
-/// Serves a worker until its stream has ended and other workers can take over.
+/// Serves a worker until its stream has ended, and other workers or another agent can take over.
 pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerStream) {
+    if let Some(agent) = hello.replaces.as_ref().and_then(|link| link.parse().ok()) {
+        gateway.replace_link(agent);
+    }
+    let mut state = None;
+    if let Some(ticket) = &hello.ticket {
+        match gateway.receive_worker(ticket, &mut stream).await {
+            Ok(received) => state = Some(received),
+            Err(end) => {
+                debug!(worker = hello.name, reason = %end, "worker does not move to this node");
+                return stream.close(end).await;
+            }
+        }
+    }
     let (notice_sender, notices) = mpsc::channel(QUEUED_NOTICES);
     let (answer_sender, answers) = mpsc::channel(QUEUED_ANSWERS);
     let mut agent = WorkerAgent::new(gateway.clone(), hello, answer_sender);
     let mut inputs = AgentInputs { router: Arc::default(), notices, answers, ticks: ticks(TICK) };
-    if let Err(end) = agent.list().await {
-        LINKS_REFUSED.add(1);
-        warn!(worker = agent.hello.name, reason = %end, "worker cannot connect");
-        tokio::join!(stream.close(end), agent.finish(inputs));
-        return;
+    match agent.start(state).await {
+        Ok(wake) => inputs.router = wake,
+        Err(end) => {
+            LINKS_REFUSED.add(1);
+            warn!(worker = agent.hello.name, reason = %end, "worker cannot connect");
+            tokio::join!(stream.close(end), agent.finish(inputs, false));
+            return;
+        }
     }
-    (agent.worker, inputs.router) = gateway.router().add_worker(
-        agent.id,
-        OWN_SLOT,
-        agent.hello.allow_request,
-        agent.hello.kept_adapter,
-    );
-    gateway.router().set_takes_presence(agent.worker, agent.hello.presence);
-    gateway.router().set_namespaces(agent.worker, agent.hello.namespaces.clone());
-    lock(&gateway.agents).insert(agent.id, notice_sender);
-    info!(worker = agent.hello.name, "worker has connected");
-    agent.welcome();
+    lock(&gateway.agents).insert(agent.id, AgentEntry { notices: notice_sender, report: None });
+    agent.report_load(Duration::ZERO);
     agent.renew_lease();
     agent.check_channels();
-    let Err(end) = agent.serve(&mut stream, &mut inputs).await;
-    if matches!(agent.phase, AgentPhase::Releasing(_)) {
-        info!(worker = agent.hello.name, "worker has left");
-    } else {
-        warn!(worker = agent.hello.name, reason = %end, "worker is lost");
+    let served = agent.serve(&mut stream, &mut inputs).await;
+    let has_left = matches!(agent.phase, AgentPhase::Releasing(_));
+    let moving = match served {
+        Ok(()) => agent.end_old_link(&mut stream, &mut inputs).await,
+        Err(end) => Err(end),
+    };
+    agent.publish(None);
+    match moving {
+        Ok(state) => {
+            let ((), moved) = tokio::join!(
+                stream.close(StreamEnd::Closed),
+                agent.complete_move(state, &mut inputs)
+            );
+            if let Err(end) = moved {
+                warn!(worker = agent.hello.name, reason = %end, "worker is lost");
+            }
+            agent.finish(inputs, false).await;
+        }
+        Err(end) => {
+            if has_left {
+                info!(worker = agent.hello.name, "worker has left");
+            } else {
+                warn!(worker = agent.hello.name, reason = %end, "worker is lost");
+            }
+            let has_worker_failed = end.is_caused_by_worker();
+            tokio::join!(stream.close(end), agent.finish(inputs, has_worker_failed));
+        }
     }
-    tokio::join!(stream.close(end), agent.finish(inputs));
     lock(&gateway.agents).remove(&agent.id);
 }
 
-impl WorkerAgent {
-    fn welcome(&mut self) {
-        let Gateway { config, node, .. } = &*self.gateway;
+impl Gateway {
+    /// The content of `welcome` for the worker of this agent.
+    pub(super) fn welcome(&self, agent: u64) -> Value {
+        let Self { config, node, .. } = self;
         let mut features = vec![
             "sessions",
             "presence",
@@ -89,19 +123,22 @@ impl WorkerAgent {
             "own_sockets",
             "except_sockets",
             "confirmed_rooms",
+            "reports",
         ];
         // The node of each client must act on this one.
-        if self.gateway.level() >= FeatureLevel::SIXTH {
+        if self.level() >= FeatureLevel::SIXTH {
             features.push("kept_adapter");
         }
-        let welcome = json!({
+        json!({
             "version": VERSION,
             "node": node.name,
+            "link": agent.to_string(),
             "port": node.client_port,
             "tls": node.tls.is_some(),
             "path": node.client_path,
             "heartbeat_ms": config.heartbeat().as_millis() as u64,
             "timeout_ms": config.worker_timeout.as_millis() as u64,
+            "silence_ms": (node.lease + SILENCE_MARGIN).as_millis() as u64,
             "max_message_bytes": config.max_message_bytes,
             "max_data_bytes": config.max_data_bytes,
             "features": features,
@@ -109,21 +146,52 @@ impl WorkerAgent {
             "presence": node.notifies_workers,
             "placement": node.placement.as_ref().map(Placement::kind),
             "settings": node.settings,
-        });
-        self.queue_frame("welcome", format_args!("{welcome}"));
+        })
+    }
+}
+
+impl WorkerAgent {
+    /// Lists the worker, and gives it to the router of this node. `state` is that of its previous
+    /// agent, if it has moved here. Returns what that router wakes.
+    async fn start(&mut self, state: Option<AgentState>) -> Result<Arc<Notify>, StreamEnd> {
+        let has_moved = state.is_some();
+        if let Some(state) = state {
+            self.import_state(state);
+            self.inherit_lease();
+        }
+        self.list().await?;
+        let (id, wake) = if has_moved {
+            let resumed = self.gateway.resume_own_worker(self.id, self.own_slot);
+            resumed.ok_or(StreamEnd::MoveFailed)?
+        } else {
+            let welcome = self.gateway.welcome(self.id);
+            self.queue_frame("welcome", format_args!("{welcome}"));
+            let Hello { allow_request, kept_adapter, .. } = self.hello;
+            self.gateway.router().add_worker(self.id, FIRST_SLOT, allow_request, kept_adapter)
+        };
+        self.worker = id;
+        self.gateway.router().set_takes_presence(id, self.hello.presence);
+        self.gateway.router().set_namespaces(id, self.hello.namespaces.clone());
+        info!(worker = self.hello.name, has_moved, "worker has connected");
+        Ok(wake)
     }
 
+    /// Returns `Ok` when the worker moves, and all routers hold it.
     async fn serve(
         &mut self,
         stream: &mut WorkerStream,
         inputs: &mut AgentInputs,
-    ) -> Result<std::convert::Infallible, StreamEnd> {
+    ) -> Result<(), StreamEnd> {
         let mut pings = ticks(self.gateway.config.heartbeat());
         let mut stopping = pin!(self.gateway.stopping.clone().cancelled_owned().fuse());
-        loop {
+        while !self.is_held() {
             if self.outage.has_node_ended {
                 return Err(StreamEnd::NodeEnded);
             }
+            if self.is_replaced {
+                return Err(StreamEnd::Replaced);
+            }
+            self.check_arrival();
             let has_capacity = self.has_capacity();
             tokio::select! {
                 progress = poll_fn(|context| self.poll_worker(context, stream, has_capacity)) => {
@@ -138,17 +206,41 @@ impl WorkerAgent {
                 Some(frames) = inputs.answers.recv(), if has_capacity => self.queue(None, frames),
                 _ = inputs.ticks.tick() => {
                     self.handle_tick();
+                    self.check_link()?;
                     self.renew_lease();
                     self.check_claims();
+                    self.isolation.handle_tick();
+                    self.write_waiting(false);
+                    self.run_incoming();
+                    self.check_move();
+                    self.report_load(self.gateway.config.heartbeat() * stream.late_pongs());
                     self.list().await?;
                 }
-                _ = pings.tick() => stream.ping(self.may_read())?,
-                () = &mut stopping => self.queue_frame("stopping", format_args!("")),
+                _ = pings.tick() => {
+                    stream.ping(self.may_read(), self.gateway.config.pings_until_lost())?;
+                }
+                () = &mut stopping => {
+                    // A node that has just started must get its offer, so that it can take the worker.
+                    self.check_channels();
+                    self.ask_to_leave();
+                }
             }
+        }
+        Ok(())
+    }
+
+    /// Fails if this node must not keep the link.
+    pub(super) fn check_link(&self) -> Result<(), StreamEnd> {
+        if self.outage.has_node_ended {
+            Err(StreamEnd::NodeEnded)
+        } else if self.gateway.io.cluster().raft().is_out_of_service() {
+            Err(StreamEnd::OutOfService)
+        } else {
+            Ok(())
         }
     }
 
-    fn handle_tick(&mut self) {
+    pub(super) fn handle_tick(&mut self) {
         self.has_node_ended();
         self.check_quorum();
         self.retry_unlisting();
@@ -164,6 +256,14 @@ impl WorkerAgent {
         has_capacity: bool,
     ) -> Poll<Result<(), StreamEnd>> {
         self.finish_steps(context);
+        while !self.emits.is_empty()
+            && self.has_capacity()
+            && let Poll::Ready(Some((frames, rest))) = self.emits.poll_next_unpin(context)
+        {
+            self.queue(None, frames);
+            self.emits.extend(rest);
+        }
+        let was_full = !self.has_capacity();
         // After a failed write, the last messages of the worker are still read. Then the read
         // fails.
         let _ = if self.may_write() {
@@ -182,7 +282,12 @@ impl WorkerAgent {
             self.run_incoming();
             return Poll::Ready(Ok(()));
         }
-        let is_idle = !self.queue_stale_rooms() && has_capacity == self.has_capacity();
+        // The write may have made room for answers that were not polled above.
+        let has_stalled = was_full && self.has_capacity();
+        let is_idle = !self.queue_stale_rooms()
+            && has_capacity == self.has_capacity()
+            && !has_stalled
+            && !self.is_held();
         if is_idle { Poll::Pending } else { Poll::Ready(Ok(())) }
     }
 
@@ -194,9 +299,10 @@ impl WorkerAgent {
             self.run_incoming();
         }
         while !self.sends.is_empty()
-            && let Poll::Ready(Some(frames)) = self.sends.poll_next_unpin(context)
+            && let Poll::Ready(Some((frames, rest))) = self.sends.poll_next_unpin(context)
         {
             self.queue(None, frames);
+            self.sends.extend(rest);
         }
     }
 
@@ -206,14 +312,17 @@ impl WorkerAgent {
             bytes
         };
         self.incoming.is_empty()
+            && !self.is_arriving
+            && !matches!(self.phase, AgentPhase::Moving(_))
             && self.pending.len() < MAX_PENDING_CHANGES
             && (self.pending.is_empty() || proposed_bytes() < MAX_PROPOSED_BYTES)
     }
 
     /// Completes the worker's actions, so that those of the next worker follow them. Then tells
     /// all routers that the worker is gone, until they confirm it or are lost.
-    async fn finish(&mut self, mut inputs: AgentInputs) {
+    async fn finish(&mut self, mut inputs: AgentInputs, has_worker_failed: bool) {
         inputs.answers.close();
+        self.isolation.discard_waiting();
         self.gateway.router().drain_worker(self.worker);
         while !self.pending.is_empty() {
             let finished = poll_fn(|context| {
@@ -225,6 +334,13 @@ impl WorkerAgent {
                 _ = inputs.ticks.tick() => self.check_quorum(),
             }
         }
+        if let Some(slot) = self.isolation.isolated().filter(|_| has_worker_failed) {
+            match self.channels.get_mut(&slot) {
+                Some(channel) => channel.replies.push("blame", format_args!("")),
+                None if slot == self.own_slot => self.gateway.router().handle_blame(self.worker),
+                None => {}
+            }
+        }
         self.gateway.router().remove_worker(self.worker, Instant::now());
         self.phase = AgentPhase::Releasing(BTreeSet::new());
         self.given_up.clear();
@@ -232,9 +348,11 @@ impl WorkerAgent {
         self.retry_unlisting();
         // Otherwise each router sees the end of this node in its log, behind the last replies.
         if !self.has_node_ended() {
-            self.channels
-                .values_mut()
-                .for_each(|channel| channel.finish(self.gateway.io.cluster()));
+            self.persistently(|agent| {
+                for channel in agent.channels.values_mut() {
+                    channel.finish(agent.gateway.io.cluster(), &mut agent.pending);
+                }
+            });
         }
         self.channels.retain(|_, channel| channel.is_open);
         while !self.channels.is_empty() || self.must_retry_unlisting() {

@@ -2,24 +2,24 @@
 //!
 //! An *ask* is the number that the worker has given to its question, or 0 if it wants no answer.
 
-use std::future::poll_fn;
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytestring::ByteString;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::WorkerAgent;
+use super::awaited_acks::AwaitedAcks;
 use super::fetch::Fetch;
 use super::pending_changes::{ActionTarget, Confirmation, OpenAsk};
 use super::warnings::{Refused, code};
 use crate::apps::services::gateway::clients::WorkerQuestion;
+use crate::apps::services::gateway::lock;
 use crate::apps::services::gateway::protocol::{Frames, Json, Selection};
 use crate::server::MemberLists;
-use crate::socketio::Payload;
 
 /// How long a `server_emit` waits for answers, as with the official adapters.
 const SERVER_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,9 +27,26 @@ const SERVER_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a `fetch` waits for other nodes to confirm the worker's earlier `data` frames.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Limits the open questions of one worker: this many in `WorkerAgent::sends`, and up to twice as
-/// many in tasks. Further ones end at once, as incomplete.
+/// Limits the open questions of one worker: this many each in `WorkerAgent::sends` and in
+/// `WorkerAgent::emits`, and up to twice as many in tasks. Further ones end at once, as incomplete.
 const MAX_OPEN_ASKS: usize = 100_000;
+
+/// An ask that a task answers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum TaskAsk {
+    Fetch(u64),
+    Other(u64),
+}
+
+impl TaskAsk {
+    /// The frame that ends the ask as incomplete.
+    pub(super) fn failure(self) -> Frames {
+        match self {
+            Self::Fetch(ask) => Frames::one("sockets", format_args!("{ask},[],false")),
+            Self::Other(ask) => answered(ask, false),
+        }
+    }
+}
 
 impl WorkerAgent {
     /// Ends an ask without answers, unless it is 0.
@@ -41,41 +58,29 @@ impl WorkerAgent {
 
     /// Passes the acks of clients to the worker: an `answer` frame for each, and then `answered`.
     pub(super) fn stream_answers(&mut self, open: OpenAsk) {
-        let OpenAsk { ask, mut answers, timeout, namespace, target } = open;
-        // The agent polls the answer to a `send` itself: see `WorkerAgent::sends`.
-        if matches!(target, ActionTarget::Socket(_))
-            && self.sends.len() < MAX_OPEN_ASKS
-            && let Some(answers) = answers.take()
-        {
-            return self.sends.push(Box::pin(async move {
-                let all = answers.answers(timeout).await;
-                let mut frames = answer_frames(ask, all.answers);
-                frames.append(answered(ask, all.is_complete));
-                frames
-            }));
+        let OpenAsk { ask, answers, timeout, namespace, target } = open;
+        let Some(answers) = answers else { return self.answer(ask, false) };
+        let awaited = AwaitedAcks::new(ask, answers, timeout, namespace);
+        if matches!(target, ActionTarget::Socket(_)) && self.sends.len() < MAX_OPEN_ASKS {
+            self.sends.push(awaited);
+        } else if self.emits.len() < MAX_OPEN_ASKS {
+            self.emits.push(awaited);
+        } else {
+            self.refuse_ask(ask, answered(ask, false));
         }
-        let agent = self.answers.clone();
-        self.spawn_ask(ask, timeout, answered(ask, false), async move {
-            let (mut answers, _in_use) = (answers?, namespace);
-            loop {
-                let (more, end) = match poll_fn(|context| answers.poll_more(context)).await {
-                    ControlFlow::Continue(more) => (more, None),
-                    ControlFlow::Break(last) => (last.answers, Some(last.is_complete)),
-                };
-                let mut frames = answer_frames(ask, more);
-                if let Some(is_complete) = end {
-                    frames.append(answered(ask, is_complete));
-                    return Some(frames);
-                }
-                agent.send(frames).await.ok()?;
-            }
-        });
+    }
+
+    fn refuse_ask(&mut self, ask: u64, failed: Frames) {
+        let problem =
+            format!("more than {MAX_OPEN_ASKS} questions of this worker wait for answers");
+        self.warn(Refused::Ask(ask), code::TOO_MANY_ASKS, &problem);
+        self.queue(None, failed);
     }
 
     /// Fetches sockets once the other nodes have the `data` that the worker has written before.
     pub(super) fn fetch(&mut self, selection: Selection, ask: u64, confirmed: Vec<Confirmation>) {
         let (operator, namespace) = self.select(selection);
-        let failed = Frames::one("sockets", format_args!("{ask},[],false"));
+        let task = TaskAsk::Fetch(ask);
         let fetch = Fetch {
             ask,
             operator,
@@ -84,7 +89,7 @@ impl WorkerAgent {
             large_fetch: self.large_fetch.clone(),
         };
         // The operator has a timeout of its own.
-        self.spawn_ask(ask, Duration::MAX, failed, async move {
+        self.spawn_ask(task, Duration::MAX, task.failure(), async move {
             // A node that does not confirm will not answer either. The result then says so.
             let _ = tokio::time::timeout(CONFIRM_TIMEOUT, join_all(confirmed)).await;
             fetch.run().await
@@ -100,7 +105,7 @@ impl WorkerAgent {
                 return self.queue(None, answered(ask, false));
             }
         };
-        self.spawn_ask(ask, Duration::MAX, answered(ask, false), async move {
+        self.spawn_ask(TaskAsk::Other(ask), Duration::MAX, answered(ask, false), async move {
             // A room may have a million members, and this thread serves clients.
             let list = tokio::task::spawn_blocking(move || MemberLists::to_json(lists.after(None)));
             let list = list.await.ok()?;
@@ -131,24 +136,29 @@ impl WorkerAgent {
             return;
         }
         let agent = self.answers.clone();
-        self.spawn_ask(ask, SERVER_ANSWER_TIMEOUT, answered(ask, false), async move {
-            while let Some(answer) = answers.next().await {
-                let Ok(args) = answer else {
-                    is_complete = false;
-                    continue;
-                };
-                let frame = Frames::one("answer", format_args!("{ask},{args},0"));
-                agent.send(frame).await.ok()?;
-            }
-            Some(answered(ask, is_complete))
-        });
+        self.spawn_ask(
+            TaskAsk::Other(ask),
+            SERVER_ANSWER_TIMEOUT,
+            answered(ask, false),
+            async move {
+                while let Some(answer) = answers.next().await {
+                    let Ok(args) = answer else {
+                        is_complete = false;
+                        continue;
+                    };
+                    let frame = Frames::one("answer", format_args!("{ask},{args},0"));
+                    agent.send(frame).await.ok()?;
+                }
+                Some(answered(ask, is_complete))
+            },
+        );
     }
 
     /// Runs `work` in a task that ends with the agent. The worker gets the resulting frames, or
     /// `failed` if `work` times out or returns `None`.
     pub(super) fn spawn_ask(
         &mut self,
-        ask: u64,
+        task: TaskAsk,
         timeout: Duration,
         failed: Frames,
         work: impl Future<Output = Option<Frames>> + Send + 'static,
@@ -156,12 +166,12 @@ impl WorkerAgent {
         // The senders of the queue count the open tasks: a task has one here, and may have one in
         // `work`.
         if self.answers.strong_count() > 2 * MAX_OPEN_ASKS {
-            let problem =
-                format!("more than {MAX_OPEN_ASKS} questions of this worker wait for answers");
-            self.warn(Refused::Ask(ask), code::TOO_MANY_ASKS, &problem);
-            return self.queue(None, failed);
+            let (TaskAsk::Fetch(ask) | TaskAsk::Other(ask)) = task;
+            return self.refuse_ask(ask, failed);
         }
         let agent = self.answers.clone();
+        let open_asks = self.task_asks.clone();
+        lock(&open_asks).insert(task);
         self.gateway.io.cluster().spawn(async move {
             let result = tokio::select! {
                 result = tokio::time::timeout(timeout, work) => result.ok().flatten(),
@@ -169,20 +179,11 @@ impl WorkerAgent {
             };
             // This fails if the agent has ended.
             let _ = agent.send(result.unwrap_or(failed)).await;
+            lock(&open_asks).remove(&task);
         });
     }
 }
 
 pub(super) fn answered(ask: u64, is_complete: bool) -> Frames {
     Frames::one("answered", format_args!("{ask},{is_complete}"))
-}
-
-fn answer_frames(ask: u64, answers: Vec<Payload>) -> Frames {
-    let mut frames = Frames::default();
-    for answer in answers {
-        let count = answer.attachments.len();
-        frames.push("answer", format_args!("{ask},{},{count}", answer.json));
-        frames.attach(&answer.attachments);
-    }
-    frames
 }

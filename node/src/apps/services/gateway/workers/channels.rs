@@ -22,11 +22,15 @@ use tracing::warn;
 use super::pending_changes::{Confirmation, PendingChanges, PendingStep};
 use super::{AgentPhase, WorkerAgent};
 use crate::adapter::{Adapter, Cluster, EmitFlags};
+use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::protocol::{
-    ChannelId, ConnectionNumber, FrameBatch, Frames, InOrder, Liveness, Notice, NoticeContent,
-    RouterSlot, SLOTS, Unconfirmed,
+    ChannelId, ChannelLoss, ConnectionNumber, FrameBatch, Frames, InOrder, Liveness, Notice,
+    NoticeContent, ReceivedParts, RouterSlot, SLOTS, Unconfirmed,
 };
-use crate::state::{Namespace, NodeId};
+use crate::state::{Incarnation, Namespace, NodeId};
+
+/// How long the frames of a worker that has moved here wait for a router to resume it.
+const RESUME_TICKS: u32 = 16;
 
 pub(super) struct RouterChannel {
     id: ChannelId,
@@ -35,9 +39,12 @@ pub(super) struct RouterChannel {
     liveness: Liveness,
     /// Whether the router has answered the offer.
     pub(super) is_open: bool,
+    /// If the router holds the worker after a move: the ticks that are left for its answer.
+    resume_ticks: Option<u32>,
     /// The router's connections that the worker serves.
     pub(super) connections: BTreeSet<ConnectionNumber>,
     frames: InOrder<Notice>,
+    parts: ReceivedParts,
     /// The replies for the next notice.
     pub(super) replies: Frames,
     /// The namespace of the acks in `replies`, and whether its delivery is direct.
@@ -55,6 +62,84 @@ pub(super) struct RouterChannel {
 }
 
 impl RouterChannel {
+    fn new(id: ChannelId, node: NodeId, incarnation: Incarnation) -> Self {
+        Self {
+            id,
+            node,
+            liveness: Liveness::of_router(incarnation),
+            is_open: false,
+            resume_ticks: None,
+            connections: BTreeSet::new(),
+            frames: InOrder::new(),
+            parts: ReceivedParts::default(),
+            replies: Frames::default(),
+            namespace: None,
+            notices: Unconfirmed::new(),
+            has_failed: false,
+            logged: 0,
+            sendable: 0,
+            confirmations: Vec::new(),
+        }
+    }
+
+    /// For a router that has known the worker through its previous agent.
+    pub(super) fn resumed(
+        id: ChannelId,
+        node: NodeId,
+        incarnation: Incarnation,
+        connections: BTreeSet<ConnectionNumber>,
+    ) -> Self {
+        Self { resume_ticks: Some(RESUME_TICKS), connections, ..Self::new(id, node, incarnation) }
+    }
+
+    pub(super) fn awaits_resume(&self) -> bool {
+        self.resume_ticks.is_some()
+    }
+
+    pub(super) fn incarnation(&self) -> Incarnation {
+        self.liveness.incarnation()
+    }
+
+    /// Counts a tick. Returns the cause if the router is lost.
+    fn check(&mut self, cluster: &Cluster) -> Option<ChannelLoss> {
+        let raft = cluster.raft();
+        let alive = raft.read_state(|state| state.alive(self.node));
+        self.resume_ticks = self.resume_ticks.map(|ticks| ticks.saturating_sub(1));
+        if let Some(loss) = self.liveness.handle_tick(alive) {
+            Some(loss)
+        } else if raft.is_peer_taken_out(self.node) {
+            Some(ChannelLoss::TakenOut)
+        } else if self.resume_ticks == Some(0) {
+            Some(ChannelLoss::NotResumed)
+        } else {
+            // Without a quorum, the router may wait for log entries that the replies follow.
+            (self.notices.is_stuck() && !raft.lease_left().is_zero()).then_some(ChannelLoss::Stuck)
+        }
+    }
+
+    /// Takes the next frames in order. Confirms each part of a large notice at once.
+    fn next_batch(&mut self, gateway: &Gateway) -> Option<FrameBatch> {
+        loop {
+            let mut notice = self.frames.pop()?;
+            if let NoticeContent::Part { is_last, .. } = notice.content {
+                notice.attachments.iter().for_each(|part| self.parts.push(part));
+                gateway.notify(
+                    self.node,
+                    self.id,
+                    self.frames.received(),
+                    NoticeContent::Heartbeat,
+                );
+                let Some(whole) = is_last.then(|| self.parts.take()).flatten() else { continue };
+                notice = whole;
+            }
+            if let NoticeContent::Frames { count, updates, is_suspect, .. } = notice.content {
+                let mut frames = Frames::default();
+                frames.append_parts(&notice.text, count, &notice.attachments);
+                return Some(FrameBatch { frames, updates, is_suspect });
+            }
+        }
+    }
+
     /// Orders the next reply behind the packets of a namespace. A notice has only one namespace,
     /// so the replies for another namespace are sent first.
     pub(super) fn set_namespace(&mut self, adapter: &Adapter, pending: &mut PendingChanges) {
@@ -94,9 +179,13 @@ impl RouterChannel {
     }
 
     /// Tells the router that the worker is gone. No change may be pending.
-    pub(super) fn finish(&mut self, cluster: &Cluster) {
+    pub(super) fn finish(&mut self, cluster: &Cluster, pending: &mut PendingChanges) {
         let number = self.seal(true);
         self.send_now(cluster, number);
+        // The stream to the router may be what is broken.
+        if self.is_open && cluster.raft().is_out_of_service() {
+            self.log(cluster, pending);
+        }
     }
 
     /// Whether a `fetch` waits for the confirmation of the next notice.
@@ -186,6 +275,10 @@ impl WorkerAgent {
     }
 
     pub(super) fn handle_notice(&mut self, from: NodeId, notice: Notice) {
+        if notice.content == NoticeContent::Replaced {
+            self.is_replaced = true;
+            return;
+        }
         let slot = notice.channel.slot;
         let Some(channel) = self.channels.get_mut(&slot).filter(|channel| channel.node == from)
         else {
@@ -201,24 +294,28 @@ impl WorkerAgent {
         let was_open = replace(&mut channel.is_open, true);
         // A frame `namespaces` has waited until the router knows the channel.
         let must_flush = !was_open && channel.replies.count > 0;
+        channel.resume_ticks = None;
         channel.liveness.handle_notice();
         channel.notices.confirm(notice.received);
         channel.confirmations.retain(|(number, _)| *number >= notice.received);
         match notice.content {
-            NoticeContent::Frames { number, .. } => channel.frames.insert(number, notice),
+            NoticeContent::Frames { number, .. } | NoticeContent::Part { number, .. } => {
+                channel.frames.insert(number, notice)
+            }
             NoticeContent::Closed => self.close_channel(slot),
             _ => {}
         }
         if must_flush {
             self.persistently(Self::flush_replies);
         }
-        while let Some(notice) =
-            self.channels.get_mut(&slot).and_then(|channel| channel.frames.pop())
+        while let Some(batch) =
+            self.channels.get_mut(&slot).and_then(|channel| channel.next_batch(&self.gateway))
         {
-            let NoticeContent::Frames { count, updates, .. } = notice.content else { continue };
-            let mut frames = Frames::default();
-            frames.append_parts(&notice.text, count, &notice.attachments);
-            self.handle_batch(slot, FrameBatch { frames, updates });
+            self.handle_batch(slot, batch);
+        }
+        if !was_open {
+            // A `moved` may have waited for this channel.
+            self.run_incoming();
         }
     }
 
@@ -230,8 +327,7 @@ impl WorkerAgent {
         let cluster = self.gateway.io.cluster();
         let mut lost = Vec::new();
         for (slot, channel) in &mut self.channels {
-            let alive = cluster.raft().read_state(|state| state.alive(channel.node));
-            if let Some(cause) = channel.liveness.handle_tick(alive) {
+            if let Some(cause) = channel.check(cluster) {
                 let (peer, connections) = (channel.node, channel.connections.len());
                 if connections > 0 {
                     let peer_name = self.gateway.peer_name(peer);
@@ -257,6 +353,7 @@ impl WorkerAgent {
                     takes_presence,
                     namespaces,
                     kept_adapter,
+                    resumes: channel.awaits_resume(),
                 }
             };
             self.gateway.notify(channel.node, channel.id, channel.frames.received(), content);
@@ -285,24 +382,11 @@ impl WorkerAgent {
             };
             // Slots are used in turn, because the worker may still name sockets of a lost router.
             let mut slots = (self.last_slot + 1..SLOTS).chain(1..self.last_slot);
-            let Some(slot) = slots.find(|slot| !self.channels.contains_key(slot)) else { return };
+            let is_free = |slot: &_| *slot != self.own_slot && !self.channels.contains_key(slot);
+            let Some(slot) = slots.find(is_free) else { return };
             self.last_slot = slot;
             self.given_up.remove(&slot);
-            let channel = RouterChannel {
-                id: self.channel_id(slot),
-                node,
-                liveness: Liveness::of_router(incarnation),
-                is_open: false,
-                connections: BTreeSet::new(),
-                frames: InOrder::new(),
-                replies: Frames::default(),
-                namespace: None,
-                notices: Unconfirmed::new(),
-                has_failed: false,
-                logged: 0,
-                sendable: 0,
-                confirmations: Vec::new(),
-            };
+            let channel = RouterChannel::new(self.channel_id(slot), node, incarnation);
             self.channels.insert(slot, channel);
         }
     }
@@ -316,6 +400,9 @@ impl WorkerAgent {
             for (socket, _) in sockets {
                 self.queue_frame("disconnected", format_args!("{socket},\"transport close\""));
             }
+            // The worker ignores the end of an ask that is answered already.
+            let lost: Vec<_> = self.forwarded_asks.extract_if(.., |(at, _)| *at == slot).collect();
+            lost.into_iter().for_each(|(_, ask)| self.queue(None, ask.failure()));
             for connection in channel.connections {
                 self.queue_frame("closed", format_args!("{connection},\"transport close\""));
             }

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::apps::services::gateway::FastMap;
 use crate::apps::services::gateway::protocol::{ConnectionNumber, OLDEST_CLAIM, SocketNumber};
 use crate::state::SocketId;
@@ -41,6 +43,7 @@ impl Claim {
     }
 }
 
+#[derive(Serialize, Deserialize)]
 struct HeldConnect {
     frame: String,
     ticks_left: u32,
@@ -66,7 +69,58 @@ pub(super) struct ClaimOrder {
     superseded: BTreeMap<SocketNumber, u32>,
 }
 
+/// A [`ClaimOrder`] on its way to the worker's next agent.
+#[derive(Serialize, Deserialize)]
+pub(super) struct MovedClaims {
+    claims: Vec<MovedClaim>,
+    held: BTreeMap<SocketNumber, HeldConnect>,
+    just_adopted: BTreeMap<SocketNumber, u32>,
+    superseded: BTreeMap<SocketNumber, u32>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct MovedClaim {
+    number: SocketNumber,
+    id: [u8; 15],
+    connection: ConnectionNumber,
+    claimed_at: u64,
+    is_connected: bool,
+    is_accepted: bool,
+    is_in_worker: bool,
+}
+
 impl ClaimOrder {
+    pub(super) fn export(self) -> MovedClaims {
+        let Self { claims, in_worker, held, just_adopted, superseded } = self;
+        let claims = claims.into_iter().map(|(number, claim)| MovedClaim {
+            number,
+            id: claim.id.to_bits(),
+            connection: claim.connection,
+            claimed_at: claim.claimed_at,
+            is_connected: claim.is_connected,
+            is_accepted: claim.is_accepted,
+            is_in_worker: in_worker.get(&claim.id) == Some(&number),
+        });
+        MovedClaims { claims: claims.collect(), held, just_adopted, superseded }
+    }
+
+    pub(super) fn import(moved: MovedClaims) -> Self {
+        let MovedClaims { claims, held, just_adopted, superseded } = moved;
+        let mut order = Self { held, just_adopted, superseded, ..Self::default() };
+        for moved in claims {
+            let MovedClaim { number, connection, claimed_at, is_connected, is_accepted, .. } =
+                moved;
+            let id = SocketId::from_bits(moved.id);
+            order
+                .claims
+                .insert(number, Claim { id, connection, claimed_at, is_connected, is_accepted });
+            if moved.is_in_worker {
+                order.in_worker.insert(id, number);
+            }
+        }
+        order
+    }
+
     /// Returns whether the `connect` frame must be passed to [`hold`](Self::hold).
     pub(super) fn add(&mut self, number: SocketNumber, claim: Claim) -> bool {
         self.claims.insert(number, claim);
@@ -206,6 +260,15 @@ mod tests {
         assert_eq!([FIRST, SECOND].map(|it| order.successor_of(it)), [None, Some(FIRST)]);
         order.remove(SECOND);
         assert_eq!(after_ticks(&mut order, END_TICKS), []);
+    }
+
+    #[test]
+    fn held_claim_survives_a_move() {
+        let json = serde_json::to_string(&arrivals(20, 10).export()).unwrap();
+        let mut order = ClaimOrder::import(serde_json::from_str(&json).unwrap());
+        order.handle_accept(FIRST);
+        assert_eq!(order.next_steps(), [Accept(SECOND)]);
+        assert_eq!(order.successor_of(SECOND), Some(FIRST));
     }
 
     #[test]

@@ -3,13 +3,19 @@
 
 mod agent_claims;
 mod agent_sockets;
+mod agent_state;
 mod agent_task;
+mod arrivals;
 mod asks;
+mod awaited_acks;
 mod channels;
 mod claim_order;
 mod fetch;
+mod isolation;
+mod link_moves;
 mod listing;
 mod metered_stream;
+mod move_plan;
 mod outages;
 mod own_sockets;
 mod pending_changes;
@@ -18,6 +24,7 @@ mod warnings;
 mod worker_actions;
 mod worker_commands;
 mod worker_lease;
+mod worker_load;
 mod worker_port;
 mod worker_stream;
 
@@ -26,21 +33,27 @@ use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::Instant;
 
 use super::clients::WorkerId;
 use super::protocol::{
-    ChannelId, FrameBatch, Frames, Hello, OWN_SLOT, RouterSlot, SocketNumber, WorkerFrame,
+    ChannelId, FIRST_SLOT, FrameBatch, Frames, Hello, RouterSlot, SocketNumber, WorkerFrame,
 };
 use super::{FastMap, Gateway};
 use crate::state::{Incarnation, NodeId};
 use agent_sockets::{AgentSocket, ServedSockets};
+use asks::TaskAsk;
+use awaited_acks::AwaitedAcks;
 use channels::RouterChannel;
 use claim_order::ClaimOrder;
+use isolation::{Isolation, WaitingFrames};
+use link_moves::LinkMove;
 use pending_changes::PendingChanges;
+use worker_load::WorkerLoad;
+
+pub(super) use arrivals::Arrival;
 
 /// While this many bytes wait to be written to a worker, its agent takes no frames from its own
 /// router or from the tasks in `asks.rs`, and drops warnings. `gateway.max_pending_bytes` limits
@@ -49,12 +62,20 @@ const MAX_OUTGOING_BYTES: usize = 256 << 10;
 
 struct WorkerAgent {
     gateway: Arc<Gateway>,
-    /// Random, so that a restarted node does not use it again.
+    /// Random, so that a restarted node does not use it again. A move keeps it.
     id: u64,
     hello: Hello,
     /// The id of the worker in the router of this node.
     worker: WorkerId,
+    /// The slot of that router.
+    own_slot: RouterSlot,
     phase: AgentPhase,
+    link_move: LinkMove,
+    /// The worker has just moved here, and some routers have not resumed it yet.
+    is_arriving: bool,
+    /// The worker has given this link up, and has another one.
+    is_replaced: bool,
+    load: WorkerLoad,
     channels: BTreeMap<RouterSlot, RouterChannel>,
     last_slot: RouterSlot,
     /// The routers that the agent has given up, each with the number of its notices that the
@@ -75,28 +96,36 @@ struct WorkerAgent {
     /// The frames of the worker's last message that are not carried out yet.
     incoming: VecDeque<WorkerFrame>,
     pending: PendingChanges,
+    isolation: Isolation,
     outgoing: Frames,
     /// The origins of the frames that the worker has not handled, in order: the slot of a router
     /// (`None` for the agent itself), and the number of consecutive frames from it.
     origins: VecDeque<(Option<RouterSlot>, usize)>,
     /// The tasks in `asks.rs` send their frames for the worker through clones of this.
     answers: mpsc::Sender<Frames>,
+    /// The asks of these tasks.
+    task_asks: Arc<std::sync::Mutex<BTreeSet<TaskAsk>>>,
+    /// The asks whose tasks ran on an earlier node of the worker, with the slot of that node.
+    forwarded_asks: Vec<(RouterSlot, TaskAsk)>,
     /// Held during a fetch of many sockets, so that only one of them takes memory.
     large_fetch: Arc<Mutex<()>>,
     /// The awaited answers to `send` frames. The agent polls them before it queues a batch, so
     /// that a client's later events cannot overtake its answer.
-    sends: FuturesUnordered<BoxFuture<'static, Frames>>,
+    sends: FuturesUnordered<AwaitedAcks>,
+    /// The same for `emit` frames. The agent polls them while `outgoing` has capacity.
+    emits: FuturesUnordered<AwaitedAcks>,
     /// The number in the last `workers` frame.
     worker_count: usize,
 }
 
-/// How far the worker is in an orderly stop. Each set has the routers that have not confirmed the
-/// phase yet.
+/// How far the worker is in an orderly stop or a move. Each set has the routers that have not
+/// confirmed the phase yet.
 #[derive(PartialEq, Eq)]
 enum AgentPhase {
     Serving,
     Draining(BTreeSet<RouterSlot>),
     Releasing(BTreeSet<RouterSlot>),
+    Moving(BTreeSet<RouterSlot>),
 }
 
 impl WorkerAgent {
@@ -114,7 +143,16 @@ impl WorkerAgent {
             last_hint: None,
             phase: AgentPhase::Serving,
             channels: BTreeMap::new(),
-            last_slot: OWN_SLOT,
+            own_slot: FIRST_SLOT,
+            last_slot: FIRST_SLOT,
+            link_move: LinkMove::default(),
+            is_arriving: false,
+            is_replaced: false,
+            load: WorkerLoad::default(),
+            isolation: Isolation::default(),
+            task_asks: Arc::default(),
+            forwarded_asks: Vec::new(),
+            emits: FuturesUnordered::new(),
             sockets: FastMap::default(),
             served: ServedSockets::default(),
             claims: ClaimOrder::default(),
@@ -139,6 +177,33 @@ impl WorkerAgent {
     }
 
     fn queue(&mut self, origin: Option<RouterSlot>, frames: Frames) {
+        if self.isolation.is_holding() && frames.count > 0 {
+            return self.isolation.push(WaitingFrames { origin, frames, is_suspect: false });
+        }
+        self.write(origin, frames);
+    }
+
+    /// Queues a frame that the worker must get alone.
+    fn queue_suspect(&mut self, slot: RouterSlot, frames: Frames) {
+        if self.origins.is_empty() && !self.isolation.is_holding() {
+            // The `done` for this frame shows that the worker is alive.
+            let count = self.gateway.router().active_workers().count();
+            self.queue_frame("workers", format_args!("{count}"));
+        }
+        self.isolation.push(WaitingFrames { origin: Some(slot), frames, is_suspect: true });
+    }
+
+    /// Writes the frames that need not wait any longer for the isolation of a suspect.
+    fn write_waiting(&mut self, follows_done: bool) {
+        while self.isolation.is_holding() {
+            let is_idle = follows_done && self.origins.iter().all(|(origin, _)| origin.is_none());
+            let Some(waiting) = self.isolation.pop(is_idle) else { return };
+            self.write(waiting.origin, waiting.frames);
+        }
+    }
+
+    /// Adds frames to the next message, ahead of those that wait for a suspect.
+    fn write(&mut self, origin: Option<RouterSlot>, frames: Frames) {
         match self.origins.back_mut() {
             _ if frames.count == 0 => return,
             Some((last, count)) if *last == origin => *count += frames.count,
@@ -154,12 +219,13 @@ impl WorkerAgent {
 
     fn take_from_own_router(&mut self) {
         let mut router = self.gateway.router();
-        let (batch, count) = (router.next_batch(self.worker), router.active_workers().count());
+        let batch = router.next_batch(self.worker, usize::MAX);
+        let count = router.active_workers().count();
         drop(router);
         if std::mem::replace(&mut self.worker_count, count) != count {
             self.queue_frame("workers", format_args!("{count}"));
         }
-        self.handle_batch(OWN_SLOT, batch);
+        self.handle_batch(self.own_slot, batch);
     }
 
     fn handle_batch(&mut self, slot: RouterSlot, mut batch: FrameBatch) {
@@ -168,7 +234,12 @@ impl WorkerAgent {
         self.finish_steps(&mut Context::from_waker(Waker::noop()));
         self.order_claims(&mut batch);
         self.report_last_rooms(&batch.updates);
-        self.queue(Some(slot), batch.frames);
+        // A worker that moves sends its `done` to the next agent.
+        if batch.is_suspect && !matches!(self.phase, AgentPhase::Moving(_)) {
+            self.queue_suspect(slot, batch.frames);
+        } else {
+            self.queue(Some(slot), batch.frames);
+        }
         batch.updates.into_iter().for_each(|update| self.handle_update(slot, update));
         self.settle_claims();
     }
@@ -178,6 +249,10 @@ impl WorkerAgent {
     fn confirm_phase(&mut self, slot: RouterSlot) {
         let (kind, awaited) = match &mut self.phase {
             AgentPhase::Serving => return,
+            AgentPhase::Moving(awaited) => {
+                awaited.remove(&slot);
+                return;
+            }
             AgentPhase::Draining(awaited) => ("drained", awaited),
             AgentPhase::Releasing(awaited) => ("released", awaited),
         };

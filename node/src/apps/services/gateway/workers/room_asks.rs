@@ -6,7 +6,7 @@ use bytestring::ByteString;
 
 use super::WorkerAgent;
 use super::agent_sockets::UsedNamespace;
-use super::asks::answered;
+use super::asks::{TaskAsk, answered};
 use super::pending_changes::{ActionTarget, PendingStep, RoomChange, Ticket};
 use super::warnings::Refused;
 use crate::apps::services::gateway::protocol::{Frames, Json, SocketAction, SocketNumber};
@@ -94,7 +94,7 @@ impl WorkerAgent {
         let code = Json(ErrorKind::Timeout.as_str());
         let mut failed = Frames::one("warning", format_args!("{problem},{code},{ask},0"));
         failed.append(answered(ask, false));
-        self.spawn_ask(ask, self.gateway.node.lease * LEASES, failed, async move {
+        self.spawn_ask(TaskAsk::Other(ask), self.gateway.node.lease * LEASES, failed, async move {
             namespace.adapter.wait_for_peers().await;
             Some(answered(ask, true))
         });

@@ -11,7 +11,7 @@ use super::pending_changes::{ActionTarget, OpenAsk, PendingStep, RoomChange, Tic
 use super::warnings::{Refused, code};
 use crate::adapter::EmitFlags;
 use crate::apps::services::gateway::protocol::{
-    OWN_SLOT, Selection, SocketAction, SocketNumber, name_for_worker,
+    Selection, SocketAction, SocketNumber, name_for_worker,
 };
 use crate::server::{Agreed, IntoRooms as _, Operator};
 use crate::state::{FeatureLevel, Namespace, SessionEdit, SessionFilter, SocketId, Target};
@@ -50,7 +50,7 @@ impl WorkerAgent {
         let adapter = &namespace.adapter;
         match action {
             // The direct emits of this node see such a change at once, so they need not wait.
-            SocketAction::Rooms { rooms, joins, ask } if number.slot() == OWN_SLOT => {
+            SocketAction::Rooms { rooms, joins, ask } if number.slot() == self.own_slot => {
                 let receipt = if joins {
                     adapter.join(id, rooms.into())
                 } else {

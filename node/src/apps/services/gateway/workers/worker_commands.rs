@@ -7,10 +7,11 @@ use tokio::time::Instant;
 use super::agent_claims::accept_frame;
 use super::pending_changes::{PendingStep, StepOutcome};
 use super::warnings::{Refused, code};
+use super::worker_load::count_dropped;
 use super::{AgentPhase, WorkerAgent};
 use crate::apps::services::gateway::protocol::{
-    Notice, NoticeContent, OWN_SLOT, RouterSlot, SocketAction, SocketNumber, UNWANTED_ACK,
-    WorkerCommand, WorkerFrame, WorkerReply, slot_of,
+    Notice, NoticeContent, RouterSlot, SocketAction, SocketNumber, UNWANTED_ACK, WorkerCommand,
+    WorkerFrame, WorkerReply, slot_of,
 };
 use crate::metrics::CLIENT_LIMITS;
 use crate::server::ErrorKind;
@@ -53,8 +54,11 @@ impl WorkerAgent {
     /// because the agent selects its recipients.
     fn must_wait(&self, frame: &WorkerFrame) -> bool {
         match &frame.command {
-            Some(WorkerCommand::Release | WorkerCommand::Reply(_, WorkerReply::Close)) => {
+            Some(WorkerCommand::Release | WorkerCommand::Reply(_, WorkerReply::Close { .. })) => {
                 !self.pending.is_empty()
+            }
+            Some(WorkerCommand::Moved(Some(target))) => {
+                !self.pending.is_empty() || self.awaits_channel_to(*target)
             }
             Some(WorkerCommand::Selected(
                 selection,
@@ -95,7 +99,7 @@ impl WorkerAgent {
         match frame.command {
             Some(WorkerCommand::Reply(_, WorkerReply::Ack(_, UNWANTED_ACK))) => {}
             Some(WorkerCommand::Reply(socket, WorkerReply::Ack(answer, ack)))
-                if slot_of(socket) == OWN_SLOT =>
+                if slot_of(socket) == self.own_slot =>
             {
                 self.ack_local_client(SocketNumber(socket), ack, answer)
             }
@@ -106,7 +110,7 @@ impl WorkerAgent {
                 self.warn(Refused::Frame, code::DATA_TOO_LARGE, problem)
             }
             Some(data @ WorkerCommand::Reply(socket, WorkerReply::Data(_)))
-                if slot_of(socket) == OWN_SLOT =>
+                if slot_of(socket) == self.own_slot =>
             {
                 self.reply_behind_actions(data)
             }
@@ -125,6 +129,13 @@ impl WorkerAgent {
                 if self.claims.is_displaced(SocketNumber(number)) =>
             {
                 self.pass_on(number, accept_frame(SocketNumber(number)))
+            }
+            Some(WorkerCommand::Reply(number, WorkerReply::Close { planned_in })) => {
+                self.pass_close(number, planned_in.is_some(), frame)
+            }
+            Some(WorkerCommand::Reply(number, WorkerReply::Dropped(ref event))) => {
+                count_dropped(event.cause);
+                self.pass_on(number, frame)
             }
             Some(WorkerCommand::Reply(number, _)) => self.pass_on(number, frame),
             Some(WorkerCommand::Socket(number, ref action))
@@ -154,7 +165,7 @@ impl WorkerAgent {
             Some(WorkerCommand::Namespaces(ref names)) => {
                 self.hello.namespaces.clone_from(names);
                 self.channels.values_mut().for_each(|it| it.replies.push_text(&frame.text));
-                self.pass_on(OWN_SLOT, frame)
+                self.pass_on(self.own_slot, frame)
             }
             Some(WorkerCommand::Done(count)) => self.pass_done(count),
             Some(WorkerCommand::Drain) => {
@@ -165,7 +176,13 @@ impl WorkerAgent {
                 self.unlist(Instant::now());
                 self.phase = AgentPhase::Releasing(self.pass_to_all(frame))
             }
-            None => {
+            Some(WorkerCommand::Backlog(backlog)) => self.handle_backlog(backlog),
+            Some(WorkerCommand::Moved(target))
+                if target.is_none() || self.phase == AgentPhase::Serving =>
+            {
+                self.handle_moved(target)
+            }
+            Some(WorkerCommand::Moved(_) | WorkerCommand::OfAgent(_)) | None => {
                 let start: String = frame.text.chars().take(QUOTED_CHARS).collect();
                 let problem = format!("unknown or invalid frame: {start}");
                 self.warn(Refused::Frame, code::INVALID_FRAME, &problem);
@@ -193,7 +210,7 @@ impl WorkerAgent {
         if let Some(channel) = self.channels.get_mut(&slot_of(number)) {
             // An ack or a `close` must follow the earlier packets of its socket. For `close`, the
             // lookup finds the connection's first socket, which has the same number.
-            if let Some(WorkerCommand::Reply(_, WorkerReply::Ack(..) | WorkerReply::Close)) =
+            if let Some(WorkerCommand::Reply(_, WorkerReply::Ack(..) | WorkerReply::Close { .. })) =
                 frame.command
                 && let Some(socket) = self.sockets.get(&SocketNumber(number))
             {
@@ -201,7 +218,7 @@ impl WorkerAgent {
             }
             channel.replies.push_text(&frame.text);
             channel.replies.attach(frame.attachments());
-        } else if slot_of(number) == OWN_SLOT
+        } else if slot_of(number) == self.own_slot
             && let Some(command) = frame.command
         {
             self.gateway.router().handle_command(self.worker, command, Instant::now);
@@ -212,8 +229,8 @@ impl WorkerAgent {
     fn pass_to_all(&mut self, frame: WorkerFrame) -> BTreeSet<RouterSlot> {
         self.channels.retain(|_, channel| channel.is_open);
         self.channels.values_mut().for_each(|channel| channel.replies.push_text(&frame.text));
-        self.pass_on(OWN_SLOT, frame);
-        self.channels.keys().copied().chain([OWN_SLOT]).collect()
+        self.pass_on(self.own_slot, frame);
+        self.channels.keys().copied().chain([self.own_slot]).collect()
     }
 
     /// Splits a `done` for `left` frames among the routers that have sent these frames.
@@ -226,12 +243,16 @@ impl WorkerAgent {
             if done < count {
                 self.origins.push_front((origin, count - done));
             }
-            if origin == Some(OWN_SLOT) {
+            if origin.is_some() {
+                self.isolation.handle_done();
+            }
+            if origin == Some(self.own_slot) {
                 self.reply_behind_actions(WorkerCommand::Done(done));
             } else if let Some(channel) = origin.and_then(|slot| self.channels.get_mut(&slot)) {
                 channel.replies.push("done", format_args!("{done}"));
             }
         }
+        self.write_waiting(true);
     }
 
     /// Passes `data` or `done` to the router of this node, once the earlier actions are committed.
@@ -248,8 +269,9 @@ impl WorkerAgent {
     /// Answers a client of this node, once the earlier actions are committed. The ack must still
     /// come before later packets, so the delivery task sends it.
     fn ack_local_client(&mut self, socket: SocketNumber, ack: u64, answer: Payload) {
-        let channel = self.channel_id(OWN_SLOT);
+        let channel = self.channel_id(self.own_slot);
         let Some(known) = self.sockets.get_mut(&socket) else { return };
+        let socket = socket.without_slot();
         let (adapter, last_action) = (&known.namespace.adapter, self.pending.last_action);
         if self.outage.has_message_failed {
             return self.gateway.router().withhold_ack(socket, ack);

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::{Listing, WorkerAgent};
 use crate::apps::services::gateway::placement::{Placement, SINGLE_KEY};
+use crate::apps::services::gateway::protocol::Frames;
 use crate::state::bucket_of;
 use crate::state::open::Change;
 
@@ -48,7 +49,14 @@ impl WorkerAgent {
         let (ms, is_active, epoch) = (lease.as_millis(), json!(is_active), json!(epoch));
         // Also if the queue is full, or a busy worker would lose its lease. One that reads nothing
         // loses its link after `gateway.worker_timeout`.
-        self.queue_frame("lease", format_args!("{ms},{is_active},{epoch}"));
+        self.write(None, Frames::one("lease", format_args!("{ms},{is_active},{epoch}")));
+    }
+
+    /// A worker that has moved here may still have the lease of its previous node.
+    pub(super) fn inherit_lease(&mut self) {
+        if self.hello.lease && self.gateway.node.placement.is_some() {
+            self.lease_ends = Some(Instant::now() + MAX_LEASE);
+        }
     }
 
     /// Whether this is the active worker of [`Placement::Single`], and its epoch then. If none is

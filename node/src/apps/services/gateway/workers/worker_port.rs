@@ -172,6 +172,9 @@ impl WorkerHandshake {
             return Err((StatusCode::UNAUTHORIZED, reason));
         }
         let unavailable = |reason| (StatusCode::SERVICE_UNAVAILABLE, reason);
+        if self.gateway.io.cluster().raft().is_out_of_service() {
+            return Err(unavailable("the node is out of service"));
+        }
         if self.gateway.io.ready().is_err() || self.gateway.stopping.is_cancelled() {
             return Err(unavailable("the node is not ready, or is stopping"));
         }

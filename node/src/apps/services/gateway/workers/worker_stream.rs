@@ -16,7 +16,6 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::either::Either;
 
 use super::metered_stream::MeteredStream;
-use crate::apps::services::gateway::config::PINGS_UNTIL_LOST;
 use crate::apps::services::gateway::protocol::{Frames, attachment_count};
 use crate::net::BoxedIo;
 
@@ -55,6 +54,24 @@ pub(super) enum StreamEnd {
     Unlisted,
     #[error("the node was declared dead, and other workers have got the clients")]
     NodeEnded,
+    #[error("the node is out of service")]
+    OutOfService,
+    #[error("the worker has given this link up for another one")]
+    Replaced,
+    #[error("the ticket is from this node, or for a worker that this node does not know")]
+    UnknownTicket,
+    #[error("this node has enough workers")]
+    EnoughWorkers,
+    #[error("the move to another node has failed")]
+    MoveFailed,
+}
+
+impl StreamEnd {
+    /// Whether a handler that crashes or blocks can end a link in this way.
+    pub(super) fn is_caused_by_worker(&self) -> bool {
+        use StreamEnd::{Closed, Failed, InvalidFrame, Malformed, Silent, TooLarge};
+        matches!(self, Closed | Failed(_) | InvalidFrame | Silent | Malformed | TooLarge)
+    }
 }
 
 impl From<Error> for StreamEnd {
@@ -84,9 +101,14 @@ pub(super) struct WorkerStream {
     max_message_bytes: usize,
     /// A message whose attachments have not all come.
     partial: Option<WorkerMessage>,
+    /// A whole message that was read only to see whether the stream has ended.
+    unread: Option<WorkerMessage>,
     unwritten: VecDeque<Message>,
     needs_flush: bool,
     unanswered_pings: u32,
+    /// The numbers of the last ping and of the last pong. Each ping has its number as the payload.
+    last_ping: u32,
+    last_pong: u32,
 }
 
 impl WorkerStream {
@@ -95,9 +117,12 @@ impl WorkerStream {
             socket,
             max_message_bytes,
             partial: None,
+            unread: None,
             unwritten: VecDeque::new(),
             needs_flush: false,
             unanswered_pings: 0,
+            last_ping: 0,
+            last_pong: 0,
         }
     }
 
@@ -105,6 +130,9 @@ impl WorkerStream {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<WorkerMessage, StreamEnd>> {
+        if let Some(message) = self.unread.take() {
+            return Poll::Ready(Ok(message));
+        }
         loop {
             let received =
                 ready!(self.socket.poll_next_unpin(context)).ok_or(StreamEnd::Closed)??;
@@ -116,6 +144,25 @@ impl WorkerStream {
                 return Poll::Ready(Ok(message));
             }
         }
+    }
+
+    /// Ready if the stream ends before its next message. That message stays unread.
+    pub(super) fn poll_end_before_message(&mut self, context: &mut Context<'_>) -> Poll<StreamEnd> {
+        match ready!(self.poll_message(context)) {
+            Ok(message) => self.unread = Some(message),
+            Err(end) => return Poll::Ready(end),
+        }
+        Poll::Pending
+    }
+
+    pub(super) fn has_unread_message(&self) -> bool {
+        self.unread.is_some()
+    }
+
+    /// For how many heartbeats the oldest missing pong is overdue. It waits behind the worker's
+    /// frames, or for its blocked event loop.
+    pub(super) fn late_pongs(&self) -> u32 {
+        self.last_ping.saturating_sub(self.last_pong).saturating_sub(1)
     }
 
     fn add(&mut self, received: Message) -> Result<(), StreamEnd> {
@@ -143,7 +190,12 @@ impl WorkerStream {
             }
             (Message::Text(_) | Message::Binary(_), _) => return Err(StreamEnd::Malformed),
             (Message::Close(_), _) => return Err(StreamEnd::Closed),
-            (Message::Ping(_) | Message::Pong(_) | Message::Frame(_), _) => {}
+            (Message::Pong(payload), _) => {
+                if let Ok(number) = payload[..].try_into() {
+                    self.last_pong = u32::from_be_bytes(number);
+                }
+            }
+            (Message::Ping(_) | Message::Frame(_), _) => {}
         }
         Ok(())
     }
@@ -177,22 +229,28 @@ impl WorkerStream {
 
     /// Queues a ping. Silence does not count against the worker while the agent does not read, or
     /// while a large message moves.
-    pub(super) fn ping(&mut self, is_reading: bool) -> Result<(), StreamEnd> {
+    pub(super) fn ping(
+        &mut self,
+        is_reading: bool,
+        pings_until_lost: u32,
+    ) -> Result<(), StreamEnd> {
         if self.socket.get_mut().take_has_moved() {
             self.unanswered_pings = 0;
         }
         self.unanswered_pings += u32::from(is_reading);
+        self.last_ping = self.last_ping.wrapping_add(1);
         if self.unwritten.is_empty() {
-            self.unwritten.push_back(Message::Ping(Bytes::new()));
+            let payload = Bytes::copy_from_slice(&self.last_ping.to_be_bytes());
+            self.unwritten.push_back(Message::Ping(payload));
         }
-        if self.unanswered_pings > PINGS_UNTIL_LOST { Err(StreamEnd::Silent) } else { Ok(()) }
+        if self.unanswered_pings > pings_until_lost { Err(StreamEnd::Silent) } else { Ok(()) }
     }
 
     /// Tells the worker why its stream ends, if it still listens.
     pub(super) async fn close(mut self, end: StreamEnd) {
         let closing = async {
             let code = match end {
-                StreamEnd::Silent => return Ok(()),
+                StreamEnd::Silent | StreamEnd::Replaced => return Ok(()),
                 StreamEnd::Closed | StreamEnd::Failed(_) | StreamEnd::InvalidFrame => {
                     return self.socket.flush().await;
                 }
@@ -201,7 +259,12 @@ impl WorkerStream {
                 | StreamEnd::TooLarge
                 | StreamEnd::LongApplication => VIOLATION_CODE,
                 StreamEnd::OtherApplication(_) => OTHER_APPLICATION_CODE,
-                StreamEnd::Unlisted | StreamEnd::NodeEnded => RETRY_CODE,
+                StreamEnd::Unlisted
+                | StreamEnd::NodeEnded
+                | StreamEnd::OutOfService
+                | StreamEnd::UnknownTicket
+                | StreamEnd::EnoughWorkers
+                | StreamEnd::MoveFailed => RETRY_CODE,
             };
             let mut reason = end.to_string();
             while reason.len() > MAX_REASON_BYTES {

@@ -41,6 +41,18 @@ impl ConnectionQueue {
         }
     }
 
+    /// The socket whose verdict the held items wait for.
+    pub(crate) fn adopted_socket(&self) -> Option<SocketNumber> {
+        match self.assignment {
+            Assignment::Adopting { socket, .. } => Some(socket),
+            Assignment::Waiting | Assignment::Forwarding(_) => None,
+        }
+    }
+
+    pub(crate) fn held(&self) -> impl Iterator<Item = &Item> {
+        self.held.iter()
+    }
+
     pub(crate) fn is_paused(&self) -> bool {
         self.is_paused
     }
@@ -176,7 +188,7 @@ mod tests {
 
     fn event(ack: u64) -> Item {
         let payload = Payload::event("a", "1", Vec::new());
-        Item::Event { socket: SOCKET, payload, ack, read_at: Instant::now() }
+        Item::Event { socket: SOCKET, payload, ack, read_at: Instant::now(), is_suspect: false }
     }
 
     /// Describes the items that the worker gets now.

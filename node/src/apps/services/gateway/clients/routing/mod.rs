@@ -43,6 +43,8 @@ pub(crate) enum Item {
         /// The client's ack id plus one, or 0 if it wants no ack.
         ack: u64,
         read_at: Instant,
+        /// A worker was lost before it had handled the event.
+        is_suspect: bool,
     },
     Error(SocketNumber, String),
     /// The socket has joined (true) or left a room.
@@ -70,6 +72,8 @@ pub(crate) enum WorkerQuestion {
     Namespace(ByteString),
     ServerEvent(ByteString),
     Presence(ByteString),
+    /// No question, but a whole frame of the worker's previous agent.
+    Forwarded(ByteString),
 }
 
 impl Item {
@@ -86,6 +90,7 @@ impl Item {
                 let (WorkerQuestion::Request(text)
                 | WorkerQuestion::Namespace(text)
                 | WorkerQuestion::Presence(text)
+                | WorkerQuestion::Forwarded(text)
                 | WorkerQuestion::ServerEvent(text)) = question;
                 text.len()
             }

@@ -5,7 +5,7 @@ use std::mem::take;
 
 use super::Item;
 use crate::apps::services::gateway::GatewayConfig;
-use crate::apps::services::gateway::protocol::{ConnectionNumber, OWN_SLOT, RouterSlot};
+use crate::apps::services::gateway::protocol::{ConnectionNumber, FIRST_SLOT, RouterSlot};
 
 /// Clients fill the queue of a busy worker up to the limits. So questions may fill it to this
 /// multiple of the limits.
@@ -41,6 +41,10 @@ enum Availability {
 pub(crate) struct WorkerQueue {
     /// The slot that the worker's agent has given to this router.
     pub(crate) slot: RouterSlot,
+    /// Whether the agent is on another node.
+    pub(crate) is_remote: bool,
+    /// The worker has begun to close its connections, or its link is moving.
+    pub(crate) is_leaving: bool,
     availability: Availability,
     pub(crate) connections: BTreeSet<ConnectionNumber>,
     /// The connections to resume when the queue is no longer full.
@@ -55,25 +59,26 @@ pub(crate) struct WorkerQueue {
     connects: usize,
 }
 
-/// Prefers the workers of this node, and then the worker with the fewest connections. A full
-/// worker is never chosen, so that its queue stays bounded.
+/// Chooses the worker with the fewest connections of this node. With `prefers_own`, the workers of
+/// this node come first. A full worker is never chosen, so that its queue stays bounded.
 pub(crate) fn choose_worker<'a>(
     workers: impl Iterator<Item = (WorkerId, &'a WorkerQueue)>,
     config: &GatewayConfig,
+    prefers_own: bool,
 ) -> Option<WorkerId> {
     workers
         .filter(|(_, queue)| queue.takes_clients(config))
-        .min_by_key(|(_, queue)| (queue.is_remote(), queue.is_crowded(), queue.connections.len()))
+        .min_by_key(|(_, queue)| {
+            let is_second_choice = prefers_own && queue.is_remote;
+            let load = (queue.is_crowded(), queue.connections.len());
+            (queue.is_leaving, is_second_choice, load, queue.is_remote)
+        })
         .map(|(id, _)| id)
 }
 
 impl WorkerQueue {
     pub(crate) fn new(slot: RouterSlot) -> Self {
-        Self { slot, ..Self::default() }
-    }
-
-    pub(crate) fn is_remote(&self) -> bool {
-        self.slot != OWN_SLOT
+        Self { slot, is_remote: slot != FIRST_SLOT, ..Self::default() }
     }
 
     pub(crate) fn is_draining(&self) -> bool {
@@ -133,17 +138,30 @@ impl WorkerQueue {
         let may_send = self.sent.len() < config.max_pending_frames
             && self.sent_bytes < config.max_pending_bytes;
         let next = if may_send { self.unsent.pop_front() } else { None };
-        next.inspect(|(_, item)| self.connects -= usize::from(item.is_connect()))
+        next.inspect(|(_, item)| {
+            self.bytes -= item.bytes();
+            self.connects -= usize::from(item.is_connect());
+        })
     }
 
     pub(crate) fn push_sent(&mut self, connection: Option<ConnectionNumber>, item: Item) {
-        self.sent_bytes += item.bytes();
+        let bytes = item.bytes();
+        self.bytes += bytes;
+        self.sent_bytes += bytes;
         self.connects += usize::from(item.is_connect());
         self.sent.push_back((connection, item));
     }
 
     pub(crate) fn sent(&self) -> &VecDeque<QueuedItem> {
         &self.sent
+    }
+
+    pub(crate) fn sent_mut(&mut self) -> impl Iterator<Item = &mut Item> {
+        self.sent.iter_mut().map(|(_, item)| item)
+    }
+
+    pub(crate) fn unsent(&self) -> impl Iterator<Item = &Item> {
+        self.unsent.iter().map(|(_, item)| item)
     }
 
     /// Takes the oldest sent item, which the worker has now handled.
@@ -171,20 +189,41 @@ mod tests {
     }
 
     fn chosen(queues: &[WorkerQueue]) -> Option<u64> {
-        choose_worker((0..).map(WorkerId).zip(queues), &one_frame()).map(|id| id.0)
+        choose_worker((0..).map(WorkerId).zip(queues), &one_frame(), true).map(|id| id.0)
     }
 
     #[test]
     fn local_worker_with_the_fewest_connections_is_chosen() {
-        let mut queues = [1, OWN_SLOT, OWN_SLOT].map(WorkerQueue::new);
+        let mut queues = [1, FIRST_SLOT, FIRST_SLOT].map(WorkerQueue::new);
         queues[1].connections.extend([1, 2].map(ConnectionNumber));
         queues[2].connections.insert(ConnectionNumber(3));
         assert_eq!(chosen(&queues), Some(2));
     }
 
     #[test]
+    fn without_a_preference_the_emptiest_worker_is_chosen_unless_it_leaves() {
+        let mut queues = [FIRST_SLOT, 1].map(WorkerQueue::new);
+        queues[0].connections.insert(ConnectionNumber(1));
+        for (is_leaving, expected) in [(false, 1), (true, 0)] {
+            queues[1].is_leaving = is_leaving;
+            let chosen = choose_worker((0..).map(WorkerId).zip(&queues), &one_frame(), false);
+            assert_eq!(chosen, Some(WorkerId(expected)));
+        }
+    }
+
+    #[test]
+    fn item_without_a_frame_leaves_no_bytes_behind() {
+        let config = GatewayConfig { max_pending_bytes: 10, ..GatewayConfig::default() };
+        let mut queue = WorkerQueue::default();
+        let socket = super::super::SocketNumber(1024);
+        queue.push(None, Item::Connect(socket, super::super::Stage::Asking, 10));
+        assert!(queue.is_full(&config));
+        assert!(queue.pop_unsent(&config).is_some() && !queue.is_full(&config));
+    }
+
+    #[test]
     fn full_draining_and_unreachable_workers_are_not_chosen() {
-        let mut queues = [OWN_SLOT, 1, 1].map(WorkerQueue::new);
+        let mut queues = [FIRST_SLOT, 1, 1].map(WorkerQueue::new);
         queues[0].push(None, Item::Upgraded);
         queues[1].start_draining();
         queues[2].set_reachable(false);

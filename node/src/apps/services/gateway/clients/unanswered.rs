@@ -1,0 +1,85 @@
+//! Remembers the events of a socket whose ack is missing.
+
+use std::collections::VecDeque;
+
+use tokio::time::Instant;
+
+use super::routing::payload_bytes;
+use crate::server::Ack;
+use crate::socketio::Payload;
+
+const MAX_EVENTS: usize = 1024;
+
+/// The events of a socket whose ack is missing.
+///
+/// A node that stops waits for these acks, and `gateway.redeliver` repeats these events. At the
+/// limits, the oldest entries are dropped. Their acks still reach the client.
+#[derive(Default)]
+pub(super) struct Unanswered {
+    events: VecDeque<UnansweredEvent>,
+    bytes: usize,
+}
+
+struct UnansweredEvent {
+    ack: u64,
+    read_at: Instant,
+    /// Only with `gateway.redeliver`, once a worker has handled the event.
+    kept: Option<Payload>,
+    /// How many workers have handled the event.
+    attempts: u8,
+    _keeps_connection_open: Ack,
+}
+
+impl Unanswered {
+    pub(super) fn add(&mut self, ack: u64, read_at: Instant, guard: Ack) {
+        if self.events.len() == MAX_EVENTS {
+            self.remove_at(0);
+        }
+        self.events.push_back(UnansweredEvent {
+            ack,
+            read_at,
+            kept: None,
+            attempts: 0,
+            _keeps_connection_open: guard,
+        });
+    }
+
+    /// When the event was read, if it is still remembered.
+    pub(super) fn read_at(&self, ack: u64) -> Option<Instant> {
+        self.events.iter().find(|event| event.ack == ack).map(|event| event.read_at)
+    }
+
+    pub(super) fn remove(&mut self, ack: u64) {
+        if let Some(position) = self.events.iter().position(|event| event.ack == ack) {
+            self.remove_at(position);
+        }
+    }
+
+    /// Keeps a handled event, unless it is answered already.
+    pub(super) fn keep(&mut self, ack: u64, payload: Payload, max_bytes: usize) {
+        let mut events = self.events.iter_mut();
+        let Some(event) = events.find(|event| event.ack == ack && event.kept.is_none()) else {
+            return;
+        };
+        self.bytes += payload_bytes(&payload);
+        event.kept = Some(payload);
+        event.attempts = event.attempts.saturating_add(1);
+        while self.bytes > max_bytes {
+            self.remove_at(0);
+        }
+    }
+
+    /// Takes the kept events, with their acks and their attempts.
+    pub(super) fn take_kept(&mut self) -> Vec<(u64, Payload, u8)> {
+        self.bytes = 0;
+        self.events
+            .iter_mut()
+            .filter_map(|event| Some((event.ack, event.kept.take()?, event.attempts)))
+            .collect()
+    }
+
+    fn remove_at(&mut self, position: usize) {
+        let kept = self.events.remove(position).and_then(|event| event.kept);
+        self.bytes -= kept.as_ref().map_or(0, payload_bytes);
+    }
+}

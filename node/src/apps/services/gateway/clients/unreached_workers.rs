@@ -1,0 +1,90 @@
+//! Disconnects the clients that wait for a worker which only other nodes can reach.
+//!
+//! While the cluster has no worker, clients wait, because no node could serve them. Usually the
+//! leader takes one end of a broken link out of service before that, if clients need the link.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::warn;
+
+use super::Router;
+use crate::apps::services::gateway::protocol::ConnectionNumber;
+use crate::apps::services::gateway::{Gateway, ticks};
+use crate::engineio::ServerCause;
+use crate::metrics::worker_metrics::SOCKETS_UNSERVED;
+
+const CHECK: Duration = Duration::from_secs(1);
+
+/// The state lists a lost worker until its lease has ended. This many checks take twice as long.
+const CHECKS_UNTIL_CLOSE: u32 = 8;
+
+impl Gateway {
+    pub(crate) async fn watch_unreached_workers(self: Arc<Self>) {
+        let mut checks = ticks(CHECK);
+        let mut waited = BTreeMap::new();
+        loop {
+            checks.tick().await;
+            self.note_needed_links();
+            let unserved = self.clients_of_unreached_workers().into_iter();
+            waited =
+                unserved.map(|it| (it, waited.get(&it).map_or(1, |checks| checks + 1))).collect();
+            let late = waited.iter().filter(|(_, checks)| **checks == CHECKS_UNTIL_CLOSE);
+            let router = self.router();
+            let late: Vec<_> = late.filter_map(|(it, _)| router.connections.get(it)).collect();
+            for connection in &late {
+                connection.conn.close_because(ServerCause::NoWorker);
+            }
+            if let connections @ 1.. = late.len() {
+                SOCKETS_UNSERVED.add(connections as u64);
+                warn!(connections, "disconnecting clients whose worker this node cannot reach");
+            }
+        }
+    }
+
+    /// Names the nodes whose workers new clients need. Each channel names its own node while it
+    /// has clients.
+    fn note_needed_links(&self) {
+        if self.node.placement.is_none() && self.router().choose_worker().is_some() {
+            return;
+        }
+        let cluster = self.io.cluster();
+        for node in cluster.other_nodes() {
+            if cluster.raft().read_state(|state| state.has_workers_at(node)) {
+                cluster.note_needed(node);
+            }
+        }
+    }
+
+    fn clients_of_unreached_workers(&self) -> Vec<ConnectionNumber> {
+        let raft = self.io.cluster().raft();
+        // Without a lease, the state may list workers that have ended.
+        if raft.lease_left().is_zero() {
+            return Vec::new();
+        }
+        let router = self.router();
+        let waiting: Vec<_> = router.waiting_clients().collect();
+        let agents: Vec<_> = router.workers.values().map(|worker| worker.agent).collect();
+        drop(router);
+        raft.read_state(|state| {
+            let lacks_listed_workers = agents.is_empty() && state.takes_buckets();
+            let is_unreached = |key: Option<u64>| match key.and_then(|key| state.place_of(key)) {
+                Some(place) => !agents.contains(&place.agent),
+                None => lacks_listed_workers,
+            };
+            waiting.into_iter().filter(|(_, key)| is_unreached(*key)).map(|(it, _)| it).collect()
+        })
+    }
+}
+
+impl Router {
+    /// The open connections without a worker, with their placement keys.
+    pub(crate) fn waiting_clients(&self) -> impl Iterator<Item = (ConnectionNumber, Option<u64>)> {
+        let numbers = self.waiting.iter().chain(self.unplaced.iter().map(|(_, number)| number));
+        numbers.filter_map(|number| {
+            let connection = self.connections.get(number)?;
+            (!connection.queue.is_closed_without_worker()).then_some((*number, connection.key))
+        })
+    }
+}

@@ -1,0 +1,90 @@
+//! Describes the workers of this node, for `flotilla status` and the gauges.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{Gateway, lock};
+use crate::metrics::NodeGauges;
+
+/// A client that was turned away counts as waiting for this long. Official clients retry sooner.
+const RETRY_TIME: Duration = Duration::from_secs(15);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct GatewayReport {
+    /// The workers with a link to this node, sorted by name.
+    pub(crate) workers: Vec<WorkerReport>,
+    /// All workers that this node can use, also those that stop.
+    pub(crate) cluster_workers: u64,
+    /// The open connections of this node that have no worker now.
+    pub(crate) waiting_clients: u64,
+    /// Whether a client has just found no worker in time, and there is still none.
+    pub(crate) has_turned_away: bool,
+}
+
+impl GatewayReport {
+    /// Whether there is no worker, although a client needs one.
+    pub(crate) fn client_waits(&self) -> bool {
+        self.cluster_workers == 0 && (self.waiting_clients > 0 || self.has_turned_away)
+    }
+}
+
+/// A worker, at the last tick of its agent.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct WorkerReport {
+    pub(crate) name: String,
+    /// The language and version of its package, such as `node 0.1.5`. Older ones do not tell.
+    pub(crate) package: Option<String>,
+    /// Its sockets at all nodes.
+    pub(crate) sockets: u64,
+    /// The frames for the worker that it has not handled.
+    pub(crate) unhandled_frames: u64,
+    /// The emits and acks that wait inside the worker, by its own report.
+    pub(crate) backlog_bytes: u64,
+    /// How long the frames of the worker take to reach the node.
+    pub(crate) delay_ms: u64,
+    pub(crate) is_overloaded: bool,
+    pub(crate) is_stopping: bool,
+}
+
+impl Gateway {
+    pub(crate) fn report(&self) -> GatewayReport {
+        let mut workers = self.worker_reports();
+        workers.sort_by(|one, other| one.name.cmp(&other.name));
+        let is_recent = lock(&self.waited_in_vain_at).is_some_and(|at| at.elapsed() < RETRY_TIME);
+        let router = self.router();
+        let cluster_workers = router.worker_count() as u64;
+        GatewayReport {
+            workers,
+            cluster_workers,
+            waiting_clients: router.waiting_clients().count() as u64,
+            has_turned_away: is_recent && cluster_workers == 0,
+        }
+    }
+
+    /// The gauges of the gateway. All others are zero.
+    pub(crate) fn gauges(&self) -> NodeGauges {
+        let workers = self.worker_reports();
+        NodeGauges {
+            workers_overloaded: workers.iter().filter(|it| it.is_overloaded).count() as u64,
+            worker_backlog_bytes: workers
+                .iter()
+                .fold(0, |sum, it| it.backlog_bytes.saturating_add(sum)),
+            ..self.router().gauges()
+        }
+    }
+
+    /// Records that a client has found no worker in time.
+    pub(super) fn note_wait_in_vain(&self) {
+        self.has_waited_in_vain.store(true, Ordering::Relaxed);
+        *lock(&self.waited_in_vain_at) = Some(Instant::now());
+    }
+
+    fn worker_reports(&self) -> Vec<WorkerReport> {
+        lock(&self.agents).values().filter_map(|agent| agent.report.clone()).collect()
+    }
+}

@@ -1,0 +1,113 @@
+//! Waits for the acks of clients for one emit of a worker, and writes them as frames.
+
+use std::ops::ControlFlow;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::agent_sockets::UsedNamespace;
+use super::asks::answered;
+use crate::adapter::{AnswersFuture, MovedCollector};
+use crate::apps::services::gateway::Gateway;
+use crate::apps::services::gateway::protocol::Frames;
+use crate::socketio::Payload;
+
+/// Resolves to the next `answer` frames, and to the rest of the wait unless they end in `answered`.
+pub(super) struct AwaitedAcks(Option<Wait>);
+
+struct Wait {
+    ask: u64,
+    answers: AnswersFuture,
+    deadline: Option<Pin<Box<Sleep>>>,
+    namespace: Arc<UsedNamespace>,
+}
+
+/// An [`AwaitedAcks`] on its way to the worker's next agent.
+#[derive(Serialize, Deserialize)]
+pub(super) struct MovedAcks {
+    ask: u64,
+    collector: MovedCollector,
+    time_left: Option<Duration>,
+    namespace: String,
+}
+
+impl AwaitedAcks {
+    pub(super) fn new(
+        ask: u64,
+        answers: AnswersFuture,
+        timeout: Duration,
+        namespace: Arc<UsedNamespace>,
+    ) -> Self {
+        let deadline = Instant::now().checked_add(timeout).map(|at| Box::pin(sleep_until(at)));
+        Self(Some(Wait { ask, answers, deadline, namespace }))
+    }
+
+    pub(super) fn key(&self) -> Option<u64> {
+        Some(self.0.as_ref()?.answers.key())
+    }
+
+    /// Returns the frames for the answers that have come, and the wait for the others.
+    pub(super) fn export(self) -> (Frames, Option<MovedAcks>) {
+        let Some(Wait { ask, answers, deadline, namespace }) = self.0 else {
+            return (Frames::default(), None);
+        };
+        let (answers, collector) = answers.export();
+        let mut frames = answer_frames(ask, answers.answers);
+        let Some(collector) = collector else {
+            frames.append(answered(ask, answers.is_complete));
+            return (frames, None);
+        };
+        let time_left = deadline.map(|it| it.deadline().saturating_duration_since(Instant::now()));
+        let namespace = namespace.adapter.name().to_string();
+        (frames, Some(MovedAcks { ask, collector, time_left, namespace }))
+    }
+
+    pub(super) fn import(gateway: &Gateway, moved: &MovedAcks) -> Self {
+        let answers = gateway.io.cluster().import_acks(&moved.collector);
+        let timeout = moved.time_left.unwrap_or(Duration::MAX);
+        Self::new(moved.ask, answers, timeout, gateway.use_namespace(&moved.namespace))
+    }
+}
+
+impl Future for AwaitedAcks {
+    type Output = (Frames, Option<Self>);
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let wait = self.0.as_mut().expect("a future is not polled after its end");
+        match wait.answers.poll_more(context) {
+            Poll::Ready(ControlFlow::Continue(answers)) => {
+                Poll::Ready((answer_frames(wait.ask, answers), Some(Self(self.0.take()))))
+            }
+            Poll::Ready(ControlFlow::Break(last)) => {
+                let mut frames = answer_frames(wait.ask, last.answers);
+                frames.append(answered(wait.ask, last.is_complete));
+                Poll::Ready((frames, None))
+            }
+            Poll::Pending => {
+                let Some(deadline) = &mut wait.deadline else { return Poll::Pending };
+                ready!(deadline.poll_unpin(context));
+                // The last answer may have come since the poll above.
+                let Wait { ask, answers, .. } = self.0.take().expect("the wait is polled above");
+                let (last, _rest) = answers.export();
+                let mut frames = answer_frames(ask, last.answers);
+                frames.append(answered(ask, last.is_complete));
+                Poll::Ready((frames, None))
+            }
+        }
+    }
+}
+
+fn answer_frames(ask: u64, answers: Vec<Payload>) -> Frames {
+    let mut frames = Frames::default();
+    for answer in answers {
+        let count = answer.attachments.len();
+        frames.push("answer", format_args!("{ask},{},{count}", answer.json));
+        frames.attach(&answer.attachments);
+    }
+    frames
+}

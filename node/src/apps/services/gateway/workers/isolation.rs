@@ -1,0 +1,150 @@
+//! Gives a worker each suspect alone, so that its loss shows the cause. It does no I/O.
+//!
+//! `clients/suspects.rs` explains suspects. A suspect waits until the worker has handled all earlier
+//! frames of all routers, and later frames wait for the suspect. The last `done` also shows that the
+//! worker was alive. So workers that are killed together never get a suspect blamed.
+
+use std::collections::VecDeque;
+
+use crate::apps::services::gateway::protocol::{Frames, RouterSlot};
+
+/// No frame waits for more ticks than this, because a slow handler is no reason to stall others.
+const MAX_TICKS: u32 = 4;
+
+/// The same for a suspect behind another one. If it passes, it cannot be blamed in this attempt.
+const MAX_TICKS_BEHIND_SUSPECT: u32 = 20;
+
+pub(super) struct WaitingFrames {
+    /// The slot of a router, or `None` for the agent itself.
+    pub(super) origin: Option<RouterSlot>,
+    pub(super) frames: Frames,
+    pub(super) is_suspect: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Isolation {
+    /// The limits of the routers bound these frames.
+    waiting: VecDeque<WaitingFrames>,
+    /// Whether the last frames were a suspect, which later ones must wait for.
+    follows_suspect: bool,
+    /// The router of the suspect that the worker has got alone, and has not handled.
+    isolated: Option<RouterSlot>,
+    ticks: u32,
+}
+
+impl Isolation {
+    /// Whether new frames must be [pushed](Self::push) instead of written.
+    pub(super) fn is_holding(&self) -> bool {
+        self.follows_suspect || !self.waiting.is_empty()
+    }
+
+    pub(super) fn push(&mut self, frames: WaitingFrames) {
+        if !self.is_holding() {
+            self.ticks = 0;
+        }
+        self.waiting.push_back(frames);
+    }
+
+    /// The worker has handled a frame of a router.
+    pub(super) fn handle_done(&mut self) {
+        self.follows_suspect = false;
+        self.isolated = None;
+        self.ticks = 0;
+    }
+
+    pub(super) fn handle_tick(&mut self) {
+        self.ticks = self.ticks.saturating_add(1);
+        self.follows_suspect &= self.ticks < MAX_TICKS;
+    }
+
+    /// Takes the next frames that the worker may get. `is_idle` says that it has just sent `done`,
+    /// and has no frame of a router left.
+    pub(super) fn pop(&mut self, is_idle: bool) -> Option<WaitingFrames> {
+        let max_ticks = if self.isolated.is_some() { MAX_TICKS_BEHIND_SUSPECT } else { MAX_TICKS };
+        let must_wait = self.waiting.front()?.is_suspect && !is_idle && self.ticks < max_ticks;
+        if must_wait || self.follows_suspect {
+            return None;
+        }
+        let next = self.waiting.pop_front()?;
+        if next.is_suspect {
+            self.follows_suspect = true;
+            self.ticks = 0;
+            if is_idle {
+                self.isolated = next.origin;
+            }
+        }
+        Some(next)
+    }
+
+    /// Ends the isolation, and returns all waiting frames.
+    pub(super) fn take_all(&mut self) -> VecDeque<WaitingFrames> {
+        std::mem::take(self).waiting
+    }
+
+    /// The link has ended, so no further suspect can reach the worker.
+    pub(super) fn discard_waiting(&mut self) {
+        self.waiting.clear();
+    }
+
+    /// The router whose suspect is to blame if the worker is lost now.
+    pub(super) fn isolated(&self) -> Option<RouterSlot> {
+        self.isolated
+    }
+
+    pub(super) fn waiting_frames(&self) -> usize {
+        self.waiting.iter().map(|waiting| waiting.frames.count).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_frames(frames: &[(RouterSlot, bool)]) -> Isolation {
+        let mut isolation = Isolation::default();
+        for &(slot, is_suspect) in frames {
+            let frames = Frames::default();
+            isolation.push(WaitingFrames { origin: Some(slot), frames, is_suspect });
+        }
+        isolation
+    }
+
+    fn next(isolation: &mut Isolation, is_idle: bool) -> Option<RouterSlot> {
+        isolation.pop(is_idle)?.origin
+    }
+
+    #[test]
+    fn suspects_of_two_routers_are_never_at_the_worker_together() {
+        let mut isolation = with_frames(&[(1, true), (2, true), (3, false)]);
+        assert_eq!(next(&mut isolation, false), None);
+        for slot in [1, 2] {
+            assert_eq!(next(&mut isolation, true), Some(slot));
+            assert_eq!(next(&mut isolation, false), None);
+            assert_eq!(isolation.isolated(), Some(slot));
+            isolation.handle_done();
+        }
+        assert_eq!(next(&mut isolation, true), Some(3));
+        assert!(!isolation.is_holding() && isolation.isolated().is_none());
+    }
+
+    #[test]
+    fn suspect_that_blocks_keeps_the_blame_when_later_frames_pass() {
+        let mut isolation = with_frames(&[(1, true), (2, false), (3, true)]);
+        next(&mut isolation, true);
+        let mut passed = Vec::new();
+        for tick in 1..=MAX_TICKS_BEHIND_SUSPECT {
+            isolation.handle_tick();
+            passed.extend(next(&mut isolation, false).map(|slot| (slot, tick)));
+        }
+        assert_eq!(passed, [(2, MAX_TICKS), (3, MAX_TICKS_BEHIND_SUSPECT)]);
+        assert_eq!(isolation.isolated(), Some(1));
+    }
+
+    #[test]
+    fn suspect_is_not_blamed_for_a_worker_that_has_shown_no_life() {
+        let mut isolation = with_frames(&[(1, true)]);
+        (0..MAX_TICKS).for_each(|_| isolation.handle_tick());
+        assert_eq!(next(&mut isolation, false), Some(1));
+        assert_eq!(isolation.isolated(), None);
+    }
+}

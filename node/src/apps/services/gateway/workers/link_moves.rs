@@ -1,0 +1,287 @@
+//! Moves the link of a worker to another node. The worker keeps its sockets and its keys.
+//!
+//! 1. The agent sends `move` with a *ticket*. The worker opens a second link with it, and the new
+//!    node lets that link wait as an *arrival* (`arrivals.rs`).
+//! 2. The worker sends `moved`, and writes to the new link from then on.
+//! 3. The agent completes the worker's changes, and tells all routers to *hold* the worker.
+//! 4. After their last frames, the agent sends `moved`, and the worker closes the old link.
+//! 5. The agent sends its state to the new node (`agent_state.rs`). An agent there continues with
+//!    the same id and slots, so all numbers stay valid. Its offers let the routers *resume*.
+//!
+//! A failure in any step has the effect of a lost link.
+
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+use tracing::info;
+
+use super::agent_task::AgentInputs;
+use super::awaited_acks::AwaitedAcks;
+use super::move_plan::{ANSWER_TICKS, MovePlan, StopStep, WorkerCounts};
+use super::worker_stream::{StreamEnd, WorkerStream};
+use super::{AgentPhase, Listing, WorkerAgent};
+use crate::apps::services::gateway::clients::WorkerId;
+use crate::apps::services::gateway::protocol::{
+    ArrivalToken, Json, LONGEST_CLOSE_DELAY, MoveTicket, TICK, WorkerCommand, WorkerFrame,
+    WorkerReply,
+};
+use crate::apps::services::gateway::ticks;
+use crate::metrics::worker_metrics::LINK_MOVES;
+use crate::state::FeatureLevel;
+
+/// How long the routers may take to resume the worker. The new node must list it first.
+const RESUME_TICKS: u32 = 24;
+
+/// The state travels in notices of this size.
+const STATE_PART_BYTES: usize = 1 << 20;
+
+/// After its last close, a worker gets this long to see the connection end, and to hand over.
+const TIME_AFTER_CLOSE: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct LinkMove {
+    plan: MovePlan,
+    /// Held during a move for spreading. One worker of a node moves at a time, so that the node
+    /// does not give away too many.
+    turn: Option<OwnedSemaphorePermit>,
+    /// From `moved` on.
+    target: Option<ArrivalToken>,
+    /// From `stopping` on: when the next connection may close, and the time between two.
+    close_pace: Option<(Instant, Duration)>,
+}
+
+impl WorkerAgent {
+    /// Called with each tick.
+    pub(super) fn check_move(&mut self) {
+        self.link_move.plan.handle_tick();
+        if self.gateway.stopping.is_cancelled() {
+            return self.ask_to_leave();
+        }
+        if !self.can_move() {
+            return;
+        }
+        let limit = self.counts_for_spreading().and_then(|counts| counts.spreading_limit());
+        let LinkMove { plan, turn, .. } = &mut self.link_move;
+        if !plan.is_asked() {
+            *turn = None;
+        }
+        if plan.is_spreading_due(limit.is_some())
+            && let Some(limit) = limit
+            && let Ok(permit) = self.gateway.spreading_turn.clone().try_acquire_owned()
+        {
+            *turn = Some(permit);
+            plan.start_spreading();
+            self.ask_to_move(limit);
+        }
+    }
+
+    /// Takes the next step that gets the worker away from a node that stops.
+    pub(super) fn ask_to_leave(&mut self) {
+        if matches!(self.phase, AgentPhase::Moving(_)) {
+            return;
+        }
+        let others = self.channels.values().map(|it| self.gateway.worker_count_at(it.node));
+        let counts =
+            WorkerCounts { own: self.gateway.own_worker_count(), others: others.collect() };
+        let counts = Some(&counts).filter(|it| self.can_move() && !it.others.is_empty());
+        match self.link_move.plan.next_at_stop(counts) {
+            StopStep::Wait => {}
+            StopStep::Move(limit) => {
+                self.gateway.wait_for_workers_until(Instant::now() + TICK * ANSWER_TICKS);
+                self.ask_to_move(limit);
+            }
+            StopStep::HandOver => {
+                let clients = self.sockets.len();
+                let window = self.gateway.node.drain_pace.window(clients).min(LONGEST_CLOSE_DELAY);
+                let interval = window.div_f64(clients.max(1) as f64);
+                self.link_move.close_pace = Some((Instant::now(), interval));
+                self.queue_frame("stopping", format_args!(""));
+            }
+        }
+    }
+
+    /// Passes `close` on. After `stopping`, the closes are spread over time, as in a drain.
+    pub(super) fn pass_close(&mut self, number: u64, is_planned: bool, frame: WorkerFrame) {
+        // Packages before 0.1.5 mark no close as planned.
+        let is_paced = is_planned || self.hello.package.is_none();
+        let Some((next, interval)) = self.link_move.close_pace.as_mut().filter(|_| is_paced) else {
+            return self.pass_on(number, frame);
+        };
+        let now = Instant::now();
+        let delay = next.saturating_duration_since(now).min(LONGEST_CLOSE_DELAY);
+        *next += *interval;
+        self.gateway.wait_for_workers_until(now + delay + TIME_AFTER_CLOSE);
+        let text = format!(r#"["close",{number},true,{}]"#, delay.as_millis());
+        let command = WorkerCommand::Reply(number, WorkerReply::Close { planned_in: Some(delay) });
+        self.pass_on(number, WorkerFrame { text: text.into(), command: Some(command) });
+    }
+
+    fn can_move(&self) -> bool {
+        self.hello.moves
+            && self.phase == AgentPhase::Serving
+            && self.gateway.level() >= FeatureLevel::SIXTH
+    }
+
+    /// `None` while a node is out of reach, because a move would make all clients wait for it.
+    fn counts_for_spreading(&self) -> Option<WorkerCounts> {
+        let cluster = self.gateway.io.cluster();
+        let open = self.channels.values().filter(|channel| channel.is_open);
+        let count_at =
+            |node| cluster.is_connected_to(node).then(|| self.gateway.worker_count_at(node));
+        let others = open.map(|channel| count_at(channel.node)).collect::<Option<_>>()?;
+        Some(WorkerCounts { own: self.gateway.own_worker_count(), others })
+    }
+
+    fn ask_to_move(&mut self, limit: usize) {
+        let ticket = MoveTicket { agent: self.id, limit };
+        self.queue_frame("move", format_args!("\"{ticket}\""));
+    }
+
+    /// Whether `moved` must wait until the node of this arrival has answered the offer.
+    pub(super) fn awaits_channel_to(&self, target: ArrivalToken) -> bool {
+        self.channels.values().any(|channel| channel.node == target.node && !channel.is_open)
+    }
+
+    /// Handles the worker's `moved`. No change may be pending.
+    pub(super) fn handle_moved(&mut self, target: Option<ArrivalToken>) {
+        if target.is_none() {
+            self.link_move.plan.handle_refusal();
+            self.link_move.turn = None;
+            if self.gateway.stopping.is_cancelled() {
+                self.ask_to_leave();
+            }
+            return;
+        }
+        self.link_move.target = target;
+        self.incoming.clear();
+        // No `done` comes on this link any more.
+        for waiting in self.isolation.take_all() {
+            self.write(waiting.origin, waiting.frames);
+        }
+        let awaited = self.sends.iter().chain(&self.emits);
+        let ack_keys: Vec<_> = awaited.filter_map(AwaitedAcks::key).collect();
+        self.channels.retain(|_, channel| channel.is_open);
+        for channel in self.channels.values_mut() {
+            channel.replies.push("hold", format_args!("{}", Json(&ack_keys)));
+        }
+        self.gateway.hold_worker(self.worker, ack_keys);
+        let slots = self.channels.keys().copied().chain([self.own_slot]);
+        self.phase = AgentPhase::Moving(slots.collect());
+        self.gateway.wait_for_workers_until(Instant::now() + TICK * RESUME_TICKS);
+    }
+
+    /// Whether all routers hold the worker, and have sent their last frames.
+    pub(super) fn is_held(&self) -> bool {
+        matches!(&self.phase, AgentPhase::Moving(awaited) if awaited.is_empty())
+    }
+
+    /// Passes the worker to its next agent. After an error, the routers that still hold the worker
+    /// must be told that it is lost.
+    pub(super) async fn complete_move(
+        &mut self,
+        state: Bytes,
+        inputs: &mut AgentInputs,
+    ) -> Result<(), StreamEnd> {
+        self.publish(None);
+        self.send_state(state)?;
+        let resumed = self.await_resume(inputs).await;
+        self.link_move.turn = None;
+        let worker = self.worker;
+        // Under one lock, so that the router does not resume a worker that this agent then removes.
+        {
+            let mut router = self.gateway.router();
+            if router.is_own_worker(worker) {
+                router.drain_worker(worker);
+            } else {
+                self.worker = WorkerId::NONE;
+            }
+        }
+        resumed?;
+        LINK_MOVES.add(1);
+        info!(worker = self.hello.name, "worker has moved to another node");
+        self.listing = Listing::Left;
+        self.forward_answers(worker, inputs).await;
+        Ok(())
+    }
+
+    /// Writes the last frames, and returns the state for the next agent when the worker has read
+    /// them and has closed the link.
+    pub(super) async fn end_old_link(
+        &mut self,
+        stream: &mut WorkerStream,
+        inputs: &mut AgentInputs,
+    ) -> Result<Bytes, StreamEnd> {
+        let state = self.export_state();
+        self.phase = AgentPhase::Releasing(BTreeSet::new());
+        let mut pings = ticks(self.gateway.config.heartbeat());
+        loop {
+            let message = poll_fn(|context| {
+                // If the write fails, so does the read.
+                let _: Poll<_> = stream.poll_write(context, &mut self.outgoing);
+                stream.poll_message(context)
+            });
+            tokio::select! {
+                message = message => return match message {
+                    Err(StreamEnd::Closed) => Ok(state),
+                    Err(end) => Err(end),
+                    Ok(_) => Err(StreamEnd::Malformed),
+                },
+                Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
+                _ = inputs.ticks.tick() => {
+                    self.handle_tick();
+                    self.check_link()?;
+                }
+                _ = pings.tick() => stream.ping(true, self.gateway.config.pings_until_lost())?,
+            }
+        }
+    }
+
+    fn send_state(&mut self, mut state: Bytes) -> Result<(), StreamEnd> {
+        let ArrivalToken { node, id } = self.link_move.target.ok_or(StreamEnd::MoveFailed)?;
+        let channel = self.channels.values_mut().find(|channel| channel.node == node);
+        let channel = channel.ok_or(StreamEnd::MoveFailed)?;
+        while !state.is_empty() {
+            let part = state.split_to(state.len().min(STATE_PART_BYTES));
+            channel.replies.push("state", format_args!("{id},{}", state.is_empty()));
+            channel.replies.attach(&[part]);
+            channel.flush(self.gateway.io.cluster(), &mut self.pending);
+        }
+        Ok(())
+    }
+
+    /// A router that resumes the worker closes its channel to this agent.
+    async fn await_resume(&mut self, inputs: &mut AgentInputs) -> Result<(), StreamEnd> {
+        let mut ticks_left = RESUME_TICKS;
+        self.gateway.wait_for_workers_until(Instant::now() + TICK * RESUME_TICKS);
+        while !self.channels.is_empty() || self.gateway.router().is_own_worker(self.worker) {
+            tokio::select! {
+                () = inputs.router.notified() => {}
+                Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
+                _ = inputs.ticks.tick() => {
+                    self.handle_tick();
+                    self.check_link()?;
+                    ticks_left = ticks_left.checked_sub(1).ok_or(StreamEnd::MoveFailed)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Stays for the tasks of `asks.rs`. Each of them has a timeout.
+    async fn forward_answers(&mut self, worker: WorkerId, inputs: &mut AgentInputs) {
+        while self.answers.strong_count() > 1 || !inputs.answers.is_empty() {
+            tokio::select! {
+                Some(frames) = inputs.answers.recv() => {
+                    self.gateway.router().forward_answers(worker, &frames);
+                }
+                Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
+                _ = inputs.ticks.tick() => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Tracks how far a worker is behind, warns of it, and counts what the worker says it has dropped.
+
+use std::time::Duration;
+
+use tracing::{info, warn};
+
+use super::{AgentPhase, WorkerAgent};
+use crate::apps::services::gateway::protocol::{Backlog, DropCause};
+use crate::apps::services::gateway::{WorkerReport, lock};
+use crate::limits::shorten;
+use crate::metrics::worker_metrics::EMITS_DROPPED;
+use crate::metrics::{DROPS_EVENT_UNHANDLED, DROPS_EVENT_WORKER};
+
+/// A worker whose frames wait this long is overloaded.
+const OVERLOAD: Duration = Duration::from_secs(5);
+
+/// The overload ends below this delay, so that the state does not flap.
+const RECOVERY: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct WorkerLoad {
+    /// The last report of the worker.
+    backlog: Backlog,
+    delay: Duration,
+    is_overloaded: bool,
+}
+
+impl WorkerLoad {
+    /// `pong_delay` also shows the backlog of a worker whose reports are late, or that sends none.
+    /// Returns whether the overload has begun or ended.
+    fn update(&mut self, pong_delay: Duration) -> bool {
+        self.delay = pong_delay.max(self.backlog.age);
+        let limit = if self.is_overloaded { RECOVERY } else { OVERLOAD };
+        let was_overloaded = std::mem::replace(&mut self.is_overloaded, self.delay >= limit);
+        was_overloaded != self.is_overloaded
+    }
+}
+
+impl WorkerAgent {
+    pub(super) fn handle_backlog(&mut self, backlog: Backlog) {
+        EMITS_DROPPED.add(backlog.dropped);
+        self.load.backlog = backlog;
+    }
+
+    /// Called with each tick. Updates what `flotilla status` shows of the worker.
+    pub(super) fn report_load(&mut self, pong_delay: Duration) {
+        let has_changed = self.load.update(pong_delay);
+        let unhandled: usize = self.origins.iter().map(|(_, count)| count).sum();
+        let report = WorkerReport {
+            name: shorten(&self.hello.name).to_owned(),
+            package: self.hello.package.as_deref().map(|package| shorten(package).to_owned()),
+            sockets: self.sockets.len() as u64,
+            unhandled_frames: (unhandled + self.isolation.waiting_frames()) as u64,
+            backlog_bytes: self.load.backlog.bytes,
+            delay_ms: self.load.delay.as_millis() as u64,
+            is_overloaded: self.load.is_overloaded,
+            is_stopping: matches!(self.phase, AgentPhase::Draining(_) | AgentPhase::Releasing(_)),
+        };
+        if has_changed && report.is_overloaded {
+            warn!(
+                worker = report.name,
+                delay_ms = report.delay_ms,
+                backlog_bytes = report.backlog_bytes,
+                unhandled_frames = report.unhandled_frames,
+                "worker is overloaded or blocked; its emits and acks are late"
+            );
+        } else if has_changed {
+            info!(worker = report.name, "worker has caught up");
+        }
+        self.publish(Some(report));
+    }
+
+    /// `None` when the link has ended.
+    pub(super) fn publish(&self, report: Option<WorkerReport>) {
+        if let Some(entry) = lock(&self.gateway.agents).get_mut(&self.id) {
+            entry.report = report;
+        }
+    }
+}
+
+/// Middleware that rejects an event and a handler that fails have got it, so these are no drops.
+pub(super) fn count_dropped(cause: DropCause) {
+    match cause {
+        DropCause::NoListener => DROPS_EVENT_UNHANDLED.add(1),
+        DropCause::SocketEnded | DropCause::Cut | DropCause::Other => DROPS_EVENT_WORKER.add(1),
+        DropCause::Rejected | DropCause::HandlerFailed => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overload_follows_the_later_of_pongs_and_reports_and_does_not_flap() {
+        let mut load = WorkerLoad::default();
+        let changes = [4, 5, 3, 6, 1].map(|seconds| load.update(Duration::from_secs(seconds)));
+        assert_eq!(changes, [false, true, false, false, true]);
+        load.backlog.age = OVERLOAD;
+        assert!(load.update(Duration::ZERO) && load.is_overloaded);
+    }
+}
