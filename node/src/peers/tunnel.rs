@@ -64,6 +64,11 @@ impl Drop for OpenGuard {
 pub struct StopNotifier(mpsc::WeakSender<proto::Chunk>);
 
 impl StopNotifier {
+    /// Whether this end of the tunnel can still send.
+    pub(crate) fn is_open(&self) -> bool {
+        self.0.upgrade().is_some()
+    }
+
     /// Sends the announcement. Waits while the tunnel is full.
     pub async fn announce_stop(&self) {
         let Some(outbound) = self.0.upgrade() else { return };

@@ -107,6 +107,11 @@ pub trait Accept: Send + Sync + 'static {
     fn is_cut_off(&self) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(false))
     }
+    /// Whether this node knows already that it is cut off, also from `node`. The transport then
+    /// does not try to reach that node, which would delay each request by seconds.
+    fn has_given_up(&self, _node: u64) -> bool {
+        false
+    }
     /// The application's hooks. The transport asks once, at its start.
     fn engine(&self) -> Arc<Engine> {
         Arc::default()

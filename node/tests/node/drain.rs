@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flotilla::adapter::RecoveryConfig;
 use flotilla::config::Config;
 use flotilla::server::{Ack, Args, EmitError, Io};
 use http::request::Parts;
@@ -245,9 +246,19 @@ async fn events_that_do_not_overlap_are_served_until_the_cut_off() {
 
 #[tokio::test]
 async fn event_that_crosses_the_close_is_handled() {
+    cross_the_close(|_io| {}).await;
+}
+
+#[tokio::test]
+async fn event_that_crosses_the_close_is_handled_with_recovery() {
+    cross_the_close(|io| drop(io.of_recoverable("/", RecoveryConfig::default()))).await;
+}
+
+async fn cross_the_close(prepare: fn(&Io)) {
     let notes = Notes::default();
     let heard = notes.clone();
     let node = start(move |io: &Io| {
+        prepare(io);
         let gone = heard.clone();
         io.of("/")
             .on("late", move || {

@@ -494,6 +494,62 @@ async fn stopping_node_ends_relayed_polls_and_websockets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn relayed_event_that_crosses_the_close_is_handled_whichever_node_stops() {
+    let Cluster { nodes: [first, second, third], at: [a, b, c], ends, .. } = Cluster::start().await;
+    for node in [&first, &third] {
+        let ends = ends.clone();
+        node.io().of("/").on("late", move || {
+            ends.lock().unwrap().push("late".to_owned());
+            async {}
+        });
+    }
+    let mut websockets = Vec::new();
+    for (owner, relay) in [(a, b), (c, a)] {
+        let client = Roamer::open(owner).await;
+        client.connect([owner, owner]).await;
+        let mut ws = Ws::upgrade(&client, relay, owner).await;
+        ws.send(r#"42["echo",1]"#).await;
+        assert_eq!(ws.text().await, r#"42["echo",1]"#);
+        websockets.push(ws);
+    }
+    // The relaying node of the first WebSocket, and the owner of the second one.
+    for (stopping, mut ws) in [second, third].into_iter().zip(websockets) {
+        let drained = spawn(stopping.node.drain());
+        let unread = tokio::time::timeout(PATIENCE, ws.0.get_ref().peek(&mut [0])).await;
+        assert_eq!(unread.unwrap().unwrap(), 0, "the node has closed its side");
+        ws.send(r#"42["late"]"#).await;
+        drop(ws);
+        until("the end", async || {
+            ends.lock().unwrap().last().is_some_and(|end| end != "late").then_some(())
+        })
+        .await;
+        assert_eq!(std::mem::take(&mut *ends.lock().unwrap()), ["late", "server shutting down"]);
+        drained.await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn websocket_that_probes_while_its_relay_stops_is_closed_by_its_owner() {
+    let Cluster { nodes: [_owner, relay, _third], at: [a, b, _], ends, polls } =
+        Cluster::start().await;
+    let client = Roamer::open(a).await;
+    client.connect([a, a]).await;
+    let mut ws = Ws::probe(&client, b).await;
+    // The answer to this poll shows that the relaying node has announced its stop.
+    let other = Roamer::open(a).await;
+    other.connect([a, a]).await;
+    let poll = polls.begin(&other, b).await;
+    let drained = spawn(relay.node.drain());
+    assert_eq!(receive(poll).await.packets(), ["6"]);
+    ws.send("5").await;
+    assert_eq!(ws.close_code().await, 1006);
+    drop(ws);
+    let reason = until("the end", async || ends.lock().unwrap().pop()).await;
+    assert_eq!(reason, "server shutting down");
+    drained.await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relayed_client_whose_events_always_overlap_gets_an_answer_to_each() {
     let Cluster { nodes: [owner, relay, _third], at: [a, b, c], .. } = Cluster::start().await;
     answer_late(owner.io());

@@ -113,8 +113,15 @@ impl Accept for Io {
                 }
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
-            false
+            self.cluster().raft().is_out_of_service()
         })
+    }
+
+    fn has_given_up(&self, node: u64) -> bool {
+        let raft = self.cluster().raft();
+        let has_lost_lease = || matches!(raft.current_status(), Status::Fenced | Status::Down);
+        !self.cluster().is_connected_to(node)
+            && (raft.is_out_of_service() || (has_lost_lease() && self.is_in_minority()))
     }
 
     fn engine(&self) -> Arc<Engine> {

@@ -39,9 +39,9 @@ use super::connection::connection_registry::ConnectionHandle;
 use super::http::body::RequestBody;
 use super::http::stream::{HttpStream, Stream, StreamSource};
 use super::polling::PollingCommand;
-use super::shutdown::end_relayed;
+use super::shutdown::{STEP, end_relayed};
 use super::{Transport, websocket};
-use crate::engineio::{EngineConfig, Sid};
+use crate::engineio::{EngineConfig, Sid, TransportKind};
 use crate::metrics::Counter;
 use crate::peers::{Accepted, OpenError, StopNotifier, Tunnel, Tunnels};
 use crate::{engineio, metrics};
@@ -100,6 +100,11 @@ impl Transport {
         let Some((tunnels, sid)) = self.remote_owner(&request) else {
             return Relayed::AnswerHere(request);
         };
+        if self.acceptor.has_given_up(sid.owner()) {
+            debug!(%sid, "request not relayed, because this node is cut off");
+            metrics::RELAY_FAILURES.unreachable.add(1);
+            return Relayed::CutOff;
+        }
         // A load balancer may send requests to a node that has just started. If this node did not
         // wait, clients would lose their connections to other nodes.
         let peers_known = tokio::time::timeout(PEERS_KNOWN_TIMEOUT, tunnels.peers_known());
@@ -267,7 +272,8 @@ impl Transport {
         {
             let Accepted { mut tunnel, sid, client } = accepted;
             let transport = Arc::clone(&self);
-            tunnel.on_stopping(move || transport.handle_relay_stopping(sid));
+            let notifier = tunnel.stop_notifier();
+            tunnel.on_stopping(move || transport.handle_relay_stopping(sid, notifier));
             let served = Arc::clone(&self).serve_http(
                 Stream::boxed(tunnel),
                 client,
@@ -280,16 +286,24 @@ impl Transport {
 
     /// The node that relays requests of this connection is stopping. An open poll is answered, so
     /// that the next one comes through another node. A WebSocket must be closed.
-    fn handle_relay_stopping(&self, sid: Sid) {
+    fn handle_relay_stopping(&self, sid: Sid, tunnel: StopNotifier) {
         let Some(ConnectionHandle { outbox, commands }) = self.connections.get(sid) else { return };
         if let Some(commands) = commands {
             // If the command queue is full, the connection answers its polls anyway.
             let _ = commands.try_send(PollingCommand::EndPoll);
-        } else {
-            debug!(%sid, "the node that relays this websocket is stopping");
-            let ending = async move { end_relayed(&outbox).await };
-            self.tasks.spawn(self.stop_accepting.clone().run_until_cancelled_owned(ending));
         }
+        let ending = async move {
+            // The tunnel of a poll or a POST ends now. That of a WebSocket that probes stays.
+            while outbox.transport() == TransportKind::Polling {
+                tokio::time::sleep(STEP).await;
+                if !tunnel.is_open() {
+                    return;
+                }
+            }
+            debug!(%sid, "the node that relays this websocket is stopping");
+            end_relayed(&outbox).await;
+        };
+        self.tasks.spawn(self.stop_accepting.clone().run_until_cancelled_owned(ending));
     }
 }
 
