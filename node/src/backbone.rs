@@ -50,6 +50,7 @@ impl Backbone {
         let raft = Arc::new(Raft::start(options).await?);
         let (peers, inbound) =
             Peers::new(PeersConfig::default(), raft.node_id(), dialer, tasks.clone(), stop.clone());
+        raft.watch_links(peers.clone());
         let tunnels = Tunnels::new(peers.clone());
         let routes = raft.routes().add_service(peers.service()).add_service(tunnels.service());
         let served = net::serve(incoming, routes, stop.clone().cancelled_owned());
@@ -91,6 +92,7 @@ impl Backbone {
     /// Keeps the links to other nodes in step with the replicated list of nodes.
     async fn watch_peers(self) {
         let (mut members, mut status) = (self.raft.peers(), self.raft.status());
+        let mut taken_out = self.raft.peers_taken_out();
         let mut known: Vec<Member> = Vec::new();
         loop {
             status.mark_unchanged();
@@ -107,11 +109,14 @@ impl Backbone {
             for lost in known.iter().filter(|member| !alive.contains(member)) {
                 self.cluster.handle_node_down(lost.node);
             }
+            let unreachable = taken_out.borrow_and_update().clone();
+            unreachable.into_iter().for_each(|node| self.cluster.handle_node_down(node));
             known = alive;
             // This node may learn its own incarnation after the last change of members.
             tokio::select! {
                 Ok(()) = members.changed() => {}
                 Ok(()) = status.changed() => {}
+                Ok(()) = taken_out.changed() => {}
                 else => return,
             }
         }

@@ -8,6 +8,7 @@
 mod checks;
 mod client;
 mod faults;
+mod firewall;
 mod forming;
 mod frames;
 mod gateway;
@@ -31,4 +32,4 @@ pub use history::{Aim, Alteration, Answer, At, ClientId, Event, History, Label};
 pub use report::{Answers, Report, Returns};
 pub use restarts::{Restarted, restart_all};
 pub use run::{Coverage, Outcome, Run, Scenario};
-pub use sickness::{Ailment, sicken};
+pub use sickness::{Ailment, FIREWALL_SEEDS, sicken};

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use flotilla::adapter::{DeliveryMode, Encoder};
@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::client::{Client, Clients};
+use super::firewall::Firewall;
 use super::history::{Event, History};
 use super::traffic::{Life, Town};
 use super::travel::{self, Gate};
@@ -45,6 +46,8 @@ pub(super) struct Machine {
     pub(super) history: History,
     pub(super) town: Town,
     pub(super) uplinks: Uplinks,
+    /// Only the simulations that set rules pay for a firewall.
+    pub(super) firewall: OnceLock<Firewall>,
     /// The raft instance of the running process, if there is one.
     pub(super) raft: Mutex<Weak<Raft>>,
     /// How many processes have started on this machine.
@@ -73,6 +76,7 @@ impl Machine {
             history: History::default(),
             town: Town::default(),
             uplinks: Uplinks::default(),
+            firewall: OnceLock::new(),
             raft: Mutex::default(),
             processes: AtomicUsize::default(),
         })
@@ -165,6 +169,7 @@ impl Machine {
 
     fn options(&self) -> Options {
         let (skew_ms, uplinks) = (self.skew_ms, self.uplinks.clone());
+        let firewall = self.firewall.get().cloned();
         let clock = move || {
             // There is no simulated time outside the machines, where the run reads a node's
             // metrics.
@@ -187,7 +192,7 @@ impl Machine {
             version: "simulated".to_owned(),
             address: address(self.number),
             data_dir: PathBuf::new(),
-            dialer: Dialer::new(move |uri| dial(uri, uplinks.clone())),
+            dialer: Dialer::new(move |uri| dial(uri, uplinks.clone(), firewall.clone())),
             threads: Threads::Shared,
             disk: Some(self.disk().clone()),
             // A session index is local to a node. Only some nodes get one, and all must behave the
@@ -222,9 +227,14 @@ fn address(machine: usize) -> String {
     format!("{}:{PORT}", name(machine))
 }
 
-async fn dial(uri: http::Uri, uplinks: Uplinks) -> io::Result<BoxedIo> {
+async fn dial(uri: http::Uri, uplinks: Uplinks, firewall: Option<Firewall>) -> io::Result<BoxedIo> {
     let host = uri.host().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
-    uplinks.attach(TcpStream::connect((host, PORT)).await?)
+    let target = (host.clone(), PORT);
+    let connect = async move { uplinks.attach(TcpStream::connect(target).await?) };
+    match firewall {
+        Some(firewall) => firewall.connect(host, connect).await,
+        None => connect.await,
+    }
 }
 
 fn incoming(listener: TcpListener, uplinks: Uplinks) -> Incoming {

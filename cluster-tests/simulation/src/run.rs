@@ -197,6 +197,7 @@ impl World {
                     history: history.clone(),
                     town: town.clone(),
                     uplinks: uplinks.clone(),
+                    firewall: Default::default(),
                     raft: Mutex::new(Weak::new()),
                     processes: AtomicUsize::default(),
                 })

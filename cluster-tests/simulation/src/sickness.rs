@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use flotilla::peers::Question;
 use flotilla::raft::state::{Change, SessionId};
 use flotilla::raft::{MemoryDisk, Raft, Status};
 use flotilla::random::{self, Sequence};
@@ -14,6 +15,7 @@ use tokio_util::task::TaskTracker;
 use turmoil::Sim;
 
 use super::faults::simulated_network;
+use super::firewall::{Block, Firewall};
 use super::machine::{Machine, name};
 
 const TICK: Duration = Duration::from_millis(4);
@@ -33,26 +35,49 @@ pub enum Ailment {
     SlowElection,
     /// All disks hang, and return one after the other.
     AllHung,
+    /// A firewall blocks some directions between one of three machines and the other two. The first
+    /// [`FIREWALL_SEEDS`] seeds have each such set once, for a leader and for a follower.
+    Firewall,
+    /// Of five machines with three voters, the leader has a link only with one other voter.
+    LonelyLeader,
 }
+
+/// Fifteen sets of directions, two roles, and two kinds of rule.
+pub const FIREWALL_SEEDS: u64 = 60;
 
 /// Runs one seed. The error names the broken promise.
 pub fn sicken(ailment: Ailment, seed: u64) -> Result<(), String> {
     let _seeded = random::seed_thread(seed);
-    let (count, voters) = [(3, 3), (4, 3), (5, 5)][seed as usize % 3];
+    let (count, voters) = match ailment {
+        Ailment::Firewall => (3, 3),
+        Ailment::LonelyLeader => (5, 3),
+        _ => [(3, 3), (4, 3), (5, 5)][seed as usize % 3],
+    };
+    let has_firewall = matches!(ailment, Ailment::Firewall | Ailment::LonelyLeader);
     let mut sim = simulated_network(seed, TICK);
     let machine = |number| Machine::idle(number, count, voters, MemoryDisk::slow(FAST_SYNC));
     let machines: Vec<_> = (0..count).map(machine).collect();
     let pause = if ailment == Ailment::SlowDisk { TICK } else { 100 * TICK };
     for machine in machines.iter().cloned() {
         machine.skip_released_version();
+        if has_firewall {
+            machine.firewall.get_or_init(Firewall::default);
+        }
         sim.host(name(machine.number), move || propose_changes(machine.clone(), pause));
     }
-    Trial { sim, machines, draw: Sequence::new(seed), were_sick: BTreeSet::new() }.run(ailment)
+    let draw = Sequence::new(seed);
+    Trial { sim, machines, seed, draw, were_sick: BTreeSet::new() }.run(ailment)
 }
 
 async fn propose_changes(machine: Arc<Machine>, pause: Duration) -> turmoil::Result {
     let backbone = machine.start(&TaskTracker::new()).await?;
     loop {
+        if machine.firewall.get().is_some() {
+            // As if clients needed each link.
+            for node in backbone.cluster.other_nodes() {
+                backbone.cluster.tell_node(node, "/".into(), Question::Details(Vec::new()));
+            }
+        }
         let change = Change::SessionDestroy { session: SessionId::random() };
         // The checks look at the progress of the log.
         let _ = backbone.raft.proposals().propose(change).await;
@@ -63,6 +88,7 @@ async fn propose_changes(machine: Arc<Machine>, pause: Duration) -> turmoil::Res
 struct Trial {
     sim: Sim<'static>,
     machines: Vec<Arc<Machine>>,
+    seed: u64,
     draw: Sequence,
     /// The machines that have let their clients go.
     were_sick: BTreeSet<usize>,
@@ -95,6 +121,23 @@ impl Trial {
             }
             Ailment::Isolation => self.isolate(*victim.insert(any))?,
             Ailment::SlowElection => self.elect_slowly(leader, slow_sync)?,
+            Ailment::Firewall => {
+                let faulty = if (self.seed / 15).is_multiple_of(2) { leader } else { follower };
+                let others = self.others(faulty).into_iter();
+                let directions = others.flat_map(|other| [(faulty, other), (other, faulty)]);
+                let set = self.seed % 15 + 1;
+                let blocked = directions.enumerate().filter(|(bit, _)| set >> bit & 1 == 1);
+                victim = Some(self.block(&blocked.map(|(_, it)| it).collect::<Vec<_>>())?);
+            }
+            Ailment::LonelyLeader => {
+                self.within(20_000, "three vote", |it| it.raft(leader).voters().len() == 3)?;
+                let voters = self.raft(leader).voters();
+                let mut lost = self.others(leader);
+                let kept = lost.iter().position(|it| voters.contains(&self.raft(*it).node_id()));
+                lost.remove(kept.ok_or("no other voter")?);
+                let blocked = lost.into_iter().flat_map(|it| [(leader, it), (it, leader)]);
+                victim = Some(self.block(&blocked.collect::<Vec<_>>())?);
+            }
             Ailment::AllHung => {
                 self.machines.iter().for_each(|it| it.disk().set_sync_time(Duration::MAX));
                 self.pass(30_000)?;
@@ -136,6 +179,46 @@ impl Trial {
         self.expect_out(victim, "Isolated")?;
         self.others(victim).into_iter().for_each(|it| self.sim.repair(name(victim), name(it)));
         Ok(())
+    }
+
+    /// Blocks these directions until exactly one machine has stayed out of service for a while,
+    /// and returns it. The others work with each other, and none of them was declared dead.
+    fn block(&mut self, directions: &[(usize, usize)]) -> Result<usize, String> {
+        let all = 0..self.machines.len();
+        let rule = if (self.seed / 30).is_multiple_of(2) { Block::Drop } else { Block::Refuse };
+        let firewalls: Vec<_> =
+            self.machines.iter().filter_map(|it| it.firewall.get().cloned()).collect();
+        let incarnations: Vec<_> = all.clone().map(|it| self.raft(it).incarnation()).collect();
+        all.for_each(|it| self.raft(it).simulate_isolation_timeout(Duration::from_secs(10)));
+        for (from, to) in directions {
+            firewalls[*from].rules().insert(name(*to), rule);
+        }
+        self.within(15_000, "a node lets its clients go", |it| !it.were_sick.is_empty())?;
+        let victim = *self.were_sick.first().ok_or("nobody is out")?;
+        if directions.iter().any(|(from, to)| ![*from, *to].contains(&victim)) {
+            return Err(format!("{victim} is out, but {directions:?} are blocked"));
+        }
+        self.expect_commits(Some(victim))?;
+        let others = self.others(victim);
+        let term = self.raft(others[0]).stats().term;
+        for _ in 0..100 {
+            self.within(0, "it stays out", |it| it.raft(victim).simulated_sickness().is_some())?;
+            for other in &others {
+                let raft = self.raft(*other);
+                let found = (*raft.status().borrow(), raft.incarnation(), raft.stats().term);
+                let expected = (Status::Ready, incarnations[*other], term);
+                if found != expected {
+                    return Err(format!(
+                        "with {directions:?}, {other} has {found:?}, not {expected:?}"
+                    ));
+                }
+            }
+            self.pass(100)?;
+        }
+        firewalls.iter().for_each(|firewall| firewall.rules().clear());
+        let is_back = |it: &Self| it.raft(victim).simulated_sickness().is_none();
+        self.within(15_000, "the node is back in service", is_back)?;
+        Ok(victim)
     }
 
     fn elect_slowly(&mut self, leader: usize, sync_time: Duration) -> Result<(), String> {

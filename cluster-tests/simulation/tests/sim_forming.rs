@@ -12,7 +12,7 @@ use std::thread;
 
 use clap::ValueEnum as _;
 use serde::de::DeserializeOwned;
-use simulation::{Ailment, Formed, Restarted, Served, Violation};
+use simulation::{Ailment, FIREWALL_SEEDS, Formed, Restarted, Served, Violation};
 
 /// Each takes a fifth of a second.
 const SEEDS: RangeInclusive<u64> = 1..=80;
@@ -101,7 +101,9 @@ fn cluster_survives_restarts_at_the_pace_of_readiness() {
 fn node_lets_its_clients_go_only_if_the_others_do_better() {
     for ailment in Ailment::value_variants() {
         let kind = format!("--sick={}", ailment.to_possible_value().unwrap().get_name());
-        for seed in seeds().take(6) {
+        // Half of these seeds have each set of directions.
+        let count = if *ailment == Ailment::Firewall { FIREWALL_SEEDS / 2 } else { 6 };
+        for seed in seeds().take(count as usize) {
             let result: Result<(), String> = simulate(&kind, seed, &[]);
             assert_eq!(result, Ok(()), "{kind}: replay with FLOTILLA_SIM_SEED={seed}");
         }

@@ -24,6 +24,7 @@ struct Shared {
 struct Times {
     moved: Option<Instant>,
     backlog: Option<Instant>,
+    heard: Option<Instant>,
 }
 
 impl Progress {
@@ -59,6 +60,16 @@ impl Progress {
 
     pub(crate) fn has_moved_within(&self, time: Duration) -> bool {
         self.last().is_some_and(|last| last.elapsed() < time)
+    }
+
+    pub(super) fn note_heard(&self, now: Instant) {
+        self.times().heard = Some(now);
+    }
+
+    /// Whether any bytes have arrived within `time`. The end that has opened a connection sends a
+    /// ping twice a second.
+    pub(crate) fn was_heard_within(&self, time: Duration) -> bool {
+        self.times().heard.is_some_and(|last| last.elapsed() < time)
     }
 
     pub(super) fn note_backlog(&self, now: Instant) {

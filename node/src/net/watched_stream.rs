@@ -123,6 +123,7 @@ impl WatchedStream {
         if now < self.arrivals.since + RECEIPT_INTERVAL {
             return Ok(());
         }
+        self.progress.note_heard(now);
         let Arrivals { bytes, has_large, .. } =
             mem::replace(&mut self.arrivals, Arrivals::since(now));
         // Inside a frame, the rest of that frame is the sign of life.

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 
 use crate::backbone::Backbone;
 use crate::engineio::ServerCause;
+use crate::raft::OutOfService;
 use crate::server::Io;
 use crate::transport::Transport;
 
@@ -38,8 +39,7 @@ impl Health {
         let reason = tokio::select! {
             reason = backbone.raft.failed() => format!("consensus: {reason}"),
             () = backbone.cluster.failed() => "delivery: a namespace's task panicked".to_owned(),
-            never = close_clients_of_stuck_log(&backbone, &transport) => match never {},
-            never = close_clients_while_sick(&backbone, &transport) => match never {},
+            never = close_clients_while_out_of_service(&backbone, &transport) => match never {},
         };
         self.0.send_replace(Some(reason.into()));
         // Close the connections first, so that their cause is `NodeFailed` and not `ServerClosed`.
@@ -49,24 +49,18 @@ impl Health {
     }
 }
 
-/// The clients of a node that gets no log entries would hear nothing. The other nodes can serve
-/// them, unlike after a loss of the quorum.
-async fn close_clients_of_stuck_log(backbone: &Backbone, transport: &Transport) -> Infallible {
-    let mut is_stuck = backbone.raft.is_log_stuck();
-    while is_stuck.changed().await.is_ok() {
-        if *is_stuck.borrow_and_update() {
-            transport.close_all_because(ServerCause::LogStuck);
-        }
-    }
-    std::future::pending().await
-}
-
-async fn close_clients_while_sick(backbone: &Backbone, transport: &Transport) -> Infallible {
-    let mut sickness = backbone.raft.sickness();
-    while sickness.changed().await.is_ok() {
-        if sickness.borrow_and_update().is_some() {
-            transport.close_all_because(ServerCause::NodeSick);
-        }
+async fn close_clients_while_out_of_service(
+    backbone: &Backbone,
+    transport: &Transport,
+) -> Infallible {
+    let mut state = backbone.raft.out_of_service();
+    while state.changed().await.is_ok() {
+        let cause = match *state.borrow_and_update() {
+            Some(OutOfService::LogStuck) => ServerCause::LogStuck,
+            Some(OutOfService::Sick(_) | OutOfService::BrokenLink) => ServerCause::NodeSick,
+            None => continue,
+        };
+        transport.close_all_because(cause);
     }
     std::future::pending().await
 }

@@ -2,6 +2,7 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flotilla_proto::peers as proto;
@@ -38,6 +39,8 @@ pub(super) struct PeerLink {
     peer_name: Option<String>,
     queue: PeerQueue,
     progress: Progress,
+    /// Whether clients have needed the link since the last report to the leader.
+    is_needed: AtomicBool,
     stop: CancellationToken,
 }
 
@@ -49,7 +52,8 @@ impl PeerLink {
         stop: CancellationToken,
     ) -> Self {
         let (peer_name, queue) = (peer_name.map(str::to_owned), PeerQueue::new(config));
-        Self { to, peer_name, queue, progress: Progress::default(), stop }
+        let is_needed = AtomicBool::new(false);
+        Self { to, peer_name, queue, progress: Progress::default(), is_needed, stop }
     }
 
     pub(super) fn to(&self) -> &Member {
@@ -61,7 +65,18 @@ impl PeerLink {
     }
 
     pub(super) fn send(&self, message: Message) -> Result<(), SendError> {
+        if message.is_for_clients() {
+            self.note_needed();
+        }
         self.queue.push(message)
+    }
+
+    pub(super) fn note_needed(&self) {
+        self.is_needed.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn take_needed(&self) -> bool {
+        self.is_needed.swap(false, Ordering::Relaxed)
     }
 
     /// Whether the peer accepts messages now.

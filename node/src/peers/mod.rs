@@ -5,6 +5,7 @@
 //! that own their connections, through [tunnels](Tunnels).
 
 mod link;
+mod link_states;
 mod peer_message;
 mod peer_queue;
 mod receiver;

@@ -93,6 +93,17 @@ impl Message {
             }
     }
 
+    /// Whether a client or its handler waits for the message. The node's own services use names
+    /// that begin with a comma, which no namespace has.
+    pub(super) fn is_for_clients(&self) -> bool {
+        match self {
+            Self::Broadcast(Broadcast { namespace, volatile: false, .. })
+            | Self::Ask { namespace, .. } => !namespace.starts_with(','),
+            Self::AckCount { .. } | Self::Ack { .. } => true,
+            Self::Broadcast(_) | Self::Answer { .. } => false,
+        }
+    }
+
     /// Whether the message may be dropped instead of waiting for a connection.
     pub(super) fn is_volatile(&self) -> bool {
         matches!(self, Self::Broadcast(Broadcast { volatile: true, .. }))

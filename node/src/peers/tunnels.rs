@@ -94,6 +94,7 @@ impl Tunnels {
     /// Opens a tunnel to the node that owns `sid`, for the client with the address `client`.
     pub async fn open(&self, sid: Sid, client: SocketAddr) -> Result<Tunnel, OpenError> {
         let (owner, channel) = self.channel(sid.owner())?;
+        self.0.peers.note_needed(owner.node);
         let (outbound, queue) = Tunnel::queue(Some(proto::Opening {
             hello: Some(self.0.peers.0.me.hello(&owner)),
             sid: Bytes::copy_from_slice(sid.as_bytes()),

@@ -57,6 +57,7 @@ use parcels::Parcels;
 pub use crate::state;
 pub use apply::apply_outputs::Peer;
 pub use apply::delivery_batch::{BatchGuard, UnhandledBatches};
+pub(crate) use apply::packet_states::PacketState;
 pub(crate) use apply::recent_reconnects::{NewSocket, RecentReconnects, ShownToken};
 pub use base::cluster_clock::Clock;
 pub(crate) use base::cluster_clock::system_clock;
@@ -67,7 +68,7 @@ pub(crate) use lifecycle::recover::recover_and_report;
 pub use lifecycle::recover::{RecoveredCluster, recover};
 pub use lifecycle::start::start_options::{Options, RaftStartError, Threads};
 pub use lifecycle::stats::RaftStats;
-pub(crate) use membership::health::Sickness;
+pub(crate) use membership::health::{LinkState, OutOfService, PeerLinks, Sickness};
 pub use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;
 pub use membership::member::status::Status;
@@ -180,6 +181,11 @@ impl Raft {
             && self.shared.member_state.lease().is_held(Instant::now())
     }
 
+    /// Asks for the state at the log position of a packet that this node is about to propose.
+    pub(crate) fn request_packet_state(&self, packet: &state::Packet) -> PacketState {
+        self.shared.outputs.packet_states.request(packet)
+    }
+
     /// The calls of `reconnect` that this node has applied lately.
     pub(crate) fn recent_reconnects(&self) -> std::sync::MutexGuard<'_, RecentReconnects> {
         self.shared.outputs.recent_reconnects()
@@ -281,11 +287,6 @@ impl Raft {
     /// For how much longer the leader will certainly not declare this node dead.
     pub(crate) fn lease_left(&self) -> Duration {
         self.shared.member_state.lease().until().saturating_duration_since(Instant::now())
-    }
-
-    /// Whether the cluster works, but its log entries do not reach this node.
-    pub(crate) fn is_log_stuck(&self) -> watch::Receiver<bool> {
-        self.shared.member_state.is_log_stuck.subscribe()
     }
 
     /// Whether this node may choose the receivers of a direct packet by its [`view`](Self::view).

@@ -61,7 +61,7 @@ pub(crate) fn read_secrets<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<ClusterSecret>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "must be a text, or a list of two while it is replaced")]
+    #[serde(untagged, expecting = "must be a string, or a list of two while it is replaced")]
     enum Secrets {
         One(ClusterSecret),
         Several(Vec<ClusterSecret>),

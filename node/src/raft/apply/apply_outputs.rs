@@ -14,6 +14,7 @@ use super::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent, UnhandledBat
 use super::in_flight_waiters::InFlightWaiters;
 use super::own_packets::OwnPackets;
 use super::own_registration::RegistrationCell;
+use super::packet_states::PacketStates;
 use super::recent_reconnects::RecentReconnects;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::planted::Planted;
@@ -91,6 +92,7 @@ pub(crate) struct ApplyOutputs {
     boot: AtomicU64,
     pub(crate) waiters: InFlightWaiters,
     pub(crate) own_packets: OwnPackets,
+    pub(crate) packet_states: PacketStates,
     pub(crate) registration: RegistrationCell,
     peers: watch::Sender<Arc<[Peer]>>,
     /// All effects up to this log index are in the queues of the namespaces.
@@ -102,7 +104,7 @@ pub(crate) struct ApplyOutputs {
     departures: watch::Sender<u64>,
     /// Why an entry could not be applied. This ends consensus, and openraft may only report a
     /// consequence of it.
-    pub(super) failure: OnceLock<String>,
+    failure: OnceLock<String>,
     recent_reconnects: Mutex<RecentReconnects>,
     pub(crate) planted: Planted,
 }
@@ -114,6 +116,7 @@ impl ApplyOutputs {
             boot: AtomicU64::new(0),
             waiters: InFlightWaiters::default(),
             own_packets: OwnPackets::default(),
+            packet_states: PacketStates::default(),
             registration: RegistrationCell::default(),
             peers: watch::Sender::new(Arc::new([])),
             handed_over: watch::Sender::new(0),
@@ -127,6 +130,11 @@ impl ApplyOutputs {
 
     pub(crate) fn with_planted_bug(self, planted: Planted) -> Self {
         Self { planted, ..self }
+    }
+
+    /// Notes why consensus ends. Only the first cause counts.
+    pub(crate) fn set_failure(&self, cause: String) {
+        self.failure.get_or_init(|| cause);
     }
 
     /// Why consensus has ended. `otherwise` is the reason that openraft gives.

@@ -7,6 +7,7 @@ pub(super) mod effect_batch;
 pub(super) mod in_flight_waiters;
 pub(super) mod own_packets;
 pub(super) mod own_registration;
+pub(super) mod packet_states;
 pub(super) mod recent_reconnects;
 pub(super) mod state_machine;
 pub(super) mod view;

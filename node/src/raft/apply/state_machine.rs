@@ -15,6 +15,7 @@ use tracing::{error, info, warn};
 use super::apply_outputs::ApplyOutputs;
 use super::compaction::SnapshotSize;
 use super::effect_batch::EffectBatch;
+use super::packet_states::KeptEntry;
 use super::view::SharedState;
 use crate::metrics;
 use crate::net::Progress;
@@ -142,7 +143,7 @@ impl StateMachine {
         if is_wide || proposal.changes.iter().any(is_step) {
             self.changes_in_a_row += CHANGES_WITHOUT_PAUSE;
         }
-        let head = ProposalHead::of(index, &proposal);
+        let head = ProposalHead::of(index, &proposal, &self.outputs, &self.view);
         let apply = |state: &mut State| state.apply_logged(index, proposal, &mut self.changes);
         let verdict = if is_wide { self.view.change_copy(apply) } else { self.view.change(apply) };
         self.changes_in_a_row += self.changes.len();
@@ -162,7 +163,8 @@ impl StateMachine {
         // The last copy of the old state frees its rows. That must not be the copy of a reader.
         let before = view.load();
         let mut applying = pin!(self.snapshots.run(move || {
-            let (head, mut changes) = (ProposalHead::of(index, &proposal), Vec::new());
+            let head = ProposalHead::of(index, &proposal, &outputs, &view);
+            let mut changes = Vec::new();
             let verdict =
                 view.change_copy(|state| state.apply_logged(index, proposal, &mut changes));
             let mut batch = EffectBatch::begin(&outputs);
@@ -191,11 +193,15 @@ struct ProposalHead {
     proposer: Owner,
     first_seq: u64,
     begins_drain: bool,
+    /// Only while `watch` waits for a packet of this node.
+    kept: Option<Arc<KeptEntry>>,
 }
 
 impl ProposalHead {
-    fn of(index: u64, proposal: &Proposal) -> Self {
+    fn of(index: u64, proposal: &Proposal, outputs: &ApplyOutputs, view: &SharedState) -> Self {
+        let is_own = proposal.node == outputs.me;
         Self {
+            kept: is_own.then(|| outputs.packet_states.keep(view, index, proposal)).flatten(),
             index,
             proposer: Owner { node: proposal.node, incarnation: proposal.incarnation },
             first_seq: proposal.first_seq,
@@ -212,7 +218,7 @@ impl ProposalHead {
         changes: &mut Vec<Applied>,
         batch: &mut EffectBatch,
     ) -> ProposalResult {
-        let Self { index, proposer, first_seq, begins_drain } = self;
+        let Self { index, proposer, first_seq, begins_drain, kept } = self;
         if begins_drain {
             batch.note_changed_peers();
         }
@@ -222,6 +228,9 @@ impl ProposalHead {
             error!(node, name, first_seq, expected, "a node's proposals have a gap");
         }
         outputs.own_packets.unpack(proposer, changes);
+        if let Some(entry) = kept {
+            outputs.packet_states.answer(&entry, changes);
+        }
         for mut change in changes.drain(..) {
             outputs.planted.shift_backlog(&mut change.effects);
             let position = LogPosition::of(index, first_seq, change.seq);
@@ -277,8 +286,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     let result =
                         self.apply_entry(&entry, &mut batch).await.inspect_err(|error| {
                             let index = entry.log_id.index;
-                            // Only the first failure matters.
-                            let _ = outputs.failure.set(format!("log entry {index}: {error}"));
+                            outputs.set_failure(format!("log entry {index}: {error}"));
                         })?;
                     answers.extend(responder.map(|responder| (responder, result)));
                 }

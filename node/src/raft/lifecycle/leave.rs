@@ -13,9 +13,9 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use tracing::{info, warn};
 
-use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::LogId;
 use crate::raft::config::Durability;
+use crate::raft::membership::campaign_pause::CampaignPause;
 use crate::raft::membership::member::status::Status;
 use crate::raft::membership::{ask_for_successor, is_removed, report_exit, still_votes};
 use crate::raft::network::transfers::MAX_EXTENSION;
@@ -39,23 +39,6 @@ const STOP_TOGETHER: Duration = Duration::from_millis(200);
 
 /// Time between two checks whether this node still votes.
 const VOTE_PAUSE: Duration = Duration::from_millis(50);
-
-/// Keeps this node from starting an election. After an election timeout, openraft would give up a
-/// transfer and campaign. This node would usually win, because it has the longest log.
-struct CampaignPause<'a>(&'a Consensus);
-
-impl<'a> CampaignPause<'a> {
-    fn begin(consensus: &'a Consensus) -> Self {
-        consensus.runtime_config().elect(false);
-        Self(consensus)
-    }
-}
-
-impl Drop for CampaignPause<'_> {
-    fn drop(&mut self) {
-        self.0.runtime_config().elect(true);
-    }
-}
 
 impl Raft {
     /// Tells the cluster that this node accepts no more clients. The node can still propose

@@ -7,6 +7,7 @@ mod append_pipeline;
 pub(super) mod heartbeats;
 pub(super) mod inspect;
 pub(super) mod leave;
+mod lost_commits;
 pub(super) mod recover;
 pub(super) mod service;
 mod snapshot_chunks;

@@ -19,6 +19,7 @@ use tracing::{debug, warn};
 
 use super::append_pipeline::append_all;
 use super::heartbeats;
+use super::lost_commits::{self, AppliedBefore};
 use super::snapshot_chunks::{collect_chunks, next_chunk};
 use crate::limits::WarningLimit;
 use crate::net::Progress;
@@ -171,6 +172,15 @@ impl Raft for RaftService {
         self.shared.client_pool.transfers.entries.follow(&request);
         let requests = self.valid_messages(request.into_inner(), leader_of, wire::append_from_wire);
         let requests = requests.take_until(self.stop.clone().cancelled_owned());
+        let applied = AppliedBefore::now(&self.shared);
+        let shared = Arc::downgrade(&self.shared);
+        let requests = tokio_stream::StreamExt::take_while(requests, move |request| {
+            let Some(entry) = applied.contradicted_by(request) else { return true };
+            if let Some(shared) = shared.upgrade() {
+                lost_commits::stop(shared, entry);
+            }
+            false
+        });
         // One more than the index up to which the leader has committed.
         let committed = Arc::new(AtomicU64::new(0));
         let noted = committed.clone();

@@ -6,11 +6,12 @@
 //! - `member` is what every node does: it registers, renews its lease, and leaves.
 //! - `leader` is what the leader does: it grants leases, declares nodes dead, and chooses the
 //!   voters.
-//! - `health` notices that this node is sick, while the other nodes could serve its clients.
+//! - `health` takes this node out of service, while the other nodes can serve its clients.
 //! - `leader_watch` follows who leads. `quorum_watch` tells a draining node which voters answer.
 //! - `operator_commands` lists the members, and removes one that is gone for good.
 
 mod bootstrap;
+pub(super) mod campaign_pause;
 pub(super) mod discovery;
 mod forming;
 pub(super) mod health;

@@ -106,7 +106,8 @@ impl Raft {
         let is_mistake = |it: &Finding| !it.is_health() && !matches!(it, Finding::WrongClock(_));
         let mistakes = findings.own(|finding| !has_lease && is_mistake(finding));
         // A slow disk does not explain why a node has not started, or drains.
-        let is_out = matches!(self.current_status(), Status::Fenced | Status::Down);
+        let is_out = matches!(self.current_status(), Status::Fenced | Status::Down)
+            || self.is_out_of_service();
         decisive.chain(mistakes).chain(findings.own(|it| is_out && it.is_health())).next()
     }
 

@@ -12,7 +12,7 @@ use tracing::error;
 
 use super::discovery::callers::Callers;
 use super::discovery::findings::{Finding, Findings};
-use super::health::OwnHealth;
+use super::health::{Contacts, OwnHealth};
 use super::{LeaderState, MemberState};
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::Consensus;
@@ -38,7 +38,7 @@ use crate::state::{FeatureLevel, NodeId};
 /// A task that needs several locks takes them in this order:
 ///
 /// 1. `identity`, or `membership_change` of `leader_state`. These may be held across an `await`.
-/// 2. one of `leases`, `known_levels` and `notes` of `leader_state`
+/// 2. one of `leases`, `known_levels`, `notes` and `broken_links` of `leader_state`
 /// 3. `view`, which is held only inside its own methods
 ///
 /// The proposal queue has its own two locks, and takes `group` before `contents`.
@@ -62,6 +62,7 @@ pub(crate) struct RaftShared {
     pub(crate) sync_waiter: Option<SyncWaiter>,
     pub(crate) disk: DiskTimes,
     pub(crate) health: OwnHealth,
+    pub(crate) contacts: Contacts,
     /// While this node leads, it batches the proposals of all nodes, its own included.
     pub(crate) batcher: Arc<Batcher>,
     pub(crate) outputs: Arc<ApplyOutputs>,

@@ -1,10 +1,8 @@
 //! Notes beside the log how far it reaches, so that a node notices a log that was cut short.
 //!
-//! The log alone cannot show that: a crash leaves a cut-off end, too. The mark is a lower bound.
-//! It is not synced, and a mark that is missing or unreadable says nothing.
+//! The log alone cannot show that: a crash leaves a cut-off end, too.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,9 +10,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::log::SyncWaiter;
+use super::mark::Mark;
 use crate::state::NodeId;
-
-const FILE: &str = "log-end";
 
 /// Time between two marks. After a crash, a loss of the entries of this time goes unnoticed here.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -25,7 +22,7 @@ pub(in crate::raft) fn check_log_mark(
     node: NodeId,
     log_end: u64,
 ) -> io::Result<()> {
-    match read(directory, node) {
+    match Mark::of_log_end(directory, node).read() {
         Some(mark) if mark > log_end => {
             let error = format!(
                 "the log has lost entries: it ends at {log_end}, but reached {mark}. If no other \
@@ -44,6 +41,7 @@ pub(in crate::raft) async fn keep_log_mark(
     log: SyncWaiter,
     stop: CancellationToken,
 ) {
+    let file = Mark::of_log_end(&directory, node);
     let mut marked = None;
     let mut is_running = true;
     while is_running {
@@ -51,10 +49,9 @@ pub(in crate::raft) async fn keep_log_mark(
         let Some(index) = log.last_committed().filter(|index| Some(*index) > marked) else {
             continue;
         };
-        let directory = directory.clone();
         let mark = async {
             log.wait_synced().await?;
-            tokio::task::spawn_blocking(move || write(&directory, node, index)).await?
+            file.write(index).await
         };
         let given_up = async {
             stop.cancelled().await;
@@ -72,38 +69,20 @@ pub(in crate::raft) async fn keep_log_mark(
     }
 }
 
-/// The mark of `node`. That of an earlier id in this directory does not count.
-pub(super) fn read(directory: &Path, node: NodeId) -> Option<u64> {
-    let text = fs::read_to_string(directory.join(FILE)).ok()?;
-    let index = text.split(' ').nth(1)?.parse().ok()?;
-    (text == line(node, index)).then_some(index)
-}
-
-/// Overwrites the file in place. To replace or truncate it would make some file systems sync.
-fn write(directory: &Path, node: NodeId, index: u64) -> io::Result<()> {
-    let mut options = File::options();
-    let mut file = options.write(true).create(true).truncate(false).open(directory.join(FILE))?;
-    file.write_all(line(node, index).as_bytes())
-}
-
-/// Has the same length for all values, and ends with a checksum.
-fn line(node: NodeId, index: u64) -> String {
-    let values = format!("{node:020} {index:020}");
-    format!("{values} {:08x}\n", crc32fast::hash(values.as_bytes()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_an_intact_mark_of_the_same_node_refuses_a_shorter_log() {
+    #[tokio::test]
+    async fn only_an_intact_mark_of_the_same_node_refuses_a_shorter_log() {
         let directory = tempfile::tempdir().unwrap();
         let accepts = |node, log_end| check_log_mark(directory.path(), node, log_end).is_ok();
         assert!(accepts(7, 0));
-        write(directory.path(), 7, 100).unwrap();
+        Mark::of_log_end(directory.path(), 7).write(100).await.unwrap();
         assert!(accepts(7, 100) && !accepts(7, 99) && accepts(8, 0));
-        fs::write(directory.path().join(FILE), line(7, 100).replacen("100", "900", 1)).unwrap();
+        let path = directory.path().join("log-end");
+        let line = std::fs::read_to_string(&path).unwrap();
+        std::fs::write(path, line.replacen("100", "900", 1)).unwrap();
         assert!(accepts(7, 0));
     }
 }

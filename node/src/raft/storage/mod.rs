@@ -6,11 +6,12 @@
 //! - The first file of the log is durable before the identity names a cluster.
 //! - A log entry is durable before the identity says `joined`.
 //! - The entries in a snapshot that the node takes are durable before the snapshot.
-//! - An entry is durable before `log_mark` names it.
+//! - An entry is durable before `log_mark` names it, and a vote before its `mark` does.
 
 pub(super) mod identity;
 pub(super) mod log;
 pub(super) mod log_mark;
+mod mark;
 pub(super) mod snapshot_files;
 
 use std::fs::File;
@@ -24,6 +25,7 @@ use super::base::types::Snapshot;
 use super::config::Durability;
 use identity::{DataState, Identity, machine_boot};
 use log::{LogStore, MemoryLog, OnDamage};
+use mark::Mark;
 use snapshot_files::Snapshots;
 
 /// The data of a node that has no disk: with `durability = "memory"`, and on a simulated machine,
@@ -99,18 +101,20 @@ impl Storage {
     /// cluster, and an entry is durable before the node counts as joined.
     pub(crate) fn open_log_of(&self, identity: &Identity) -> io::Result<LogStore> {
         let Self::Directory { path, durability } = self else { return self.open_log() };
+        let vote_mark = Mark::of_vote(path, identity.node);
         if identity.cluster == 0 {
-            return self.open_log();
+            return Ok(self.open_log()?.marking_votes_in(vote_mark));
         }
         let directory = path.join(LOG_DIRECTORY);
-        let on_damage = OnDamage::Refuse { mark: log_mark::read(path, identity.node) };
+        let mark = Mark::of_log_end(path, identity.node).read();
+        let on_damage = OnDamage::Refuse { mark, term: vote_mark.read().unwrap_or(0) };
         let log = LogStore::open_existing(&directory, *durability, on_damage)
             .map_err(with_path(&directory))?;
         if identity.joined && log.last_index().is_none() {
             let error = "the log has lost its entries";
             return Err(io::Error::new(io::ErrorKind::InvalidData, error));
         }
-        Ok(log)
+        Ok(log.marking_votes_in(vote_mark))
     }
 
     pub(crate) fn open_snapshots(&self) -> io::Result<Snapshots> {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use super::harness::{Machines, TestNode, eventually, leader, packet, start_raft};
+use super::harness::{Machines, TEST_TIMEOUT, TestNode, eventually, leader, packet, start_raft};
 use super::links::Links;
 use crate::net::Dialer;
 use crate::raft::{RaftStartError, Status, recover};
@@ -171,4 +171,63 @@ async fn single_node_with_a_shortened_log_starts_only_after_a_recovery() {
     assert!(matches!(error, RaftStartError::Damaged { .. }), "{error:?}");
     recover(&machines.data_dir(0)).await.unwrap();
     machines.start_all().await.remove(0).kill().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_stops_if_the_others_have_lost_entries_that_it_has_applied() {
+    let mut machines = Machines::new(4, 3).await;
+    let mut nodes = machines.start_all().await;
+    nodes.remove(2).kill().await;
+    copy_directory(&machines.data_dir(1), &machines.data_dir(3));
+    for round in 0..60 {
+        nodes[0].raft.proposals().propose(packet(&round.to_string())).await.unwrap();
+    }
+    let old_term = nodes[0].raft.stats().term;
+    for node in nodes {
+        node.kill().await;
+    }
+    // The disk of machine 1 loses these entries, and its marks.
+    let log = |machine| machines.data_dir(machine).join("log");
+    fs::remove_dir_all(machines.data_dir(1).join("log")).unwrap();
+    fs::rename(log(3), log(1)).unwrap();
+    for mark in ["log-end", "vote-term"] {
+        fs::remove_file(machines.data_dir(1).join(mark)).unwrap();
+    }
+    let others = loop {
+        let others = [machines.start(1).await, machines.start(2).await];
+        others[0].ready().await;
+        if others[0].raft.stats().term > old_term {
+            break others;
+        }
+        for node in others {
+            node.kill().await;
+        }
+    };
+
+    let witness = machines.start(0).await;
+    let reason = tokio::time::timeout(TEST_TIMEOUT, witness.raft.failed()).await.unwrap();
+    assert!(reason.contains("n0 is damaged") && reason.contains("have lost"), "{reason}");
+    assert_eq!(others[0].raft.proposals().propose(packet("on")).await, Ok(Outcome::Applied));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn saved_vote_never_counts_as_a_torn_write() {
+    let mut machines = Machines::new(1, 1).await;
+    machines.start_all().await.remove(0).kill().await;
+    let data_dir = machines.data_dir(0);
+    let files = fs::read_dir(data_dir.join("log")).unwrap().map(|file| file.unwrap().path());
+    let file = files.filter(|path| path.extension().is_some_and(|it| it == "wal")).max().unwrap();
+    let before = fs::metadata(&file).unwrap().len() as usize;
+    let log_end = fs::read(data_dir.join("log-end")).unwrap();
+    machines.start_all().await.remove(0).kill().await;
+    // As without a quorum, this mark has stood still since before the vote.
+    fs::write(data_dir.join("log-end"), log_end).unwrap();
+    let mut bytes = fs::read(&file).unwrap();
+    bytes[before..].fill(0);
+    for damaged in [&bytes[..], &bytes[..before]] {
+        fs::write(&file, damaged).unwrap();
+        let error = start_raft(machines.options(0, Dialer::tcp())).await.unwrap_err();
+        assert!(matches!(error, RaftStartError::Damaged { .. }), "{error:?}");
+        assert_eq!(fs::read(&file).unwrap(), damaged);
+    }
 }

@@ -265,6 +265,13 @@ impl State {
         Some(KeyPlace { epoch, ..place })
     }
 
+    /// Whether a worker has its link at this node.
+    pub(crate) fn has_workers_at(&self, node: NodeId) -> bool {
+        let alive = self.alive(node);
+        let mut owners = self.workers.rows.iter().map(|row| row.owner);
+        owners.any(|owner| owner.node == node && Some(owner.incarnation) == alive)
+    }
+
     /// The hash of the name of an agent's worker.
     pub(crate) fn name_of_agent(&self, agent: u64) -> Option<u64> {
         self.workers.rows.iter().find(|row| row.agent == agent).map(|row| row.name)

@@ -22,7 +22,7 @@ use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{Durability, RaftConfig};
 use crate::raft::membership::discovery::findings::Findings;
-use crate::raft::membership::health::{OwnHealth, watch_health};
+use crate::raft::membership::health::{Contacts, OwnHealth, watch_health};
 use crate::raft::membership::leader_watch::watch_leader;
 use crate::raft::membership::quorum_watch::watch_quorum;
 use crate::raft::membership::raft_shared::{QuorumWatch, RaftShared};
@@ -136,6 +136,7 @@ async fn build(
         sync_waiter,
         disk,
         health: OwnHealth::default(),
+        contacts: Contacts::default(),
         batcher,
         outputs,
         view,

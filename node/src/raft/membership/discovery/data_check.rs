@@ -96,7 +96,7 @@ pub(crate) fn withdraw(shared: &RaftShared, cause: Finding) {
 /// Lets the clients of a node that has withdrawn move, and keeps telling the members why.
 pub(in crate::raft::membership) async fn stay_out(shared: &RaftShared) {
     shared.member_state.fence(Status::Fenced);
-    shared.member_state.is_log_stuck.send_replace(true);
+    shared.health.set_log_stuck(true);
     let members = stored_members(shared).await;
     while let Some(cause) = shared.withdrawal.get() {
         shared.findings.note(cause.clone());

@@ -50,12 +50,14 @@ pub(crate) enum Finding {
     HungDisk,
     /// This node has let its clients go.
     Sick(Sickness),
+    /// The same, because of its links with the members that have these names.
+    BrokenLink(Vec<String>),
 }
 
 impl Finding {
     /// Whether this is a result of the health check.
     pub(crate) fn is_health(&self) -> bool {
-        matches!(self, Self::SlowDisk | Self::HungDisk | Self::Sick(_))
+        matches!(self, Self::SlowDisk | Self::HungDisk | Self::Sick(_) | Self::BrokenLink(_))
     }
 
     /// The cause and the fix. `me` is the name of the node that has found it.
@@ -119,6 +121,11 @@ impl Finding {
                 SLOW_SYNC.as_millis()
             ),
             Self::HungDisk => format!("the disk of {me} hangs: a write or a sync does not end"),
+            Self::BrokenLink(peers) => format!(
+                "{me} has let its clients go, because its link with {} is broken. Check that these \
+                 nodes can connect to each other in both directions",
+                peers.join(", ")
+            ),
             Self::Sick(sickness) => {
                 let cause = match sickness {
                     Sickness::HungDisk => "its disk hangs. Repair the disk, or replace the node",

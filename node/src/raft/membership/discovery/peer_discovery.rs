@@ -189,9 +189,17 @@ pub(crate) async fn meet(shared: &RaftShared, request: proto::MeetRequest) -> pr
     let cluster = shared.identity.lock().await.cluster;
     let members = shared.members();
     let mut confirmed = 0;
+    let mut partners = Vec::new();
     if request.cluster == cluster && cluster != 0 {
         shared.findings.note_reported(&request.problems, REPORT_INTERVAL);
         confirmed = confirmed_index(shared, request.asks_about);
+        if members.contains_key(&request.checker) {
+            shared.contacts.called.note(request.checker);
+            if request.wants_call_back {
+                shared.contacts.wants_call_back.note(request.checker);
+            }
+            partners.extend(shared.contacts.partners());
+        }
     }
     if let Some(caller) = caller_of(request).filter(|caller| caller.node != shared.me) {
         shared.client_pool.learn(caller.node, &caller.member.address);
@@ -212,6 +220,7 @@ pub(crate) async fn meet(shared: &RaftShared, request: proto::MeetRequest) -> pr
         confirmed_index: confirmed,
         applied_index: shared.view.index(),
         delay_ms: shared.lag().max(shared.disk.open_for()).as_millis() as u64,
+        partners,
     }
 }
 

@@ -31,6 +31,8 @@ impl Sickness {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Symptoms {
     pub(super) lacks_lease: bool,
+    /// The node has read its own death in the log, which proves a quorum, and cannot call the leader.
+    pub(super) cannot_register: bool,
     pub(super) lag: Duration,
     pub(super) open_sync: Duration,
     pub(super) is_disk_slow: bool,
@@ -58,7 +60,7 @@ const PATIENCE: u32 = 5;
 const CONVALESCENCE: u32 = 10;
 
 /// A longer round counts as this long, because the process has stood still.
-const MAX_ROUND: Duration = Duration::from_millis(1500);
+pub(super) const MAX_ROUND: Duration = Duration::from_millis(1500);
 
 #[derive(Debug)]
 pub(super) struct Diagnosis {
@@ -88,7 +90,11 @@ impl Diagnosis {
     }
 
     pub(super) fn keeps_up(&self, peer: PeerHealth) -> bool {
-        peer.has_lease && peer.delay.is_none_or(|delay| delay < self.second * WELL)
+        peer.has_lease && self.is_current(peer)
+    }
+
+    pub(super) fn is_current(&self, peer: PeerHealth) -> bool {
+        peer.delay.is_none_or(|delay| delay < self.second * WELL)
     }
 
     /// Notes a round that has taken `elapsed`. `isolation_timeout` is given only while this node
@@ -115,7 +121,9 @@ impl Diagnosis {
             return self.sickness;
         }
 
-        let suspicion = self.suspicion(own).filter(|it| self.others_do_better(*it, peers));
+        let suspicion = self.suspicion(own).filter(|it| {
+            self.others_do_better(*it, peers) || (*it == Sickness::NoLease && own.cannot_register)
+        });
         self.well_for = Duration::ZERO;
         self.worse_for = match suspicion {
             Some(_) => (self.worse_for + elapsed).min(patience),
@@ -162,6 +170,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(20);
     const FINE: Symptoms = Symptoms {
         lacks_lease: false,
+        cannot_register: false,
         lag: Duration::ZERO,
         open_sync: Duration::ZERO,
         is_disk_slow: false,
@@ -217,6 +226,13 @@ mod tests {
         assert_eq!(after(&mut fresh(), 60, HUNG, &[old, old]), None);
         assert_eq!(after(&mut fresh(), 60, HUNG, &[old, WORKS]), Some(Sickness::HungDisk));
         assert_eq!(after(&mut fresh(), 60, CUT, &[old]), Some(Sickness::NoLease));
+    }
+
+    #[test]
+    fn node_that_was_declared_dead_and_cannot_register_needs_no_witness() {
+        let dead = Symptoms { cannot_register: true, ..CUT };
+        assert_eq!(after(&mut fresh(), 4, dead, &[]), None);
+        assert_eq!(after(&mut fresh(), 5, dead, &[]), Some(Sickness::NoLease));
     }
 
     #[test]

@@ -5,7 +5,9 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
+use super::broken_links::BrokenLinks;
 use super::known_levels::KnownLevels;
 use super::leader_notes::LeaderNotes;
 use super::leases::Leases;
@@ -15,6 +17,10 @@ pub(crate) struct LeaderState {
     leases: Mutex<Leases>,
     known_levels: Mutex<KnownLevels>,
     notes: Mutex<LeaderNotes>,
+    broken_links: Mutex<BrokenLinks>,
+    /// Until then, no member that is still running is declared dead. The health check sets it while
+    /// this leader may be the faulty node.
+    grace: Mutex<Instant>,
     /// `session.max_total_bytes`.
     max_sessions_bytes: AtomicU64,
     /// Makes the leader check at once whether the membership should change.
@@ -33,6 +39,8 @@ impl LeaderState {
             leases: Mutex::new(Leases::new(lease)),
             known_levels: Mutex::default(),
             notes: Mutex::default(),
+            broken_links: Mutex::new(BrokenLinks::new(lease)),
+            grace: Mutex::new(Instant::now()),
             max_sessions_bytes: AtomicU64::new(u64::MAX),
             membership_review: Notify::new(),
             level_review: Notify::new(),
@@ -51,6 +59,18 @@ impl LeaderState {
     /// See [`LeaderNotes::worst_member`].
     pub(crate) fn worst_member(&self) -> (Duration, Duration) {
         self.notes().worst_member()
+    }
+
+    pub(in crate::raft) fn set_grace(&self, until: Instant) {
+        *self.grace.lock().expect("no code panics under this lock") = until;
+    }
+
+    pub(super) fn has_grace(&self, now: Instant) -> bool {
+        now < *self.grace.lock().expect("no code panics under this lock")
+    }
+
+    pub(super) fn broken_links(&self) -> MutexGuard<'_, BrokenLinks> {
+        self.broken_links.lock().expect("no code panics under this lock")
     }
 
     /// The leases that this leader has granted.

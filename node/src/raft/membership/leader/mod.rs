@@ -1,6 +1,7 @@
 //! What the leader does for the cluster: it grants leases, declares nodes dead, adds members,
 //! chooses the voters, and removes expired data.
 
+mod broken_links;
 pub(super) mod drop_ended;
 mod expiry;
 pub(super) mod join_requests;
@@ -13,6 +14,7 @@ mod timekeeping;
 pub(super) mod voters;
 pub(super) mod voters_task;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
@@ -27,6 +29,7 @@ use crate::raft::base::runtime::every;
 use crate::raft::network::transfers::CatchUp;
 use crate::state::open::Change;
 use crate::state::{FeatureLevel, NodeId, NodeStatus, Owner};
+use broken_links::Renewal;
 use drop_ended::drop_ended_sockets;
 use expiry::{expire_recovery_windows, expire_sessions};
 use leases::{LeaderKnowledge, LeaseDecision};
@@ -44,6 +47,7 @@ pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto
         (&shared.client_pool.transfers, shared.member_state.lease().interval());
     let (mut must_wait, mut awaited_feature_level) = (false, 0);
     if lease == proto::Lease::Granted {
+        note_links(shared, request);
         let mut known = shared.leader_state.known_levels();
         known.note(owner, FeatureLevel::from_number(request.feature_level));
         drop(known);
@@ -61,7 +65,12 @@ pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto
     // acknowledged.
     let log_end = shared.consensus.metrics().borrow_watched().last_log_index.unwrap_or(0);
     let clock_ms = if shared.clock.is_known() { shared.clock.now_ms() } else { 0 };
+    let taken_out_for = shared.leader_state.broken_links().taken_out_for(request.node);
+    let peers_taken_out = shared.leader_state.broken_links().peers_taken_out(request.node);
     proto::RenewReply {
+        taken_out_for,
+        peers_taken_out,
+        may_hand_over: shared.leader_state.has_grace(Instant::now()),
         lease: lease.into(),
         log_end,
         must_wait,
@@ -71,6 +80,23 @@ pub(crate) fn renew(shared: &RaftShared, request: &proto::RenewRequest) -> proto
         is_transferring: transfers.log.has_moved_within(interval),
         has_slow_fetch: transfers.any_slow_fetch.has_moved_within(2 * interval),
         catching_up: shared.followers_catching_up().into_iter().map(CatchUp::to_wire).collect(),
+    }
+}
+
+fn note_links(shared: &RaftShared, request: &proto::RenewRequest) {
+    let node = request.node;
+    shared.contacts.renewed.note(node);
+    // A node that starts or stops is no reason to take another one out of service.
+    let renewal = shared.view.read_state(|state| {
+        let is_alive = state.node(node).is_some_and(|row| row.status == NodeStatus::Alive);
+        (is_alive && request.stage() == proto::Stage::Serves).then(|| Renewal {
+            links: request.links.clone(),
+            has_workers: state.has_workers_at(node),
+            sockets: state.sockets_of(node),
+        })
+    });
+    if let Some(renewal) = renewal {
+        shared.leader_state.broken_links().note(node, renewal, shared.me, Instant::now());
     }
 }
 
@@ -141,6 +167,8 @@ fn note_members_lag(shared: &RaftShared) {
 
 fn expired_leases(shared: &RaftShared, now: Instant) -> Vec<Owner> {
     let has_quorum = shared.leads_with_quorum();
+    let has_grace = shared.leader_state.has_grace(now);
+    let spared = if has_grace { shared.contacts.running() } else { BTreeSet::new() };
     let mut leases = shared.leader_state.leases();
     // A leader that is not registered itself cannot propose yet. The leases of the other nodes
     // start when it can. A new cluster needs them to raise its feature level, before it is ready.
@@ -163,6 +191,7 @@ fn expired_leases(shared: &RaftShared, now: Instant) -> Vec<Owner> {
     let alive = view
         .nodes()
         .filter(|(node, row)| *node != shared.me && row.status != NodeStatus::Down)
+        .filter(|(node, _)| !spared.contains(node))
         .map(|(node, row)| Owner { node, incarnation: row.incarnation });
     leases.expire(alive, now)
 }

@@ -27,8 +27,6 @@ pub(crate) struct MemberState {
     status: StatusCell,
     lease: OwnLease,
     proposals: ProposalQueue,
-    /// Whether the node is fenced because the entries of a working cluster do not reach it.
-    pub(crate) is_log_stuck: watch::Sender<bool>,
     /// Cancelled if an operator wants this node to leave the cluster for good when it drains.
     pub(crate) leaves_for_good: CancellationToken,
     /// Cancelled once the leader has removed such a node.
@@ -37,12 +35,10 @@ pub(crate) struct MemberState {
 
 impl MemberState {
     pub(crate) fn new(lease: Duration, proposals: ProposalQueue) -> Self {
-        let is_log_stuck = watch::Sender::new(false);
         Self {
             status: StatusCell::starting(),
             lease: OwnLease::new(lease),
             proposals,
-            is_log_stuck,
             leaves_for_good: CancellationToken::new(),
             is_removed: CancellationToken::new(),
         }

@@ -164,9 +164,11 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
         let requested_at = Instant::now();
         let stage = if *has_been_ready { proto::Stage::Serves } else { proto::Stage::Starts };
         let mut reply = request_lease(shared, incarnation, requested_at, stage).await;
+        let may_hand_over = reply.as_ref().is_ok_and(|reply| reply.may_hand_over);
         if let Ok(reply) = &mut reply {
             let level = shared.view.agreed_level().get();
             reply.must_wait |= level.number() < reply.awaited_feature_level;
+            note_taken_out(shared, reply);
         }
         let now = Instant::now();
         next = now + RENEW_PAUSE;
@@ -176,7 +178,11 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
                 wait_while_second_cluster(shared).await;
             }
             RenewalStep::Extend { log_end, is_ready: true }
-                if progress.is_stuck_after(own_log_end(shared), log_end, is_busy(shared)) =>
+                if progress.is_stuck_after(
+                    own_log_end(shared),
+                    log_end,
+                    may_hand_over || is_busy(shared),
+                ) =>
             {
                 wait_for_entries(shared).await;
             }
@@ -202,6 +208,19 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
     }
 }
 
+/// Notes which ends of this node's broken links the leader has taken out of service.
+fn note_taken_out(shared: &RaftShared, reply: &proto::RenewReply) {
+    if reply.lease() != proto::Lease::Granted {
+        return;
+    }
+    // The decision outlasts an election.
+    let until = Instant::now() + 2 * shared.cluster.lease;
+    shared.health.set_taken_out_for(reply.taken_out_for.clone(), until);
+    shared.contacts.peers_taken_out.send_if_modified(|known| {
+        std::mem::replace(known, reply.peers_taken_out.clone()) != reply.peers_taken_out
+    });
+}
+
 /// Whether entries are late for another reason than a broken link. `health` judges such a node.
 fn is_busy(shared: &RaftShared) -> bool {
     shared.own_catch_up().is_some() || shared.disk.is_holding_up()
@@ -217,22 +236,22 @@ async fn wait_for_entries(shared: &RaftShared) {
     let (address, stuck_at) = (&shared.member.address, own_log_end(shared));
     warn!(address, "this node gets no log entries; check that the other nodes can connect to it");
     shared.member_state.fence(Status::Fenced);
-    shared.member_state.is_log_stuck.send_replace(true);
+    shared.health.set_log_stuck(true);
     while own_log_end(shared) == stuck_at {
         tokio::time::sleep(RENEW_PAUSE).await;
     }
-    shared.member_state.is_log_stuck.send_replace(false);
+    shared.health.set_log_stuck(false);
     info!("this node gets log entries again");
 }
 
 /// Gives up the lease, so that this node acknowledges no more changes that its real cluster lacks.
 async fn wait_while_second_cluster(shared: &RaftShared) {
     shared.member_state.fence(Status::Fenced);
-    shared.member_state.is_log_stuck.send_replace(true);
+    shared.health.set_log_stuck(true);
     while shared.findings.is_second_cluster() {
         tokio::time::sleep(RENEW_PAUSE).await;
     }
-    shared.member_state.is_log_stuck.send_replace(false);
+    shared.health.set_log_stuck(false);
 }
 
 /// Asks the leader for a lease. Gives up when the leader changes, or when the present or the
@@ -257,6 +276,11 @@ pub(super) async fn request_lease(
         clock_ms,
         problems,
         has_slow_fetch,
+        links: Some(proto::LinkReport {
+            broken: shared.contacts.broken(),
+            needed: shared.contacts.take_needed(),
+            taken_out_for: shared.health.taken_out_for(),
+        }),
     };
     let (leader, member) =
         shared.known_leader.borrow().leader.clone().ok_or(RenewalError::NoLeader)?;

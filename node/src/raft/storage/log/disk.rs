@@ -12,17 +12,20 @@ mod sync_waiter;
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 use std::{fmt, io};
 
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
+use tracing::debug;
 
 use super::files::WriteWaiter;
 use super::record::damaged;
 use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 use crate::raft::config::Durability;
+use crate::raft::storage::mark::Mark;
 use log_directory::{file_numbers, is_headless};
 use open_log::{LIMITS, LogLimits, OpenLog};
 
@@ -30,6 +33,9 @@ pub(crate) use disk_gauge::DiskGauge;
 pub(crate) use log_directory::{is_lock, lock};
 pub(crate) use log_replay::OnDamage;
 pub(crate) use sync_waiter::SyncWaiter;
+
+/// An election waits no longer for the mark of a vote. The write goes on.
+const MARK_WAIT: Duration = Duration::from_millis(50);
 
 /// Clones share one log.
 #[derive(Clone)]
@@ -39,6 +45,7 @@ pub(crate) struct DiskLog {
     /// cache or in a queue.
     log: Arc<Mutex<OpenLog>>,
     released: CancellationToken,
+    pub(super) vote_mark: Option<Mark>,
 }
 
 impl fmt::Debug for DiskLog {
@@ -79,7 +86,7 @@ impl DiskLog {
     }
 
     fn open_with(directory: &Path, durability: Durability, limits: LogLimits) -> io::Result<Self> {
-        Self::open_as(directory, durability, limits, OnDamage::Refuse { mark: None })
+        Self::open_as(directory, durability, limits, OnDamage::Refuse { mark: None, term: 0 })
     }
 
     fn open_as(
@@ -91,7 +98,7 @@ impl DiskLog {
         let released = CancellationToken::new();
         let guard = released.clone().drop_guard();
         let log = OpenLog::open(directory, durability, limits, on_damage, guard)?;
-        Ok(Self { log: Arc::new(Mutex::new(log)), released })
+        Ok(Self { log: Arc::new(Mutex::new(log)), released, vote_mark: None })
     }
 
     /// Cancelled once all clones are dropped and the directory may be opened again.
@@ -115,7 +122,15 @@ impl DiskLog {
     pub(super) async fn save_vote(&self, vote: Vote) -> io::Result<()> {
         let (sender, written) = oneshot::channel();
         self.lock().save_vote(vote, WriteWaiter::Caller(sender))?;
-        written.await.map_err(|_| io::Error::other("the log's thread ended"))?
+        written.await.map_err(|_| io::Error::other("the log's thread ended"))??;
+        if let Some(mark) = &self.vote_mark
+            && let Ok(Err(error)) =
+                tokio::time::timeout(MARK_WAIT, mark.write(vote.leader_id.term)).await
+        {
+            // A disk that fails ends consensus at the next write of the log.
+            debug!(%error, "could not note the term of the vote");
+        }
+        Ok(())
     }
 
     /// The gauge does not keep the log open.

@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 use crate::raft::config::Durability;
+use crate::raft::storage::mark::Mark;
 use disk::DiskLog;
 
 pub(crate) use disk::SyncWaiter;
@@ -53,6 +54,14 @@ impl LogStore {
         on_damage: OnDamage,
     ) -> io::Result<Self> {
         DiskLog::open_existing(directory, durability, on_damage).map(Self::Disk)
+    }
+
+    /// Notes the term of each saved vote in `mark`, so that a lost vote is noticed.
+    pub(super) fn marking_votes_in(mut self, mark: Mark) -> Self {
+        if let Self::Disk(log) = &mut self {
+            log.vote_mark = Some(mark);
+        }
+        self
     }
 
     /// The index of the last entry, even if that was purged.

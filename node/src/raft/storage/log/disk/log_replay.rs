@@ -15,8 +15,9 @@ use crate::raft::storage::log::record::{ReadResult, Record, damaged, of_later_ve
 /// What a log does if it finds a bad record while it opens.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum OnDamage {
-    /// Fails, unless a power cut explains the record. The entries up to `mark` were synced.
-    Refuse { mark: Option<u64> },
+    /// Fails, unless a power cut explains the record. The entries up to `mark` were synced, and so
+    /// was a vote of `term`.
+    Refuse { mark: Option<u64>, term: u64 },
     /// Ends before the record, and leaves the damaged file as it is. Such a log is only for reading.
     Stop,
 }
@@ -24,8 +25,11 @@ pub(crate) enum OnDamage {
 impl OpenLog {
     /// Reads all files. A half-written record at the end of the last file is dropped.
     pub(super) fn replay(&mut self, on_damage: OnDamage) -> io::Result<()> {
-        let mark = if let OnDamage::Refuse { mark } = on_damage { mark } else { None };
-        let error = match self.replay_files(mark) {
+        let (mark, term) = match on_damage {
+            OnDamage::Refuse { mark, term } => (mark, term),
+            OnDamage::Stop => (None, 0),
+        };
+        let error = match self.replay_files(mark, term) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => error,
             result => return result,
         };
@@ -42,7 +46,7 @@ impl OpenLog {
         )))
     }
 
-    fn replay_files(&mut self, mark: Option<u64>) -> io::Result<()> {
+    fn replay_files(&mut self, mark: Option<u64>, term: u64) -> io::Result<()> {
         let numbers = self.files.clone();
         for (nth, number) in numbers.iter().enumerate() {
             if nth > 0 && numbers[nth - 1] + 1 != *number {
@@ -50,7 +54,12 @@ impl OpenLog {
             }
             let bytes = Bytes::from(fs::read(path_of(&self.directory, *number))?);
             let is_last = nth + 1 == numbers.len();
-            match self.replay_file(*number, &bytes, nth == 0) {
+            let replayed = self.replay_file(*number, &bytes, nth == 0);
+            if is_last && self.state.vote.map_or(0, |vote| vote.leader_id.term) < term {
+                // The node could vote twice in that term.
+                return replayed.and(Err(damaged(format!("the vote of term {term} is missing"))));
+            }
+            match replayed {
                 Ok(()) if self.open_bytes == bytes.len() as u64 => {}
                 Ok(()) if is_last => self.drop_tail(bytes.len())?,
                 Ok(()) => return Err(damaged("a file of the log ends too early")),

@@ -50,7 +50,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 fn reopen(directory: &Path, mark: Option<u64>) -> io::Result<DiskLog> {
-    DiskLog::open_existing(directory, Durability::Os, OnDamage::Refuse { mark })
+    DiskLog::open_existing(directory, Durability::Os, OnDamage::Refuse { mark, term: 0 })
 }
 
 fn cut(path: &Path, bytes: u64) {

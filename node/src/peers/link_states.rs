@@ -1,0 +1,51 @@
+//! Tells the health check which links work, and which of them clients need.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::Peers;
+use crate::compatibility::Behaviour;
+use crate::raft::{LinkState, PeerLinks};
+use crate::state::NodeId;
+
+/// The end that has opened a connection gives it up after this time. The other end waits longer.
+const SILENCE: Duration = Duration::from_millis(1500);
+
+impl Peers {
+    /// Notes that clients stay unserved without a link to `node`. If that link stays broken, the
+    /// leader takes one end out of service. Call it again while the need lasts.
+    pub(crate) fn note_needed(&self, node: NodeId) {
+        if let Some(link) = self.0.links.load().get(&node) {
+            link.note_needed();
+        }
+    }
+}
+
+impl PeerLinks for Peers {
+    fn states(&self) -> Vec<LinkState> {
+        let arriving = self.0.arriving.load();
+        let links = self.0.links.load();
+        let states = links.iter().map(|(node, link)| LinkState {
+            node: *node,
+            is_sending: link.is_up(),
+            is_receiving: arriving
+                .get(node)
+                .is_some_and(|it| it.progress.was_heard_within(SILENCE)),
+        });
+        states.collect()
+    }
+
+    fn take_needed(&self) -> Vec<NodeId> {
+        let compatibility = self.0.me.compatibility.get().copied().unwrap_or_default();
+        let needs_all = compatibility.has(Behaviour::EveryLinkCounts);
+        let links = self.0.links.load();
+        let needed = links.iter().filter(|(_, link)| link.take_needed() || needs_all);
+        needed.map(|(node, _)| *node).collect()
+    }
+}
+
+impl fmt::Debug for Peers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Peers").field("me", &self.0.me).finish_non_exhaustive()
+    }
+}
