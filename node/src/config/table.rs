@@ -302,7 +302,7 @@ settings! {
     /// Which clients [must have the same worker](worker-placement.md). The same on every node
     "gateway.placement" => placement: Option<Placement> = None,
         bounds = "`single`, `namespace`, `query:NAME` or `cookie:NAME`";
-    /// Give new clients to the [workers of this node](worker-placement.md#without-placement), if it has any
+    /// Give new clients to the [workers of this node](workers.md), if it has any
     "gateway.prefer_own_workers" => prefer_own_workers: Option<bool> = None,
         default = "`true`; `false` with `compatibility = \"0.1.5\"`";
 

@@ -101,6 +101,13 @@ fn keys_of_the_file_are_read() {
 }
 
 #[test]
+fn outbox_follows_the_payload_limit_unless_it_is_set() {
+    let file = "engine.max_payload_bytes = 100_000_000\n";
+    assert_eq!(load(file, &[], &[]).unwrap().outbox.max_bytes, 100_000_000);
+    assert!(load(&format!("{file}outbox.max_bytes = 1_000_000\n"), &[], &[]).is_err());
+}
+
+#[test]
 fn later_source_overrides_earlier_one() {
     let file = "[engine]\nping_interval = '1s'\nping_timeout = '1s'\nupgrade_timeout = '1s'\n";
     let variables =
@@ -241,7 +248,7 @@ fn error_shows_a_value_as_it_was_typed() {
     assert!(error.ends_with(": \"Maybe\" is none of fsync, os, memory"), "{error}");
     // A number is not the position of a word.
     let error = refused("", &[("FLOTILLA_RAFT__DURABILITY", "1")], &[]);
-    assert!(error.ends_with(": raft.durability: 1 is not a text"), "{error}");
+    assert!(error.ends_with(": raft.durability: 1 is not a string"), "{error}");
 }
 
 #[test]

@@ -171,6 +171,19 @@ fn epoch_of_a_key_grows_with_each_move_and_only_then() {
 }
 
 #[test]
+fn link_that_moves_keeps_its_keys_and_their_epoch_when_its_old_node_ends() {
+    let mut log = Log::at(FeatureLevel::SIXTH);
+    log.step(1, 0, 10, up(100));
+    log.place(0, 1);
+    let before = log.state.place_of(1).unwrap();
+    log.step(2, 50, 10, up(100));
+    log.step(1, 60, 10, WorkerStep::Gone { may_return: false });
+    log.declare_down(3, 1, 0);
+    log.place(10_000, 1);
+    assert_eq!(log.state.place_of(1), Some(before));
+}
+
+#[test]
 fn workers_of_two_applications_are_never_listed_together() {
     let mut log = Log::at(FeatureLevel::THIRD);
     let other = || WorkerStep::Up { name: 200, application: "game".into() };

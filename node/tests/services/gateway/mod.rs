@@ -3,6 +3,8 @@
 mod admission;
 mod effects;
 mod handover;
+mod harmful_events;
+mod link_moves;
 mod pausing;
 mod placement;
 mod raw_worker;

@@ -77,26 +77,56 @@ impl RawWorker {
         tokio::time::timeout(PATIENCE, next).await.expect("the node should send something")
     }
 
-    async fn next_frame(&mut self) -> Value {
+    /// Takes the next frame other than `workers`.
+    pub(super) async fn next_frame(&mut self) -> Value {
         loop {
-            if let Some(frame) = self.frames.pop_front() {
-                self.taken += 1;
+            let Some(frame) = self.frames.pop_front() else {
+                self.read_frames().await;
+                continue;
+            };
+            self.taken += 1;
+            // The node sends a suspect only after a `done`.
+            if self.taken == 1 && (frame[0] == "welcome" || frame[0] == "workers") {
+                self.taken = 0;
+                // This fails if the node has closed the link.
+                let _ = self.stream.send(r#"[0,["done",1]]"#.into()).await;
+            }
+            if frame[0] != "workers" {
                 return frame;
             }
-            self.frames = serde_json::from_slice(&self.read().await.into_data()).unwrap();
-            self.frames.pop_front();
         }
+    }
+
+    async fn read_frames(&mut self) {
+        let message: Vec<Value> = serde_json::from_slice(&self.read().await.into_data()).unwrap();
+        self.frames.extend(message.into_iter().skip(1));
     }
 
     /// Takes the next frame other than `workers`. It must be of this kind.
     pub(super) async fn take(&mut self, kind: &str) -> Value {
-        loop {
-            let frame = self.next_frame().await;
-            if frame[0] != "workers" {
-                assert_eq!(frame[0], kind, "{frame}");
-                return frame;
-            }
+        let frame = self.next_frame().await;
+        assert_eq!(frame[0], kind, "{frame}");
+        frame
+    }
+
+    /// Ends the link so that the node reads all that was sent, which a drop does not ensure.
+    pub(super) async fn close(&mut self) {
+        self.stream.close(None).await.unwrap();
+        while let Some(Ok(_)) = self.stream.next().await {}
+    }
+
+    /// Continues on a link to `node`. The last frames of the old link remain to be taken.
+    pub(super) async fn move_to(&mut self, node: &TestNode, mut hello: Value, ticket: Value) {
+        hello["ticket"] = ticket;
+        let mut next = Self::with_hello(node, hello).await;
+        next.read_frames().await;
+        let done = json!(["done", std::mem::take(&mut self.taken)]);
+        self.write(json!([0, done, ["moved", next.frames[0][1]["arrival"]]]).to_string()).await;
+        while self.frames.back() != Some(&json!(["moved"])) {
+            self.read_frames().await;
         }
+        self.close().await;
+        self.stream = next.stream;
     }
 
     /// Allows the next dynamic namespace, and returns the number of its socket. Skips all other

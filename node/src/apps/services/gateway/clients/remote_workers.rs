@@ -50,6 +50,7 @@ impl Gateway {
             worker.wake.notify_one();
         }
         let mut has_ended = matches!(notice.content, NoticeContent::Closed);
+        let mut has_link_ended = false;
         if has_ended && notice.received > 0 {
             let unconfirmed: usize = worker.frames.since(0).map(|(_, (count, _))| count).sum();
             self.router().handle_given_up(worker.id, unconfirmed + worker.parts.frames());
@@ -83,7 +84,7 @@ impl Gateway {
             }
             if is_last {
                 self.router().drain_worker(worker.id);
-                has_ended = true;
+                has_link_ended = true;
             }
             if matches!(content, NoticeContent::Replies { needs_confirmation: true, .. }) {
                 self.notify(
@@ -94,8 +95,8 @@ impl Gateway {
                 );
             }
         }
-        if has_ended {
-            self.close_channel(&mut workers, channel);
+        if has_ended || has_link_ended {
+            self.close_channel(&mut workers, channel, has_link_ended);
         }
     }
 
@@ -165,9 +166,10 @@ impl Gateway {
         lock(&self.remote_workers).keys().filter(|channel| channel.node == node).count()
     }
 
-    fn close_channel(&self, workers: &mut RemoteWorkers, channel: ChannelId) {
+    /// `has_link_ended` says that the agent has lost its worker, and not this node the agent.
+    fn close_channel(&self, workers: &mut RemoteWorkers, channel: ChannelId, has_link_ended: bool) {
         if let Some(worker) = workers.remove(&channel) {
-            self.router().remove_worker(worker.id, Instant::now());
+            self.router().remove_worker(worker.id, Instant::now(), has_link_ended);
             self.notify(channel.node, channel, 0, NoticeContent::Closed);
         }
     }
@@ -190,7 +192,7 @@ impl Gateway {
             } else if let Some(cause) = self.check_channel(channel, worker) {
                 let peer_name = self.peer_name(channel.node);
                 warn!(peer = channel.node, peer_name, %cause, "lost the node of a worker");
-                return self.close_channel(&mut workers, channel);
+                return self.close_channel(&mut workers, channel, false);
             }
         }
     }

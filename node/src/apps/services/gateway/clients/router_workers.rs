@@ -44,6 +44,8 @@ enum HandoverCause {
     Released,
     Lost {
         at: Instant,
+        /// A handler may be the cause. Otherwise a node or the network has failed.
+        has_crashed: bool,
     },
 }
 
@@ -178,8 +180,8 @@ impl Router {
         }
     }
 
-    pub(crate) fn remove_worker(&mut self, id: WorkerId, now: Instant) {
-        MOVES_LOST.add(self.hand_over(id, HandoverCause::Lost { at: now }));
+    pub(crate) fn remove_worker(&mut self, id: WorkerId, now: Instant, has_crashed: bool) {
+        MOVES_LOST.add(self.hand_over(id, HandoverCause::Lost { at: now, has_crashed }));
         self.workers.remove(&id);
         self.collect_namespaces();
         self.report_workers();
@@ -188,8 +190,8 @@ impl Router {
     /// Takes all connections and items from a worker. Returns the number of connections.
     fn hand_over(&mut self, id: WorkerId, cause: HandoverCause) -> u64 {
         let culprits = match cause {
-            HandoverCause::Released => Vec::new(),
-            HandoverCause::Lost { .. } => self.mark_suspects(id),
+            HandoverCause::Lost { has_crashed: true, .. } => self.mark_suspects(id),
+            HandoverCause::Lost { .. } | HandoverCause::Released => Vec::new(),
         };
         let Some(worker) = self.workers.get_mut(&id) else { return 0 };
         // A worker that only this router has lost may go on serving other clients.
@@ -580,7 +582,7 @@ impl RoutedSocket {
     fn leave_worker(&mut self, socket: SocketNumber, cause: HandoverCause) -> Vec<Item> {
         (self.has_stale_rooms, self.has_stale_session) = (false, false);
         let kept = self.unanswered.take_kept().into_iter();
-        let HandoverCause::Lost { at } = cause else {
+        let HandoverCause::Lost { at, .. } = cause else {
             self.progress.handle_worker_released();
             return Vec::new();
         };

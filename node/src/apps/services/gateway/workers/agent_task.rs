@@ -341,7 +341,7 @@ impl WorkerAgent {
                 None => {}
             }
         }
-        self.gateway.router().remove_worker(self.worker, Instant::now());
+        self.gateway.router().remove_worker(self.worker, Instant::now(), has_worker_failed);
         self.phase = AgentPhase::Releasing(BTreeSet::new());
         self.given_up.clear();
         self.unlist(self.keys_free_at());
