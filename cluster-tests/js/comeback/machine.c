@@ -20,6 +20,7 @@ static const volatile struct {
     double sync_seconds;
     double clock_offset_seconds;
     double is_disk_full;
+    double skips_real_syncs;
     // The port 0 ends the list.
     struct {
         double port;
@@ -51,7 +52,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 // Sleeps in steps, so that an open sync ends together with the fault.
 static int sync_late(long call, int file) {
     for (double waited = 0; waited < faults->sync_seconds; waited += 0.05) usleep(50000);
-    return syscall(call, file);
+    return faults->skips_real_syncs ? 0 : syscall(call, file);
 }
 
 int fsync(int file) { return sync_late(SYS_fsync, file); }

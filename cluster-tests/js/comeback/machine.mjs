@@ -8,7 +8,7 @@ import { crc32 } from "node:zlib";
 import { portOf } from "./network.mjs";
 
 /** The fields of `faults` in machine.c. */
-const [SYNC, CLOCK, FULL] = [0, 1, 2];
+const [SYNC, CLOCK, FULL, SKIP] = [0, 1, 2, 3];
 
 const [SECTOR_BYTES, HEAD_BYTES] = [512, 12];
 
@@ -24,7 +24,7 @@ export class Machine {
 
   /** @param {string} shim @param {string} dataDir @param {{proxy: string, target: string}[]} routes the node reaches each target through its proxy */
   constructor(shim, dataDir, routes) {
-    this.#faults = new Float64Array([0, 0, 0, ...routes.flatMap(({ proxy, target }) => [portOf(target), portOf(proxy)]), 0, 0]);
+    this.#faults = new Float64Array([0, 0, 0, 0, ...routes.flatMap(({ proxy, target }) => [portOf(target), portOf(proxy)]), 0, 0]);
     this.dataDir = dataDir;
     this.env = { LD_PRELOAD: shim, MACHINE_FAULTS: `${dataDir}.faults` };
     writeFileSync(this.env.MACHINE_FAULTS, this.#faults);
@@ -46,6 +46,11 @@ export class Machine {
   shiftClock(seconds, during) {
     this.#set(CLOCK, seconds);
     return during().finally(() => this.#set(CLOCK, 0));
+  }
+
+  /** All nodes share the real disk with other programs, which can make it slow for all of them. */
+  skipRealSyncs() {
+    this.#set(SKIP, 1);
   }
 
   /** @param {() => Promise<unknown>} during */

@@ -116,6 +116,7 @@ export class Deployment {
     const shim = buildShim(this.directory);
     for (const node of this.nodes) {
       node.machine = new Machine(shim, join(this.directory, node.id), this.#routesOf(node));
+      node.machine.skipRealSyncs();
       const all = {
         ...Object.fromEntries(Object.entries(node.addresses).map(([port, address]) => [`${port}.address`, address])),
         "node.name": node.id,

@@ -173,7 +173,7 @@ export class Probes {
       needs.expect(`${node.id} does not accept the push call ${name}`, attempt);
     };
     const sender = able[number % able.length];
-    if (!sender || online.length === 0) return needs.add("no node can commit, or no client is connected");
+    if (!sender || online.length === 0) return needs.add("push has no node that can commit, or no client");
     for (const node of able) {
       // One emit to all clients is enough, and each one costs a poll.
       const to = node === sender ? { everyone: true } : { rooms: ["nobody"] };

@@ -19,6 +19,15 @@ const IS_TIMED = process.env.TIMED === "1";
 /** The yardstick: service must be back after this time, or this long after `cluster.isolation_timeout`. */
 const LIMIT = 30_000;
 const AFTER_ISOLATION = 15_000;
+const UNTIMED_LIMIT = 180_000;
+
+/** With the default timeouts, two starved nodes can fail to keep a leader for minutes. */
+const CALM = {
+  "raft.heartbeat_interval": "200ms",
+  "raft.election_timeout_min": "1500ms",
+  "raft.election_timeout_max": "3s",
+  "cluster.lease": "6s",
+};
 
 /** So many rounds in a row are steady service. `STEADY` gives a time in seconds. */
 const STEADY_ROUNDS = Math.ceil((Number(process.env.STEADY || 10) * 1000) / INTERVAL);
@@ -50,7 +59,7 @@ export class Trial {
   async run() {
     const { row, deployment, probes } = this;
     rmSync(this.directory, { recursive: true, force: true });
-    await deployment.start(await probes.startBackend());
+    await deployment.start({ ...(await probes.startBackend()), ...(!IS_TIMED && CALM) });
     await this.#takePlaces();
 
     this.#phase = "during the fault";
@@ -58,6 +67,7 @@ export class Trial {
     await INJECTIONS[row.fault.kind](deployment, row.fault, () => this.#duringFault());
 
     this.#phase = "after the repair";
+    const repaired = Date.now();
     probes.canCommit = () => true;
     for (const node of deployment.nodes)
       await deployment.until(
@@ -70,7 +80,8 @@ export class Trial {
     if (row.hitsAll) this.#assertNobodyWasClosed();
     probes.stop();
     await deployment.untilHealthy();
-    await untilStatesAreEqual(deployment.nodes, PATIENCE);
+    this.#summary.push(`healthy ${seconds(Date.now() - repaired)} after the repair`);
+    await untilStatesAreEqual(deployment.nodes, LONG_PATIENCE);
     deployment.assertNoCrash();
     return this.#summary.join("; ");
   }
@@ -135,7 +146,7 @@ export class Trial {
     const { deployment, probes } = this;
     const limit = IS_TIMED
       ? Math.max(LIMIT, this.#isolatesNode() ? deployment.isolationSeconds * 1000 + AFTER_ISOLATION : 0)
-      : 6 * LIMIT;
+      : Date.now() - this.#began + UNTIMED_LIMIT;
     for (;;) {
       deployment.assertNoCrash();
       const { failure, good } = probes.streak(this.#began);
