@@ -93,14 +93,14 @@ impl Message {
             }
     }
 
-    /// Whether a client or its handler waits for the message. The node's own services use names
-    /// that begin with a comma, which no namespace has.
+    /// Whether a client waits for the message. Notices of the gateway name no namespace, but a comma.
+    /// Server-side events are for the application, the admin UI, or the node's own services.
     pub(super) fn is_for_clients(&self) -> bool {
         match self {
-            Self::Broadcast(Broadcast { namespace, volatile: false, .. })
-            | Self::Ask { namespace, .. } => !namespace.starts_with(','),
+            Self::Broadcast(packet) => !packet.volatile && !packet.namespace.starts_with(','),
+            Self::Ask { question, .. } => matches!(question, Question::Details(_)),
             Self::AckCount { .. } | Self::Ack { .. } => true,
-            Self::Broadcast(_) | Self::Answer { .. } => false,
+            Self::Answer { .. } => false,
         }
     }
 

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::inbound_budget::report_dropped;
-use super::questions::{InboundQuestion, REBALANCE_NAMESPACE, Reply};
+use super::questions::{InboundQuestion, Reply};
 use crate::adapter::acks::ack_collectors::AnswersFuture;
 use crate::adapter::cluster::Cluster;
-use crate::adapter::observer::OBSERVER_NAMESPACE;
 use crate::peers::{Message, Question};
-use crate::socketio::Payload;
 use crate::state::{Namespace, NodeId};
 
 impl Cluster {
@@ -18,14 +16,6 @@ impl Cluster {
     /// call.
     pub fn questions(&self) -> Option<mpsc::Receiver<InboundQuestion>> {
         self.questions.receiver.lock().expect("nothing panics while it holds the receiver").take()
-    }
-
-    /// Sets the function that answers the questions of a rebalance. Only the first call counts.
-    pub(crate) fn on_rebalance_question(
-        &self,
-        handler: impl Fn(Payload, Reply) + Send + Sync + 'static,
-    ) {
-        self.rebalance_handler.get_or_init(|| Box::new(handler));
     }
 
     pub(in crate::adapter) fn handle_question(
@@ -38,21 +28,10 @@ impl Cluster {
         let reservation = self.questions.budget.reserve(question.bytes());
         // If `reply` is dropped, the asking node learns that there is no answer.
         let reply = Reply { peers: self.peers.clone(), to: from, request, reservation };
-        if namespace == OBSERVER_NAMESPACE {
-            if let (Some(observer), Question::ServerEvent(question)) =
-                (self.observer.get(), question)
-            {
-                observer.answer(question, reply);
-            }
-            return;
-        }
-        if namespace == REBALANCE_NAMESPACE {
-            if let (Some(handler), Question::ServerEvent(question)) =
-                (self.rebalance_handler.get(), question)
-            {
-                handler(question, reply);
-            }
-            return;
+        if let Question::ServerEvent(event) = &question
+            && let Some(responding) = self.call_handlers.start(&namespace, event)
+        {
+            return self.spawn(async move { reply.send(responding.await) });
         }
         match self.questions.sender.try_reserve() {
             Ok(slot) if reply.reservation.is_some() => {
@@ -62,8 +41,16 @@ impl Cluster {
         }
     }
 
-    /// All other live nodes.
+    /// All other live nodes, except those that are out of service because they have no link with
+    /// this one.
     pub fn other_nodes(&self) -> Vec<NodeId> {
+        let mut nodes = self.live_peers();
+        nodes.retain(|node| !self.raft.is_peer_taken_out(*node));
+        nodes
+    }
+
+    /// All other live nodes. The application also runs on those that are out of service.
+    pub(crate) fn live_peers(&self) -> Vec<NodeId> {
         let (view, me) = (self.view(), self.raft.node_id());
         let nodes = view.nodes().map(|(node, _)| node);
         nodes.filter(|node| *node != me && view.alive(*node).is_some()).collect()
@@ -108,7 +95,7 @@ impl Cluster {
         for (node, question) in asked {
             let message =
                 Message::Ask { request: Some(key), namespace: namespace.clone(), question };
-            if self.peers.send(node, message).is_err() {
+            if self.peers.send(node, message).is_err() || self.raft.is_peer_taken_out(node) {
                 self.ack_collectors.feed(key, |collector| collector.handle_reply(node, None));
             }
         }

@@ -49,7 +49,7 @@ pub(crate) fn emit(
 ) -> Result<(), EmitError> {
     let payload = payload(event, args).map_err(EmitError::of)?;
     let cluster = adapter.cluster();
-    for node in cluster.other_nodes() {
+    for node in cluster.live_peers() {
         let question = Question::ServerEvent(payload.clone());
         cluster.tell_node(node, adapter.name().clone(), question);
     }
@@ -64,7 +64,7 @@ pub(crate) fn emit_with_ack(
 ) -> AckEmit {
     let sent = payload(event, args).map(|payload| {
         let cluster = adapter.cluster();
-        let nodes = cluster.other_nodes().into_iter();
+        let nodes = cluster.live_peers().into_iter();
         let questions = nodes.map(|node| (node, Question::ServerEvent(payload.clone()))).collect();
         (Receipt::done(), cluster.ask_nodes(adapter.name(), questions))
     });

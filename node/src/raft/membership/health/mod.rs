@@ -152,10 +152,10 @@ impl HealthCheck<'_> {
         let timeout = shared.health.isolation_timeout.get().copied().filter(|_| is_isolated);
         let peers: Vec<_> = answers.iter().map(|answer| answer.health).collect();
         let leader = shared.known_leader.borrow().id();
-        let reaches_leader =
-            leader == Some(shared.me) || answers.iter().any(|answer| Some(answer.node) == leader);
+        let has_answered = |node| node == shared.me || answers.iter().any(|it| it.node == node);
+        let misses_leader = leader.is_some_and(|leader| !has_answered(leader));
         let is_down = shared.member_state.status() == Status::Down;
-        let own = Symptoms { cannot_register: is_down && !reaches_leader, ..symptoms(shared) };
+        let own = Symptoms { cannot_register: is_down && misses_leader, ..symptoms(shared) };
         let mut sickness = self.diagnosis.note_round(own, &peers, timeout, elapsed);
 
         let answers: Vec<_> = answers.iter().filter(|it| voters.contains(&it.node)).collect();
