@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
-use crate::apps::diagnostics::Diagnostics;
+use crate::apps::diagnostics::{Diagnostics, ServiceMonitor, ServiceStatus};
 use crate::apps::rebalance::Rebalancer;
 use crate::net::{Admission, GuardedAcceptor, http_server};
 use crate::telemetry::Exporter;
@@ -73,6 +73,7 @@ pub struct Admin {
     operations: Option<Box<dyn Operations>>,
     diagnostics: Option<Diagnostics>,
     rebalancer: Option<Arc<Rebalancer>>,
+    monitor: Option<Arc<ServiceMonitor>>,
     token: Option<AdminToken>,
 }
 
@@ -89,8 +90,9 @@ const LAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest body of a request. It is the name or the id of a node.
 const MAX_BODY_BYTES: usize = 256;
 
-/// The longest body of `/explain`, `/watch` and `/rebalance`.
-const MAX_QUERY_BYTES: usize = 1 << 20;
+/// The longest body of `/explain`, `/watch` and `/rebalance`. The largest body of push fits, with
+/// its quotes escaped.
+const MAX_QUERY_BYTES: usize = 32 << 20;
 
 impl Admin {
     /// `ready` returns the reason if the node does not serve clients. It is called for each
@@ -108,6 +110,7 @@ impl Admin {
             operations: None,
             diagnostics: None,
             rebalancer: None,
+            monitor: None,
             token: None,
         }
     }
@@ -127,6 +130,12 @@ impl Admin {
     /// Also serves `/rebalance`.
     pub(crate) fn with_rebalancer(mut self, rebalancer: Arc<Rebalancer>) -> Self {
         self.rebalancer = Some(rebalancer);
+        self
+    }
+
+    /// Adds the workers and queues of all nodes to `/status`.
+    pub(crate) fn with_monitor(mut self, monitor: Arc<ServiceMonitor>) -> Self {
+        self.monitor = Some(monitor);
         self
     }
 
@@ -206,6 +215,12 @@ impl Admin {
                 let serve = |body: Bytes| async move { rebalancer.serve(&body).await };
                 return Ok(self.serve_json(&head, from, body, serve).await);
             }
+            if let Some(operations) = self.operations.as_deref()
+                && path == "/status"
+                && matches!(head.method, Method::GET | Method::HEAD)
+            {
+                return Ok(self.report(operations).await);
+            }
             let waits = head.method == Method::POST && matches!(path, "/leave" | "/remove");
             let Some(operations) = self.operations.as_deref().filter(|_| waits) else {
                 return Ok::<_, Infallible>(self.answer(&head, from));
@@ -240,7 +255,7 @@ impl Admin {
         }
     }
 
-    /// Answers all requests except `POST /leave` and `POST /remove`, which wait for the cluster.
+    /// Answers the requests that do not wait for other nodes.
     fn answer(&self, head: &Parts, from: Source) -> Response<Full<Bytes>> {
         let method = &head.method;
         let reads = method == Method::GET || method == Method::HEAD;
@@ -253,7 +268,6 @@ impl Admin {
             }
             "/healthz" if reads => probe_response((self.healthy)(), "ok\n"),
             "/readyz" if reads => probe_response((self.ready)(), "ready\n"),
-            "/status" if reads && self.operations.is_some() => self.report(),
             "/drain" if method == Method::POST => {
                 if let Err(denied) = self.check(head, from, true) {
                     return refuse(denied);
@@ -287,7 +301,7 @@ impl Admin {
         }
         let body = Limited::new(body, MAX_QUERY_BYTES).collect();
         let Ok(Ok(body)) = tokio::time::timeout(HEADER_TIMEOUT, body).await else {
-            return plain(StatusCode::BAD_REQUEST, "send a body of at most 1 MiB\n");
+            return plain(StatusCode::BAD_REQUEST, "send a body of at most 32 MiB\n");
         };
         let answer = serve(body.to_bytes()).await;
         answer.map_or_else(|reason| plain(StatusCode::CONFLICT, reason + "\n"), json_response)
@@ -303,11 +317,15 @@ impl Admin {
         access::check(self.token.as_ref(), &head.headers, from, is_open_by_default)
     }
 
-    fn report(&self) -> Response<Full<Bytes>> {
-        let report = self.operations.as_ref().map(|operations| StatusReport {
-            cluster: operations.report(),
-            warnings: operations.warnings(),
-        });
+    async fn report(&self, operations: &dyn Operations) -> Response<Full<Bytes>> {
+        let ServiceStatus { workers, workers_unknown, problems, warnings } = match &self.monitor {
+            Some(monitor) => monitor.status().await,
+            None => ServiceStatus::default(),
+        };
+        let mut cluster = operations.report();
+        cluster.problems.extend(problems);
+        let warnings = [operations.warnings(), warnings].concat();
+        let report = StatusReport { cluster, warnings, workers, workers_unknown };
         json_response(serde_json::to_string_pretty(&report).expect("a report is plain values"))
     }
 

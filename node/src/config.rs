@@ -280,7 +280,7 @@ impl Default for OutboxConfig {
 /// Reads a text, or a number that is meant as text: `name = 1` in a file.
 fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "must be a text")]
+    #[serde(untagged, expecting = "must be a string")]
     enum Text {
         Text(String),
         Number(i64),

@@ -26,7 +26,7 @@ use tracing::{info, warn};
 
 use crate::adapter::{Encoder, OutboxLimits};
 use crate::admin::Admin;
-use crate::apps::diagnostics::Diagnostics;
+use crate::apps::diagnostics::{Diagnostics, ServiceMonitor};
 use crate::apps::gateway::Gateway;
 use crate::apps::push::{ClientEvents, PushPort};
 use crate::apps::rebalance::{RebalanceSettings, Rebalancer};
@@ -352,6 +352,7 @@ impl Node {
 
     fn admin(&self, has_client_port: bool) -> Arc<Admin> {
         let admin_view = AdminView {
+            client_events: self.client_events.clone(),
             gateway: self.gateway.clone(),
             backbone: self.backbone.clone(),
             io: self.io.clone(),
@@ -368,6 +369,9 @@ impl Node {
         let admin = admin.with_rebalancer(self.start_rebalancer(admin_view.clone()));
         let operations = NodeOperations::new(&self.config, admin_view);
         let admin = admin.with_health(move || healthy.health()).with_operations(operations);
+        let events = self.client_events.clone();
+        let monitor = ServiceMonitor::start(self.io.cluster(), self.gateway.clone(), events);
+        let admin = admin.with_monitor(monitor);
         let has_admin_ui = self.config.base.apps.contains(&App::Admin);
         let is_dev = self.config.development.is_some();
         let admin = admin.with_diagnostics(Diagnostics::new(&self.io, has_admin_ui, is_dev));

@@ -32,9 +32,10 @@ describe("the official admin UI", () => {
 
   async function logIn(t, password, url = `${three[0].url}/admin`) {
     const page = await (await open(t, { viewport: { width: 1400, height: 900 } })).newPage();
-    // The page asks other servers for its fonts.
-    await page.route((asked) => asked.origin !== new URL(url).origin, (route) => route.abort());
+    const remote = [];
+    await page.route((asked) => asked.origin !== new URL(url).origin, (route) => (remote.push(route.request().url()), route.abort()));
     await page.goto(url);
+    assert.deepEqual(remote, []);
     await page.getByLabel("Username").fill("admin");
     await page.getByLabel("Password").fill(password);
     await page.getByRole("button", { name: "Connect", exact: true }).click();
@@ -64,7 +65,16 @@ describe("the official admin UI", () => {
     await page.locator('nav a[href*="servers"]').click();
     await until("three nodes", async () => (await page.getByText("healthy", { exact: false }).count()) === 3);
     await page.locator('nav a[href*="sockets"]').click();
-    await page.locator("tr", { hasText: client.id }).getByRole("button").click();
+    const button = page.locator("tr", { hasText: client.id }).getByRole("button");
+    await button.waitFor();
+    const drawings = await page.locator(".mdi").evaluateAll((icons) => {
+      const drawing = (icon) => icon.ownerDocument.defaultView.getComputedStyle(icon, "::before").maskImage;
+      return icons.map((icon) => [/mdi-\S+/.exec(icon.className)[0], drawing(icon)]);
+    });
+    const byName = new Map(drawings);
+    assert.ok(byName.has("mdi-logout") && drawings.every(([, drawing]) => drawing.includes("svg")));
+    assert.equal(new Set(byName.values()).size, byName.size, "each icon has a drawing of its own");
+    await button.click();
     assert.equal(await until("the client to be disconnected", () => reason), "io server disconnect");
   });
 });

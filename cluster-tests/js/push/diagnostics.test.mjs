@@ -1,14 +1,16 @@
 // docs/missing-messages.md: the commands `explain` and `watch`, the call `rooms`, `count`, and the log of `dev`.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { Cluster, FLOTILLA, Process } from "../../../workers/test/lib/cluster.mjs";
 import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { serve } from "../../../workers/test/lib/servers.mjs";
-import { call, connect, heardBy, note, ok, open, start, tokenFor } from "./push.mjs";
+import { KEY, call, connect, heardBy, note, ok, open, start, tokenFor } from "./push.mjs";
 
 /** @typedef {{ addresses: { admin: string } }} Node */
 
@@ -64,6 +66,32 @@ test("on three nodes with push", async (t) => {
     assert.match(command.output, pattern);
   }
 
+  await t.test("explain says why push would refuse a body, and takes as many rooms as push", async () => {
+    await explains({ ...note(USER, 1), except: ["news"] }, "7", /push refuses this body: except: unknown field/);
+    const rooms = Array.from({ length: 100_000 }, (_, at) => `room:${at}`);
+    const body = JSON.stringify({ to: JSON.stringify({ rooms: [...rooms.slice(1), "news"] }) });
+    const headers = { authorization: `Bearer ${TOKEN}` };
+    const response = await fetch(`http://${first.addresses.admin}/explain`, { method: "POST", headers, body });
+    assert.equal((await response.json()).recipients, 1);
+  });
+
+  await t.test("a batch gets the verdict of each position, and a volatile emit to another node gets none", async (t) => {
+    const watching = await watch(t, second, 3, "--user", "7", "--event", "step");
+    const [change, emit] = [{ to: USER, rooms: ["game"] }, { to: { rooms: ["game"] }, event: "step" }];
+    await ok(first, "batch", { calls: [{ emit }, { join: change }, { emit }, { leave: change }, { emit }] });
+    await call(first, "emit", { ...emit, to: USER, volatile: true });
+    await prints(watching, /no verdict/);
+    assert.deepEqual(watching.output.match(/reached=\w+/g), ["reached=false", "reached=true", "reached=false"]);
+  });
+
+  await t.test("the command push escapes the names of rooms", async () => {
+    await ok(first, "join", { to: USER, rooms: ["odd\u009b\u202e"] });
+    const args = ["push", "rooms", '{"prefix": "odd"}', "--url", first.addresses.push];
+    const command = new Process(FLOTILLA, args, { FLOTILLA_PUSH_KEY: KEY });
+    assert.equal(await command.ended, 0, command.output);
+    assert.ok(command.output.includes('"odd\\u009b\\u202e"'), command.output);
+  });
+
   await t.test("rooms come in pages", async () => {
     const page = await ok(first, "rooms", { prefix: "order:", limit: 1 });
     assert.deepEqual(page.rooms, [{ room: "order:1", sockets: 1, offline: 0 }]);
@@ -89,6 +117,11 @@ test("on three nodes with push", async (t) => {
     await heardBy(first, [page]);
     page.io.reconnection(false).engine.close();
     await prints(watching, /"disconnect".*"why"/);
+    await first.until("the offline socket", async () => (await ok(first, "rooms", { namespace: "/kept" })).rooms.some(({ offline }) => offline));
+    await explains(note(to, 1), "9", /gets the emit if it recovers/);
+    await explains({ ...note(to, 1), volatile: true }, "9", /recovery replays no volatile/);
+    await call(first, "emit", { ...note(to, "volatile"), volatile: true });
+    await prints(watching, /"kind":"emit".*recovery replays no volatile/);
     await ok(first, "emit", note(to, "missed"));
     page.connect();
     for (const kind of ["connect", "event", "ack", "emit", "deliver", "recover", "replay"]) await prints(watching, RegExp(`"kind":"${kind}"`));
@@ -123,6 +156,27 @@ test("watch explains the emit of a worker, and names a released node as not cove
   });
   open(t, other.url, {});
   for (const line of [/n3 join/, /n2 emit.*not in the room/, /n2 emit.*reached=true/, /n3 deliver/]) await prints(watching, line);
+});
+
+test("events that wait long for the webhook cause a warning", async (t) => {
+  let release;
+  const released = new Promise((resolve) => (release = resolve));
+  const backend = createServer((_request, response) => released.then(() => response.end()));
+  await once(backend.listen(0, "127.0.0.1"), "listening");
+  t.after(() => backend.close().closeAllConnections());
+  const [node] = await start(t, 1, {
+    "webhook.url": `http://127.0.0.1:${backend.address().port}`,
+    "webhook.secrets": `whsec_${"A".repeat(32)}`,
+    "webhook.events": "position",
+    "webhook.timeout": "10m",
+  });
+  const client = await connect(t, node, { sub: "7" });
+  client.emit("position", 1).emit("position", 2);
+  await node.until("the warning", async () => /waited for \d+ s at n1/.test((await node.status()).warnings));
+  assert.ok((await node.metric("flotilla_webhook_queue_age_seconds")) >= 5);
+  release();
+  await prints(node, /WARN.*wait long for the webhook/);
+  assert.deepEqual((await node.status()).warnings, []);
 });
 
 test("flotilla dev logs only the emits that reach nobody", async (t) => {

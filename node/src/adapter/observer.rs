@@ -10,15 +10,11 @@ use bytes::Bytes;
 use bytestring::ByteString;
 
 use super::local::recipient::Recipient;
-use super::node_messages::questions::Reply;
+use super::packets::emit_flags::EmitFlags;
 use super::packets::outbox::Pushed;
 use crate::metrics::RecoveryRefusal;
 use crate::socketio::Payload;
-use crate::state::{Namespace, SessionValue, SocketId, Target};
-
-/// Questions between observers name this namespace. No real one has a comma, so a node without an
-/// observer replies that it has no answer.
-pub(crate) const OBSERVER_NAMESPACE: &str = ",watch";
+use crate::state::{Namespace, NodeId, Packet, SessionValue, SocketId, Target};
 
 /// A change of what a target can select a socket by.
 #[derive(Clone, Copy)]
@@ -35,12 +31,27 @@ pub(crate) enum Activity<'a> {
     Event(&'a Payload, Option<u64>),
     /// Why no handler gets an event of the client.
     EventDropped(&'a Payload, &'static str),
+    /// The name of an event of the client, and what kept the application from handling it.
+    EventProblem(&'a str, EventProblem<'a>),
     /// The id, the pieces of the JSON text, and the attachments of an ack for the client.
     Ack(u64, &'a [&'a str], &'a [Bytes]),
     ClientAck(u64, &'a Payload),
     Replayed(&'a Payload),
     /// The reason that handlers see, and the cause if the whole connection has ended.
     Disconnected(&'static str, Option<&'a dyn Display>),
+}
+
+/// `Rejected` and `Failed` describe the application's error, or have an empty string.
+#[derive(Clone, Copy)]
+pub(crate) enum EventProblem<'a> {
+    NoListener,
+    /// The middleware of the socket has rejected the event.
+    Rejected(&'a str),
+    Failed(&'a str),
+    /// With a sentence that says why no handler completes the event.
+    Dropped(&'a str),
+    /// The event waits, because its connection has no worker.
+    NoWorker,
 }
 
 /// A CONNECT or a recovery that was refused.
@@ -72,12 +83,16 @@ impl<'a> RefusedConnect<'a> {
 pub(crate) enum EmitOutcome {
     /// This node has applied all changes that come before the packet.
     Committed,
-    /// `local` are the recipients on this node, whose joins need not be committed yet.
-    Direct {
-        local: Vec<SocketId>,
-        is_local_only: bool,
-    },
+    Direct(DirectEmit),
     Failed(String),
+}
+
+pub(crate) struct DirectEmit {
+    /// The matching sockets on this node, whose joins need not be committed yet.
+    pub(crate) local: Vec<SocketId>,
+    /// The other nodes that get the packet.
+    pub(crate) peers: Vec<NodeId>,
+    pub(crate) flags: EmitFlags,
 }
 
 pub(crate) type FinishEmit = Box<dyn FnOnce(EmitOutcome) + Send + Sync>;
@@ -102,19 +117,19 @@ pub(crate) trait Observer: Send + Sync {
         sockets: &[(SocketId, Pushed)],
         target: Option<&Target>,
         event: &Payload,
+        ack_id: Option<u64>,
         is_volatile: bool,
     );
 
     /// This node is about to send a packet. Returns `None` if the outcome is of no interest.
+    /// `replicated` is the whole packet, unless it is direct.
     fn begin_emit(
         self: Arc<Self>,
         namespace: &Namespace,
         target: &Target,
         event: &Payload,
+        replicated: Option<&Packet>,
     ) -> Option<FinishEmit>;
-
-    /// Handles a question of the observer of another node.
-    fn answer(self: Arc<Self>, question: Payload, reply: Reply);
 }
 
 #[derive(Default)]
@@ -159,8 +174,9 @@ impl ObserverSlot {
         namespace: &Namespace,
         target: &Target,
         event: &Payload,
+        replicated: Option<&Packet>,
     ) -> Option<FinishEmit> {
-        if self.is_active() { self.get()?.begin_emit(namespace, target, event) } else { None }
+        self.active()?.begin_emit(namespace, target, event, replicated)
     }
 
     #[cold]

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::apps::diagnostics::WorkerStatus;
+
 /// The response of `/status`. New fields go here, because [`ClusterReport`] is closed.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -10,6 +12,9 @@ pub(crate) struct StatusReport {
     pub(crate) cluster: ClusterReport,
     /// Apart from the problems, because scripts wait until those are gone.
     pub(crate) warnings: Vec<String>,
+    pub(crate) workers: Vec<WorkerStatus>,
+    /// For each node whose workers are not listed, the reason.
+    pub(crate) workers_unknown: Vec<String>,
 }
 
 /// The cluster as one node sees it. A node without a quorum may see old members and states.

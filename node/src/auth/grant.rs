@@ -161,7 +161,7 @@ fn user(claims: &Claims, claim: &str) -> Result<String, TokenRefusal> {
         Some(Value::String(user)) if (1..=MAX_USER_BYTES).contains(&user.len()) => Ok(user.clone()),
         Some(Value::Number(user)) if !user.is_f64() => Ok(user.to_string()),
         _ => Err(TokenRefusal::bad(format!(
-            "it needs {claim}, a text of 1 to 1024 bytes or a whole number; \
+            "it needs {claim}, a string of 1 to 1024 bytes or a whole number; \
              auth.claims.user can name another claim"
         ))),
     }
@@ -178,7 +178,7 @@ fn names(claims: &Claims, claim: &str, key: &str) -> Result<Vec<ByteString>, Tok
         Some(Value::Array(items)) => items.iter().map(|it| Some(it.as_str()?.into())).collect(),
         Some(_) => None,
     };
-    names.ok_or_else(|| wrong_type(claim, "a list of texts", key))
+    names.ok_or_else(|| wrong_type(claim, "a list of strings", key))
 }
 
 fn wrong_type(claim: &str, wanted: &str, key: &str) -> TokenRefusal {

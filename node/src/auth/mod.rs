@@ -287,6 +287,6 @@ fn token_in(auth: Option<&str>) -> Result<Cow<'_, str>, TokenRefusal> {
         token: Option<Cow<'a, str>>,
     }
     let auth: Auth<'_> = serde_json::from_str(auth.ok_or(TokenRefusal::Missing)?)
-        .map_err(|_| TokenRefusal::bad("auth.token must be a text"))?;
+        .map_err(|_| TokenRefusal::bad("auth.token must be a text (a string)"))?;
     auth.token.filter(|token| !token.is_empty()).ok_or(TokenRefusal::Missing)
 }

@@ -14,27 +14,27 @@ Settings have four sources; a later one overrides an earlier one:
      [socketio] [session] [namespaces.\"/\"] [outbox] [limits] [log] [admin_ui] [gateway]
      [push] [auth] [presence] [webhook]
   3. the environment: FLOTILLA_ENGINE__PING_INTERVAL=10s sets engine.ping_interval
-  4. flags: --set engine.ping_interval=10s, and the ones above for what is set often
-A secret can stand in a file of its own: cluster.secret_file sets cluster.secret.
+  4. flags: --set engine.ping_interval=10s, and the flags above for common settings
+A secret can be read from a file: cluster.secret_file sets cluster.secret.
 
 Examples:
   A node for development, with workers, push, tokens and the admin UI:
     flotilla dev
 
-  A node on its own with the demo page:
+  A single node with the demo page:
     flotilla --apps relay
 
   One of three, on three machines:
     flotilla --config /etc/flotilla.toml --name n1 --cluster-address 10.0.0.1:5001 \\
         --seeds 10.0.0.1:5001,10.0.0.2:5001,10.0.0.3:5001 --bootstrap-expect 3
 
-  The members of the cluster and what is wrong, asked at the admin port of any node:
+  The nodes, workers and problems of a cluster, from the admin port of any node:
     flotilla status --admin 10.0.0.1:4001
 
-  What a stopped node has on its disk:
-    flotilla inspect --data-dir data
+  The events of a user, live:
+    flotilla watch --user 7
 
-Exit codes: 0 ended as asked, 1 failed, 2 a setting is wrong (and which, and where).";
+Exit codes: 0 success, 1 failure, 2 an invalid setting or flag.";
 
 /// A clustered Socket.IO server: clients connect to any node, and rooms, sessions and broadcasts
 /// span all of them.
@@ -65,7 +65,7 @@ pub struct Args {
     #[arg(long, value_name = "ADDRESS", help_heading = "This node")]
     pub listen: Option<String>,
 
-    /// Where metrics, health and drain are [default: 127.0.0.1:4001]
+    /// The admin port: metrics, health checks and commands [default: 127.0.0.1:4001]
     #[arg(long, value_name = "ADDRESS", help_heading = "This node")]
     pub admin: Option<String>,
 
@@ -100,13 +100,13 @@ pub struct Args {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    /// Print the agreed state that a stopped node has on its disk, as JSON
+    /// Print a stopped node's replicated state, as JSON
     Inspect {
         /// The node's data directory
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
     },
-    /// Make a new cluster of one stopped node's data, after the majority was lost for good
+    /// Create a new cluster from a stopped node's data, after the permanent loss of the quorum
     Recover {
         /// The node's data directory
         #[arg(long, value_name = "DIR")]
@@ -114,11 +114,11 @@ pub enum Command {
     },
     /// Print a new random secret for `cluster.secret`, which all nodes of a cluster share
     Secret,
-    /// Show the members of the cluster, and what is wrong
+    /// Show the nodes and workers of the cluster, and any problems
     Status {
         #[command(flatten)]
         node: AskedNode,
-        /// Print the answer of the node, which is JSON
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
@@ -127,7 +127,7 @@ pub enum Command {
         #[command(flatten)]
         node: AskedNode,
     },
-    /// Remove a node that is gone for good from the members of the cluster
+    /// Remove a permanently lost node from the cluster
     Remove {
         /// The name of the node, or its id if several members have this name
         #[arg(value_name = "NODE")]
@@ -140,7 +140,8 @@ pub enum Command {
 // The running node that a command asks. A doc comment would become the command's help text.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct AskedNode {
-    /// The admin port of a node [default: admin.address of the settings, or 127.0.0.1:4001]
+    /// The admin port of a node, as an address or URL. Of a comma-separated list, the first
+    /// that can be reached is used [default: admin.address of the settings, or 127.0.0.1:4001]
     #[arg(long, value_name = "ADDRESS")]
     pub admin: Option<String>,
 

@@ -83,14 +83,14 @@ fn expected_type(expected: &str) -> &str {
         "u8" | "u16" | "u32" | "u64" | "usize" => "a whole number, 0 or more",
         "a nonzero usize" => "a whole number, 1 or more",
         "a boolean" => "true or false",
-        "a string" | "path string" => "a text",
+        "a string" | "path string" => "a string",
         "a duration" => "a duration with its unit, such as 300ms, 25s or 2m",
         "a sequence" => "a list",
         "socket address" => "an address with a port, such as 127.0.0.1:3001",
         "a map" => "a table",
         section if section.starts_with("struct ") => "a table of settings",
         // If the value is a text, another error lists the allowed words.
-        word if word.starts_with("enum ") => "a text",
+        word if word.starts_with("enum ") => "a string",
         other => other,
     }
 }

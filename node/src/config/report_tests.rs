@@ -181,7 +181,7 @@ fn texts_that_look_like_numbers_stay_as_they_were_typed() {
     }
     report(&[("node.name", "''")]).check().unwrap();
     let error = read(&Files::new().args("admin_ui.username = 1001"), &[]).err().unwrap();
-    assert!(error.ends_with("1001 is not a text; put it in quotes"), "{error}");
+    assert!(error.ends_with("1001 is not a string; put it in quotes"), "{error}");
 }
 
 #[test]

@@ -119,7 +119,7 @@ fn advice(line: &str) -> Option<&'static str> {
     } else if line.contains(TYPOGRAPHIC_QUOTES) {
         Some("use plain quotes: \"")
     } else if value.starts_with(|c: char| c.is_alphanumeric() || c == '/') {
-        Some("texts, durations and addresses need quotes")
+        Some("strings, durations and addresses need quotes")
     } else {
         None
     }

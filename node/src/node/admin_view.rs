@@ -7,11 +7,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::health::Health;
 use crate::apps::gateway::Gateway;
+use crate::apps::push::ClientEvents;
 use crate::auth::{KeysStatus, Tokens};
 use crate::backbone::Backbone;
 use crate::limits;
 use crate::metrics::NodeGauges;
-use crate::raft::{GroupMember, Role, Sickness, Status};
+use crate::raft::{GroupMember, OutOfService, Role, Sickness, Status};
 use crate::server::Io;
 use crate::state::NodeStatus;
 use crate::telemetry::Exporter;
@@ -27,6 +28,7 @@ pub(super) struct AdminView {
     pub(super) io: Io,
     pub(super) transport: Arc<Transport>,
     pub(super) gateway: Option<Arc<Gateway>>,
+    pub(super) client_events: Option<Arc<ClientEvents>>,
     pub(super) tokens: Option<Arc<Tokens>>,
     pub(super) health: Health,
     /// Cancelled once the node is to stop.
@@ -59,6 +61,7 @@ impl AdminView {
         let queue = &view.presence().queue;
         let waited_ms =
             queue.iter().next().map(|(_, it)| raft.now_ms().saturating_sub(it.queued_ms));
+        let webhook_wait = self.client_events.as_deref().map(ClientEvents::longest_wait);
         NodeGauges {
             connections: self.transport.connection_count() as u64,
             outbox_bytes: outboxes.bytes as u64,
@@ -92,6 +95,7 @@ impl AdminView {
             clock_offset_seconds: stats.clock_difference_ms as f64 / 1000.0,
             open_sync_seconds: health.open_sync.as_secs_f64(),
             lag_seconds: health.lag.as_secs_f64(),
+            is_out_of_service: raft.is_out_of_service(),
             parcel_store_bytes: raft.parcel_stats().stored_bytes as f64,
             has_gateway: self.gateway.is_some(),
             window_coverage: view.window_coverage(raft.cluster_time_ms()),
@@ -101,6 +105,7 @@ impl AdminView {
             presence_members: view.presence().roster.len() as u64,
             presence_queue_events: queue.len() as u64,
             presence_queue_age_seconds: waited_ms.unwrap_or(0) / 1000,
+            webhook_queue_age_seconds: webhook_wait.unwrap_or_default().as_secs(),
             ..self.gateway.as_deref().map(Gateway::gauges).unwrap_or_default()
         }
     }
@@ -149,14 +154,13 @@ impl AdminView {
             return Err("draining".to_owned());
         }
         let status = self.backbone.raft.current_status();
-        if status != Status::Ready
+        let out = *self.backbone.raft.out_of_service().borrow();
+        if (status != Status::Ready || out.is_some())
             && let Some(obstacle) = self.backbone.raft.obstacle()
         {
             // The loss of the quorum may have other causes, too.
-            let sickness = *self.backbone.raft.sickness().borrow();
             let has_lost_quorum = status == Status::Fenced
-                && sickness.is_none_or(|it| it == Sickness::Isolated)
-                && !*self.backbone.raft.is_log_stuck().borrow();
+                && out.is_none_or(|it| it == OutOfService::Sick(Sickness::Isolated));
             return Err(if has_lost_quorum { format!("no quorum; {obstacle}") } else { obstacle });
         }
         if status != Status::Ready
@@ -165,12 +169,13 @@ impl AdminView {
         {
             return Err(catch_up.to_string());
         }
-        if *self.backbone.raft.is_log_stuck().borrow() {
+        if out == Some(OutOfService::LogStuck) {
             return Err("no log entries arrive: check that the other nodes can connect to \
                 cluster.advertise or cluster.address of this node"
                 .to_owned());
         }
-        status_reason(status)
+        status_reason(status)?;
+        out.map_or(Ok(()), |_| Err("out of service".to_owned()))
     }
 }
 

@@ -1,6 +1,6 @@
-//! The commands that ask a running node at its admin port: `status`, `drain`, `leave` and
-//! `remove`.
+//! Sends requests to the admin port of a running node, and has the commands `leave` and `remove`.
 
+use std::cell::Cell;
 use std::error::Error;
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,9 +15,9 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
+use tokio::time::timeout;
 
 use super::terminal::{Failure, print_warnings};
-use crate::admin::{ClusterReport, MemberReport, StatusReport};
 use crate::config::{AdminToken, Args, AskedNode, FullConfig, SettingsReport};
 
 /// The program's own changes of the settings, which may set the admin port or its token.
@@ -29,26 +29,13 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for a node that leaves. It answers at the end of its drain.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Shows the members of the cluster, and what is wrong.
-pub(super) fn status(
-    node: &AskedNode,
-    configure: Configure<'_>,
-    json: bool,
-) -> Result<(), Failure> {
-    let answer = ask(node, configure, Method::GET, "/status", "", TIMEOUT)?;
-    let text = if json { answer } else { describe_status(&serde_json::from_str(&answer)?) };
-    Ok(io::stdout().write_all(text.as_bytes())?)
-}
-
-/// Asks the node to drain and stop. Does not wait for that.
-pub(super) fn drain(node: &AskedNode, configure: Configure<'_>) -> Result<(), Failure> {
-    let answer = ask(node, configure, Method::POST, "/drain", "", TIMEOUT)?;
-    Ok(io::stdout().write_all(answer.as_bytes())?)
-}
+/// How long to wait for a connection, if there is another address to try.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Asks the node to drain and to leave its cluster, and waits until it has.
 pub(super) fn leave(node: &AskedNode, configure: Configure<'_>) -> Result<(), Failure> {
-    let answer = ask(node, configure, Method::POST, "/leave", "", LEAVE_TIMEOUT)?;
+    let client = AdminClient::of_one_node(node, configure)?;
+    let answer = client.send(Method::POST, "/leave", "", LEAVE_TIMEOUT)?;
     Ok(io::stdout().write_all(answer.as_bytes())?)
 }
 
@@ -58,47 +45,69 @@ pub(super) fn remove(
     configure: Configure<'_>,
     member: &str,
 ) -> Result<(), Failure> {
-    let answer = ask(node, configure, Method::POST, "/remove", member, TIMEOUT)?;
+    let answer = AdminClient::new(node, configure)?.post_text("/remove", member)?;
     Ok(io::stdout().write_all(answer.as_bytes())?)
 }
 
-fn ask(
-    node: &AskedNode,
-    configure: Configure<'_>,
-    method: Method,
-    path: &str,
-    body: &str,
-    limit: Duration,
-) -> Result<String, Failure> {
-    AdminClient::new(node, configure)?.send(method, path, body, limit)
+/// Why a request has no response. Each variant has the address.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RequestError {
+    #[error("no node answers at {0} (see --admin): {1}")]
+    Connect(String, io::Error),
+    #[error("no node answers at {0} (see --admin): {1}")]
+    Exchange(String, Box<dyn Error>),
+    #[error("the node at {0} does not answer")]
+    Timeout(String),
 }
 
-/// Sends requests to the admin port of one node.
+/// Sends requests to the admin port of a node.
 pub(super) struct AdminClient {
-    address: String,
+    /// Never empty.
+    addresses: Vec<String>,
+    /// The index of the address that is tried first.
+    current: Cell<usize>,
     token: Option<AdminToken>,
     token_warnings: Vec<String>,
 }
 
 impl AdminClient {
+    /// For a command that any node can carry out.
     pub(super) fn new(node: &AskedNode, configure: Configure<'_>) -> Result<Self, Failure> {
         let args = Args { config: node.config.clone(), ..Args::default() };
         let settings = SettingsReport::read_for_command(&args)?.changed_by(configure);
         let mut token_warnings = settings.warnings();
         token_warnings.retain(|warning| warning.contains("admin.token"));
         let config = settings.into_config().base;
-        let address = match &node.admin {
-            Some(host) if !host.contains(':') || host.ends_with(']') => {
-                format!("{host}:{}", config.admin.address.port())
+        let addresses = match &node.admin {
+            Some(list) => {
+                let parse = |text| parse_address(text, config.admin.address.port());
+                list.split(',').map(parse).collect::<Result<_, _>>()?
             }
-            Some(address) => address.clone(),
-            None => reachable(config.admin.address).to_string(),
+            None => vec![reachable(config.admin.address).to_string()],
         };
-        Ok(Self { address, token: config.admin_options.token, token_warnings })
+        let token = config.admin_options.token;
+        Ok(Self { addresses, current: Cell::new(0), token, token_warnings })
+    }
+
+    /// For a command that stops the asked node. It must not go on to another one.
+    pub(super) fn of_one_node(node: &AskedNode, configure: Configure<'_>) -> Result<Self, Failure> {
+        let client = Self::new(node, configure)?;
+        if client.addresses.len() > 1 {
+            return Err("this command stops a node, so --admin must name only that node".into());
+        }
+        Ok(client)
+    }
+
+    pub(super) fn get(&self, path: &str) -> Result<String, Failure> {
+        self.send(Method::GET, path, "", TIMEOUT)
     }
 
     pub(super) fn post(&self, path: &str, body: &Value) -> Result<String, Failure> {
-        self.send(Method::POST, path, &body.to_string(), TIMEOUT)
+        self.post_text(path, &body.to_string())
+    }
+
+    pub(super) fn post_text(&self, path: &str, body: &str) -> Result<String, Failure> {
+        self.send(Method::POST, path, body, TIMEOUT)
     }
 
     /// Returns the answer. Fails with the reason of the node if it refuses the request.
@@ -109,34 +118,80 @@ impl AdminClient {
         body: &str,
         limit: Duration,
     ) -> Result<String, Failure> {
-        let Self { address, token, token_warnings } = self;
-        let mut request = Request::builder().uri(path).header(HOST, address);
-        if let Some(token) = token.as_ref().filter(|_| method == Method::POST) {
-            request = request.header(AUTHORIZATION, token.authorization());
-        }
-        let request = request.method(method).header(CONNECTION, "close");
-        let request = request.body(Full::new(Bytes::from(body.to_owned())))?;
-
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let answered = runtime
-            .block_on(async { tokio::time::timeout(limit, exchange(address, request)).await });
-        let (status, text) = match answered {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(error)) => {
-                return Err(format!("no node answers at {address} (see --admin): {error}").into());
-            }
-            Err(_elapsed) => return Err(format!("the node at {address} does not answer").into()),
-        };
+        let (status, text) = self.request(method, path, body, limit)?;
+        let address = &self.addresses[self.current.get()];
         match status {
-            StatusCode::NOT_FOUND => {
+            // Each release lists its paths in this way.
+            StatusCode::NOT_FOUND if text.contains("/metrics") => {
                 Err(format!("the node at {address} has an older version").into())
+            }
+            StatusCode::NOT_FOUND => {
+                Err(format!("{address} is not the admin port of a node; see admin.address").into())
             }
             status if status.is_success() => Ok(text),
             _ => {
-                print_warnings(token_warnings);
+                print_warnings(&self.token_warnings);
                 Err(text.trim().into())
             }
         }
+    }
+
+    /// Tries each address, until one takes the request. A read also goes on after a failure.
+    pub(super) fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: &str,
+        limit: Duration,
+    ) -> Result<(StatusCode, String), RequestError> {
+        let mut untried = self.addresses.len();
+        loop {
+            untried -= 1;
+            let address = &self.addresses[self.current.get()];
+            let failed = |error: Box<dyn Error>| RequestError::Exchange(address.clone(), error);
+            let mut request = Request::builder().uri(path).header(HOST, address);
+            if let Some(token) = self.token.as_ref().filter(|_| method == Method::POST) {
+                request = request.header(AUTHORIZATION, token.authorization());
+            }
+            let request = request.method(method.clone()).header(CONNECTION, "close");
+            let request = request.body(Full::new(Bytes::from(body.to_owned())));
+            let request = request.map_err(|error| failed(error.into()))?;
+            let runtime = Builder::new_current_thread().enable_all().build();
+            let runtime = runtime.map_err(|error| failed(error.into()))?;
+
+            let mut is_connected = false;
+            let response = runtime.block_on(async {
+                let late = |_elapsed| RequestError::Timeout(address.clone());
+                let connect_limit = if untried > 0 { CONNECT_TIMEOUT } else { limit };
+                let stream =
+                    timeout(connect_limit, TcpStream::connect(address)).await.map_err(late)?;
+                let stream =
+                    stream.map_err(|error| RequestError::Connect(address.clone(), error))?;
+                is_connected = true;
+                timeout(limit, exchange(stream, request)).await.map_err(late)?.map_err(failed)
+            });
+            if response.is_ok() || untried == 0 {
+                return response;
+            }
+            self.current.set((self.current.get() + 1) % self.addresses.len());
+            if is_connected && method != Method::GET {
+                return response;
+            }
+        }
+    }
+}
+
+/// Reads a host, an address or a URL of `--admin`.
+fn parse_address(text: &str, default_port: u16) -> Result<String, String> {
+    let text = text.trim();
+    let rest = text.strip_prefix("http://").unwrap_or(text);
+    if rest.contains("://") {
+        return Err(format!("--admin {text}: the admin port takes only http://"));
+    }
+    match rest.split('/').next().unwrap_or_default() {
+        "" => Err("--admin has an empty address".to_owned()),
+        host if !host.contains(':') || host.ends_with(']') => Ok(format!("{host}:{default_port}")),
+        address => Ok(address.to_owned()),
     }
 }
 
@@ -150,10 +205,9 @@ fn reachable(mut address: SocketAddr) -> SocketAddr {
 }
 
 async fn exchange(
-    address: &str,
+    stream: TcpStream,
     request: Request<Full<Bytes>>,
 ) -> Result<(StatusCode, String), Box<dyn Error>> {
-    let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let answer = async {
         let response = sender.send_request(request).await?;
@@ -166,80 +220,18 @@ async fn exchange(
     Ok(answer?)
 }
 
-fn describe_status(status: &StatusReport) -> String {
-    let mut text = describe(&status.cluster);
-    if !status.warnings.is_empty() {
-        text += "\nWarnings:\n";
-        text.extend(status.warnings.iter().map(|warning| format!("- {warning}\n")));
-    }
-    text
-}
-
-/// Lays out a report for people: a table of the members, and the problems.
-fn describe(report: &ClusterReport) -> String {
-    let headings = ["NAME", "ROLE", "STATE", "VERSION", "SOCKETS", "LAG", "ADDRESS"];
-    let mut rows = vec![headings.map(str::to_owned)];
-    rows.extend(report.members.iter().map(cells));
-    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
-    let widths: [usize; 7] = std::array::from_fn(width);
-    let mut text = String::new();
-    for row in &rows {
-        let padded = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}"));
-        text += padded.collect::<Vec<_>>().join("  ").trim_end();
-        text.push('\n');
-    }
-    let ClusterReport { node, clients, feature_level, .. } = report;
-    text += &format!("\n{node} has {clients} clients. Feature level: {feature_level}\n");
-    if report.problems.is_empty() {
-        text += "All is well\n";
-    } else {
-        text += "\nProblems:\n";
-        text.extend(report.problems.iter().map(|problem| format!("- {problem}\n")));
-    }
-    text
-}
-
-/// A member's row in the table.
-fn cells(member: &MemberReport) -> [String; 7] {
-    let MemberReport { name, role, state, version, address, .. } = member;
-    let lag = member.lag.map_or_else(|| "?".to_owned(), |lag| lag.to_string());
-    let sockets = member.sockets.to_string();
-    [name, role, state, version, &sockets, &lag, address].map(String::clone)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn report_is_a_table_with_the_problems_below() {
-        let member = |name: &str, state: &str, lag| MemberReport {
-            name: name.to_owned(),
-            role: "voter".to_owned(),
-            state: state.to_owned(),
-            version: "0.1.1".to_owned(),
-            address: "10.0.0.1:5001".to_owned(),
-            sockets: 12,
-            lag,
-            ..MemberReport::default()
-        };
-        let mut report = ClusterReport {
-            node: "n1".to_owned(),
-            clients: 7,
-            feature_level: 2,
-            members: vec![member("n1", "alive", Some(0)), member("long-name", "down", None)],
-            ..ClusterReport::default()
-        };
-        let table = "\
-NAME       ROLE   STATE  VERSION  SOCKETS  LAG  ADDRESS
-n1         voter  alive  0.1.1    12       0    10.0.0.1:5001
-long-name  voter  down   0.1.1    12       ?    10.0.0.1:5001
-
-n1 has 7 clients. Feature level: 2
-";
-        assert_eq!(describe(&report), format!("{table}All is well\n"));
-        report.problems = vec!["long-name is down".to_owned()];
-        assert_eq!(describe(&report), format!("{table}\nProblems:\n- long-name is down\n"));
+    fn admin_port_is_a_host_an_address_or_a_url() {
+        let parse = |text| parse_address(text, 4001);
+        for text in ["n1", " n1:4001", "http://n1", "http://n1:4001/status"] {
+            assert_eq!(parse(text).as_deref(), Ok("n1:4001"), "{text}");
+        }
+        assert_eq!(parse("http://[::1]/").as_deref(), Ok("[::1]:4001"));
+        assert!(parse("https://n1").is_err() && parse("").is_err());
     }
 
     #[test]

@@ -3,13 +3,14 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand};
+use clap::{Arg, ArgAction, ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand};
 use tokio::runtime::Builder;
 
 use super::admin_commands::{self, Configure};
 use super::terminal::{Failure, print_warnings, program_name, random_digits};
 use super::{
-    explain_command, manual, push_command, rebalance_command, token_command, watch_command,
+    drain_command, explain_command, manual, push_command, rebalance_command, status_command,
+    token_command, watch_command,
 };
 use crate::config::{Args, AskedNode, Command, ConfigError, DevFlags, SettingsReport};
 use crate::raft;
@@ -20,7 +21,7 @@ use crate::raft;
 enum ProgramCommand {
     /// Run a node for development on this machine, with workers, push, tokens and the admin UI
     Dev(DevFlags),
-    /// Stop a running node, and take it out of its cluster for good
+    /// Stop a running node, and remove it from its cluster permanently
     Leave {
         #[command(flatten)]
         node: AskedNode,
@@ -46,6 +47,27 @@ enum ProgramCommand {
     Man,
 }
 
+/// The order of the commands in the help: everyday ones first, those for disasters last.
+const ORDER: [&str; 17] = [
+    "dev",
+    "status",
+    "watch",
+    "explain",
+    "push",
+    "token",
+    "settings",
+    "drain",
+    "rebalance",
+    "leave",
+    "remove",
+    "key",
+    "secret",
+    "completions",
+    "man",
+    "inspect",
+    "recover",
+];
+
 /// `add_flags` adds the program's own flags.
 pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> clap::Command {
     // clap names a group after its struct, and the struct of the program may be an `Args` too.
@@ -55,7 +77,9 @@ pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> cla
     let with_settings = |command: clap::Command| {
         command.args(flags.clone()).mut_arg("check_config", |flag| flag.hide(true))
     };
-    ProgramCommand::augment_subcommands(node)
+    // The variants of `Command` are closed, so they cannot have these fields.
+    let switch = |name, help| Arg::new(name).long(name).help(help).action(ArgAction::SetTrue);
+    let program = ProgramCommand::augment_subcommands(node)
         .about(about)
         .display_name(program_name())
         .mut_subcommand("dev", |dev| {
@@ -64,6 +88,15 @@ pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> cla
         })
         .mut_subcommand("settings", with_settings)
         .mut_subcommand("token", |token| token.mut_subcommand("check", with_settings))
+        .mut_subcommand("status", |status| {
+            status.arg(switch("check", "Exit with 1 if there is a problem. Warnings do not count"))
+        })
+        .mut_subcommand("drain", |drain| {
+            drain.arg(switch("wait", "Wait until the node has stopped"))
+        });
+    ORDER.iter().enumerate().fold(program, |program, (place, name)| {
+        program.mut_subcommand(name, |command| command.display_order(place))
+    })
 }
 
 /// The flags of a node: those of the command `dev`, or else those of the program.
@@ -125,12 +158,16 @@ pub(super) fn run(
                 ProgramCommand::Man => manual::man(command_line),
             }
         }
-        Some(_) => match Command::from_arg_matches(matches)? {
+        Some((_, flags)) => match Command::from_arg_matches(matches)? {
             Command::Inspect { data_dir } => inspect(&data_dir),
             Command::Recover { data_dir } => recover(&data_dir),
             Command::Secret => secret(),
-            Command::Status { node, json } => admin_commands::status(&node, configure, json),
-            Command::Drain { node } => admin_commands::drain(&node, configure),
+            Command::Status { node, json } => {
+                status_command::status(&node, configure, json, flags.get_flag("check"))
+            }
+            Command::Drain { node } => {
+                drain_command::drain(&node, configure, flags.get_flag("wait"))
+            }
             Command::Remove { member, node } => admin_commands::remove(&node, configure, &member),
         },
     }

@@ -31,13 +31,18 @@ pub(super) struct ExplainFlags {
 
 pub(super) fn explain(flags: ExplainFlags, configure: Configure<'_>) -> Result<(), Failure> {
     let text = if flags.target == "-" { io::read_to_string(io::stdin())? } else { flags.target };
-    let body: Value =
+    let mut body: Value =
         serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
             format!("the target must be JSON, such as '{{\"rooms\": [\"news\"]}}': {error}")
         })?;
     let who = if flags.user.is_some() { "user" } else { "socket" };
     let subject = flags.user.map(Subject::User).or_else(|| flags.socket.map(Subject::Socket));
-    let request = ExplainRequest { to: body.get("to").unwrap_or(&body).to_string(), subject };
+    let request = match (body.as_object_mut().and_then(|it| it.remove("to")), body) {
+        (Some(to), Value::Object(fields)) => {
+            ExplainRequest { to: to.to_string(), fields: Some(fields), subject }
+        }
+        (_, to) => ExplainRequest { to: to.to_string(), fields: None, subject },
+    };
     let answer = AdminClient::new(&flags.node, configure)?.post("/explain", &json!(request))?;
     let lines = match flags.json {
         true => vec![answer.trim_end().to_owned()],

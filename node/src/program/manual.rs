@@ -3,13 +3,19 @@
 use std::io::{self, Write as _};
 
 use clap::Command;
+use clap::builder::PossibleValuesParser;
 use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
 
 use super::terminal::{Failure, program_name};
+use crate::metrics::push_metrics::CallName;
 
-pub(super) fn completions(mut program: Command, shell: Shell) -> Result<(), Failure> {
+pub(super) fn completions(program: Command, shell: Shell) -> Result<(), Failure> {
+    // The command itself takes any name, because the node may be newer.
+    let calls = PossibleValuesParser::new(CallName::ALL.iter().map(|call| call.as_str()));
+    let mut program = program
+        .mut_subcommand("push", |push| push.mut_arg("call", |call| call.value_parser(calls)));
     // The generator would panic if it wrote to a closed pipe.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut program, program_name(), &mut script);

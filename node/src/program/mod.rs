@@ -2,10 +2,12 @@
 
 mod admin_commands;
 mod commands;
+mod drain_command;
 mod explain_command;
 mod manual;
 mod push_command;
 mod rebalance_command;
+mod status_command;
 mod terminal;
 mod token_command;
 mod watch_command;

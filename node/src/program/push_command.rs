@@ -11,7 +11,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tokio::runtime::Builder;
 
-use super::terminal::{Failure, hex, random_digits};
+use super::terminal::{Failure, escape, hex, print_escaped, random_digits};
 use crate::net::send_request;
 
 const KEY_VARIABLE: &str = "FLOTILLA_PUSH_KEY";
@@ -33,7 +33,7 @@ pub(super) struct PushCall {
     /// The push.address of a node [default: FLOTILLA_PUSH_URL, or http://127.0.0.1:7001]
     #[arg(long)]
     url: Option<String>,
-    /// Makes a repeat of this call harmless
+    /// Makes it safe to retry this call
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
 }
@@ -90,11 +90,11 @@ pub(super) fn push(call: PushCall) -> Result<(), Failure> {
         return Err(format!("{url} answers {status}, and is not the push.address of a node").into());
     };
     if status.is_success() {
-        return Ok(writeln!(io::stdout(), "{}", String::from_utf8_lossy(&body))?);
+        return Ok(String::from_utf8_lossy(&body).lines().try_for_each(print_escaped)?);
     }
     let text = |field: &str| answer["error"][field].as_str().unwrap_or_default();
     let hint = if text("code") == "BadKey" { "; set FLOTILLA_PUSH_KEY" } else { "" };
-    Err(format!("{} {}: {}{hint}", status.as_u16(), text("code"), text("message")).into())
+    Err(format!("{} {}: {}{hint}", status.as_u16(), text("code"), escape(text("message"))).into())
 }
 
 /// Prints a new key, and the form that keeps it out of the settings.

@@ -51,6 +51,10 @@ pub(super) fn print_warnings(warnings: &[String]) {
 /// Prints a line with text of clients. Characters that control a terminal, reorder text or are
 /// invisible become escapes, so a line of JSON keeps its meaning.
 pub(super) fn print_escaped(line: &str) -> io::Result<()> {
+    writeln!(io::stdout(), "{}", escape(line))
+}
+
+pub(super) fn escape(line: &str) -> String {
     let mut escaped = String::with_capacity(line.len());
     for next in line.chars() {
         let is_format = matches!(u32::from(next), 0x61c | 0x200b..=0x200f | 0x2028..=0x202e | 0x2060..=0x206f | 0xfeff);
@@ -60,7 +64,7 @@ pub(super) fn print_escaped(line: &str) -> io::Result<()> {
             escaped.push(next);
         }
     }
-    writeln!(io::stdout(), "{escaped}")
+    escaped
 }
 
 pub(super) fn random_digits() -> String {

@@ -7,7 +7,7 @@ use humantime_serde::re::humantime::format_duration;
 use serde_json::{Map, Value, json};
 use tokio::runtime::Builder;
 
-use super::terminal::{Failure, print_warnings};
+use super::terminal::{Failure, print_escaped, print_warnings};
 use crate::auth::{Grant, Rights, TokenRefusal, Tokens, USER_KEY, readable_parts};
 use crate::config::SettingsReport;
 
@@ -62,10 +62,10 @@ pub(super) fn run(command: TokenCommand, settings: SettingsReport) -> Result<(),
 fn print_grant(grant: &Grant, missing_claims: &[&str]) -> Result<(), Failure> {
     let Rights { session, rooms, may_join } = &grant.rights;
     let mut out = io::stdout();
-    writeln!(out, "user:     {}", session[USER_KEY])?;
-    writeln!(out, "session:  {}", json!(session))?;
-    writeln!(out, "rooms:    {}", json!(rooms))?;
-    writeln!(out, "may_join: {}", json!(may_join.0))?;
+    print_escaped(&format!("user:     {}", session[USER_KEY]))?;
+    print_escaped(&format!("session:  {}", json!(session)))?;
+    print_escaped(&format!("rooms:    {}", json!(rooms)))?;
+    print_escaped(&format!("may_join: {}", json!(may_join.0)))?;
     let left = format_duration(Duration::from_secs(grant.expires_in.as_secs()));
     writeln!(out, "expires:  in {left}")?;
     if !missing_claims.is_empty() {
@@ -86,7 +86,7 @@ fn print_parts(
 ) -> io::Result<()> {
     for (name, part) in [("header", header), ("claims", claims)] {
         if let Some(part) = part {
-            writeln!(io::stdout(), "{name}:   {}", Value::Object(part))?;
+            print_escaped(&format!("{name}:   {}", Value::Object(part)))?;
         }
     }
     Ok(())

@@ -38,7 +38,7 @@ pub(super) struct WatchFlags {
     /// Leave out other events. Show each emit of this one, and why it misses the user or socket
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     event: Option<String>,
-    /// Show the arguments of events and acks, without tokens
+    /// Show the arguments of events and acks, with secrets hidden
     #[arg(long)]
     payloads: bool,
     /// Print each line as a JSON object

@@ -4,3 +4,4 @@ mod admin_ui;
 mod gateway;
 mod push;
 mod relay_application;
+mod watch;

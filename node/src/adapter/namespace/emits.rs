@@ -45,7 +45,7 @@ use crate::adapter::acks::ack_collectors::AnswersFuture;
 use crate::adapter::cluster::AckReport;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::room_membership::Plane;
-use crate::adapter::observer::{Activity, EmitOutcome, FinishEmit};
+use crate::adapter::observer::{Activity, DirectEmit, EmitOutcome, FinishEmit};
 use crate::adapter::packets::emit_flags::{DeliveryMode, EmitFlags};
 use crate::adapter::packets::encoded::Encoded;
 use crate::peers::{Broadcast, Message};
@@ -107,7 +107,7 @@ impl Adapter {
     fn send_packet(self: &Arc<Self>, packet: Change) -> Receipt {
         if let Change::Packet(it) = &packet
             && let Some(finish) =
-                self.cluster.observer.begin_emit(&self.name, &it.target, &it.payload)
+                self.cluster.observer.begin_emit(&self.name, &it.target, &it.payload, Some(it))
         {
             return self.send_observed(it.target.clone(), packet, finish);
         }
@@ -149,14 +149,15 @@ impl Adapter {
     /// Delivers to this node's sockets at once, and sends the packet to the other nodes that may
     /// have a matching socket.
     fn emit_direct(&self, target: Target, payload: Payload, flags: EmitFlags, ack: Option<u64>) {
-        if let Some(finish) = self.cluster.observer.begin_emit(&self.name, &target, &payload) {
-            let local = self.local_sockets(&target);
-            finish(EmitOutcome::Direct { local, is_local_only: flags.local });
-        }
         let raft = &self.cluster.raft;
         let me = raft.node_id();
         let requester = ack.map(|key| Requester { node: me, key });
         let peers = if flags.local { Vec::new() } else { self.interested_peers(&target) };
+        if let Some(finish) = self.cluster.observer.begin_emit(&self.name, &target, &payload, None)
+        {
+            let local = self.local_sockets(&target);
+            finish(EmitOutcome::Direct(DirectEmit { local, peers: peers.clone(), flags }));
+        }
         if let Some(key) = ack {
             let asked = peers.iter().copied().chain([me]);
             self.cluster.ack_collectors.feed(key, |collector| collector.handle_asked(asked));
@@ -224,10 +225,7 @@ impl Adapter {
                 .filter(|node| *node != me)
                 .collect()
         } else {
-            view.nodes()
-                .map(|(node, _)| node)
-                .filter(|node| *node != me && view.alive(*node).is_some())
-                .collect()
+            self.cluster.other_nodes()
         }
     }
 }

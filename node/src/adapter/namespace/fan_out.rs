@@ -64,6 +64,12 @@ impl Adapter {
         });
     }
 
+    /// Whether a projector may replace a packet to this target.
+    pub(crate) fn is_projected(&self, target: &Target) -> bool {
+        let has_room = |prefix: &str| target.rooms.iter().any(|room| room.starts_with(prefix));
+        self.projections.load().iter().any(|projection| has_room(&projection.prefix))
+    }
+
     /// Delivers a packet to this node's sockets that match its target, or the parts that replace
     /// it.
     pub(in crate::adapter) fn deliver(&self, outgoing: Outgoing<'_>) -> OutgoingEvents {
@@ -151,7 +157,7 @@ impl Adapter {
             };
             if let Some(observer) = &observer {
                 let (pushed, event) = ([(recipient.id, pushed)], &parts[part].payload);
-                observer.handle_delivery(&pushed, Some(target), event, flags.volatile);
+                observer.handle_delivery(&pushed, Some(target), event, None, flags.volatile);
             }
             if any_outgoing_listeners && recipient.has_outgoing_listeners() {
                 events.add(recipient, parts[part].payload.clone());
@@ -194,7 +200,7 @@ impl Adapter {
             }
         });
         if is_observed && let Some(observer) = self.cluster.observer.get() {
-            observer.handle_delivery(&observed, Some(target), unstamped, volatile);
+            observer.handle_delivery(&observed, Some(target), unstamped, ack_id, volatile);
         }
         for requester in forgotten {
             self.cluster.report_ack(requester, AckReport::Dropped);

@@ -29,7 +29,8 @@ impl Adapter {
             let Some(recipient) = self.local.get(socket) else { break };
             let EncodedList { payload, packet } = self.list_of(room);
             let pushed = [(*socket, recipient.outbox.push(packet))];
-            self.cluster.observer.tell(|it| it.handle_delivery(&pushed, None, &payload, false));
+            let observer = &self.cluster.observer;
+            observer.tell(|it| it.handle_delivery(&pushed, None, &payload, None, false));
             if recipient.has_outgoing_listeners() {
                 events.add(&recipient, payload);
             }

@@ -3,8 +3,9 @@
 //! One task of the server part answers the questions of other nodes, in the order in which each
 //! node asked. The answers are collected like acks.
 
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError, RwLock};
 
+use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use super::inbound_budget::{InboundBudget, Reservation};
@@ -15,11 +16,6 @@ use crate::state::{Namespace, NodeId};
 /// How many questions of other nodes may wait for the application. Further ones are dropped, and
 /// the asking node is told that there is no answer.
 const INBOUND_QUESTIONS: usize = 4096;
-
-/// The questions of a rebalance name this namespace. No real one has a comma.
-pub(crate) const REBALANCE_NAMESPACE: &str = ",rebalance";
-
-pub(in crate::adapter) type QuestionHandler = Box<dyn Fn(Payload, Reply) + Send + Sync>;
 
 /// A question of another node.
 #[derive(Debug)]
@@ -88,5 +84,35 @@ impl Default for Questions {
     fn default() -> Self {
         let (sender, receiver) = mpsc::channel(INBOUND_QUESTIONS);
         Self { sender, receiver: Mutex::new(Some(receiver)), budget: InboundBudget::default() }
+    }
+}
+
+type Responding = BoxFuture<'static, Payload>;
+
+/// Returns `None` if it cannot read the request, or its service has ended.
+type StartCall = Box<dyn Fn(&Payload) -> Option<Responding> + Send + Sync>;
+
+pub(super) struct CallHandler {
+    pub(super) namespace: &'static str,
+    pub(super) event: &'static str,
+    pub(super) start: StartCall,
+}
+
+/// The handlers of the questions that are calls. These do not enter the queue.
+#[derive(Default)]
+pub(in crate::adapter) struct CallHandlers(RwLock<Vec<CallHandler>>);
+
+impl CallHandlers {
+    pub(super) fn add(&self, handler: CallHandler) {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).push(handler);
+    }
+
+    /// Returns `None` if the question is no call that this node knows.
+    pub(super) fn start(&self, namespace: &str, question: &Payload) -> Option<Responding> {
+        let handlers = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let handler = handlers.iter().find(|it| {
+            it.namespace == namespace && question.event_name().as_deref() == Some(it.event)
+        })?;
+        (handler.start)(question)
     }
 }

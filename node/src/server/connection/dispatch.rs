@@ -11,7 +11,7 @@
 
 use serde_json::json;
 
-use crate::adapter::Activity;
+use crate::adapter::{Activity, EventProblem};
 use crate::metrics;
 use crate::server::base::event_values::EventError;
 use crate::server::handlers::ack::{Ack, AckGuard};
@@ -96,6 +96,7 @@ fn handle(name: &str, context: &Context<'_>, had_listener: bool) {
     let fallbacks = if is_handled { 0 } else { handlers.fallbacks.iter().count() };
     let handler_count = shared.len() + own.len() + fallbacks + handlers.companions.len();
     if handler_count == 0
+        && socket.listeners_any().is_empty()
         && let Occasion::Event { payload, .. } = context.occasion
     {
         socket.report(Activity::EventDropped(payload, "no handler has this event"));
@@ -112,6 +113,9 @@ fn handle(name: &str, context: &Context<'_>, had_listener: bool) {
         handler::run(handler, context, socket.cluster());
     }
     let companions = companions::event(context);
+    if !is_handled && fallbacks == 0 && handler_count > 0 && !companions.is_known {
+        socket.report(Activity::EventProblem(name, EventProblem::NoListener));
+    }
     let needs_fallback = fallbacks > 0 && !companions.is_known;
     if is_handled || needs_fallback {
         companions.disable_default_answer();
@@ -138,6 +142,8 @@ async fn handle_if_allowed(
     let _guard = AckGuard::new(event.socket().clone(), ack_id);
     for run in middleware {
         if let Err(error) = run(event.clone()).await {
+            let problem = EventProblem::Rejected(&error.to_string());
+            event.socket().report(Activity::EventProblem(event.name(), problem));
             metrics::DROPS_EVENT_REFUSED.add(1);
             return report_error(event.socket(), &error);
         }

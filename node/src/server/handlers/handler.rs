@@ -1,7 +1,7 @@
 //! The trait of handlers, and how the node runs them.
 
 use std::future::Future;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -11,7 +11,7 @@ use tracing::{debug, error, warn};
 use super::ack::ErrorAck;
 use super::extract::FromContext;
 use super::handler_result::{HandlerResult, UnitByDefault};
-use crate::adapter::Cluster;
+use crate::adapter::{Activity, Cluster, EventProblem};
 use crate::limits::{WarningLimit, shorten};
 use crate::metrics;
 use crate::server::base::event_values::ExtractError;
@@ -118,10 +118,35 @@ pub(crate) fn run(handler: &BoxHandler, context: &Context<'_>, cluster: &Cluster
             if let Occasion::Event { .. } = context.occasion {
                 metrics::DROPS_EVENT_REFUSED.add(1);
             }
+            report_failure(context, "the arguments do not fit the handler's parameters");
             report(context, &error);
         }
-        Err(_) => log_panic(Some(context.socket.id())),
+        Err(_) => {
+            report_failure(context, PANIC);
+            log_panic(Some(context.socket.id()));
+        }
     }
+}
+
+const PANIC: &str = "it has panicked";
+
+/// Tells the operators who watch the socket.
+fn report_failure(context: &Context<'_>, error: &str) {
+    if let Occasion::Event { name, .. } = context.occasion {
+        context.socket.report(Activity::EventProblem(name, EventProblem::Failed(error)));
+    }
+}
+
+#[cold]
+fn reporting_panic(future: HandlerFuture, socket: &Socket, event: &Payload) -> HandlerFuture {
+    let socket = socket.clone();
+    let name = event.event_name().unwrap_or_default().into_owned();
+    Box::pin(AssertUnwindSafe(future).catch_unwind().map(move |result| {
+        if let Err(panic) = result {
+            socket.report(Activity::EventProblem(&name, EventProblem::Failed(PANIC)));
+            resume_unwind(panic);
+        }
+    }))
 }
 
 /// Like [`run`], for a handler that takes no arguments from a context.
@@ -141,6 +166,12 @@ pub(crate) fn run_in_place(future: HandlerFuture, cluster: &Cluster, socket: Opt
 /// Like [`run_in_place`], for work that a client has caused. While the work waits, it counts
 /// towards the limits of `connection/waiting_handlers.rs`.
 pub(crate) fn run_for_event(future: HandlerFuture, socket: &Socket, event: Option<&Payload>) {
+    let future = match event {
+        Some(event) if socket.cluster().observer.is_active() => {
+            reporting_panic(future, socket, event)
+        }
+        _ => future,
+    };
     poll_then_spawn(future, socket.cluster(), Some(socket.id()), || {
         let bytes = event.map_or(0, |event| {
             event.json.len() + event.attachments.iter().map(|part| part.len()).sum::<usize>()

@@ -7,6 +7,7 @@ use futures_util::FutureExt as _;
 use tracing::{debug, warn};
 
 use super::ack::ErrorAck;
+use crate::adapter::{Activity, EventProblem};
 use crate::limits::{WarningLimit, shorten};
 use crate::server::base::event_values::ExtractError;
 use crate::server::broadcast::receipts::Agreed;
@@ -114,8 +115,10 @@ impl ErrorReport {
         } else {
             debug!(event, namespace, %sid, %socket, error = error.to_string(), "handler failed");
         }
+        let message = error.to_string();
+        self.socket.report(Activity::EventProblem(&self.event, EventProblem::Failed(&message)));
         if let Some(ack) = self.ack {
-            ack.send(self.socket, &error.to_string());
+            ack.send(self.socket, &message);
         }
     }
 }

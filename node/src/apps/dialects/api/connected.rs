@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use bytestring::ByteString;
 use serde_json::{Value, json};
 use tracing::debug;
 
@@ -10,6 +11,7 @@ use super::function::{Answer, ApiError};
 use super::function_registry::Definitions;
 use super::subscriptions::{RoomNames, Subscriptions};
 use super::{Api, ApiHandle};
+use crate::adapter::{Activity, EventProblem};
 use crate::engineio::ServerCause;
 use crate::metrics;
 use crate::server::{
@@ -185,8 +187,8 @@ impl FromContext for ApiHandle {
 enum FallbackEvent {
     /// Not a call: the name has no dot, or the socket has no `Connected`.
     Other,
-    Refused(ApiError),
-    Called(Answer),
+    /// With the name of the function.
+    Call(ByteString, Result<Answer, ApiError>),
 }
 
 impl FromContext for FallbackEvent {
@@ -196,10 +198,7 @@ impl FromContext for FallbackEvent {
         };
         let connected = context.socket.extension::<Connected>().filter(|_| name.contains('.'));
         let Some(connected) = connected else { return Ok(Self::Other) };
-        Ok(match connected.call(name, context, payload) {
-            Ok(answer) => Self::Called(answer),
-            Err(error) => Self::Refused(error),
-        })
+        Ok(Self::Call(payload.slice(name), connected.call(name, context, payload)))
     }
 }
 
@@ -221,12 +220,10 @@ impl Connected {
 impl FallbackEvent {
     /// Sends the ack `[null, result]` or `[{message}]`, if the client asked for one.
     async fn answer(self, socket: &Socket, ack: Ack) {
-        let answer = match self {
-            Self::Other => return,
-            Self::Refused(error) => Err(error),
-            Self::Called(answer) => answer.await,
-        };
+        let Self::Call(name, called) = self else { return };
+        let answer = async { called?.await }.await;
         let payload = answer.or_else(|error| {
+            socket.report(Activity::EventProblem(&name, EventProblem::Failed(&error.message)));
             metrics::EVENTS_REFUSED.add(1);
             debug!(sid = %socket.handshake().sid, socket = %socket.id(), %error, "call failed");
             to_payload(None, &json!({"message": error.message}))

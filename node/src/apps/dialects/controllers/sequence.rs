@@ -14,6 +14,7 @@ use super::call::{Call, Occurrence};
 use super::controller::{Invoked, Method};
 use super::handler_error::Error;
 use super::server_state::ServerState;
+use crate::adapter::{Activity, EventProblem};
 use crate::metrics;
 use crate::server::{EmitError, SharedAck, Socket};
 use crate::socketio::{Payload, Raw, to_payload};
@@ -171,15 +172,19 @@ impl Invocation {
     /// error.
     pub async fn proceed(self) -> Result<Output, Error> {
         let Self { socket, occurrence, shared, controller, method, call } = self;
-        let id = socket.id();
-        let called = async move {
+        let called = async {
             let returned = call(&Call::new(&socket, &occurrence, &shared))?;
             returned.await
         };
-        AssertUnwindSafe(called).catch_unwind().await.unwrap_or_else(|_panic| {
-            error!(socket = %id, controller, method, "handler panicked");
+        let result = AssertUnwindSafe(called).catch_unwind().await.unwrap_or_else(|_panic| {
+            error!(socket = %socket.id(), controller, method, "handler panicked");
             Err(Error::internal())
-        })
+        });
+        if let (Err(error), Occurrence::Event { name, .. }) = (&result, &occurrence) {
+            let problem = EventProblem::Failed(error.message().unwrap_or_default());
+            socket.report(Activity::EventProblem(name, problem));
+        }
+        result
     }
 }
 

@@ -14,6 +14,7 @@ use super::http_call::HttpCall;
 use super::route_error::{ErrorBody, MAX_FORWARDS, RouteError};
 use super::router::BoxRoute;
 use super::{Params, Routes, RoutesState, cookies};
+use crate::adapter::{Activity, EventProblem};
 use crate::limits::WarningLimit;
 use crate::metrics;
 use crate::server::{
@@ -255,6 +256,9 @@ impl Request {
         let (route, client) = (&self.route, self.socket().ok());
         let socket = client.map(|socket| display(socket.id()));
         let sid = client.map(|socket| display(&socket.handshake().sid));
+        if let Some(client) = client {
+            client.report(Activity::EventProblem(route, EventProblem::Failed(&message)));
+        }
         match failed {
             RouteError::Data(_) => {
                 metrics::EVENTS_REFUSED.add(1);

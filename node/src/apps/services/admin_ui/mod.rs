@@ -13,6 +13,7 @@
 mod admin_commands;
 mod config;
 pub(super) mod hidden_values;
+mod icons;
 pub(crate) mod journal;
 mod login;
 mod recorder;

@@ -5,11 +5,12 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+use regex::Regex;
 use serde_json::json;
 use tracing::warn;
 
-use super::NAMESPACE;
 use super::config::AdminUiConfig;
+use super::{NAMESPACE, icons};
 use crate::socketio::ParserChoice;
 use crate::transport::Pages;
 
@@ -106,13 +107,19 @@ const PROPOSE_NODE: &str = r#"(path, parser) => {
 
 /// Adds two elements to the head of the page. The first makes its links relative to `base`, so
 /// that they work without a slash at the end of the URL. The second runs [`PROPOSE_NODE`].
+///
+/// Also replaces the style sheets from the internet. Without internet they would delay the page.
 fn with_defaults(page: &[u8], base: &str, engine_path: &str, parser: &ParserChoice) -> String {
     let parser = if matches!(parser, ParserChoice::Msgpack) { "msgpack" } else { "default" };
     // `</script>` would end the element, even inside of a string.
     let arguments = json!([engine_path, parser]).to_string().replace('<', "\\u003c");
     let head =
         format!("<head><base href=\"{base}\"><script>({PROPOSE_NODE})(...{arguments})</script>");
-    String::from_utf8_lossy(page).replacen("<head>", &head, 1)
+    let page = String::from_utf8_lossy(page).replacen("<head>", &head, 1);
+    let page =
+        page.replacen("</head>", &format!("<style>{}</style></head>", icons::style_sheet()), 1);
+    let remote = Regex::new(r#"<link rel="stylesheet" href="https://[^>]*>"#);
+    remote.expect("the pattern is valid").replace_all(&page, "").into_owned()
 }
 
 #[cfg(test)]

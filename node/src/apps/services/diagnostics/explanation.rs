@@ -6,7 +6,7 @@ use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::redaction::{name, names, session_value};
+use super::redaction::{is_hidden_value, name, names, session_value};
 use super::subject::Subject;
 use crate::server::room_names::{name_for_worker, to_select};
 use crate::state::{RoomSize, SessionFilter, SocketView, State, Target, USER_KEY};
@@ -21,7 +21,7 @@ const MAX_COMPARED: usize = 2000;
 pub(crate) struct Explanation {
     /// The connected sockets that match.
     pub(crate) recipients: usize,
-    /// The sockets that match, but have lost their connection and may recover.
+    /// The sockets that match, but have lost their connection. They get the emit if they recover.
     pub(crate) offline: usize,
     /// Probable mistakes in the target.
     pub(crate) notes: Vec<String>,
@@ -39,21 +39,27 @@ pub(crate) struct ExplainedSocket {
 }
 
 impl Explanation {
+    /// `is_replayed` says whether a socket that recovers gets the emit.
     pub(super) fn new(
         state: &State,
         namespace: &str,
         target: &Target,
         subject: Option<&Subject>,
+        is_replayed: bool,
     ) -> Self {
-        let RoomSize { connected: recipients, detached: offline } =
-            state.target_size(namespace, target);
+        let RoomSize { connected: recipients, detached } = state.target_size(namespace, target);
         let mut notes = empty_places(state, namespace, target);
-        if recipients + offline == 0 {
+        if recipients + detached == 0 {
             notes.extend(narrowing(state, namespace, target));
         }
+        if detached > 0 && !is_replayed {
+            notes.push(format!("offline sockets that miss it, also if they recover: {detached}"));
+        }
+        let offline = if is_replayed { detached } else { 0 };
         let mut explanation = Self { recipients, offline, notes, ..Self::default() };
         if let Some(subject) = subject {
-            explanation.add_subject(state, namespace, target, subject);
+            let reasons = |socket: &_| reasons(state, socket, namespace, target, is_replayed);
+            explanation.add_subject(state, subject, reasons);
         }
         explanation
     }
@@ -62,11 +68,16 @@ impl Explanation {
         Self { notes: vec!["an empty list of rooms is nobody".to_owned()], ..Self::default() }
     }
 
-    fn add_subject(&mut self, state: &State, namespace: &str, target: &Target, subject: &Subject) {
-        let explain = |socket: &SocketView<'_>| ExplainedSocket {
+    fn add_subject<'a>(
+        &mut self,
+        state: &'a State,
+        subject: &Subject,
+        reasons: impl Fn(&SocketView<'a>) -> Vec<String>,
+    ) {
+        let explain = |socket: &SocketView<'a>| ExplainedSocket {
             id: socket.id().to_string(),
             node: state.node(socket.owner().node).map(|node| node.up.name.to_string()),
-            reasons: reasons(state, socket, namespace, target),
+            reasons: reasons(socket),
         };
         self.sockets = subject.sockets(state).iter().map(explain).collect();
         self.reached = Some(self.sockets.iter().any(|socket| socket.reasons.is_empty()));
@@ -101,6 +112,7 @@ fn reasons(
     socket: &SocketView<'_>,
     namespace: &str,
     target: &Target,
+    is_replayed: bool,
 ) -> Vec<String> {
     let mut reasons = Vec::new();
     if **socket.namespace() != *namespace {
@@ -120,8 +132,13 @@ fn reasons(
     let pairs = target.filter.iter().flat_map(SessionFilter::pairs);
     reasons.extend(pairs.filter_map(|(key, wanted)| mismatch(state, socket, key, wanted)));
     if socket.is_detached() {
-        let outlook =
-            if reasons.is_empty() { "gets the emit if it recovers" } else { "may recover" };
+        let outlook = match (reasons.is_empty(), is_replayed) {
+            (true, true) => "gets the emit if it recovers",
+            (true, false) => {
+                "a recovery replays no volatile, direct or local emit, and none with an ack"
+            }
+            (false, _) => "may recover",
+        };
         reasons.push(format!("offline: it has lost its connection, and {outlook}"));
     }
     reasons
@@ -137,6 +154,9 @@ fn mismatch(state: &State, socket: &SocketView<'_>, key: &str, wanted: &Value) -
     };
     if SessionFilter::try_from(json!({key: wanted})).is_ok_and(|it| it.matches(session)) {
         return None;
+    }
+    if is_hidden_value(key, &session[key]) || is_hidden_value(key, wanted) {
+        return Some(format!("its session has another value for {}, which is hidden", name(key)));
     }
     let typed = |value: &Value| {
         let kind = match value {

@@ -11,24 +11,27 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::recording::{
-    Budget, Emit, Entry, Lines, NodeLines, Recording, WatchFilter, WatchRequest, WatchedSocket,
+    Budget, Entry, Lines, NodeLines, Recording, WatchFilter, WatchRequest, WatchedSocket,
 };
 use super::redaction::{self, name, names};
+use super::secret_names::is_secret_event;
 use super::subject::{Subject, user_of};
+use super::verdict::Emit;
 use crate::adapter::{
-    Activity, EmitOutcome, FinishEmit, Observer, Pushed, Recipient, RefusedConnect, Reply,
-    SocketChange,
+    Activity, EventProblem, FinishEmit, Observer, Pushed, Recipient, RefusedConnect, SocketChange,
 };
 use crate::apps::services::admin_ui;
 use crate::limits::WarningLimit;
 use crate::server::Io;
 use crate::socketio::Payload;
-use crate::state::{Namespace, SocketId, State, Target, USER_KEY};
+use crate::state::{Namespace, Packet, SocketId, State, Target, USER_KEY};
 
 const MAX_WATCHES: usize = 16;
 
 /// A watch ends this long after its last poll.
 const KEEP_WATCH: Duration = Duration::from_secs(15);
+
+const MAX_ERROR_CHARS: usize = 200;
 
 static UNHEARD: WarningLimit = WarningLimit::new();
 
@@ -141,6 +144,18 @@ impl Recorder {
         self.has_admin_ui && namespace == admin_ui::NAMESPACE
     }
 
+    fn add_problem(&self, socket: SocketId, event: &str, problem: EventProblem<'_>) {
+        for watch in self.watches.load().iter().filter(|watch| watch.filter.shows_name(event)) {
+            let mut recording = lock(&watch.recording);
+            if recording.sockets.contains_key(&socket) {
+                let (kind, why) = describe(event, problem);
+                recording.add_for(socket, Budget::Packets, kind, |entry| {
+                    entry.with(json!({"event": name(event), "why": why}))
+                });
+            }
+        }
+    }
+
     fn user_in_state(&self, socket: SocketId) -> Option<Value> {
         self.io.cluster().raft().read_state(|state| user_of(state, &state.socket(socket)?))
     }
@@ -163,23 +178,37 @@ fn claimed_user(auth: &str) -> Option<Value> {
     serde_json::from_slice::<Value>(&claims).ok()?.get("sub").cloned()
 }
 
-fn log_if_unheard(emit: &Emit, event: &Payload) {
-    let is_empty = |state: &State| !state.selects_any(&emit.namespace, &emit.target);
-    let is_unheard = match &emit.outcome {
-        EmitOutcome::Committed => is_empty(&emit.after) && is_empty(&emit.before),
-        EmitOutcome::Direct { local, .. } => local.is_empty() && is_empty(&emit.after),
-        EmitOutcome::Failed(_) => false,
-    };
-    if !is_unheard {
+fn log_if_unheard(emit: &Emit, event: &Payload, after: &State) {
+    // Usually the target has sockets all the time, and the exact state is not worth its cost.
+    let has_sockets = |state: &State| state.selects_any(&emit.namespace, &emit.target);
+    if has_sockets(&emit.before) && has_sockets(after) {
         return;
     }
+    let Some(explanation) = emit.explain_if_unheard() else { return };
     let event = name(&event.event_name().unwrap_or_default());
     let mut line = json!({"event": event, "to": redaction::target(&emit.target)});
     if UNHEARD.admit(&format!("{}{line}", emit.namespace)) {
-        line["why"] = emit.explain(None).notes.join("; ").into();
-        redaction::hide_tokens(&mut line);
+        line["why"] = explanation.notes.join("; ").into();
+        redaction::hide_in_strings(&mut line);
         let (event, why) = (line["event"].as_str(), line["why"].as_str().unwrap_or_default());
         info!(target: "flotilla::emits", namespace = &*emit.namespace, event, to = %line["to"], %why, "emit reached nobody");
+    }
+}
+
+/// The kind of the line, and its sentence.
+fn describe(event: &str, problem: EventProblem<'_>) -> (&'static str, String) {
+    let with_error = |sentence: &str, error: &str| {
+        if error.is_empty() || is_secret_event(event) {
+            return sentence.to_owned();
+        }
+        format!("{sentence}: {}", error.chars().take(MAX_ERROR_CHARS).collect::<String>())
+    };
+    match problem {
+        EventProblem::NoListener => ("drop", "no handler has this event".to_owned()),
+        EventProblem::Rejected(error) => ("drop", with_error("middleware has rejected it", error)),
+        EventProblem::Dropped(why) => ("drop", why.to_owned()),
+        EventProblem::Failed(error) => ("error", with_error("its handler has failed", error)),
+        EventProblem::NoWorker => ("waiting", "no worker serves this client".to_owned()),
     }
 }
 
@@ -229,6 +258,9 @@ impl Observer for Recorder {
             Activity::Event(event, _) => ("event", Budget::Packets, Some(event)),
             Activity::EventDropped(event, _) => ("drop", Budget::Packets, Some(event)),
             Activity::Replayed(event) => ("replay", Budget::Packets, Some(event)),
+            Activity::EventProblem(event, problem) => {
+                return self.add_problem(socket, event, problem);
+            }
             Activity::Ack(..) => ("ack", Budget::Packets, None),
             Activity::ClientAck(..) => ("client_ack", Budget::Packets, None),
             Activity::Disconnected(..) => ("disconnect", Budget::Changes, None),
@@ -243,13 +275,16 @@ impl Observer for Recorder {
                 continue;
             }
             let mut recording = lock(&watch.recording);
-            let Some(hidden) = recording.hidden_acks(socket) else { continue };
-            if let Activity::Event(event, id) = activity
-                && redaction::is_hidden_event(event)
-            {
-                hidden.to_client = hidden.to_client.max(id);
-            }
-            let hidden = *hidden;
+            let Some(acks) = recording.acks(socket) else { continue };
+            let is_visible_ack = match activity {
+                Activity::Event(event, Some(id)) if filter.payloads => {
+                    acks.to_client.note_event(id, redaction::is_hidden_event(event));
+                    false
+                }
+                Activity::Ack(id, ..) => acks.to_client.take(id),
+                Activity::ClientAck(id, _) => acks.from_client.take(id),
+                _ => false,
+            };
             recording.add_for(socket, budget, kind, |entry| match activity {
                 Activity::Event(event, id) => {
                     entry.with_event(event, filter).with(json!({"ack": id}))
@@ -257,15 +292,16 @@ impl Observer for Recorder {
                 Activity::EventDropped(event, why) => {
                     entry.with_event(event, filter).with(json!({"why": why}))
                 }
+                Activity::EventProblem(..) => entry,
                 Activity::Replayed(event) => entry.with_event(event, filter),
                 Activity::Ack(id, pieces, attachments) => {
                     let (json, attachments) = (pieces.concat().into(), attachments.to_vec());
                     entry
                         .with_ack(id, &Payload { json, attachments }, filter)
-                        .hide_arguments_if(Some(id) <= hidden.to_client)
+                        .hide_arguments_if(!is_visible_ack)
                 }
                 Activity::ClientAck(id, ack) => {
-                    entry.with_ack(id, ack, filter).hide_arguments_if(hidden.from_client)
+                    entry.with_ack(id, ack, filter).hide_arguments_if(!is_visible_ack)
                 }
                 Activity::Disconnected(reason, cause) => {
                     entry.with(json!({"reason": reason, "why": cause.map(ToString::to_string)}))
@@ -302,14 +338,18 @@ impl Observer for Recorder {
         sockets: &[(SocketId, Pushed)],
         target: Option<&Target>,
         event: &Payload,
+        ack_id: Option<u64>,
         is_volatile: bool,
     ) {
         for watch in self.watches.load().iter().filter(|watch| watch.filter.shows_event(event)) {
             let mut recording = lock(&watch.recording);
-            let is_hidden = redaction::is_hidden_event(event);
+            let ack_id = ack_id.filter(|_| watch.filter.payloads);
+            let is_hidden = ack_id.is_some() && redaction::is_hidden_event(event);
             for &(socket, pushed) in sockets {
-                if is_hidden && let Some(hidden) = recording.hidden_acks(socket) {
-                    hidden.from_client = true;
+                if let Some(id) = ack_id
+                    && let Some(acks) = recording.acks(socket)
+                {
+                    acks.from_client.note_event(id, is_hidden);
                 }
                 let (kind, why) = match pushed {
                     Pushed::Queued => ("deliver", None),
@@ -331,6 +371,7 @@ impl Observer for Recorder {
         namespace: &Namespace,
         target: &Target,
         event: &Payload,
+        replicated: Option<&Packet>,
     ) -> Option<FinishEmit> {
         let all = self.watches.load();
         let watches: Vec<_> =
@@ -338,13 +379,27 @@ impl Observer for Recorder {
         if (watches.is_empty() && !self.logs_unheard) || self.is_hidden(namespace) {
             return None;
         }
+        let is_replayed =
+            replicated.is_some_and(|it| it.ack.is_none()) && target.worker().is_none();
+        let is_projected =
+            self.io.namespace(namespace).is_some_and(|it| it.adapter.is_projected(target));
+        let position = replicated.map(|it| self.io.cluster().raft().request_packet_state(it));
         let (namespace, target, event) = (namespace.clone(), target.clone(), event.clone());
         let (time, before) = (SystemTime::now(), self.io.cluster().view());
         Some(Box::new(move |outcome| {
             let after = self.io.cluster().view();
-            let emit = Arc::new(Emit { namespace, target, outcome, before, after });
+            let emit = Arc::new(Emit {
+                namespace,
+                target,
+                outcome,
+                is_replayed,
+                is_projected,
+                is_state_unchanged: before.index() == after.index(),
+                before,
+                position,
+            });
             if self.logs_unheard {
-                log_if_unheard(&emit, &event);
+                log_if_unheard(&emit, &event, &after);
             }
             for watch in watches {
                 lock(&watch.recording).add(Budget::Emits, || {
@@ -357,14 +412,5 @@ impl Observer for Recorder {
                 });
             }
         }))
-    }
-
-    fn answer(self: Arc<Self>, question: Payload, reply: Reply) {
-        // A later version may ask in another way. Such a question gets no answer.
-        let Ok(request) = serde_json::from_str(question.args().text()) else { return };
-        self.io.clone().cluster().spawn(async move {
-            let lines = self.poll(request).await;
-            reply.send(Payload::ack(&json!(lines).to_string(), Vec::new()));
-        });
     }
 }

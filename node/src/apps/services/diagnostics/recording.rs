@@ -3,7 +3,7 @@
 //! The hooks only note entries, up to a limit. A poll then explains the emits and hides the
 //! credentials, on a thread that serves no clients.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
@@ -12,15 +12,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::explanation::Explanation;
 use super::redaction;
 use super::subject::Subject;
-use crate::adapter::{EmitOutcome, Recipient};
+use super::verdict::Emit;
+use crate::adapter::Recipient;
 use crate::apps::services::admin_ui::hidden_values::HIDDEN;
 use crate::apps::services::admin_ui::journal::{Journal, JournalCursor};
 use crate::random;
 use crate::socketio::Payload;
-use crate::state::{Namespace, SocketId, State, Target};
+use crate::state::{SocketId, Target};
 
 /// The limits between two polls. Each kind has its own, so that a flood of packets hides no
 /// disconnect.
@@ -30,6 +30,9 @@ const MAX_EMITS: usize = 100;
 
 /// Longer arguments are left out.
 const MAX_ARGUMENT_BYTES: usize = 4096;
+
+/// For each socket and direction. The acks of older events are hidden.
+const MAX_VISIBLE_ACKS: usize = 1000;
 
 /// After this time, a poll lists its remaining emits without an explanation.
 const EXPLAIN_TIME: Duration = Duration::from_secs(2);
@@ -68,64 +71,15 @@ impl WatchFilter {
         self.event.is_none() || self.event.as_deref() == event.event_name().as_deref()
     }
 
+    pub(super) fn shows_name(&self, event: &str) -> bool {
+        self.event.as_deref().is_none_or(|wanted| wanted == event)
+    }
+
     pub(super) fn shows_emit(&self, target: &Target, event: &Payload) -> bool {
         match (&self.event, &self.subject) {
             (None, Some(subject)) => subject.is_named_by(target),
             _ => self.shows_event(event),
         }
-    }
-}
-
-/// An emit of this node, with the state from before and after it.
-pub(super) struct Emit {
-    pub(super) namespace: Namespace,
-    pub(super) target: Target,
-    pub(super) outcome: EmitOutcome,
-    pub(super) before: Arc<State>,
-    pub(super) after: Arc<State>,
-}
-
-impl Emit {
-    /// The state at the packet's own position is not kept. The earlier state lacks a join just
-    /// before the emit, and the later one may have a disconnect just after it. So a socket counts
-    /// as missed only if both agree.
-    pub(super) fn explain(&self, subject: Option<&Subject>) -> Explanation {
-        let explain = |state| Explanation::new(state, &self.namespace, &self.target, subject);
-        let has_missed = |it: &Explanation| it.recipients == 0 || it.reached == Some(false);
-        let mut explanation = explain(&self.after);
-        if has_missed(&explanation) {
-            explanation =
-                Some(explain(&self.before)).filter(|it| !has_missed(it)).unwrap_or(explanation);
-        }
-        if let EmitOutcome::Direct { local, is_local_only } = &self.outcome {
-            let is_local = |id: &str| local.iter().any(|it| it.as_str() == id);
-            let has_subject = explanation.sockets.iter().any(|socket| is_local(&socket.id));
-            explanation.recipients = explanation.recipients.max(local.len());
-            explanation.offline = 0;
-            explanation.reached =
-                explanation.reached.map(|it| has_subject || (it && !is_local_only));
-            if *is_local_only {
-                explanation.recipients = local.len();
-                explanation.notes.push("a local emit stays on its node".to_owned());
-            }
-        }
-        explanation
-    }
-
-    fn summary(&self, subject: Option<&Subject>) -> Value {
-        if let EmitOutcome::Failed(reason) = &self.outcome {
-            return json!({"error": reason});
-        }
-        let subject = subject.filter(|subject| !matches!(subject, Subject::Room(_)));
-        let Explanation { recipients, reached, notes, sockets, .. } = self.explain(subject);
-        // The state does not know which of the matching sockets the worker serves.
-        if self.target.worker().is_some() && reached.unwrap_or(recipients > 0) {
-            return json!({"matching": recipients});
-        }
-        let nearest = sockets.into_iter().map(|socket| socket.reasons).min_by_key(Vec::len);
-        let why = nearest.filter(|reasons| !reasons.is_empty()).unwrap_or(notes);
-        let why = (!reached.unwrap_or(recipients > 0) && !why.is_empty()).then(|| why.join("; "));
-        json!({"recipients": recipients, "reached": reached, "why": why})
     }
 }
 
@@ -152,7 +106,9 @@ impl Entry {
 
     pub(super) fn with_event(self, event: &Payload, filter: &WatchFilter) -> Self {
         let name = event.event_name().map(|name| redaction::name(&name));
-        self.with(json!({"event": name})).with_arguments(event, event.args().text(), filter)
+        self.with(json!({"event": name}))
+            .with_arguments(event, event.args().text(), filter)
+            .hide_arguments_if(filter.payloads && redaction::is_hidden_event(event))
     }
 
     pub(super) fn with_ack(self, id: u64, ack: &Payload, filter: &WatchFilter) -> Self {
@@ -181,9 +137,9 @@ impl Entry {
         }
         let Self { time, mut fields, arguments, .. } = self;
         if let Some(text) = arguments {
-            fields["args"] = redaction::arguments(fields["event"].as_str().unwrap_or(""), &text);
+            fields["args"] = redaction::arguments(&text);
         }
-        redaction::hide_tokens(&mut fields);
+        redaction::hide_in_strings(&mut fields);
         fields["time"] = timestamp(time).into();
         fields.to_string()
     }
@@ -204,20 +160,37 @@ pub(super) enum Budget {
     Emits,
 }
 
-/// The acks of a socket that may answer an event whose arguments are hidden.
-#[derive(Clone, Copy, Default)]
-pub(super) struct HiddenAcks {
-    /// The highest ack id of such an event of the client.
-    pub(super) to_client: Option<u64>,
-    /// The client has got such an event. The hook for deliveries has no ack id.
-    pub(super) from_client: bool,
+/// The ids of the events whose acks may be shown. The ack of any other event may have a secret,
+/// also that of an event from before the watch.
+#[derive(Default)]
+pub(super) struct VisibleAcks(BTreeSet<u64>);
+
+impl VisibleAcks {
+    pub(super) fn note_event(&mut self, id: u64, is_secret: bool) {
+        if is_secret {
+            self.0.remove(&id);
+        } else if self.0.insert(id) && self.0.len() > MAX_VISIBLE_ACKS {
+            self.0.pop_first();
+        }
+    }
+
+    /// Returns whether this ack may be shown.
+    pub(super) fn take(&mut self, id: u64) -> bool {
+        self.0.remove(&id)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct SocketAcks {
+    pub(super) to_client: VisibleAcks,
+    pub(super) from_client: VisibleAcks,
 }
 
 /// What the hooks have noted since the last poll.
 #[derive(Default)]
 pub(super) struct Recording {
     pub(super) sockets: HashMap<SocketId, WatchedSocket>,
-    hidden_acks: HashMap<SocketId, HiddenAcks>,
+    acks: HashMap<SocketId, SocketAcks>,
     entries: Vec<Entry>,
     /// For each [`Budget`], including the skipped entries.
     counts: [usize; 3],
@@ -251,13 +224,13 @@ impl Recording {
     }
 
     /// `None` unless the socket is watched.
-    pub(super) fn hidden_acks(&mut self, socket: SocketId) -> Option<&mut HiddenAcks> {
-        self.sockets.contains_key(&socket).then(|| self.hidden_acks.entry(socket).or_default())
+    pub(super) fn acks(&mut self, socket: SocketId) -> Option<&mut SocketAcks> {
+        self.sockets.contains_key(&socket).then(|| self.acks.entry(socket).or_default())
     }
 
     pub(super) fn take_entries(&mut self) -> Vec<Entry> {
         self.sockets.retain(|_, socket| socket.recipient.strong_count() > 0);
-        self.hidden_acks.retain(|id, _| self.sockets.contains_key(id));
+        self.acks.retain(|id, _| self.sockets.contains_key(id));
         let mut entries = std::mem::take(&mut self.entries);
         let skipped = std::mem::take(&mut self.counts).iter().sum::<usize>() - entries.len();
         if skipped > 0 {

@@ -2,10 +2,11 @@
 
 use std::sync::LazyLock;
 
-use regex::Regex;
+use regex::{Captures, Regex};
 use serde_json::{Value, json};
 
-use crate::apps::services::admin_ui::hidden_values::{HIDDEN, is_secret_name};
+use super::secret_names::{is_secret_event, is_secret_key};
+use crate::apps::services::admin_ui::hidden_values::HIDDEN;
 use crate::limits::shorten;
 use crate::server::room_names::name_for_worker;
 use crate::socketio::{Payload, to_well_formed};
@@ -19,50 +20,93 @@ static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(pattern).expect("the pattern is valid")
 });
 
-/// Hides tokens in all strings, by their form.
-pub(super) fn hide_tokens(value: &mut Value) {
-    let hide = |text: &str| TOKEN.replace_all(text, HIDDEN).into_owned();
+/// `name=value`, as in a query or a cookie, or `"name":value` in a piece of JSON.
+static PAIR: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = r#"([A-Za-z0-9_.\[\]-]+)(=|"[ ]?:[ ]?)("(?:[^"\\]|\\.)*"?|[^ \n&;,?"{}\[\]]+)"#;
+    Regex::new(pattern).expect("the pattern is valid")
+});
+
+static PASSWORD_IN_URL: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new("(://[^ /:@]*:)[^ /@]+@").expect("the pattern is valid"));
+
+/// Hides the secrets that strings and keys contain, by their form.
+pub(super) fn hide_in_strings(value: &mut Value) {
     match value {
-        Value::String(text) => *text = hide(text),
-        Value::Array(items) => items.iter_mut().for_each(hide_tokens),
+        Value::String(text) => *text = hide_in_text(text),
+        Value::Array(items) => items.iter_mut().for_each(hide_in_strings),
         Value::Object(object) => {
-            object.values_mut().for_each(hide_tokens);
-            *object = std::mem::take(object).into_iter().map(|(k, v)| (hide(&k), v)).collect();
+            let hide = |(key, mut value): (String, Value)| {
+                hide_in_strings(&mut value);
+                (hide_in_text(&key), value)
+            };
+            *object = std::mem::take(object).into_iter().map(hide).collect();
         }
         _ => {}
     }
 }
 
-fn is_hidden_name(name: &str) -> bool {
-    is_secret_name(name) || name.eq_ignore_ascii_case("login")
+fn hide_in_text(text: &str) -> String {
+    // Each level of JSON in a string needs more escapes, so the recursion is shallow.
+    if text.trim_start().starts_with(['{', '[', '"'])
+        && let Ok(parsed) = serde_json::from_str::<Value>(text)
+    {
+        let mut hidden = parsed.clone();
+        hide_by_key(&mut hidden);
+        hide_in_strings(&mut hidden);
+        // The original text may also have secrets under keys that stand twice.
+        return if hidden == parsed { hide_by_form(text) } else { hidden.to_string() };
+    }
+    hide_by_form(text)
+}
+
+fn hide_by_form(text: &str) -> String {
+    let text = TOKEN.replace_all(text, HIDDEN);
+    let text = PASSWORD_IN_URL.replace_all(&text, format!("${{1}}{HIDDEN}@"));
+    let hide = |pair: &Captures<'_>| {
+        if is_secret_key(&pair[1]) && !["true", "false", "null"].contains(&&pair[3]) {
+            return format!("{}{}{HIDDEN}", &pair[1], &pair[2]);
+        }
+        pair[0].to_owned()
+    };
+    PAIR.replace_all(&text, hide).into_owned()
 }
 
 /// Whether the arguments of this event are hidden. Its ack must then be hidden too.
 pub(super) fn is_hidden_event(event: &Payload) -> bool {
-    event.event_name().is_some_and(|name| is_hidden_name(&name))
+    event.event_name().is_some_and(|name| is_secret_event(&name))
 }
 
-fn hide_by_name(name: &str, value: &mut Value) {
+pub(super) fn is_hidden_value(key: &str, value: &Value) -> bool {
+    !value.is_boolean() && !value.is_null() && is_secret_key(key)
+}
+
+fn hide_by_key(value: &mut Value) {
     match value {
-        _ if is_hidden_name(name) => *value = HIDDEN.into(),
-        Value::Array(items) => items.iter_mut().for_each(|item| hide_by_name("", item)),
-        Value::Object(object) => object.iter_mut().for_each(|(key, it)| hide_by_name(key, it)),
+        Value::Array(items) => items.iter_mut().for_each(hide_by_key),
+        Value::Object(object) => {
+            for (key, value) in object {
+                if is_hidden_value(key, value) {
+                    *value = HIDDEN.into();
+                }
+                hide_by_key(value);
+            }
+        }
         _ => {}
     }
 }
 
-/// `text` has the arguments of `event`, with commas between them.
-pub(super) fn arguments(event: &str, text: &str) -> Value {
+/// `text` has the arguments of an event or an ack, with commas between them.
+pub(super) fn arguments(text: &str) -> Value {
     let parsed = serde_json::from_str(&format!("[{}]", to_well_formed(text)));
     let mut arguments = parsed.unwrap_or_else(|_| json!("(too deep, or a number is too large)"));
-    hide_by_name(event, &mut arguments);
+    hide_by_key(&mut arguments);
     arguments
 }
 
 /// The value of `key` in a session or a filter.
 pub(super) fn session_value(key: &str, value: &Value) -> Value {
     match value {
-        _ if is_secret_name(key) => HIDDEN.into(),
+        _ if is_hidden_value(key, value) => HIDDEN.into(),
         Value::String(text) => name(text),
         Value::Array(_) => "(a list)".into(),
         Value::Object(_) => "(an object)".into(),
@@ -110,4 +154,41 @@ pub(super) fn target(target: &Target) -> Value {
         to["session"] = pairs.map(|(key, it)| (shorten(key), session_value(key, it))).collect();
     }
     to
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(argument: &Value) -> Value {
+        let mut shown = arguments(&argument.to_string());
+        hide_in_strings(&mut shown);
+        shown[0].take()
+    }
+
+    #[test]
+    fn secrets_inside_strings_are_hidden_and_their_neighbours_stay() {
+        let object = json!({"user": "ann", "deep": [{"password": ["XX"]}]}).to_string();
+        for text in [
+            object.clone(),
+            json!({"body": object}).to_string(),
+            r#"cannot parse {"user": "ann", "password": "X\"XX"#.to_owned(),
+            r#"{"user":"ann","a":{"pwd":"XX"},"a":1}"#.to_owned(),
+            "user=ann&password=XX".to_owned(),
+            "https://shop/?next=/in?user[token]=XX&user=ann".to_owned(),
+            "postgres://ann:XX@db/shop".to_owned(),
+        ] {
+            let shown = shown(&json!(text)).to_string();
+            assert!(shown.contains("ann") && !shown.contains("XX"), "{shown}");
+        }
+    }
+
+    #[test]
+    fn ordinary_data_stays_as_it_is() {
+        let data = json!({
+            "author": "ann", "hasPassword": true, "token": null,
+            "text": "{ \"side\": 1, \"auth\": false }", "link": "https://a:8/?design=2&to=a@b",
+        });
+        assert_eq!(shown(&data), data);
+    }
 }

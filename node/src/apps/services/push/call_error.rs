@@ -85,7 +85,7 @@ impl From<ErrorKind> for CallError {
             ),
             ErrorKind::Timeout => (
                 ErrorCode::Timeout,
-                "the cluster has not answered in time; a repeat is safe only with the same Idempotency-Key",
+                "the cluster has not responded in time; a retry is safe only with the same Idempotency-Key",
             ),
             limit => return Self::new(ErrorCode::Overloaded, limit.to_string()),
         };

@@ -349,7 +349,7 @@ fn token(json: &str) -> Result<Call, CallError> {
 /// A forgotten or empty target must not reach everybody, as it would in Socket.IO.
 pub(super) fn recipients(to: Field<'_>) -> Result<Recipients, CallError> {
     let unclear = || {
-        let problem = "must say who is meant: with \"rooms\": [\"a\"], \"session\": {\"user\": \"7\"} or \"everyone\": true";
+        let problem = "must select the recipients, with \"rooms\": [\"a\"], \"session\": {\"user\": \"7\"} or \"everyone\": true";
         CallError::new(ErrorCode::BadTarget, problem)
     };
     let read = |json| {
@@ -406,7 +406,7 @@ fn filter(json: &str) -> Result<SessionFilter, CallError> {
         return Err(CallError::new(ErrorCode::BadTarget, problem));
     }
     Value::Object(pairs).try_into().map_err(|_| {
-        CallError::new(ErrorCode::BadTarget, "its values must be texts, numbers, true, false or null; for one of several values, use rooms")
+        CallError::new(ErrorCode::BadTarget, "its values must be strings, numbers, true, false or null; for one of several values, use rooms")
     })
 }
 

@@ -78,7 +78,7 @@ pub(super) fn fields<'a, const N: usize>(
             return Err(CallError::bad(problem).within(shorten(&name)));
         };
         if std::mem::replace(&mut seen[at], true) {
-            return Err(CallError::bad("stands twice; remove one").within(name));
+            return Err(CallError::bad("appears twice; remove one").within(name));
         }
         fields[at].json = Some(value.get()).filter(|json| *json != "null");
     }
@@ -87,7 +87,7 @@ pub(super) fn fields<'a, const N: usize>(
 
 pub(super) fn text(json: &str) -> Result<String, CallError> {
     serde_json::from_str(&to_well_formed(json))
-        .map_err(|_| CallError::bad("must be a text, in quotes"))
+        .map_err(|_| CallError::bad("must be a string, in quotes"))
 }
 
 impl<'a> Field<'a> {

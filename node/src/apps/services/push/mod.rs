@@ -29,7 +29,7 @@ mod writes;
 
 use std::sync::Arc;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use tracing::warn;
 
 use crate::adapter::{Adapter, DeliveryMode, EmitFlags};
@@ -91,12 +91,24 @@ pub fn parse_for_fuzzer(name: u8, body: &[u8]) -> bool {
     Call::parse(names[usize::from(name) % names.len()], body).is_ok()
 }
 
-/// Reads the `to` of a call. The target is `None` for nobody. The last value is the error with
-/// which push would refuse it, although an application could emit to it.
-pub(super) fn read_target(
+/// An emit that an operator asks about.
+pub(super) struct PlannedEmit {
+    pub(super) namespace: Namespace,
+    /// `None` for nobody.
+    pub(super) target: Option<Target>,
+    pub(super) is_volatile: bool,
+    /// Whether a socket that recovers would get the packet.
+    pub(super) is_replayed: bool,
+    /// Why push would refuse the call, although an application could emit to its target.
+    pub(super) refusals: Vec<String>,
+}
+
+/// Reads the `to` of an `emit` or an `ask`, and its other fields if there are any.
+pub(super) fn read_emit(
     io: &Io,
     json: &str,
-) -> Result<(Namespace, Option<Target>, Option<String>), String> {
+    other_fields: Option<Map<String, Value>>,
+) -> Result<PlannedEmit, String> {
     let to = calls::recipients(fields::Field::new("to", Some(json)));
     let mut to = to.map_err(|error| error.to_string())?;
     let push = Push {
@@ -108,7 +120,25 @@ pub(super) fn read_target(
     };
     // With a hint in place, the check neither counts nor logs another one.
     let checked = push.check(&mut to, &Permissions::default(), &mut Some(String::new()));
-    Ok((to.namespace, to.target, checked.err().map(|error| error.to_string())))
+    let mut refusals =
+        Vec::from_iter(checked.err().map(|error| format!("push refuses this target: {error}")));
+    let mut body = other_fields.unwrap_or_default();
+    body.insert("to".to_owned(), json!({"everyone": true}));
+    body.entry("event").or_insert_with(|| "any".into());
+    let is_volatile = body.get("volatile") == Some(&Value::Bool(true));
+    let is_ask = body.contains_key("timeout_ms");
+    let name = if is_ask { CallName::Ask } else { CallName::Emit };
+    if let Err(error) = Call::parse(name, Value::Object(body).to_string().as_bytes()) {
+        refusals.push(format!("push refuses this body: {error}"));
+    }
+    let is_replayed = !is_volatile && !is_ask && !push.is_direct(&to.namespace);
+    Ok(PlannedEmit {
+        namespace: to.namespace,
+        target: to.target,
+        is_volatile,
+        is_replayed,
+        refusals,
+    })
 }
 
 impl Push {
@@ -141,7 +171,7 @@ impl Push {
             Call::Batch(writes) => self.write_all(writes, once, is_batch).await,
             Call::Ask { .. } if once.is_some() => Err(CallError::new(
                 ErrorCode::NotReplicated,
-                "ask cannot be repeated safely; leave the Idempotency-Key out, or use emit",
+                "ask cannot be retried safely; leave the Idempotency-Key out, or use emit",
             )),
             Call::Ask { to, event, timeout } => self.ask(to, event, timeout).await,
             Call::Sockets { to, page } => self.sockets(caller, to, page).await,
@@ -187,7 +217,7 @@ impl Push {
             if WARNINGS.admit("filter") {
                 warn!(
                     namespace = name,
-                    "a session filter has a number where sessions have a text, or the reverse"
+                    "a session filter has a number where sessions have a string, or the reverse"
                 );
             }
             *hint = new_hint;

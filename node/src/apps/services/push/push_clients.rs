@@ -8,6 +8,7 @@ use serde_json::json;
 use tracing::warn;
 
 use super::ClientEvents;
+use crate::adapter::{Activity, EventProblem};
 use crate::auth::{MayJoin, Tokens};
 use crate::limits::{WarningLimit, shorten};
 use crate::server::{Ack, Agreed, Args, ConnectError, Data, EventName, ExtractError, Io, Socket};
@@ -69,7 +70,9 @@ pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>, events: Option<&Arc<C
 }
 
 /// Without an ack, a client with `retries` would hold back all its later events.
-async fn refuse_unknown(name: EventName, ack: Ack) {
+async fn refuse_unknown(socket: Socket, name: EventName, ack: Ack) {
+    socket
+        .report(Activity::EventProblem(&name.0, EventProblem::Dropped("webhook.events lacks it")));
     let event = shorten(&name.0);
     if WARNINGS.admit(event) {
         warn!(event, "event of a client refused, because webhook.events lacks it");

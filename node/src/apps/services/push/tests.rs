@@ -133,9 +133,9 @@ fn errors_name_the_field_and_the_fix() {
     for (more, message) in [
         (json!({"to": {"room": "a"}}), "to.room: unknown field; there are namespace, rooms,"),
         (json!({"to": {"rooms": "a"}}), "to.rooms: must be a list"),
-        (json!({"to": {"rooms": ["a", 7]}}), "to.rooms[1]: must be a text"),
+        (json!({"to": {"rooms": ["a", 7]}}), "to.rooms[1]: must be a string"),
         (json!({"to": {"rooms": ["a".repeat(4097)]}}), "to.rooms[0]: may have at most 4096 bytes"),
-        (json!({"to": {"session": {"team": [1]}}}), "to.session: its values must be texts"),
+        (json!({"to": {"session": {"team": [1]}}}), "to.session: its values must be strings"),
         (
             json!({"to": {"namespace": "chat", "everyone": true}}),
             "to.namespace: must begin with a slash",
@@ -153,7 +153,7 @@ fn errors_name_the_field_and_the_fix() {
     let user = json!({"to": to, "set": {"user": "8"}});
     assert!(parse(CallName::SetSession, &user).starts_with("set: must not have the key user"));
     let twice = r#"{"to":{"rooms":["a"]},"to":{"everyone":true},"event":"e"}"#;
-    assert_eq!(parse_text(CallName::Emit, twice), "to: stands twice; remove one");
+    assert_eq!(parse_text(CallName::Emit, twice), "to: appears twice; remove one");
 }
 
 #[test]

@@ -175,7 +175,8 @@ impl Push {
         let Some(observer) = self.io.cluster().observer.active() else { return Vec::new() };
         let begin = |change: &Change| {
             let Change::Packet(packet) = change else { return None };
-            observer.clone().begin_emit(&packet.namespace, &packet.target, &packet.payload)
+            let Packet { namespace, target, payload, .. } = &**packet;
+            observer.clone().begin_emit(namespace, target, payload, Some(packet))
         };
         changes.iter().filter_map(begin).collect()
     }

@@ -27,13 +27,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::adapter::REBALANCE_NAMESPACE;
-use crate::peers::Question;
+use crate::adapter::NodeCall;
 use crate::raft::GroupMember;
 use crate::random;
 use crate::server::Io;
-use crate::socketio::Payload;
-use crate::state::{Namespace, NodeId};
+use crate::state::NodeId;
 use crate::transport::{Pace, Transport};
 use coordinator::Coordinator;
 use run::{CloseOrder, Run, Step, Survey, SurveyError};
@@ -48,7 +46,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the health checks of a load balancer may take to find a node that has become ready.
 const WARM_UP: Duration = Duration::from_secs(5);
 
-const VERSIONS_WITHOUT_REBALANCE: [&str; 4] = ["0.1.0", "0.1.1", "0.1.2", "0.1.3"];
+const REBALANCE: NodeCall<Call, Value> = NodeCall::new(",rebalance", "rebalance", "0.1.4");
 
 /// The body of `POST /rebalance`. A misspelt `dry_run` must not start a rebalance.
 #[derive(Serialize, Deserialize)]
@@ -102,14 +100,7 @@ impl Rebalancer {
             started: Instant::now(),
             last_unready: Mutex::new(Instant::now()),
         });
-        let weak = Arc::downgrade(&rebalancer);
-        io.cluster().on_rebalance_question(move |question, reply| {
-            let call = serde_json::from_str(question.args().text());
-            let (Some(rebalancer), Ok(call)) = (weak.upgrade(), call) else { return };
-            rebalancer.io.clone().cluster().spawn(async move {
-                reply.send(Payload::ack(&rebalancer.respond(call).await.to_string(), Vec::new()));
-            });
-        });
+        io.cluster().register(&REBALANCE, &rebalancer, Self::respond);
         io.cluster().spawn(rebalancer.clone().coordinate());
         rebalancer
     }
@@ -171,13 +162,10 @@ impl Rebalancer {
 
     /// An older node closes nothing, so it would collect the clients of the others.
     fn check_versions(&self) -> Result<(), String> {
-        let raft = self.io.cluster().raft();
-        for GroupMember { node, name, .. } in raft.members() {
-            let version = raft.read_state(|state| Some(state.node(node)?.up.version.clone()));
-            if let Some(version) = version.filter(|it| VERSIONS_WITHOUT_REBALANCE.contains(&&**it))
-            {
-                return Err(format!("{name} runs version {version}; upgrade all nodes first"));
-            }
+        let cluster = self.io.cluster();
+        for GroupMember { node, name, .. } in cluster.raft().members() {
+            let checked = cluster.check_version(&REBALANCE, node);
+            checked.map_err(|failure| format!("{name} {failure}; upgrade all nodes first"))?;
         }
         Ok(())
     }
@@ -199,21 +187,11 @@ impl Rebalancer {
     }
 
     async fn call<T: DeserializeOwned>(&self, node: NodeId, call: Call) -> Option<T> {
-        let cluster = self.io.cluster();
-        if node == cluster.raft().node_id() {
-            return serde_json::from_value(self.respond(call).await).ok();
-        }
-        if !cluster.is_connected_to(node) {
-            return None;
-        }
-        let question = Payload::event("rebalance", &json!(call).to_string(), Vec::new());
-        let namespace = Namespace::from_static(REBALANCE_NAMESPACE);
-        let asked = cluster.ask_nodes(&namespace, vec![(node, Question::ServerEvent(question))]);
-        let response = asked.answers(RESPONSE_TIMEOUT).await.answers.pop()?;
-        serde_json::from_str(response.elements().text()).ok()
+        let response = self.io.cluster().call(&REBALANCE, node, &call, RESPONSE_TIMEOUT).await;
+        serde_json::from_value(response.ok()?).ok()
     }
 
-    async fn respond(&self, call: Call) -> Value {
+    async fn respond(self: Arc<Self>, call: Call) -> Value {
         match call {
             Call::Load => json!(self.load()),
             Call::Close(CloseOrder { count, spared }) if self.obstacle().is_none() => {

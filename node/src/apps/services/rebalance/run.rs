@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::shares::{Loads, scale_down};
+use super::shares::{Loads, TINY_SURPLUS, scale_down};
 use crate::state::NodeId;
 
 /// How long the cluster must be calm after a storm or an obstacle.
@@ -94,6 +94,9 @@ impl Run {
             if is_storm(previous, loads, self.plan.as_ref().map(|plan| &plan.round)) {
                 return self.interrupt(STORM.to_owned(), now);
             }
+            if let Some(plan) = &mut self.plan {
+                plan.round.note_opened(loads.opened().saturating_sub(previous.opened()));
+            }
         }
         if loads.0.iter().any(|node| node.waiting_connects > 0) {
             // These may be the run's own clients, so the plan stays.
@@ -114,6 +117,7 @@ impl Run {
         if let Some(Plan { round, .. }) = &mut self.plan {
             round.closed += count;
             round.last_close = now;
+            round.recently_opened.clear();
         }
     }
 
@@ -194,6 +198,9 @@ impl Plan {
                 return Step::Even;
             }
             match self.next_round_size(loads) {
+                _ if self.futile_rounds >= 2 && loads.surplus() <= TINY_SURPLUS => {
+                    return Step::Even;
+                }
                 Ok(size) => self.round = Round::new(loads, size, now),
                 Err(reason) => return Step::Stop(reason),
             }
@@ -211,6 +218,14 @@ impl Plan {
         Step::Close(orders)
     }
 
+    /// Lets the next round close other clients than the futile rounds did.
+    fn widen_pools(&mut self, loads: &Loads) {
+        let nodes = loads.0.iter().zip(loads.surpluses());
+        for (spared, (node, surplus)) in self.spared.iter_mut().zip(nodes) {
+            *spared = node.connections.saturating_sub(self.futile_closes + surplus).min(*spared);
+        }
+    }
+
     /// Judges the round that is over. The error says why further rounds are of no use.
     fn next_round_size(&mut self, loads: &Loads) -> Result<usize, String> {
         let (nodes, sample) = (loads.0.len(), sample_size(loads));
@@ -224,6 +239,9 @@ impl Plan {
         }
         let has_evidence = self.futile_rounds >= 2 && self.futile_closes >= 2 * sample;
         if !has_evidence && self.futile_rounds < 3 * nodes {
+            if self.futile_rounds >= 2 {
+                self.widen_pools(loads);
+            }
             return Ok(sample);
         }
         let (emptiest, closes) = (&loads.emptiest().name, self.futile_closes);
@@ -251,12 +269,36 @@ struct Round {
     remaining: Vec<usize>,
     closed: usize,
     last_close: Duration,
+    surveys: usize,
+    /// The new connections that each survey since the last close has found, in ascending order.
+    recently_opened: Vec<usize>,
 }
 
 impl Round {
     fn new(loads: &Loads, size: usize, now: Duration) -> Self {
         let remaining = scale_down(&loads.surpluses(), size);
-        Self { start: loads.clone(), remaining, closed: 0, last_close: now }
+        let start = loads.clone();
+        Self {
+            start,
+            remaining,
+            closed: 0,
+            last_close: now,
+            surveys: 0,
+            recently_opened: Vec::new(),
+        }
+    }
+
+    fn note_opened(&mut self, count: usize) {
+        self.surveys += 1;
+        self.recently_opened.push(count);
+        self.recently_opened.sort_unstable();
+    }
+
+    /// Estimates how many other clients have connected during this round. Its own clients return
+    /// within a few seconds, so they hardly change the median.
+    fn newcomers(&self) -> usize {
+        let middle = self.recently_opened.len().saturating_sub(1) / 2;
+        self.recently_opened.get(middle).map_or(0, |median| median * self.surveys)
     }
 
     fn is_over(&self, loads: &Loads, now: Duration) -> bool {
@@ -278,7 +320,10 @@ impl Round {
         let opened = loads.opened().saturating_sub(self.start.opened());
         // Other clients come and go too, and change the total by chance.
         let noise = 3 * opened.saturating_sub(self.closed).isqrt();
-        let lost = self.start.total().saturating_sub(loads.total() + noise);
+        let fall = self.start.total().saturating_sub(loads.total());
+        // The total also falls if other clients leave, but then the connections have been opened.
+        let unopened = (self.closed + self.newcomers()).saturating_sub(opened);
+        let lost = fall.min(unopened).saturating_sub(noise);
         lost.clamp(self.closed.saturating_sub(opened), self.closed)
     }
 }

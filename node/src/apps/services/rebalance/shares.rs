@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{Incarnation, NodeId};
 
+/// A surplus of this size is not worth more disconnects.
+pub(super) const TINY_SURPLUS: usize = 2;
+
 /// What a node reports about its clients.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Load {
@@ -72,9 +75,10 @@ impl Loads {
         self.surpluses().iter().sum()
     }
 
-    /// Whether each node is within 10 % of the mean, or as near as whole clients allow.
+    /// Whether each node is within 10 % of the mean, or the surplus is tiny.
     pub(super) fn is_even(&self) -> bool {
-        self.surplus() == 0 || self.deviation() <= self.mean() / 10.0
+        self.surplus() <= TINY_SURPLUS.min(self.total() / 10)
+            || self.deviation() <= self.mean() / 10.0
     }
 
     /// Whether an automatic rebalance is worth its disconnects. The limit lies above that of

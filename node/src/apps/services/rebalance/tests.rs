@@ -35,6 +35,8 @@ struct Site {
     reconnect_seconds: usize,
     /// How many clients leave in a second, and how many new ones come.
     churn: usize,
+    /// How many more leave in a second.
+    departures: usize,
     are_clients_busy: bool,
     second: usize,
     coordinator: Coordinator,
@@ -54,6 +56,7 @@ impl Site {
             offline: Vec::new(),
             reconnect_seconds: 1,
             churn: 0,
+            departures: 0,
             are_clients_busy: false,
             second: 0,
             coordinator: Coordinator::default(),
@@ -98,12 +101,18 @@ impl Site {
         }
     }
 
-    fn replace_a_client(&mut self) {
+    /// Returns its node.
+    fn remove_a_client(&mut self) -> usize {
         let (mut node, mut place) = (0, self.draw(self.counts().iter().sum()));
         while place >= self.clients[node].len() {
             (node, place) = (node + 1, place - self.clients[node].len());
         }
         self.clients[node].remove(place);
+        node
+    }
+
+    fn replace_a_client(&mut self) {
+        let node = self.remove_a_client();
         let node = self.choose_node(node);
         self.add_clients(node, 1);
     }
@@ -120,6 +129,9 @@ impl Site {
             self.connect(client, node);
         }
         (0..self.churn).for_each(|_| self.replace_a_client());
+        for _ in 0..self.departures {
+            self.remove_a_client();
+        }
         for (load, clients) in self.loads.0.iter_mut().zip(&self.clients) {
             (load.connections, load.rate) = (clients.len(), RATE);
         }
@@ -172,7 +184,9 @@ impl Site {
         let counts = self.counts();
         let mean = counts.iter().sum::<usize>() as f64 / counts.len() as f64;
         let is_near = |count: &usize| (*count as f64 - mean).abs() <= (mean / 10.0).max(0.99);
-        assert!(counts.iter().all(is_near), "{:?}: {counts:?}", self.balancer);
+        let surplus: f64 = counts.iter().map(|count| (*count as f64 - mean).max(0.0).floor()).sum();
+        let is_tiny = surplus <= 2.0 && mean * counts.len() as f64 >= 20.0;
+        assert!(counts.iter().all(is_near) || is_tiny, "{:?}: {counts:?}", self.balancer);
     }
 
     #[track_caller]
@@ -226,7 +240,7 @@ fn nodes_end_even_without_a_swing_and_at_most_twice_the_necessary_clients_move()
 
 #[test]
 fn even_cluster_closes_nothing() {
-    for counts in [&[7][..], &[0, 0], &[1, 0], &[2, 1], &[1, 1, 0], &[110, 100, 90]] {
+    for counts in [&[7][..], &[0, 0], &[1, 0], &[2, 1], &[1, 1, 0], &[9, 6, 5], &[110, 100, 90]] {
         let progress = Site::new(RoundRobin, counts).rebalance();
         assert_eq!((progress.state, progress.closed), (Stage::Even, 0), "{counts:?}");
     }
@@ -245,10 +259,28 @@ fn clients_that_come_and_go_do_not_stop_a_run() {
 
 #[test]
 fn sticky_balancer_stops_the_run_after_few_clients() {
-    for (counts, limit) in [(&GROWN[..], 60), (&[33, 27, 0], 24), (&[2, 0], 6)] {
+    for (counts, limit) in [(&GROWN[..], 60), (&[33, 27, 0], 24), (&[10, 5, 5], 24)] {
         let mut site = Site::new(Sticky, counts);
         site.assert_stops("sends clients back");
         assert!(site.closed() <= limit, "{counts:?}: {}", site.closed());
+        assert!(site.closes.iter().all(|closes| *closes <= 4), "{:?}", site.closes);
+    }
+}
+
+#[test]
+fn tiny_surplus_that_does_not_move_is_accepted() {
+    let mut site = Site::new(Sticky, &[2, 0]);
+    assert_eq!((site.rebalance().state, site.closed()), (Stage::Even, 2));
+}
+
+#[test]
+fn users_who_leave_do_not_stop_a_run() {
+    for (counts, departures) in [(&[200, 0][..], 1), (&GROWN, 3), (&GROWN, 10)] {
+        for churn in [0, 1, 5] {
+            let mut site = Site { departures, churn, ..Site::new(LeastConnections, counts) };
+            assert_eq!(site.rebalance().reason, None, "{counts:?} {departures} {churn}");
+            site.assert_even();
+        }
     }
 }
 
@@ -270,8 +302,9 @@ fn node_outside_the_balancer_is_named() {
 
 #[test]
 fn clients_that_stay_away_stop_the_run_after_one_round() {
-    for churn in [0, 3] {
-        let mut site = Site { reconnect_seconds: 9999, churn, ..Site::new(RoundRobin, &GROWN) };
+    for (churn, departures) in [(0, 0), (3, 0), (3, 3)] {
+        let site = Site::new(RoundRobin, &GROWN);
+        let mut site = Site { reconnect_seconds: 9999, churn, departures, ..site };
         site.assert_stops("have not come back");
         assert_eq!(site.closed(), 30);
     }

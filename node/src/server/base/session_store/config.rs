@@ -147,7 +147,7 @@ impl SessionConfig {
             "\"none\" needs cookie.secure, or browsers drop it",
         )?;
         let are_keys = self.secrets.iter().all(|secret| !secret.as_bytes().is_empty());
-        require(are_keys, "secrets", "must not be empty texts")?;
+        require(are_keys, "secrets", "must not be empty strings")?;
         let can_verify = !self.is_on() || !self.require_signed || !self.secrets.is_empty();
         require(can_verify, "secrets", "must have a key; or set session.require_signed = false")?;
         let is_age = (Duration::from_secs(1)..=LONGEST_MAX_AGE).contains(&self.max_age);

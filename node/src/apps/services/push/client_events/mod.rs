@@ -28,6 +28,7 @@ use super::calls::{Call, Recipients, Write};
 use super::config::PushConfig;
 use super::permissions::Permissions;
 use super::{Push, WARNINGS};
+use crate::adapter::{Activity, EventProblem};
 use crate::apps::services::webhook::failure_log::{Failure, FailureLog};
 use crate::apps::services::webhook::{Webhook, read_body, wrong_status};
 use crate::compatibility::Behaviour;
@@ -43,6 +44,9 @@ use queues::Queues;
 
 /// Each open request may hold this much memory.
 const MAX_ANSWER_BYTES: usize = 2 << 20;
+
+/// An event that waits longer than this for its request causes a warning.
+const LONG_WAIT: Duration = Duration::from_secs(5);
 
 pub(crate) struct ClientEvents {
     push: Push,
@@ -97,7 +101,7 @@ impl ClientEvents {
 
     /// Call this once, before the first client connects.
     pub(super) fn start(&self) {
-        self.queues.clone().answer_other_nodes(&self.push.io);
+        self.queues.answer_other_nodes(&self.push.io);
         let acks = Arc::downgrade(&self.closing_acks);
         self.push.io.cluster().set_close_listener(move |recipient| {
             if let Some(acks) = acks.upgrade() {
@@ -109,6 +113,16 @@ impl ClientEvents {
     /// How many events wait or are under way.
     pub(crate) fn pending_count(&self) -> usize {
         self.queues.event_count()
+    }
+
+    /// How long the oldest event has waited whose request has not begun.
+    pub(crate) fn longest_wait(&self) -> Duration {
+        self.queues.longest_wait()
+    }
+
+    /// The same, if it is long enough for a warning.
+    pub(crate) fn overdue_wait(&self) -> Option<Duration> {
+        Some(self.longest_wait()).filter(|wait| *wait > LONG_WAIT)
     }
 
     /// The handler. Its first poll takes the event's place in the order of its socket.
@@ -126,7 +140,11 @@ impl ClientEvents {
                 WEBHOOK_EVENTS.cancelled.add(1);
                 debug!(socket = %socket.id(), "event dropped after revoke");
             }
-            Err(failure) => self.count_failure(&name.0, socket.id(), &failure),
+            Err(failure) => {
+                let problem = EventProblem::Failed(&failure.problem);
+                socket.report(Activity::EventProblem(&name.0, problem));
+                self.count_failure(&name.0, socket.id(), &failure);
+            }
         }
     }
 
@@ -146,7 +164,17 @@ impl ClientEvents {
             return Ok(Handled::Cancelled);
         }
         let began = Instant::now();
-        let time_left = self.time_for_request(began - arrived)?;
+        let waited = began - arrived;
+        waiting.note_sent();
+        if waited > LONG_WAIT && WARNINGS.admit("long wait") {
+            warn!(
+                backend = self.webhook.host(),
+                socket = %socket.id(),
+                waited_seconds = waited.as_secs(),
+                "events of clients wait long for the webhook; the backend is too slow for them"
+            );
+        }
+        let time_left = self.time_for_request(waited)?;
         // Boxed, so that the task of a waiting event stays small.
         let request = Box::pin(self.ask(socket, data(socket, &waiting.session(), event)));
         let answer = timeout(time_left, request).await.map_err(|_| Failure::timeout())??;

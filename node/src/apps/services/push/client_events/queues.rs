@@ -4,24 +4,27 @@
 //! events of an earlier connection left.
 
 use std::collections::{BTreeMap, HashMap};
+use std::future::ready;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytestring::ByteString;
+use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::adapter::NodeCall;
 use crate::apps::services::webhook::failure_log::Failure;
 use crate::engineio::ServerCause;
-use crate::peers::Question;
 use crate::raft::Status;
 use crate::server::{Io, Reason, Socket};
-use crate::socketio::{Payload, from_ack};
+use crate::socketio::Payload;
 use crate::state::{Incarnation, SocketId, USER_KEY, UserHash, user_hash};
 
-/// The server-side event that asks a node whether it has earlier events of a socket.
-const QUESTION: &str = "flotilla:earlier_events";
+/// Asks a node whether it has events of a socket from before a [`Queue::claimed_at`].
+const HAS_EARLIER: NodeCall<(String, u64), bool> =
+    NodeCall::new("/", "flotilla:earlier_events", "0.1.4");
 const QUESTION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An event fails after waiting this many times `webhook.timeout` without a response for its
@@ -44,6 +47,9 @@ struct Pending {
     /// For each socket, the number of events by [`Queue::claimed_at`].
     counts: HashMap<SocketId, BTreeMap<u64, usize>>,
     bytes: usize,
+    /// When each event has arrived whose request has not begun, by [`WaitingEvent::number`].
+    unsent: BTreeMap<u64, Instant>,
+    last_number: u64,
 }
 
 /// The queue of one socket on one connection.
@@ -71,6 +77,7 @@ pub(super) struct WaitingEvent<'a> {
     queues: &'a Queues,
     queue: Arc<Queue>,
     socket: &'a Socket,
+    number: u64,
     arrived: Instant,
     incarnation: Option<Incarnation>,
     bytes: usize,
@@ -90,13 +97,9 @@ impl Queues {
         Self { timeout, pending: Mutex::default() }
     }
 
-    pub(super) fn answer_other_nodes(self: Arc<Self>, io: &Io) {
-        io.of("/").on_server_event(QUESTION, move |event| {
-            let has_earlier = event.data::<(String, u64)>().is_ok_and(|(socket, claimed_at)| {
-                socket.parse().is_ok_and(|socket| self.has_earlier(socket, claimed_at))
-            });
-            event.answer(has_earlier).expect("a boolean is JSON");
-            std::future::ready(())
+    pub(super) fn answer_other_nodes(self: &Arc<Self>, io: &Io) {
+        io.cluster().register(&HAS_EARLIER, self, |queues, (socket, claimed_at)| {
+            ready(socket.parse().is_ok_and(|socket| queues.has_earlier(socket, claimed_at)))
         });
     }
 
@@ -109,11 +112,19 @@ impl Queues {
         let mut pending = lock(&self.pending);
         pending.bytes += bytes;
         *pending.counts.entry(socket.id()).or_default().entry(queue.claimed_at).or_default() += 1;
-        WaitingEvent { queues: self, queue, socket, arrived, incarnation, bytes }
+        pending.last_number += 1;
+        let number = pending.last_number;
+        pending.unsent.insert(number, arrived);
+        WaitingEvent { queues: self, queue, socket, number, arrived, incarnation, bytes }
     }
 
     pub(super) fn event_count(&self) -> usize {
         lock(&self.pending).counts.values().flat_map(BTreeMap::values).sum()
+    }
+
+    /// How long the oldest event has waited whose request has not begun.
+    pub(super) fn longest_wait(&self) -> Duration {
+        lock(&self.pending).unsent.values().next().map_or(Duration::ZERO, Instant::elapsed)
     }
 
     fn has_earlier(&self, socket: SocketId, claimed_at: u64) -> bool {
@@ -188,11 +199,10 @@ impl WaitingEvent<'_> {
             return true;
         }
         let cluster = self.socket.cluster();
-        let question = Payload::event(QUESTION, &format!(r#""{id}",{claimed_at}"#), Vec::new());
-        let nodes = cluster.other_nodes().into_iter().filter(|node| cluster.is_connected_to(*node));
-        let asked = nodes.map(|node| (node, Question::ServerEvent(question.clone()))).collect();
-        let answers = cluster.ask_nodes(&"/".into(), asked).answers(self.queues.timeout).await;
-        answers.answers.iter().any(|answer| from_ack(answer).unwrap_or(false))
+        let request = (id.to_string(), claimed_at);
+        let ask = |node| cluster.call(&HAS_EARLIER, node, &request, self.queues.timeout);
+        let responses = join_all(cluster.other_nodes().into_iter().map(ask)).await;
+        responses.into_iter().any(|response| response.unwrap_or(false))
     }
 
     /// Other nodes do not wait for one that is declared dead. Without a lease, this node does not
@@ -208,6 +218,10 @@ impl WaitingEvent<'_> {
         timeout(self.queues.timeout.max(recovery.max_age), has_lease).await.is_err()
             || (incarnation(socket) != self.incarnation
                 && socket.adapter().claim_holds_at(socket.recipient()).is_none())
+    }
+
+    pub(super) fn note_sent(&self) {
+        lock(&self.queues.pending).unsent.remove(&self.number);
     }
 
     /// Whether the backend has revoked the user.
@@ -232,6 +246,7 @@ impl Drop for WaitingEvent<'_> {
     fn drop(&mut self) {
         let mut pending = lock(&self.queues.pending);
         pending.bytes -= self.bytes;
+        pending.unsent.remove(&self.number);
         let counts = pending.counts.entry(self.socket.id()).or_default();
         counts.entry(self.queue.claimed_at).and_modify(|count| *count -= 1);
         counts.retain(|_, count| *count > 0);

@@ -1,0 +1,166 @@
+//! Collects the workers and the webhook's queue of all nodes, for `/status`.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use crate::adapter::{CallFailure, Cluster, NodeCall};
+use crate::apps::services::gateway::{Gateway, GatewayReport, WorkerReport};
+use crate::apps::services::push::ClientEvents;
+use crate::raft::GroupMember;
+
+const REPORT: NodeCall<(), NodeServices> = NodeCall::new(",status", "services", "0.1.5");
+
+/// Operators ask for the status just when a node hangs, so it must not wait long.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A worker, as `/status` lists it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct WorkerStatus {
+    pub(crate) name: String,
+    /// The name of the node to which the worker is connected.
+    pub(crate) node: String,
+    /// `alive`, `overloaded` or `stopping`.
+    pub(crate) state: String,
+    /// The language and the version of its package. Packages before 0.1.5 do not tell them.
+    pub(crate) version: Option<String>,
+    pub(crate) sockets: u64,
+    /// The events and other frames that the worker has got, and not handled yet.
+    pub(crate) unhandled: u64,
+    /// The emits that wait inside the worker.
+    pub(crate) backlog_bytes: u64,
+    pub(crate) delay_ms: u64,
+}
+
+/// The part of `/status` that comes from all nodes.
+#[derive(Debug, Default)]
+pub(crate) struct ServiceStatus {
+    pub(crate) workers: Vec<WorkerStatus>,
+    /// For each node whose workers are not listed, the reason.
+    pub(crate) workers_unknown: Vec<String>,
+    pub(crate) problems: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct NodeServices {
+    gateway: Option<GatewayReport>,
+    /// How long the oldest event has waited for the webhook, if that is too long.
+    webhook_backlog_seconds: Option<u64>,
+}
+
+pub(crate) struct ServiceMonitor {
+    cluster: Arc<Cluster>,
+    gateway: Option<Arc<Gateway>>,
+    client_events: Option<Arc<ClientEvents>>,
+}
+
+impl ServiceMonitor {
+    pub(crate) fn start(
+        cluster: &Arc<Cluster>,
+        gateway: Option<Arc<Gateway>>,
+        client_events: Option<Arc<ClientEvents>>,
+    ) -> Arc<Self> {
+        let monitor = Arc::new(Self { cluster: cluster.clone(), gateway, client_events });
+        cluster.register(&REPORT, &monitor, |monitor, ()| ready(monitor.own_services()));
+        monitor
+    }
+
+    pub(crate) async fn status(&self) -> ServiceStatus {
+        if self.gateway.is_none() && self.client_events.is_none() {
+            return ServiceStatus::default();
+        }
+        let raft = self.cluster.raft();
+        let reports = raft.members().into_iter().map(|GroupMember { node, name, .. }| async move {
+            let is_down = raft.read_state(|state| state.alive(node).is_none());
+            if is_down && node != raft.node_id() {
+                return (name, Err(CallFailure::Unreachable));
+            }
+            (name, self.cluster.call(&REPORT, node, &(), RESPONSE_TIMEOUT).await)
+        });
+        let mut reports = join_all(reports).await;
+        reports.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
+        ServiceStatus::of(reports)
+    }
+
+    fn own_services(&self) -> NodeServices {
+        let backlog = self.client_events.as_deref().and_then(ClientEvents::overdue_wait);
+        NodeServices {
+            gateway: self.gateway.as_deref().map(Gateway::report),
+            webhook_backlog_seconds: backlog.map(|wait| wait.as_secs()),
+        }
+    }
+}
+
+impl ServiceStatus {
+    fn of(reports: Vec<(String, Result<NodeServices, CallFailure>)>) -> Self {
+        let mut status = Self::default();
+        let mut gateways = Vec::new();
+        for (node, report) in reports {
+            match report {
+                Ok(NodeServices { gateway, webhook_backlog_seconds }) => {
+                    status.warnings.extend(webhook_backlog_seconds.map(|seconds| {
+                        format!(
+                            "events of clients have waited for {seconds} s at {node}, because the \
+                             webhook's backend is too slow for them"
+                        )
+                    }));
+                    gateways.extend(gateway.map(|gateway| (node, gateway)));
+                }
+                Err(failure) => status.workers_unknown.push(format!("{node} {failure}")),
+            }
+        }
+        if gateways.is_empty() {
+            status.workers_unknown.clear();
+            return status;
+        }
+        let has_workers = gateways.iter().any(|(_, gateway)| gateway.cluster_workers > 0);
+        for (node, gateway) in gateways {
+            if gateway.client_waits() {
+                status.problems.push(format!("{node} has no worker, and clients wait for one"));
+            } else if gateway.waiting_clients > 0 {
+                let count = gateway.waiting_clients;
+                status.warnings.push(format!("{count} clients of {node} wait for their worker"));
+            } else if has_workers && gateway.cluster_workers == 0 {
+                status.warnings.push(format!("{node} reaches no worker"));
+            }
+            gateway.workers.into_iter().for_each(|worker| status.add_worker(&node, worker));
+        }
+        if !has_workers && status.workers.is_empty() && status.problems.is_empty() {
+            status.warnings.push("no worker is connected to any node".to_owned());
+        }
+        status.workers.sort_by(|a, b| a.name.cmp(&b.name));
+        status
+    }
+
+    fn add_worker(&mut self, node: &str, worker: WorkerReport) {
+        let WorkerReport { name, backlog_bytes, delay_ms, .. } = &worker;
+        if worker.is_overloaded {
+            let kilobytes = backlog_bytes.div_ceil(1000);
+            self.warnings.push(format!(
+                "the worker {name} at {node} is overloaded: its messages wait for {delay_ms} ms, \
+                 and it has {kilobytes} kB of unsent emits"
+            ));
+        }
+        let state = match (worker.is_stopping, worker.is_overloaded) {
+            (true, _) => "stopping",
+            (false, true) => "overloaded",
+            (false, false) => "alive",
+        };
+        self.workers.push(WorkerStatus {
+            name: worker.name,
+            node: node.to_owned(),
+            state: state.to_owned(),
+            version: worker.package,
+            sockets: worker.sockets,
+            unhandled: worker.unhandled_frames,
+            backlog_bytes: worker.backlog_bytes,
+            delay_ms: worker.delay_ms,
+        });
+    }
+}

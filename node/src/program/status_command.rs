@@ -1,0 +1,127 @@
+//! The command `status`, which shows the members and workers of the cluster, and what is wrong.
+
+use super::admin_commands::{AdminClient, Configure};
+use super::terminal::{Failure, print_escaped};
+use crate::admin::{ClusterReport, MemberReport, StatusReport};
+use crate::apps::diagnostics::WorkerStatus;
+use crate::config::AskedNode;
+
+/// With `check`, a problem of the cluster is a failure of the command.
+pub(super) fn status(
+    node: &AskedNode,
+    configure: Configure<'_>,
+    json: bool,
+    check: bool,
+) -> Result<(), Failure> {
+    let response = AdminClient::new(node, configure)?.get("/status")?;
+    let status: StatusReport = serde_json::from_str(&response)?;
+    let lines =
+        if json { response.lines().map(str::to_owned).collect() } else { describe(&status) };
+    lines.iter().try_for_each(|line| print_escaped(line))?;
+    match &status.cluster.problems[..] {
+        [first, ..] if check => Err(format!("the cluster has a problem: {first}").into()),
+        _ => Ok(()),
+    }
+}
+
+/// Lays out a report for people.
+fn describe(status: &StatusReport) -> Vec<String> {
+    let StatusReport { cluster, warnings, workers, workers_unknown } = status;
+    let ClusterReport { node, clients, feature_level, members, problems, .. } = cluster;
+    let headings = ["NAME", "ROLE", "STATE", "VERSION", "SOCKETS", "LAG", "ADDRESS"];
+    let mut lines = table(headings, members.iter().map(member_cells));
+    if !workers.is_empty() || !workers_unknown.is_empty() {
+        let headings =
+            ["WORKER", "NODE", "STATE", "VERSION", "SOCKETS", "UNHANDLED", "BACKLOG", "DELAY"];
+        lines.push(String::new());
+        lines.extend(table(headings, workers.iter().map(worker_cells)));
+        lines.extend(workers_unknown.iter().map(|why| format!("(more may exist: {why})")));
+    }
+    lines.push(String::new());
+    lines.push(format!("{node} has {clients} clients. Feature level: {feature_level}"));
+    if problems.is_empty() {
+        lines.push(if warnings.is_empty() { "All is well" } else { "No problems" }.to_owned());
+    }
+    for (heading, items) in [("Problems:", problems), ("Warnings:", warnings)] {
+        if !items.is_empty() {
+            lines.extend([String::new(), heading.to_owned()]);
+            lines.extend(items.iter().map(|item| format!("- {item}")));
+        }
+    }
+    lines
+}
+
+fn table<const N: usize>(
+    headings: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> Vec<String> {
+    let rows: Vec<_> = [headings.map(str::to_owned)].into_iter().chain(rows).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
+    let widths: [usize; N] = std::array::from_fn(|column| width(column).unwrap_or(0));
+    let line = |row: &[String; N]| {
+        let padded = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}"));
+        padded.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
+
+fn member_cells(member: &MemberReport) -> [String; 7] {
+    let MemberReport { name, role, state, version, address, .. } = member;
+    let lag = member.lag.map_or_else(|| "?".to_owned(), |lag| lag.to_string());
+    let sockets = member.sockets.to_string();
+    [name, role, state, version, &sockets, &lag, address].map(String::clone)
+}
+
+fn worker_cells(worker: &WorkerStatus) -> [String; 8] {
+    [
+        worker.name.clone(),
+        worker.node.clone(),
+        worker.state.clone(),
+        worker.version.as_deref().unwrap_or("?").to_owned(),
+        worker.sockets.to_string(),
+        worker.unhandled.to_string(),
+        format!("{} kB", worker.backlog_bytes.div_ceil(1000)),
+        format!("{} ms", worker.delay_ms),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_has_tables_with_the_problems_and_warnings_below() {
+        let member = |name: &str, state: &str, lag| MemberReport {
+            name: name.to_owned(),
+            role: "voter".to_owned(),
+            state: state.to_owned(),
+            version: "0.1.1".to_owned(),
+            address: "10.0.0.1:5001".to_owned(),
+            sockets: 12,
+            lag,
+            ..MemberReport::default()
+        };
+        let cluster = ClusterReport {
+            node: "n1".to_owned(),
+            clients: 7,
+            feature_level: 2,
+            members: vec![member("n1", "alive", Some(0)), member("long-name", "down", None)],
+            ..ClusterReport::default()
+        };
+        let mut status = StatusReport { cluster, ..StatusReport::default() };
+        let text = |status: &StatusReport| describe(status).join("\n");
+        let table = "\
+NAME       ROLE   STATE  VERSION  SOCKETS  LAG  ADDRESS
+n1         voter  alive  0.1.1    12       0    10.0.0.1:5001
+long-name  voter  down   0.1.1    12       ?    10.0.0.1:5001
+
+n1 has 7 clients. Feature level: 2
+";
+        assert_eq!(text(&status), format!("{table}All is well"));
+        status.warnings = vec!["no worker".to_owned()];
+        assert_eq!(text(&status), format!("{table}No problems\n\nWarnings:\n- no worker"));
+        status.warnings.clear();
+        status.cluster.problems = vec!["long-name is down".to_owned()];
+        assert_eq!(text(&status), format!("{table}\nProblems:\n- long-name is down"));
+    }
+}

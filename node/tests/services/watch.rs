@@ -1,0 +1,60 @@
+//! Tests what the command `watch` says about events that Rust handlers do not complete.
+
+use flotilla::server::{Data, Io, Socket};
+use serde_json::{Value, json};
+
+use crate::common::client::Client;
+use crate::common::{roaming, start_with, until};
+
+#[tokio::test]
+async fn watch_names_why_an_event_was_not_handled() {
+    let node = start_with(
+        "n1",
+        Vec::new(),
+        |_| {},
+        |io: &Io| {
+            let namespace = io.of("/");
+            namespace.on_connect(async |socket: Socket| drop(socket.join("watched")));
+            namespace.on("fails", async || Err::<(), _>("no database"));
+            namespace.on("login", async || Err::<(), _>("wrong: hunter2"));
+            namespace.on("typed", async |Data(_): Data<u32>| {});
+            namespace.on("panics", async || {
+                tokio::task::yield_now().await;
+                assert!(std::hint::black_box(false), "on purpose");
+            });
+        },
+    )
+    .await;
+    let addresses = node.node.addresses();
+    let mut client = Client::open(addresses.listen).await;
+    client.connect("/", "").await;
+
+    let filter = json!({"subject": {"room": "watched"}, "payloads": false});
+    let request = json!({"id": 1, "filter": filter, "cursors": []}).to_string();
+    let lines = async || {
+        let sent = roaming::send(addresses.admin, "POST /watch HTTP/1.1\r\n", request.as_bytes());
+        let reports: Value =
+            serde_json::from_str(&roaming::receive(sent.await).await.body).unwrap();
+        let lines = reports[0]["lines"]["Ok"]["lines"].as_array().cloned().unwrap_or_default();
+        let parse = |line: Value| serde_json::from_str::<Value>(line.as_str().unwrap()).unwrap();
+        lines.into_iter().map(parse).collect::<Vec<_>>()
+    };
+    until("the watched socket", async || lines().await.pop()).await;
+
+    for (event, kind, why) in [
+        ("unknown", "drop", "no handler has this event"),
+        ("fails", "error", "its handler has failed: no database"),
+        ("login", "error", "its handler has failed"),
+        (
+            "typed",
+            "error",
+            "its handler has failed: the arguments do not fit the handler's parameters",
+        ),
+        ("panics", "error", "its handler has failed: it has panicked"),
+    ] {
+        client.send(&format!(r#"2["{event}"]"#)).await;
+        let is_wanted = |line: &Value| line["event"] == event && line["kind"] == kind;
+        let line = until(event, async || lines().await.into_iter().find(is_wanted)).await;
+        assert_eq!(line["why"], why);
+    }
+}
