@@ -96,8 +96,11 @@ def input_series(labels, nodes):
 
 @unittest.skipUnless(shutil.which("promtool"), "needs promtool, of Debian's package prometheus")
 class Alerts(unittest.TestCase):
-    def check(self, nodes, expected, labels=CHAT, neighbours=NEIGHBOURS):
-        """`expected` has the names of all alerts that fire, by the minutes since the fault. By default, none fires before it."""
+    def check(self, nodes, expected, labels=CHAT, neighbours=NEIGHBOURS, blamed=None):
+        """`expected` has the names of all alerts that fire, by the minutes since the fault. By default, none fires before it.
+
+        `blamed` is the only instance that the alerts of the last of these minutes name.
+        """
         series = list(input_series(labels, nodes))
         for neighbour in neighbours:
             series += input_series(neighbour, change(healthy(), {"flotilla_workers": steady(1), "flotilla_gateway_enabled": steady(1)}))
@@ -109,6 +112,10 @@ class Alerts(unittest.TestCase):
             }
             for minute, names in ({-1: ""} | expected).items()
         ]
+        if blamed:
+            named = 'group by (instance) (ALERTS{alertstate="firing", instance!=""})'
+            samples = [{"labels": braces({"instance": blamed}), "value": 1}]
+            tests.append({"expr": named, "eval_time": f"{FAULT + max(expected)}m", "exp_samples": samples})
         test = {"interval": "1m", "input_series": series, "promql_expr_test": tests}
         with tempfile.NamedTemporaryFile("w", suffix=".yml") as file:
             json.dump({"rule_files": [str(RULES)], "tests": [test]}, file)
@@ -203,6 +210,24 @@ class Alerts(unittest.TestCase):
     def test_node_is_cut_off_from_the_others(self):
         series = {"flotilla_peers_up": then(2, 0), VOTERS_DOWN: then(0, 2)}
         self.check_one_node(series, {5: "PeersMissing"})
+
+    def test_only_the_node_that_is_cut_off_is_named(self):
+        nodes = change(healthy(), {"flotilla_peers_up": then(2, 1), VOTERS_DOWN: then(0, 1)})
+        nodes[2].update({"flotilla_peers_up": then(2, 0), VOTERS_DOWN: then(0, 2)})
+        self.check(nodes, {5: "VoterDown PeersMissing"}, blamed="n2")
+
+    def test_only_the_end_of_a_broken_link_that_is_out_of_service_is_named(self):
+        nodes = change(healthy(), {"flotilla_out_of_service": steady(0)})
+        change(nodes[1:], {"flotilla_peers_up": then(2, 1)})
+        nodes[2]["flotilla_out_of_service"] = then(0, 1)
+        self.check(nodes, {0: "", 2: "OutOfService PeersMissing"}, blamed="n2")
+
+    def test_nodes_without_a_quorum_are_not_blamed(self):
+        self.check(change(healthy(), {"flotilla_out_of_service": then(0, 1), LEADS: then(0, 0)}), {-1: "NoLeader", 3: "NoLeader"})
+
+    def test_worker_or_backend_falls_behind_and_catches_up(self):
+        self.check_one_node({"flotilla_workers_overloaded": then(0, *[1] * 4, 0)}, {1: "", 3: "WorkerOverloaded", 4: ""})
+        self.check_one_node({"flotilla_webhook_queue_age_seconds": then(3, *[40] * 4, 0)}, {1: "", 3: "WebhookBacklog", 4: ""})
 
     def test_node_gets_no_log_entries(self):
         stuck = [min(index, 100 * FAULT) for index in growing(100)]

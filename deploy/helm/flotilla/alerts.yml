@@ -51,6 +51,12 @@ groups:
         for: 3m
         labels: { severity: page }
         annotations: { summary: "nodes that run, but are no live members: {{ $value }}. Check their disks and their links to the leader" }
+      - alert: FlotillaOutOfService
+        # Without a leader, the surviving nodes can be out of service too. They are not the cause, and FlotillaNoLeader fires.
+        expr: flotilla_out_of_service == 1 and on (cluster, namespace, job) flotilla_raft_is_leader == 1
+        for: 1m
+        labels: { severity: page }
+        annotations: { summary: "{{ $labels.instance }} serves no clients because of a fault. Its /readyz names the cause" }
       - alert: FlotillaDiskHangs
         expr: flotilla_raft_open_sync_seconds > 10
         for: 30s
@@ -131,9 +137,12 @@ groups:
         labels: { severity: ticket }
         annotations: { summary: "a node is missing. Nodes that answer: {{ $value }}" }
       - alert: FlotillaPeersMissing
+        # A faulty node is missing for all others. So this names only the nodes with the fewest peers, or one that is out of service.
         expr: |
           flotilla_peers_up
             < on (cluster, namespace, job) group_left () count by (cluster, namespace, job) (flotilla_peers_up) - 1
+          and flotilla_peers_up == on (cluster, namespace, job) group_left () min by (cluster, namespace, job) (flotilla_peers_up)
+          unless (flotilla_out_of_service == 0 and on (cluster, namespace, job) flotilla_out_of_service == 1)
         for: 1m
         labels: { severity: ticket }
         annotations: { summary: "{{ $labels.instance }} cannot reach all other nodes" }
@@ -201,6 +210,16 @@ groups:
         for: 3m
         labels: { severity: ticket }
         annotations: { summary: "the backend is {{ $value | humanizeDuration }} behind the events of presence. Its list of users is old" }
+      - alert: FlotillaWorkerOverloaded
+        expr: flotilla_workers_overloaded > 0
+        for: 2m
+        labels: { severity: ticket }
+        annotations: { summary: "a worker at {{ $labels.instance }} is overloaded, so its clients wait. flotilla status names it" }
+      - alert: FlotillaWebhookBacklog
+        expr: flotilla_webhook_queue_age_seconds >= 10
+        for: 2m
+        labels: { severity: ticket }
+        annotations: { summary: "events of clients have waited {{ $value | humanizeDuration }} at {{ $labels.instance }} for the webhook" }
       - alert: FlotillaTokenKeysOld
         expr: flotilla_jwks_failing == 1 and flotilla_jwks_keys > 0
         for: 15m
