@@ -48,6 +48,10 @@ behaviours! {
     GuessableSecretsRefused = [0, 1, 5],
     /// New clients spread over all workers, unless `gateway.prefer_own_workers` is set.
     EvenWorkers = [0, 1, 5],
+    /// A worker that stops gets the last events of its slowest client, and not only of most.
+    HandoverAwaitsClients = [0, 1, 5],
+    /// A worker may leave a silent node before `gateway.worker_timeout`.
+    SilentNodeIsLeft = [0, 1, 5],
     /// One end of a broken link goes out of service, even if no client has needed that link.
     EveryLinkCounts = [0, 1, 5],
     /// The close for an expiring token begins early, so that the client's last events are handled.

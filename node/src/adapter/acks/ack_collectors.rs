@@ -101,6 +101,11 @@ impl AnswersFuture {
         self.key
     }
 
+    /// Whether all nodes that will answer are known.
+    pub(crate) fn is_asked(&self) -> bool {
+        self.ack_collectors.lock().get(&self.key).is_none_or(|open| open.collector.asked)
+    }
+
     /// Ends the wait on this node. Returns the unread answers, and the collector if more can come.
     pub(crate) fn export(mut self) -> (Answers, Option<MovedCollector>) {
         let open = self.ack_collectors.lock().remove(&self.key);

@@ -10,12 +10,17 @@ use crate::common::client::Client;
 use crate::common::{TestNode, start_full};
 
 pub(super) async fn start_two(placement: Option<Placement>) -> [TestNode; 2] {
+    start_two_with(|config| config.placement = placement.clone()).await
+}
+
+/// The second node is the first of the cluster.
+pub(super) async fn start_two_with(change: impl Fn(&mut FullConfig)) -> [TestNode; 2] {
+    let change = &change;
     let settings = |bootstrap_expect| {
-        let placement = placement.clone();
         move |config: &mut FullConfig| {
             with_gateway(&mut config.base);
             config.base.cluster.bootstrap_expect = bootstrap_expect;
-            config.placement = placement;
+            change(config);
         }
     };
     let first = start_full("n1", Vec::new(), settings(1), |_io| {}).await;

@@ -211,7 +211,9 @@ impl Gateway {
     }
 
     fn has_workers_or_events(&self) -> bool {
-        let has_agents = !lock(&self.agents).is_empty();
+        // In this order, because an arrival is listed until its agent is.
+        let has_arrivals = !lock(&self.arrivals).is_empty();
+        let has_agents = has_arrivals || !lock(&self.agents).is_empty();
         let router = self.router();
         has_agents || router.gauges().worker_pending_frames > 0 || router.unsent_events() > 0
     }

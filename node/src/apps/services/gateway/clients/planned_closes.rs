@@ -41,9 +41,10 @@ impl Router {
     }
 
     /// Handles the frame `drain`, once the connections that the worker has closed have ended.
+    /// A second `drain` ends that wait.
     pub(super) fn drain_after_closes(&mut self, id: WorkerId) {
         let Some(worker) = self.workers.get_mut(&id) else { return };
-        worker.awaits_closes = !worker.closing.is_empty();
+        worker.awaits_closes = !worker.awaits_closes && !worker.closing.is_empty();
         if !worker.awaits_closes {
             self.drain_worker(id);
         }
@@ -57,6 +58,7 @@ impl Router {
         if let Some(worker) = self.workers.get_mut(&id)
             && worker.closing.remove(&number)
             && worker.awaits_closes
+            && worker.closing.is_empty()
         {
             self.drain_after_closes(id);
         }

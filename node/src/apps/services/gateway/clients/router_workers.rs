@@ -581,8 +581,8 @@ impl RoutedSocket {
     /// Returns the events that the next worker must get again: see `gateway.redeliver`.
     fn leave_worker(&mut self, socket: SocketNumber, cause: HandoverCause) -> Vec<Item> {
         (self.has_stale_rooms, self.has_stale_session) = (false, false);
-        let kept = self.unanswered.take_kept().into_iter();
-        let HandoverCause::Lost { at, .. } = cause else {
+        let HandoverCause::Lost { at, has_crashed } = cause else {
+            self.unanswered.take_kept();
             self.progress.handle_worker_released();
             return Vec::new();
         };
@@ -591,8 +591,10 @@ impl RoutedSocket {
             warn!(%socket, "client turned away: its workers were lost before their verdict");
             self.middleware = None;
         }
-        let redeliver = |(ack, payload, attempts)| {
-            if attempts >= MAX_ATTEMPTS {
+        self.unanswered.count_loss(at, has_crashed);
+        let kept = self.unanswered.take_kept().into_iter();
+        let redeliver = |(ack, payload, crashes)| {
+            if crashes >= MAX_ATTEMPTS {
                 refuse_event(&self.socket, &payload, "three workers were lost before its ack");
                 return None;
             }

@@ -1,6 +1,7 @@
 //! Remembers the events of a socket whose ack is missing.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -9,6 +10,9 @@ use crate::server::Ack;
 use crate::socketio::Payload;
 
 const MAX_EVENTS: usize = 1024;
+
+/// A later crash does not count against an event. The application may never send its ack.
+const CRASH_WINDOW: Duration = Duration::from_secs(300);
 
 /// The events of a socket whose ack is missing.
 ///
@@ -25,8 +29,10 @@ struct UnansweredEvent {
     read_at: Instant,
     /// Only with `gateway.redeliver`, once a worker has handled the event.
     kept: Option<Payload>,
-    /// How many workers have handled the event.
-    attempts: u8,
+    /// How many workers in a row have crashed soon after they got the event.
+    crashes: u8,
+    /// When the present worker got the event.
+    given_at: Instant,
     _keeps_connection_open: Ack,
 }
 
@@ -39,7 +45,8 @@ impl Unanswered {
             ack,
             read_at,
             kept: None,
-            attempts: 0,
+            crashes: 0,
+            given_at: read_at,
             _keeps_connection_open: guard,
         });
     }
@@ -63,18 +70,25 @@ impl Unanswered {
         };
         self.bytes += payload_bytes(&payload);
         event.kept = Some(payload);
-        event.attempts = event.attempts.saturating_add(1);
         while self.bytes > max_bytes {
             self.remove_at(0);
         }
     }
 
-    /// Takes the kept events, with their acks and their attempts.
+    /// The worker was lost at this time.
+    pub(super) fn count_loss(&mut self, at: Instant, has_crashed: bool) {
+        for event in self.events.iter_mut().filter(|event| event.kept.is_some()) {
+            let is_recent = at - std::mem::replace(&mut event.given_at, at) < CRASH_WINDOW;
+            event.crashes = if is_recent { event.crashes + u8::from(has_crashed) } else { 0 };
+        }
+    }
+
+    /// Takes the kept events, with their acks and their numbers of crashes.
     pub(super) fn take_kept(&mut self) -> Vec<(u64, Payload, u8)> {
         self.bytes = 0;
         self.events
             .iter_mut()
-            .filter_map(|event| Some((event.ack, event.kept.take()?, event.attempts)))
+            .filter_map(|event| Some((event.ack, event.kept.take()?, event.crashes)))
             .collect()
     }
 

@@ -32,7 +32,7 @@ pub(crate) struct Hello {
     #[serde(default)]
     pub(crate) name: String,
     #[serde(default)]
-    pub(crate) allow_request: bool,
+    pub(crate) allow_request: Option<bool>,
     #[serde(default)]
     pub(crate) application: String,
     /// Whether the worker lets its sockets go when its lease ends.
@@ -62,6 +62,18 @@ pub(crate) struct Hello {
     /// `link` of the last `welcome`, if the worker has lost that link.
     #[serde(default)]
     pub(crate) replaces: Option<String>,
+}
+
+impl Hello {
+    pub(crate) fn checks_requests(&self) -> bool {
+        self.allow_request == Some(true)
+    }
+
+    /// Whether the worker is known to handle the events of a connection after it has sent `close`.
+    /// Of the packages before 0.1.5, those for Node.js do, and only those send `allow_request`.
+    pub(crate) fn reads_after_close(&self) -> bool {
+        self.package.is_some() || self.allow_request.is_some()
+    }
 }
 
 #[derive(Debug)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::pending_changes::Ticket;
 use super::{AgentPhase, WorkerAgent};
@@ -194,6 +195,7 @@ impl WorkerAgent {
                 self.forget_socket(number, &socket);
             }
             AgentUpdate::Closed(connection) => {
+                self.close_pace.note_progress(Instant::now);
                 if let Some(channel) = self.channels.get_mut(&slot) {
                     channel.connections.remove(&connection);
                 }

@@ -20,6 +20,7 @@ use crate::apps::services::gateway::protocol::{
     FIRST_SLOT, Frames, Hello, Notice, TICK, VERSION, parse_message,
 };
 use crate::apps::services::gateway::{AgentEntry, Gateway, Placement, lock, ticks};
+use crate::compatibility::Behaviour;
 use crate::fairness::yield_to_ready;
 use crate::metrics::worker_metrics::LINKS_REFUSED;
 use crate::state::{FeatureLevel, NodeId};
@@ -55,9 +56,13 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
         gateway.replace_link(agent);
     }
     let mut state = None;
+    let mut arrival = None;
     if let Some(ticket) = &hello.ticket {
         match gateway.receive_worker(ticket, &mut stream).await {
-            Ok(received) => state = Some(received),
+            Ok((received, listed)) => {
+                state = Some(received);
+                arrival = Some(listed);
+            }
             Err(end) => {
                 debug!(worker = hello.name, reason = %end, "worker does not move to this node");
                 return stream.close(end).await;
@@ -78,6 +83,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
         }
     }
     lock(&gateway.agents).insert(agent.id, AgentEntry { notices: notice_sender, report: None });
+    drop(arrival);
     agent.report_load(Duration::ZERO);
     agent.renew_lease();
     agent.check_channels();
@@ -129,7 +135,7 @@ impl Gateway {
         if self.level() >= FeatureLevel::SIXTH {
             features.push("kept_adapter");
         }
-        json!({
+        let mut welcome = json!({
             "version": VERSION,
             "node": node.name,
             "link": agent.to_string(),
@@ -138,7 +144,6 @@ impl Gateway {
             "path": node.client_path,
             "heartbeat_ms": config.heartbeat().as_millis() as u64,
             "timeout_ms": config.worker_timeout.as_millis() as u64,
-            "silence_ms": (node.lease + SILENCE_MARGIN).as_millis() as u64,
             "max_message_bytes": config.max_message_bytes,
             "max_data_bytes": config.max_data_bytes,
             "features": features,
@@ -146,7 +151,11 @@ impl Gateway {
             "presence": node.notifies_workers,
             "placement": node.placement.as_ref().map(Placement::kind),
             "settings": node.settings,
-        })
+        });
+        if self.io.cluster().has(Behaviour::SilentNodeIsLeft) {
+            welcome["silence_ms"] = ((node.lease + SILENCE_MARGIN).as_millis() as u64).into();
+        }
+        welcome
     }
 }
 
@@ -166,8 +175,9 @@ impl WorkerAgent {
         } else {
             let welcome = self.gateway.welcome(self.id);
             self.queue_frame("welcome", format_args!("{welcome}"));
-            let Hello { allow_request, kept_adapter, .. } = self.hello;
-            self.gateway.router().add_worker(self.id, FIRST_SLOT, allow_request, kept_adapter)
+            let checks_requests = self.hello.checks_requests();
+            let kept_adapter = self.hello.kept_adapter;
+            self.gateway.router().add_worker(self.id, FIRST_SLOT, checks_requests, kept_adapter)
         };
         self.worker = id;
         self.gateway.router().set_takes_presence(id, self.hello.presence);
@@ -233,6 +243,8 @@ impl WorkerAgent {
     pub(super) fn check_link(&self) -> Result<(), StreamEnd> {
         if self.outage.has_node_ended {
             Err(StreamEnd::NodeEnded)
+        } else if self.is_replaced {
+            Err(StreamEnd::Replaced)
         } else if self.gateway.io.cluster().raft().is_out_of_service() {
             Err(StreamEnd::OutOfService)
         } else {
@@ -256,6 +268,7 @@ impl WorkerAgent {
         has_capacity: bool,
     ) -> Poll<Result<(), StreamEnd>> {
         self.finish_steps(context);
+        self.poll_closes(context);
         while !self.emits.is_empty()
             && self.has_capacity()
             && let Poll::Ready(Some((frames, rest))) = self.emits.poll_next_unpin(context)

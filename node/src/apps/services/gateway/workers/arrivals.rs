@@ -5,16 +5,30 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::agent_state::AgentState;
+use super::move_plan::ANSWER_TICKS;
 use super::worker_stream::{StreamEnd, WorkerStream};
-use crate::apps::services::gateway::protocol::{ArrivalToken, Frames, MoveTicket};
+use crate::apps::services::gateway::protocol::{ArrivalToken, Frames, MoveTicket, TICK};
 use crate::apps::services::gateway::{Gateway, lock, ticks};
 
 /// A link that waits for the state of the worker's old agent.
 pub(crate) struct Arrival {
     state: Vec<u8>,
     complete: oneshot::Sender<Vec<u8>>,
+}
+
+/// Keeps an [`Arrival`] listed, so that it counts as a worker until its agent runs.
+pub(super) struct ListedArrival<'a> {
+    gateway: &'a Gateway,
+    id: u64,
+}
+
+impl Drop for ListedArrival<'_> {
+    fn drop(&mut self) {
+        lock(&self.gateway.arrivals).remove(&self.id);
+    }
 }
 
 impl Gateway {
@@ -24,7 +38,7 @@ impl Gateway {
         &self,
         ticket: &str,
         stream: &mut WorkerStream,
-    ) -> Result<AgentState, StreamEnd> {
+    ) -> Result<(AgentState, ListedArrival<'_>), StreamEnd> {
         let ticket: MoveTicket = ticket.parse().map_err(|_| StreamEnd::UnknownTicket)?;
         if lock(&self.agents).contains_key(&ticket.agent) || self.channel_of(ticket.agent).is_none()
         {
@@ -34,18 +48,21 @@ impl Gateway {
         let (complete, state) = oneshot::channel();
         {
             let mut arrivals = lock(&self.arrivals);
-            if self.own_worker_count() + arrivals.len() >= ticket.limit {
+            let is_full = self.own_worker_count() + arrivals.len() >= ticket.limit;
+            if is_full || self.stopping.is_cancelled() {
                 return Err(StreamEnd::EnoughWorkers);
             }
             arrivals.insert(id, Arrival { state: Vec::new(), complete });
         }
+        let listed = ListedArrival { gateway: self, id };
+        self.wait_for_workers_until(Instant::now() + TICK * ANSWER_TICKS);
         let mut welcome = self.welcome(ticket.agent);
         let token = ArrivalToken { node: self.io.cluster().raft().node_id(), id };
         welcome["arrival"] = token.to_string().into();
         let welcome = Frames::one("welcome", format_args!("{welcome}"));
         let state = self.await_state(ticket.agent, welcome, stream, state).await;
-        lock(&self.arrivals).remove(&id);
-        serde_json::from_slice(&state?).map_err(|_| StreamEnd::MoveFailed)
+        let state = serde_json::from_slice(&state?).map_err(|_| StreamEnd::MoveFailed)?;
+        Ok((state, listed))
     }
 
     async fn await_state(
@@ -83,7 +100,6 @@ impl Gateway {
         if !is_last {
             return true;
         }
-        // The entry stays, so that the worker still counts for the limits of other tickets.
         let complete = std::mem::replace(&mut arrival.complete, oneshot::channel().0);
         complete.send(std::mem::take(&mut arrival.state)).is_ok()
     }

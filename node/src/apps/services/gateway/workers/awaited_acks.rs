@@ -51,6 +51,10 @@ impl AwaitedAcks {
         Some(self.0.as_ref()?.answers.key())
     }
 
+    pub(super) fn is_sent(&self) -> bool {
+        self.0.as_ref().is_none_or(|wait| wait.answers.is_asked())
+    }
+
     /// Returns the frames for the answers that have come, and the wait for the others.
     pub(super) fn export(self) -> (Frames, Option<MovedAcks>) {
         let Some(Wait { ask, answers, deadline, namespace }) = self.0 else {

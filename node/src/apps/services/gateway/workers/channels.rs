@@ -344,7 +344,7 @@ impl WorkerAgent {
             } else {
                 let incarnation = self.outage.incarnation;
                 let (checks_requests, takes_presence) =
-                    (self.hello.allow_request, self.hello.presence);
+                    (self.hello.checks_requests(), self.hello.presence);
                 let namespaces = self.hello.namespaces.clone();
                 let kept_adapter = self.hello.kept_adapter;
                 NoticeContent::Offer {

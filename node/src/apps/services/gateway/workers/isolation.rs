@@ -8,11 +8,12 @@ use std::collections::VecDeque;
 
 use crate::apps::services::gateway::protocol::{Frames, RouterSlot};
 
-/// No frame waits for more ticks than this, because a slow handler is no reason to stall others.
-const MAX_TICKS: u32 = 4;
+/// A run of suspects holds frames back for this many ticks, because all clients of the worker wait.
+/// The remaining suspects then pass together, and cannot be blamed in this attempt.
+const MAX_TICKS: u32 = 6;
 
-/// The same for a suspect behind another one. If it passes, it cannot be blamed in this attempt.
-const MAX_TICKS_BEHIND_SUSPECT: u32 = 20;
+/// A suspect that has been alone for this many ticks keeps the blame when later frames pass.
+const TICKS_ALONE: u32 = 3;
 
 pub(super) struct WaitingFrames {
     /// The slot of a router, or `None` for the agent itself.
@@ -25,21 +26,26 @@ pub(super) struct WaitingFrames {
 pub(super) struct Isolation {
     /// The limits of the routers bound these frames.
     waiting: VecDeque<WaitingFrames>,
-    /// Whether the last frames were a suspect, which later ones must wait for.
-    follows_suspect: bool,
     /// The router of the suspect that the worker has got alone, and has not handled.
     isolated: Option<RouterSlot>,
+    /// The ticks since the worker got that suspect.
+    suspect_ticks: u32,
+    /// The ticks since frames began to wait.
     ticks: u32,
 }
 
 impl Isolation {
     /// Whether new frames must be [pushed](Self::push) instead of written.
     pub(super) fn is_holding(&self) -> bool {
-        self.follows_suspect || !self.waiting.is_empty()
+        !self.waiting.is_empty() || (self.isolated.is_some() && !self.is_overdue())
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.ticks >= MAX_TICKS && (self.isolated.is_none() || self.suspect_ticks >= TICKS_ALONE)
     }
 
     pub(super) fn push(&mut self, frames: WaitingFrames) {
-        if !self.is_holding() {
+        if !self.is_holding() && self.isolated.is_none() {
             self.ticks = 0;
         }
         self.waiting.push_back(frames);
@@ -47,33 +53,28 @@ impl Isolation {
 
     /// The worker has handled a frame of a router.
     pub(super) fn handle_done(&mut self) {
-        self.follows_suspect = false;
         self.isolated = None;
-        self.ticks = 0;
     }
 
     pub(super) fn handle_tick(&mut self) {
         self.ticks = self.ticks.saturating_add(1);
-        self.follows_suspect &= self.ticks < MAX_TICKS;
+        self.suspect_ticks = self.suspect_ticks.saturating_add(1);
     }
 
     /// Takes the next frames that the worker may get. `is_idle` says that it has just sent `done`,
     /// and has no frame of a router left.
     pub(super) fn pop(&mut self, is_idle: bool) -> Option<WaitingFrames> {
-        let max_ticks = if self.isolated.is_some() { MAX_TICKS_BEHIND_SUSPECT } else { MAX_TICKS };
-        let must_wait = self.waiting.front()?.is_suspect && !is_idle && self.ticks < max_ticks;
-        if must_wait || self.follows_suspect {
-            return None;
-        }
-        let next = self.waiting.pop_front()?;
-        if next.is_suspect {
-            self.follows_suspect = true;
-            self.ticks = 0;
-            if is_idle {
+        let next = self.waiting.front()?;
+        if !self.is_overdue() {
+            if self.isolated.is_some() || (next.is_suspect && !is_idle) {
+                return None;
+            }
+            if next.is_suspect {
                 self.isolated = next.origin;
+                self.suspect_ticks = 0;
             }
         }
-        Some(next)
+        self.waiting.pop_front()
     }
 
     /// Ends the isolation, and returns all waiting frames.
@@ -131,13 +132,24 @@ mod tests {
     fn suspect_that_blocks_keeps_the_blame_when_later_frames_pass() {
         let mut isolation = with_frames(&[(1, true), (2, false), (3, true)]);
         next(&mut isolation, true);
-        let mut passed = Vec::new();
-        for tick in 1..=MAX_TICKS_BEHIND_SUSPECT {
+        for _ in 0..MAX_TICKS {
+            assert_eq!(next(&mut isolation, false), None);
             isolation.handle_tick();
-            passed.extend(next(&mut isolation, false).map(|slot| (slot, tick)));
         }
-        assert_eq!(passed, [(2, MAX_TICKS), (3, MAX_TICKS_BEHIND_SUSPECT)]);
-        assert_eq!(isolation.isolated(), Some(1));
+        assert_eq!([(); 2].map(|()| next(&mut isolation, false)), [Some(2), Some(3)]);
+        assert!(!isolation.is_holding() && isolation.isolated() == Some(1));
+    }
+
+    #[test]
+    fn many_suspects_hold_a_healthy_worker_up_for_a_bounded_time() {
+        let mut isolation = with_frames(&[(1, true); 100]);
+        for _ in 0..MAX_TICKS {
+            assert_eq!([(); 2].map(|()| next(&mut isolation, true)), [Some(1), None]);
+            isolation.handle_tick();
+            isolation.handle_done();
+        }
+        while next(&mut isolation, false).is_some() {}
+        assert!(!isolation.is_holding() && isolation.isolated().is_none());
     }
 
     #[test]

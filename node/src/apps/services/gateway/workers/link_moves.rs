@@ -13,7 +13,6 @@
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
@@ -26,10 +25,7 @@ use super::move_plan::{ANSWER_TICKS, MovePlan, StopStep, WorkerCounts};
 use super::worker_stream::{StreamEnd, WorkerStream};
 use super::{AgentPhase, Listing, WorkerAgent};
 use crate::apps::services::gateway::clients::WorkerId;
-use crate::apps::services::gateway::protocol::{
-    ArrivalToken, Json, LONGEST_CLOSE_DELAY, MoveTicket, TICK, WorkerCommand, WorkerFrame,
-    WorkerReply,
-};
+use crate::apps::services::gateway::protocol::{ArrivalToken, Json, MoveTicket, TICK};
 use crate::apps::services::gateway::ticks;
 use crate::metrics::worker_metrics::LINK_MOVES;
 use crate::state::FeatureLevel;
@@ -40,9 +36,6 @@ const RESUME_TICKS: u32 = 24;
 /// The state travels in notices of this size.
 const STATE_PART_BYTES: usize = 1 << 20;
 
-/// After its last close, a worker gets this long to see the connection end, and to hand over.
-const TIME_AFTER_CLOSE: Duration = Duration::from_secs(5);
-
 #[derive(Default)]
 pub(super) struct LinkMove {
     plan: MovePlan,
@@ -51,8 +44,6 @@ pub(super) struct LinkMove {
     turn: Option<OwnedSemaphorePermit>,
     /// From `moved` on.
     target: Option<ArrivalToken>,
-    /// From `stopping` on: when the next connection may close, and the time between two.
-    close_pace: Option<(Instant, Duration)>,
 }
 
 impl WorkerAgent {
@@ -96,29 +87,10 @@ impl WorkerAgent {
                 self.ask_to_move(limit);
             }
             StopStep::HandOver => {
-                let clients = self.sockets.len();
-                let window = self.gateway.node.drain_pace.window(clients).min(LONGEST_CLOSE_DELAY);
-                let interval = window.div_f64(clients.max(1) as f64);
-                self.link_move.close_pace = Some((Instant::now(), interval));
+                self.pace_closes();
                 self.queue_frame("stopping", format_args!(""));
             }
         }
-    }
-
-    /// Passes `close` on. After `stopping`, the closes are spread over time, as in a drain.
-    pub(super) fn pass_close(&mut self, number: u64, is_planned: bool, frame: WorkerFrame) {
-        // Packages before 0.1.5 mark no close as planned.
-        let is_paced = is_planned || self.hello.package.is_none();
-        let Some((next, interval)) = self.link_move.close_pace.as_mut().filter(|_| is_paced) else {
-            return self.pass_on(number, frame);
-        };
-        let now = Instant::now();
-        let delay = next.saturating_duration_since(now).min(LONGEST_CLOSE_DELAY);
-        *next += *interval;
-        self.gateway.wait_for_workers_until(now + delay + TIME_AFTER_CLOSE);
-        let text = format!(r#"["close",{number},true,{}]"#, delay.as_millis());
-        let command = WorkerCommand::Reply(number, WorkerReply::Close { planned_in: Some(delay) });
-        self.pass_on(number, WorkerFrame { text: text.into(), command: Some(command) });
     }
 
     fn can_move(&self) -> bool {
@@ -142,9 +114,12 @@ impl WorkerAgent {
         self.queue_frame("move", format_args!("\"{ticket}\""));
     }
 
-    /// Whether `moved` must wait until the node of this arrival has answered the offer.
-    pub(super) fn awaits_channel_to(&self, target: ArrivalToken) -> bool {
+    /// Whether `moved` must wait: until the node of this arrival has answered the offer, and until
+    /// the delivery tasks have told each emit which nodes will answer it.
+    pub(super) fn must_delay_move(&self, target: ArrivalToken) -> bool {
+        let mut awaited = self.sends.iter().chain(&self.emits);
         self.channels.values().any(|channel| channel.node == target.node && !channel.is_open)
+            || (self.link_move.plan.is_asked() && !awaited.all(AwaitedAcks::is_sent))
     }
 
     /// Handles the worker's `moved`. No change may be pending.

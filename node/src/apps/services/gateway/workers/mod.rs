@@ -10,6 +10,7 @@ mod asks;
 mod awaited_acks;
 mod channels;
 mod claim_order;
+mod close_pace;
 mod fetch;
 mod isolation;
 mod link_moves;
@@ -48,6 +49,7 @@ use asks::TaskAsk;
 use awaited_acks::AwaitedAcks;
 use channels::RouterChannel;
 use claim_order::ClaimOrder;
+use close_pace::ClosePace;
 use isolation::{Isolation, WaitingFrames};
 use link_moves::LinkMove;
 use pending_changes::PendingChanges;
@@ -71,6 +73,7 @@ struct WorkerAgent {
     own_slot: RouterSlot,
     phase: AgentPhase,
     link_move: LinkMove,
+    close_pace: ClosePace,
     /// The worker has just moved here, and some routers have not resumed it yet.
     is_arriving: bool,
     /// The worker has given this link up, and has another one.
@@ -146,6 +149,7 @@ impl WorkerAgent {
             own_slot: FIRST_SLOT,
             last_slot: FIRST_SLOT,
             link_move: LinkMove::default(),
+            close_pace: ClosePace::default(),
             is_arriving: false,
             is_replaced: false,
             load: WorkerLoad::default(),

@@ -58,7 +58,7 @@ impl WorkerAgent {
                 !self.pending.is_empty()
             }
             Some(WorkerCommand::Moved(Some(target))) => {
-                !self.pending.is_empty() || self.awaits_channel_to(*target)
+                !self.pending.is_empty() || self.must_delay_move(*target)
             }
             Some(WorkerCommand::Selected(
                 selection,
@@ -226,7 +226,7 @@ impl WorkerAgent {
     }
 
     /// Passes a frame to all routers that know the worker, and returns their slots.
-    fn pass_to_all(&mut self, frame: WorkerFrame) -> BTreeSet<RouterSlot> {
+    pub(super) fn pass_to_all(&mut self, frame: WorkerFrame) -> BTreeSet<RouterSlot> {
         self.channels.retain(|_, channel| channel.is_open);
         self.channels.values_mut().for_each(|channel| channel.replies.push_text(&frame.text));
         self.pass_on(self.own_slot, frame);
