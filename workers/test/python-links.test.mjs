@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
+import { createServer } from "node:net";
 import { describe, test } from "node:test";
 import { Cluster, path, until, within } from "./lib/cluster.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
@@ -182,6 +183,22 @@ describe("a Python worker", { concurrency: 4 }, () => {
   }
 
   for (const MODE of ["asgi", "threading"]) {
+    test(`${MODE}: passes over a silent address of a host name`, async (t) => {
+      const [cluster, node] = [new Cluster(), await scriptedNode(t)];
+      t.after(() => cluster.stop());
+      const { port } = new URL(node.workersUrl);
+      let silentDials = 0;
+      const silent = createServer((stream) => {
+        silentDials += 1;
+        stream.on("error", () => {}).resume();
+      });
+      t.after(() => silent.close());
+      await once(silent.listen(port, "127.0.0.2"), "listening");
+      cluster.spawn(path("test/apps/links.py"), [{ workersUrl: `ws://nodes.test:${port}` }], { MODE });
+      await (await node.link()).take("done");
+      await until("a dial of the first address", () => silentDials > 0);
+    });
+
     test(`${MODE}: with the handover reconnect, handles the events that follow a planned close`, async (t) => {
       const OPTIONS = JSON.stringify({ ping_timeout: 300, max_http_buffer_size: 1e10 });
       const env = { MODE, OPTIONS, FLOTILLA_HANDOVER: "reconnect", FLOTILLA_WORKER_DRAIN_TIMEOUT: "60000" };

@@ -15,7 +15,15 @@ from websockets.uri import parse_uri
 from flotilla_worker.link_core import LinkCore, Node, OpenReceiver, ends_move
 from flotilla_worker.outbox import Message
 from flotilla_worker.payload import Frame, parse_message, restore_attachments
-from flotilla_worker.settings import DIAL_WAIT, MOVE_PAUSE, NODE_WAIT, PROBE_PAUSE, Nodes, dial_order
+from flotilla_worker.settings import (
+    DIAL_WAIT,
+    MOVE_PAUSE,
+    NODE_WAIT,
+    PROBE_PAUSE,
+    Nodes,
+    further_addresses,
+    is_unavailable,
+)
 
 from .blocking_socket import BlockingWebSocket, open_stream, resolve
 from .threads import Threads
@@ -49,16 +57,20 @@ def dial(eio: Any, nodes: Nodes, url: str, ticket: str | None = None) -> Dialled
 
 
 def open_websocket(eio: Any, url: str, headers: dict[str, str], seconds: float) -> BlockingWebSocket:
-    def attempt(address: str) -> BlockingWebSocket:
+    """Each address of the host gets `seconds`."""
+
+    def attempt(address: str | None = None) -> BlockingWebSocket:
         stream = open_stream(eio.async_mode, uri.host, uri.port, uri.secure, seconds, address)
         return BlockingWebSocket(eio, stream, url, headers, seconds)
 
     uri = parse_uri(url)
-    *others, last = dial_order(uri.host, resolve(eio.async_mode, uri.host, uri.port))
-    for address in others:
-        with contextlib.suppress(OSError):
-            return attempt(address)
-    return attempt(last)
+    try:
+        return attempt()
+    except (OSError, WebSocketException) as error:
+        for address in further_addresses(resolve(eio.async_mode, uri.host, uri.port)) if is_unavailable(error) else ():
+            with contextlib.suppress(OSError, WebSocketException):
+                return attempt(address)
+        raise
 
 
 def read_frames(websocket: BlockingWebSocket) -> list[Frame]:

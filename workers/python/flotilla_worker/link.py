@@ -19,7 +19,7 @@ from .link_core import LinkCore, Node, OpenReceiver, ends_move
 from .liveness import LEASE_SETTLE, Liveness
 from .outbox import Message
 from .payload import Frame, parse_message, restore_attachments
-from .settings import DIAL_WAIT, MOVE_PAUSE, NODE_WAIT, PROBE_PAUSE, Nodes, dial_order
+from .settings import DIAL_WAIT, MOVE_PAUSE, NODE_WAIT, PROBE_PAUSE, Nodes, further_addresses, is_unavailable
 
 T = TypeVar("T")
 
@@ -74,7 +74,7 @@ class Dialled(NamedTuple):
 
 async def dial(nodes: Nodes, url: str, ticket: str | None = None) -> Dialled:
     """With the `ticket` of a move, the node must continue the present link."""
-    websocket = await in_time(open_websocket(url, nodes.headers), nodes.dial_seconds)
+    websocket = await open_websocket(url, nodes.headers, nodes.dial_seconds)
     try:
         await websocket.send(nodes.hello(ticket))
         frames = await in_time(websocket.read_frames(), NODE_WAIT)
@@ -92,10 +92,12 @@ async def in_time(work: Awaitable[T], seconds: float) -> T:
         async with asyncio.timeout(seconds):
             return await work
     except TimeoutError:
-        raise TimeoutError(f"the node has not responded in {seconds} s") from None
+        raise TimeoutError(f"the node has not responded in {seconds:.0f} s") from None
 
 
-async def open_websocket(url: str, headers: dict[str, str]) -> WatchedConnection:
+async def open_websocket(url: str, headers: dict[str, str], seconds: float) -> WatchedConnection:
+    """Each address of the host gets `seconds`."""
+
     async def attempt(**address: Any) -> WatchedConnection:
         websocket = await connect(
             url,
@@ -112,12 +114,17 @@ async def open_websocket(url: str, headers: dict[str, str]) -> WatchedConnection
         return websocket
 
     uri = parse_uri(url)
-    found = await asyncio.get_running_loop().getaddrinfo(uri.host, uri.port, type=socket.SOCK_STREAM)
-    *others, last = dial_order(uri.host, found)
-    for host in others:
-        with contextlib.suppress(OSError):
-            return await attempt(host=host, port=uri.port)
-    return await (attempt(host=last, port=uri.port) if others else attempt())
+    began = time.monotonic()
+    resolving = asyncio.get_running_loop().getaddrinfo(uri.host, uri.port, type=socket.SOCK_STREAM)
+    found = await in_time(resolving, NODE_WAIT)
+    try:
+        # The library resolves the name again, and follows redirects only if it chooses the address itself.
+        return await in_time(attempt(), seconds + time.monotonic() - began)
+    except (OSError, WebSocketException) as error:
+        for host in further_addresses(found) if is_unavailable(error) else ():
+            with contextlib.suppress(OSError, WebSocketException, ValueError):
+                return await in_time(attempt(host=host, port=uri.port), seconds)
+        raise
 
 
 class Uplink:
@@ -281,7 +288,7 @@ class Link:
             if reads != self._core.liveness.reads:
                 return
             with contextlib.suppress(OSError, WebSocketException):
-                (await in_time(open_websocket(url, self._nodes.headers), DIAL_WAIT)).transport.abort()
+                (await open_websocket(url, self._nodes.headers, DIAL_WAIT)).transport.abort()
                 self._nodes.preferred_url = url
                 return self._core.liveness.note_other_node(reads)
             await asyncio.sleep(PROBE_PAUSE)

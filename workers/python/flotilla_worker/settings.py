@@ -61,10 +61,14 @@ def has_reports(welcome: dict[str, Any]) -> bool:
     return "reports" in welcome.get("features", ())
 
 
-def dial_order(host: str, found: Iterable[Any]) -> list[str]:
-    """Takes the result of `getaddrinfo`. The order is random, so that a silent node does not come first each time."""
-    addresses = list({address[0] for *_, address in found})
-    return random.sample(addresses, len(addresses)) if len(addresses) > 1 else [host]
+def is_unavailable(error: BaseException) -> bool:
+    """Whether a node is silent or out of service. The system skips only the addresses that refuse a connection."""
+    return isinstance(error, TimeoutError) or (isinstance(error, InvalidStatus) and error.response.status_code == 503)
+
+
+def further_addresses(found: Iterable[Any]) -> list[str]:
+    """Takes the result of `getaddrinfo`, whose first address has been tried. Its order may prefer near nodes."""
+    return [*dict.fromkeys(address[0] for *_, address in found)][1:]
 
 
 def link_url(address: str) -> str:

@@ -4,6 +4,7 @@ import asyncio
 import ctypes
 import json
 import os
+import socket as network
 
 import flotilla_socketio as socketio
 from flotilla_worker import Worker
@@ -74,6 +75,13 @@ def run_blocking():
         sio.sleep(60)
 
 
+def resolve(host, *args, resolve_by_system=network.getaddrinfo):
+    """The name "nodes.test" has two addresses, always in the same order."""
+    hosts = ["127.0.0.2", "127.0.0.1"] if host == "nodes.test" else [host]
+    return [found for one in hosts for found in resolve_by_system(one, *args)]
+
+
+network.getaddrinfo = resolve
 if MODE == "worker":
     run_worker()
 elif MODE == "asgi":
