@@ -10,7 +10,7 @@ import { statusOf } from "./deployment.mjs";
 
 /** @typedef {{at: number, lacks?: string[]}} Result `lacks` is missing while the round is open. */
 
-export const INTERVAL = 2000;
+export const INTERVAL = 2500;
 
 /** The open needs of one round. */
 class Needs {

@@ -10,7 +10,7 @@ import { NEWEST_RELEASE, hasSources, releasedProgram } from "../../../workers/te
 import { ROWS } from "./rows.mjs";
 
 const PATTERN = process.env.ROWS || "^known/";
-const LANES = Number(process.env.LANES || 5 * availableParallelism());
+const LANES = Number(process.env.LANES || 6 * availableParallelism());
 
 /** Starting a row takes most of its CPU time, so the lanes start one after another. */
 const STAGGER = 3000;

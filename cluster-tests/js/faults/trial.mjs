@@ -30,7 +30,7 @@ const CALM = {
 };
 
 /** So many rounds in a row are steady service. `STEADY` gives a time in seconds. */
-const STEADY_ROUNDS = Math.ceil((Number(process.env.STEADY || 10) * 1000) / INTERVAL);
+const STEADY_ROUNDS = 1 + Math.ceil((Number(process.env.STEADY || 10) * 1000) / INTERVAL);
 
 /** How long a fault lasts that no kill would cure. That is long enough for the scaled `cluster.isolation_timeout`. */
 const INCURABLE = 20_000;
