@@ -5,6 +5,7 @@ import { randomBytes } from "node:crypto";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { until, within } from "./until.mjs";
 import { anonymousKiB } from "./usage.mjs";
@@ -167,7 +168,9 @@ export class Cluster {
 export async function untilWorkers(nodes, count) {
   const known = async (node) =>
     (await node.metric("flotilla_workers")) + (await node.metric("flotilla_remote_workers"));
-  for (const node of nodes) await node.until(`${count} workers`, async () => (await known(node)) === count);
+  // Workers may be starting, and need the cores more than these requests do.
+  for (const node of nodes)
+    await node.until(`${count} workers`, async () => (await known(node)) === count || delay(50));
 }
 
 /** A cluster that ends with the test `t`. */
