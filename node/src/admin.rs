@@ -324,8 +324,9 @@ impl Admin {
         };
         let mut cluster = operations.report();
         cluster.problems.extend(problems);
+        let degraded = !warnings.is_empty();
         let warnings = [operations.warnings(), warnings].concat();
-        let report = StatusReport { cluster, warnings, workers, workers_unknown };
+        let report = StatusReport { cluster, warnings, degraded, workers, workers_unknown };
         json_response(serde_json::to_string_pretty(&report).expect("a report is plain values"))
     }
 

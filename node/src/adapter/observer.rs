@@ -54,6 +54,12 @@ pub(crate) enum EventProblem<'a> {
     NoWorker,
 }
 
+impl EventProblem<'_> {
+    /// In place of the error of a decoder, which quotes the client's data.
+    pub(crate) const BAD_ARGUMENTS: Self =
+        Self::Failed("the arguments do not fit the handler's parameters");
+}
+
 /// A CONNECT or a recovery that was refused.
 #[derive(Clone, Copy)]
 pub(crate) struct RefusedConnect<'a> {

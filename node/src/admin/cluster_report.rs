@@ -12,6 +12,8 @@ pub(crate) struct StatusReport {
     pub(crate) cluster: ClusterReport,
     /// Apart from the problems, because scripts wait until those are gone.
     pub(crate) warnings: Vec<String>,
+    /// Whether a warning is about workers or the webhook, so that clients may notice it.
+    pub(crate) degraded: bool,
     pub(crate) workers: Vec<WorkerStatus>,
     /// For each node whose workers are not listed, the reason.
     pub(crate) workers_unknown: Vec<String>,

@@ -151,7 +151,7 @@ impl KeySet {
         let Some(listed) = document["keys"].as_array() else {
             let url = document["jwks_uri"].as_str().map(|url| format!(", {url:?}"));
             return Err(format!(
-                "expected JSON with a list `keys`; set the provider's jwks_uri{}",
+                "this is no JSON with a list `keys`; set the provider's jwks_uri{}",
                 url.unwrap_or_default()
             ));
         };

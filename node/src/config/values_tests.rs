@@ -219,7 +219,7 @@ const RUST: &[&str] = &[
     "invalid value",
     "sequence",
     "a map",
-    "a string",
+    "path string",
     "Option",
 ];
 

@@ -26,7 +26,7 @@ pub(super) fn status(
 
 /// Lays out a report for people.
 fn describe(status: &StatusReport) -> Vec<String> {
-    let StatusReport { cluster, warnings, workers, workers_unknown } = status;
+    let StatusReport { cluster, warnings, degraded, workers, workers_unknown } = status;
     let ClusterReport { node, clients, feature_level, members, problems, .. } = cluster;
     let headings = ["NAME", "ROLE", "STATE", "VERSION", "SOCKETS", "LAG", "ADDRESS"];
     let mut lines = table(headings, members.iter().map(member_cells));
@@ -40,7 +40,8 @@ fn describe(status: &StatusReport) -> Vec<String> {
     lines.push(String::new());
     lines.push(format!("{node} has {clients} clients. Feature level: {feature_level}"));
     if problems.is_empty() {
-        lines.push(if warnings.is_empty() { "All is well" } else { "No problems" }.to_owned());
+        // Scripts wait for "All is well", so a warning about a setting does not change it.
+        lines.push(if *degraded { "No problems" } else { "All is well" }.to_owned());
     }
     for (heading, items) in [("Problems:", problems), ("Warnings:", warnings)] {
         if !items.is_empty() {
@@ -119,6 +120,8 @@ n1 has 7 clients. Feature level: 2
 ";
         assert_eq!(text(&status), format!("{table}All is well"));
         status.warnings = vec!["no worker".to_owned()];
+        assert!(text(&status).contains("All is well"));
+        status.degraded = true;
         assert_eq!(text(&status), format!("{table}No problems\n\nWarnings:\n- no worker"));
         status.warnings.clear();
         status.cluster.problems = vec!["long-name is down".to_owned()];

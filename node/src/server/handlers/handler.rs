@@ -118,7 +118,7 @@ pub(crate) fn run(handler: &BoxHandler, context: &Context<'_>, cluster: &Cluster
             if let Occasion::Event { .. } = context.occasion {
                 metrics::DROPS_EVENT_REFUSED.add(1);
             }
-            report_failure(context, "the arguments do not fit the handler's parameters");
+            report_failure(context, EventProblem::BAD_ARGUMENTS);
             report(context, &error);
         }
         Err(_) => {
@@ -128,12 +128,12 @@ pub(crate) fn run(handler: &BoxHandler, context: &Context<'_>, cluster: &Cluster
     }
 }
 
-const PANIC: &str = "it has panicked";
+const PANIC: EventProblem<'_> = EventProblem::Failed("it has panicked");
 
 /// Tells the operators who watch the socket.
-fn report_failure(context: &Context<'_>, error: &str) {
+fn report_failure(context: &Context<'_>, problem: EventProblem<'_>) {
     if let Occasion::Event { name, .. } = context.occasion {
-        context.socket.report(Activity::EventProblem(name, EventProblem::Failed(error)));
+        context.socket.report(Activity::EventProblem(name, problem));
     }
 }
 
@@ -143,7 +143,7 @@ fn reporting_panic(future: HandlerFuture, socket: &Socket, event: &Payload) -> H
     let name = event.event_name().unwrap_or_default().into_owned();
     Box::pin(AssertUnwindSafe(future).catch_unwind().map(move |result| {
         if let Err(panic) = result {
-            socket.report(Activity::EventProblem(&name, EventProblem::Failed(PANIC)));
+            socket.report(Activity::EventProblem(&name, PANIC));
             resume_unwind(panic);
         }
     }))

@@ -221,9 +221,13 @@ impl FallbackEvent {
     /// Sends the ack `[null, result]` or `[{message}]`, if the client asked for one.
     async fn answer(self, socket: &Socket, ack: Ack) {
         let Self::Call(name, called) = self else { return };
+        let is_refused = called.is_err();
         let answer = async { called?.await }.await;
         let payload = answer.or_else(|error| {
-            socket.report(Activity::EventProblem(&name, EventProblem::Failed(&error.message)));
+            // The message of a refusal may quote the client's data.
+            let refusal = "the function is unknown, or the arguments do not fit";
+            let problem = EventProblem::Failed(if is_refused { refusal } else { &error.message });
+            socket.report(Activity::EventProblem(&name, problem));
             metrics::EVENTS_REFUSED.add(1);
             debug!(sid = %socket.handshake().sid, socket = %socket.id(), %error, "call failed");
             to_payload(None, &json!({"message": error.message}))

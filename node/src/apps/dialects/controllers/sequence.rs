@@ -181,7 +181,10 @@ impl Invocation {
             Err(Error::internal())
         });
         if let (Err(error), Occurrence::Event { name, .. }) = (&result, &occurrence) {
-            let problem = EventProblem::Failed(error.message().unwrap_or_default());
+            let problem = match error.code() {
+                Some(Error::INVALID_ARGUMENT) => EventProblem::BAD_ARGUMENTS,
+                _ => EventProblem::Failed(error.message().unwrap_or_default()),
+            };
             socket.report(Activity::EventProblem(name, problem));
         }
         result

@@ -257,7 +257,11 @@ impl Request {
         let socket = client.map(|socket| display(socket.id()));
         let sid = client.map(|socket| display(&socket.handshake().sid));
         if let Some(client) = client {
-            client.report(Activity::EventProblem(route, EventProblem::Failed(&message)));
+            let problem = match failed {
+                RouteError::Data(_) => EventProblem::BAD_ARGUMENTS,
+                _ => EventProblem::Failed(&message),
+            };
+            client.report(Activity::EventProblem(route, problem));
         }
         match failed {
             RouteError::Data(_) => {

@@ -31,8 +31,6 @@ const MAX_WATCHES: usize = 16;
 /// A watch ends this long after its last poll.
 const KEEP_WATCH: Duration = Duration::from_secs(15);
 
-const MAX_ERROR_CHARS: usize = 200;
-
 static UNHEARD: WarningLimit = WarningLimit::new();
 
 pub(super) struct Recorder {
@@ -201,7 +199,7 @@ fn describe(event: &str, problem: EventProblem<'_>) -> (&'static str, String) {
         if error.is_empty() || is_secret_event(event) {
             return sentence.to_owned();
         }
-        format!("{sentence}: {}", error.chars().take(MAX_ERROR_CHARS).collect::<String>())
+        format!("{sentence}: {}", redaction::error_message(error))
     };
     match problem {
         EventProblem::NoListener => ("drop", "no handler has this event".to_owned()),

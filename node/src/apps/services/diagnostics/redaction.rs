@@ -14,6 +14,10 @@ use crate::state::Target;
 
 const MAX_LISTED: usize = 20;
 
+/// How much of an error's message is searched for secrets, and how much is shown.
+const SEARCHED_ERROR_BYTES: usize = 4096;
+const SHOWN_ERROR_BYTES: usize = 200;
+
 /// A JWT, a signed session id, or the value of an `Authorization` header.
 static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?-u)eyJ[\w-]{8,}(\.[\w-]*)+|\bs(:|%3A)[\w-]+\.[\w+/%=-]{20,}|Bearer [!-~]+";
@@ -69,6 +73,24 @@ fn hide_by_form(text: &str) -> String {
         pair[0].to_owned()
     };
     PAIR.replace_all(&text, hide).into_owned()
+}
+
+/// The start of an application's error. It ends at a word like `password`, which its value may
+/// follow in any form.
+pub(super) fn error_message(message: &str) -> String {
+    let start = |text: &str, bytes| {
+        text.char_indices().find(|(at, _)| *at >= bytes).map_or(text.len(), |(at, _)| at)
+    };
+    let mut message = hide_by_form(&message[..start(message, SEARCHED_ERROR_BYTES)]);
+    message.truncate(start(&message, SHOWN_ERROR_BYTES));
+    let mut shown = String::new();
+    for word in message.split_inclusive(|it: char| !it.is_ascii_alphabetic() && it != '_') {
+        shown += word;
+        if shown.len() < message.len() && is_secret_key(word) {
+            return format!("{} {HIDDEN}", shown.trim_end());
+        }
+    }
+    shown
 }
 
 /// Whether the arguments of this event are hidden. Its ack must then be hidden too.
@@ -181,6 +203,14 @@ mod tests {
             let shown = shown(&json!(text)).to_string();
             assert!(shown.contains("ann") && !shown.contains("XX"), "{shown}");
         }
+    }
+
+    #[test]
+    fn error_ends_at_the_name_of_a_secret() {
+        assert_eq!(error_message("no database: invalid token"), "no database: invalid token");
+        assert_eq!(error_message(r#""otp" should be a number, not "7""#), r#""otp" (hidden)"#);
+        let long = format!("postgres://ann:{}@db", "X".repeat(300));
+        assert_eq!(error_message(&long), "postgres://ann:(hidden)@db");
     }
 
     #[test]

@@ -217,7 +217,7 @@ impl Push {
             if WARNINGS.admit("filter") {
                 warn!(
                     namespace = name,
-                    "a session filter has a number where sessions have a string, or the reverse"
+                    "a session filter has a number where sessions have a text, or the reverse"
                 );
             }
             *hint = new_hint;

@@ -306,7 +306,8 @@ fn clients_that_stay_away_stop_the_run_after_one_round() {
         let site = Site::new(RoundRobin, &GROWN);
         let mut site = Site { reconnect_seconds: 9999, churn, departures, ..site };
         site.assert_stops("have not come back");
-        assert_eq!(site.closed(), 30);
+        // The first round closes 1 % of the clients that have not left by then.
+        assert_eq!(site.closed(), if departures == 0 { 30 } else { 29 });
     }
 }
 
