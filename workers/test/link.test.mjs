@@ -6,7 +6,9 @@ import { createServer } from "node:net";
 import { test } from "node:test";
 import { Server } from "@flotilla/socket.io";
 import { BacklogReports } from "../node/lib/backlog-reports.js";
+import { NOT_NEEDED } from "../node/lib/dialer.js";
 import { differingSettings } from "../node/lib/node-settings.js";
+import { WebSocketClient } from "../node/lib/websocket.js";
 import { Cluster, path, until, within } from "./lib/cluster.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 import { nextWarning } from "./lib/servers.mjs";
@@ -96,6 +98,17 @@ test("a link stays if no node takes it, and ends if its first WebSocket breaks d
   link.ws.terminate();
   await until("the end of the second WebSocket", () => isClosed(next));
   assert.equal((await node.link()).hello.ticket, undefined);
+});
+
+test("a worker gives a move up before its attempts at a silent address time out", async (t) => {
+  let isSilent = false;
+  const verifyClient = (_request, decide) => isSilent || decide(true);
+  const { link } = await start(t, await scriptedNode(t, { verifyClient }));
+  isSilent = true;
+  const ends = t.mock.method(WebSocketClient.prototype, "fail");
+  link.send(["move", "a ticket"]);
+  assert.deepEqual(await link.take("moved"), ["moved", null]);
+  assert.ok(ends.mock.calls.some(({ arguments: [failure] }) => failure === NOT_NEEDED));
 });
 
 test("a worker dials again while an attempt hangs, also with a single address", async (t) => {

@@ -217,7 +217,6 @@ class Dispatcher {
     const hello = { ...this.#hello, namespaces: this.#namespaces, ticket };
     const arrival = await findArrival(this.#worker.options, this.url, hello, move.signal);
     const isWanted = !move.signal.aborted && this.link.isOpen;
-    move.abort();
     this.#move = undefined;
     if (!isWanted) return arrival?.ws.abandon();
     if (!arrival) return this.link.send("moved", null);

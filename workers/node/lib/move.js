@@ -1,8 +1,8 @@
 // Finds the node that takes a worker's link over, after the present node has sent `move`.
 "use strict";
 
-const { DIAL_TIMEOUT_MS, Dialer, NOT_NEEDED, NO_ANSWER, urlsAfter } = require("./dialer");
-const { clearTimeout, delay, setTimeout } = require("./timers");
+const { Dialer, NOT_NEEDED, urlsAfter } = require("./dialer");
+const { clearInterval, delay, setInterval } = require("./timers");
 const { NO_LISTENER } = require("./websocket");
 
 /** @import { Welcome } from "./link" */
@@ -11,26 +11,40 @@ const { NO_LISTENER } = require("./websocket");
 /** A single URL can be that of a balancer, which chooses a node for each attempt. */
 const MIN_ATTEMPTS = 8;
 const PAUSE_MS = 20;
+/** A node that stops waits twice as long, and can ask a second time with a ticket that any node accepts. */
+const SEARCH_MS = 4000;
+/** The search counts intervals, so that a blocked event loop does not use its time up. */
+const INTERVAL_MS = 500;
 
 /**
  * @param {import("./options").Options} options
  * @param {URL} present the URL of the link
  * @param {object} hello with the ticket
- * @param {AbortSignal} signal must be aborted after the call, too
+ * @param {AbortSignal} signal
  * @returns {Promise<{ url: URL, ws: WebSocketClient, welcome: Welcome } | undefined>} nothing if no node takes the link
  */
 async function findArrival(options, present, hello, signal) {
-  const dialer = new Dialer(options, signal);
+  const search = new AbortController();
+  const end = () => search.abort();
+  let msLeft = SEARCH_MS;
+  const timer = setInterval(() => (msLeft -= INTERVAL_MS) <= 0 && end(), INTERVAL_MS);
+  signal.addEventListener("abort", end);
+  const dialer = new Dialer(options, search.signal);
   const nextUrl = urlsAfter(options.urls, present);
   let attemptsLeft = Math.max(MIN_ATTEMPTS, 2 * options.urls.length);
-  for (;;) {
-    const attempt = await dialer.next(() => (attemptsLeft-- > 0 ? nextUrl() : undefined));
-    if (!attempt) return undefined;
-    const { url, ws, failure } = attempt;
-    const welcome = failure ? undefined : await greet(ws, hello, signal);
-    if (welcome?.arrival && ws.isOpen) return { url, ws, welcome };
-    ws.abandon();
-    await delay(PAUSE_MS);
+  try {
+    for (;;) {
+      const attempt = await dialer.next(() => (attemptsLeft-- > 0 ? nextUrl() : undefined));
+      if (!attempt) return undefined;
+      const { url, ws, failure } = attempt;
+      const welcome = failure ? undefined : await greet(ws, hello, search.signal);
+      if (welcome?.arrival && ws.isOpen) return { url, ws, welcome };
+      ws.abandon();
+      await delay(PAUSE_MS);
+    }
+  } finally {
+    clearInterval(timer);
+    end();
   }
 }
 
@@ -42,11 +56,9 @@ async function findArrival(options, present, hello, signal) {
  */
 function greet(ws, hello, signal) {
   return new Promise((resolve) => {
-    const timer = setTimeout(() => ws.fail(NO_ANSWER), DIAL_TIMEOUT_MS);
     const cancel = () => ws.fail(NOT_NEEDED);
     /** @param {Welcome} [welcome] */
     const end = (welcome) => {
-      clearTimeout(timer);
       signal.removeEventListener("abort", cancel);
       resolve(welcome);
     };
