@@ -5,7 +5,7 @@
 //! leader's, so this node would serve with another state than theirs.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::Weak;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
@@ -51,7 +51,8 @@ impl AppliedBefore {
 }
 
 /// Ends consensus, and so the node.
-pub(super) fn stop(shared: Arc<RaftShared>, entry: LogId) {
+pub(super) async fn stop(shared: Weak<RaftShared>, entry: LogId) {
+    let Some(shared) = shared.upgrade() else { return };
     let cause = format!(
         "this node has applied entry {} of term {}, which the other nodes have lost",
         entry.index, entry.leader_id.term
@@ -64,7 +65,7 @@ pub(super) fn stop(shared: Arc<RaftShared>, entry: LogId) {
         Storage::Memory(_) => cause,
     });
     // `Raft::failed` reports the cause.
-    tokio::spawn(async move { shared.consensus.shutdown().await });
+    let _ = shared.consensus.shutdown().await;
 }
 
 #[cfg(test)]

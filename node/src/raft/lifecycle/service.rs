@@ -8,7 +8,7 @@ use flotilla_proto::parcels::parcels_server::{Parcels, ParcelsServer};
 use flotilla_proto::raft as proto;
 use flotilla_proto::raft::raft_server::{Raft, RaftServer};
 use futures_util::stream::BoxStream;
-use futures_util::{Stream, StreamExt, TryStreamExt as _};
+use futures_util::{FutureExt as _, Stream, StreamExt, TryStreamExt as _};
 use openraft::raft::{StreamAppendError, StreamAppendResult};
 use proto::propose_reply::Result as Reply;
 use tokio::time::Instant;
@@ -174,12 +174,11 @@ impl Raft for RaftService {
         let requests = requests.take_until(self.stop.clone().cancelled_owned());
         let applied = AppliedBefore::now(&self.shared);
         let shared = Arc::downgrade(&self.shared);
-        let requests = tokio_stream::StreamExt::take_while(requests, move |request| {
-            let Some(entry) = applied.contradicted_by(request) else { return true };
-            if let Some(shared) = shared.upgrade() {
-                lost_commits::stop(shared, entry);
+        let requests = requests.take_while(move |request| match applied.contradicted_by(request) {
+            None => std::future::ready(true).left_future(),
+            Some(entry) => {
+                lost_commits::stop(shared.clone(), entry).map(|()| false).boxed().right_future()
             }
-            false
         });
         // One more than the index up to which the leader has committed.
         let committed = Arc::new(AtomicU64::new(0));

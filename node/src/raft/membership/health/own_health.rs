@@ -38,10 +38,9 @@ struct Causes {
 impl Causes {
     fn strongest(&self) -> Option<OutOfService> {
         let sick = self.sickness.map(OutOfService::Sick);
-        sick.filter(|it| it.gives_up_lease())
-            .or(self.is_log_stuck.then_some(OutOfService::LogStuck))
-            .or(sick)
-            .or(self.taken_out.as_ref().map(|_| OutOfService::BrokenLink))
+        let stuck = self.is_log_stuck.then_some(OutOfService::LogStuck);
+        let taken_out = self.taken_out.as_ref().map(|_| OutOfService::BrokenLink);
+        sick.filter(|it| it.gives_up_lease()).or(stuck).or(sick).or(taken_out)
     }
 }
 

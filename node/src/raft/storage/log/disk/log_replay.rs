@@ -56,8 +56,9 @@ impl OpenLog {
             let is_last = nth + 1 == numbers.len();
             let replayed = self.replay_file(*number, &bytes, nth == 0);
             if is_last && self.state.vote.map_or(0, |vote| vote.leader_id.term) < term {
+                replayed?;
                 // The node could vote twice in that term.
-                return replayed.and(Err(damaged(format!("the vote of term {term} is missing"))));
+                return Err(damaged(format!("the vote of term {term} is missing")));
             }
             match replayed {
                 Ok(()) if self.open_bytes == bytes.len() as u64 => {}
