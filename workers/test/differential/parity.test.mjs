@@ -31,9 +31,10 @@ test("drawn programs have the results that they have on official servers", async
   for (const seed of chosenSeeds()) {
     const setup = setupOf(seed, words(SETUP));
     await t.test(`seed ${seed}: ${choicesOf(setup)}`, async (t) => {
-      const { programs, steps, failure } = await search(setup, seed, count);
-      t.diagnostic(`${programs} programs, ${steps} steps`);
+      const { programs, steps, verdicts, failure } = await search(setup, seed, count);
+      t.diagnostic(`${programs} programs, ${steps} steps, verdicts of watch: ${JSON.stringify(verdicts)}`);
       if (failure) assert.fail(`${failure}\nRepeat it: make parity-test SEED=${seed} SETUP="${choicesOf(setup)}"`);
+      assert.ok(verdicts.recipients > 0, "watch has given no verdict");
     });
   }
 });

@@ -38,6 +38,10 @@ export class Player {
     return [...this.#clients.values()].filter(({ isConnected }) => isConnected);
   }
 
+  idOf(label) {
+    return this.#clients.get(label).id;
+  }
+
   #withIds(value) {
     return mapValues(value, (item) => this.#clients.get(item)?.id ?? item);
   }

@@ -23,6 +23,10 @@ export class System {
     this.setup = setup;
   }
 
+  get firstNode() {
+    return this.#cluster.nodes[0];
+  }
+
   async start() {
     const { system, compatibility, routing } = this.setup;
     if (system !== "moved") this.#redis = await startRedis({ after: (cleanup) => this.#cleanups.push(cleanup) });
@@ -33,6 +37,7 @@ export class System {
         "namespaces./direct.delivery": "direct",
         "namespaces./direct-witness.delivery": "direct",
         compatibility: compatibility === "none" ? undefined : compatibility,
+        "gateway.prefer_own_workers": true,
         "gateway.placement": routing === "pinned" ? "query:worker" : undefined,
       });
     }

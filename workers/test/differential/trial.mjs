@@ -6,6 +6,8 @@ import { Plan } from "./plan.mjs";
 import { Player } from "./player.mjs";
 import { printAction } from "./print.mjs";
 import { System } from "./system.mjs";
+import { Verdicts } from "./verdicts.mjs";
+import { isWorker } from "./setups.mjs";
 
 /** Like `Promise.all`, but nothing still runs after a failure. */
 async function both(promises) {
@@ -21,7 +23,9 @@ async function both(promises) {
 export class Trial {
   /** @type {System[]} the official one, and ours */
   #systems = [];
+  #verdicts;
   steps = 0;
+  verdictCounts = { recipients: 0, reached: 0, none: 0 };
 
   /** @param {import("./setups.mjs").Setup} setup */
   constructor(setup) {
@@ -31,6 +35,7 @@ export class Trial {
   async start() {
     this.#systems = [new System({ ...this.setup, system: "official" }), new System(this.setup)];
     await both(this.#systems.map((system) => system.start()));
+    this.#verdicts = new Verdicts(this.#systems[1], this.verdictCounts);
   }
 
   /** @returns {Promise<{ report: string, steps: number } | undefined>} a failure, and the number of steps up to it */
@@ -42,6 +47,7 @@ export class Trial {
     let steps = 0;
     let found = [];
     try {
+      await this.#verdicts.beginProgram();
       for (const step of [...program.first, ...program.steps].slice(0, maxSteps)) {
         steps += 1;
         const actions = plan.actionsOf(step);
@@ -61,12 +67,23 @@ export class Trial {
   async #compareStep([official, ours], actions, plan) {
     this.steps += 1;
     const rewritten = actions.map((action) => forOfficial(action, plan));
+    const newcomers = actions.filter(({ kind }) => kind === "connect").map(({ label }) => label);
+    const compare = async (observations) => [
+      ...differences(...observations, this.setup),
+      ...(await this.#verdicts.differences(observations[1], plan, newcomers)),
+    ];
+    this.#verdicts.beginStep();
     let observations = await both([official.play(rewritten), ours.play(actions)]);
+    let found = await compare(observations);
     // A difference counts only if it outlasts a further barrier.
-    if (differences(...observations, this.setup).length > 0)
+    if (found.length > 0) {
       observations = await both([official.settle(), ours.settle()]);
+      found = await compare(observations);
+    }
     plan.state = observations[0].sockets;
-    return differences(...observations, this.setup);
+    const first = plan.connected.find(({ place }) => isWorker(this.setup, place));
+    if (first && !this.#verdicts.hasSocket) await this.#verdicts.watchSocket(first.label, ours.idOf(first.label));
+    return found;
   }
 
   async stop() {
