@@ -150,7 +150,8 @@ export class Trial {
     for (;;) {
       deployment.assertNoCrash();
       const { failure, good } = probes.streak(this.#began);
-      if (failure && failure.at - this.#began > limit) {
+      // The next round must still begin within the limit.
+      if (failure && failure.at + INTERVAL - this.#began > limit) {
         const lacks = probes.describe(failure.at - probes.patience - INTERVAL);
         throw new Error(`service is not steady after ${seconds(limit)}:\n  ${lacks.join("\n  ")}`);
       }
