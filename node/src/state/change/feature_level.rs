@@ -47,6 +47,7 @@ impl FeatureLevel {
 
     /// Adds snapshots of format 9, and the modes of `ReconnectMatching`. A packet can be for the
     /// sockets of one worker (`Target::worker`). All nodes act on `kept_adapter` of a worker.
+    /// A worker can move its link: `WorkerStep::Up` for a listed agent keeps its epoch.
     pub(crate) const SIXTH: Self = Self(6);
 
     /// The highest level that this version supports.
