@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{error, warn};
 
-use super::acks::Requester;
 use super::acks::ack_collectors::AckCollectors;
-use super::acks::moved_acks::Diversions;
+use super::acks::diversions::Diversions;
+use super::acks::{AckReport, Requester};
 use super::delivery;
 use super::local::recipient::Recipient;
 use super::namespace::Adapter;
@@ -34,7 +34,7 @@ use crate::peers::{Broadcast, Inbound, Message, Peers, SendError, ack_with_socke
 use crate::raft::{Raft, Receipt, Status, UnhandledBatches};
 use crate::socketio::Payload;
 use crate::state::open::Change;
-use crate::state::{Namespace, NodeId, PresenceRooms, SocketId, State};
+use crate::state::{Namespace, NodeId, PresenceRooms, State};
 
 /// All adapters of this node, and what they share.
 pub struct Cluster {
@@ -371,18 +371,6 @@ pub(super) enum EndUrgency {
     Urgent,
     /// The change may wait a few milliseconds for others.
     Deferrable,
-}
-
-/// What a node reports about one emit that expects acks.
-pub(super) enum AckReport {
-    /// How many of its sockets got the packet.
-    Count(u32),
-    /// The answer of one socket.
-    Answer(SocketId, Payload),
-    /// One socket has ended without an answer.
-    Ended,
-    /// The answer of one socket will be missing, because the socket has too many pending acks.
-    Dropped,
 }
 
 /// Handles a notice. Must not wait, because it runs in the tasks that deliver packets.

@@ -31,7 +31,8 @@ mod tickets;
 
 pub use acks::Answers;
 pub use acks::ack_collectors::AnswersFuture;
-pub(crate) use acks::moved_acks::{AckDiversion, MovedCollector};
+pub(crate) use acks::moved_acks::AckDiversion;
+pub(crate) use acks::moved_collector::MovedCollector;
 pub use cluster::Cluster;
 pub use local::Local;
 pub(crate) use local::connecting::PidBinding;

@@ -39,7 +39,9 @@ impl<'a> Jwt<'a> {
         if token.starts_with(['"', '\'']) {
             return Err(TokenRefusal::bad("it is no JWT: remove the quotes around it"));
         }
-        let malformed = || TokenRefusal::bad("it is no JWT: expected three base64url parts with dots between them");
+        let malformed = || {
+            TokenRefusal::bad("it is no JWT: expected three base64url parts with dots between them")
+        };
         let parts: Vec<&str> = token.splitn(6, '.').collect();
         let [header, claims, signature] = parts[..] else {
             let encrypted = "it is encrypted; get a signed JWT from the provider";

@@ -17,9 +17,6 @@ use crate::state::SocketId;
 
 use super::embedding::engine_hooks::{Engine, Forbidden};
 
-/// See [`ConnectionHandler::drop_counter`].
-pub(crate) type DropCounter = Box<dyn FnMut(Message) + Send>;
-
 /// Handles the messages of one connection. The connection's task owns it, and makes one call at a
 /// time. To send packets or to close the connection, the handler uses the outbox.
 pub trait ConnectionHandler: Send + 'static {

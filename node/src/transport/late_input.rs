@@ -1,8 +1,10 @@
 //! Passes the messages that arrive after the end of a connection to a counter of dropped events.
 
-use super::connection_handler::DropCounter;
 use super::websocket::frames::{Frame, FrameReader};
-use crate::engineio::{Encoding, Packet, ParseError};
+use crate::engineio::{Encoding, Message, Packet, ParseError};
+
+/// See `ConnectionHandler::drop_counter`.
+pub(crate) type DropCounter = Box<dyn FnMut(Message) + Send>;
 
 /// Without a counter, the input is not parsed. The first invalid frame removes the counter.
 #[derive(Default)]

@@ -42,7 +42,6 @@ use http::cors::Cors;
 use http::stream_pacer::StreamPacer;
 use shutdown::{ACK_WAIT, STEP, ShutdownPhases};
 
-pub(crate) use connection_handler::DropCounter;
 pub use connection_handler::{Accept, Admitted, ConnectionHandler, Denied, Handshake, Refusal};
 pub use embedding::either_response::{EitherBody, EitherFuture};
 pub(crate) use embedding::engine_hooks::HandshakeRefusal;
@@ -54,6 +53,7 @@ pub use embedding::pages::Pages;
 pub(crate) use http::cookie::{cookie_pairs, decode_cookie, write_cookie};
 pub use http::listener::KEEP_ALIVE;
 pub(crate) use http::proxy_protocol::skip_proxy_header;
+pub(crate) use late_input::DropCounter;
 pub use shutdown::Pace;
 
 /// The name in version 0.1.0.

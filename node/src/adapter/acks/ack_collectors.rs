@@ -11,7 +11,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tokio::sync::oneshot;
 
-use super::moved_acks::MovedCollector;
+use super::moved_collector::MovedCollector;
 use super::{AckCollector, Answers, SocketAnswer, SocketAnswers};
 use crate::random;
 use crate::socketio::Payload;

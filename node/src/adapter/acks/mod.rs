@@ -14,7 +14,9 @@
 
 pub(super) mod ack_collectors;
 mod ack_order;
+pub(super) mod diversions;
 pub(super) mod moved_acks;
+pub(super) mod moved_collector;
 pub(super) mod overdue_event;
 pub(super) mod pending_packets;
 
@@ -24,6 +26,18 @@ use smallvec::SmallVec;
 
 use crate::socketio::Payload;
 use crate::state::{NodeId, SocketId};
+
+/// What a node reports about one emit that expects acks.
+pub(super) enum AckReport {
+    /// How many of its sockets got the packet.
+    Count(u32),
+    /// The answer of one socket.
+    Answer(SocketId, Payload),
+    /// One socket has ended without an answer.
+    Ended,
+    /// The answer of one socket will be missing, because the socket has too many pending acks.
+    Dropped,
+}
 
 /// Who waits for an ack: the emitting node, and its key for the emit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,64 +5,14 @@
 //! 2. The old node exports the collectors, and the new node imports them with the same keys.
 //! 3. Each node *redirects* the parked reports, and all later ones, to the new node.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
-
-use serde::{Deserialize, Serialize};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use super::ack_collectors::AnswersFuture;
-use super::{AckCollector, NodeAcks, Requester};
-use crate::adapter::cluster::{AckReport, Cluster};
+use super::diversions::{Destination, DivertedKeys};
+use super::moved_collector::MovedCollector;
+use super::{AckReport, Requester};
+use crate::adapter::cluster::Cluster;
 use crate::state::NodeId;
-
-/// A collector on its way to another node, without the answers that it had.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct MovedCollector {
-    pub(super) key: u64,
-    /// Each node with `sent` and `settled` of [`NodeAcks`].
-    nodes: Vec<(NodeId, Option<u32>, u32)>,
-    asked: bool,
-    is_partial: bool,
-}
-
-impl MovedCollector {
-    pub(super) fn new(key: u64, collector: &AckCollector) -> Self {
-        let nodes = collector.nodes.iter().map(|acks| (acks.node, acks.sent, acks.settled));
-        Self {
-            key,
-            nodes: nodes.collect(),
-            asked: collector.asked,
-            is_partial: collector.is_partial,
-        }
-    }
-
-    pub(super) fn to_collector(&self) -> AckCollector {
-        let nodes =
-            self.nodes.iter().map(|&(node, sent, settled)| NodeAcks { node, sent, settled });
-        AckCollector {
-            nodes: nodes.collect(),
-            answers: Vec::new(),
-            asked: self.asked,
-            is_partial: self.is_partial,
-        }
-    }
-}
-
-/// The diversions of this node, the newest last. There is at most one for each worker, and two
-/// while it moves again.
-#[derive(Default)]
-pub(in crate::adapter) struct Diversions(RwLock<Vec<Arc<DivertedKeys>>>);
-
-struct DivertedKeys {
-    keys: BTreeSet<u64>,
-    destination: Mutex<Destination>,
-}
-
-enum Destination {
-    /// The pending acks of the sockets bound the number of these reports.
-    Parked(Vec<(u64, AckReport)>),
-    Node(NodeId),
-}
 
 /// Diverts the reports for some emits until it is dropped.
 pub(crate) struct AckDiversion {

@@ -40,9 +40,9 @@ use tokio::time::Instant;
 
 use super::Adapter;
 use super::fan_out::Outgoing;
+use crate::adapter::acks::AckReport;
 use crate::adapter::acks::Requester;
 use crate::adapter::acks::ack_collectors::AnswersFuture;
-use crate::adapter::cluster::AckReport;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::room_membership::Plane;
 use crate::adapter::observer::{Activity, DirectEmit, EmitOutcome, FinishEmit};

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use bytestring::ByteString;
 
 use super::Adapter;
+use crate::adapter::acks::AckReport;
 use crate::adapter::acks::Requester;
-use crate::adapter::cluster::AckReport;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::room_membership::Plane;
 use crate::adapter::local::sent_packets::Progress;

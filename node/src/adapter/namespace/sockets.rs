@@ -42,7 +42,8 @@ use bytestring::ByteString;
 use tracing::warn;
 
 use super::Adapter;
-use crate::adapter::cluster::{AckReport, EndUrgency};
+use crate::adapter::acks::AckReport;
+use crate::adapter::cluster::EndUrgency;
 use crate::adapter::local::connecting::{Connecting, PidBinding, stored_pid};
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;

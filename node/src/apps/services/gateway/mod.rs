@@ -27,6 +27,7 @@ mod report;
 #[cfg(feature = "planted-bugs")]
 #[doc(hidden)]
 pub mod simulated;
+mod worker_report;
 mod workers;
 
 use std::net::SocketAddr;
@@ -37,7 +38,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use hashbrown::HashMap;
 use serde_json::Value;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -51,12 +52,12 @@ use crate::state::{FeatureLevel, NodeId};
 use crate::transport::Pace;
 use clients::{RemoteWorkers, Router};
 use protocol::{ChannelId, Notice, NoticeContent};
-use workers::Arrival;
 
 pub(crate) use clients::WorkerNamespaces;
 pub use config::GatewayConfig;
 pub use placement::Placement;
-pub(crate) use report::{GatewayReport, WorkerReport};
+pub(crate) use report::GatewayReport;
+pub(crate) use worker_report::WorkerReport;
 
 /// How often a node that stops checks whether its workers have left.
 const FINISH_POLL: Duration = Duration::from_millis(10);
@@ -101,6 +102,12 @@ struct AgentEntry {
     notices: mpsc::Sender<(NodeId, Notice)>,
     /// `None` once its link has ended.
     report: Option<WorkerReport>,
+}
+
+/// A link that waits for the state of the worker's old agent.
+struct Arrival {
+    state: Vec<u8>,
+    complete: oneshot::Sender<Vec<u8>>,
 }
 
 /// The facts about its node that the gateway needs.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Gateway, lock};
+use super::{Gateway, WorkerReport, lock};
 use crate::metrics::NodeGauges;
 
 /// A client that was turned away counts as waiting for this long. Official clients retry sooner.
@@ -30,25 +30,6 @@ impl GatewayReport {
     pub(crate) fn client_waits(&self) -> bool {
         self.cluster_workers == 0 && (self.waiting_clients > 0 || self.has_turned_away)
     }
-}
-
-/// A worker, at the last tick of its agent.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct WorkerReport {
-    pub(crate) name: String,
-    /// The language and version of its package, such as `node 0.1.5`. Older ones do not tell.
-    pub(crate) package: Option<String>,
-    /// Its sockets at all nodes.
-    pub(crate) sockets: u64,
-    /// The frames for the worker that it has not handled.
-    pub(crate) unhandled_frames: u64,
-    /// The emits and acks that wait inside the worker, by its own report.
-    pub(crate) backlog_bytes: u64,
-    /// How long the frames of the worker take to reach the node.
-    pub(crate) delay_ms: u64,
-    pub(crate) is_overloaded: bool,
-    pub(crate) is_stopping: bool,
 }
 
 impl Gateway {

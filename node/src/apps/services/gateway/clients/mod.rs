@@ -38,9 +38,9 @@ use crate::metrics::{DROPS_EVENT_ENDED, NodeGauges};
 use crate::server::{Ack, Conn, ConnectError, Reason, Socket};
 use crate::socketio::Payload;
 use crate::state::SocketId;
-use moving_workers::Hold;
-use routing::{ConnectPhase, ConnectionQueue, Item, NeededFrame, SocketProgress, WorkerQueue};
-use suspects::Suspicion;
+use routing::{
+    ConnectPhase, ConnectionQueue, Hold, Item, NeededFrame, SocketProgress, Suspicion, WorkerQueue,
+};
 use unanswered::Unanswered;
 
 pub(super) use remote_workers::RemoteWorkers;

@@ -4,21 +4,11 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use super::routing::Item;
+use super::routing::{Hold, Item};
 use super::{Router, WorkerId, WorkerQuestion};
 use crate::apps::services::gateway::protocol::{ConnectionNumber, Frames, RouterSlot};
 use crate::apps::services::gateway::{Gateway, lock};
 use crate::state::NodeId;
-
-/// How far a router has come in a move.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Hold {
-    #[default]
-    None,
-    /// The worker gets no more frames. The next batch tells its agent so.
-    Unconfirmed,
-    Confirmed,
-}
 
 impl Gateway {
     /// Keeps the frames for a worker, and the acks for its emits with these keys, for its next agent.

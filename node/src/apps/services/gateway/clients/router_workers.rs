@@ -12,9 +12,8 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::dropped_events::refuse_event;
-use super::moving_workers::Hold;
-use super::routing::{ConnectPhase, Item, Stage, WorkerQueue, choose_worker};
-use super::suspects::{MAX_ATTEMPTS, Suspicion, is_suspect};
+use super::routing::{ConnectPhase, Hold, Item, Stage, Suspicion, WorkerQueue, choose_worker};
+use super::suspects::{MAX_ATTEMPTS, is_suspect};
 use super::{
     RoutedConnection, RoutedSocket, Router, Worker, WorkerId, WorkerQuestion, is_superseded,
 };

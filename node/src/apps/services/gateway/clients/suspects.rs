@@ -16,15 +16,6 @@ use crate::apps::services::gateway::protocol::SocketNumber;
 /// `gateway.redeliver`, and a socket whose verdict is open, may be at this many lost workers.
 pub(super) const MAX_ATTEMPTS: u8 = 3;
 
-/// What speaks against a connected socket. `MAX_LOST_WORKERS` covers a new one.
-#[derive(Default)]
-pub(super) struct Suspicion {
-    /// A worker was lost before it had handled the start or the end of the socket.
-    is_suspect: bool,
-    /// How many workers were lost while their middleware or `connection` handlers ran.
-    attempts: u8,
-}
-
 /// The socket whose middleware, `connection` or `disconnect` handlers this item runs.
 fn socket_of(item: &Item) -> Option<SocketNumber> {
     match *item {

@@ -8,13 +8,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::pending_changes::Ticket;
+use super::used_namespace::UsedNamespace;
 use super::{AgentPhase, WorkerAgent};
-use crate::adapter::Adapter;
+use crate::apps::services::gateway::FastMap;
 use crate::apps::services::gateway::protocol::{
     AgentUpdate, Json, RouterSlot, SocketAction, SocketNumber, name_for_worker, names_for_worker,
 };
-use crate::apps::services::gateway::{FastMap, Gateway};
-use crate::server::NamespaceGuard;
 use crate::state::{MAX_ROOMS, SocketId};
 
 pub(super) struct AgentSocket {
@@ -64,21 +63,6 @@ impl ServedSockets {
         if let Some(count @ 2..) = self.ids.remove(&id) {
             self.ids.insert(id, count - 1);
         }
-    }
-}
-
-/// A namespace that this node keeps, even if it has no client in it.
-pub(super) struct UsedNamespace {
-    pub(super) adapter: Arc<Adapter>,
-    _guard: Option<NamespaceGuard>,
-}
-
-impl Gateway {
-    pub(super) fn use_namespace(&self, name: &str) -> Arc<UsedNamespace> {
-        let existing = self.io.enter_namespace(name);
-        let (namespace, guard) =
-            existing.unwrap_or_else(|| self.io.enter_child_namespace(name, &self.parent.0));
-        Arc::new(UsedNamespace { adapter: namespace.adapter.clone(), _guard: guard })
     }
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::WorkerAgent;
 use super::agent_sockets::{AgentSocket, KnownRooms};
-use super::asks::TaskAsk;
+use super::ask_ends::TaskAsk;
 use super::awaited_acks::{AwaitedAcks, MovedAcks};
 use super::channels::RouterChannel;
 use super::claim_order::{ClaimOrder, MovedClaims};

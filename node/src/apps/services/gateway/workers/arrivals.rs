@@ -11,13 +11,7 @@ use super::agent_state::AgentState;
 use super::move_plan::ANSWER_TICKS;
 use super::worker_stream::{StreamEnd, WorkerStream};
 use crate::apps::services::gateway::protocol::{ArrivalToken, Frames, MoveTicket, TICK};
-use crate::apps::services::gateway::{Gateway, lock, ticks};
-
-/// A link that waits for the state of the worker's old agent.
-pub(crate) struct Arrival {
-    state: Vec<u8>,
-    complete: oneshot::Sender<Vec<u8>>,
-}
+use crate::apps::services::gateway::{Arrival, Gateway, lock, ticks};
 
 /// Keeps an [`Arrival`] listed, so that it counts as a worker until its agent runs.
 pub(super) struct ListedArrival<'a> {

@@ -8,10 +8,10 @@ use bytestring::ByteString;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::WorkerAgent;
+use super::ask_ends::{TaskAsk, answered};
 use super::awaited_acks::AwaitedAcks;
 use super::fetch::Fetch;
 use super::pending_changes::{ActionTarget, Confirmation, OpenAsk};
@@ -30,23 +30,6 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limits the open questions of one worker: this many each in `WorkerAgent::sends` and in
 /// `WorkerAgent::emits`, and up to twice as many in tasks. Further ones end at once, as incomplete.
 const MAX_OPEN_ASKS: usize = 100_000;
-
-/// An ask that a task answers.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum TaskAsk {
-    Fetch(u64),
-    Other(u64),
-}
-
-impl TaskAsk {
-    /// The frame that ends the ask as incomplete.
-    pub(super) fn failure(self) -> Frames {
-        match self {
-            Self::Fetch(ask) => Frames::one("sockets", format_args!("{ask},[],false")),
-            Self::Other(ask) => answered(ask, false),
-        }
-    }
-}
 
 impl WorkerAgent {
     /// Ends an ask without answers, unless it is 0.
@@ -182,8 +165,4 @@ impl WorkerAgent {
             lock(&open_asks).remove(&task);
         });
     }
-}
-
-pub(super) fn answered(ask: u64, is_complete: bool) -> Frames {
-    Frames::one("answered", format_args!("{ask},{is_complete}"))
 }

@@ -10,8 +10,8 @@ use futures_util::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::agent_sockets::UsedNamespace;
-use super::asks::answered;
+use super::ask_ends::answered;
+use super::used_namespace::UsedNamespace;
 use crate::adapter::{AnswersFuture, MovedCollector};
 use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::protocol::Frames;

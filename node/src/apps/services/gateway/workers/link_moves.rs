@@ -15,15 +15,14 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tracing::info;
 
 use super::agent_task::AgentInputs;
 use super::awaited_acks::AwaitedAcks;
-use super::move_plan::{ANSWER_TICKS, MovePlan, StopStep, WorkerCounts};
+use super::move_plan::{ANSWER_TICKS, StopStep, WorkerCounts};
 use super::worker_stream::{StreamEnd, WorkerStream};
-use super::{AgentPhase, Listing, WorkerAgent};
+use super::{AgentPhase, LinkMove, Listing, WorkerAgent};
 use crate::apps::services::gateway::clients::WorkerId;
 use crate::apps::services::gateway::protocol::{ArrivalToken, Json, MoveTicket, TICK};
 use crate::apps::services::gateway::ticks;
@@ -35,16 +34,6 @@ const RESUME_TICKS: u32 = 24;
 
 /// The state travels in notices of this size.
 const STATE_PART_BYTES: usize = 1 << 20;
-
-#[derive(Default)]
-pub(super) struct LinkMove {
-    plan: MovePlan,
-    /// Held during a move for spreading. One worker of a node moves at a time, so that the node
-    /// does not give away too many.
-    turn: Option<OwnedSemaphorePermit>,
-    /// From `moved` on.
-    target: Option<ArrivalToken>,
-}
 
 impl WorkerAgent {
     /// Called with each tick.

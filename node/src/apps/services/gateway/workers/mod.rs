@@ -6,6 +6,7 @@ mod agent_sockets;
 mod agent_state;
 mod agent_task;
 mod arrivals;
+mod ask_ends;
 mod asks;
 mod awaited_acks;
 mod channels;
@@ -18,9 +19,11 @@ mod listing;
 mod metered_stream;
 mod move_plan;
 mod outages;
+mod overload;
 mod own_sockets;
 mod pending_changes;
 mod room_asks;
+mod used_namespace;
 mod warnings;
 mod worker_actions;
 mod worker_commands;
@@ -35,27 +38,26 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 
 use super::clients::WorkerId;
 use super::protocol::{
-    ChannelId, FIRST_SLOT, FrameBatch, Frames, Hello, RouterSlot, SocketNumber, WorkerFrame,
+    ArrivalToken, ChannelId, FIRST_SLOT, FrameBatch, Frames, Hello, RouterSlot, SocketNumber,
+    WorkerFrame,
 };
 use super::{FastMap, Gateway};
 use crate::state::{Incarnation, NodeId};
 use agent_sockets::{AgentSocket, ServedSockets};
-use asks::TaskAsk;
+use ask_ends::TaskAsk;
 use awaited_acks::AwaitedAcks;
 use channels::RouterChannel;
 use claim_order::ClaimOrder;
 use close_pace::ClosePace;
 use isolation::{Isolation, WaitingFrames};
-use link_moves::LinkMove;
+use move_plan::MovePlan;
+use overload::WorkerLoad;
 use pending_changes::PendingChanges;
-use worker_load::WorkerLoad;
-
-pub(super) use arrivals::Arrival;
 
 /// While this many bytes wait to be written to a worker, its agent takes no frames from its own
 /// router or from the tasks in `asks.rs`, and drops warnings. `gateway.max_pending_bytes` limits
@@ -119,6 +121,16 @@ struct WorkerAgent {
     emits: FuturesUnordered<AwaitedAcks>,
     /// The number in the last `workers` frame.
     worker_count: usize,
+}
+
+#[derive(Default)]
+struct LinkMove {
+    plan: MovePlan,
+    /// Held during a move for spreading. One worker of a node moves at a time, so that the node
+    /// does not give away too many.
+    turn: Option<OwnedSemaphorePermit>,
+    /// From `moved` on.
+    target: Option<ArrivalToken>,
 }
 
 /// How far the worker is in an orderly stop or a move. Each set has the routers that have not

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytestring::ByteString;
 use tokio::sync::oneshot;
 
-use super::agent_sockets::UsedNamespace;
+use super::used_namespace::UsedNamespace;
 use crate::adapter::AnswersFuture;
 use crate::apps::services::gateway::protocol::{
     RouterSlot, Selection, SocketNumber, WorkerCommand,

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytestring::ByteString;
 
 use super::WorkerAgent;
-use super::agent_sockets::UsedNamespace;
-use super::asks::{TaskAsk, answered};
+use super::ask_ends::{TaskAsk, answered};
 use super::pending_changes::{ActionTarget, PendingStep, RoomChange, Ticket};
+use super::used_namespace::UsedNamespace;
 use super::warnings::Refused;
 use crate::apps::services::gateway::protocol::{Frames, Json, SocketAction, SocketNumber};
 use crate::server::{Agreed, ErrorKind};

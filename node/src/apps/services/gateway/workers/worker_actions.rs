@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::WorkerAgent;
-use super::agent_sockets::UsedNamespace;
 use super::pending_changes::{ActionTarget, OpenAsk, PendingStep, RoomChange, Ticket};
+use super::used_namespace::UsedNamespace;
 use super::warnings::{Refused, code};
 use crate::adapter::EmitFlags;
 use crate::apps::services::gateway::protocol::{

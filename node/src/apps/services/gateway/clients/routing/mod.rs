@@ -19,6 +19,25 @@ pub(super) use socket_progress::{ConnectPhase, MAX_LOST_WORKERS, NeededFrame, So
 pub(crate) use worker_queue::WorkerId;
 pub(super) use worker_queue::{WorkerQueue, choose_worker};
 
+/// How far a router has come in a move.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Hold {
+    #[default]
+    None,
+    /// The worker gets no more frames. The next batch tells its agent so.
+    Unconfirmed,
+    Confirmed,
+}
+
+/// What speaks against a connected socket. `MAX_LOST_WORKERS` covers a new one.
+#[derive(Default)]
+pub(super) struct Suspicion {
+    /// A worker was lost before it had handled the start or the end of the socket.
+    pub(super) is_suspect: bool,
+    /// How many workers were lost while their middleware or `connection` handlers ran.
+    pub(super) attempts: u8,
+}
+
 /// The `stage` of a `connect` frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
