@@ -49,6 +49,12 @@ describe("a rolling restart", { concurrency: 2 }, () => {
       const transportOf = (at) => (at === 0 ? "polling" : "websocket");
       const added = await Promise.all(workers.map((_, at) => startTalker(t, node, { transports: [transportOf(at)] })));
       await allGoOn(added);
+      // A worker that is just moving gets no new client.
+      await until("a client at each worker", async () => {
+        if (new Set(added.map(({ pid }) => pid)).size === workers.length) return true;
+        added.push(await startTalker(t, node, { transports: ["websocket"] }));
+        await allGoOn(added.slice(-1));
+      });
       talkers.push(...added);
     }
     for (const node of nodes) await fill(node);

@@ -380,7 +380,7 @@ async fn wait_synced_returns_when_all_writes_are_stored() {
         let (sender, written) = TypeConfig::oneshot();
         log.append(entries(0..10), IOFlushed::signal(sender)).unwrap();
         sync_waiter.wait_synced().await.unwrap();
-        let stored = tokio::time::timeout(std::time::Duration::ZERO, written).await;
+        let stored = tokio::time::timeout(Duration::ZERO, written).await;
         stored.expect("it was told before").unwrap().unwrap();
         let released = log.released();
         drop(log);
