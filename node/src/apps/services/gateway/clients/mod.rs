@@ -354,9 +354,9 @@ impl Router {
             return;
         }
         for item in self.withdraw_socket(previous) {
-            if let Item::Event { payload, ack, read_at, is_suspect, .. } = item {
+            if let Item::Event { payload, ack, read_at, losses, .. } = item {
                 let ack = if ack == 0 { 0 } else { UNWANTED_ACK };
-                let event = Item::Event { socket: number, payload, ack, read_at, is_suspect };
+                let event = Item::Event { socket: number, payload, ack, read_at, losses };
                 self.push_for(number, event);
             }
         }
@@ -464,7 +464,7 @@ impl Router {
         if routed.queue.worker().is_none() {
             dropped_events::report_no_worker(socket, &payload);
         }
-        routed.queue.push(Item::Event { socket: number, payload, ack, read_at, is_suspect: false });
+        routed.queue.push(Item::Event { socket: number, payload, ack, read_at, losses: 0 });
         self.forward(connection);
     }
 

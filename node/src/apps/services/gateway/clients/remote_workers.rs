@@ -204,8 +204,7 @@ impl Gateway {
         let level = self.level();
         let has_parts = level >= FeatureLevel::SIXTH;
         let max_bytes = if has_parts { usize::MAX } else { MAX_UNSPLIT_BYTES };
-        let FrameBatch { frames, updates, is_suspect } =
-            self.router().next_batch(worker.id, max_bytes);
+        let FrameBatch { frames, updates, losses } = self.router().next_batch(worker.id, max_bytes);
         if frames.count == 0 && updates.is_empty() {
             return;
         }
@@ -213,7 +212,7 @@ impl Gateway {
             number: worker.frames.next_number(),
             count: frames.count,
             updates,
-            is_suspect,
+            losses,
         };
         let notice = Notice::new(channel, worker.replies.received(), content);
         let payload = notice.with(frames.text, frames.attachments).encode(level);

@@ -13,7 +13,7 @@ use tracing::{debug, warn};
 
 use super::dropped_events::refuse_event;
 use super::routing::{ConnectPhase, Hold, Item, Stage, Suspicion, WorkerQueue, choose_worker};
-use super::suspects::{MAX_ATTEMPTS, is_suspect};
+use super::suspects::{MAX_ATTEMPTS, losses_of};
 use super::{
     RoutedConnection, RoutedSocket, Router, Worker, WorkerId, WorkerQuestion, is_superseded,
 };
@@ -247,9 +247,9 @@ impl Router {
         let mut too_large = Vec::new();
         loop {
             let next = worker.queue.unsent().next();
-            let is_next_suspect = next.is_some_and(|item| is_suspect(item, &self.sockets));
+            let next_losses = next.map_or(0, |item| losses_of(item, &self.sockets));
             // A suspect has a batch of its own.
-            if batch.frames.count > 0 && (batch.is_suspect || is_next_suspect) {
+            if batch.frames.count > 0 && (batch.losses > 0 || next_losses > 0) {
                 worker.wake.notify_one();
                 break;
             }
@@ -274,7 +274,7 @@ impl Router {
             // A question has no connection, and its frame does not use this number.
             writer.write(connection.unwrap_or(ConnectionNumber(0)).with_slot(slot), &item);
             if batch.frames.count > before {
-                batch.is_suspect = is_next_suspect;
+                batch.losses = next_losses;
                 worker.queue.push_sent(connection, item);
             }
             if batch.frames.bytes() >= BATCH_BYTES || batch.updates.len() >= BATCH_UPDATES {
@@ -597,7 +597,7 @@ impl RoutedSocket {
                 refuse_event(&self.socket, &payload, "three workers were lost before its ack");
                 return None;
             }
-            Some(Item::Event { socket, payload, ack, read_at: at, is_suspect: false })
+            Some(Item::Event { socket, payload, ack, read_at: at, losses: 0 })
         };
         kept.filter_map(redeliver).collect()
     }

@@ -26,12 +26,13 @@ fn socket_of(item: &Item) -> Option<SocketNumber> {
     }
 }
 
-pub(super) fn is_suspect(item: &Item, sockets: &FastMap<SocketNumber, RoutedSocket>) -> bool {
+/// How many workers were lost with this item. Above 0, it is a suspect.
+pub(super) fn losses_of(item: &Item, sockets: &FastMap<SocketNumber, RoutedSocket>) -> u32 {
     match item {
-        Item::Event { is_suspect, .. } => *is_suspect,
+        Item::Event { losses, .. } => *losses,
         item => {
             let routed = socket_of(item).and_then(|socket| sockets.get(&socket));
-            routed.is_some_and(|routed| routed.suspicion.is_suspect)
+            routed.map_or(0, |routed| routed.suspicion.losses)
         }
     }
 }
@@ -43,7 +44,7 @@ impl Router {
         let Some((_, oldest)) = worker.queue.sent().front() else { return };
         if let Some(routed) = socket_of(oldest).and_then(|socket| self.sockets.get_mut(&socket)) {
             routed.suspicion.attempts = MAX_ATTEMPTS;
-        } else if matches!(oldest, Item::Event { is_suspect: true, .. })
+        } else if matches!(oldest, Item::Event { losses: 1.., .. })
             && let Some((_, Item::Event { socket, payload, .. })) = worker.queue.pop_done()
             && let Some(routed) = self.sockets.get(&socket)
         {
@@ -56,8 +57,8 @@ impl Router {
         let Some(worker) = self.workers.get_mut(&id) else { return Vec::new() };
         let mut unhandled = BTreeSet::new();
         for item in worker.queue.sent_mut() {
-            if let Item::Event { is_suspect, .. } = item {
-                *is_suspect = true;
+            if let Item::Event { losses, .. } = item {
+                *losses += 1;
             }
             unhandled.extend(socket_of(item));
         }
@@ -72,7 +73,7 @@ impl Router {
                 continue;
             };
             if unhandled.contains(&number) {
-                suspicion.is_suspect = true;
+                suspicion.losses += 1;
             } else {
                 suspicion.attempts += 1;
             }

@@ -57,7 +57,7 @@ pub(crate) enum NoticeContent {
         updates: Vec<AgentUpdate>,
         /// See [`FrameBatch`](super::FrameBatch).
         #[serde(default)]
-        is_suspect: bool,
+        losses: u32,
     },
     /// From a router, from feature level 6 on: the attachment is a part of an encoded `Frames`.
     Part {

@@ -67,8 +67,7 @@ mod tests {
 
     fn notice(bytes: usize) -> Notice {
         let channel = ChannelId { node: 1, agent: 2, slot: 3 };
-        let content =
-            NoticeContent::Frames { number: 0, count: 7, updates: Vec::new(), is_suspect: false };
+        let content = NoticeContent::Frames { number: 0, count: 7, updates: Vec::new(), losses: 0 };
         Notice::new(channel, 0, content).with("text", vec![vec![9; bytes].into()])
     }
 

@@ -69,9 +69,9 @@ fn content_to_wire(content: &NoticeContent) -> Content {
                 resumes,
             })
         }
-        NoticeContent::Frames { number, count, ref updates, is_suspect } => {
+        NoticeContent::Frames { number, count, ref updates, losses } => {
             let updates = updates.iter().map(update_to_wire).collect();
-            Content::Frames(proto::Frames { number, count: count as u64, updates, is_suspect })
+            Content::Frames(proto::Frames { number, count: count as u64, updates, losses })
         }
         NoticeContent::Part { number, is_last } => Content::Part(proto::Part { number, is_last }),
         NoticeContent::Replaced => Content::Replaced(proto::Empty {}),
@@ -101,9 +101,9 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
             kept_adapter,
             resumes,
         },
-        Content::Frames(proto::Frames { number, count, updates, is_suspect }) => {
+        Content::Frames(proto::Frames { number, count, updates, losses }) => {
             let updates = updates.into_iter().map(update_from_wire).collect::<Option<_>>()?;
-            NoticeContent::Frames { number, count: count.try_into().ok()?, updates, is_suspect }
+            NoticeContent::Frames { number, count: count.try_into().ok()?, updates, losses }
         }
         Content::Part(proto::Part { number, is_last }) => NoticeContent::Part { number, is_last },
         Content::Replaced(_) => NoticeContent::Replaced,
@@ -210,7 +210,7 @@ mod tests {
                 kept_adapter: true,
                 resumes: true,
             },
-            NoticeContent::Frames { number: 1, count: 2, updates, is_suspect: true },
+            NoticeContent::Frames { number: 1, count: 2, updates, losses: 1 },
             NoticeContent::Part { number: 2, is_last: true },
             NoticeContent::Replaced,
             NoticeContent::Replies {

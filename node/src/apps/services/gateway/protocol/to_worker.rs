@@ -97,8 +97,9 @@ impl Frames {
 pub(crate) struct FrameBatch {
     pub(crate) frames: Frames,
     pub(crate) updates: Vec<AgentUpdate>,
-    /// The batch has one frame, which may have ended another worker: see `clients/suspects.rs`.
-    pub(crate) is_suspect: bool,
+    /// Above 0, the batch has one frame, and so many workers were lost before they had handled it.
+    /// See `clients/suspects.rs`.
+    pub(crate) losses: u32,
 }
 
 /// A change that a router reports to an agent, which does not parse the router's frames. For

@@ -132,10 +132,10 @@ impl RouterChannel {
                 let Some(whole) = is_last.then(|| self.parts.take()).flatten() else { continue };
                 notice = whole;
             }
-            if let NoticeContent::Frames { count, updates, is_suspect, .. } = notice.content {
+            if let NoticeContent::Frames { count, updates, losses, .. } = notice.content {
                 let mut frames = Frames::default();
                 frames.append_parts(&notice.text, count, &notice.attachments);
-                return Some(FrameBatch { frames, updates, is_suspect });
+                return Some(FrameBatch { frames, updates, losses });
             }
         }
     }

@@ -12,6 +12,9 @@ use crate::apps::services::gateway::protocol::{Frames, RouterSlot};
 /// The remaining suspects then pass together, and cannot be blamed in this attempt.
 const MAX_TICKS: u32 = 6;
 
+/// A suspect that was at this many lost workers is isolated however long that takes.
+const MAX_LOSSES: u32 = 2;
+
 /// A suspect that has been alone for this many ticks keeps the blame when later frames pass.
 const TICKS_ALONE: u32 = 3;
 
@@ -19,7 +22,8 @@ pub(super) struct WaitingFrames {
     /// The slot of a router, or `None` for the agent itself.
     pub(super) origin: Option<RouterSlot>,
     pub(super) frames: Frames,
-    pub(super) is_suspect: bool,
+    /// Above 0 for a suspect.
+    pub(super) losses: u32,
 }
 
 #[derive(Default)]
@@ -65,11 +69,11 @@ impl Isolation {
     /// and has no frame of a router left.
     pub(super) fn pop(&mut self, is_idle: bool) -> Option<WaitingFrames> {
         let next = self.waiting.front()?;
-        if !self.is_overdue() {
-            if self.isolated.is_some() || (next.is_suspect && !is_idle) {
+        if !self.is_overdue() || next.losses >= MAX_LOSSES {
+            if self.isolated.is_some() || (next.losses > 0 && !is_idle) {
                 return None;
             }
-            if next.is_suspect {
+            if next.losses > 0 {
                 self.isolated = next.origin;
                 self.suspect_ticks = 0;
             }
@@ -105,7 +109,7 @@ mod tests {
         let mut isolation = Isolation::default();
         for &(slot, is_suspect) in frames {
             let frames = Frames::default();
-            isolation.push(WaitingFrames { origin: Some(slot), frames, is_suspect });
+            isolation.push(WaitingFrames { origin: Some(slot), frames, losses: is_suspect.into() });
         }
         isolation
     }
@@ -150,6 +154,16 @@ mod tests {
         }
         while next(&mut isolation, false).is_some() {}
         assert!(!isolation.is_holding() && isolation.isolated().is_none());
+    }
+
+    #[test]
+    fn suspect_of_two_lost_workers_is_isolated_however_late_it_is() {
+        let mut isolation = with_frames(&[(1, true), (2, true), (3, false)]);
+        isolation.waiting[1].losses = MAX_LOSSES;
+        (0..MAX_TICKS).for_each(|_| isolation.handle_tick());
+        assert_eq!([(); 2].map(|()| next(&mut isolation, false)), [Some(1), None]);
+        assert_eq!([(); 2].map(|()| next(&mut isolation, true)), [Some(2), None]);
+        assert_eq!(isolation.isolated(), Some(2));
     }
 
     #[test]

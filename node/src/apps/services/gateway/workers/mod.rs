@@ -194,19 +194,19 @@ impl WorkerAgent {
 
     fn queue(&mut self, origin: Option<RouterSlot>, frames: Frames) {
         if self.isolation.is_holding() && frames.count > 0 {
-            return self.isolation.push(WaitingFrames { origin, frames, is_suspect: false });
+            return self.isolation.push(WaitingFrames { origin, frames, losses: 0 });
         }
         self.write(origin, frames);
     }
 
     /// Queues a frame that the worker must get alone.
-    fn queue_suspect(&mut self, slot: RouterSlot, frames: Frames) {
+    fn queue_suspect(&mut self, slot: RouterSlot, frames: Frames, losses: u32) {
         if self.origins.is_empty() && !self.isolation.is_holding() {
             // The `done` for this frame shows that the worker is alive.
             let count = self.gateway.router().active_workers().count();
             self.queue_frame("workers", format_args!("{count}"));
         }
-        self.isolation.push(WaitingFrames { origin: Some(slot), frames, is_suspect: true });
+        self.isolation.push(WaitingFrames { origin: Some(slot), frames, losses });
     }
 
     /// Writes the frames that need not wait any longer for the isolation of a suspect.
@@ -251,8 +251,8 @@ impl WorkerAgent {
         self.order_claims(&mut batch);
         self.report_last_rooms(&batch.updates);
         // A worker that moves sends its `done` to the next agent.
-        if batch.is_suspect && !matches!(self.phase, AgentPhase::Moving(_)) {
-            self.queue_suspect(slot, batch.frames);
+        if batch.losses > 0 && !matches!(self.phase, AgentPhase::Moving(_)) {
+            self.queue_suspect(slot, batch.frames, batch.losses);
         } else {
             self.queue(Some(slot), batch.frames);
         }

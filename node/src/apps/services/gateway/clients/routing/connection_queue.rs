@@ -188,7 +188,7 @@ mod tests {
 
     fn event(ack: u64) -> Item {
         let payload = Payload::event("a", "1", Vec::new());
-        Item::Event { socket: SOCKET, payload, ack, read_at: Instant::now(), is_suspect: false }
+        Item::Event { socket: SOCKET, payload, ack, read_at: Instant::now(), losses: 0 }
     }
 
     /// Describes the items that the worker gets now.

@@ -32,8 +32,8 @@ pub(super) enum Hold {
 /// What speaks against a connected socket. `MAX_LOST_WORKERS` covers a new one.
 #[derive(Default)]
 pub(super) struct Suspicion {
-    /// A worker was lost before it had handled the start or the end of the socket.
-    pub(super) is_suspect: bool,
+    /// How many workers were lost before they had handled the start or the end of the socket.
+    pub(super) losses: u32,
     /// How many workers were lost while their middleware or `connection` handlers ran.
     pub(super) attempts: u8,
 }
@@ -62,8 +62,8 @@ pub(crate) enum Item {
         /// The client's ack id plus one, or 0 if it wants no ack.
         ack: u64,
         read_at: Instant,
-        /// A worker was lost before it had handled the event.
-        is_suspect: bool,
+        /// How many workers were lost before they had handled the event.
+        losses: u32,
     },
     Error(SocketNumber, String),
     /// The socket has joined (true) or left a room.
