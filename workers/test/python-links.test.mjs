@@ -128,8 +128,11 @@ describe("a Python worker", { concurrency: 4 }, () => {
           link.ws.send(Buffer.alloc(20e6));
           assert.deepEqual((await link.take("ack"))[2], [20e6]);
           link.send(event(1, 6, "large", 2 ** 24));
-          assert.match((await link.take("dropped"))[4], /too large.*Send it in parts/);
-          assert.equal((await link.take("backlog"))[3], 1);
+          // The report can overtake the frame `dropped`.
+          await until("both reports", () => ["dropped", "backlog"].every((kind) => framesOf(link, kind).length > 0));
+          assert.match(framesOf(link, "dropped")[0][4], /too large.*Send it in parts/);
+          assert.equal(framesOf(link, "backlog")[0][3], 1);
+          link.frames.length = 0;
         },
       );
 

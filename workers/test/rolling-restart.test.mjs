@@ -37,7 +37,9 @@ describe("a rolling restart", { concurrency: 2 }, () => {
     const cluster = await start(t, { compatibility: "0.1.5" });
     const { nodes } = cluster;
     let turn = 0;
-    const oneAddress = await balancer(t, () => nodes[turn++ % 3]);
+    // A node that restarts keeps its address for workers, but its new object lacks it at first.
+    const firstNodes = [...nodes];
+    const oneAddress = await balancer(t, () => firstNodes[turn++ % 3]);
     const workers = [];
     for (const [addresses, env] of [[nodes], [[oneAddress]], [nodes, { FLOTILLA_HANDOVER: "seamless" }]]) {
       workers.push(...["js", "py"].map((language) => spawnUnchanged(cluster, language, addresses, env)));
@@ -83,7 +85,11 @@ describe("a rolling restart", { concurrency: 2 }, () => {
       await allGoOn(talkers.slice(-1));
       return workers.every((worker) => talkers.some(({ pid }) => pid === worker.pid));
     });
-    for (const at of [0, 1]) await restart(cluster, nodes[at], talkers);
+    for (const at of [0, 1]) {
+      await restart(cluster, nodes[at], talkers);
+      // A node takes only the links of workers that it knows.
+      await untilLinked(nodes, workers);
+    }
     for (const [doc, { pid, epoch }] of talkers.entries()) {
       const newcomer = await startTalker(t, nodes[0], { query: { doc } });
       await allGoOn([newcomer]);
