@@ -100,6 +100,15 @@ test("a link stays if no node takes it, and ends if its first WebSocket breaks d
   assert.equal((await node.link()).hello.ticket, undefined);
 });
 
+test("a link does not move to a node with another placement", async (t) => {
+  const node = await scriptedNode(t);
+  const { link } = await start(t, node);
+  link.send(["move", "a ticket"]);
+  const other = await node.link({ arrival: "another placement", placement: "single" });
+  await until("the end of that link", () => isClosed(other));
+  assert.deepEqual(await link.take("moved"), ["moved", null]);
+});
+
 test("a worker gives a move up before its attempts at a silent address time out", async (t) => {
   let isSilent = false;
   const verifyClient = (_request, decide) => isSilent || decide(true);

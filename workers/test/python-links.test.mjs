@@ -86,6 +86,8 @@ describe("a Python worker", { concurrency: 4 }, () => {
         const previous = link;
         dials.push((decide) => decide(false, 503));
         askToMove(previous);
+        const other = await nextLink({ ...placement, placement: "single", arrival: "another placement" });
+        await until("the end of a link with another placement", () => other.ws.readyState === other.ws.CLOSED);
         link = await nextLink({ ...placement, link: "second", arrival: "token" });
         assert.equal(link.hello.ticket, "ticket");
         await until("the switch", () => framesOf(previous, "moved").some(([, token]) => token === "token"));

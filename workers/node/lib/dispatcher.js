@@ -84,7 +84,8 @@ class Dispatcher {
   objection;
   /** @type {string | undefined} how the cluster knows this link */
   linkId;
-  #hasPlacement = false;
+  /** @type {string | null} */
+  #placement = null;
   /** By the last frame `lease`. */
   #isChosen = false;
   #hasLetGo = false;
@@ -201,7 +202,7 @@ class Dispatcher {
     this.features = new Set(welcome.features);
     this.maxDataBytes = welcome.max_data_bytes;
     if (!this.features.has("namespaces")) this.#namespaces = undefined;
-    this.#hasPlacement = Boolean(welcome.placement);
+    this.#placement = welcome.placement ?? null;
     const behaviours = (this.#worker.behaviours = selectBehaviours(welcome));
     this.dropsSecondWrites = this.#worker.options.handover === "seamless" && behaviours.has("handover_drops_writes");
     this.link.configure(welcome, behaviours.has("worker_lease"));
@@ -215,7 +216,8 @@ class Dispatcher {
     if (this.#move || this.stoppedAt !== 0) return;
     const move = (this.#move = new AbortController());
     const hello = { ...this.#hello, namespaces: this.#namespaces, ticket };
-    const arrival = await findArrival(this.#worker.options, this.url, hello, move.signal);
+    const present = { url: this.url, placement: this.#placement };
+    const arrival = await findArrival(this.#worker.options, present, hello, move.signal);
     const isWanted = !move.signal.aborted && this.link.isOpen;
     this.#move = undefined;
     if (!isWanted) return arrival?.ws.abandon();
@@ -418,7 +420,7 @@ class Dispatcher {
     await this.#ask("drain", "drained");
     const drainedAt = performance.now();
     if (handover === "reconnect") this.#endConnections(() => false);
-    else if (this.#hasPlacement) await this.#until(isQuiet, timeLeft);
+    else if (this.#placement) await this.#until(isQuiet, timeLeft);
     else {
       // The next worker would handle a client's later events before the held ones.
       await this.#until(() => ![...this.#connections.values()].some(({ heldFrames }) => heldFrames?.size), timeLeft);
@@ -426,7 +428,7 @@ class Dispatcher {
       await this.#until(isIdle, Math.min(RELEASE_WAIT_MS, drainTimeout));
     }
     for (const handle of this.handles.values()) handle.saveData();
-    if (this.#hasPlacement && this.link.isOpen) {
+    if (this.#placement && this.link.isOpen) {
       // Applications save a document when its last client has gone. The next worker must not load it before that.
       cutHandlers.note(this.handles.values());
       this.#endConnections(() => true);

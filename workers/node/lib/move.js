@@ -18,7 +18,7 @@ const INTERVAL_MS = 500;
 
 /**
  * @param {import("./options").Options} options
- * @param {URL} present the URL of the link
+ * @param {{ url: URL, placement: string | null }} present the node of the link
  * @param {object} hello with the ticket
  * @param {AbortSignal} signal
  * @returns {Promise<{ url: URL, ws: WebSocketClient, welcome: Welcome } | undefined>} nothing if no node takes the link
@@ -30,7 +30,7 @@ async function findArrival(options, present, hello, signal) {
   const timer = setInterval(() => (msLeft -= INTERVAL_MS) <= 0 && end(), INTERVAL_MS);
   signal.addEventListener("abort", end);
   const dialer = new Dialer(options, search.signal);
-  const nextUrl = urlsAfter(options.urls, present);
+  const nextUrl = urlsAfter(options.urls, present.url);
   let attemptsLeft = Math.max(MIN_ATTEMPTS, 2 * options.urls.length);
   try {
     for (;;) {
@@ -38,7 +38,9 @@ async function findArrival(options, present, hello, signal) {
       if (!attempt) return undefined;
       const { url, ws, failure } = attempt;
       const welcome = failure ? undefined : await greet(ws, hello, search.signal);
-      if (welcome?.arrival && ws.isOpen) return { url, ws, welcome };
+      // Who is active, and who has which key, holds only for one placement. Another one needs a new link.
+      if (welcome?.arrival && (welcome.placement ?? null) === present.placement && ws.isOpen)
+        return { url, ws, welcome };
       ws.abandon();
       await delay(PAUSE_MS);
     }

@@ -107,6 +107,7 @@ class LinkCore:
         self._nodes = nodes
         self._clock = clock
         self._has_placement = bool(node.welcome.get("placement"))
+        nodes.placement = node.welcome.get("placement")
         self._outbox = Outbox(node.welcome["max_message_bytes"], wake)
         self._backlog = BacklogReport(self._outbox)
         self._backlog.is_wanted = has_reports(node.welcome)

@@ -111,6 +111,8 @@ class Nodes:
         self.preferred_url: str | None = None
         # The id of the last link, if it has ended without a handover. The cluster may not have noticed that yet.
         self.lost_link: str | None = None
+        # `placement` in the welcome of the present link.
+        self.placement: str | None = None
         self._failures = 0
         self._timeouts = 0
         self._was_linked = False
@@ -157,6 +159,9 @@ class Nodes:
     def check(self, welcome: dict[str, Any], ticket: str | None) -> None:
         if ticket is not None and "arrival" not in welcome:
             raise UnfitNodeError("the node has not taken the ticket")
+        # Who is active, and who has which key, holds only for one placement. Another one needs a new link.
+        if ticket is not None and welcome.get("placement") != self.placement:
+            raise UnfitNodeError("the node has another gateway.placement")
         if objection := self.objection(welcome):
             raise UnfitNodeError(objection)
 
