@@ -5,12 +5,13 @@ import { once } from "node:events";
 import { createServer } from "node:net";
 import { test } from "node:test";
 import { Server } from "@flotilla/socket.io";
+import { WebSocketServer } from "ws";
 import { BacklogReports } from "../node/lib/backlog-reports.js";
 import { NOT_NEEDED } from "../node/lib/dialer.js";
 import { differingSettings } from "../node/lib/node-settings.js";
 import { WebSocketClient } from "../node/lib/websocket.js";
 import { Cluster, path, until, within } from "./lib/cluster.mjs";
-import { scriptedNode } from "./lib/scripted.mjs";
+import { WELCOME as SCRIPTED_WELCOME, scriptedNode } from "./lib/scripted.mjs";
 import { nextWarning } from "./lib/servers.mjs";
 
 const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
@@ -118,6 +119,21 @@ test("a worker gives a move up before its attempts at a silent address time out"
   link.send(["move", "a ticket"]);
   assert.deepEqual(await link.take("moved"), ["moved", null]);
   assert.ok(ends.mock.calls.some(({ arguments: [failure] }) => failure === NOT_NEEDED));
+});
+
+test("a worker reads a frame that arrives together with the response to its handshake", async (t) => {
+  const port = new WebSocketServer({ host: "127.0.0.1", port: 0 });
+  t.after(() => port.close());
+  await once(port, "listening");
+  port.on("headers", (_headers, { socket }) => socket.cork());
+  port.on("connection", (ws, { socket }) => {
+    ws.send(JSON.stringify([0, ["welcome", SCRIPTED_WELCOME]]));
+    socket.uncork();
+    ws.on("message", (text) => /"drain"/.test(text) && ws.terminate());
+  });
+  const io = new Server({ flotilla: { url: `ws://127.0.0.1:${port.address().port}`, drainTimeout: 0 } });
+  t.after(() => io.close());
+  await within("the link", io.start());
 });
 
 test("a worker dials again while an attempt hangs, also with a single address", async (t) => {

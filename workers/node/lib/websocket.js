@@ -8,7 +8,7 @@ const { createHash, randomBytes } = require("node:crypto");
 const { validateHeaderValue } = require("node:http");
 const net = require("node:net");
 const tls = require("node:tls");
-const { setTimeout } = require("./timers");
+const { setImmediate, setTimeout } = require("./timers");
 const { FrameReader, FrameWriter, Opcode } = require("./websocket-frames");
 
 /**
@@ -42,6 +42,8 @@ class WebSocketClient {
   #failure;
   /** @type {string | undefined} the start of the HTTP response, until its headers are complete */
   #response = "";
+  /** @type {Buffer | undefined} the bytes that came with the end of the HTTP response, until they are read */
+  #earlyFrames;
   #nonce = randomBytes(16).toString("base64");
   #reader = new FrameReader({
     message: (data) => this.isOpen && this.listener.message(data),
@@ -69,7 +71,10 @@ class WebSocketClient {
       : net.connect(address);
     this.socket.setNoDelay(true);
     this.socket.once(isSecure ? "secureConnect" : "connect", () => this.#request(url, options.authorization));
-    this.socket.on("end", () => (this.#state = "closing"));
+    this.socket.on("end", () => {
+      this.#readEarlyFrames();
+      this.#state = "closing";
+    });
     this.socket.on("error", (error) => this.fail({ reason: error.message || String(error) }));
     this.socket.on("close", () => {
       this.#state = "closing";
@@ -138,6 +143,7 @@ class WebSocketClient {
    */
   #read(bytes, length) {
     if (this.#response !== undefined) return this.#readResponse(this.#response + bytes.toString("latin1", 0, length));
+    if (this.#earlyFrames) this.#readEarlyFrames();
     try {
       this.#reader.read(bytes, length);
     } catch (error) {
@@ -164,8 +170,16 @@ class WebSocketClient {
     this.#response = undefined;
     this.#state = "open";
     this.listener.open();
-    const frames = Buffer.from(response.slice(end + 4), "latin1");
-    if (frames.length > 0) this.#read(frames, frames.length);
+    if (response.length === end + 4) return;
+    // The owner may first replace the listener, after an `await`.
+    this.#earlyFrames = Buffer.from(response.slice(end + 4), "latin1");
+    setImmediate(() => this.#readEarlyFrames());
+  }
+
+  #readEarlyFrames() {
+    const frames = this.#earlyFrames;
+    this.#earlyFrames = undefined;
+    if (frames) this.#read(frames, frames.length);
   }
 
   /**
