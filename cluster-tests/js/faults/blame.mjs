@@ -13,6 +13,9 @@ const ALERTED_METRICS = new Set(readFileSync(RULES, "utf8").match(/\b(flotilla|p
 /** Longer than the `for` of each alert that a fault of the table can raise. */
 const MINUTES = 8;
 
+/** Longer than a sync of the slowest disk, so that one ends between two scrapes. */
+const SCRAPE_GAP_MS = 4500;
+
 /** These alerts say that the whole cluster fails. */
 const OUTAGES = ["FlotillaNoLeader", "FlotillaNoNodes", "FlotillaNoWorkers", "FlotillaWebhookFails"];
 
@@ -69,7 +72,7 @@ async function scrape(node) {
 async function firingAlerts({ nodes, directory }) {
   const scrapeAll = async () => new Map((await Promise.all(nodes.map(scrape))).flat());
   const began = Date.now();
-  const [before, after] = await Promise.all([scrapeAll(), delay(2500).then(scrapeAll)]);
+  const [before, after] = await Promise.all([scrapeAll(), delay(SCRAPE_GAP_MS).then(scrapeAll)]);
   const minutes = (Date.now() - began) / 60_000;
   const input = [...after].map(([series, value]) => {
     const growth = /_(total|bucket|sum|count)\{/.test(series) ? Math.max(0, value - (before.get(series) ?? value)) : 0;
