@@ -57,8 +57,11 @@ impl FeatureLevel {
     /// expired one.
     pub(crate) const SIXTH: Self = Self(6);
 
+    /// Adds snapshots of format 10. `docs/formats.md` lists its fields and messages.
+    pub(crate) const SEVENTH: Self = Self(7);
+
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::SIXTH;
+    pub const LATEST: Self = Self::SEVENTH;
 
     /// The level with this number. A version without feature levels sends 0, which means level 1.
     pub const fn from_number(number: u32) -> Self {
