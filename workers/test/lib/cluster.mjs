@@ -7,6 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import { COMPATIBILITY } from "./compatibility.mjs";
 import { until, within } from "./until.mjs";
 import { anonymousKiB } from "./usage.mjs";
 
@@ -128,7 +129,9 @@ export class Cluster {
   }
 
   #startNode(place, program, settings, patience) {
-    const given = Object.entries(settings).filter(([, value]) => value !== undefined);
+    // A released node gets only the value that its test names.
+    const defaults = program === FLOTILLA && { compatibility: COMPATIBILITY };
+    const given = Object.entries({ ...defaults, ...settings }).filter(([, value]) => value !== undefined);
     const args = given.flatMap(([key, value]) => ["--set", `${key}=${value}`]);
     const node = new Node(program, args, { FLOTILLA_GATEWAY__KEYS: `["${this.key}"]` });
     node.settings = settings;

@@ -3,9 +3,11 @@
 import { once } from "node:events";
 import { WebSocketServer } from "ws";
 import { until } from "./cluster.mjs";
+import { COMPATIBILITY } from "./compatibility.mjs";
 
 export const WELCOME = {
   node: "scripted",
+  compatibility: COMPATIBILITY,
   port: 1,
   tls: false,
   path: "/socket.io/",
