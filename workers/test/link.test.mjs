@@ -46,7 +46,7 @@ const isClosed = ({ ws }) => ws.readyState === ws.CLOSED;
 
 test("a moved link keeps its sockets, running handlers and questions, and counts each frame once", async (t) => {
   const node = await scriptedNode(t);
-  const { io, link } = await start(t, node);
+  const { io, link } = await start(t, node, { compatibility: undefined });
   const seen = [];
   let answerLater;
   io.on("connection", (socket) => {
@@ -60,7 +60,7 @@ test("a moved link keeps its sockets, running handlers and questions, and counts
   await sync(link);
 
   link.send(["move", "a ticket"]);
-  const next = await node.link({ ...WELCOME, link: "second", arrival: "a token" });
+  const next = await node.link({ ...WELCOME, link: "second", arrival: "a token", compatibility: undefined });
   assert.deepEqual(next.hello, { ...link.hello, ticket: "a ticket" });
   assert.deepEqual(await link.take("moved"), ["moved", "a token"]);
   link.send(["stopping"], ["moved"]);
@@ -215,7 +215,7 @@ test("a worker reports each event that no handler completes, and the application
 });
 
 for (const [handover, welcome, closes] of [
-  ["seamless", {}, []],
+  ["seamless", { compatibility: undefined }, []],
   ["seamless", { compatibility: "0.1.5" }, [1]],
   ["seamless", { compatibility: "0.1.5", placement: "query" }, [1]],
   ["reconnect", {}, [1, 2, 3]],

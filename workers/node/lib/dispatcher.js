@@ -28,7 +28,7 @@ const RELEASE_WAIT_MS = 500;
 const QUIET_MS = 1000;
 /** How long a dynamic namespace waits for the socket for which a node has asked. That may go to another worker. */
 const NAMESPACE_WAIT_MS = 1000;
-/** How long a node may take to answer `drain` and `release`, unless a large message is under way. */
+/** How long a node may take to answer `drain` and `release`, unless a large message or a backlog is ahead. */
 const NODE_WAIT_MS = 10_000;
 /** How long a stopping worker stays for the HTTP requests that it passes on to the active one. */
 const PASS_ON_WAIT_MS = 2000;
@@ -192,6 +192,14 @@ class Dispatcher {
       this.link.step += 1;
       this.#handle(frame, connection);
     });
+  }
+
+  /**
+   * Whether a frame overtakes a backlog: it runs no handler, and its sender does not wait for long.
+   * @param {any[]} frame
+   */
+  isUrgent([kind, , args]) {
+    return kind === "move" || kind === "stopping" || (kind === "server_event" && args[0] === ACTIVE_EVENT);
   }
 
   /**
@@ -447,6 +455,9 @@ class Dispatcher {
       ![...this.handles.values()].some((handle) => handle.isBusy(performance.now() - drainTimeout));
     const isQuiet = () => performance.now() - this.lastUnackedAt >= QUIET_MS && isIdle();
     const cutHandlers = new CutHandlers(this, drainTimeout);
+    const hasCaughtUp = this.link.watchBacklog();
+    // A connection must not close while its earlier events wait for their turn.
+    if (handover === "reconnect" && !hasCaughtUp()) await this.#until(hasCaughtUp, Infinity);
     this.stoppedAt = performance.now();
     this.#move?.abort();
     if (handover === "reconnect") await this.#closeConnections(cutHandlers);

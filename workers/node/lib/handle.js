@@ -106,6 +106,7 @@ class SocketHandle {
    * @param {(error?: Error) => void} proceed
    */
   decide(error, proceed) {
+    this.link.noteProgress();
     if (error) this.refuse(error);
     else if (this.stage !== Stage.NEW && this.connection.readyState !== "open") this.reconnect();
     if (this.hasEnded) return proceed(error ?? new Error("the socket has ended"));
@@ -197,6 +198,7 @@ class SocketHandle {
     if (packet.type === PacketType.ACK) {
       this.#pendingAcks.delete(packet.id);
       link.write(`["ack",${fields},${packet.id}]`, attachments);
+      link.noteProgress();
     } else {
       const timeout = flags.timeout === undefined ? 0 : wholeMilliseconds(flags.timeout);
       const ask = this.#ask(packet.id, flags);
@@ -307,6 +309,7 @@ class SocketHandle {
       this.#runningHandlers -= 1;
       this.dispatcher.runningHandlers -= 1;
       this.touch();
+      this.link.noteProgress();
       return value;
     };
     return result.then(end, (error) => {

@@ -22,10 +22,14 @@ const { NO_LISTENER } = require("./websocket");
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, silence_ms?: number, max_message_bytes: number, max_data_bytes: number }} Limits
  * @typedef {Limits & { link?: string, arrival?: string, port: number, tls: boolean, path: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
  * @typedef {import("./websocket").Failure} Failure
- * @typedef {{ receive(frame: any[]): void, finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
+ * @typedef {{ receive(frame: any[]): void, isUrgent(frame: any[]): boolean, finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
  */
 
 const CLOSE_TIMEOUT_MS = 5000;
+/** A backlog is handled in slices of this length. Between them, the process reads, writes and runs its timers. */
+const SLICE_MS = 50;
+/** See `noteProgress`. */
+const REPORT_INTERVAL_MS = 250;
 /** Room in a message for its brackets and its `done` frame. */
 const ENVELOPE_BYTES = 64;
 /** The highest value of `gateway.max_message_bytes`. */
@@ -48,7 +52,7 @@ function frameBytes(frame, attachments) {
 class Link {
   /** Changes with each frame read and each flush. Two writes in the same step follow each other at once. */
   step = 0;
-  /** When the last message was read, by `performance.now()`. */
+  /** When the last message was read, or the last slice of a backlog began, by `performance.now()`. */
   readAt = 0;
   #ws;
   /** @type {WebSocketClient | undefined} during a move: the previous WebSocket, until its last frame is read */
@@ -80,6 +84,13 @@ class Link {
   #attachments = [];
   #bytes = 0;
   #isFlushScheduled = false;
+  #isReportScheduled = false;
+  /** The slices cover this time, so writes need not read the clock. */
+  #isReceiving = false;
+  #slices = 0;
+  /** Times by `performance.now()`. */
+  #sliceEndsAt = 0;
+  #reportAt = 0;
 
   /**
    * @param {WebSocketClient} ws open
@@ -116,7 +127,7 @@ class Link {
     clearTimeout(this.#welcomeTimer);
     this.#lease.cancel();
     const reason = this.#heartbeat?.stop() ?? failure.reason;
-    // The frames that were read before are handled first.
+    // The running slice ends first.
     setImmediate(this.#resolveClosed, { ...failure, reason });
   }
 
@@ -164,12 +175,12 @@ class Link {
     return this.#ws.socket.localAddress;
   }
 
-  /** @returns {() => boolean} tells whether a large message has made progress since the last call, in either direction */
+  /** @returns {() => boolean} tells whether a large message or a backlog has made progress since the last call */
   watchTransfers() {
     const read = () => {
       // Only the handle shows the progress within one write. The timeouts of Node.js read it, too.
       const handle = /** @type {any} */ (this.#ws.socket)._handle;
-      return `${this.#partialReads} ${(handle?._parent ?? handle)?.writeQueueSize}`;
+      return `${this.#partialReads} ${this.#slices} ${(handle?._parent ?? handle)?.writeQueueSize}`;
     };
     let last = read();
     return () => last !== (last = read());
@@ -242,6 +253,10 @@ class Link {
    * overtake a handler, and `done` is exact when a handler crashes the process.
    */
   #handleNext = () => {
+    if (this.#handled > 0 && performance.now() > this.#sliceEndsAt) {
+      this.flush();
+      return void setImmediate(() => this.#beginSlice());
+    }
     if (this.#bytes > this.#maxBytes / 2) this.flush();
     this.step += 1;
     this.#handled += 1;
@@ -252,10 +267,46 @@ class Link {
       this.#inbox = [];
       this.#position = 0;
     }
+    this.#isReceiving = true;
     this.#receiver.receive(frame);
+    this.#isReceiving = false;
   };
 
   #handleInTick = () => nextTick(this.#handleNext);
+
+  #beginSlice() {
+    // Without a link, no `done` can follow, and the node gives the backlog to another worker.
+    this.#inbox = this.isOpen ? this.#inbox.slice(this.#position) : [];
+    this.#position = 0;
+    this.#slices += 1;
+    this.readAt = performance.now();
+    for (const [index, frame] of this.#inbox.entries()) {
+      if (!this.#receiver.isUrgent(frame)) continue;
+      this.#inbox[index] = IGNORED;
+      this.#receiver.receive(frame);
+    }
+    if (this.#inbox.length > 0) this.#handleInTick();
+  }
+
+  /** @returns {() => boolean} tells whether the frames that wait now have been handled */
+  watchBacklog() {
+    const last = this.#inbox.findLast((frame) => frame !== IGNORED && !this.#receiver.isUrgent(frame));
+    return () => !last || !this.#inbox.includes(last, this.#position);
+  }
+
+  /**
+   * Call it when the application has finished a piece of work. Handlers that have waited can continue one after the
+   * other in a single turn of the event loop, and the node must not take that for a hang.
+   */
+  noteProgress() {
+    if (this.#isReceiving) return;
+    const now = performance.now();
+    if (now < this.#reportAt) return;
+    this.#reportAt = now + REPORT_INTERVAL_MS;
+    (this.#previous ?? this.#ws).pong();
+    // Otherwise a handler may be in the middle of the effects that belong to its `done`.
+    if (this.#handled === 0) this.flush();
+  }
 
   /** @param {unknown[]} frame */
   send(...frame) {
@@ -280,18 +331,32 @@ class Link {
     this.#frames += `,${frame}`;
     if (attachments.length > 0) for (const attachment of attachments) this.#attachments.push(attachment);
     this.scheduleFlush();
+    if (!this.#isReceiving && !this.#isReportScheduled && performance.now() >= this.#reportAt) this.#scheduleReport();
     return true;
+  }
+
+  /** A write shows progress only if its caller returns, which an endless loop does not. */
+  #scheduleReport() {
+    this.#isReportScheduled = true;
+    nextTick(() => {
+      this.#isReportScheduled = false;
+      this.noteProgress();
+    });
   }
 
   scheduleFlush() {
     if (this.#isFlushScheduled) return;
     this.#isFlushScheduled = true;
+    const now = performance.now();
+    this.#sliceEndsAt = now + SLICE_MS;
+    this.#reportAt = now + REPORT_INTERVAL_MS;
     setImmediate(this.#flushScheduled);
   }
 
   #flushScheduled = () => {
     this.flush();
     this.#isFlushScheduled = false;
+    this.#isReceiving = false; // A handler may have thrown.
   };
 
   /**

@@ -12,11 +12,11 @@ export function connectFrame(s, { c = s, namespace = "/", stage = 1, remote = tr
 }
 
 /** `relink` accepts the next link of the server. */
-export async function scriptedServer(t, welcome) {
+export async function scriptedServer(t, welcome, { flotilla, ...options } = {}) {
   const node = await scriptedNode(t);
-  const io = new Server({ flotilla: { url: node.workersUrl, drainTimeout: 0 } });
+  const io = new Server({ ...options, flotilla: { url: node.workersUrl, drainTimeout: 0, ...flotilla } });
   t.after(() => io.close());
-  const relink = () => node.link({ max_data_bytes: 1000, ...welcome });
+  const relink = (more) => node.link({ max_data_bytes: 1000, ...welcome, ...more });
   const [link] = await Promise.all([relink(), io.start()]);
   return { io, link, relink };
 }
