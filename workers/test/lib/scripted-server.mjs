@@ -7,8 +7,20 @@ import { scriptedNode } from "./scripted.mjs";
 const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", protocol: 4, transport: "websocket", issued: 0 };
 
 /** The frame for a socket. By default, the socket is connected, and has a connection of its own at another node. */
-export function connectFrame(s, { c = s, namespace = "/", stage = 1, remote = true, rooms = [] } = {}) {
-  return ["connect", s, c, `s${s}`, namespace, stage, {}, { ...CONNECTION, id: `c${c}`, remote }, rooms, {}, {}];
+export function connectFrame(s, options = {}) {
+  const {
+    c = s,
+    id = `s${s}`,
+    namespace = "/",
+    stage = 1,
+    auth = {},
+    remote = true,
+    rooms = [],
+    data = {},
+    check,
+  } = options;
+  const connection = { ...CONNECTION, id: `c${c}`, remote };
+  return ["connect", s, c, id, namespace, stage, auth, connection, rooms, data, {}, ...(check ? [{ check }] : [])];
 }
 
 /** `relink` accepts the next link of the server. */
