@@ -2,8 +2,9 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
+import { join } from "node:path";
 import { describe, test } from "node:test";
 import { Cluster, path, until, within } from "./lib/cluster.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
@@ -29,6 +30,7 @@ function connect(number, { remote = true, namespace = "/" } = {}) {
 }
 const event = (socket, ack, ...args) => ["event", socket, args, 0, ack];
 const framesOf = (link, kind) => link.frames.filter(([first]) => first === kind);
+const doneOf = (link) => framesOf(link, "done").reduce((sum, [, count]) => sum + count, 0);
 const framesIn = (message) => [JSON.parse(message)].flat().slice(1);
 
 /** The node has one address, as behind a balancer. It treats the next dials as `dials` says, and takes all others. */
@@ -49,7 +51,7 @@ async function start(t, env) {
     for (const frame of connects) if (frame[0] === "connect") await link.take("accept");
     return link;
   }
-  return { worker, dials, says, link };
+  return { worker, dials, says, link, directory: cluster.directory };
 }
 
 /** Asks for a move, also after the worker has given up because the machine stood still. */
@@ -96,8 +98,7 @@ describe("a Python worker", { concurrency: 4 }, () => {
         previous.send(event(2, 3, "epoch"), ["stopping"], ["moved"]);
         assert.equal((await within("the close", closed))[0], 1000);
         link.send(["resumed", [1]], ["answer", question, ["yes"], 0]);
-        const done = () => framesOf(link, "done").reduce((sum, [, count]) => sum + count, 0);
-        await until("both acks, and five frames done", () => framesOf(link, "ack").length === 2 && done() === 5);
+        await until("both acks, and five frames done", () => framesOf(link, "ack").length === 2 && doneOf(link) === 5);
         const acks = Object.fromEntries(framesOf(link, "ack").map(([, , args, , ack]) => [ack, args]));
         assert.deepEqual(acks, { 2: ["yes"], 3: [EPOCH] });
         assert.deepEqual([previous.frames.length, link.isReleased], [written, false]);
@@ -183,6 +184,39 @@ describe("a Python worker", { concurrency: 4 }, () => {
         await within("the end of the worker", worker.ended);
         const warnings = worker.output.match(/running handlers.*FLOTILLA_WORKER_DRAIN_TIMEOUT, which is 100 ms/g);
         assert.equal(warnings.length, 2);
+      });
+    });
+
+    test(`${MODE} with a backlog`, { concurrency: 1 }, async (t) => {
+      const { link: nextLink, directory } = await start(t, { MODE });
+      const link = await nextLink({});
+      await link.take("done");
+      link.send(connect(1), connect(2));
+      await until("both sockets", () => doneOf(link) === 2 && framesOf(link, "accept").length === 2);
+
+      for (const name of ["compute", "compute later"]) {
+        await t.test(`${name}: reports its progress before the last handler has ended`, async () => {
+          link.frames.length = 0;
+          const file = join(directory, name);
+          link.send(event(1, 1, name, 0.11), event(2, 2, name, 0, file), event(1, 3, name, 0, file));
+          await until("the first ack", () => framesOf(link, "ack").length === 1);
+          // In a thread, a blocking call counts as a wait.
+          if (name === "compute" && MODE !== "threading") assert.equal(doneOf(link), 1);
+          writeFileSync(file, "");
+          await until("all acks", () => framesOf(link, "ack").length === 3 && doneOf(link) === 3);
+        });
+      }
+
+      await t.test("begins a handover at once, and releases its sockets after the last event", async () => {
+        link.frames.length = 0;
+        const kinds = [];
+        link.ws.on("message", (message) => kinds.push(...framesIn(message).map(([kind]) => kind)));
+        link.send(...Array.from({ length: 500 }, (_, index) => event(1 + (index % 2), index + 1, "epoch")), [
+          "stopping",
+        ]);
+        await until("the release", () => link.isReleased);
+        assert.equal(framesOf(link, "ack").length, 500);
+        assert.ok(kinds.indexOf("drain") < kinds.lastIndexOf("ack"));
       });
     });
   }

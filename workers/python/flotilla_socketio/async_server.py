@@ -25,7 +25,7 @@ from .presence import AsyncPresence
 from .proxy import LINK_WAIT, AsyncProxy
 from .sessions import Session
 from .settings import has_cluster, log, role
-from .signals import hold
+from .signals import Service, hold
 from .tasks import Tasks
 
 Message = dict[str, Any]
@@ -72,10 +72,12 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             self.bridge.note_start()
             self._serving = asyncio.create_task(self._serve(self.bridge, reason), context=contextvars.Context())
             loop = asyncio.get_running_loop()
-            hold(
+            service = Service(
                 lambda: loop.is_closed() or loop.call_soon_threadsafe(self._uplink.stop),
                 lambda: self._is_serving and loop.is_running(),
+                lambda: self._uplink.submitted_jobs,
             )
+            hold(service)
 
     def run_beside(self, listener: Listener | None, reason: str) -> None:
         """Serves as long as the web server, which can also end without a signal."""

@@ -114,6 +114,14 @@ class BlockingUplink:
     def running_handlers(self) -> int:
         return self.threads.running
 
+    @property
+    def submitted_jobs(self) -> int:
+        return self.threads.submitted_jobs
+
+    @property
+    def started_jobs(self) -> int:
+        return self.threads.started_jobs
+
     def serve(self, nodes: Nodes) -> None:
         """Serves until `is_stopping`. Raises `ConfigurationError` for a refusal before the first link."""
         self._native_id = threading.get_native_id()
@@ -127,7 +135,7 @@ class BlockingUplink:
 
 
 class BlockingLink:
-    """One thread reads. The other runs the turns and writes, so no message leaves in the middle of a turn."""
+    """One thread reads. The other runs the turns and writes. Greenlets that block it also write."""
 
     def __init__(self, uplink: BlockingUplink, nodes: Nodes, dialled: Dialled) -> None:
         self._uplink = uplink
@@ -142,12 +150,14 @@ class BlockingLink:
         self._arrivals = deque[Dialled | None]()
         self._failure: Exception | None = None
         self._has_ended = False
+        self._is_writing = False
         self._has_work = uplink.eio.create_event()
         self._native_id = threading.get_native_id()
         self._read_began = time.monotonic()
         self._core = LinkCore(uplink, nodes, dialled.node, self._wake, time.monotonic)
         self._watch(dialled.websocket)
         self._note_frames(dialled.frames)
+        self._threads.link = self
 
     def _wake(self) -> None:
         if self._eio.async_mode == "threading" or threading.get_native_id() == self._native_id:
@@ -168,6 +178,7 @@ class BlockingLink:
                     self._eio.sleep(0.002)
         finally:
             self._has_ended = True
+            self._threads.link = None
             self._interrupt()
             reader.join()
             self._core.end()
@@ -238,27 +249,44 @@ class BlockingLink:
             self._work()
             if is_met or time.monotonic() > deadline:
                 return
-            if not condition():
+            if not self._core.has_frames and not condition():
                 self._has_work.wait(POLL_SECONDS)
 
     def _work(self) -> None:
-        """One turn, for all frames that have arrived."""
+        """One turn."""
         if self._failure:
             raise self._failure
         frames = [frame for _ in range(len(self._inbox)) for frame in self._inbox.popleft()]
         if (ticket := self._core.receive(frames)) is not None:
             self._eio.start_background_task(self._dial_for_move, ticket)
+        self._core.begin_turn()
         self._threads.run_turn()
+        self._core.end_turn()
         self._write(self._writing, self._core.take_messages())
         if self._arrivals:
             self._switch(self._arrivals.popleft())
 
+    def report_progress(self) -> None:
+        if self._core.needs_report():
+            self._uplink.emitted_at = None
+            self.write_at_once(with_pong=True)
+
+    def write_at_once(self, with_pong: bool = False) -> None:
+        if not self._is_writing:
+            messages = () if self._writing.has_unsent else self._core.take_small_messages()
+            self._writing.send_at_once([part for message in messages for part in message], with_pong)
+
     def _write(self, websocket: BlockingWebSocket, messages: Iterable[Message]) -> None:
+        self._is_writing = True
         try:
+            if websocket.has_unsent:
+                websocket.send()
             for message in messages:
                 websocket.send(*message)
         except (OSError, WebSocketException) as error:
             raise self._failure or error from None
+        finally:
+            self._is_writing = False
 
     def _dial_for_move(self, ticket: str) -> None:
         dialled = None

@@ -4,11 +4,11 @@ import contextlib
 import importlib
 import socket
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from websockets.client import ClientProtocol
-from websockets.exceptions import ConnectionClosedError
+from websockets.exceptions import ConnectionClosedError, WebSocketException
 from websockets.frames import Frame, Opcode
 from websockets.protocol import State
 from websockets.uri import parse_uri
@@ -171,11 +171,32 @@ class BlockingWebSocket:
 
     def send(self, *messages: str | bytes) -> None:
         with self._writing():
-            for message in messages:
-                if isinstance(message, str):
-                    self._protocol.send_text(message.encode())
-                else:
-                    self._protocol.send_binary(message)
+            self._encode(messages)
+
+    def send_at_once(self, messages: Iterable[str | bytes], with_pong: bool) -> None:
+        """For greenlets, of which no other runs meanwhile. The next `send` writes the rest, or raises the error."""
+        connection = self.stream.socket
+        timeout = connection.gettimeout()
+        with contextlib.suppress(OSError, WebSocketException):
+            connection.settimeout(0)
+            try:
+                with self._writing(should_wait=False):
+                    self._encode(messages)
+                    if with_pong:
+                        self._protocol.send_pong(b"")
+            finally:
+                connection.settimeout(timeout)
+
+    @property
+    def has_unsent(self) -> bool:
+        return bool(self._unsent)
+
+    def _encode(self, messages: Iterable[str | bytes]) -> None:
+        for message in messages:
+            if isinstance(message, str):
+                self._protocol.send_text(message.encode())
+            else:
+                self._protocol.send_binary(message)
 
     def send_pong(self) -> None:
         with self._writing(should_wait=False):

@@ -60,6 +60,7 @@ class Dispatcher:
         self.outbox = outbox
         self.events = OpenEvents(outbox, log)
         self.drains = Drains(outbox, log)
+        self.reconnects = bridge.reconnects
         self._bridge = bridge
         bridge.nodes.namespaces.note_link(welcome, outbox)
         self._server = bridge.server
@@ -218,7 +219,7 @@ class Dispatcher:
     def _add(self, socket: Socket) -> None:
         # With a kept queue, a connected socket has missed the packets of old servers while it had no worker.
         has_gap = self._bridge.kept and socket.stage not in (NEW, RECOVERED)
-        if has_gap or (socket.is_taken_over and self._bridge.reconnects):
+        if has_gap or (socket.is_taken_over and self.reconnects):
             return self._reconnect(socket)
         # Without a verdict, a new connection waits for the release, and then goes to the next worker.
         if self._last_early_event is not None and not socket.siblings:
@@ -423,7 +424,7 @@ class Dispatcher:
 
         A client that never pauses waits only for its events from before the handover.
         """
-        if not self._bridge.reconnects:
+        if not self.reconnects:
             return True
         if self._last_early_event is None:
             self._last_early_event = self.events.last_number
@@ -450,7 +451,7 @@ class Dispatcher:
             self._submit(socket, self.close, socket, "server disconnect")
 
     def note_drained(self) -> None:
-        if self._bridge.reconnects and self._has_planned_close:
+        if self.reconnects and self._has_planned_close:
             self._end_sockets([*self._sockets.values()])
 
     def awaits_rooms(self) -> bool:
@@ -461,7 +462,7 @@ class Dispatcher:
         self._bridge.emits.note_closing()
         sockets = list(self._sockets.values())
         self._touched.update(sockets)
-        if self._bridge.reconnects:
+        if self.reconnects:
             self._close_all_but(set())
         elif self._reports_handover:
             self.save_data()
@@ -510,7 +511,7 @@ class Dispatcher:
         self._bridge.standby.note_end_of_link()
         self.drains.note_end_of_link()
         for socket in list(self._sockets.values()):
-            lives_on = not self._bridge.reconnects and (is_released or socket.connection["remote"])
+            lives_on = not self.reconnects and (is_released or socket.connection["remote"])
             if lives_on:
                 if socket.is_open and not self._reports_handover and self._compatibility.has("awaited_rooms"):
                     self._open_at_end.add(socket)

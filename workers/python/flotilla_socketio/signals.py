@@ -6,6 +6,7 @@ That receiver is a handler of Python, a handler in native code, or an event loop
 import contextlib
 import ctypes
 import functools
+import math
 import os
 import signal
 import sys
@@ -89,11 +90,27 @@ class Receiver(NamedTuple):
     is_native: bool
 
 
-class Hold:
-    """A signal handler may call `stop`, and any thread may call `is_serving`."""
+class Service(NamedTuple):
+    """A signal handler may call `stop`, and any thread may call the others."""
 
-    def __init__(self, stop: Callable[[], object], is_serving: Callable[[], bool]) -> None:
-        self._stop, self._is_serving = stop, is_serving
+    stop: Callable[[], object]
+    is_serving: Callable[[], bool]
+    # Grows while the worker catches up with a backlog.
+    progress: Callable[[], int]
+
+    def wait_for_handover(self, sleep: Callable[[float], object], is_wanted: Callable[[], bool] = lambda: True) -> None:
+        """Gives up on a worker that hangs."""
+        progress = None
+        deadline = math.inf
+        while self.is_serving() and is_wanted() and time.monotonic() < deadline:
+            if progress != (progress := self.progress()):
+                deadline = time.monotonic() + drain_seconds() + 3 * NODE_WAIT
+            sleep(HANDOVER_INTERVAL)
+
+
+class Hold:
+    def __init__(self, service: Service) -> None:
+        self._service = service
         self._receivers: dict[int, Receiver] = {}
         # For each signal: the handler of this object, and the native function that calls it.
         self._own: dict[int, tuple[object, int]] = {}
@@ -110,11 +127,12 @@ class Hold:
         self._take_from_any_thread()
         patching.start_thread(self._keep, ())
 
-    def reuse(self, stop: Callable[[], object], is_serving: Callable[[], bool]) -> bool:
+    def reuse(self, service: Service) -> bool:
         """Holds the signals for the next server of the process. Returns false if a signal has ended this hold."""
         if self._received is not None or self._is_removed:
             return False
-        self._stop, self._is_serving, self._pauses = stop, is_serving, list(RETAKE_PAUSES)
+        self._service = service
+        self._pauses = list(RETAKE_PAUSES)
         self._take_from_any_thread()
         return True
 
@@ -171,22 +189,20 @@ class Hold:
     def _note(self, number: int) -> None:
         if self._received is None:
             self._received = number
-            self._stop()
+            self._service.stop()
 
     def _keep(self) -> None:
         while self._received is None and not self._is_removed:
             pauses = self._pauses
             patching.sleep(pauses[0] if pauses else CHECK_INTERVAL)
-            if not self._is_serving():
+            if not self._service.is_serving():
                 continue
             if pauses or any(map(self._lacks, HELD)):
                 in_main_thread(self._take)
             if len(pauses) == 1 and _main_thread is None and signal.getsignal(HELD[0]) is signal.SIG_DFL:
                 log.warning(NO_HANDLER)
             del pauses[:1]
-        deadline = time.monotonic() + drain_seconds() + 3 * NODE_WAIT
-        while self._is_serving() and not self._is_removed and time.monotonic() < deadline:
-            patching.sleep(HANDOVER_INTERVAL)
+        self._service.wait_for_handover(patching.sleep, lambda: not self._is_removed)
         if self._received is not None and not self._is_removed:
             self._is_over = True
             if (receiver := self._receivers[self._received]).is_native:
@@ -220,11 +236,11 @@ class Hold:
 _hold: Hold | None = None
 
 
-def hold(stop: Callable[[], object], is_serving: Callable[[], bool]) -> None:
+def hold(service: Service) -> None:
     """Called at each start of a server. Two holds would take the signals from each other."""
     global _hold
-    if not (_hold and _hold.reuse(stop, is_serving)):
-        _hold = Hold(stop, is_serving)
+    if not (_hold and _hold.reuse(service)):
+        _hold = Hold(service)
 
 
 def can_exit() -> bool:

@@ -13,7 +13,6 @@ from flotilla_worker import ConfigurationError
 from flotilla_worker.emit_runs import BLOCKED
 from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
-from flotilla_worker.settings import NODE_WAIT, drain_seconds
 
 from . import fronts, process
 from .base_server import SUSPEND_ADVICE, BaseServer, prepare
@@ -26,7 +25,7 @@ from .presence import BlockingPresence
 from .proxy import LINK_WAIT, BlockingProxy
 from .sessions import Session
 from .settings import has_cluster, role
-from .signals import hold
+from .signals import Service, hold
 from .threads import Threads, run_blocking
 
 # Seconds for which an emit lets the other greenlets run.
@@ -66,7 +65,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
             self.bridge.note_start()
         atexit.unregister(self.shutdown)
         atexit.register(self.shutdown)
-        hold(self._stop, lambda: self._is_serving and self.has_run)
+        hold(Service(self._stop, lambda: self._is_serving and self.has_run, lambda: self._uplink.submitted_jobs))
         self.eio.start_background_task(self._serve, self.bridge, reason)
 
     def _stop(self) -> None:
@@ -89,7 +88,8 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         """Hands the clients over to other workers."""
         if self._is_serving:
             self._stop()
-            self._wait_until(lambda: not self._is_serving, drain_seconds() + 3 * NODE_WAIT)
+            service = Service(self._stop, lambda: self._is_serving, lambda: self._uplink.submitted_jobs)
+            service.wait_for_handover(self.sleep)
         super().shutdown()
 
     def _wait_until(self, condition: Callable[[], object], seconds: float) -> None:

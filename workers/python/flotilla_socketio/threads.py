@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Hashable
 from concurrent.futures import Future
 from contextvars import Context, ContextVar
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from .dispatcher import MAX_HELD_JOBS, MAX_HELD_SECONDS, Job
 from .settings import log
@@ -36,6 +36,20 @@ def run_blocking(work: Coroutine[Any, Any, T]) -> T:
         result: T = end.value
         return result
     raise AssertionError("a coroutine of a blocking server has yielded")
+
+
+class Link(Protocol):
+    def report_progress(self) -> None:
+        """Called between two handlers in greenlets."""
+
+
+class Submitted(NamedTuple):
+    lane: Hashable
+    job: Job
+    is_exclusive: bool
+    context: Context
+    time: float
+    number: int
 
 
 class Progress:
@@ -76,8 +90,7 @@ class Lane:
 
     def __init__(self, key: Hashable) -> None:
         self.key = key
-        # Each job, whether it is exclusive, its context, and the time of its arrival.
-        self.jobs = deque[tuple[Job, bool, Context, float]]()
+        self.jobs = deque[Submitted]()
         self.thread: object | None = None
         self.progress: Progress | None = None
         self.is_exclusive = False
@@ -95,10 +108,15 @@ class Threads:
 
     def __init__(self, eio: Any) -> None:
         self.running = 0
+        self.submitted_jobs = 0
+        self.link: Link | None = None
         self._eio = eio
+        self._has_greenlets = eio.async_mode != "threading"
+        # The jobs that are in no lane yet.
+        self._submitted = deque[Submitted]()
         self._lanes: dict[Hashable, Lane] = {}
-        # The lanes that the current turn waits for.
-        self._active: set[Lane] = set()
+        # The lanes that the current turn waits for, in the order of their jobs.
+        self._active: dict[Lane, None] = {}
         self._lock = threading.Lock()
         self._settled = eio.create_event()
         self._has_started_job = False
@@ -108,14 +126,33 @@ class Threads:
         return function(*args)
 
     def submit(self, lane: Hashable, job: Job, is_exclusive: bool, context: Context) -> None:
-        with self._lock:
-            if lane not in self._lanes:
-                self._lanes[lane] = Lane(lane)
-                self._active.add(self._lanes[lane])
-            own = self._lanes[lane]
-            own.jobs.append((job, is_exclusive, context, time.monotonic()))
-            if len(own.jobs) > MAX_HELD_JOBS:
-                self._let_go(own)
+        self.submitted_jobs += 1
+        self._submitted.append(Submitted(lane, job, is_exclusive, context, time.monotonic(), self.submitted_jobs))
+
+    @property
+    def started_jobs(self) -> int:
+        queues = (self._submitted, *(lane.jobs for lane in self._active))
+        return min((jobs[0].number - 1 for jobs in queues if jobs), default=self.submitted_jobs)
+
+    def _fill_lanes(self) -> None:
+        """Greenlets write during a turn, and `done` cannot leave out a frame. So their jobs must start in order.
+
+        They do so if only the last lane gets several jobs. The other jobs wait for the next call.
+        """
+        last = None
+        while self._submitted:
+            key = self._submitted[0].lane
+            lane = self._lanes.get(key)
+            if self._has_greenlets and last and lane is not last and (lane in self._active or len(last.jobs) > 1):
+                return
+            if not lane:
+                lane = self._lanes[key] = Lane(key)
+                self._active[lane] = None
+            lane.jobs.append(self._submitted.popleft())
+            if len(lane.jobs) > MAX_HELD_JOBS:
+                self._let_go(lane)
+            if lane in self._active:
+                last = lane
 
     async def wait(self, outcome: Future[Any], seconds: float) -> None:
         """Ends the turn at once, so that the frame leaves. The lane keeps its thread, and so starts no other job."""
@@ -130,7 +167,7 @@ class Threads:
                 if lane.thread is thread and lane.is_held:
                     if outcome.done():
                         lane.is_held, lane.progress = False, Progress()
-                        self._active.add(lane)
+                        self._active[lane] = None
                     else:
                         self._let_go(lane)
         if not outcome.done():
@@ -145,8 +182,8 @@ class Threads:
             if lane.thread is not thread or not lane.progress:
                 return None
             lane.progress, lane.is_held = None, not lane.is_exclusive
-            self._active.discard(lane)
-            held_until = (lane.jobs[0][3] if lane.jobs else time.monotonic()) + MAX_HELD_SECONDS
+            self._active.pop(lane, None)
+            held_until = (lane.jobs[0].time if lane.jobs else time.monotonic()) + MAX_HELD_SECONDS
             if len(lane.jobs) > MAX_HELD_JOBS or held_until <= time.monotonic():
                 self._let_go(lane)
             if not self._active:
@@ -158,12 +195,12 @@ class Threads:
         if lane.is_held:
             lane.is_held, lane.thread = False, None
             if lane.jobs:
-                self._active.add(lane)
+                self._active[lane] = None
             else:
                 self._remove(lane)
 
     def _block(self, outcome: Future[Any], seconds: float) -> None:
-        if self._eio.async_mode == "threading" or threading.get_native_id() == self._native_id:
+        if not self._has_greenlets or threading.get_native_id() == self._native_id:
             is_done = self._eio.create_event()
             outcome.add_done_callback(lambda _outcome: is_done.set())
             is_done.wait(None if seconds == math.inf else max(seconds, 0))
@@ -178,8 +215,10 @@ class Threads:
         self._native_id = threading.get_native_id()
         # A thread that waits for the interpreter's lock wakes up once in each switch interval. So it is not still.
         interval, pause = 2 * sys.getswitchinterval(), 0.002
+        with self._lock:
+            self._fill_lanes()
         while self._start_lanes():
-            if self._eio.async_mode != "threading":
+            if self._has_greenlets:
                 self._eio.sleep(0)
             elif self._settled.wait(pause):
                 continue
@@ -204,6 +243,8 @@ class Threads:
     def _start_lanes(self) -> bool:
         with self._lock:
             self._settled.clear()
+            if not self._active:
+                self._fill_lanes()
             new = [lane for lane in self._active if not lane.thread]
             for lane in new:
                 lane.thread = object()
@@ -229,40 +270,42 @@ class Threads:
                 return
             lane.progress = None
             if lane.is_exclusive:
-                return self._active.discard(lane)
+                return self._active.pop(lane, None)
             lane.thread = None
             lane.waits += 1
-            while lane.waits >= MAX_WAITS and lane.jobs and not lane.jobs[0][1]:
+            while lane.waits >= MAX_WAITS and lane.jobs and not lane.jobs[0].is_exclusive:
                 single = Lane(object())
                 single.jobs.append(lane.jobs.popleft())
-                self._active.add(single)
+                self._active[single] = None
             if not lane.jobs:
                 self._remove(lane)
 
     def _remove(self, lane: Lane) -> None:
         self._lanes.pop(lane.key, None)
-        self._active.discard(lane)
+        self._active.pop(lane, None)
         if not self._active:
             self._settled.set()
 
     def _run(self, lane: Lane, thread: object) -> None:
         while taken := self._take(lane, thread):
-            job, context = taken
             try:
-                context.run(own_lane.set, (lane, thread))
-                context.run(run_blocking, job())
+                taken.context.run(own_lane.set, (lane, thread))
+                taken.context.run(run_blocking, taken.job())
             except BaseException:
                 # `sys.exit` and the timeouts of gevent end only their handler.
                 log.exception("a handler has ended its thread")
 
-    def _take(self, lane: Lane, thread: object) -> tuple[Job, Context] | None:
+    def _take(self, lane: Lane, thread: object) -> Submitted | None:
+        if self._has_greenlets and self.link:
+            self.link.report_progress()
         with self._lock:
             if lane.thread is thread and lane.jobs:
-                job, lane.is_exclusive, context, _ = lane.jobs.popleft()
+                taken = lane.jobs.popleft()
+                lane.is_exclusive = taken.is_exclusive
                 lane.progress, self._has_started_job = Progress(), True
                 # After an exclusive job that has waited, no turn waits for the lane. Its next job must be watched.
-                self._active.add(lane)
-                return job, context
+                self._active[lane] = None
+                return taken
             if lane.thread is thread:
                 lane.progress = None
                 self._remove(lane)

@@ -39,6 +39,8 @@ class RefusedError(Exception):
 
 
 class Dispatcher:
+    reconnects = False
+
     def __init__(
         self,
         outbox: Outbox,

@@ -36,18 +36,31 @@ class WatchedConnection(ClientConnection):
         self.liveness: Liveness | None = None
         # Whether the current read has completed a text message or a ping.
         self._has_completed = False
+        self._is_writing = False
 
     def data_received(self, data: bytes) -> None:
         self._has_completed = False
         super().data_received(data)
-        needs_pong = self.liveness and self.liveness.note_read(not self._has_completed, time.monotonic())
-        if needs_pong and self.protocol.state is State.OPEN:
+        if self.liveness and self.liveness.note_read(not self._has_completed, time.monotonic()):
+            self.send_pong()
+
+    def send_pong(self) -> None:
+        if self.is_open:
             self.protocol.send_pong(b"")
             self.send_data()
 
     def process_event(self, event: Any) -> None:
         self._has_completed |= getattr(event, "fin", True) and getattr(event, "opcode", None) is not Opcode.BINARY
         super().process_event(event)
+
+    @property
+    def is_open(self) -> bool:
+        return self.protocol.state is State.OPEN and not self.transport.is_closing()
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether `write_at_once` would keep the order of messages, and would not pile them up."""
+        return self.is_open and not self._is_writing and not self.unsent_bytes
 
     @property
     def unsent_bytes(self) -> int:
@@ -60,9 +73,20 @@ class WatchedConnection(ClientConnection):
         return frames
 
     async def write_messages(self, messages: Iterable[Message]) -> None:
+        self._is_writing = True
         for message in messages:
             for part in message:
                 await self.send(part)
+        self._is_writing = False
+
+    def write_at_once(self, messages: Iterable[Message]) -> None:
+        for message in messages:
+            for part in message:
+                if isinstance(part, str):
+                    self.protocol.send_text(part.encode())
+                else:
+                    self.protocol.send_binary(part)
+        self.send_data()
 
 
 class Dialled(NamedTuple):
@@ -107,6 +131,8 @@ async def open_websocket(url: str, headers: dict[str, str], seconds: float) -> W
             proxy=None,
             open_timeout=None,
             ping_interval=None,
+            # Below this limit, uvloop may keep the bytes until the next iteration of the loop.
+            write_limit=1,
             create_connection=WatchedConnection,
             **address,
         )
@@ -132,6 +158,8 @@ class Uplink:
 
     def __init__(self, open_receiver: OpenReceiver) -> None:
         self.open_receiver = open_receiver
+        self.submitted_jobs = 0
+        self.started_jobs = 0
         self._tasks: set[asyncio.Task[None]] = set()
         self._link: Link | None = None
         self._is_stopping = False
@@ -148,11 +176,15 @@ class Uplink:
 
     def spawn(self, work: Coroutine[Any, Any, None], context: contextvars.Context | None = None) -> None:
         """Runs a handler. A handover waits for it."""
-        task = asyncio.create_task(self._run(work), context=context)
+        self.submitted_jobs += 1
+        task = asyncio.create_task(self._run(work, self.submitted_jobs), context=context)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _run(self, work: Coroutine[Any, Any, None]) -> None:
+    async def _run(self, work: Coroutine[Any, Any, None], number: int) -> None:
+        # Handlers can compute before their first wait, and after their last one.
+        self._report_progress()
+        self.started_jobs = number
         try:
             await work
         except SystemExit as request:
@@ -162,6 +194,11 @@ class Uplink:
             # Without its `done`, the event would also end the next worker.
             self._exit = request
             self.stop()
+        self._report_progress()
+
+    def _report_progress(self) -> None:
+        if self._link and self._link.core.needs_report():
+            self._link.write_at_once(with_pong=True)
 
     def stop(self) -> None:
         self._is_stopping = True
@@ -206,17 +243,16 @@ class Link:
         self._nodes = nodes
         # These differ only during a move.
         self._reading = self._writing = dialled.websocket
-        # The node limits the frames that are not done. A message that is being written must not hold up the lease.
-        self._inbox = asyncio.Queue[list[Frame]]()
+        self._first_frames = dialled.frames
+        self._has_frames = asyncio.Event()
         self._loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
         self._group = asyncio.TaskGroup()
         self._tasks: set[asyncio.Task[None]] = set()
         self._has_work = asyncio.Event()
-        # Held while a message is handled, so that its effects are not sent without its `done`.
+        # Held during a turn, so that its effects are not sent without its `done`.
         self._turn = asyncio.Lock()
-        self._core = LinkCore(uplink, nodes, dialled.node, self._wake, time.monotonic)
-        self._reading.liveness = self._core.liveness
-        self._note_frames(dialled.frames)
+        self.core = LinkCore(uplink, nodes, dialled.node, self._wake, time.monotonic)
+        self._reading.liveness = self.core.liveness
 
     def _wake(self) -> None:
         if threading.get_ident() == self._thread:
@@ -243,16 +279,19 @@ class Link:
             self._writing.transport.abort()
             raise
         finally:
-            self._core.end()
+            self.core.end()
             if self._reading is not self._writing:
                 self._reading.transport.abort()
             await self._writing.close()
 
     def _note_frames(self, frames: list[Frame]) -> None:
-        self._core.liveness.note_frames(frames, time.monotonic())
-        self._inbox.put_nowait(frames)
+        self.core.liveness.note_frames(frames, time.monotonic())
+        if (ticket := self.core.receive(frames)) is not None:
+            self._start(self._move(ticket))
+        self._has_frames.set()
 
     async def _read(self) -> None:
+        self._note_frames(self._first_frames)
         try:
             while True:
                 self._note_frames(frames := await self._reading.read_frames())
@@ -262,17 +301,18 @@ class Link:
             if self._reading is not self._writing:
                 # The next node reads nothing yet, so a write can hold up the inbox.
                 self._writing.transport.abort()
-            await self._inbox.join()
+            while self._has_frames.is_set():  # noqa: ASYNC110
+                await asyncio.sleep(0)
             raise
 
     def _leave_previous_node(self) -> None:
         previous, self._reading = self._reading, self._writing
         previous.liveness = None
-        self._reading.liveness = self._core.liveness
+        self._reading.liveness = self.core.liveness
         self._start(close(previous))
 
     async def _watch(self) -> None:
-        liveness = self._core.liveness
+        liveness = self.core.liveness
         while True:
             began = time.monotonic()
             reads = liveness.reads
@@ -282,7 +322,7 @@ class Link:
             if began >= liveness.lease_ends_at:
                 # In uvloop, a timer that is overdue can run before the poll.
                 await asyncio.sleep(LEASE_SETTLE)
-            self._core.look()
+            self.core.look()
             if reads == liveness.reads:
                 liveness.note_silence(began, seconds, has_written=self._writing.unsent_bytes < unsent)
                 if liveness.starts_probe():
@@ -291,26 +331,33 @@ class Link:
     async def _probe(self, reads: int) -> None:
         """Looks for a node that responds, as long as the linked one stays silent."""
         for url in self._nodes.other_urls():
-            if reads != self._core.liveness.reads:
+            if reads != self.core.liveness.reads:
                 return
             with contextlib.suppress(OSError, WebSocketException):
                 (await open_websocket(url, self._nodes.headers, DIAL_WAIT)).transport.abort()
                 self._nodes.preferred_url = url
-                return self._core.liveness.note_other_node(reads)
+                return self.core.liveness.note_other_node(reads)
             await asyncio.sleep(PROBE_PAUSE)
 
     async def _handle(self) -> None:
-        while True:
-            frames = await self._inbox.get()
+        while await self._has_frames.wait():
             async with self._turn:
-                if (ticket := self._core.receive(frames)) is not None:
-                    self._start(self._move(ticket))
-                if self._core.is_leaving:
+                self.core.begin_turn()
+                if self.core.is_leaving:
                     self.leaving.set()
                 # Lets each new handler run up to its first wait.
                 await asyncio.sleep(0)
+                self.core.end_turn()
                 self._has_work.set()
-            self._inbox.task_done()
+            if not self.core.has_frames:
+                self._has_frames.clear()
+
+    def write_at_once(self, with_pong: bool = False) -> None:
+        """Writes the effects so far, and `done` for the handlers that have started. No other task runs meanwhile."""
+        if threading.get_ident() == self._thread and self._writing.is_ready:
+            self._writing.write_at_once(self.core.take_small_messages())
+            if with_pong:
+                self._writing.send_pong()
 
     async def _write(self) -> None:
         while await self._has_work.wait():
@@ -319,11 +366,11 @@ class Link:
     async def _flush(self) -> None:
         async with self._turn:
             self._has_work.clear()
-            await self._writing.write_messages(self._core.take_messages())
+            await self._writing.write_messages(self.core.take_messages())
 
     async def _move(self, ticket: str) -> None:
         for url in self._nodes.urls_for_move():
-            if self._core.is_leaving:
+            if self.core.is_leaving:
                 break
             try:
                 dialled = await dial(self._nodes, url, ticket)
@@ -331,12 +378,12 @@ class Link:
                 await asyncio.sleep(MOVE_PAUSE)
             else:
                 return await self._switch(dialled)
-        self._core.stay()
+        self.core.stay()
 
     async def _switch(self, dialled: Dialled) -> None:
         try:
             async with self._turn:
-                if messages := self._core.switch(dialled.node):
+                if messages := self.core.switch(dialled.node):
                     previous, self._writing = self._writing, dialled.websocket
                     await previous.write_messages(messages)
         finally:
@@ -344,7 +391,7 @@ class Link:
                 dialled.websocket.transport.abort()
 
     async def _hand_over(self) -> None:
-        for wait in self._core.hand_over():
+        for wait in self.core.hand_over():
             await self._flush_patiently()
             deadline = time.monotonic() + wait.seconds
             while not wait.is_over() and time.monotonic() < deadline:  # noqa: ASYNC110
@@ -352,11 +399,11 @@ class Link:
             await self._flush_patiently()
 
     async def _flush_patiently(self) -> None:
-        """Raises `TimeoutError` after `NODE_WAIT` in which no large message has made progress, in either direction."""
+        """Raises `TimeoutError` after `NODE_WAIT` in which the link has made no progress, in either direction."""
         flush = asyncio.create_task(self._flush())
         before = None
         try:
-            while before != (before := (self._core.liveness.partial_reads, self._writing.unsent_bytes)):
+            while before != (before := (self.core.progress, self._writing.unsent_bytes)):
                 if (await asyncio.wait([flush], timeout=NODE_WAIT))[0]:
                     return flush.result()
             raise TimeoutError("the node has not read in time")

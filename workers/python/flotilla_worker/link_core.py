@@ -3,9 +3,11 @@
 It does no I/O. `link.py` and `flotilla_socketio.blocking_link` read, write and wait for it.
 """
 
+import bisect
 import enum
 import math
-from collections.abc import Callable, Iterator
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Protocol
 
 from .backlog_report import BacklogReport
@@ -19,6 +21,12 @@ from .settings import NODE_WAIT, Nodes, drain_seconds, has_reports, log
 RELEASE_WAIT = 0.5
 # Seconds for which a stopping worker stays for the HTTP requests that it passes on to the active one.
 PASS_ON_WAIT = 2
+# A *turn* starts the handlers of at most so many frames. The link reads pings and leases between two turns.
+TURN_FRAMES = 64
+# The same after handlers have kept the link from running for `REPORT_SECONDS`.
+SLOW_TURN_FRAMES = 8
+# After this time, the link also writes between two handlers. The node would give a silent worker up.
+REPORT_SECONDS = 0.1
 
 
 class Node(NamedTuple):
@@ -34,6 +42,8 @@ class Receiver(Protocol):
     """The sockets of one link."""
 
     events: OpenEvents
+    # Whether a handover closes the connections.
+    reconnects: bool
 
     def receive(self, frame: Frame) -> None:
         """Starts the handlers of a frame."""
@@ -80,6 +90,14 @@ class Host(Protocol):
     @property
     def running_handlers(self) -> int: ...
 
+    @property
+    def submitted_jobs(self) -> int:
+        """Counts the calls of handlers that frames have caused."""
+
+    @property
+    def started_jobs(self) -> int:
+        """Up to this number, all jobs have had their turn."""
+
 
 class Wait(NamedTuple):
     """The caller writes all frames, serves until `is_over` or for `seconds`, and writes all frames again."""
@@ -112,6 +130,14 @@ class LinkCore:
         self._backlog = BacklogReport(self._outbox)
         self._backlog.is_wanted = has_reports(node.welcome)
         self._id: str | None = node.welcome.get("link")
+        # The node limits the frames that are not done.
+        self._inbox = deque[Frame]()
+        self._added_frames = 0
+        # For each frame of the running turn that is not reported as done: the number of jobs before it.
+        self._turn: list[int] = []
+        self._turn_frames = TURN_FRAMES
+        self._report_at = math.inf
+        # The frames of ended turns that are not reported as done.
         self._handled = 0
         # Which of the frames `stopping`, `drained` and `released` have come.
         self._steps: set[str] = set()
@@ -129,23 +155,62 @@ class LinkCore:
         self.liveness.note_awake(now)
         self._backlog.look(now)
 
+    @property
+    def has_frames(self) -> bool:
+        return bool(self._inbox)
+
+    @property
+    def progress(self) -> tuple[int, int]:
+        """Changes while a large message arrives, and while the worker catches up with a backlog."""
+        return self.liveness.partial_reads, self._host.submitted_jobs
+
     def receive(self, frames: list[Frame]) -> str | None:
-        """Returns a ticket if the caller must dial the next node, and then call `switch` or `stay`."""
+        """Returns a ticket if the caller must dial the next node, and then call `switch` or `stay`.
+
+        A node that stops cannot wait for a backlog, so its requests do not wait for their turn.
+        """
         ticket = None
         for frame in frames:
             kind = frame[0]
-            if kind not in ("move", "moved", "stopping", "drained", "released"):
-                self._pass_on(frame)
-            elif kind == "move":
-                if self._move is Move.NONE and not self.is_leaving:
-                    self._move = Move.DIALLING
-                    ticket = frame[1]
+            if kind == "move" and self._move is Move.NONE and not self.is_leaving:
+                self._move = Move.DIALLING
+                ticket = frame[1]
             elif kind == "moved":
                 self._move = Move.NONE
-            elif self._move is not Move.SWITCHING:
+            elif kind == "stopping" and self._move is not Move.SWITCHING:
                 self._steps.add(kind)
-        self._handled += len(frames)
+        self._inbox.extend(frames)
+        self._added_frames += len(frames)
         return ticket
+
+    def begin_turn(self) -> None:
+        """Submits the jobs of the next frames. The caller runs each up to its first wait, and then calls `end_turn`."""
+        self._report_at = self._clock() + REPORT_SECONDS
+        limit, self._turn_frames = self._turn_frames, TURN_FRAMES
+        previous = "connected"
+        for _ in range(min(limit, len(self._inbox))):
+            kind = self._inbox[0][0]
+            # This frame releases a greeting at once, which must not leave with the `done` of an earlier frame.
+            if kind == "connected" and previous != "connected":
+                return
+            previous = kind
+            self._turn.append(self._host.submitted_jobs)
+            if kind in ("drained", "released"):
+                self._steps.add(kind)
+            self._pass_on(self._inbox.popleft())
+
+    def end_turn(self) -> None:
+        self._handled += len(self._turn)
+        self._turn.clear()
+
+    def needs_report(self) -> bool:
+        """Called between two handlers that block the link. If true, the caller writes all messages and a pong."""
+        if (now := self._clock()) < self._report_at:
+            return False
+        self._report_at = now + REPORT_SECONDS
+        self._turn_frames = SLOW_TURN_FRAMES
+        self.liveness.note_awake(now)
+        return True
 
     def _pass_on(self, frame: Frame) -> None:
         try:
@@ -157,8 +222,14 @@ class LinkCore:
     def take_messages(self) -> Iterator[Message]:
         """The effects, `data` and `done` so far. The caller writes each message before it takes the next."""
         self._receiver.save_data()
-        handled, self._handled = self._handled, 0
+        started = bisect.bisect_left(self._turn, self._host.started_jobs) if self._turn else 0
+        del self._turn[:started]
+        handled, self._handled = self._handled + started, 0
         return self._with_reports(self._outbox.take_messages(handled))
+
+    def take_small_messages(self) -> Iterable[Message]:
+        """For a caller that cannot wait for the network. A pile stays in the outbox, where senders notice it."""
+        return () if self._outbox.is_full else self.take_messages()
 
     def _with_reports(self, messages: list[tuple[Message, int]]) -> Iterator[Message]:
         for message, size in messages:
@@ -196,6 +267,10 @@ class LinkCore:
     def hand_over(self) -> Iterator[Wait]:
         """Passes the sockets to other workers. Raises `TimeoutError` if the node does not respond."""
         receiver, clock = self._receiver, self._clock
+        if receiver.reconnects:
+            # The events that have arrived get their acks before their connections close.
+            last = self._added_frames
+            yield Wait(lambda: self._added_frames - len(self._inbox) >= last, math.inf)
         began = clock()
         yield Wait(lambda: receiver.close_connections(clock() - began), math.inf)
         # The time that the node takes does not count for the handlers.
@@ -221,10 +296,10 @@ class LinkCore:
         return Wait(lambda: not self._host.running_handlers, seconds)
 
     def _ask(self, request: str, response: str) -> Iterator[Wait]:
-        """Waits as long as a large message from the node makes progress."""
+        """Waits as long as the link makes progress."""
         self._outbox.send(request)
         before = None
-        while before != (before := self.liveness.partial_reads):
+        while before != (before := self.progress):
             yield Wait(lambda: response in self._steps, NODE_WAIT)
             if response in self._steps:
                 return

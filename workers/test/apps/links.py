@@ -5,6 +5,7 @@ import ctypes
 import json
 import os
 import socket as network
+import time
 
 import flotilla_socketio as socketio
 from flotilla_worker import Worker
@@ -17,11 +18,25 @@ def note(*words):
     os.write(1, f"{' '.join(words)}\n".encode())
 
 
+def compute(_socket, seconds, file=None):
+    """Blocks an event loop for this time, and then until the file exists."""
+    time.sleep(seconds)
+    while file and not os.path.exists(file):
+        time.sleep(0.01)
+
+
+async def compute_later(*args):
+    await asyncio.sleep(0)
+    compute(*args)
+
+
 def add_plain_handlers(on):
     def fail(_socket):
         raise KeyError("order")
 
     on("fail")(fail)
+    on("compute")(compute)
+    on("compute later")(compute_later)
     on("large")(lambda _socket, size: "x" * size)
     on("measure")(lambda _socket, data: len(data))
     # This call keeps the interpreter's lock, so it also blocks other threads.
@@ -70,6 +85,7 @@ def run_blocking():
     sio = socketio.Server(async_mode=MODE, **OPTIONS)
     add_handlers(sio, socketio.Namespace)
     sio.on("ask", lambda sid: sio.call("question", to=sid))
+    sio.on("compute later", lambda *args: sio.sleep(0) or compute(*args))
     sio.start()
     while True:
         sio.sleep(60)
