@@ -5,10 +5,10 @@ import { io, type Socket } from "socket.io-client";
 import { readAck, type Outcome } from "./acks.js";
 import { badEvent, ClientError } from "./errors.js";
 import { listen, notify, type Listeners } from "./listeners.js";
-import { emitUnbuffered, hasBacklog, isTooLarge, observe, setAddress } from "./official.js";
+import { emitUnbuffered, hasBacklog, isTooLarge, missingNames, observe, reconnectNow, setAddress } from "./official.js";
 import { backoff, sleep } from "./timing.js";
-import { askForToken, readClaims, type Claims } from "./tokens.js";
-import type { ClientOptions, ClientStatus } from "./types.js";
+import { ALL_ROOMS, askForToken, lostRooms, readClaims, type Claims } from "./tokens.js";
+import type { ClientOptions, ClientStatus, PrivateRoomOptions } from "./types.js";
 
 const TOKEN_EVENT = "flotilla:token";
 const PROBE_AFTER_MS = 3000;
@@ -16,6 +16,10 @@ const PROBE_TIMEOUT_MS = 5000;
 const DAY_MS = 86_400_000;
 /** The official client gives up after these refusals. The last two come only with an old `compatibility`. */
 const TEMPORARY_REFUSALS = ["TokenExpired", "TokenRevoked", "NoBackend", "TooManySessions"];
+/** How often the client replaces a first token that is no JWT, such as a maintenance page. */
+const FIRST_TOKEN_RETRIES = 5;
+/** Rooms that the page has left make no token grow beyond this many rooms, because its size is limited. */
+const MAX_KEPT_ROOMS = 50;
 
 /** Without `compatibility = "0.1.5"`, a node sends only `expires_in`. */
 interface TokenAck {
@@ -24,8 +28,11 @@ interface TokenAck {
   workers?: boolean;
 }
 
-/** What the rooms must react to. A `socket` is new, and in none of the rooms that the last one joined. */
-export type Change = "status" | "socket" | "token" | "claims";
+/**
+ * What the rooms must react to. A `socket` is new, and in none of the rooms that the last one joined.
+ * A list means that a node has accepted a new token. It has the names and prefixes of the rooms that may be lost.
+ */
+export type Change = "status" | "socket" | string[];
 
 export interface Connection {
   readonly socket: Socket;
@@ -35,8 +42,12 @@ export interface Connection {
   epoch: number;
   /** Aborts at the next change of `status`. */
   signal: AbortSignal;
-  /** The application has asked for a new token, which no node has accepted yet. */
-  isRefreshing: boolean;
+  /** The number of the token that a node has accepted last. Each call of the token function has the next number. */
+  accepted: number;
+  /** The number of the first token that will know of a room that is opened now. 0 without `privateRooms`. */
+  nextToken(): number;
+  /** Fetches the token `needed` if necessary. Returns whether a newer token than `used` has arrived or is wanted. */
+  expectToken(needed: number, used: number): boolean;
   /** Opens the first connection. Later calls do nothing. */
   open(): Connection;
   subscribe(listener: () => void): () => void;
@@ -45,14 +56,23 @@ export interface Connection {
   report(error: ClientError): void;
   /** Makes one attempt, and never rejects. `isForNode`: the node handles the event, not the application. */
   request(event: string, args: unknown[], isForNode: boolean): Promise<Outcome>;
+  /** Waits before a retry, but not beyond `signal`. Reports the second failure, so that a mistake does not stay hidden. */
+  pause(failures: number, error: ClientError, signal: AbortSignal): Promise<void>;
 }
 
-export function createConnection(urls: string[], options: ClientOptions, onChange: (change: Change) => void) {
+export function createConnection(
+  urls: string[],
+  options: ClientOptions | PrivateRoomOptions,
+  openRooms: () => string[],
+  onChange: (change: Change) => void,
+) {
   const listeners: Listeners = new Set();
   const ended = new AbortController();
   /** Aborts when the current Engine.IO connection ends. */
   let engine = new AbortController();
   let statusChange = new AbortController();
+  /** Aborts when the browser reports that its network is back. */
+  let online = new AbortController();
   let address = Math.floor(Math.random() * urls.length);
   let isOpen = false;
   let sockets = 0;
@@ -62,9 +82,17 @@ export function createConnection(urls: string[], options: ClientOptions, onChang
   /** The newest token. Presenting an older one could restore its permissions. */
   let token: string | undefined;
   let claims: Claims | undefined;
-  /** How `token` differs from the last token that a node has accepted. */
-  let tokenChange: "token" | "claims" | undefined;
-  /** Aborts when the application asks for a newer token. */
+  /** What `token` lacks of the last token that a node has accepted. Undefined if it is that token. */
+  let lost: string[] | undefined;
+  /** The rooms for which `token` was fetched. */
+  let tokenRooms: string[] = [];
+  /** The rooms of each token that the socket may hold. */
+  let heldRooms: string[] = [];
+  let tokenCalls = 0;
+  /** The number of the first token after the last `refresh`. */
+  let refreshedToken = 0;
+  let firstTokenRetries = 0;
+  /** Aborts when the application or a room needs a newer token. */
   let outdated = new AbortController();
   /** Counts each fetch until a node accepts a token, so that refusals and lost connections back off too. */
   let fetches = 0;
@@ -88,23 +116,32 @@ export function createConnection(urls: string[], options: ClientOptions, onChang
     reason: undefined,
     epoch: 0,
     signal: statusChange.signal,
-    isRefreshing: false,
+    accepted: 0,
+    nextToken: () => (options.privateRooms ? tokenCalls + 1 : 0),
+    expectToken(needed, used) {
+      if (needed > tokenCalls) outdated.abort();
+      return !!tokenAck && used < Math.max(needed, refreshedToken, connection.accepted);
+    },
     open() {
       if (!isOpen && !ended.signal.aborted) {
         isOpen = true;
-        if (globalThis.location || urls[0]![0] !== "/") socket.connect();
+        if (globalThis.location || urls[0]![0] !== "/") start();
         else fail(new ClientError("BadAddress", "the address needs a host"));
       }
       return connection;
     },
     subscribe: (listener) => listen(listeners, listener),
     refresh() {
-      connection.isRefreshing = !!tokenAck;
+      refreshedToken = tokenCalls + 1;
       outdated.abort();
     },
     close: () => end(new ClientError("Closed")),
     report,
     request,
+    pause(failures, error, signal) {
+      if (failures === 1 && !signal.aborted) report(error);
+      return sleep(backoff(failures), signal, online.signal);
+    },
   };
 
   socket.io.on("reconnect_attempt", () => urls[1] && setAddress(socket, urls[++address % urls.length]!));
@@ -119,14 +156,14 @@ export function createConnection(urls: string[], options: ClientOptions, onChang
       // The official client handles packets a tick late, so it can report `connect` after the close.
       if (engine.signal.aborted) return;
       // Only the node knows which claim names the user. Nothing is sent until its ack has confirmed the user.
-      if (tokenChange !== "claims" || !tokenAck?.user) handleAcceptedToken();
+      if (!lost?.includes(ALL_ROOMS) || !tokenAck?.user) handleAcceptedToken();
       if (claims) void keepTokenFresh(engine.signal);
     },
     connect_error({ message, data }: Error & { data?: { code?: unknown } }) {
       if (socket.active) return setStatus("connecting", new ClientError("Unreachable", message));
       engine.abort();
       const refusal = new ClientError(String(data?.code ?? "Refused"), message, { cause: data });
-      if (!TEMPORARY_REFUSALS.includes(refusal.code)) return fail(refusal);
+      if (!TEMPORARY_REFUSALS.includes(refusal.code) && !mayReplaceFirstToken(refusal)) return fail(refusal);
       report(refusal);
       // The new connection waits for the backoff of the tokens.
       socket.connect();
@@ -138,6 +175,25 @@ export function createConnection(urls: string[], options: ClientOptions, onChang
     },
   });
   return connection;
+
+  function start(): void {
+    socket.connect();
+    const missing = missingNames(socket).join();
+    if (missing) report(new ClientError("BadVersion", `socket.io-client has no ${missing}`));
+    globalThis.addEventListener?.("online", endPauses, { signal: ended.signal });
+  }
+
+  function endPauses(): void {
+    online.abort();
+    online = new AbortController();
+    reconnectNow(socket);
+  }
+
+  /** With an empty string, the page says that it has no token. */
+  function mayReplaceFirstToken({ code }: ClientError) {
+    const isNoJwt = options.token && sockets === 0 && !claims && token !== "";
+    return isNoJwt && (code === "NoToken" || code === "BadToken") && firstTokenRetries++ < FIRST_TOKEN_RETRIES;
+  }
 
   function setStatus(status: ClientStatus, reason?: ClientError): void {
     if (ended.signal.aborted || (connection.status === status && connection.reason === reason)) return;
@@ -214,6 +270,14 @@ export function createConnection(urls: string[], options: ClientOptions, onChang
     if (!signal.aborted) give({ ...options.socket?.auth, ...(token && { token }), flotilla: 1 });
   }
 
+  /** A recovery fails if the new token lacks a room of the old one. So only a connected client drops rooms. */
+  function roomsForToken(): string[] {
+    const open = new Set(openRooms());
+    const all = new Set([...open, ...heldRooms]);
+    const keepsAll = !socket.connected && all.size <= Math.max(tokenRooms.length, MAX_KEPT_ROOMS);
+    return [...(keepsAll ? all : open)].sort();
+  }
+
   /** Replaces `token`, unless the connection ends first. */
   async function fetchToken(signal: AbortSignal): Promise<void> {
     for (;;) {
@@ -221,31 +285,41 @@ export function createConnection(urls: string[], options: ClientOptions, onChang
       if (signal.aborted) return;
       try {
         outdated = new AbortController();
-        const next = await askForToken(options.token, signal);
+        tokenCalls++;
+        const rooms = roomsForToken();
+        const { privateRooms, token: source } = options;
+        const next = await askForToken(
+          (it) => (privateRooms ? source(it, { rooms: [...rooms] }) : source?.(it)),
+          signal,
+        );
         if (signal.aborted) return;
         if (next === null) return end(new ClientError("LoggedOut"));
         const nextClaims = readClaims(next);
         // For example the page of a captive portal. The node would refuse it, and that would end the client.
         if (claims && !nextClaims) throw new Error("expected a JWT");
         if (claims && claims.sub !== nextClaims!.sub) return end(new ClientError("OtherUser"));
-        if (claims && claims.json !== nextClaims!.json) tokenChange = "claims";
-        tokenChange ??= "token";
+        const names = claims ? lostRooms(claims, nextClaims!) : [];
+        // Without the option, the nodes may make other names out of these claims, by the templates in `auth.rooms`.
+        lost = [...(lost ?? []), ...(privateRooms || names.length === 0 ? names : [ALL_ROOMS])];
+        tokenRooms = rooms;
+        heldRooms = [...new Set([...heldRooms, ...rooms])];
         token = next;
         claims = nextClaims;
         return;
       } catch (cause) {
         if (!signal.aborted) report(new ClientError("TokenFailed", `no token: ${cause}`, { cause }));
       } finally {
-        fetchPause = sleep(backoff(fetches++, 1000, 10_000), ended.signal);
+        fetchPause = sleep(backoff(fetches++, 1000, 10_000), ended.signal, online.signal);
       }
     }
   }
 
   function handleAcceptedToken(): void {
-    connection.isRefreshing &&= outdated.signal.aborted;
+    connection.accepted = tokenCalls;
     connection.epoch = sockets;
-    if (tokenChange) onChange(tokenChange);
-    tokenChange = fetchPause = undefined;
+    heldRooms = tokenRooms;
+    if (lost) onChange(lost);
+    lost = fetchPause = undefined;
     fetches = 0;
     setStatus("connected");
   }
@@ -274,10 +348,4 @@ export function createConnection(urls: string[], options: ClientOptions, onChang
       await fetchToken(signal);
     }
   }
-}
-
-/** Waits before a retry, but not beyond `signal`. Reports the second failure, so that a mistake does not stay hidden. */
-export function pause(connection: Connection, failures: number, error: ClientError, signal: AbortSignal) {
-  if (failures === 1 && !signal.aborted) connection.report(error);
-  return sleep(backoff(failures), signal);
 }

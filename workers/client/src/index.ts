@@ -1,9 +1,10 @@
-// The entry point of the package: puts the connection, the rooms and the queue together.
+// The entry point of the package: puts the connection, the rooms and the queues together.
 
 import { createConnection } from "./connection.js";
+import { createPublisher } from "./publisher.js";
 import { createQueue } from "./queue.js";
 import { createRoom, type SharedRoom } from "./rooms.js";
-import type { AnyEvents, Client, ClientOptions, Events, Shapes } from "./types.js";
+import type { AnyEvents, Client, ClientOptions, Events, PrivateRoomOptions, Shapes } from "./types.js";
 
 export { ClientError } from "./errors.js";
 export type {
@@ -14,6 +15,7 @@ export type {
   Member,
   Presence,
   PresenceState,
+  PrivateRoomOptions,
   Published,
   Room,
   RoomState,
@@ -32,13 +34,18 @@ export function connect<
   Listen extends Events = AnyEvents,
   Emit extends Events = AnyEvents,
   More extends Shapes = Shapes,
->(urls: string | readonly string[], options: ClientOptions = {}): Client<Listen, Emit, More> {
+>(urls: string | readonly string[], options: ClientOptions | PrivateRoomOptions = {}): Client<Listen, Emit, More> {
   const addresses = [urls].flat();
   if (!addresses[0]) throw new TypeError("no address");
 
   const rooms = new Map<string, SharedRoom>();
-  const connection = createConnection(addresses, options, (change) => rooms.forEach((room) => room.onChange(change)));
+  const openRooms = () =>
+    [...rooms].filter(([, room]) => room.isOpen()).map(([name]) => `${name}`.replace(/^presence:/, ""));
+  const connection = createConnection(addresses, options, openRooms, (change) =>
+    rooms.forEach((room) => room.onChange(change)),
+  );
   const { open, close } = connection;
+  const publisher = createPublisher(connection);
   const send = createQueue(connection, () => Promise.all([...rooms.values()].map((room) => room.first)));
   // `socket.off(event)` does not remove this listener. An application's own `presence` can have any argument.
   connection.socket.onAny((event, value) => {
@@ -48,7 +55,7 @@ export function connect<
   if (globalThis.document) open();
 
   function join(name: string) {
-    const room = rooms.get(name) ?? createRoom(open(), name, () => rooms.delete(name));
+    const room = rooms.get(name) ?? createRoom(open(), publisher, name, () => rooms.delete(name));
     rooms.set(name, room);
     return room.join();
   }

@@ -8,13 +8,43 @@ interface PrivateEngine {
   transport: { ws?: { bufferedAmount: number } };
 }
 
+interface PrivateManager {
+  uri: string;
+  _readyState: string;
+  /** Does not exist before the first reconnect. */
+  _reconnecting?: boolean;
+  cleanup(): void;
+  reconnect(): void;
+}
+
 const MAX_ATTACHMENTS = 10;
 
 const engineOf = (socket: Socket) => socket.io.engine as unknown as PrivateEngine;
 
+/** The members that this file needs, and that the installed version lacks. Call it after `socket.connect()`. */
+export function missingNames(socket: Socket): string[] {
+  return [
+    ...["emitReserved", "nsp", "sendBuffer"].filter((name) => !(name in socket)),
+    ...["uri", "encoder", "_readyState", "cleanup", "reconnect"].filter((name) => !(name in socket.io)),
+    ...["_maxPayload", "writeBuffer"].filter((name) => !(name in socket.io.engine)),
+  ];
+}
+
+/** Ends the pause before the next connection. `disconnect().connect()` would suppress the event `reconnect`. */
+export function reconnectNow(socket: Socket): void {
+  const manager = socket.io as unknown as PrivateManager;
+  if (!manager._reconnecting || manager._readyState !== "closed") return;
+  const longest = socket.io.reconnectionDelayMax();
+  manager.cleanup();
+  manager._reconnecting = false;
+  socket.io.reconnectionDelayMax(0);
+  manager.reconnect();
+  socket.io.reconnectionDelayMax(longest);
+}
+
 /** Takes effect at the next connection. */
 export function setAddress(socket: Socket, url: string): void {
-  (socket.io as unknown as { uri: string }).uri = url;
+  (socket.io as unknown as PrivateManager).uri = url;
 }
 
 /** Listens to `connect` and its like, before the application does. `socket.off(event)` does not remove the listeners. */

@@ -16,9 +16,14 @@ import type {
 
 export type RoomHandle<More extends Shapes = Shapes> = RoomState & Pick<Room<More>, "publish">;
 
+/** With `null` or `undefined`, a hook joins nothing, and its status is `left`. */
+type RoomName = string | null | undefined;
+
 const CONNECTING: ClientState = { status: "connecting", reason: undefined, epoch: 0 };
 const JOINING: RoomState = { status: "joining", reason: undefined, epoch: 0 };
 const NO_LIST = { status: "joining", reason: undefined, count: 0, members: null } as const;
+
+const isNamed = (room: RoomName): room is string => room !== null && room !== undefined;
 
 /** Copies the keys of `last` from `source`. Returns `last` if nothing has changed, so that React does not render. */
 function snapshot<State extends object>(last: State, source: State): State {
@@ -29,15 +34,18 @@ function snapshot<State extends object>(last: State, source: State): State {
 
 /** A store for React that holds a reference to a room while a component is subscribed. */
 function roomStore<State extends object, Reference extends State & Pick<Room, "subscribe" | "leave">>(
-  initial: State,
-  open: () => Reference,
+  joining: State,
+  room: RoomName,
+  open: (room: string) => Reference,
 ) {
+  const initial: State = isNamed(room) ? joining : { ...joining, status: "left" };
   let state = initial;
   const store = {
     current: undefined as Reference | undefined,
     read: () => state,
     subscribe(notify: () => void) {
-      const reference = open();
+      if (!isNamed(room)) return () => {};
+      const reference = open(room);
       store.current = reference;
       reference.subscribe(() => {
         state = snapshot<State>(state, reference);
@@ -67,10 +75,10 @@ export function useStatus(client: ClientState & Pick<Client, "subscribe">): Clie
 /** Keeps the socket in the room while the component is mounted. `publish` changes only with the arguments. */
 export function useRoom<Listen extends Events, Emit extends Events, More extends Shapes>(
   client: Client<Listen, Emit, More>,
-  room: string,
+  room: RoomName,
 ): RoomHandle<More> {
-  const store = useMemo(() => roomStore(JOINING, () => client.join(room)), [client, room]);
-  const state = useSyncExternalStore(store.subscribe, store.read, () => JOINING);
+  const store = useMemo(() => roomStore(JOINING, room, (name) => client.join(name)), [client, room]);
+  const state = useSyncExternalStore(store.subscribe, store.read, store.read);
   const publish = useMemo((): Room<More>["publish"] => {
     return (event, ...data) => store.current?.publish(event, ...data);
   }, [store]);
@@ -80,10 +88,13 @@ export function useRoom<Listen extends Events, Emit extends Events, More extends
 /** Watches the members of the room while the component is mounted. */
 export function usePresence<Listen extends Events, Emit extends Events, More extends Shapes>(
   client: Client<Listen, Emit, More>,
-  room: string,
+  room: RoomName,
 ): PresenceState<More> {
-  const store = useMemo(() => roomStore(NO_LIST as PresenceState<More>, () => client.watch(room)), [client, room]);
-  return useSyncExternalStore(store.subscribe, store.read, () => NO_LIST);
+  const store = useMemo(
+    () => roomStore(NO_LIST as PresenceState<More>, room, (name) => client.watch(name)),
+    [client, room],
+  );
+  return useSyncExternalStore(store.subscribe, store.read, store.read);
 }
 
 /** Listens to an event of the server while the component is mounted. */
@@ -110,12 +121,13 @@ export function usePublished<
   Name extends keyof PublishedEvents<More> & string,
 >(
   client: Client<Listen, Emit, More>,
-  room: string,
+  room: RoomName,
   event: Name,
   listener: (message: Published<PublishedEvents<More>[Name], More>) => void,
 ): void {
   const latest = useLatest(listener);
   useEffect(() => {
+    if (!isNamed(room)) return;
     const reference = client.join(room);
     reference.onPublished(event, (message) => latest.current(message));
     return () => reference.leave();

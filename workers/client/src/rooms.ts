@@ -1,14 +1,14 @@
 // Joins and leaves a room until the cluster has what the page wants, and keeps its list of members.
 
-import { pause, type Change, type Connection } from "./connection.js";
+import type { Change, Connection } from "./connection.js";
 import type { ClientError } from "./errors.js";
 import { listen, notify, type Listeners } from "./listeners.js";
-import { hasBacklog } from "./official.js";
+import type { Publisher } from "./publisher.js";
+import { matches } from "./tokens.js";
 import type { Member, Presence, Published, Room } from "./types.js";
 
-/** With a longer backlog, a published event would be stale on arrival, and would delay other events. */
-const MAX_UNSENT_PACKETS = 32;
-const MAX_UNSENT_BYTES = 65_536;
+/** How long `send` waits for a join that needs a new token. The token route may be down. */
+const TOKEN_PATIENCE_MS = 2000;
 
 interface PresenceEvent {
   count: number;
@@ -23,6 +23,7 @@ type PublishedEvent = Published & { event: string };
 export interface SharedRoom {
   /** Returns a new reference. */
   join(): Room & Presence;
+  isOpen(): boolean;
   /** Resolves after the first attempt of the current join or leave. */
   first?: Promise<void>;
   onChange(change: Change): void;
@@ -34,7 +35,12 @@ export interface SharedRoom {
 let epochs = 0;
 
 /** Calls `onUnused` when the room has no reference, and the socket has left it. */
-export function createRoom(connection: Connection, name: string, onUnused: () => void): SharedRoom {
+export function createRoom(
+  connection: Connection,
+  publisher: Publisher,
+  name: string,
+  onUnused: () => void,
+): SharedRoom {
   const changes: Listeners = new Set();
   const published: Listeners<PublishedEvent> = new Set();
   /** The codes with which `publish` has failed. Each is reported once, because a cursor fails many times a second. */
@@ -44,6 +50,10 @@ export function createRoom(connection: Connection, name: string, onUnused: () =>
   let decided: "join" | "leave" | undefined = "leave";
   /** Grows when an ack that is still under way would be out of date. */
   let version = 0;
+  /** With an older token than this, `Forbidden` is not final. */
+  let neededToken = 0;
+  /** Ends the wait for a token. */
+  let wake: (() => void) | undefined;
   let isSyncing = false;
   let isJoined = false;
   let reason: ClientError | undefined;
@@ -54,6 +64,7 @@ export function createRoom(connection: Connection, name: string, onUnused: () =>
   const wanted = () => (references > 0 ? "join" : "leave");
 
   function markOutside(error?: ClientError): void {
+    publisher.drop(name);
     isJoined = false;
     reason = error;
     count = 0;
@@ -65,7 +76,19 @@ export function createRoom(connection: Connection, name: string, onUnused: () =>
     connection.report(error);
   }
 
+  function reportPublishFailure(error: ClientError): void {
+    if (!publishFailures.has(error.code)) report(error);
+    publishFailures.add(error.code);
+  }
+
+  /** Repeats the last request. */
+  function invalidate(): void {
+    decided = undefined;
+    version++;
+  }
+
   async function sync(): Promise<void> {
+    wake?.();
     if (isSyncing) return;
     isSyncing = true;
     let endFirstAttempt!: () => void;
@@ -74,7 +97,7 @@ export function createRoom(connection: Connection, name: string, onUnused: () =>
     await undefined;
     let failures = 0;
     while (connection.status === "connected" && decided !== wanted()) {
-      const { signal } = connection;
+      const { signal, accepted } = connection;
       const event = wanted();
       const startVersion = version;
       decided = undefined;
@@ -83,11 +106,22 @@ export function createRoom(connection: Connection, name: string, onUnused: () =>
         epoch = 0;
       }
       const { error, retry } = await connection.request(event, [name], true);
-      endFirstAttempt();
-      // The token that is under way may allow the room.
-      if (error && (retry || connection.isRefreshing)) {
-        await pause(connection, failures++, error, signal);
-      } else if (startVersion === version) {
+      const needed = error?.code === "Forbidden" && references > 0 ? neededToken : 0;
+      if (error && retry) {
+        endFirstAttempt();
+        await connection.pause(failures++, error, signal);
+      } else if (error && event === "join" && connection.expectToken(needed, accepted)) {
+        // The newer token may allow the room.
+        markOutside(reason);
+        notify(changes);
+        const patience = setTimeout(endFirstAttempt, TOKEN_PATIENCE_MS);
+        while (!signal.aborted && references > 0 && accepted === connection.accepted) {
+          await new Promise<void>((resolve) => (wake = resolve));
+        }
+        clearTimeout(patience);
+      } else {
+        endFirstAttempt();
+        if (startVersion !== version) continue;
         decided = event;
         if (event === "join") handleJoinAck(error);
       }
@@ -121,6 +155,10 @@ export function createRoom(connection: Connection, name: string, onUnused: () =>
         remove();
       };
     }
+    if (references === 0 || reason) neededToken = connection.nextToken();
+    // The user may have been invited since a refusal. Older references stay `refused` during the new attempt.
+    const oldReason = neededToken > 0 ? reason : undefined;
+    if (oldReason) invalidate();
     references++;
     void sync();
     // The room may be joined already. Listeners of the new reference would then wait for ever.
@@ -129,11 +167,11 @@ export function createRoom(connection: Connection, name: string, onUnused: () =>
     const room: Room & Presence = {
       get status() {
         if (!isOpen || connection.status === "ended") return "left";
-        if (reason) return "refused";
+        if (room.reason) return "refused";
         return isJoined && connection.status === "connected" ? "joined" : "joining";
       },
       get reason() {
-        return reason;
+        return reason === oldReason ? undefined : reason;
       },
       get epoch() {
         return epoch;
@@ -147,19 +185,14 @@ export function createRoom(connection: Connection, name: string, onUnused: () =>
       subscribe: (listener) => keep(listen(changes, listener)),
       onPublished: (event, listener) => keep(listen(published, (it) => it.event === event && listener(it))),
       publish(event, ...data) {
-        const { socket, signal } = connection;
-        if (room.status !== "joined" || hasBacklog(socket, MAX_UNSENT_PACKETS, MAX_UNSENT_BYTES)) return;
-        void connection.request("flotilla:publish", [name, event, data[0]], true).then(({ error }) => {
-          if (!error || signal.aborted || publishFailures.has(error.code)) return;
-          publishFailures.add(error.code);
-          report(error);
-        });
+        if (room.status === "joined") publisher.publish(name, event, data[0], reportPublishFailure);
       },
       leave() {
         if (!isOpen) return;
         isOpen = false;
         for (const remove of removers) remove();
         references--;
+        if (references === 0) publisher.drop(name);
         void sync();
       },
     };
@@ -168,17 +201,18 @@ export function createRoom(connection: Connection, name: string, onUnused: () =>
 
   const shared: SharedRoom = {
     join,
+    isOpen: () => references > 0,
     onChange(change) {
       if (change === "status") {
+        publisher.drop(name);
         notify(changes);
       } else if (change === "socket") {
         isJoined = false;
         decided = "leave";
         version++;
-      } else if (decided !== "leave" && (change === "claims" || reason)) {
-        // A token with other claims may have removed the room, and any token may get a refused room.
-        decided = undefined;
-        version++;
+      } else if (decided !== "leave" && (reason || change.some((lost) => matches(lost, name)))) {
+        // The token may have removed the room, and any token may get a refused room.
+        invalidate();
       }
       void sync();
     },

@@ -34,6 +34,8 @@ export interface ClientOptions {
    * After an exception, the client calls the function again. `signal` aborts after 10 s, and when the connection ends.
    */
   token?: (signal: AbortSignal) => string | null | Promise<string | null>;
+  /** See `PrivateRoomOptions`. */
+  privateRooms?: false;
   /** Receives the failures that no promise reports, except lost connections. The default is `console.warn`. */
   onError?: (error: ClientError) => void;
   /** How many milliseconds an attempt waits for its ack. Must exceed `webhook.timeout`. The default is 12,000. */
@@ -42,6 +44,16 @@ export interface ClientOptions {
   probe?: boolean;
   /** Options of the official client, such as `path` and `transports`. The client sends `auth` beside the token. */
   socket?: Omit<Partial<ManagerOptions>, OwnedOption> & { auth?: Record<string, unknown> };
+}
+
+export interface PrivateRoomOptions extends Omit<ClientOptions, "token" | "privateRooms"> {
+  /** Tells `token` which rooms the page wants, and fetches a new token if a node forbids a room that the page opens. */
+  privateRooms: true;
+  /**
+   * As in `ClientOptions`. `rooms` is sorted, and has no prefix `presence:`. Your backend checks each name, and puts
+   * the allowed ones into `may_join`, with and without that prefix. Later versions can add keys to `request`.
+   */
+  token: (signal: AbortSignal, request: { rooms: string[] }) => string | null | Promise<string | null>;
 }
 
 /** `ended` is final. */
@@ -97,6 +109,8 @@ export interface Client<
 export interface Sending<Value> extends Promise<Value> {
   /** The id that the backend receives. */
   readonly id: string;
+  /** Stops the retries, lets later events go, and rejects with `Cancelled`. Does nothing to a settled promise. */
+  cancel(): void;
 }
 
 /** A room is also `joining` while the client is offline, and `left` once the client has ended. */
@@ -111,9 +125,12 @@ export interface RoomState {
 }
 
 export interface Room<More extends Shapes = Shapes> extends RoomState {
-  /** Calls `listener` once at first, and after each change of the room's state. Returns a function that removes the listener. */
+  /** Calls `listener` after each change of the room's state. Returns a function that removes the listener. */
   subscribe(listener: () => void): () => void;
-  /** Sends an event to the other sockets in the room, at most once. Drops the event unless the room is `joined`. */
+  /**
+   * Sends an event to the other sockets in the room, at most once. Drops the event unless the room is `joined`.
+   * Under the rate limit or congestion, only the newest value of each event waits.
+   */
   publish<Name extends keyof PublishedEvents<More> & string>(
     event: Name,
     ...data: PublishedData<PublishedEvents<More>[Name]>
@@ -154,7 +171,7 @@ export interface PresenceState<More extends Shapes = Shapes> extends Omit<RoomSt
 }
 
 export interface Presence<More extends Shapes = Shapes> extends PresenceState<More> {
-  /** Calls `listener` once at first, and after each change of the list or its state. Returns a function that removes the listener. */
+  /** Calls `listener` after each change of the list or its state. Returns a function that removes the listener. */
   subscribe(listener: () => void): () => void;
   /** Gives up this reference to the list, and removes its listeners. */
   leave(): void;

@@ -18,10 +18,10 @@ async function bundle(contents) {
   return { bytes: gzipSync(outputFiles[0].contents).length, imports };
 }
 
-test("the package with its hooks takes at most 5 kB, and only the hooks need React", async (t) => {
+test("the package with its hooks takes at most 6 kB, and only the hooks need React", async (t) => {
   const all = await bundle('export * from "./index.js"; export * from "./react.js";');
   t.diagnostic(`${all.bytes} bytes`);
-  assert.ok(all.bytes <= 5000, `${all.bytes} bytes`);
+  assert.ok(all.bytes <= 6000, `${all.bytes} bytes`);
   assert.deepEqual(all.imports, ["socket.io-client", "react"]);
   assert.deepEqual((await bundle('export * from "./index.js";')).imports, ["socket.io-client"]);
 });

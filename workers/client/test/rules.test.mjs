@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
+import { Manager } from "socket.io-client";
 import { failureOf, scripted, tokenOf } from "./scripted.mjs";
 
 const temporary = (code) => ({ error: { code, message: code, retry: true } });
@@ -85,6 +86,21 @@ describe("tokens", () => {
     assert.deepEqual([client.status, errors, node.logins.length], ["connected", ["TokenFailed"], 2]);
   });
 
+  for (const [name, first, repeats, expected] of [
+    ["undefined is replaced", undefined, 1, ["connected", 2]],
+    ["a maintenance page is replaced", "<html>", 5, ["connected", 6]],
+    ["never a JWT ends the client", "<html>", Infinity, ["ended", 6]],
+    ["empty ends the client at once", "", 1, ["ended", 1]],
+  ]) {
+    test(`a first token that is ${name}`, async (t) => {
+      let calls = 0;
+      const { client, node, advance } = scripted(t, { token: () => (++calls > repeats ? tokenOf({}) : first) });
+      node.admit = ({ token }) => calls <= repeats && { data: { code: token ? "BadToken" : "NoToken" } };
+      await advance(60_000);
+      assert.deepEqual([client.status, calls], expected);
+    });
+  }
+
   test("nothing is sent as another user whom only the node recognises", async (t) => {
     let user = "ann";
     const { client, node, advance } = scripted(t, { token: () => tokenOf({ email: user }) });
@@ -106,6 +122,35 @@ describe("tokens", () => {
 });
 
 describe("the official socket", () => {
+  test("is reported if it lacks a private member", async (t) => {
+    const reconnect = Object.getOwnPropertyDescriptor(Manager.prototype, "reconnect");
+    delete Manager.prototype.reconnect;
+    const messages = [];
+    const { client, advance } = scripted(t, { onError: ({ message }) => messages.push(message) });
+    Object.defineProperty(Manager.prototype, "reconnect", reconnect);
+    await advance();
+    assert.deepEqual([client.status, messages], ["connected", ["socket.io-client has no reconnect"]]);
+  });
+
+  test("reconnects and fetches its token at once when the browser is online again", async (t) => {
+    const window = new EventTarget();
+    globalThis.addEventListener = window.addEventListener.bind(window);
+    t.after(() => delete globalThis.addEventListener);
+    let isDown = true;
+    const { client, node, advance } = scripted(t, { token: () => (isDown ? assert.fail() : tokenOf({})) });
+    let reconnects = 0;
+    client.socket.io.on("reconnect", () => reconnects++);
+    await advance(60_000);
+    node.drop();
+    isDown = false;
+    for (const ms of [0, 60_000]) {
+      window.dispatchEvent(new Event("online"));
+      await advance(ms);
+      assert.deepEqual([client.status, reconnects, node.hosts.length], ["connected", 1, 2]);
+    }
+    assert.equal(client.socket.io.reconnectionDelayMax(), 5000);
+  });
+
   test("may lose all its listeners", async (t) => {
     const { client, node, advance } = scripted(t);
     const list = client.watch("doc:1");
@@ -181,7 +226,32 @@ describe("send", () => {
     assert.deepEqual(node.received("next"), []);
     await advance(20_000);
     assert.deepEqual([await failure, await next], [["Timeout", true], "done"]);
+    const { cause } = await sending.catch((error) => error);
+    assert.deepEqual([cause.code, cause.message.includes(sending.id)], ["NoAck", true]);
   });
+
+  for (const [name, handler] of [
+    ["fails", (ack) => ack(temporary("BackendFailed"))],
+    ["hangs", () => {}],
+  ]) {
+    test(`cancel ends an event while the backend ${name}, and keeps the order of the others`, async (t) => {
+      const { client, node, advance } = scripted(t);
+      node.handlers.bad = handler;
+      node.handlers.say = (ack) => ack("done");
+      const [bad, waiting, last] = ["bad", "say", "say"].map((event) => client.send(event));
+      await advance(5000);
+      waiting.cancel();
+      assert.deepEqual(await failureOf(waiting), ["Cancelled", false]);
+      await advance();
+      assert.deepEqual(node.received("say"), []);
+      const attempts = node.received("bad").length;
+      bad.cancel();
+      assert.deepEqual([await failureOf(bad), await last], [["Cancelled", true], "done"]);
+      last.cancel();
+      await advance(60_000);
+      assert.deepEqual([node.received("bad").length, node.received("say")], [attempts, [[last.id]]]);
+    });
+  }
 
   test("the four minutes begin with the first attempt, and also pass offline", async (t) => {
     const { client, node, advance } = scripted(t);
@@ -326,6 +396,39 @@ describe("rooms", () => {
     await advance(1000);
     assert.deepEqual([room.status, errors], ["joined", []]);
   });
+
+  test("a forbidden join is not repeated while a refresh fails", async (t) => {
+    const tokens = [tokenOf({ sub: "ann" })];
+    const { client, node, advance } = scripted(t, { token: () => tokens.shift() });
+    node.handlers.join = (ack) => ack({ error: "Forbidden" });
+    await advance();
+    client.refresh();
+    const room = client.join("doc:1");
+    await advance(60_000);
+    assert.deepEqual([room.status, node.received("join").length], ["joining", 1]);
+  });
+
+  for (const privateRooms of [false, true]) {
+    test(`the epoch grows only if a token may have taken something away, privateRooms ${privateRooms}`, async (t) => {
+      let claims = { may_join: ["doc:*", "a"] };
+      const { client, advance } = scripted(t, { privateRooms, token: () => tokenOf(claims) });
+      const room = client.join("doc:1");
+      await advance();
+      for (const [next, grows] of [
+        [{ may_join: ["b", "a", "doc:*"] }, false],
+        [{ may_join: ["doc:*"] }, !privateRooms],
+        [{ rooms: ["doc:1"] }, true],
+        [{ may_join: ["doc:1"] }, true],
+        [{ may_join: ["doc:1"], session: { team: "red" } }, true],
+      ]) {
+        const { epoch } = room;
+        claims = next;
+        client.refresh();
+        await advance();
+        assert.equal(room.epoch > epoch, grows, JSON.stringify(next));
+      }
+    });
+  }
 
   test("each temporary code of a released node is retried", async (t) => {
     const { client, node, advance } = scripted(t);

@@ -9,7 +9,7 @@ import { signToken } from "../../test/lib/tokens.mjs";
 const SECRET = "the-secret-that-signs-the-tokens";
 
 test("rooms and send work with the handlers of a worker, also after the worker is killed", async (t) => {
-  const cluster = await startCluster(t, 1, { compatibility: "0.1.5", "auth.namespaces": "/", "auth.secrets": SECRET });
+  const cluster = await startCluster(t, 1, { "auth.namespaces": "/", "auth.secrets": SECRET });
   const startWorker = () => cluster.spawn(path("client/test/worker.cjs"));
   const first = startWorker();
   await untilWorkers(cluster.nodes, 1);
