@@ -2,6 +2,7 @@
 "use strict";
 
 const { isDeepStrictEqual } = require("node:util");
+const { keepContext } = require("./async-context");
 const { debug } = require("./debug");
 const { observeException, reportDropped } = require("./dropped-events");
 const { PacketType } = require("./engine");
@@ -111,7 +112,7 @@ class SocketHandle {
     else if (this.stage !== Stage.NEW && this.connection.readyState !== "open") this.reconnect();
     if (this.hasEnded) return proceed(error ?? new Error("the socket has ended"));
     if (this.stage !== Stage.NEW) return proceed();
-    this.#proceed = proceed;
+    this.#proceed = keepContext(proceed);
     this.accept();
   }
 

@@ -1,7 +1,28 @@
 // Loads npm's `socket.io`, on which this package builds.
 "use strict";
 
+const { warn } = require("./warnings");
+
 const FIX = "Run: npm install socket.io@4.8";
+
+/** The private names that this package calls or replaces. Those of methods end with parentheses. */
+const PRIVATE_NAMES = {
+  Server: "_checkNamespace() attachServe() initEngine() _nsps _opts parentNsps",
+  Namespace: "_doConnect() _initAdapter() _onServerSideEmit() _remove() emitReserved() run() _fns",
+  Socket:
+    "_cleanup() _onclose() _onconnect() _onerror() _onpacket() ack() dispatch() emitReserved() emitUntyped() leaveAll() " +
+    "newBroadcastOperator() notifyOutgoingListeners() onevent() packet() run() acks flags fns",
+};
+
+/**
+ * Only an instance has the fields, so this looks for them in the source, unless a wrapper hides that.
+ * @param {Function} type
+ * @param {string} name
+ */
+function hasName(type, name) {
+  if (name.endsWith("()")) return name.slice(0, -2) in type.prototype;
+  return !String(type).startsWith("class") || new RegExp(`\\b${name}\\b`).test(String(type));
+}
 
 /** @returns {any} Its types hide the private methods that this package replaces. */
 function load() {
@@ -18,5 +39,13 @@ if (!Namespace?.prototype._createSocket) throw new Error(`@flotilla/socket.io ne
 
 /** @type {Record<"Server" | "Namespace" | "Socket", new (...args: unknown[]) => any>} */
 const classes = { Server, Namespace, Socket };
+
+const missing = Object.entries(classes).flatMap(([owner, type]) =>
+  PRIVATE_NAMES[/** @type {keyof typeof classes} */ (owner)]
+    .split(" ")
+    .filter((name) => !hasName(type, name))
+    .map((name) => `${owner}.${name}`),
+);
+if (missing.length > 0) warn(`This version of socket.io lacks ${missing.join(", ")}, so a worker can fail. ${FIX}`);
 
 module.exports = classes;

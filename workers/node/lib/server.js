@@ -2,6 +2,7 @@
 "use strict";
 
 const { ClusterAdapter } = require("./adapter");
+const { mayBeInRequest, outsideRequests } = require("./async-context");
 const { DIRECT_OF_SERVER, workersByServer } = require("./direct");
 const { identityParser } = require("./engine");
 const { noteServer, noteStart } = require("./idle-process");
@@ -52,6 +53,8 @@ class Server extends official.Server {
   #proxy;
   /** Whether the application has called `start`, and so gets a refusal itself. */
   #isStartedByCall = false;
+  /** Such a request may have ended by the time the server listens. */
+  #mayBeAttachedByRequest = false;
 
   /**
    * @param {any} [target] an HTTP server, a port, or the options
@@ -134,6 +137,7 @@ class Server extends official.Server {
     const { parser, cleanupEmptyChildNamespaces } = worker.givenOptions;
     worker.givenOptions = { ...options, parser, cleanupEmptyChildNamespaces };
     this.httpServer = httpServer;
+    this.#mayBeAttachedByRequest = mayBeInRequest(httpServer);
     this.#proxy?.attach(httpServer, options);
     if (this.serveClient()) this.attachServe(httpServer);
     // No client may arrive before the application listens: its middleware may still be missing.
@@ -188,10 +192,12 @@ class Server extends official.Server {
 
   /** @param {string} why */
   #start(why) {
-    if (!this.#worker || role() === "job") return Promise.resolve();
+    const worker = this.#worker;
+    if (!worker || role() === "job") return Promise.resolve();
     noteStart(why);
     Object.keys(require.cache ?? {}).forEach(warnOfOldEmitter);
-    return this.#worker.start();
+    const hidesContext = this.#mayBeAttachedByRequest || mayBeInRequest(this.httpServer);
+    return hidesContext ? outsideRequests(() => worker.start()) : worker.start();
   }
 
   /** @param {(error?: Error) => void} [callback] */

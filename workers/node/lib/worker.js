@@ -3,7 +3,6 @@
 
 const { randomInt } = require("node:crypto");
 const { EventEmitter, once } = require("node:events");
-const { outsideRequests } = require("./async-context");
 const { BacklogReports } = require("./backlog-reports");
 const { selectBehaviours } = require("./compatibility");
 const { Dialer, NOT_NEEDED, urlsAfter } = require("./dialer");
@@ -148,7 +147,7 @@ class Worker {
       watchProcess(this);
       this.standby.started();
       const stop = new AbortController();
-      const ended = outsideRequests(() => this.#keepLinked(stop.signal)).finally(() => {
+      const ended = this.#keepLinked(stop.signal).finally(() => {
         stop.abort();
         this.#run = undefined;
         unwatchProcess(this);
