@@ -113,10 +113,10 @@ test("without the setting, such a handler causes a warning, and the worker links
   t.after(() => cluster.stop());
   const node = await scriptedNode(t);
   const worker = cluster.spawn(path("test/apps/throwing-disconnect.js"), [node]);
-  const link = await node.link({ features: ["sessions"] }, connectFrame(1, { remote: false }));
+  const link = await node.link({ compatibility: null, features: ["sessions"] }, connectFrame(1, { remote: false }));
   await worker.until("a socket", () => /^connected/m.test(worker.output));
   link.ws.terminate();
-  await node.link({ features: ["sessions"] });
+  await node.link({ compatibility: null, features: ["sessions"] });
   await worker.until("the warning", () => /A handler has failed at the end of a link/.test(worker.output));
   assert.doesNotMatch(worker.output, /^uncaught/m);
 });

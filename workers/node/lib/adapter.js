@@ -4,14 +4,13 @@
 const { Adapter } = require("socket.io-adapter");
 const { debug } = require("./debug");
 const { flagBits, wholeMilliseconds } = require("./handle");
-const { dropsEffect } = require("./handover-disconnect");
+const { behindGate, gate } = require("./life-cycle");
 const { readMembers } = require("./members");
 const { encode, payloadBytes } = require("./payload");
 const { inParts } = require("./questions");
 const { compareByName, prepareForRooms } = require("./room-index");
 const { exceededLimit, roomName, roomNames } = require("./rooms");
 const { takeNotes } = require("./saved-data");
-const { applyCall, callingSocket, dropsWrite } = require("./second-run");
 const { filterOwnSockets, sessionsByHandshake } = require("./session-api");
 const { handleOf, hookNamespace } = require("./socket");
 const { warnOnce } = require("./warnings");
@@ -119,13 +118,12 @@ class ClusterAdapter extends Adapter {
   addAll(id, rooms) {
     const names = roomNames(rooms).filter((room) => room !== id);
     if (names.length === 0) return this.#index(id, rooms);
-    if (dropsEffect()) return Promise.resolve();
-    const present = this.#roomsOf(id, rooms);
-    if (dropsWrite(this.handles.get(id), "rooms", () => names.some((name) => !present.has(name)))) {
-      this.#index(id, new Set([...rooms].filter((room) => present.has(room))));
+    const isPresent = (/** @type {string} */ room) => this.#roomsOf(id, [room]).has(room);
+    if (this.#dropsChange(id, () => !names.every(isPresent))) {
+      if (this.sids.has(id)) this.#index(id, new Set([...rooms].filter(isPresent)));
       return Promise.resolve();
     }
-    const limit = exceededLimit(id, new Set(names), present);
+    const limit = exceededLimit(id, new Set(names), this.#roomsOf(id, rooms));
     if (limit) return warnOnce(limit, `A join of the socket ${id} was refused with all its rooms, because ${limit}`);
     const result = this.#sendChange(id, "join", names);
     super.addAll(id, rooms);
@@ -137,12 +135,16 @@ class ClusterAdapter extends Adapter {
     const name = roomName(room);
     // The cluster keeps this room. Applications leave it so that `adapter.rooms` lists only their own rooms.
     if (name === id) return super.del(id, id);
-    if (dropsEffect()) return Promise.resolve();
-    if (dropsWrite(this.handles.get(id), "rooms", () => Boolean(this.sids.get(id)?.has(name))))
-      return Promise.resolve();
+    if (this.#dropsChange(id, () => Boolean(this.sids.get(id)?.has(name)))) return Promise.resolve();
     const result = this.#sendChange(id, "leave", [name]);
     super.del(id, this.sids.get(id)?.has(room) ? room : name);
     return result;
+  }
+
+  /** @type {(id: string, isChange: () => boolean) => boolean} */
+  #dropsChange(id, isChange) {
+    const handle = this.handles.get(id);
+    return gate(this.#worker, "rooms", handle, handle && isChange) === "drop";
   }
 
   /**
@@ -168,7 +170,7 @@ class ClusterAdapter extends Adapter {
     if (!handle || handle.hasEnded || handle.connection.readyState !== "open") this.handles.delete(id);
     else {
       const names = roomNames(this.sids.get(id)).filter((room) => room !== id);
-      if (dropsEffect() || dropsWrite(handle, "rooms", () => names.length > 0)) return;
+      if (this.#dropsChange(id, () => names.length > 0)) return;
       this.#sendChange(id, "leave", names);
     }
     super.delAll(id);
@@ -202,18 +204,18 @@ class ClusterAdapter extends Adapter {
    * @returns {SocketHandle[] | undefined} nothing if the emit is for the whole cluster
    */
   #localRecipients(options) {
-    if (this.#worker.standbyEmits.isMuted) return [];
     return options.flags?.local ? this.#ownSockets(options).map(handleOf) : undefined;
   }
 
   /**
+   * @param {"send" | "hold"} decision of the gate
    * @param {string} target
    * @param {Packet} packet
    * @param {BroadcastOptions} options
    * @param {SocketHandle[] | undefined} own the recipients, if the emit is only for sockets of this worker
    * @param {Question} [question] gets the acks
    */
-  #emit(target, packet, options, own, question) {
+  #emit(decision, target, packet, options, own, question) {
     const { flags = {} } = options;
     const { dispatcher, engine, link, questions } = this.#worker;
     const payload = encode(packet.data);
@@ -224,7 +226,7 @@ class ClusterAdapter extends Adapter {
     const frame = (head, bits, asked) =>
       `${head},${json},${attachments.length},${bits},${asked ? questions.ask(asked, timeout) : 0},${timeout}]`;
     const bits = flagBits(flags, dispatcher?.features);
-    if (!own) this.#worker.writeEffect(frame(target, bits, question), attachments);
+    if (!own) this.#worker.writeEffect(decision, frame(target, bits, question), attachments);
     // The sockets of this worker end with its link, so their packets do not wait for the next one.
     else if (!link) question?.end?.(false);
     else if (dispatcher?.features.has("own_sockets"))
@@ -259,7 +261,8 @@ class ClusterAdapter extends Adapter {
    * @param {BroadcastOptions} options
    */
   emitToClients(packet, options, own = this.#localRecipients(options)) {
-    if (own?.length === 0 || dropsEffect()) return;
+    const decision = gate(this.#worker, "emit");
+    if (own?.length === 0 || decision === "drop") return;
     const target = this.#target("emit", options);
     const step = this.#worker.link?.step;
     // Socket.IO drops a volatile packet while it is writing the previous packet.
@@ -267,7 +270,7 @@ class ClusterAdapter extends Adapter {
     if (options.flags?.volatile && isBusy) return;
     this.#lastTarget = target;
     this.#lastStep = step ?? -1;
-    this.#emit(target, packet, options, own);
+    this.#emit(decision, target, packet, options, own);
   }
 
   /** @type {Adapter["broadcastWithAck"]} */
@@ -296,8 +299,9 @@ class ClusterAdapter extends Adapter {
     const end = (/** @type {boolean} */ isComplete) => {
       if (isComplete) complete(answers);
     };
-    if (own?.length === 0) return end(true);
-    this.#emit(this.#target("emit", options), packet, options, own, { answer, end });
+    const decision = gate(this.#worker, "ack");
+    if (own?.length === 0 || decision === "drop") return end(true);
+    this.#emit(decision, this.#target("emit", options), packet, options, own, { answer, end });
   }
 
   /** @type {Adapter["fetchSockets"]} */
@@ -329,31 +333,29 @@ class ClusterAdapter extends Adapter {
 
   /** @type {Adapter["addSockets"]} */
   addSockets(options, rooms) {
-    if (this.#dropsCall(options, rooms, true)) return;
     this.#change("sockets_join", options, roomNames(rooms), () => super.addSockets(options, rooms));
   }
 
   /** @type {Adapter["delSockets"]} */
   delSockets(options, rooms) {
-    if (this.#dropsCall(options, rooms, false)) return;
     // Only members can leave, so the other sockets of the namespace need no visit.
     const members = options.rooms.size > 0 ? options : { ...options, rooms: new Set(rooms) };
     this.#change("sockets_leave", options, roomNames(rooms), () => super.delSockets(members, rooms));
   }
 
   /**
-   * Whether a `socketsJoin` or `socketsLeave` comes from a second run, and selects the socket of that run.
+   * Whether a `socketsJoin` or `socketsLeave` changes a socket, or `undefined` if it does not select that socket.
+   * @param {SocketHandle} handle
    * @param {BroadcastOptions} options
    * @param {string[]} rooms
    * @param {boolean} isJoin
    */
-  #dropsCall(options, rooms, isJoin) {
-    const handle = callingSocket();
-    if (!handle || this.handles.get(handle.id) !== handle) return false;
+  #changes(handle, options, rooms, isJoin) {
+    if (this.handles.get(handle.id) !== handle) return undefined;
     const isMember = (/** @type {string} */ name) => name === handle.id || handle.socket.rooms.has(name);
     const isTarget = options.rooms.size === 0 || roomNames(options.rooms).some(isMember);
-    if (!isTarget || roomNames(options.except).some(isMember)) return false;
-    return dropsWrite(handle, "rooms", () => roomNames(rooms).some((name) => isMember(name) !== isJoin));
+    if (!isTarget || roomNames(options.except).some(isMember)) return undefined;
+    return rooms.some((name) => isMember(name) !== isJoin);
   }
 
   /** @type {Adapter["disconnectSockets"]} */
@@ -364,21 +366,27 @@ class ClusterAdapter extends Adapter {
   /**
    * @param {string} kind
    * @param {BroadcastOptions} options
-   * @param {unknown} argument
+   * @param {string[] | boolean} argument the rooms, or whether a disconnect closes the connection
    * @param {() => void} changeOwnSockets
    */
   #change(kind, options, argument, changeOwnSockets) {
-    if (dropsEffect()) return;
+    const decision = Array.isArray(argument)
+      ? gate(this.#worker, "rooms", undefined, (handle) =>
+          this.#changes(handle, options, argument, kind === "sockets_join"),
+        )
+      : gate(this.#worker, "disconnect");
+    if (decision === "drop") return;
     const { local, session } = options.flags ?? {};
     // This worker's copy of a session can be old, so the cluster alone applies a filter.
-    if (local || !session) applyCall(changeOwnSockets);
-    if (!local) this.#worker.writeEffect(`${this.#target(kind, options)},${JSON.stringify(argument)}]`);
+    if (local || !session) behindGate(changeOwnSockets);
+    if (!local) this.#worker.writeEffect(decision, `${this.#target(kind, options)},${JSON.stringify(argument)}]`);
   }
 
   /** @type {Adapter["serverSideEmit"]} */
   serverSideEmit(args) {
     const callback = typeof args.at(-1) === "function" ? args.pop() : undefined;
-    if (callback || !dropsEffect()) this.#worker.serverEvents.emit(this.nsp.name, args, callback);
+    if (callback || gate(this.#worker, "server event") === "send")
+      this.#worker.serverEvents.emit(this.nsp.name, args, callback);
   }
 }
 

@@ -8,6 +8,7 @@ const { CutHandlers } = require("./cut-handlers");
 const { reportDropped } = require("./dropped-events");
 const { Connection } = require("./engine");
 const { SocketHandle, Stage } = require("./handle");
+const { Cause, Phase, end } = require("./life-cycle");
 const { Link } = require("./link");
 const { findArrival } = require("./move");
 const { recoverySetting } = require("./node-settings");
@@ -37,8 +38,9 @@ const MAX_NAMED_NAMESPACES = 32;
 /** @type {Record<string, (handle: SocketHandle, frame: any[]) => void>} */
 const SOCKET_FRAMES = {
   event: (handle, frame) => handle.receive(frame[2], frame[4]),
-  connected: (handle) => handle.proceed(),
-  disconnected: (handle, [, , reason]) => handle.end(handle.connection.closeReason ?? reason),
+  connected: (handle) => handle.open(),
+  disconnected: (handle, [, , reason]) =>
+    end(handle, Cause.DISCONNECTED, { reason: handle.connection.closeReason ?? reason }),
   error: ({ socket }, [, , text]) => socket?._onerror(new Error(text.charAt(0).toUpperCase() + text.slice(1))),
   room: ({ socket, id }, [, , room, isMember]) => socket?.adapter.mirrorRoom(id, room, isMember),
   rooms: ({ socket, id }, [, , rooms]) => socket?.adapter.mirrorRooms(id, rooms),
@@ -126,7 +128,6 @@ class Dispatcher {
   #unswept;
   /** @type {NodeJS.Timeout | undefined} */
   #sweeps;
-  #worker;
   /** @type {string[] | undefined} what the node was told last, unless it is too old for that */
   #namespaces;
   #hello;
@@ -141,7 +142,7 @@ class Dispatcher {
    * @param {string} [replaces] the `linkId` of the link that the worker has lost
    */
   constructor(worker, { url, ws }, replaces) {
-    this.#worker = worker;
+    this.worker = worker;
     this.url = url;
     this.questions = worker.questions;
     const { name, application, keepsAdapter } = worker.options;
@@ -162,7 +163,7 @@ class Dispatcher {
   }
 
   get behaviours() {
-    return this.#worker.behaviours;
+    return this.worker.behaviours;
   }
 
   /** With the placement "single". A connection can come before the lease that says so. */
@@ -229,7 +230,7 @@ class Dispatcher {
   }
 
   noteDropped() {
-    this.#worker.backlogReports.dropped += 1;
+    this.worker.backlogReports.dropped += 1;
   }
 
   /** @param {import("./link").Welcome} welcome of the first node, or of the node to which the link has moved */
@@ -239,8 +240,8 @@ class Dispatcher {
     this.maxDataBytes = welcome.max_data_bytes;
     if (!this.features.has("namespaces")) this.#namespaces = undefined;
     this.#placement = welcome.placement ?? null;
-    const behaviours = (this.#worker.behaviours = selectBehaviours(welcome));
-    this.dropsSecondWrites = this.#worker.options.handover === "seamless" && behaviours.has("handover_drops_writes");
+    const behaviours = (this.worker.behaviours = selectBehaviours(welcome));
+    this.dropsSecondWrites = this.worker.options.handover === "seamless" && behaviours.has("handover_drops_writes");
     this.link.configure(welcome, behaviours.has("worker_lease"));
   }
 
@@ -253,7 +254,7 @@ class Dispatcher {
     const move = (this.#move = new AbortController());
     const hello = { ...this.#hello, namespaces: this.#namespaces, ticket };
     const present = { url: this.url, placement: this.#placement };
-    const arrival = await findArrival(this.#worker.options, present, hello, move.signal);
+    const arrival = await findArrival(this.worker.options, present, hello, move.signal);
     const isWanted = !move.signal.aborted && this.link.isOpen;
     this.#move = undefined;
     if (!isWanted) return arrival?.ws.abandon();
@@ -262,7 +263,7 @@ class Dispatcher {
     this.url = arrival.url;
     this.#namespaces = hello.namespaces;
     this.#configure(arrival.welcome);
-    this.#worker.adoptNode(arrival.url, arrival.welcome);
+    this.worker.adoptNode(arrival.url, arrival.welcome);
   }
 
   /** Gives a silent link up before its timeout, if a node answers. */
@@ -272,7 +273,7 @@ class Dispatcher {
       this.#inquiry = undefined;
     } else if (!this.#inquiry) {
       const inquiry = (this.#inquiry = new AbortController());
-      await untilNodeAnswers(this.#worker.options, this.url, inquiry.signal);
+      await untilNodeAnswers(this.worker.options, this.url, inquiry.signal);
       const isLost = !inquiry.signal.aborted && this.link.isOverdue;
       inquiry.abort();
       if (isLost) this.link.fail({ reason: "it is silent, although a node answers new connections" });
@@ -282,7 +283,7 @@ class Dispatcher {
   /** @type {Record<string, (frame: any[]) => void>} */
   #otherFrames = {
     welcome: ([, welcome]) => {
-      const couldRecover = this.#worker.options.keepsAdapter && !welcome.features?.includes("kept_adapter");
+      const couldRecover = this.worker.options.keepsAdapter && !welcome.features?.includes("kept_adapter");
       const recovery = couldRecover && recoverySetting(welcome.settings);
       if (recovery) {
         this.objection = `FLOTILLA_ADAPTER=keep does not work with ${recovery} of the node at ${this.url.host}: a client would recover without the packets of old servers. Remove that setting until the move is complete`;
@@ -291,19 +292,19 @@ class Dispatcher {
       this.state = "serving";
       this.#sweeps ??= setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
       this.#configure(welcome);
-      this.#worker.linked(this.url, welcome);
+      this.worker.linked(this.url, welcome);
     },
     lease: ([, , isActive]) => {
       this.#isChosen = isActive === true;
-      if (this.stoppedAt === 0) this.#worker.noteRole();
-      this.#worker.standby.leased();
+      if (this.stoppedAt === 0) this.worker.noteRole();
+      this.worker.standby.leased();
     },
     workers: ([, count]) => {
-      this.#worker.workerCount = Math.max(count, 1);
-      this.#worker.standby.workersChanged(count);
+      this.worker.workerCount = Math.max(count, 1);
+      this.worker.standby.workersChanged(count);
     },
     request: ([, q, details]) => {
-      this.#worker.engine.checkHandshake(details, (message, isAllowed) => {
+      this.worker.engine.checkHandshake(details, (message, isAllowed) => {
         this.link.send("verdict", q, isAllowed ? null : String(message ?? "Forbidden"));
       });
     },
@@ -319,7 +320,7 @@ class Dispatcher {
       this.questions.end(ask, isComplete);
     },
     server_event: (frame) => this.#serverEvent(frame),
-    presence: ([, q, events]) => this.#worker.presence.receive({ dispatcher: this, q, events }),
+    presence: ([, q, events]) => this.worker.presence.receive({ dispatcher: this, q, events }),
     warning: ([, message, code, ask, s]) => {
       warn(`The node at ${this.url.host} reports: ${explained(message)}`, code);
       this.questions.end(ask, false, code, message);
@@ -337,7 +338,7 @@ class Dispatcher {
 
   /** @param {any[]} frame */
   #checkNamespace([, q, name, auth]) {
-    const { server } = this.#worker;
+    const { server } = this.worker;
     if (server._nsps.has(name)) return this.link.send("verdict", q, null);
     server._checkNamespace(name, auth ?? {}, (/** @type {any} */ namespace) => {
       this.link.send("verdict", q, namespace ? null : "Invalid namespace");
@@ -351,17 +352,17 @@ class Dispatcher {
 
   /** @param {any[]} frame */
   #connect([, number, c, id, namespace, stage, auth, details, rooms, data, session]) {
-    const { engine, options } = this.#worker;
+    const { engine, options } = this.worker;
     const reconnects = options.handover === "reconnect";
     // Without a verdict, a new connection waits for the release, and then goes to the next worker.
     if (reconnects && this.stoppedAt !== 0 && !this.#connections.has(c)) return;
     const connection = this.#connections.get(c) ?? new Connection(engine, this, c, details);
     this.#connections.set(c, connection);
     this.noteRunning(connection);
-    if (!this.#isChosen && this.isActive) this.#worker.noteRole();
+    if (!this.#isChosen && this.isActive) this.worker.noteRole();
     const handle = new SocketHandle(this, connection, { number, id, namespace, stage, auth, rooms, data, session });
     // With a kept adapter, a connected socket has missed the packets of old servers while it had no worker.
-    if (reconnects && handle.isHandedOver && (stage === Stage.RECOVERED || options.keepsAdapter)) handle.reconnect();
+    if (reconnects && handle.wasConnected && (stage === Stage.RECOVERED || options.keepsAdapter)) handle.reconnect();
     else if (connection.readyState !== "open" && stage !== Stage.NEW) handle.reconnect();
     else connection.connect(handle, { ...auth });
   }
@@ -369,8 +370,8 @@ class Dispatcher {
   /** @param {any[]} frame */
   #serverEvent([, name, args, q]) {
     const isWrapped = args[0] === PAST_ADAPTER_EVENT;
-    const namespace = this.#worker.server._nsps.get(name);
-    if (isWrapped && (this.#worker.options.keepsAdapter || !namespace))
+    const namespace = this.worker.server._nsps.get(name);
+    if (isWrapped && (this.worker.options.keepsAdapter || !namespace))
       return q === 0 ? undefined : this.link.send("server_answer", q, [[]]);
     if (isWrapped) args.shift();
     let isAnswered = false;
@@ -380,10 +381,10 @@ class Dispatcher {
       isAnswered = true;
     };
     if (args[0] === PROBE_EVENT) return answer(true);
-    if (args[0] === ACTIVE_EVENT) return answer(this.#worker.standby.answer());
+    if (args[0] === ACTIVE_EVENT) return answer(this.worker.standby.answer());
     if (namespace) namespace._onServerSideEmit(q === 0 ? args : [...args, answer]);
     // As with Redis, a process without this dynamic namespace does not count. Released askers misread this answer.
-    else if (q !== 0 && this.#worker.behaviours.has("missing_namespace_is_skipped"))
+    else if (q !== 0 && this.worker.behaviours.has("missing_namespace_is_skipped"))
       this.link.send("server_answer", q, []);
   }
 
@@ -394,11 +395,11 @@ class Dispatcher {
   #endConnection(c, reason) {
     const connection = this.#connections.get(c);
     this.#connections.delete(c);
-    connection?.end(connection.closeReason ?? reason);
+    connection?.end(Cause.DISCONNECTED, connection.closeReason ?? reason);
   }
 
   #reportNamespaces() {
-    const namespaces = namespacesOf(this.#worker.server);
+    const namespaces = namespacesOf(this.worker.server);
     if (this.#namespaces && String(namespaces) !== String(this.#namespaces))
       this.link.send("namespaces", (this.#namespaces = namespaces));
   }
@@ -423,7 +424,7 @@ class Dispatcher {
   /** Saves changes of `data` that were made through a kept reference, and so have touched no socket. */
   #sweep() {
     this.#reportNamespaces();
-    this.#worker.backlogReports.check(this);
+    this.worker.backlogReports.check(this);
     const deadline = performance.now() + SWEEP_MS;
     this.#unswept ??= this.dataUsers.values();
     while (this.#unswept && performance.now() < deadline) {
@@ -436,9 +437,9 @@ class Dispatcher {
   /** Closes the connections of new sockets in the middleware. Their clients connect again by themselves. */
   dropUndecided() {
     for (const handle of this.handles.values()) {
-      if (!handle.isUndecided) continue;
+      if (handle.phase !== Phase.ADMITTING) continue;
       handle.connection.close();
-      handle.end("transport close");
+      end(handle, Cause.DISCONNECTED);
     }
   }
 
@@ -449,7 +450,7 @@ class Dispatcher {
 
   async #release() {
     if (this.state === "dialling") return;
-    const { handover, drainTimeout } = this.#worker.options;
+    const { handover, drainTimeout } = this.worker.options;
     const isIdle = () =>
       this.runningHandlers === 0 &&
       ![...this.handles.values()].some((handle) => handle.isBusy(performance.now() - drainTimeout));
@@ -481,12 +482,12 @@ class Dispatcher {
       timeLeft -= performance.now() - drainedAt;
     }
     this.link.flush();
-    this.#worker.standbyEmits.noteRelease();
+    this.worker.standbyEmits.noteRelease();
     await this.#ask("release", "released");
     await this.#until(isQuiet, timeLeft - RELEASE_WAIT_MS);
-    if (this.#worker.isStopped) await this.#until(() => this.#worker.standby.openRequests === 0, PASS_ON_WAIT_MS);
+    if (this.worker.isStopped) await this.#until(() => this.worker.standby.openRequests === 0, PASS_ON_WAIT_MS);
     cutHandlers.note(this.handles.values());
-    cutHandlers.report(this.#worker.behaviours.has("cut_handler_closes"));
+    cutHandlers.report(this.worker.behaviours.has("cut_handler_closes"));
   }
 
   /**
@@ -507,7 +508,7 @@ class Dispatcher {
    * @param {CutHandlers} cutHandlers
    */
   async #closeConnections(cutHandlers) {
-    const { drainTimeout } = this.#worker.options;
+    const { drainTimeout } = this.worker.options;
     const open = new Set(this.#connections.values());
     /** @param {Connection} connection */
     const close = (connection) => {
@@ -546,25 +547,23 @@ class Dispatcher {
     this.#move?.abort();
     this.#inquiry?.abort();
     this.questions.abandonAll();
-    this.#worker.standby.unlinked();
+    this.worker.standby.unlinked();
     // No other worker gets the held events, and the code after an `await` may add a listener for the end.
     const isHolding = () => [...this.#connections.values()].some(({ heldFrames }) => heldFrames?.isHolding);
     while (isHolding()) await new Promise((resolve) => setImmediate(resolve));
-    const isSeamless = this.#worker.options.handover === "seamless";
+    const isSeamless = this.worker.options.handover === "seamless";
     this.#endConnections(({ details }) => isSeamless && (this.state === "released" || details.remote));
   }
 
   /** @param {(connection: Connection) => boolean} livesOn whether another worker takes the connection over */
   #endConnections(livesOn) {
     this.#hasLetGo = true;
-    const { behaviours, isStopped } = this.#worker;
-    const runsHandlers = !isStopped && behaviours.has("disconnect_in_surviving_worker");
-    const guard = guarded(runsHandlers);
+    const guard = guarded(!this.worker.isStopped && this.behaviours.has("disconnect_in_surviving_worker"));
     for (const [c, connection] of this.#connections) {
       const isHandedOver = livesOn(connection);
-      if (isHandedOver) for (const handle of connection.handles) guard(() => handle.handOver(runsHandlers));
+      if (isHandedOver) for (const handle of connection.handles) guard(() => end(handle, Cause.HANDED_OVER));
       this.#connections.delete(c);
-      connection.end(connection.closeReason ?? (isHandedOver ? "handover" : "transport close"), guard);
+      connection.end(Cause.LINK_LOST, connection.closeReason ?? (isHandedOver ? "handover" : "transport close"), guard);
     }
   }
 }

@@ -6,8 +6,8 @@ const { EventEmitter } = require("node:events");
 const { IncomingMessage, ServerResponse } = require("node:http");
 const cors = require("cors");
 const { Backpressure } = require("./backpressure");
-const { unfinishedDisconnect } = require("./handover-disconnect");
 const { HeldFrames } = require("./held-frames");
+const { end, unfinishedDisconnect } = require("./life-cycle");
 const { ConstantTransport, Transport } = require("./transport");
 const { warnOfSilentEvent, warnOnce } = require("./warnings");
 
@@ -357,15 +357,16 @@ class Connection extends EventEmitter {
   }
 
   /**
+   * @param {number} cause
    * @param {string} reason
    * @param {(run: () => void) => void} [guard] calls each handler
    */
-  end(reason, guard = (run) => run()) {
+  end(cause, reason, guard = (run) => run()) {
     this.readyState = "closed";
     delete this.server.clients[this.id];
     this.server.clientsCount -= 1;
     if (this.backpressure?.isMeasured) this.server.measuredCount -= 1;
-    for (const handle of this.handles) guard(() => handle.end(reason));
+    for (const handle of this.handles) guard(() => end(handle, cause, { reason }));
     for (const listener of this.rawListeners("close")) {
       guard(() => {
         const result = listener.call(this, reason);

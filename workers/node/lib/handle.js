@@ -1,4 +1,4 @@
-// The link's side of one socket: its admission, the packets in both directions, its `data`, and its end.
+// The link's side of one socket: its verdict, the packets in both directions, its running handlers and its `data`.
 "use strict";
 
 const { isDeepStrictEqual } = require("node:util");
@@ -6,13 +6,13 @@ const { keepContext } = require("./async-context");
 const { debug } = require("./debug");
 const { observeException, reportDropped } = require("./dropped-events");
 const { PacketType } = require("./engine");
-const { disconnectForHandover, dropsEffect } = require("./handover-disconnect");
+const { Cause, Origin, Phase, end, enter, gate } = require("./life-cycle");
 const { encode, payloadBytes } = require("./payload");
 const { PendingAcks } = require("./pending-acks");
 const { SavedData, takeNotes } = require("./saved-data");
-const { dropsWrite, endRun } = require("./second-run");
 const { SessionCopy } = require("./session-copy");
 const { applyChanges } = require("./session-values");
+const { atMost } = require("./timers");
 
 /** The stages of the frame `connect`. */
 const Stage = { NEW: 0, CONNECTED: 1, RECOVERED: 2 };
@@ -35,8 +35,8 @@ const flagBits = ({ volatile, compress, direct }, features) =>
 class SocketHandle {
   /** @type {any} the application's socket, whose private methods have no types */
   socket;
-  hasEnded = false;
-  hasVerdict = false;
+  /** @type {number | undefined} of the end */
+  cause;
   eventsInMiddleware = 0;
   /** When the last event without an ack was read. Its handler may go on without a sign of that. */
   lastUnackedAt = -Infinity;
@@ -45,6 +45,8 @@ class SocketHandle {
   #earlyHandlers = 0;
   /** @type {Set<import("./pending-acks").PendingEvent> | undefined} the client's events among the running handlers */
   #runningEvents;
+  /** @type {Promise<unknown>[] | undefined} */
+  #phaseHandlers;
   #canRecover;
   #pendingAcks = new PendingAcks();
   /** @type {((error?: Error) => void) | undefined} continues behind the middleware */
@@ -61,12 +63,13 @@ class SocketHandle {
    */
   constructor(dispatcher, connection, { number, id, namespace, stage, auth, rooms, data, session }) {
     this.dispatcher = dispatcher;
+    this.worker = dispatcher.worker;
     this.link = dispatcher.link;
     this.connection = connection;
     this.number = number;
     this.id = id;
     this.namespace = namespace;
-    this.stage = stage;
+    this.recovered = stage === Stage.RECOVERED;
     this.initialRooms = rooms;
     this.session = new SessionCopy(session ?? {});
     this.#data = data ?? {};
@@ -75,21 +78,28 @@ class SocketHandle {
     // The changes of the handshake are dropped, because the middleware of this worker makes its own.
     if (notes) this.#savedData.addNotes({ connection: notes.connection });
     this.#canRecover = Boolean(auth?.pid);
-    /** Whether the socket comes from another worker. The node uses the same stage for a client that has just recovered it. */
-    this.isHandedOver =
-      stage === Stage.CONNECTED ||
-      (stage === Stage.RECOVERED && (!this.#canRecover || notes?.connection === connection.id));
-    /** Whether another worker has finished the middleware and the `connection` handlers of this socket. */
-    this.isSecondRun = this.isHandedOver && stage === Stage.RECOVERED && !notes?.isConnecting;
+    if (!this.recovered) this.origin = stage === Stage.NEW ? Origin.NEW : Origin.UNSERVED;
+    // The node uses one stage for a recovery and for a handover.
+    else if (this.#canRecover && notes?.connection !== connection.id) this.origin = Origin.RECOVERED;
+    else this.origin = notes?.isConnecting ? Origin.UNSERVED : Origin.TAKEN_OVER;
+    this.phase = this.origin === Origin.NEW ? Phase.ADMITTING : Phase.RESUMING;
     dispatcher.handles.set(number, this);
     connection.handles.add(this);
     // The node's copy must lose the note of the previous worker.
     if (notes?.isConnecting) this.addNotes({ isConnecting: undefined });
   }
 
-  /** Whether this is a new socket in the middleware. */
-  get isUndecided() {
-    return this.stage === Stage.NEW && !this.hasVerdict;
+  get hasVerdict() {
+    return this.phase >= Phase.ACCEPTED;
+  }
+
+  get hasEnded() {
+    return this.phase >= Phase.ENDING;
+  }
+
+  /** Whether the client has connected before this worker was asked. */
+  get wasConnected() {
+    return this.origin === Origin.UNSERVED || this.origin === Origin.TAKEN_OVER;
   }
 
   /**
@@ -109,41 +119,52 @@ class SocketHandle {
   decide(error, proceed) {
     this.link.noteProgress();
     if (error) this.refuse(error);
-    else if (this.stage !== Stage.NEW && this.connection.readyState !== "open") this.reconnect();
+    else if (this.origin !== Origin.NEW && this.connection.readyState !== "open") this.reconnect();
     if (this.hasEnded) return proceed(error ?? new Error("the socket has ended"));
-    if (this.stage !== Stage.NEW) return proceed();
+    if (this.origin !== Origin.NEW) return proceed();
     this.#proceed = keepContext(proceed);
     this.accept();
   }
 
   accept() {
-    if (!this.hasVerdict) this.link.send("accept", this.number);
-    this.hasVerdict = true;
-    endRun(this);
-    if (this.stage !== Stage.NEW) this.session.expectReports();
+    if (this.hasVerdict) return;
+    this.send("accept");
+    if (this.origin === Origin.NEW) enter(this, Phase.ACCEPTED);
+    else this.open();
   }
 
-  /** @param {Error} [error] */
-  proceed(error) {
-    if (!error) this.session.expectReports();
-    this.#proceed?.(error);
+  open() {
+    enter(this, Phase.OPEN);
+    this.session.expectReports();
+    this.#proceed?.();
     this.#proceed = undefined;
   }
 
   /** @param {{ message?: string, data?: unknown }} error */
   refuse({ message = "", data }) {
     // The credentials are as old as the connection. After a refusal, the client would never present new ones.
-    if (this.isHandedOver && !this.hasVerdict) return this.reconnect();
-    if (!this.hasVerdict) this.link.send("refuse", this.number, { message: String(message), data });
-    this.hasVerdict = true;
-    this.#remove();
+    if (this.wasConnected && !this.hasVerdict) this.reconnect();
+    else end(this, Cause.REFUSED, { refusal: { message: String(message), data } });
   }
 
   /** Closes the connection, so that the client connects again. A refusal would make it give up. */
   reconnect() {
     this.connection.close();
-    if (this.stage !== Stage.NEW) this.accept();
-    this.#remove();
+    if (this.origin !== Origin.NEW) this.accept();
+    end(this, Cause.DISCONNECTED);
+  }
+
+  /** @param {unknown} result of a `connection` or `disconnect` handler */
+  extendPhase(result) {
+    // `finally` leaves a rejection unhandled, as it is without this package.
+    if (result instanceof Promise)
+      (this.#phaseHandlers ??= []).push(new Promise((done) => result.finally(() => done(0))));
+  }
+
+  /** @param {number} timeoutMs how long to wait for the handlers of `extendPhase`, if there are any */
+  phaseHandlers(timeoutMs) {
+    const handlers = this.#phaseHandlers?.splice(0);
+    return handlers?.length ? atMost(timeoutMs, Promise.all(handlers)) : undefined;
   }
 
   /** Called at `connection`. The note lets the next worker tell a handover from a recovery. */
@@ -185,8 +206,8 @@ class SocketHandle {
    */
   write(packet, flags) {
     if (packet.type === PacketType.DISCONNECT) return this.disconnect(false);
-    if (this.hasEnded || (packet.type !== PacketType.EVENT && packet.type !== PacketType.ACK)) return;
-    if (packet.id === undefined && dropsEffect()) return;
+    if (packet.type !== PacketType.EVENT && packet.type !== PacketType.ACK) return;
+    if (gate(this.worker, packet.id === undefined ? "emit" : "ack", this) === "drop") return;
     const { connection, link } = this;
     // Socket.IO drops a volatile packet while it is writing the previous packet.
     if (flags.volatile && connection.writtenAt === link.step) return;
@@ -282,14 +303,10 @@ class SocketHandle {
       result = handler.apply(self, args);
       hasReturned = true;
     } finally {
-      if (!hasReturned && event !== undefined) this.#reportException(event);
+      if (!hasReturned && event !== undefined)
+        observeException((error) => this.reportDropped("handler_failed", event, error));
     }
     return result instanceof Promise ? this.#follow(result, event) : result;
-  }
-
-  /** @param {unknown} event */
-  #reportException(event) {
-    observeException((error) => this.reportDropped("handler_failed", event, error));
   }
 
   /**
@@ -304,7 +321,7 @@ class SocketHandle {
     this.#runningHandlers += 1;
     this.dispatcher.runningHandlers += 1;
     /** @param {unknown} [value] */
-    const end = (value) => {
+    const finish = (value) => {
       this.#runningEvents?.delete(running);
       this.#earlyHandlers -= early;
       this.#runningHandlers -= 1;
@@ -313,8 +330,8 @@ class SocketHandle {
       this.link.noteProgress();
       return value;
     };
-    return result.then(end, (error) => {
-      end();
+    return result.then(finish, (error) => {
+      finish();
       if (event !== undefined) this.reportDropped("handler_failed", event, error);
       throw error;
     });
@@ -323,9 +340,9 @@ class SocketHandle {
   /** @param {import("./session-values").Changes} changes */
   setSession(changes) {
     this.dispatcher.requireSessions();
-    if (dropsEffect()) return;
     const { values } = this.session;
-    if (dropsWrite(this, "session", () => !isDeepStrictEqual(values, applyChanges(values, changes)))) return;
+    const isChange = () => !isDeepStrictEqual(values, applyChanges(values, changes));
+    if (gate(this.worker, "session", this, isChange) === "drop") return;
     this.session.write(changes);
     this.send("set_session", changes.set, changes.remove);
   }
@@ -362,53 +379,17 @@ class SocketHandle {
   /** @param {boolean} close whether the connection ends, too */
   disconnect(close) {
     this.send("disconnect", close);
-    for (const handle of close ? this.connection.handles : [this]) handle.#remove();
+    for (const handle of close ? this.connection.handles : [this]) end(handle, Cause.DISCONNECTED);
   }
 
-  /** @param {string} reason */
-  end(reason) {
-    this.#remove();
-    this.proceed(new Error(reason));
-    this.socket?._onclose(reason);
-  }
-
-  /**
-   * Removes a socket that lives on in another worker.
-   * @param {boolean} runsHandlers whether the socket emits `disconnect`
-   */
-  handOver(runsHandlers) {
-    // The next worker decides on a socket that is still in the middleware.
-    this.hasVerdict = true;
-    this.#remove();
-    this.proceed(new Error("handover"));
-    if (!this.socket?.connected) return;
-    try {
-      if (runsHandlers) disconnectForHandover(this.socket);
-    } finally {
-      this.#forget();
-    }
-  }
-
-  #forget() {
-    if (this.socket.connected) {
-      this.socket.connected = false;
-      this.socket._cleanup();
-    }
-    // The `_cleanup` of Socket.IO 4.6.0 leaves it there.
-    this.socket.nsp.sockets.delete(this.id);
-  }
-
-  #remove() {
-    // The node holds back the whole connection until it has a verdict.
-    if (!this.hasVerdict) this.link.send("refuse", this.number, { message: "The socket has ended" });
-    this.hasVerdict = true;
-    this.hasEnded = true;
-    endRun(this);
+  /** A step of `end`. */
+  unregister() {
     this.dispatcher.handles.delete(this.number);
     this.dispatcher.dataUsers.delete(this);
     this.connection.handles.delete(this);
     this.connection.backpressure?.remove(this);
     if (this.socket && !this.socket.connected) this.socket.adapter.removeUnconnected(this);
+    this.#proceed?.(new Error("the socket has ended"));
   }
 }
 

@@ -5,6 +5,7 @@
 const { randomUUID } = require("node:crypto");
 const { Adapter } = require("socket.io-adapter");
 const { ClusterAdapter } = require("./adapter");
+const { gate } = require("./life-cycle");
 const { OldCalls } = require("./old-calls");
 const { noteOldCall } = require("./old-senders");
 const { roomName, roomNames } = require("./rooms");
@@ -187,7 +188,7 @@ class KeptAdapter extends ClusterAdapter {
    * @param {(options: BroadcastOptions) => void} onOldSide
    */
   #onBothSides(options, inCluster, onOldSide) {
-    if (!this.#concernsOldSide(options) || this.#worker.standbyEmits.isMuted) return inCluster();
+    if (!this.#concernsOldSide(options) || gate(this.#worker, "emit") === "drop") return inCluster();
     if (this.#worker.isStarted) inCluster();
     onOldSide(this.#forOldSide(options));
   }

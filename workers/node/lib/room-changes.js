@@ -2,6 +2,7 @@
 // reject: these calls cannot fail on npm's server, so applications do not catch a rejection.
 "use strict";
 
+const { Phase } = require("./life-cycle");
 const official = require("./official");
 const { ATTEMPT_MS } = require("./questions");
 const { warn } = require("./warnings");
@@ -57,7 +58,7 @@ class RoomChanges {
   promise(namespace, handle) {
     if (!this.#worker.behaviours.has("awaited_rooms")) return undefined;
     // A change in the middleware of a new socket takes effect with the connect.
-    if (handle?.isUndecided) return Promise.resolve();
+    if (handle?.phase === Phase.ADMITTING) return Promise.resolve();
     // A socket ends with its link.
     if (handle && (handle.hasEnded || !handle.link.isOpen)) return Promise.resolve();
     this.#confirmation = undefined;

@@ -3,14 +3,12 @@
 
 const { DIRECT_OF_SOCKET } = require("./direct");
 const { handlesByAuth } = require("./engine");
-const { Stage } = require("./handle");
-const { dropsEffect } = require("./handover-disconnect");
 const { watchHandshake } = require("./handshake");
+const { Cause, Origin, end, gate, runFor } = require("./life-cycle");
 const official = require("./official");
-const { runFor } = require("./second-run");
 const { replaceSessionProperty, unlessEmpty } = require("./session-api");
 const { readChanges } = require("./session-values");
-const { clearTimeout, delay, setTimeout } = require("./timers");
+const { delay } = require("./timers");
 
 /** @import { SocketHandle } from "./handle" */
 
@@ -82,8 +80,18 @@ class Socket extends official.Socket {
     if (!newest || newest === handleOf(this)) super._cleanup();
   }
 
+  /** Removes a socket that lives on in another worker, without its handlers. */
+  _forget() {
+    if (this.connected) {
+      this.connected = false;
+      this._cleanup();
+    }
+    // The `_cleanup` of Socket.IO 4.6.0 leaves it there.
+    this.nsp.sockets.delete(this.#handle.id);
+  }
+
   disconnect(close = false) {
-    if (dropsEffect()) return this;
+    if (gate(this.#handle.worker, "disconnect", this.#handle) === "drop") return this;
     if (close && this.connected) {
       // One frame for both steps. A client that only saw its connection end would connect again.
       handleOf(this).disconnect(true);
@@ -186,10 +194,11 @@ Object.defineProperty(Socket.prototype, "direct", DIRECT_OF_SOCKET);
 function createSocket(namespace, client, auth) {
   const handle = /** @type {SocketHandle} */ (handlesByAuth.get(auth));
   // A client can recover its socket before the node of its old connection has reported the end.
-  namespace.adapter.handles.get(handle.id)?.end("transport close");
+  const replaced = namespace.adapter.handles.get(handle.id);
+  if (replaced) end(replaced, Cause.REPLACED, { reason: "transport close" });
   const socket = new Socket(handle, namespace, client, auth);
   const { issued, epoch } = handle.connection.details;
-  Object.assign(socket, { id: handle.id, recovered: handle.stage === Stage.RECOVERED });
+  Object.assign(socket, { id: handle.id, recovered: handle.recovered });
   if (typeof epoch === "number") Object.assign(socket, { epoch });
   Object.assign(socket.handshake, { issued, time: String(new Date(issued)) });
   handle.socket = socket;
@@ -197,31 +206,18 @@ function createSocket(namespace, client, auth) {
   return socket;
 }
 
-/**
- * @param {SocketHandle} handle
- * @param {Promise<unknown>[]} handlers the `connection` handlers that have not returned
- */
-async function followHandlers(handle, handlers) {
+/** @param {SocketHandle} handle whose `connection` handlers have started */
+async function followHandlers(handle) {
   // If this worker dies in the first run, the next worker must not drop the joins that are still missing.
-  const isNoted = !handle.isSecondRun && handle.dispatcher.dropsSecondWrites;
-  if (handlers.length > 0 && (isNoted || handle.stage !== Stage.NEW)) {
+  const isNoted = handle.origin !== Origin.TAKEN_OVER && handle.dispatcher.dropsSecondWrites;
+  const handlers = handle.phaseHandlers(HANDLER_WAIT_MS);
+  if (handlers) {
     if (isNoted) handle.addNotes({ isConnecting: true });
-    await new Promise((resolve) => {
-      const timer = setTimeout(resolve, HANDLER_WAIT_MS).unref();
-      // `finally` leaves a rejection unhandled, as it is without this package.
-      const returned = handlers.map((handler) => new Promise((end) => handler.finally(() => end(undefined))));
-      Promise.all(returned).then(() => resolve(clearTimeout(timer)));
-    });
+    await handlers;
     if (isNoted) handle.addNotes({ isConnecting: undefined });
   }
-  if (handle.stage !== Stage.NEW) acceptWhenListening(handle);
-}
-
-/**
- * Asks for the events of a socket that was taken over. Many applications look something up before they call `socket.on`.
- * @param {SocketHandle} handle
- */
-async function acceptWhenListening(handle) {
+  if (handle.origin === Origin.NEW) return;
+  // The verdict asks for the client's events. Many applications look something up before they call `socket.on`.
   const { socket } = handle;
   const isListening = () =>
     socket.listenersAny().length > 0 ||
@@ -234,8 +230,6 @@ async function acceptWhenListening(handle) {
 /** @param {any} namespace */
 function hookNamespace(namespace) {
   const { run, emitReserved } = Object.getPrototypeOf(namespace);
-  /** @type {Promise<unknown>[]} collected from "connect" and from "connection", which follows at once */
-  const handlers = [];
 
   /** @type {(client: unknown, auth: object) => Socket} */
   namespace._createSocket = (client, auth) => createSocket(namespace, client, auth);
@@ -259,12 +253,10 @@ function hookNamespace(namespace) {
     if (!handle) return emitReserved.call(namespace, event, subject);
     if (event === "connection") handle.noteServed();
     try {
-      for (const listener of namespace.rawListeners(event)) {
-        const result = runFor(handle, () => handle.call(listener, namespace, [subject]));
-        if (result instanceof Promise) handlers.push(result);
-      }
+      for (const listener of namespace.rawListeners(event))
+        handle.extendPhase(runFor(handle, () => handle.call(listener, namespace, [subject])));
     } finally {
-      if (event === "connection") followHandlers(handle, handlers.splice(0));
+      if (event === "connection") followHandlers(handle);
     }
   };
 }

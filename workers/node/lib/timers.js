@@ -7,4 +7,21 @@ const { setTimeout: delay } = require("node:timers/promises");
 
 const { nextTick } = process;
 
-module.exports = { clearInterval, clearTimeout, delay, nextTick, performance, setImmediate, setInterval, setTimeout };
+/** @type {(timeoutMs: number, neverRejected: Promise<unknown>) => Promise<void>} */
+const atMost = (timeoutMs, neverRejected) =>
+  new Promise((resolve) => {
+    const timer = setTimeout(resolve, timeoutMs).unref();
+    neverRejected.then(() => resolve(clearTimeout(timer)));
+  });
+
+module.exports = {
+  atMost,
+  clearInterval,
+  clearTimeout,
+  delay,
+  nextTick,
+  performance,
+  setImmediate,
+  setInterval,
+  setTimeout,
+};

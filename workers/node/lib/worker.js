@@ -96,7 +96,7 @@ class Worker {
   /** Whether `stop` was called after the last `start`. */
   isStopped = false;
   /** @type {Dispatcher | undefined} */
-  #dispatcher;
+  dispatcher;
   /** @type {{ linked: Promise<void>, ended: Promise<void>, stop: AbortController } | undefined} */
   #run;
   /** @type {import("./proxy").ClientAddress | undefined} */
@@ -121,19 +121,15 @@ class Worker {
     return this.#run !== undefined;
   }
 
-  get dispatcher() {
-    return this.#dispatcher;
-  }
-
   /** @returns {import("./link").Link | undefined} the link, if it takes frames */
   get link() {
-    const dispatcher = this.#dispatcher;
+    const dispatcher = this.dispatcher;
     return dispatcher?.link.isOpen && dispatcher.state !== "dialling" ? dispatcher.link : undefined;
   }
 
   /** With the placement "single": whether this worker is the active one. */
   get hasSingleKey() {
-    return this.link !== undefined && Boolean(this.#dispatcher?.isActive);
+    return this.link !== undefined && Boolean(this.dispatcher?.isActive);
   }
 
   /** Resolves at the first link, or at `stop`. Rejects if the nodes refuse the worker before that. */
@@ -162,7 +158,7 @@ class Worker {
   async stop() {
     this.isStopped = true;
     this.#run?.stop.abort();
-    await Promise.allSettled([this.#run?.ended, this.#dispatcher?.handOver()]);
+    await Promise.allSettled([this.#run?.ended, this.dispatcher?.handOver()]);
     this.#endCalls();
   }
 
@@ -177,7 +173,7 @@ class Worker {
    * @param {number} code
    */
   exit(code) {
-    if (code !== 0) this.#dispatcher?.dropUndecided();
+    if (code !== 0) this.dispatcher?.dropUndecided();
     this.link?.flush();
   }
 
@@ -200,7 +196,7 @@ class Worker {
     for (;;) {
       const attempt = await dialer.next(() => fallbacks.shift() ?? nextUrl());
       if (!attempt || signal.aborted) return attempt?.ws.fail(NOT_NEEDED);
-      const dispatcher = attempt.failure ? undefined : (this.#dispatcher = new Dispatcher(this, attempt, lostLink));
+      const dispatcher = attempt.failure ? undefined : (this.dispatcher = new Dispatcher(this, attempt, lostLink));
       const failure = /** @type {import("./link").Failure} */ (attempt.failure ?? (await dispatcher?.link.closed));
       // The link may have moved.
       const { url } = dispatcher ?? attempt;
@@ -280,11 +276,11 @@ class Worker {
     const { isMuted } = this.standbyEmits;
     const backlog = this.#backlog.splice(0).filter(([frame]) => !isMuted || frame.startsWith('["server_emit"'));
     const known = backlog.filter(
-      ([frame]) => this.#dispatcher?.features.has("sessions") || !frame.startsWith('["where"'),
+      ([frame]) => this.dispatcher?.features.has("sessions") || !frame.startsWith('["where"'),
     );
     if (known.length < backlog.length)
       warn(
-        `Calls with a session filter were dropped, because the node at ${this.#dispatcher?.url.host} has no sessions for workers. ${SESSIONS_FIX}`,
+        `Calls with a session filter were dropped, because the node at ${this.dispatcher?.url.host} has no sessions for workers. ${SESSIONS_FIX}`,
       );
     for (const [frame, attachments] of known) this.write(frame, attachments);
   }
@@ -318,7 +314,7 @@ class Worker {
 
   /** Throws if the linked node knows no session filters. Without a link, `linked` makes that check later. */
   requireSessions() {
-    if (this.link) this.#dispatcher?.requireSessions();
+    if (this.link) this.dispatcher?.requireSessions();
   }
 
   /**
@@ -338,13 +334,12 @@ class Worker {
 
   /**
    * Like `write`, for a frame that clients notice: a broadcast, or a change of a target.
-   * @param {string} frame
+   * @type {(decision: "send" | "hold", frame: string, attachments?: readonly Buffer[]) => void}
    */
-  writeEffect(frame, attachments = NO_ATTACHMENTS) {
-    const { standbyEmits } = this;
-    standbyEmits.noteEmit();
-    if (standbyEmits.mustWait) this.#store(frame, attachments);
-    else if (!standbyEmits.isMuted) this.write(frame, attachments);
+  writeEffect(decision, frame, attachments = NO_ATTACHMENTS) {
+    this.standbyEmits.noteEmit();
+    if (decision === "hold") this.#store(frame, attachments);
+    else this.write(frame, attachments);
   }
 
   /**
