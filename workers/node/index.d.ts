@@ -111,6 +111,12 @@ declare module "socket.io" {
     onPresence(handler: (events: PresenceEvent[]) => unknown): this;
 
     /**
+     * Resolves when this worker's earlier joins and leaves have taken effect on all nodes. Await it before you tell
+     * another process to emit. It never rejects: in an outage, it resolves after at most 30 s, with a warning.
+     */
+    confirmRooms(): Promise<void>;
+
+    /**
      * False for a standby of the placement `single`, and for a worker without a link. Without a cluster, it is true.
      * It changes while the process runs, so ask each time.
      */

@@ -82,6 +82,42 @@ for (const [name, change] of Object.entries({
   });
 }
 
+test("with 0.1.6, no other handler runs inside a join or a leave", async (t) => {
+  const { io, link, admit, sync } = await start(t, { compatibility: "0.1.6" });
+  const seen = [];
+  io.on("connection", (socket) =>
+    socket.on("say", async (text) => {
+      seen.push(text);
+      for (const change of ["join", "leave"]) await socket[change]("deck");
+      for (const change of ["socketsJoin", "socketsLeave"]) await io[change]("deck");
+      seen.push(text);
+    }),
+  );
+  await admit(1);
+  await admit(2);
+  link.send(say(1, "a"), say(2, "b"));
+  await sync();
+  assert.deepEqual(seen, ["a", "a", "b", "b"]);
+});
+
+for (const compatibility of [null, "0.1.5", "0.1.6"]) {
+  test(`with ${compatibility}, each confirmRooms waits for the cluster, and later listeners miss nothing`, async (t) => {
+    const { io, admit, confirm } = await start(t, { compatibility });
+    const seen = listenAfter(io, async (socket) => {
+      for (const room of ["deck", "hold"]) await io.confirmRooms(socket.join(room));
+    });
+    await admit(1, say(1, "a"));
+    await confirm();
+    await confirm();
+    assert.deepEqual(seen, []);
+    await hasSeen(seen, ["changed s1", "a"]);
+  });
+}
+
+test("confirmRooms returns without a cluster", async () => {
+  assert.equal(await new Server({ flotilla: false }).confirmRooms(), undefined);
+});
+
 test("events wait for a series of changes, but the events of other clients do not", async (t) => {
   const { io, link, admit, confirm, sync } = await start(t);
   const seen = listenAfter(io, async (socket) => {
@@ -244,6 +280,21 @@ test("a second run restores no room and no session value, while the writes of ot
   await link.take("accept");
   link.send(["event", 1, ["enter", "deck"], 0, 0]);
   assert.deepEqual(await sync(), [["join", 1, ["deck"]]]);
+});
+
+test("a second run changes other sockets only after a wait, with a warning", async (t) => {
+  const { io, link, sync, warns } = await start(t);
+  io.on("connection", async (socket) => {
+    socket.to("user").socketsLeave(`early ${socket.id}`);
+    await null;
+    socket.to("user").socketsLeave(`late ${socket.id}`);
+  });
+  const interrupted = connect(2, { stage: 2, data: { $flotilla: { isConnecting: true } } });
+  link.send(connect(1, { stage: 2 }), interrupted, connect(3, { stage: 2 }).with(6, { pid: "recovers" }));
+  await until("three sockets", () => io.sockets.sockets.size === 3);
+  const rooms = (await sync()).flatMap((frame) => (frame[0] === "sockets_leave" ? frame[4] : []));
+  assert.deepEqual(rooms.sort(), ["early s2", "early s3", "late s1", "late s2", "late s3"]);
+  await warns(/socketsLeave for other sockets after a wait/);
 });
 
 test("callbacks with the async context of another socket are judged by the socket that they change", async (t) => {

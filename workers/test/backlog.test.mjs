@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { WebSocketClient } from "../node/lib/websocket.js";
 import { until } from "./lib/cluster.mjs";
-import { admit, scriptedServer, sync } from "./lib/scripted-server.mjs";
+import { admit, connectFrame, scriptedServer, sync } from "./lib/scripted-server.mjs";
 
 const events = (count) => Array.from({ length: count }, (_, index) => ["event", 1, ["work"], 0, index + 1]);
 const acks = (frames) => frames.filter(([kind]) => kind === "ack").length;
@@ -74,6 +74,14 @@ test("a standby's question overtakes a backlog, and counts once", async (t) => {
   await until("six frames", () => link.frames.reduce((sum, [kind, n]) => sum + (kind === "done" ? n : 0), 0) === 6);
   const kinds = link.frames.map(([kind]) => kind).filter((kind) => kind !== "done");
   assert.deepEqual(kinds, ["ack", "server_answer", "ack", "ack", "ack", "ack"]);
+});
+
+test("with the handover reconnect, the client of a lost worker is closed ahead of a backlog", async (t) => {
+  const { link, socket, work } = await busyServer(t, { handover: "reconnect" });
+  socket.on("work", (ack) => (work(), ack()));
+  link.send(...events(5), connectFrame(2, { stage: 2 }));
+  await link.take("close");
+  assert.equal(acks(await sync(link)), 4);
 });
 
 test("the backlog of a lost link is left to the next worker", async (t) => {

@@ -12,7 +12,7 @@ const { compareByName, prepareForRooms } = require("./room-index");
 const { exceededLimit, roomName, roomNames } = require("./rooms");
 const { takeNotes } = require("./saved-data");
 const { filterOwnSockets, sessionsByHandshake } = require("./session-api");
-const { handleOf, hookNamespace } = require("./socket");
+const { SENDER, handleOf, hookNamespace } = require("./socket");
 const { warnOnce } = require("./warnings");
 
 /** @import { Packet } from "./engine" */
@@ -249,7 +249,10 @@ class ClusterAdapter extends Adapter {
 
   /** @type {Adapter["broadcast"]} */
   broadcast(packet, options) {
-    if (packet.id === undefined) return this.emitToClients(packet, options);
+    /** @type {SocketHandle | undefined} */
+    const sender = /** @type {any} */ (options.flags)?.[SENDER];
+    if (sender) options = { ...options, rooms: new Set([sender.id]) };
+    if (packet.id === undefined && !sender?.isInRecoveryCheck) return this.emitToClients(packet, options);
     // With `connectionStateRecovery`, `socket.emit` comes here, also when it wants an ack.
     const handle = this.handles.get([...options.rooms][0]);
     handle?.socket.notifyOutgoingListeners(packet);

@@ -15,6 +15,7 @@ const BEHAVIOURS = {
   disconnect_in_surviving_worker: "0.1.5",
   direct_property: "0.1.5",
   transport_shows_backlog: "0.1.5",
+  immediate_rooms: "0.1.6",
 };
 
 /** Applies without `compatibility`. It never changes, so that an upgrade disturbs no program. */

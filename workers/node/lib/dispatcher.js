@@ -7,8 +7,8 @@ const { selectBehaviours } = require("./compatibility");
 const { CutHandlers } = require("./cut-handlers");
 const { reportDropped } = require("./dropped-events");
 const { Connection } = require("./engine");
-const { SocketHandle, Stage } = require("./handle");
-const { Cause, Phase, end } = require("./life-cycle");
+const { SocketHandle, Stage, originOf } = require("./handle");
+const { Cause, Origin, Phase, end } = require("./life-cycle");
 const { Link } = require("./link");
 const { findArrival } = require("./move");
 const { recoverySetting } = require("./node-settings");
@@ -148,7 +148,14 @@ class Dispatcher {
     const { name, application, keepsAdapter } = worker.options;
     const allow_request = worker.engine.checksHandshakes;
     const namespaces = (this.#namespaces = namespacesOf(worker.server));
-    const abilities = { lease: true, presence: true, sockets_parts: true, moves: true, kept_adapter: keepsAdapter };
+    const abilities = {
+      admits: true,
+      lease: true,
+      presence: true,
+      sockets_parts: true,
+      moves: true,
+      kept_adapter: keepsAdapter,
+    };
     this.#hello = {
       version: 1,
       package: `node ${version}`,
@@ -196,10 +203,12 @@ class Dispatcher {
   }
 
   /**
-   * Whether a frame overtakes a backlog: it runs no handler, and its sender does not wait for long.
+   * Whether a frame overtakes a backlog: it runs no handler, and a node, a standby or a client must not wait for long.
    * @param {any[]} frame
    */
-  isUrgent([kind, , args]) {
+  isUrgent(frame) {
+    const [kind, , args] = frame;
+    if (kind === "connect") return this.#mustReconnect(frame);
     return kind === "move" || kind === "stopping" || (kind === "server_event" && args[0] === ACTIVE_EVENT);
   }
 
@@ -350,8 +359,20 @@ class Dispatcher {
     });
   }
 
+  /**
+   * With a kept adapter, a connected socket has missed the packets of old servers while it had no worker.
+   * @param {any[]} frame
+   */
+  #mustReconnect(frame) {
+    const { handover, keepsAdapter } = this.worker.options;
+    if (handover !== "reconnect" || frame[5] === Stage.NEW) return false;
+    return frame[5] === Stage.RECOVERED ? originOf(frame) !== Origin.RECOVERED : keepsAdapter;
+  }
+
   /** @param {any[]} frame */
-  #connect([, number, c, id, namespace, stage, auth, details, rooms, data, session]) {
+  #connect(frame) {
+    const [, , c, , , stage, auth, details] = frame;
+    const mustReconnect = this.#mustReconnect(frame);
     const { engine, options } = this.worker;
     const reconnects = options.handover === "reconnect";
     // Without a verdict, a new connection waits for the release, and then goes to the next worker.
@@ -360,10 +381,8 @@ class Dispatcher {
     this.#connections.set(c, connection);
     this.noteRunning(connection);
     if (!this.#isChosen && this.isActive) this.worker.noteRole();
-    const handle = new SocketHandle(this, connection, { number, id, namespace, stage, auth, rooms, data, session });
-    // With a kept adapter, a connected socket has missed the packets of old servers while it had no worker.
-    if (reconnects && handle.wasConnected && (stage === Stage.RECOVERED || options.keepsAdapter)) handle.reconnect();
-    else if (connection.readyState !== "open" && stage !== Stage.NEW) handle.reconnect();
+    const handle = new SocketHandle(this, connection, frame);
+    if (mustReconnect || (connection.readyState !== "open" && stage !== Stage.NEW)) handle.reconnect();
     else connection.connect(handle, { ...auth });
   }
 
@@ -434,12 +453,11 @@ class Dispatcher {
     }
   }
 
-  /** Closes the connections of new sockets in the middleware. Their clients connect again by themselves. */
+  /** Closes the connections of new and recovering sockets in the middleware. Their clients connect again by themselves. */
   dropUndecided() {
     for (const handle of this.handles.values()) {
       if (handle.phase !== Phase.ADMITTING) continue;
-      handle.connection.close();
-      end(handle, Cause.DISCONNECTED);
+      handle.reconnect();
     }
   }
 

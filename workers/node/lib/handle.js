@@ -9,7 +9,7 @@ const { PacketType } = require("./engine");
 const { Cause, Origin, Phase, end, enter, gate } = require("./life-cycle");
 const { encode, payloadBytes } = require("./payload");
 const { PendingAcks } = require("./pending-acks");
-const { SavedData, takeNotes } = require("./saved-data");
+const { NOTES_KEY, SavedData, takeNotes } = require("./saved-data");
 const { SessionCopy } = require("./session-copy");
 const { applyChanges } = require("./session-values");
 const { atMost } = require("./timers");
@@ -31,6 +31,18 @@ const wholeMilliseconds = (timeout) => (timeout >= 1 && timeout < 2 ** 31 ? Math
  */
 const flagBits = ({ volatile, compress, direct }, features) =>
   (volatile ? 1 : 0) | (compress === false ? 2 : 0) | (direct && features?.has("direct") ? 16 : 0);
+
+/** The flag of `send` for an emit of the middleware at a recovery. The node holds all other packets until `admit`. */
+const FROM_CHECK = 32;
+
+/** @param {any[]} frame `connect` */
+function originOf([, , , , , stage, auth, connection, , data, , more]) {
+  if (stage !== Stage.RECOVERED) return stage === Stage.NEW ? Origin.NEW : Origin.UNSERVED;
+  // The node uses one stage for a recovery and for a handover.
+  const notes = data?.[NOTES_KEY];
+  if (more?.check || (auth?.pid && notes?.connection !== connection.id)) return Origin.RECOVERED;
+  return notes?.isConnecting ? Origin.UNSERVED : Origin.TAKEN_OVER;
+}
 
 class SocketHandle {
   /** @type {any} the application's socket, whose private methods have no types */
@@ -59,9 +71,14 @@ class SocketHandle {
   /**
    * @param {import("./dispatcher").Dispatcher} dispatcher
    * @param {import("./engine").Connection} connection
-   * @param {{ number: number, id: string, namespace: string, stage: number, auth: any, rooms: string[], data: unknown, session?: Record<string, unknown> }} details
+   * @param {any[]} frame `connect`
    */
-  constructor(dispatcher, connection, { number, id, namespace, stage, auth, rooms, data, session }) {
+  constructor(dispatcher, connection, frame) {
+    const [, number, , id, namespace, stage, auth, , rooms, data, session, more] = frame;
+    /** @type {"optional" | "required" | null | undefined} set if the node waits for `admit` at a recovery */
+    this.check = more?.check;
+    this.origin = originOf(frame);
+    this.phase = this.origin === Origin.NEW || this.check ? Phase.ADMITTING : Phase.RESUMING;
     this.dispatcher = dispatcher;
     this.worker = dispatcher.worker;
     this.link = dispatcher.link;
@@ -78,11 +95,6 @@ class SocketHandle {
     // The changes of the handshake are dropped, because the middleware of this worker makes its own.
     if (notes) this.#savedData.addNotes({ connection: notes.connection });
     this.#canRecover = Boolean(auth?.pid);
-    if (!this.recovered) this.origin = stage === Stage.NEW ? Origin.NEW : Origin.UNSERVED;
-    // The node uses one stage for a recovery and for a handover.
-    else if (this.#canRecover && notes?.connection !== connection.id) this.origin = Origin.RECOVERED;
-    else this.origin = notes?.isConnecting ? Origin.UNSERVED : Origin.TAKEN_OVER;
-    this.phase = this.origin === Origin.NEW ? Phase.ADMITTING : Phase.RESUMING;
     dispatcher.handles.set(number, this);
     connection.handles.add(this);
     // The node's copy must lose the note of the previous worker.
@@ -97,9 +109,8 @@ class SocketHandle {
     return this.phase >= Phase.ENDING;
   }
 
-  /** Whether the client has connected before this worker was asked. */
-  get wasConnected() {
-    return this.origin === Origin.UNSERVED || this.origin === Origin.TAKEN_OVER;
+  get isInRecoveryCheck() {
+    return this.phase === Phase.ADMITTING && this.origin === Origin.RECOVERED;
   }
 
   /**
@@ -126,6 +137,13 @@ class SocketHandle {
     this.accept();
   }
 
+  /** Lets the missed packets go. The `connection` handlers may need the client, so this comes before them. */
+  admit() {
+    if (!this.isInRecoveryCheck) return;
+    this.send("admit");
+    enter(this, Phase.RESUMING);
+  }
+
   accept() {
     if (this.hasVerdict) return;
     this.send("accept");
@@ -143,7 +161,8 @@ class SocketHandle {
   /** @param {{ message?: string, data?: unknown }} error */
   refuse({ message = "", data }) {
     // The credentials are as old as the connection. After a refusal, the client would never present new ones.
-    if (this.wasConnected && !this.hasVerdict) this.reconnect();
+    const wasConnected = this.origin === Origin.UNSERVED || this.origin === Origin.TAKEN_OVER;
+    if (wasConnected && !this.hasVerdict) this.reconnect();
     else end(this, Cause.REFUSED, { refusal: { message: String(message), data } });
   }
 
@@ -224,7 +243,7 @@ class SocketHandle {
     } else {
       const timeout = flags.timeout === undefined ? 0 : wholeMilliseconds(flags.timeout);
       const ask = this.#ask(packet.id, flags);
-      const bits = flagBits(flags, this.dispatcher.features);
+      const bits = flagBits(flags, this.dispatcher.features) | (this.isInRecoveryCheck ? FROM_CHECK : 0);
       const isWritten = link.write(`["send",${fields},${bits},${ask},${timeout}]`, attachments);
       if (!isWritten) this.dispatcher.questions.end(ask, false);
     }
@@ -393,4 +412,4 @@ class SocketHandle {
   }
 }
 
-module.exports = { SocketHandle, Stage, flagBits, wholeMilliseconds };
+module.exports = { SocketHandle, Stage, flagBits, originOf, wholeMilliseconds };

@@ -10,8 +10,8 @@ const { warnOnce } = require("./warnings");
 
 /** A socket passes these in rising order. */
 const Phase = {
-  ADMITTING: 0, // The middleware runs, until the verdict.
-  RESUMING: 1, // For a socket that is not new: middleware and `connection` handlers run, until the verdict.
+  ADMITTING: 0, // The middleware runs for a client that gets no packets yet, until the verdict.
+  RESUMING: 1, // Middleware and `connection` handlers run for a connected client, whose events wait until `accept`.
   ACCEPTED: 2, // A new socket waits for the frame `connected`.
   OPEN: 3,
   ENDING: 4, // The `disconnect` handlers run.
@@ -30,6 +30,9 @@ const Cause = { REFUSED: 0, DISCONNECTED: 1, REPLACED: 2, HANDED_OVER: 3, LINK_L
 const MAX_HANDLER_MS = 60_000;
 /** How long a socket that returns to this worker waits for those handlers. Its client's events wait, too. */
 const RETURN_WAIT_MS = 5000;
+const LATE_CHANGE =
+  "After a seamless handover, the second run of middleware or a connection handler seems to have called socketsJoin or socketsLeave " +
+  "for other sockets after a wait. That can restore what your backend has removed. Skip the call if socket.recovered is true";
 
 /** @type {AsyncLocalStorage<{ handle: SocketHandle, phase: number }>} A timer keeps it for ever, so it counts only in that phase. */
 const context = new AsyncLocalStorage();
@@ -38,6 +41,8 @@ const callers = new Set();
 /** @type {Map<string, Promise<void>>} the ends of async `disconnect` handlers at a handover, by socket id */
 const unfinished = new Map();
 let hasPassedGate = false;
+/** @type {SocketHandle | undefined} whose middleware or handler is on the stack, and has not waited yet */
+let immediateCaller;
 
 /**
  * Decides what happens to a call of the application.
@@ -78,7 +83,10 @@ function isRepeated(effect, caller, target, changes) {
   if (!handle || !isInSecondRun(handle)) return false;
   const { dropsSecondWrites } = handle.dispatcher;
   const isChange = changes(handle);
-  if (isChange === undefined) return false;
+  if (isChange === undefined) {
+    if (dropsSecondWrites && immediateCaller !== handle) warnOnce("second run: others", LATE_CHANGE);
+    return dropsSecondWrites && immediateCaller === handle;
+  }
   // Other code cannot find a socket that is in the middleware.
   const isCertain = caller === handle || !handle.socket.connected;
   if (isCertain && dropsSecondWrites) return true;
@@ -113,7 +121,12 @@ function behindGate(apply) {
 function runFor(handle, run) {
   if (!isInSecondRun(handle) && handle.phase !== Phase.ENDING) return run();
   callers.add(handle);
-  return context.run({ handle, phase: handle.phase }, run);
+  immediateCaller = handle;
+  try {
+    return context.run({ handle, phase: handle.phase }, run);
+  } finally {
+    immediateCaller = undefined;
+  }
 }
 
 /** @type {(handle: SocketHandle, phase: number) => void} */

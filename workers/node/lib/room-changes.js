@@ -1,8 +1,8 @@
-// The promises that joins and leaves return. They resolve when the change has taken effect on all nodes. They never
-// reject: these calls cannot fail on npm's server, so applications do not catch a rejection.
+// Waits until joins and leaves have taken effect on all nodes: for `confirmRooms`, and for the awaited joins of 0.1.5.
+// The promises never reject: a join cannot fail on npm's server, so applications do not catch a rejection.
 "use strict";
 
-const { Phase } = require("./life-cycle");
+const { Origin } = require("./life-cycle");
 const official = require("./official");
 const { ATTEMPT_MS } = require("./questions");
 const { warn } = require("./warnings");
@@ -41,6 +41,7 @@ class LazyPromise extends Promise {
 class RoomChanges {
   /** @type {Promise<void> | undefined} the last question, unless a change has followed it */
   #confirmation;
+  #lastNamespace = "/";
   #hasWarned = false;
   #worker;
 
@@ -56,14 +57,22 @@ class RoomChanges {
    * @returns {Promise<void> | undefined} the result of the application's call
    */
   promise(namespace, handle) {
-    if (!this.#worker.behaviours.has("awaited_rooms")) return undefined;
+    const { behaviours } = this.#worker;
+    this.#lastNamespace = namespace;
+    if (behaviours.has("immediate_rooms") || !behaviours.has("awaited_rooms")) return undefined;
     // A change in the middleware of a new socket takes effect with the connect.
-    if (handle?.phase === Phase.ADMITTING) return Promise.resolve();
+    if (handle?.origin === Origin.NEW && !handle.hasVerdict) return Promise.resolve();
     // A socket ends with its link.
     if (handle && (handle.hasEnded || !handle.link.isOpen)) return Promise.resolve();
     this.#confirmation = undefined;
     const caller = this.#worker.dispatcher?.runningConnection;
     return new LazyPromise(() => this.#await(namespace, caller, handle?.connection));
+  }
+
+  /** An earlier answer does not cover the joins of a middleware whose socket has connected since, so this always asks. */
+  confirmAll() {
+    this.#confirmation = undefined;
+    return this.#await(this.#lastNamespace, this.#worker.dispatcher?.runningConnection, undefined);
   }
 
   /**
@@ -95,7 +104,7 @@ class RoomChanges {
     const { dispatcher, fetches, isStarted, link, questions } = this.#worker;
     const fetch = ["fetch", namespace, [EMPTY_ROOM], []];
     // A server that has not started sends its changes when it starts, and the application may start it after the `await`.
-    if (!isStarted) return Promise.resolve(!this.#worker.isStopped);
+    if (!isStarted && !link) return Promise.resolve(!this.#worker.isStopped);
     // The change waits for the next link, and so does this call.
     if (!link) return fetches.fetch(JSON.stringify(fetch).slice(0, -1), ATTEMPT_MS).then(Boolean, () => false);
     // A join of no rooms confirms the changes before it.

@@ -93,4 +93,4 @@ class SavedData {
   }
 }
 
-module.exports = { SavedData, takeNotes };
+module.exports = { NOTES_KEY, SavedData, takeNotes };

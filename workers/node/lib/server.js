@@ -109,6 +109,10 @@ class Server extends official.Server {
     return this.sockets.session(filter);
   }
 
+  async confirmRooms() {
+    await this.#worker?.roomChanges.confirmAll();
+  }
+
   isActive() {
     return this.#worker?.standby.isActive ?? true;
   }

@@ -15,6 +15,8 @@ const { delay } = require("./timers");
 /** After a handover, events wait this long for async `connection` handlers, and then for a first listener. */
 const HANDLER_WAIT_MS = 5000;
 const LISTENER_WAIT_MS = 1000;
+/** A flag with the handle of the socket whose `emit` was called. */
+const SENDER = Symbol("sender");
 const RESERVED_EVENTS = new Set(["error", "disconnect", "disconnecting"]);
 
 /**
@@ -67,6 +69,21 @@ class Socket extends official.Socket {
   /** @param {unknown} values */
   setSession(values) {
     handleOf(this).setSession(readChanges(values));
+  }
+
+  /**
+   * With `connectionStateRecovery`, Socket.IO passes this call to the adapter, like an emit to the room `socket.id`.
+   * @param {unknown[]} args
+   */
+  emit(...args) {
+    const handle = Socket.findHandle(this);
+    if (!handle?.isInRecoveryCheck) return super.emit(...args);
+    this.flags[SENDER] = handle;
+    try {
+      return super.emit(...args);
+    } finally {
+      delete this.flags[SENDER];
+    }
   }
 
   /** @param {import("./engine").Packet} packet */
@@ -198,7 +215,8 @@ function createSocket(namespace, client, auth) {
   if (replaced) end(replaced, Cause.REPLACED, { reason: "transport close" });
   const socket = new Socket(handle, namespace, client, auth);
   const { issued, epoch } = handle.connection.details;
-  Object.assign(socket, { id: handle.id, recovered: handle.recovered });
+  // With `skipMiddlewares`, Socket.IO would not call `run` for a recovered socket.
+  Object.assign(socket, { id: handle.id, recovered: handle.recovered && handle.check !== "required" });
   if (typeof epoch === "number") Object.assign(socket, { epoch });
   Object.assign(socket.handshake, { issued, time: String(new Date(issued)) });
   handle.socket = socket;
@@ -237,6 +255,7 @@ function hookNamespace(namespace) {
   /** @type {(socket: Socket, proceed: (error?: Error) => void) => void} */
   namespace.run = (socket, proceed) => {
     const handle = handleOf(socket);
+    socket.recovered = handle.recovered;
     const findChanges = namespace._fns.length > 0 ? watchHandshake(socket.handshake) : undefined;
     /** @param {Error | undefined} error */
     const decide = (error) => {
@@ -251,6 +270,7 @@ function hookNamespace(namespace) {
   namespace.emitReserved = (event, subject) => {
     const handle = Socket.findHandle(subject);
     if (!handle) return emitReserved.call(namespace, event, subject);
+    handle.admit();
     if (event === "connection") handle.noteServed();
     try {
       for (const listener of namespace.rawListeners(event))
@@ -261,4 +281,4 @@ function hookNamespace(namespace) {
   };
 }
 
-module.exports = { handleOf, hookNamespace };
+module.exports = { SENDER, handleOf, hookNamespace };

@@ -38,13 +38,13 @@ export const ROWS = {
     origin: "taken over",
     auth: { acts: "check" },
     steps: ["verdict"],
-    node: { sent: ALL, newest: { sent: "reply broadcast others" } },
+    node: { sent: ALL, newest: { sent: "reply broadcast" } },
   },
   "Resuming, taken over": {
     origin: "taken over",
     auth: { acts: "connection" },
     steps: ["verdict"],
-    node: { sent: ALL, newest: { sent: "reply broadcast others" } },
+    node: { sent: ALL, newest: { sent: "reply broadcast" } },
   },
   "Resuming, taken over and refused": {
     origin: "taken over",

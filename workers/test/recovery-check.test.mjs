@@ -1,0 +1,33 @@
+// The frames with which a Node.js worker gives its verdict on a recovered socket. The node is scripted.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { connectFrame, scriptedServer, sync } from "./lib/scripted-server.mjs";
+
+const CHECKED = "send:32 emit admit";
+
+for (const [check, skipMiddlewares, verdict, expected] of [
+  ["optional", undefined, "pass", `${CHECKED} send:0 accept`],
+  ["optional", false, "pass", `${CHECKED} emit accept`],
+  ["optional", true, "refuse", "admit emit accept"],
+  ["required", true, "pass", `${CHECKED} emit accept`],
+  ["required", true, "refuse", "send:32 emit refuse"],
+  ["required", true, "fail", "close accept"],
+  [undefined, undefined, "pass", "send:0 emit send:0 accept"],
+]) {
+  test(`the check ${check} with skipMiddlewares ${skipMiddlewares} and the verdict ${verdict}: ${expected}`, async (t) => {
+    const connectionStateRecovery = skipMiddlewares === undefined ? undefined : { skipMiddlewares };
+    const { io, link } = await scriptedServer(t, {}, { connectionStateRecovery, flotilla: { handover: "reconnect" } });
+    io.engine.use((_request, _response, next) => next(verdict === "fail" && new Error("no database")));
+    io.use((socket, next) => {
+      assert.deepEqual([socket.recovered, socket.data], [true, { user: 7 }]);
+      socket.emit("own");
+      io.to(socket.id).emit("held");
+      next(verdict === "refuse" && new Error("banned"));
+    });
+    io.on("connection", (socket) => socket.on("anything", () => {}).emit("greeting"));
+    link.send(connectFrame(1, { stage: 2, auth: { pid: "pid" }, data: { user: 7 }, check }));
+    const frames = (await sync(link)).filter(([kind]) => kind !== "data");
+    assert.equal(frames.map((frame) => (frame[0] === "send" ? `send:${frame[4]}` : frame[0])).join(" "), expected);
+  });
+}
