@@ -322,13 +322,23 @@ impl Admin {
             Some(monitor) => monitor.status().await,
             None => ServiceStatus::default(),
         };
-        let ServiceStatus { workers, workers_unknown, problems, warnings, table_warnings } =
-            services;
         let mut cluster = operations.report();
-        cluster.problems.extend(problems);
-        let degraded = !warnings.is_empty();
-        let warnings = [operations.warnings(), warnings, table_warnings].concat();
-        let report = StatusReport { cluster, warnings, degraded, workers, workers_unknown };
+        cluster.problems.extend(services.problems);
+        let report = StatusReport {
+            cluster,
+            degraded: !services.warnings.is_empty(),
+            warnings: [
+                operations.warnings(),
+                services.workers_awaited.clone(),
+                services.warnings,
+                services.table_warnings,
+            ]
+            .concat(),
+            workers: services.workers,
+            workers_unknown: services.workers_unknown,
+            workers_optional: services.workers_optional,
+            workers_awaited: services.workers_awaited,
+        };
         json_response(serde_json::to_string_pretty(&report).expect("a report is plain values"))
     }
 

@@ -64,6 +64,8 @@ behaviours! {
     TemporaryFailuresWait = [0, 1, 5],
     /// A client with `auth.flotilla = 1` gets an ack of one shape for each failure.
     ErrorAcksOnRequest = [0, 1, 5],
+    /// Workers that have not started yet keep the status from saying that all is well.
+    StatusNeedsWorkers = [0, 1, 5],
     /// A placement key that has had no client for an hour can go to another worker.
     UnusedKeysAreFreed = [0, 1, 5],
     /// Unused empty sessions end early when sessions take half of `session.max_total_bytes`.

@@ -123,3 +123,25 @@ test("on three nodes", async (t) => {
     assert.match((await run(admin, "drain")).output, /warning: without n1, only 1 of 3 voters run/);
   });
 });
+
+test("without compatibility, missing workers are a problem only if the last one was lost", async (t) => {
+  const cluster = await startCluster(t, 1, { compatibility: undefined });
+  const other = await cluster.addNode({ compatibility: undefined });
+  const [node] = cluster.nodes;
+  const untilStatus = (pattern, expectedCode) =>
+    node.until(`the status ${pattern}`, async () => {
+      const { code, output } = await run(node.addresses.admin, "status", "--check");
+      return pattern.test(output) && code === expectedCode;
+    });
+  await untilStatus(/All is well\nNo problems\n/, 0);
+  for (const [signal, pattern] of [
+    ["SIGKILL", /Problems:\n- n2 has no worker/],
+    ["SIGTERM", /All is well\nNo problems\n\nWarnings:\n- n2 has no worker/],
+  ]) {
+    const worker = await cluster.worker("watched.js", [node], { FLOTILLA_HANDOVER: "seamless" });
+    await ask(await connect(t, other.url), "echo", 1);
+    await worker.stop(signal);
+    await untilStatus(pattern, 1);
+    assert.equal((await node.status()).degraded, false);
+  }
+});

@@ -17,6 +17,10 @@ pub(crate) struct StatusReport {
     pub(crate) workers: Vec<WorkerStatus>,
     /// For each node whose workers are not listed, the reason.
     pub(crate) workers_unknown: Vec<String>,
+    /// Whether all is well without workers, as up to 0.1.4.
+    pub(crate) workers_optional: bool,
+    /// The warnings that would be problems without `workers_optional`. They fail `--check`.
+    pub(crate) workers_awaited: Vec<String>,
 }
 
 /// The cluster as one node sees it. A node without a quorum may see old members and states.

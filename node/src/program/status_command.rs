@@ -18,15 +18,15 @@ pub(super) fn status(
     let lines =
         if json { response.lines().map(str::to_owned).collect() } else { describe(&status) };
     lines.iter().try_for_each(|line| print_escaped(line))?;
-    match &status.cluster.problems[..] {
-        [first, ..] if check => Err(format!("the cluster has a problem: {first}").into()),
+    match status.cluster.problems.first().or(status.workers_awaited.first()) {
+        Some(first) if check => Err(format!("the cluster has a problem: {first}").into()),
         _ => Ok(()),
     }
 }
 
 /// Lays out a report for people.
 fn describe(status: &StatusReport) -> Vec<String> {
-    let StatusReport { cluster, warnings, degraded, workers, workers_unknown } = status;
+    let StatusReport { cluster, warnings, degraded, workers, workers_unknown, .. } = status;
     let ClusterReport { node, clients, feature_level, members, problems, .. } = cluster;
     let headings = ["NAME", "ROLE", "STATE", "VERSION", "SOCKETS", "LAG", "ADDRESS"];
     let mut lines = table(headings, members.iter().map(member_cells));
@@ -41,7 +41,12 @@ fn describe(status: &StatusReport) -> Vec<String> {
     lines.push(format!("{node} has {clients} clients. Feature level: {feature_level}"));
     if problems.is_empty() {
         // Scripts wait for "All is well", so a warning about a setting does not change it.
-        lines.push(if *degraded { "No problems" } else { "All is well" }.to_owned());
+        if !degraded || status.workers_optional {
+            lines.push("All is well".to_owned());
+        }
+        if *degraded || !status.workers_awaited.is_empty() {
+            lines.push("No problems".to_owned());
+        }
     }
     for (heading, items) in [("Problems:", problems), ("Warnings:", warnings)] {
         if !items.is_empty() {
@@ -123,6 +128,8 @@ n1 has 7 clients. Feature level: 2
         assert!(text(&status).contains("All is well"));
         status.degraded = true;
         assert_eq!(text(&status), format!("{table}No problems\n\nWarnings:\n- no worker"));
+        status.workers_optional = true;
+        assert!(text(&status).contains("All is well\nNo problems\n"));
         status.warnings.clear();
         status.cluster.problems = vec!["long-name is down".to_owned()];
         assert_eq!(text(&status), format!("{table}\nProblems:\n- long-name is down"));

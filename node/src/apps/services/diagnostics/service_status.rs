@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::adapter::{CallFailure, Cluster, NodeCall};
 use crate::apps::services::gateway::{Gateway, GatewayReport, WorkerReport};
 use crate::apps::services::push::ClientEvents;
+use crate::compatibility::Behaviour;
 use crate::metrics::TableUsage;
 use crate::raft::GroupMember;
 
@@ -44,6 +45,10 @@ pub(crate) struct ServiceStatus {
     /// For each node whose workers are not listed, the reason.
     pub(crate) workers_unknown: Vec<String>,
     pub(crate) problems: Vec<String>,
+    /// Whether a script may wait for a healthy cluster before it starts the workers.
+    pub(crate) workers_optional: bool,
+    /// The warnings that would be problems without `workers_optional`.
+    pub(crate) workers_awaited: Vec<String>,
     pub(crate) warnings: Vec<String>,
     /// Apart from the warnings, because clients do not notice a table that still has room.
     pub(crate) table_warnings: Vec<String>,
@@ -93,7 +98,8 @@ impl ServiceMonitor {
         });
         let mut reports = join_all(reports).await;
         reports.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
-        let mut status = ServiceStatus::of(reports);
+        let workers_optional = !self.cluster.has(Behaviour::StatusNeedsWorkers);
+        let mut status = ServiceStatus::of(reports, workers_optional);
         status.table_warnings.extend(self.table_warnings(TableUsage::is_replicated));
         status
     }
@@ -114,8 +120,11 @@ impl ServiceMonitor {
 }
 
 impl ServiceStatus {
-    fn of(reports: Vec<(String, Result<NodeServices, CallFailure>)>) -> Self {
-        let mut status = Self::default();
+    fn of(
+        reports: Vec<(String, Result<NodeServices, CallFailure>)>,
+        workers_optional: bool,
+    ) -> Self {
+        let mut status = Self { workers_optional, ..Self::default() };
         let mut gateways = Vec::new();
         for (node, report) in reports {
             match report {
@@ -137,6 +146,7 @@ impl ServiceStatus {
             return status;
         }
         let has_workers = gateways.iter().any(|(_, gateway)| gateway.cluster_workers > 0);
+        let has_lost_worker = gateways.iter().any(|(_, gateway)| gateway.has_lost_worker);
         for (node, gateway) in gateways {
             if gateway.client_waits() {
                 status.problems.push(format!("{node} has no worker, and clients wait for one"));
@@ -150,6 +160,9 @@ impl ServiceStatus {
         }
         if !has_workers && status.workers.is_empty() && status.problems.is_empty() {
             status.warnings.push("no worker is connected to any node".to_owned());
+        }
+        if workers_optional && !has_workers && !has_lost_worker {
+            status.workers_awaited = std::mem::take(&mut status.problems);
         }
         status.workers.sort_by(|a, b| a.name.cmp(&b.name));
         status

@@ -23,6 +23,8 @@ pub(crate) struct GatewayReport {
     pub(crate) waiting_clients: u64,
     /// Whether a client has just found no worker in time, and there is still none.
     pub(crate) has_turned_away: bool,
+    /// Whether the worker that has gone last had not announced its stop.
+    pub(crate) has_lost_worker: bool,
 }
 
 impl GatewayReport {
@@ -44,6 +46,7 @@ impl Gateway {
             cluster_workers,
             waiting_clients: router.waiting_clients().count() as u64,
             has_turned_away: is_recent && cluster_workers == 0,
+            has_lost_worker: router.has_lost_worker,
         }
     }
 

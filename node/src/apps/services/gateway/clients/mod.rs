@@ -84,6 +84,8 @@ pub(super) struct Router {
     by_sid: FastMap<(ByteString, Option<u64>), ConnectionNumber>,
     /// Whether actions of any worker have ever failed. Otherwise an ack needs no check.
     has_failures: bool,
+    /// Whether the worker that was removed last had not announced its stop.
+    pub(super) has_lost_worker: bool,
     /// The worker that has confirmed the last batch of presence events.
     presence_worker: Option<WorkerId>,
     last_asked_for_presence: Option<WorkerId>,
@@ -199,6 +201,7 @@ impl Router {
             bucket_counts: bucket_uses::BucketCounts::default(),
             placement_due: Arc::default(),
             has_failures: false,
+            has_lost_worker: false,
             presence_worker: None,
             last_asked_for_presence: None,
             namespaces: WorkerNamespaces::default(),
