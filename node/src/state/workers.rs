@@ -13,6 +13,7 @@ use imbl::{OrdMap, Vector};
 
 use super::buckets::BucketTable;
 use super::change::Owner;
+use super::change::feature_level::FeatureLevel;
 use super::change::level_three::WorkerStep;
 use super::change::outcome::Outcome;
 use super::nodes::NodeTable;
@@ -46,12 +47,13 @@ pub(crate) struct KeyPlace {
 #[derive(Clone, Copy)]
 pub(super) struct Moment {
     pub(super) stamp_ms: u64,
+    pub(super) level: FeatureLevel,
     pub(super) epoch: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Holder {
-    /// How many buckets it has got below feature level 6.
+    /// How many buckets it has got, except at feature level 6. See also `new_holder`.
     pub(super) buckets: u32,
     /// When a change first found that no worker has this name.
     pub(super) missed_ms: Option<u64>,
@@ -104,7 +106,8 @@ impl WorkerTable {
                     is_draining: false,
                     epoch: now.epoch,
                 });
-                self.holders.entry(name).or_default().missed_ms = None;
+                let holder = self.new_holder(now.level);
+                self.holders.entry(name).or_insert(holder).missed_ms = None;
             }
             (WorkerStep::Draining, Some(at)) => self.rows[at].is_draining = true,
             (WorkerStep::Gone { may_return }, Some(at)) => {
@@ -119,24 +122,52 @@ impl WorkerTable {
         Outcome::Applied
     }
 
-    /// Gives a free bucket to the worker with the fewest. With `by_use`, the buckets in use count
-    /// first.
-    pub(super) fn place(&mut self, nodes: &NodeTable, bucket: u16, now: Moment, by_use: bool) {
+    /// Gives a free bucket to the worker with the fewest.
+    pub(super) fn place(&mut self, nodes: &NodeTable, bucket: u16, now: Moment) {
         self.remove_ended(nodes, now);
         if self.buckets.get(bucket).is_some_and(|row| self.holders.contains_key(&row.holder)) {
             return;
         }
         let names = self.rows.iter().filter(|row| !row.is_draining).map(|row| row.name);
-        let count = |name: &u64| self.holders.get(name).map_or(0, |holder| holder.buckets);
-        let chosen = if by_use {
-            names.min_by_key(|name| self.buckets.load_of(*name))
+        let count = |name: u64| self.holders.get(&name).map_or(0, |holder| holder.buckets);
+        let chosen = if now.level >= FeatureLevel::SEVENTH {
+            self.choose_in_turn(names).map(|name| (name, self.received(name).saturating_add(1)))
+        } else if now.level == FeatureLevel::SIXTH {
+            names.min_by_key(|name| self.buckets.load_of(*name)).map(|name| (name, count(name)))
         } else {
-            names.min_by_key(count)
+            names.min_by_key(|name| count(*name)).map(|name| (name, count(name) + 1))
         };
-        if let Some(name) = chosen {
+        if let Some((name, count)) = chosen {
             self.buckets.give(bucket, name, now.epoch);
-            self.holders.entry(name).or_default().buckets += u32::from(!by_use);
+            self.holders.entry(name).or_default().buckets = count;
         }
+    }
+
+    /// Nobody knows whether an unused key returns. So of two buckets, one goes by the buckets in
+    /// use, and one by all received buckets. Their order varies. Otherwise an application that
+    /// alternates short and long visits would get all long ones at one worker.
+    fn choose_in_turn(&self, names: impl Iterator<Item = u64>) -> Option<u64> {
+        const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+        let turn: u64 = self.holders.keys().map(|name| u64::from(self.received(*name))).sum();
+        let by_use = turn % 2 == (turn / 2).wrapping_mul(GOLDEN_RATIO) >> 63;
+        names.min_by_key(|name| {
+            let in_use = self.buckets.load_of(*name).in_use;
+            let received = self.received(*name);
+            if by_use { (in_use, received) } else { (received, in_use) }
+        })
+    }
+
+    /// The held buckets stand in for those that feature level 6 has not counted.
+    fn received(&self, name: u64) -> u32 {
+        let counted = self.holders.get(&name).map_or(0, |holder| holder.buckets);
+        counted.max(self.buckets.load_of(name).held)
+    }
+
+    /// A new worker catches up with the keys that the others have in use, not with their past.
+    fn new_holder(&self, level: FeatureLevel) -> Holder {
+        let unused = |name: &u64| self.received(*name) - self.buckets.load_of(*name).in_use;
+        let fewest = self.holders.keys().map(unused).min().unwrap_or(0);
+        Holder { buckets: if level >= FeatureLevel::SEVENTH { fewest } else { 0 }, missed_ms: None }
     }
 
     /// Whether the holder of the bucket has a link that serves its keys now.

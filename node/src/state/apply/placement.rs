@@ -13,7 +13,7 @@ impl State {
         // the time, and those of a cluster that replaces it would be lower.
         if !(records_uses && self.workers.is_served(&self.nodes, bucket)) {
             let now = self.moment(context);
-            self.workers.place(&self.nodes, bucket, now, records_uses);
+            self.workers.place(&self.nodes, bucket, now);
         }
         if records_uses {
             self.workers.buckets.add_user(bucket, context.owner, |user| self.nodes.is_alive(user));
@@ -42,6 +42,6 @@ impl State {
         if self.feature_level >= FeatureLevel::FOURTH {
             self.workers.epoch = context.stamp_ms.max(self.workers.epoch + 1);
         }
-        Moment { stamp_ms: context.stamp_ms, epoch: self.workers.epoch }
+        Moment { stamp_ms: context.stamp_ms, level: self.feature_level, epoch: self.workers.epoch }
     }
 }

@@ -54,6 +54,51 @@ fn new_keys_spread_by_the_keys_in_use_also_after_a_worker_was_replaced() {
     assert_eq!(agents, [100, 100, 200, 200, 400, 400]);
 }
 
+/// Opens the keys, and closes those at once that do not `stay`. Returns their workers.
+fn visit(log: &mut Log, keys: std::ops::Range<u16>, stays: impl Fn(u16) -> bool) -> Vec<u64> {
+    let open = |key| {
+        let agent = log.open_key(2, START_MS, key).agent;
+        if !stays(key) {
+            log.release(2, START_MS, &[key], false);
+        }
+        agent
+    };
+    keys.map(open).collect()
+}
+
+fn count_of(agent: u64, agents: &[u64]) -> usize {
+    agents.iter().filter(|it| **it == agent).count()
+}
+
+#[test]
+fn short_visits_spread_beside_a_key_in_use() {
+    let mut log = with_workers(FeatureLevel::SEVENTH, &[100, 200]);
+    let agents = visit(&mut log, 0..13, |key| key == 0);
+    assert!((5..=7).contains(&count_of(100, &agents[1..])), "{agents:?}");
+}
+
+#[test]
+fn long_visits_spread_in_any_rhythm_with_short_ones() {
+    for (period, first) in [(2, 0), (2, 1), (3, 0), (4, 1)] {
+        let mut log = with_workers(FeatureLevel::SEVENTH, &[100, 200]);
+        visit(&mut log, 0..20 * period, |key| key % period == first);
+        let in_use = log.state.workers.buckets.load_of(100).in_use;
+        assert!((7..=13).contains(&in_use), "{in_use} of 20, with a period of {period}");
+    }
+}
+
+#[test]
+fn new_worker_catches_up_only_with_the_keys_in_use() {
+    for level_before in [FeatureLevel::SIXTH, FeatureLevel::SEVENTH] {
+        let mut log = with_workers(level_before, &[100, 200]);
+        visit(&mut log, 0..70, |key| key >= 60);
+        log.state.feature_level = FeatureLevel::SEVENTH;
+        log.add_worker(300);
+        let agents = visit(&mut log, 70..90, |_| true);
+        assert_eq!([100, 200, 300].map(|agent| count_of(agent, &agents)), [5, 5, 10]);
+    }
+}
+
 #[test]
 fn keys_of_a_lost_worker_count_for_their_next_worker() {
     let mut log = with_workers(FeatureLevel::SIXTH, &[100]);
