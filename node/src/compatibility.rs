@@ -70,6 +70,8 @@ behaviours! {
     UnusedKeysAreFreed = [0, 1, 5],
     /// Unused empty sessions end early when sessions take half of `session.max_total_bytes`.
     EmptySessionsEndFirst = [0, 1, 5],
+    /// Session filters compare integers of 64 bits without rounding them.
+    ExactIntegers = [0, 1, 6],
 }
 
 /// The release whose behaviour the application expects.

@@ -32,11 +32,12 @@ use super::recovery::RecoveryConfig;
 use super::unconfirmed_packets::UnconfirmedPackets;
 use crate::compatibility::{Behaviour, Compatibility};
 use crate::errors::ErrorKind;
+use crate::limits::WarningLimit;
 use crate::peers::{Broadcast, Inbound, Message, Peers, SendError, ack_with_socket, split_ack};
 use crate::raft::{Raft, Receipt, Status, UnhandledBatches};
 use crate::socketio::Payload;
 use crate::state::open::Change;
-use crate::state::{Namespace, NodeId, PresenceRooms, State};
+use crate::state::{FeatureLevel, Namespace, NodeId, PresenceRooms, SessionFilter, State};
 
 /// All adapters of this node, and what they share.
 pub struct Cluster {
@@ -210,6 +211,18 @@ impl Cluster {
     /// Whether the setting `compatibility` of this node selects `behaviour`.
     pub(crate) fn has(&self, behaviour: Behaviour) -> bool {
         self.compatibility.get().copied().unwrap_or_default().has(behaviour)
+    }
+
+    /// Decides how all nodes compare the large numbers in a caller's filter, and warns of these.
+    pub(crate) fn prepare_filter(&self, filter: SessionFilter) -> SessionFilter {
+        static WARNINGS: WarningLimit = WarningLimit::new();
+        let Some(hint) = filter.rounding_hint() else { return filter };
+        let is_exact = self.has(Behaviour::ExactIntegers)
+            && self.raft.feature_level() >= FeatureLevel::SEVENTH;
+        if WARNINGS.admit("filter") {
+            warn!(%hint, is_exact, "a session filter has a large number");
+        }
+        filter.exact(is_exact)
     }
 
     /// Whether the sockets in `room` see the members of a room with presence.

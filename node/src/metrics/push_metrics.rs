@@ -50,7 +50,7 @@ declare_counters! {
     }
     /// Calls that changed nothing, because their `Idempotency-Key` was known.
     "flotilla_push_repeats_total" { pub(crate) static REPEATS; }
-    /// Calls whose session filter had a number for a text, or the reverse.
+    /// Calls whose session filter had a number for a text, the reverse, or a very large number.
     "flotilla_push_filter_hints_total" { pub(crate) static FILTER_HINTS; }
     /// Tokens that clients have shown: `Accepted`, `Renewed` on a connection, or the code of the
     /// refusal. With these the client tries again: `NoKeys` (the JWKS cannot be loaded),

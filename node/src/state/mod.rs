@@ -49,7 +49,7 @@ pub(crate) use change::presence::{
     Audience, MemberKey, NO_AUDIENCE, PresenceRooms, PresenceStep, RoomKey, WATCH_ROOM,
 };
 pub use change::session_value::SessionValue;
-pub(crate) use change::target::{FIELD_HEADER_BYTES, GUESTS_PREFIX};
+pub(crate) use change::target::{FIELD_HEADER_BYTES, GUESTS_PREFIX, large_integer};
 pub use change::target::{FilterError, SessionFilter, Target};
 pub(crate) use change::ticket::{Keepers, TargetHash, Ticket, node_hash, room_hash};
 pub use change::{

@@ -15,7 +15,7 @@ use hashbrown::HashMap;
 use serde_json::{Map, Value};
 use tokio::time::Instant;
 
-use crate::state::{ReconnectCall, SocketId, Target, USER_KEY};
+use crate::state::{ReconnectCall, SessionFilter, SocketId, Target, USER_KEY, large_integer};
 
 /// How long a call is remembered.
 const KEEP: Duration = Duration::from_secs(600);
@@ -49,6 +49,8 @@ enum Subject<'a> {
     Everyone,
     Room(&'a str),
     Value(&'a str, String),
+    /// A large integer of an exact filter.
+    Integer(&'a str, i128),
     User(u64),
 }
 
@@ -102,8 +104,9 @@ impl RecentReconnects {
         let rooms = socket.rooms.iter().map(|room| &**room);
         let rooms = rooms.chain(socket.previous.iter().map(|id| id.as_str())).map(Subject::Room);
         let values = socket.session.iter().filter_map(|(key, value)| subject_of_value(key, value));
+        let integers = socket.session.iter().filter_map(|(key, value)| exact_subject(key, value));
         let user = socket.token.map(|token| Subject::User(token.user));
-        let subjects = rooms.chain(values).chain(user).chain([Subject::Everyone]);
+        let subjects = rooms.chain(values).chain(integers).chain(user).chain([Subject::Everyone]);
         let calls =
             subjects.filter_map(|subject| self.marks.get(&hash((socket.namespace, subject))));
         calls.max_by_key(|call| call.at).copied()
@@ -134,9 +137,15 @@ fn subjects_of(target: &Target) -> Vec<Subject<'_>> {
     if user.is_none() && !target.rooms.is_empty() {
         return target.rooms.iter().map(|room| Subject::Room(room)).collect();
     }
-    let value =
-        user.or_else(|| pairs.first()).and_then(|(key, value)| subject_of_value(key, value));
+    let is_exact = target.filter.as_ref().is_some_and(SessionFilter::is_exact);
+    let value = user.or_else(|| pairs.first()).and_then(|(key, value)| {
+        exact_subject(key, value).filter(|_| is_exact).or_else(|| subject_of_value(key, value))
+    });
     vec![value.unwrap_or(Subject::Everyone)]
+}
+
+fn exact_subject<'a>(key: &'a str, value: &Value) -> Option<Subject<'a>> {
+    Some(Subject::Integer(key, large_integer(value.as_number()?)?))
 }
 
 /// `None` for a value that no filter can match.
@@ -213,12 +222,19 @@ mod tests {
     fn call_concerns_only_its_namespace_target_and_users() {
         let filter = |filter: Value| Target { filter: filter.try_into().ok(), ..Target::default() };
         let room = |name: &str| Target { rooms: [name.into()].into(), ..Target::default() };
-        let session = json!({"user": "7", "team": 1});
+        let exact = |id: u64| Target {
+            filter: filter(json!({"id": id})).filter.map(|it| it.exact(true)),
+            ..Target::default()
+        };
+        let session = json!({"user": "7", "team": 1, "id": u64::MAX});
         let rooms = ["staff".into()];
         for (target, users, is_meant) in [
             (filter(json!({"team": 1.0})), vec![], true),
             (filter(json!({"team": "1"})), vec![], false),
             (filter(json!({"team": 1, "user": "8"})), vec![8], false),
+            (filter(json!({"id": u64::MAX - 1})), vec![], true),
+            (exact(u64::MAX - 1), vec![], false),
+            (exact(u64::MAX), vec![], true),
             (room("staff"), vec![], true),
             (room("board"), vec![8], false),
             (room("board"), vec![7], true),

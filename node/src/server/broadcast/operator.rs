@@ -67,7 +67,7 @@ impl Operator {
     }
 
     pub(crate) fn with_filter(mut self, filter: Option<SessionFilter>) -> Self {
-        self.target.filter = filter;
+        self.target.filter = filter.map(|it| self.adapter.cluster().prepare_filter(it));
         self
     }
 
@@ -103,13 +103,12 @@ impl Operator {
     /// `filter` is an object of strings, numbers, booleans and `null`. With any other filter, the
     /// following call fails with [`Filter`](super::receipts::EmitError::Filter). `null` does not
     /// match a missing key. A second call replaces the filter.
-    pub fn session(mut self, filter: impl Serialize) -> Self {
+    pub fn session(self, filter: impl Serialize) -> Self {
         let value = serde_json::to_value(filter).unwrap_or_default();
         match SessionFilter::try_from(value) {
-            Ok(filter) => self.target.filter = Some(filter),
-            Err(error) => self.invalid = Some(error),
+            Ok(filter) => self.with_filter(Some(filter)),
+            Err(error) => Self { invalid: Some(error), ..self },
         }
-        self
     }
 
     /// Selects only sockets of this node. An emit is then always [direct](Self::direct).

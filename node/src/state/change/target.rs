@@ -4,7 +4,7 @@
 //! entries, so they concern exactly the sockets that match at this position in the log.
 
 use bytestring::ByteString;
-use serde_json::{Map, Value};
+use serde_json::{Map, Number, Value};
 use smallvec::{SmallVec, smallvec};
 
 use super::id::SocketId;
@@ -90,7 +90,7 @@ impl Target {
     /// An upper bound of the size on the wire.
     pub(crate) fn max_wire_bytes(&self) -> usize {
         let rooms = self.rooms.iter().chain(&self.except).map(|room| room.len());
-        let filter = self.filter.as_ref().map(SessionFilter::max_json_bytes);
+        let filter = self.filter.as_ref().map(|it| it.max_json_bytes() + FLAG_BYTES);
         rooms.chain(filter).map(|bytes| bytes + FIELD_HEADER_BYTES).sum()
     }
 
@@ -105,6 +105,9 @@ impl Target {
 /// The most that protobuf adds to a text or an attachment: a tag of one byte, and the length.
 pub(crate) const FIELD_HEADER_BYTES: usize = 6;
 
+/// The size of a boolean field in protobuf.
+const FLAG_BYTES: usize = 2;
+
 /// The length of the longest JSON scalar that is not a string: `-1.7976931348623157e+308`.
 const MAX_SCALAR_BYTES: usize = 24;
 
@@ -112,10 +115,15 @@ const MAX_SCALAR_BYTES: usize = 24;
 const TEXT_BYTES: usize = 4;
 
 /// A JSON object of scalars. A session matches if it has every key with a strictly equal value,
-/// like JavaScript's `filter[key] === session[key]`. Numbers are compared as JavaScript numbers,
-/// so 1 equals 1.0.
+/// like JavaScript's `filter[key] === session[key]`. So 1 equals 1.0. Large integers are rounded
+/// as in JavaScript, unless the node's `compatibility` is 0.1.6 or newer.
 #[derive(Clone, Debug, PartialEq)]
-pub struct SessionFilter(Vec<(String, Value)>);
+pub struct SessionFilter {
+    pairs: Vec<(String, Value)>,
+    /// The caller's node decides this, so that nodes with different settings select alike. Indexes
+    /// and their hashes always round, and only find candidates.
+    is_exact: bool,
+}
 
 /// A filter must be an object whose values are strings, numbers, booleans or null.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -136,24 +144,55 @@ impl SessionFilter {
         &self,
         get: impl Fn(&str) -> Option<V>,
     ) -> bool {
-        self.0.iter().all(|(key, wanted)| get(key).is_some_and(|it| strictly_equal(wanted, &it)))
+        self.pairs.iter().all(|(key, wanted)| get(key).is_some_and(|it| self.accepts(wanted, &it)))
     }
 
     pub fn pairs(&self) -> &[(String, Value)] {
-        &self.0
+        &self.pairs
+    }
+
+    pub(crate) fn is_exact(&self) -> bool {
+        self.is_exact
+    }
+
+    /// An exact filter needs feature level 7 to leave this node.
+    pub(crate) fn exact(self, is_exact: bool) -> Self {
+        Self { is_exact, ..self }
+    }
+
+    /// Whether a session's `value` matches the `wanted` one of this filter.
+    pub(crate) fn accepts(&self, wanted: &Value, value: &Value) -> bool {
+        match (wanted, value) {
+            (Value::Number(a), Value::Number(b)) => {
+                a.as_f64() == b.as_f64() && (!self.is_exact || large_integer(a) == large_integer(b))
+            }
+            _ => wanted == value,
+        }
+    }
+
+    /// A sentence for the user, if the filter has a number that JavaScript rounds.
+    pub(crate) fn rounding_hint(&self) -> Option<String> {
+        let is_large = |value: &Value| value.as_number().and_then(large_integer).is_some();
+        let (key, _) = self.pairs.iter().find(|(_, value)| is_large(value))?;
+        Some(format!(
+            "the session filter has a number of 2^53 or more for {key:?}; JavaScript rounds such \
+             numbers, so the filter can select the wrong clients. Use strings for large ids"
+        ))
     }
 
     /// An upper bound of the filter's length as JSON, in which form it is sent.
     fn max_json_bytes(&self) -> usize {
         let scalar = |value: &Value| value.as_str().map_or(MAX_SCALAR_BYTES, max_quoted_bytes);
-        let pairs =
-            self.0.iter().map(|(key, value)| max_quoted_bytes(key) + scalar(value) + ":,".len());
+        let pairs = self
+            .pairs
+            .iter()
+            .map(|(key, value)| max_quoted_bytes(key) + scalar(value) + ":,".len());
         pairs.sum::<usize>() + "{}".len()
     }
 
     fn bytes(&self) -> usize {
         let text = |value: &Value| value.as_str().map_or(size_of::<f64>(), str::len);
-        self.0.iter().map(|(key, value)| key.len() + text(value) + TEXT_BYTES).sum()
+        self.pairs.iter().map(|(key, value)| key.len() + text(value) + TEXT_BYTES).sum()
     }
 }
 
@@ -167,7 +206,7 @@ impl TryFrom<Value> for SessionFilter {
                 return Err(FilterError::NotAScalar { key: key.clone() });
             }
         }
-        Ok(Self(object.into_iter().collect()))
+        Ok(Self { pairs: object.into_iter().collect(), is_exact: false })
     }
 }
 
@@ -181,12 +220,10 @@ fn max_quoted_bytes(text: &str) -> usize {
     text.bytes().map(escaped).sum::<usize>() + 2
 }
 
-fn strictly_equal(a: &Value, b: &Value) -> bool {
-    match (a, b) {
-        (Value::Number(a), Value::Number(b)) => a.as_f64() == b.as_f64(),
-        (Value::Null | Value::Bool(_) | Value::String(_), _) => a == b,
-        _ => false,
-    }
+/// The value of a number that has the same `f64` as a neighbouring integer.
+pub(crate) fn large_integer(number: &Number) -> Option<i128> {
+    let rounded = number.as_f64().filter(|it| it.abs() >= (1_u64 << 53) as f64)?;
+    Some(number.as_i128().unwrap_or(rounded as i128))
 }
 
 #[cfg(test)]
@@ -228,6 +265,26 @@ mod tests {
         let mut chosen = Target::default();
         chosen.exclude(restricted.except);
         assert_eq!(chosen.worker(), None);
+    }
+
+    #[test]
+    fn only_an_exact_filter_tells_large_neighbours_apart() {
+        let large = 1_i64 << 53;
+        for (a, b, are_equal) in [
+            (json!(large), json!(large + 1), false),
+            (json!(-large), json!(-large - 1), false),
+            (json!(u64::MAX), json!(u64::MAX - 1), false),
+            (json!(u64::MAX), json!(u64::MAX as f64), false),
+            (json!(large + 1), json!(large + 1), true),
+            (json!(large), json!(large as f64), true),
+            (json!(1), json!(1.0), true),
+            (json!(0), json!(-0.0), true),
+        ] {
+            let filter = SessionFilter::try_from(json!({"id": a})).unwrap();
+            assert!(filter.accepts(&a, &b));
+            let exact = filter.exact(true);
+            assert_eq!([exact.accepts(&a, &b), exact.accepts(&b, &a)], [are_equal; 2], "{a}, {b}");
+        }
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Notices a session filter that has a number where sessions have a text, or the reverse.
+//! Notices a session filter that has a number where sessions have a text, or the reverse, or a
+//! number that should be a text.
 
 use serde_json::{Number, Value, json};
 
@@ -26,7 +27,7 @@ impl State {
         filter: &SessionFilter,
         namespace: Option<&str>,
     ) -> Option<String> {
-        filter.pairs().iter().find_map(|(key, wanted)| {
+        let of_types = filter.pairs().iter().find_map(|(key, wanted)| {
             let twin =
                 twin_of(wanted).filter(|twin| self.has_only_twin(key, wanted, twin, namespace))?;
             let (key, kind) = (json!(key), if twin.is_string() { "text" } else { "number" });
@@ -34,7 +35,8 @@ impl State {
                 "the session filter has {wanted} for {key}, but sessions have a {kind} there; \
                  {wanted} does not match {twin}"
             ))
-        })
+        });
+        of_types.or_else(|| filter.rounding_hint())
     }
 
     fn has_only_twin(
@@ -49,7 +51,7 @@ impl State {
             namespace.is_none_or(|name| rows.any(|row| *row.scope.namespace == *name))
         };
         let is_in_index = |value: &Value| {
-            let filter = SessionFilter::try_from(json!({key: value})).ok()?;
+            let filter = SessionFilter::try_from(json!({key: value})).ok()?.exact(true);
             let matches = |id| self.sessions.get(id).is_some_and(|row| row.matches(&filter));
             Some(self.sessions.indexed(&filter)?.take(SAMPLE).any(|id| matches(id) && counts(id)))
         };

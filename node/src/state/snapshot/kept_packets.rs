@@ -125,6 +125,7 @@ pub(super) fn encode_packet(packet: &KeptPacket) -> proto::KeptPacket {
         }),
         json: payload.json.to_string(),
         attachments: payload.attachments.clone(),
+        exact_filter: target.filter.as_ref().is_some_and(SessionFilter::is_exact),
     }
 }
 
@@ -137,7 +138,7 @@ fn decode_packet(packet: proto::KeptPacket) -> Result<KeptPacket, DecodeError> {
     let target = Target {
         rooms: packet.rooms.into_iter().map(ByteString::from).collect(),
         except: packet.except.into_iter().map(ByteString::from).collect(),
-        filter: packet.filter.map(filter).transpose()?,
+        filter: packet.filter.map(filter).transpose()?.map(|it| it.exact(packet.exact_filter)),
     };
     let payload = Payload { json: packet.json.into(), attachments: packet.attachments };
     // `KeptPacket::new` copies the texts. Otherwise the whole snapshot would stay in memory.

@@ -200,7 +200,7 @@ fn packets_are_matched_with_the_state_at_their_log_position() {
     log.propose(1, up(1, LARGE_WINDOW, &["a"]));
     log.propose(1, put(1, 0, r#"{"u":"x"}"#));
     let by_user = |name| Target {
-        filter: Some(SessionFilter::try_from(json!({"u": name})).unwrap()),
+        filter: Some(SessionFilter::try_from(json!({"u": name})).unwrap().exact(true)),
         ..Target::default()
     };
     let one = log.position(2, packet(to(&["a"])));

@@ -49,6 +49,7 @@ impl Explanation {
     ) -> Self {
         let RoomSize { connected: recipients, detached } = state.target_size(namespace, target);
         let mut notes = empty_places(state, namespace, target);
+        notes.extend(target.filter.as_ref().and_then(SessionFilter::rounding_hint));
         if recipients + detached == 0 {
             notes.extend(narrowing(state, namespace, target));
         }
@@ -129,8 +130,10 @@ fn reasons(
     if let Some(room) = target.excluded_rooms().iter().find(|room| is_in(room)) {
         reasons.push(format!("excluded by except: {}", name(name_for_worker(room))));
     }
-    let pairs = target.filter.iter().flat_map(SessionFilter::pairs);
-    reasons.extend(pairs.filter_map(|(key, wanted)| mismatch(state, socket, key, wanted)));
+    if let Some(filter) = &target.filter {
+        reasons
+            .extend(filter.pairs().iter().filter_map(|pair| mismatch(state, socket, filter, pair)));
+    }
     if socket.is_detached() {
         let outlook = match (reasons.is_empty(), is_replayed) {
             (true, true) => "gets the emit if it recovers",
@@ -145,14 +148,19 @@ fn reasons(
 }
 
 /// How a socket's session differs from one pair of a filter.
-fn mismatch(state: &State, socket: &SocketView<'_>, key: &str, wanted: &Value) -> Option<String> {
+fn mismatch(
+    state: &State,
+    socket: &SocketView<'_>,
+    filter: &SessionFilter,
+    (key, wanted): &(String, Value),
+) -> Option<String> {
     let session = state.session_row(socket.session()).map(|row| row.object());
     let session = session.as_deref();
     let Some(session) = session.filter(|session| session.contains_key(key)) else {
         let keys = names(session.into_iter().flat_map(|session| session.keys()));
         return Some(format!("its session lacks the key {}; its keys are {keys}", name(key)));
     };
-    if SessionFilter::try_from(json!({key: wanted})).is_ok_and(|it| it.matches(session)) {
+    if filter.accepts(wanted, &session[key]) {
         return None;
     }
     if is_hidden_value(key, &session[key]) || is_hidden_value(key, wanted) {
@@ -214,7 +222,7 @@ fn narrowing(state: &State, namespace: &str, target: &Target) -> Option<String> 
     }
     let sessions = || candidates.iter().filter_map(|socket| state.session_row(socket.session()));
     let unmatched = filter.pairs().iter().find_map(|(key, wanted)| {
-        let single = SessionFilter::try_from(json!({key: wanted})).ok()?;
+        let single = SessionFilter::try_from(json!({key: wanted})).ok()?.exact(filter.is_exact());
         if sessions().any(|row| row.matches(&single)) {
             return None;
         }

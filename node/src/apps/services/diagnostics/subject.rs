@@ -5,7 +5,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Number, Value, json};
 
 use crate::server::room_names::{name_for_worker, to_select};
-use crate::state::{SessionFilter, SocketId, SocketView, State, Target, USER_KEY, USER_ROOM};
+use crate::state::{
+    SessionFilter, SocketId, SocketView, State, Target, USER_KEY, USER_ROOM, large_integer,
+};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -29,7 +31,10 @@ impl Subject {
     pub(super) fn is_user(&self, value: Option<&Value>) -> bool {
         match (self, value) {
             (Self::User(user), Some(Value::String(text))) => user == text,
-            (Self::User(user), Some(Value::Number(number))) => user.parse().ok() == number.as_f64(),
+            (Self::User(user), Some(Value::Number(number))) => match large_integer(number) {
+                Some(integer) => user.parse() == Ok(integer),
+                None => user.parse().ok() == number.as_f64(),
+            },
             _ => false,
         }
     }
@@ -69,7 +74,9 @@ impl Subject {
             Self::User(user) => {
                 let number = user.parse::<Number>().ok().map(Value::Number);
                 let values = [json!(user)].into_iter().chain(number);
-                let filters = values.map(|value| json!({USER_KEY: value}).try_into().ok());
+                let filters = values.map(|value| {
+                    SessionFilter::try_from(json!({USER_KEY: value})).ok().map(|it| it.exact(true))
+                });
                 filters.map(|filter| Target { filter, ..Target::default() }).collect()
             }
             Self::Room(name) => {

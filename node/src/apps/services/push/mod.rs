@@ -204,10 +204,12 @@ impl Push {
                 *names = room_names::to_select(std::mem::take(names).into_vec()).into();
             }
         }
+        *filter = filter.take().map(|it| self.io.cluster().prepare_filter(it));
         let Some(filter) = filter else { return Ok(()) };
         let (is_indexed, new_hint) = self.io.cluster().raft().read_state(|state| {
             let within = caller.is_limited().then_some(name);
-            let hint = gets_hint.then(|| state.filter_hint(filter, within)).flatten();
+            let hint =
+                if gets_hint { state.filter_hint(filter, within) } else { filter.rounding_hint() };
             (state.session_keys().entry_of(filter).is_some(), hint)
         });
         if rooms.is_empty() && !is_indexed && !to.is_for_everyone {
@@ -217,7 +219,7 @@ impl Push {
         }
         if new_hint.is_some() && hint.is_none() {
             FILTER_HINTS.add(1);
-            if WARNINGS.admit("filter") {
+            if new_hint != filter.rounding_hint() && WARNINGS.admit("filter") {
                 warn!(
                     namespace = name,
                     "a session filter has a number where sessions have a text, or the reverse"

@@ -420,6 +420,7 @@ pub(crate) fn target_to_wire(target: &Target) -> proto::Target {
         rooms: texts_to_wire(&target.rooms),
         except: texts_to_wire(&target.except),
         filter: target.filter.as_ref().map(filter_to_wire),
+        exact_filter: target.filter.as_ref().is_some_and(SessionFilter::is_exact),
     }
 }
 
@@ -433,7 +434,12 @@ pub(crate) fn target(target: Option<proto::Target>) -> Result<Target, WireError>
     Ok(Target {
         rooms: texts(target.rooms)?,
         except: texts(target.except)?,
-        filter: target.filter.as_deref().map(filter).transpose()?,
+        filter: target
+            .filter
+            .as_deref()
+            .map(filter)
+            .transpose()?
+            .map(|it| it.exact(target.exact_filter)),
     })
 }
 
@@ -495,7 +501,7 @@ pub(super) mod tests {
         let target = Target {
             rooms: smallvec![ByteString::from("a")],
             except: smallvec![ByteString::from("b")],
-            filter: Some(SessionFilter::try_from(json!({"z": 1, "a": null})).unwrap()),
+            filter: Some(SessionFilter::try_from(json!({"z": 1, "a": null})).unwrap().exact(true)),
         };
         let namespace = ByteString::from("/");
         let set = json!({"z": [1.5], "a": "ü"}).as_object().unwrap().clone();
