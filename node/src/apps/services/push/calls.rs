@@ -89,6 +89,17 @@ pub(super) struct Recipients {
     pub(super) is_for_everyone: bool,
     /// Otherwise `namespace` is the default.
     pub(super) names_namespace: bool,
+    /// A field that would narrow the target, but is `null`.
+    pub(super) null_field: Option<&'static str>,
+}
+
+impl Recipients {
+    pub(super) fn null_hint(&self) -> Option<String> {
+        let field = self.null_field.filter(|_| self.target.is_some())?;
+        Some(format!(
+            "to.{field} is null, so it does not narrow the target; if you mean that, leave it out"
+        ))
+    }
 }
 
 #[derive(Debug)]
@@ -206,8 +217,13 @@ fn reconnect(json: &str) -> Result<(Recipients, Write), CallError> {
 fn revoke(json: &str) -> Result<(Recipients, Write), CallError> {
     let [sub, login] = fields(json, ["sub", "login"])?;
     let namespace = Namespace::from_static("/");
-    let nobody =
-        Recipients { namespace, target: None, is_for_everyone: false, names_namespace: false };
+    let nobody = Recipients {
+        namespace,
+        target: None,
+        is_for_everyone: false,
+        names_namespace: false,
+        null_field: None,
+    };
     Ok((nobody, Write::Revoke { user: sub.required(user)?.into(), login: login.optional(user)? }))
 }
 
@@ -263,6 +279,7 @@ fn room_page(json: &str) -> Result<Call, CallError> {
         names_namespace: name.is_some(),
         namespace: name.unwrap_or(Namespace::from_static("/")),
         target: None,
+        null_field: None,
         is_for_everyone: false,
     };
     let first = |json| {
@@ -288,6 +305,7 @@ fn members(json: &str) -> Result<Call, CallError> {
             names_namespace: name.is_some(),
             namespace: name.unwrap_or(Namespace::from_static("/")),
             target: Some(Target { rooms, ..Target::default() }),
+            null_field: None,
             is_for_everyone: false,
         })
     };
@@ -362,6 +380,8 @@ pub(super) fn recipients(to: Field<'_>) -> Result<Recipients, CallError> {
         let name = name.optional(namespace)?;
         let (names_namespace, namespace) =
             (name.is_some(), name.unwrap_or(Namespace::from_static("/")));
+        let null_field =
+            within.is_null().then_some("rooms").or(session.is_null().then_some("session"));
         let (within, filter) = (within.optional(target_rooms)?, session.optional(filter)?);
         let (except, is_for_everyone) = (except.optional(target_rooms)?, everyone.flag()?);
         if within.is_none() && filter.is_none() && !is_for_everyone {
@@ -372,7 +392,7 @@ pub(super) fn recipients(to: Field<'_>) -> Result<Recipients, CallError> {
             Target { rooms: within.unwrap_or_default().into(), filter, ..Target::default() };
         target.exclude(except.unwrap_or_default());
         let target = (!is_for_nobody).then_some(target);
-        Ok(Recipients { namespace, target, is_for_everyone, names_namespace })
+        Ok(Recipients { namespace, target, is_for_everyone, names_namespace, null_field })
     };
     to.optional(read)?.ok_or_else(|| unclear().within("to"))
 }

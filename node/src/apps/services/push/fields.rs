@@ -80,7 +80,7 @@ pub(super) fn fields<'a, const N: usize>(
         if std::mem::replace(&mut seen[at], true) {
             return Err(CallError::bad("appears twice; remove one").within(name));
         }
-        fields[at].json = Some(value.get()).filter(|json| *json != "null");
+        fields[at].json = Some(value.get());
     }
     Ok(fields)
 }
@@ -92,7 +92,11 @@ pub(super) fn text(json: &str) -> Result<String, CallError> {
 
 impl<'a> Field<'a> {
     pub(super) fn new(name: &'static str, json: Option<&'a str>) -> Self {
-        Self { name, json: json.filter(|json| *json != "null") }
+        Self { name, json }
+    }
+
+    pub(super) fn is_null(self) -> bool {
+        self.json == Some("null")
     }
 
     pub(super) fn error(self, problem: impl Into<String>) -> CallError {
@@ -104,7 +108,11 @@ impl<'a> Field<'a> {
         self,
         read: impl FnOnce(&'a str) -> Result<T, CallError>,
     ) -> Result<Option<T>, CallError> {
-        self.json.map(read).transpose().map_err(|error| error.within(self.name))
+        self.json
+            .filter(|_| !self.is_null())
+            .map(read)
+            .transpose()
+            .map_err(|error| error.within(self.name))
     }
 
     pub(super) fn required<T>(
