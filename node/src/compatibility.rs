@@ -72,6 +72,8 @@ behaviours! {
     EmptySessionsEndFirst = [0, 1, 5],
     /// Session filters compare integers of 64 bits without rounding them.
     ExactIntegers = [0, 1, 6],
+    /// A client's `join` of a room that its socket is in succeeds without `may_join`.
+    GrantedRoomsJoin = [0, 1, 6],
 }
 
 /// The release whose behaviour the application expects.

@@ -38,6 +38,20 @@ impl Adapter {
         events
     }
 
+    /// Whether a socket is in `room`. If so, a watcher gets its list again, as after a join.
+    pub(crate) fn confirm_room(&self, socket: SocketId, room: &str) -> bool {
+        // No newer change of the members may get before the list.
+        let delivery_lock = self.delivery_lock();
+        if !self.is_in_room_as_called(socket, room) {
+            return false;
+        }
+        let watched = self.watched_rooms(&[room.into()]);
+        let events = self.send_lists(&socket, watched, OutgoingEvents::default());
+        drop(delivery_lock);
+        events.notify();
+        true
+    }
+
     fn list_of(&self, room: RoomKey) -> EncodedList {
         let (version, roster) = self.cluster.raft.read_state(|state| {
             let presence = state.presence();

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
 use crate::auth::MayJoin;
+use crate::compatibility::Behaviour;
 use crate::server::{Ack, Data, EmitError, EventFailure, ExtractError, RetryWindow, Socket};
 use crate::state::{RoomAction, SocketId};
 
@@ -109,20 +110,32 @@ fn propose(
     ack: Ack,
     retry: Option<oneshot::Sender<Unfinished>>,
 ) {
-    if let Err(failure) = check(socket, may_join, room) {
-        return failure.send(socket, ack);
-    }
-    let change = match action {
-        RoomAction::Join => socket.join(room),
-        RoomAction::Leave => socket.leave(room),
-    };
-    let socket = socket.clone();
-    change.then(move |changed| match (changed.map_err(|error| failure_of(&error)), retry) {
+    let requester = socket.clone();
+    let finish = move |result: Result<(), EventFailure>| match (result, retry) {
         (Ok(()), _) => ack.send(()).expect("nothing is JSON"),
         // The handler is gone only if the node stops.
         (Err(failure), Some(retry)) if failure.is_temporary => drop(retry.send((failure, ack))),
-        (Err(failure), _) => failure.send(&socket, ack),
-    });
+        (Err(failure), _) => failure.send(&requester, ack),
+    };
+    let change = match (check(socket, may_join, room), action) {
+        (Ok(()), RoomAction::Join) => socket.join(room),
+        (Ok(()), RoomAction::Leave) => socket.leave(room),
+        (Err(refusal), RoomAction::Join) if socket.cluster().has(Behaviour::GrantedRoomsJoin) => {
+            return finish(confirm(socket, room, refusal));
+        }
+        (Err(refusal), _) => return finish(Err(refusal)),
+    };
+    change.then(move |changed| finish(changed.map_err(|error| failure_of(&error))));
+}
+
+/// Succeeds if the server has put the socket into the room. This proposes no join, which could
+/// undo a concurrent `leave` of the backend.
+fn confirm(socket: &Socket, room: &str, refusal: EventFailure) -> Result<(), EventFailure> {
+    // Without a lease, this node may have missed a join or a leave.
+    if socket.cluster().raft().lease_left().is_zero() {
+        return Err(failure_of(&EmitError::NoQuorum));
+    }
+    if socket.adapter().confirm_room(socket.id(), room) { Ok(()) } else { Err(refusal) }
 }
 
 fn check(socket: &Socket, may_join: &MayJoin, room: &str) -> Result<(), EventFailure> {
