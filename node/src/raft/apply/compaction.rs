@@ -11,24 +11,41 @@
 //!
 //! The log keeps the entries after the snapshot before the newest one. For a follower on a slow
 //! link, it keeps those of two more snapshots.
+//!
+//! Old messages must also leave the disk of a quiet node. So a node replaces a snapshot after
+//! [`MAX_AGE`]. Without new entries, it deletes all that precedes the snapshot instead. A log file
+//! takes up to four such rounds: two until a purge closes it, one until a snapshot covers it, and
+//! one until the next purge. The age is that of the file, so a restart does not reset it.
 
 use std::collections::VecDeque;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::MissedTickBehavior;
-use tracing::debug;
+use openraft::metrics::RaftDataMetrics;
+use tokio::time::{Instant, MissedTickBehavior};
+use tracing::{debug, warn};
 
 use super::state_machine::Consensus;
-use crate::raft::base::types::LogId;
+use crate::limits::WarningLimit;
+use crate::raft::base::types::{LogId, TypeConfig};
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::storage::log::LogGauge;
+use crate::raft::storage::snapshot_files::Snapshots;
 use crate::random;
 
 /// How often a node checks the length of its log.
 const INTERVAL: Duration = Duration::from_millis(200);
+
+/// `SECURITY.md` states a bound that follows from this age.
+const MAX_AGE: Duration = Duration::from_secs(12 * 60 * 60);
+
+/// How often a node checks the age of its snapshot.
+const AGE_INTERVAL: Duration = Duration::from_secs(5);
+
+static WARNINGS: WarningLimit = WarningLimit::new();
 
 /// A log of this size causes a snapshot, however few entries it has. If twice the size of the last
 /// snapshot is more, that is the limit.
@@ -120,6 +137,7 @@ impl SnapshotThreshold {
 pub(crate) struct Compaction {
     pub(crate) consensus: Consensus,
     pub(crate) log: LogGauge,
+    pub(crate) snapshots: Snapshots,
     pub(crate) snapshot_size: SnapshotSize,
     /// The number of log entries between two snapshots of a small state.
     pub(crate) interval: u64,
@@ -135,6 +153,7 @@ impl Compaction {
         let (mut snapshot, mut earlier) = (None::<LogId>, EarlierSnapshots::default());
         // `length` covers the entries from the end of the snapshot to before the index `counted`.
         let (mut length, mut counted) = (LogLength::default(), 0);
+        let mut age_checked = Instant::now();
         loop {
             ticks.tick().await;
             // Copied at once, because a borrowed metric blocks openraft's core.
@@ -148,6 +167,14 @@ impl Compaction {
                 threshold = SnapshotThreshold::draw(self.interval);
                 length = LogLength::default();
                 counted = snapshot.map_or(0, |id| id.index + 1);
+            }
+            if age_checked.elapsed() >= AGE_INTERVAL {
+                age_checked = Instant::now();
+                if let Err(error) = self.remove_aged(&now).await
+                    && WARNINGS.admit("age")
+                {
+                    warn!(%error, "cannot remove old snapshots; check the disk");
+                }
             }
             let end = now.last_applied.map_or(0, |id| id.index + 1);
             if end <= counted {
@@ -163,6 +190,21 @@ impl Compaction {
                 let _ = self.consensus.trigger().snapshot().await;
             }
         }
+    }
+
+    async fn remove_aged(&self, now: &RaftDataMetrics<TypeConfig>) -> io::Result<()> {
+        if self.snapshots.age().await? < MAX_AGE {
+            return Ok(());
+        }
+        if now.last_applied > now.snapshot {
+            let _ = self.consensus.trigger().snapshot().await;
+        } else if let Some(newest) = now.snapshot.filter(|_| now.last_applied == now.snapshot) {
+            if now.purged < now.snapshot {
+                let _ = self.consensus.trigger().purge_log(newest.index).await;
+            }
+            self.snapshots.remove_before(newest.index).await?;
+        }
+        Ok(())
     }
 
     async fn purge(&self, earlier: &EarlierSnapshots) {

@@ -11,7 +11,7 @@ use crate::raft::config::Durability;
 use crate::raft::storage::identity::Identity;
 use crate::raft::storage::log::{LogStore, OnDamage};
 use crate::raft::storage::snapshot_files::{decode_state, newest_intact};
-use crate::raft::storage::{LOG_DIRECTORY, SNAPSHOT_DIRECTORY, Storage};
+use crate::raft::storage::{LOG_DIRECTORY, SNAPSHOT_DIRECTORY, Storage, private_directory};
 use crate::state::State;
 
 /// The replicated state in `data_dir`: the newest snapshot, and the later entries that the log
@@ -101,6 +101,6 @@ fn open_intact(
     let (log, snapshots) = (data_dir.join(LOG_DIRECTORY), data_dir.join(SNAPSHOT_DIRECTORY));
     let log = LogStore::open_existing(&log, Durability::Fsync, OnDamage::Stop)?;
     damage.extend(log.damage());
-    std::fs::create_dir_all(&snapshots)?;
+    private_directory::create(&snapshots)?;
     Ok((log, newest_intact(&snapshots, damage)?))
 }

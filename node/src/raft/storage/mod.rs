@@ -13,6 +13,7 @@ pub(super) mod leftovers;
 pub(super) mod log;
 pub(super) mod log_mark;
 mod mark;
+pub(super) mod private_directory;
 pub(super) mod snapshot_files;
 
 use std::fs::File;
@@ -267,6 +268,24 @@ mod tests {
 
     fn storage(path: &Path, durability: Durability) -> Storage {
         Storage::Directory { path: path.to_owned(), durability }
+    }
+
+    #[test]
+    fn only_new_directories_are_closed_to_other_users() {
+        use std::os::unix::fs::PermissionsExt as _;
+
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("data");
+        let storage = storage(&path, Durability::Os);
+        let open = || drop((storage.open_log().unwrap(), storage.open_snapshots().unwrap()));
+        let mode = |name| fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o777;
+        open();
+        for name in [LOG_DIRECTORY, SNAPSHOT_DIRECTORY] {
+            assert_eq!(mode(name), mode(".") & 0o770);
+            fs::set_permissions(path.join(name), fs::Permissions::from_mode(0o755)).unwrap();
+            open();
+            assert_eq!(mode(name), 0o755);
+        }
     }
 
     #[test]

@@ -8,12 +8,14 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use std::{fs, io};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_proto::raft as proto;
 use prost::Message;
 
+use super::private_directory;
 use crate::raft::base::types::{Snapshot, SnapshotMeta};
 use crate::raft::network::wire::{meta_from_wire, meta_to_wire};
 use crate::state::{DecodeError, State};
@@ -45,7 +47,7 @@ const OWN: &str = "-own";
 
 impl Snapshots {
     pub(crate) fn open(directory: &Path) -> io::Result<Self> {
-        fs::create_dir_all(directory)?;
+        private_directory::create(directory)?;
         Ok(Self::Directory(directory.to_owned()))
     }
 
@@ -93,6 +95,30 @@ impl Snapshots {
         let own = |path: &PathBuf| path.file_stem()?.to_str()?.strip_suffix(OWN).map(str::to_owned);
         let newest = list(directory)?.iter().filter_map(own).next_back();
         Ok(newest.and_then(|name| name.split('-').next()?.parse().ok()))
+    }
+
+    /// The age of the newest file, or else of the directory. Zero without a disk.
+    pub(crate) async fn age(&self) -> io::Result<Duration> {
+        let Self::Directory(directory) = self.clone() else { return Ok(Duration::ZERO) };
+        blocking(move || {
+            let written = fs::metadata(list(&directory)?.pop().unwrap_or(directory))?.modified()?;
+            // A clock that was far ahead must not keep a file young.
+            Ok(written.elapsed().unwrap_or_else(|ahead| ahead.duration()))
+        })
+        .await
+    }
+
+    /// Removes the files of the snapshots that end before the entry `index`.
+    pub(crate) async fn remove_before(&self, index: u64) -> io::Result<()> {
+        let Self::Directory(directory) = self.clone() else { return Ok(()) };
+        blocking(move || {
+            let first_kept = directory.join(format!("{index:020}"));
+            list(&directory)?
+                .iter()
+                .filter(|it| **it < first_kept)
+                .try_for_each(|it| remove_old(it))
+        })
+        .await
     }
 
     /// Runs `work`, which may take long, on another thread. Only a simulation runs it in the

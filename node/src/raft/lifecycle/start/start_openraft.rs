@@ -66,7 +66,7 @@ pub(in crate::raft) async fn start_consensus(
         check_log_mark(path, identity.node, log_end).map_err(storage_error)?;
     }
     let transfers = &client_pool.transfers;
-    let machine = StateMachine::new(view.clone(), outputs.clone(), snapshots)
+    let machine = StateMachine::new(view.clone(), outputs.clone(), snapshots.clone())
         .reporting_to(vec![transfers.log.clone(), transfers.own_slow_fetch.clone()])
         .with_sync_waiter(sync_waiter.clone());
     let (gauge, snapshot_size) = (log.gauge(), machine.snapshot_size());
@@ -79,6 +79,7 @@ pub(in crate::raft) async fn start_consensus(
     let compaction = Compaction {
         consensus: consensus.clone(),
         log: gauge,
+        snapshots,
         snapshot_size,
         interval,
         client_pool,

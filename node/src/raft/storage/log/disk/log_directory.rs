@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crate::raft::storage::log::files::{MAGIC, path_of};
 use crate::raft::storage::log::record;
 use crate::raft::storage::log::record::{LogState, ReadResult, Record, damaged};
+use crate::raft::storage::private_directory;
 
 const LOCK_FILE: &str = "lock";
 
@@ -29,7 +30,7 @@ impl Drop for DirectoryLock {
 /// Creates the directory if there is none. If another process has the lock, the error is of kind
 /// `WouldBlock`.
 pub(crate) fn lock(directory: &Path) -> io::Result<DirectoryLock> {
-    fs::create_dir_all(directory)?;
+    private_directory::create(directory)?;
     let lock = File::create(directory.join(LOCK_FILE))?;
     lock.try_lock().map_err(|error| match error {
         TryLockError::WouldBlock => io::ErrorKind::WouldBlock.into(),

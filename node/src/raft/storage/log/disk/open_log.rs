@@ -193,6 +193,8 @@ impl OpenLog {
         }
         self.forget_upto(upto);
         self.put(&Record::PurgedUpto(upto));
+        // Only closed files are deleted, and a quiet node would take months to fill this one.
+        self.next_file()?;
         self.writer.write(&mut self.buffer, WriteWaiter::Nobody)?;
         let open = self.open_number();
         let needed = self.rows.front().map_or(open, |row| row.file);
