@@ -236,7 +236,16 @@ impl AuthConfig {
             more.is_empty() && first.as_ref().is_some_and(|text| text.contains(','))
         };
         let one_text = "has a comma, but counts as one text; write a list as [\"a\", \"b\"]";
+        let is_pattern = |name: &String| {
+            name != "*" && name.contains(['*', '?', '+', '^', '$', '|', '(', '[', '{', '\\'])
+        };
         let warnings = [
+            (
+                self.namespaces.iter().any(is_pattern),
+                "auth.namespaces",
+                "has a pattern, which counts as one name, so it requires no token in the \
+                 namespaces that it matches; list each name, or write \"*\" for all",
+            ),
             (
                 self.jwks_url().is_some_and(|url| url.is_ok_and(is_exposed)),
                 "auth.jwks",

@@ -26,7 +26,7 @@ mod tests;
 mod unknown_keys;
 
 use std::borrow::Cow;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use jsonwebtoken::{Algorithm, AlgorithmFamily, EncodingKey, Header};
@@ -82,6 +82,8 @@ pub(crate) struct Tokens {
     secrets_config: AuthConfig,
     jwks: Option<Jwks>,
     clock: Clock,
+    /// Warns only once, because some tokens may lack their login on purpose.
+    login_warning: Once,
 }
 
 impl Tokens {
@@ -99,6 +101,7 @@ impl Tokens {
             has_admin_ui,
             are_optional: false,
             clock: Arc::new(system_clock),
+            login_warning: Once::new(),
         }
     }
 
@@ -177,6 +180,14 @@ impl Tokens {
             warn!(
                 "a token is not backdated by auth.iat_offset, so revoke can miss it; remove the setting"
             );
+        }
+        if grant.login.is_some_and(|login| login.hash == 0) {
+            self.login_warning.call_once(|| {
+                warn!(
+                    claim = self.config.claims.login,
+                    "a token lacks the claim of auth.claims.login, so revoke with login misses it"
+                );
+            });
         }
         self.check_revocations(&grant, shown, cluster)?;
         Ok(grant)

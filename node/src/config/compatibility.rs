@@ -22,6 +22,17 @@ impl FullConfig {
         self.compatibility.as_deref().filter(|version| !version.is_empty())
     }
 
+    /// A later version is no error, because a rollback must work with the same settings.
+    pub(super) fn compatibility_warning(&self) -> Option<(&'static str, &'static str)> {
+        let problem = concat!(
+            "is above this node's version, so an upgrade can change the behaviour; the newest \
+             value is ",
+            env!("CARGO_PKG_VERSION")
+        );
+        let own = Compatibility::parse(env!("CARGO_PKG_VERSION"))?;
+        (self.selected_release() > own).then_some(("compatibility", problem))
+    }
+
     pub(crate) fn selected_release(&self) -> Compatibility {
         self.expected_version().and_then(Compatibility::parse).unwrap_or_default()
     }

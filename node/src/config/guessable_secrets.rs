@@ -1,4 +1,4 @@
-//! Finds a URL or the path of a file that was given in place of a signing secret.
+//! Finds secrets that others can guess: a URL, the path of a file, or a sample of the manual.
 
 use std::path::Path;
 
@@ -9,7 +9,51 @@ use crate::server::Secret;
 
 const KEY_FILE_ENDINGS: [&str; 7] = [".pem", ".key", ".pub", ".crt", ".json", ".jwks", ".txt"];
 
+/// Parts of the sample secrets in the manuals and examples of all releases, in lower case.
+const SAMPLES: [&str; 9] = [
+    "replace-this",
+    "change-me",
+    "only-for-a-try",
+    "onlyforatry",
+    "your-key",
+    "of your own",
+    "keyboard cat",
+    "the-signing_key-of",
+    "0e3f4a5b6c7d8e9f0a1b2c3d4e5f60718293a4b5",
+];
+
 impl FullConfig {
+    /// The keys and problems of secrets that are published. The command `dev` may use them, because
+    /// it listens only on loopback.
+    pub(super) fn sample_secrets(
+        &self,
+    ) -> impl Iterator<Item = (&'static str, &'static str)> + use<> {
+        let base = &self.base;
+        let has = |secrets: &[Secret]| secrets.iter().any(|it| is_sample(it.as_bytes()));
+        let found = [
+            (
+                "admin.token",
+                base.admin_options.token.iter().any(|it| is_sample(it.authorization().as_bytes())),
+            ),
+            ("admin_ui.password", is_sample(base.admin_ui.password.as_bytes())),
+            ("auth.secrets", has(&self.auth.secrets)),
+            (
+                "cluster.secret",
+                base.cluster.secret.iter().any(|it| is_sample(it.text().as_bytes())),
+            ),
+            ("gateway.keys", has(&base.gateway.keys)),
+            ("push.keys", self.push.keys.iter().any(|it| is_sample(it.key.as_bytes()))),
+            ("session.secrets", has(&base.session.secrets)),
+            ("webhook.secrets", has(&self.webhook_secrets)),
+        ];
+        let problem = "has a sample from the manual, which everybody can read; `flotilla secret` \
+                       prints a new secret";
+        let counts = self.development.is_none();
+        found
+            .into_iter()
+            .filter_map(move |(key, holds)| (holds && counts).then_some((key, problem)))
+    }
+
     /// The keys and problems of secrets that others can guess. The problems show no secret.
     pub(crate) fn guessable_secrets(
         &self,
@@ -37,6 +81,11 @@ impl FullConfig {
 pub(super) fn check(config: &FullConfig) -> Result<(), SettingProblem> {
     let is_allowed = !config.selected_release().has(Behaviour::GuessableSecretsRefused);
     config.guessable_secrets().try_for_each(|(key, problem)| require(is_allowed, key, problem))
+}
+
+fn is_sample(secret: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(secret).to_lowercase();
+    SAMPLES.iter().any(|sample| text.contains(sample))
 }
 
 fn is_location(secret: &[u8]) -> bool {

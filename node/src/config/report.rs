@@ -42,6 +42,8 @@ impl SettingsReport {
         let of_values = value_warnings(&self.config.base).chain(self.config.auth.warnings());
         let of_values = of_values.chain(self.config.presence_warning());
         let of_values = of_values.chain(self.config.guessable_secrets());
+        let of_values = of_values.chain(self.config.sample_secrets());
+        let of_values = of_values.chain(self.config.compatibility_warning());
         let of_values = of_values.map(|(key, problem)| self.places.warning(key, problem));
         let of_keys = self.config.auth.key_file_warning();
         let of_values = of_values.chain(of_keys.map(|it| self.places.warning("auth.jwks", &it)));
@@ -49,6 +51,12 @@ impl SettingsReport {
         let of_files = Certificates { nodes, clients }.warnings(SystemTime::now()).into_iter();
         let of_files = of_files.map(|file| self.places.warning(file.setting, &file.problem));
         self.source_warnings.iter().cloned().chain(of_values).chain(of_files).collect()
+    }
+
+    /// Also describes the unprotected ports, of which a node warns when it has bound them.
+    pub(crate) fn warnings_with_ports(&self) -> Vec<String> {
+        let of_ports = open_ports(&self.config.base).map(|(key, it)| self.places.warning(key, it));
+        self.warnings().into_iter().chain(of_ports).collect()
     }
 
     /// Returns the settings. The next node that starts logs the warnings.
@@ -141,10 +149,38 @@ fn value_warnings(config: &Config) -> impl Iterator<Item = (&'static str, &'stat
     warnings.into_iter().filter_map(|(holds, key, problem)| holds.then_some((key, problem)))
 }
 
+fn open_ports(config: &Config) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let is_local = |address: SocketAddr| address.ip().to_canonical().is_loopback();
+    let cluster = &config.cluster;
+    let has_local_peers =
+        cluster.address.parse().is_ok_and(is_local) || cluster.address.starts_with("localhost:");
+    let warnings = [
+        (
+            !is_local(config.admin.address) && config.admin_options.token.is_none(),
+            "admin.address",
+            "everyone who reaches this port can stop the node; set admin.token",
+        ),
+        (
+            !has_local_peers && cluster.secret.is_empty() && cluster.tls.is_none(),
+            "cluster.address",
+            "everyone who reaches this port can read and change all data; set cluster.secret on \
+             all nodes, `flotilla secret` prints one",
+        ),
+        (
+            cluster.allow_plain,
+            "cluster.allow_plain",
+            "lets nodes connect without encryption; remove it when all nodes have cluster.secret \
+             or cluster.tls",
+        ),
+    ];
+    warnings.into_iter().filter_map(|(holds, key, problem)| holds.then_some((key, problem)))
+}
+
 /// Logs the warnings about the settings of a node that starts.
 pub(crate) fn log_warnings(config: &FullConfig) {
     let of_sources = std::mem::take(&mut *UNLOGGED.lock().unwrap_or_else(PoisonError::into_inner));
     let of_values = value_warnings(&config.base).chain(config.guessable_secrets());
+    let of_values = of_values.chain(config.sample_secrets()).chain(config.compatibility_warning());
     let of_values = of_values.map(|(key, problem)| format!("{key}: {problem}"));
     let of_keys = config.auth.key_file_warning().map(|problem| format!("auth.jwks: {problem}"));
     for problem in of_sources.into_iter().chain(of_values).chain(of_keys) {

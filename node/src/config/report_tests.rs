@@ -264,6 +264,25 @@ fn probable_mistakes_get_a_warning() {
 }
 
 #[test]
+fn sample_in_any_secret_gets_a_warning_that_does_not_show_it() {
+    for key in secrets() {
+        let warnings = report(&[(key, "replace-this-by-your-own-secret-0123")]).warnings().concat();
+        assert!(warnings.contains(&format!("{key}: has a sample")), "{key}: {warnings}");
+        assert!(!warnings.contains("0123"), "{warnings}");
+    }
+}
+
+#[test]
+fn only_unprotected_ports_get_a_warning() {
+    let warnings = |keys: &[(&str, &str)]| report(keys).warnings_with_ports().concat();
+    for (port, guard) in [("admin.address", "admin.token"), ("cluster.address", "cluster.secret")] {
+        assert!(warnings(&[(port, "0.0.0.0:1")]).contains(guard));
+        assert_eq!(warnings(&[(port, "0.0.0.0:1"), (guard, SECRET)]), "");
+        assert_eq!(warnings(&[(port, "[::1]:1")]), "");
+    }
+}
+
+#[test]
 fn printed_settings_can_be_read_again() {
     let files = Files::new();
     let settings = r#"

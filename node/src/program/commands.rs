@@ -202,9 +202,10 @@ fn secret() -> Result<(), Failure> {
 }
 
 fn check_config(settings: &SettingsReport) -> Result<(), Failure> {
-    print_warnings(&settings.warnings());
+    let warnings = settings.warnings_with_ports();
+    print_warnings(&warnings);
     settings.check()?;
-    let verdict = if settings.warnings().is_empty() {
+    let verdict = if warnings.is_empty() {
         "the settings are right"
     } else {
         "a node would start, but see the warnings"
@@ -215,6 +216,6 @@ fn check_config(settings: &SettingsReport) -> Result<(), Failure> {
 /// Also prints settings that cannot work, because their sources help to find the mistake.
 fn settings(settings: &SettingsReport) -> Result<(), Failure> {
     write!(io::stdout(), "{settings}")?;
-    print_warnings(&settings.warnings());
+    print_warnings(&settings.warnings_with_ports());
     Ok(settings.check()?)
 }

@@ -17,10 +17,11 @@ use hmac::{Hmac, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
-use tracing::debug;
+use tracing::{debug, info, warn};
 
 use super::config::AdminUiConfig;
 use super::{FIND_SESSION, ask_others};
+use crate::limits::WarningLimit;
 use crate::random;
 use crate::server::{ConnectError, Secret, Socket};
 
@@ -29,6 +30,10 @@ const MAX_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How many sessions a node remembers. A further one replaces the session that expires first.
 const MAX_SESSIONS: usize = 1000;
+
+/// By address. They are apart, so that refusals cannot hide a login.
+static LOGGED_LOGINS: WarningLimit = WarningLimit::new();
+static LOGGED_REFUSALS: WarningLimit = WarningLimit::new();
 
 pub(super) struct Logins {
     username: String,
@@ -77,18 +82,32 @@ impl Logins {
     /// socket has a [`NewSession`].
     pub(super) async fn admit(&self, socket: &Socket) -> Result<(), ConnectError> {
         let credentials = socket.auth::<Option<Credentials>>().ok().flatten().unwrap_or_default();
+        let sid = &socket.handshake().sid;
+        let address = socket.handshake().address.ip().to_string();
+        let log_login = || {
+            if LOGGED_LOGINS.admit(&address) {
+                info!(%address, "an admin has logged in");
+            }
+        };
         if self.has_password(&credentials) {
             let session = format!("{:016x}{:016x}", random::number(), random::number());
             self.remember(&session, MAX_AGE, Instant::now());
             socket.set_extension(NewSession(session));
+            log_login();
             return Ok(());
         }
         if let Some(session) = credentials.session_id
             && self.any_node_knows(&session, socket).await
         {
+            log_login();
             return Ok(());
         }
-        debug!(sid = %socket.handshake().sid, "login of an admin is refused");
+        // The page also tries without a password, before it asks for one.
+        if credentials.password.is_some() && LOGGED_REFUSALS.admit(&address) {
+            warn!(%address, "login of an admin is refused");
+        } else {
+            debug!(%sid, %address, "login of an admin is refused");
+        }
         // The page knows this message.
         Err(ConnectError::new("invalid credentials"))
     }
