@@ -55,6 +55,7 @@ describe("the guide to push", () => {
     for (const token of tokens) await visit(address.replace(/#.*/, `#${token}`));
 
     assert.match(await run(FLOTILLA, "token", "check", tokens[0]), /user:7/);
+    await run("bash", "-c", /`(\(umask .*?)`/.exec(GUIDE)[1]);
     for (const text of blocks("toml", GUIDE + AUTHENTICATION)) await run(FLOTILLA, "--check-config", "--config", file("more.toml", text));
 
     await t.test("the guide to authentication admits a client to its rooms, and logs the pages out", async () => {

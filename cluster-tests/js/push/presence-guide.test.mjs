@@ -22,7 +22,7 @@ function blocks(page, language) {
 
 const [SETTINGS] = blocks("webhooks", "toml");
 /** The page's commands carry no key. */
-const PRODUCTION = blocks("push", "toml")[0].replace(/^keys = .*$/m, "");
+const PRODUCTION = blocks("push", "toml")[0].replace(/^keys_file = .*$/m, "");
 const [START_NODE, START_BACKEND, PRINT_PAGES, RESET] = blocks("webhooks", "sh");
 const ASK_FOR_FRIENDS = blocks("presence", "sh")[2];
 const example = (file) => readFileSync(path(`../docs/examples/${file}`), "utf8");
@@ -100,6 +100,7 @@ class Folder {
 
   async startNodes(settings) {
     await this.#chooseBackendAddress();
+    this.write("token-secret", "the-secret-that-signs-the-tokens");
     // Keys above the first table would become part of the last table of `PRODUCTION`.
     const config = this.write("presence.toml", PRODUCTION + SETTINGS.slice(SETTINGS.search(/^\[/m)));
     for (const name of ["n1", "n2", "n3"]) {

@@ -112,7 +112,7 @@ pub enum Command {
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
     },
-    /// Print a new random secret for `cluster.secret`, which all nodes of a cluster share
+    /// Print a new random secret, for `cluster.secret` or any other secret setting
     Secret,
     /// Show the nodes and workers of the cluster, and any problems
     Status {

@@ -53,7 +53,7 @@ fn check_webhook(config: &FullConfig) -> Result<(), SettingProblem> {
     require(is_notified || !events.is_empty(), "webhook.url", problem)?;
     let are_keys = !secrets.is_empty() && secrets.iter().all(|it| read_key(it).is_some());
     let problem = "needs a secret, and each must be whsec_ and at least 24 bytes in base64; \
-                   `echo whsec_$(openssl rand -base64 32)` makes one";
+                   `echo whsec_$(flotilla secret)` makes one";
     require(are_keys, "webhook.secrets", problem)?;
     let problem = "needs apps = [\"push\"]; an application hears its clients itself";
     require(events.is_empty() || config.has_push_app, "webhook.events", problem)?;
@@ -91,7 +91,7 @@ mod tests {
             ("presence.notify=application".into(), "needs presence.rooms"),
             (notified.into(), "needs webhook.url"),
             (format!("{notified} webhook.url=shop.example {secret}"), "must be a URL"),
-            (format!("{notified} webhook.url=http://a webhook.secrets=short"), "openssl rand"),
+            (format!("{notified} webhook.url=http://a webhook.secrets=short"), "flotilla secret"),
             (hook.clone(), "would get no request"),
             (format!("{hook} webhook.events=say"), "needs apps"),
             (format!("{push} {hook} webhook.events=join"), "use another name"),
