@@ -3,13 +3,13 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { generateKeyPairSync } from "node:crypto";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { FLOTILLA, startCluster } from "../../../workers/test/lib/cluster.mjs";
+import { FLOTILLA, path, startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
-import { SETTINGS, start } from "./push.mjs";
+import { SETTINGS, connect, open, start } from "./push.mjs";
 
 const URL_AS_SECRET = "https://login.example.com/.well-known/jwks.json";
 
@@ -76,7 +76,7 @@ test("a URL or a path as a secret causes a warning, and with 0.1.5 an error", ()
 });
 
 test("the log and the status warn about such a secret, but it is no problem", async (t) => {
-  const [node] = await start(t, 1, { "auth.secrets": URL_AS_SECRET });
+  const [node] = await start(t, 1, { "auth.secrets": URL_AS_SECRET, compatibility: undefined });
   assert.match(node.output, /WARN.*auth\.secrets: has a URL/);
   const { problems, warnings } = await node.status();
   assert.deepEqual(problems, []);
@@ -85,7 +85,7 @@ test("the log and the status warn about such a secret, but it is no problem", as
 });
 
 test("the status names each node with another behaviour", async (t) => {
-  const cluster = await startCluster(t, 1, SETTINGS);
+  const cluster = await startCluster(t, 1, { ...SETTINGS, compatibility: undefined });
   await cluster.addNode({ ...SETTINGS, compatibility: "0.1.4" });
   await cluster.addNode({ ...SETTINGS, compatibility: "0.1.5" });
   const [first, , third] = cluster.nodes;
@@ -118,4 +118,46 @@ test("a duration that is never by default accepts never and off", () => {
     assert.deepEqual(checkConfig(settings), { status: 0, output: "the settings are right\n" });
     assert.equal(checkConfig({ "cluster.lease": word }).status, 2);
   }
+});
+
+test("each secret that the manual shows causes a warning", () => {
+  const pages = readdirSync(path("../docs"), { recursive: true }).filter((name) => name.endsWith(".md"));
+  const manual = pages.map((name) => readFileSync(path(`../docs/${name}`), "utf8")).join("");
+  const samples = [...manual.matchAll(/\b(?:secrets?|keys|password) = \[?\s*"([^"$]{12,})"/g)];
+  assert.ok(samples.length > 0);
+  for (const [, sample] of samples)
+    assert.match(checkConfig({ "session.secrets": sample }).output, /has a sample/, sample);
+});
+
+test("a node with open doors starts, and names them", async (t) => {
+  const password = "a long password of your own";
+  const settings = {
+    ...SETTINGS,
+    apps: "push,admin",
+    compatibility: "1.5.0",
+    "admin_ui.password": password,
+    "auth.namespaces": "/,/team-*",
+    "auth.claims.login": "sid",
+    "auth.max_lifetime": "2h",
+  };
+  const [node] = await start(t, 1, settings);
+  const logged = (pattern) => node.until(String(pattern), () => node.output.match(pattern));
+  const { status, output } = checkConfig(settings);
+  assert.equal(status, 0, output);
+  for (const warning of [/compatibility: is above/, /password: has a sample/, /namespaces: has a pattern/]) {
+    assert.match(output, warning);
+    await logged(warning);
+  }
+
+  await connect(t, node, { sub: "7", login: "a" });
+  assert.doesNotMatch(node.output, /lacks the claim/);
+  for (const sub of ["8", "9"]) {
+    await connect(t, node, { sub });
+    const stranger = open(t, `${node.url}/admin`, { username: "admin", password: "wrong" });
+    await node.until("a refusal", () => stranger.refusals.length > 0);
+  }
+  open(t, `${node.url}/admin`, { username: "admin", password });
+  await logged(/an admin has logged in.*127\.0\.0\.1/);
+  assert.equal((await logged(/WARN.*admin is refused.*127\.0\.0\.1/g)).length, 1);
+  assert.equal((await logged(/WARN.*lacks the claim/g)).length, 1);
 });

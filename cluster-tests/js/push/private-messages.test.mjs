@@ -1,0 +1,108 @@
+// A message for one account reaches no other account, and does not stay on disk.
+
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { join } from "node:path";
+import { test } from "node:test";
+import { setTimeout as delay } from "node:timers/promises";
+import { startCluster } from "../../../workers/test/lib/cluster.mjs";
+import { until } from "../lib/until.mjs";
+import { SETTINGS, connect, heardBy, note, ok, open, start, tokenFor } from "./push.mjs";
+
+/** Neighbouring ids, which are equal as JavaScript numbers. */
+const account = (number) => ({ account: `132380287303680000${number}` });
+const withNumbers = (body) => JSON.stringify(body).replace(/"(\d{19})"/g, "$1");
+const to = (number, namespace = "/kept") => ({ namespace, session: account(number), everyone: true });
+
+async function logIn(t, node, number, namespace = "/kept") {
+  const sub = String(number);
+  const token = await tokenFor(node, withNumbers({ sub, session: account(number) }));
+  const client = open(t, node.url + namespace, { token }, { reconnection: false, transports: ["websocket"] });
+  const isListed = async () => (await ok(node, "sockets", { to: { namespace, session: { user: sub } } })).total === 1;
+  await until("the session", async () => client.connected && (await isListed()));
+  return client;
+}
+
+test("the node of the caller decides whether large ids are rounded", async (t) => {
+  const settings = { ...SETTINGS, "auth.namespaces": "/kept,/direct", "namespaces./direct.delivery": "direct" };
+  const cluster = await startCluster(t, 1, { ...settings, compatibility: "0.1.6", "session.index": "account" });
+  const rounding = await cluster.addNode({ ...settings, compatibility: undefined });
+  const [exact] = cluster.nodes;
+  const logInAll = (namespace) => Promise.all([exact, rounding, rounding].map((it, at) => logIn(t, it, at, namespace)));
+  const clients = await logInAll("/kept");
+
+  await t.test("with replicated and direct delivery, and always with a warning", async () => {
+    for (const group of [clients, await logInAll("/direct")]) {
+      const namespace = group[0].nsp;
+      for (const [node, expected] of [
+        [exact, [[], [1], []]],
+        [rounding, [[1], [1], [1]]],
+      ]) {
+        const count = async () => (await ok(node, "sockets", { to: { namespace, everyone: true } })).total;
+        await until("all sockets", async () => (await count()) === 3 && (await node.metric("flotilla_peers_up")));
+        assert.match((await ok(node, "emit", withNumbers(note(to(1, namespace), 1)))).hint, /Use strings/);
+        assert.deepEqual(await heardBy(node, group), expected);
+        await node.until("the warning", () => /WARN.*Use strings/.test(node.output));
+      }
+    }
+  });
+
+  await t.test("in a replay", async () => {
+    clients.forEach((client) => client.io.engine.close());
+    await until("the losses", () => clients.every((client) => !client.connected));
+    await ok(exact, "emit", withNumbers(note(to(2), "missed")));
+    clients.forEach((client) => client.connect());
+    await until("the recoveries", () => clients.every((client) => client.connected && client.recovered));
+    assert.deepEqual(await heardBy(exact, clients), [[], [], ["missed"]]);
+  });
+
+  await t.test("in explain and in a disconnect", async () => {
+    const flags = ["--admin", exact.addresses.admin, "--user", "2", withNumbers(to(1))];
+    const { stdout, stderr } = spawnSync(exact.child.spawnfile, ["explain", ...flags], { encoding: "utf8" });
+    assert.match(stdout + stderr, /has the number \d+2 for .*, not the number \d+1/);
+    await ok(exact, "disconnect", withNumbers({ to: to(1) }));
+    await until("the disconnect", () => !clients[1].connected);
+    assert.deepEqual(await heardBy(exact, [clients[0], clients[2]]), [[], []]);
+  });
+
+  await t.test("a null that widens a target causes a hint", async () => {
+    const hintFor = async (target) => (await ok(exact, "emit", note(target, 0))).hint;
+    assert.match(await hintFor({ rooms: null, session: { user: "7" } }), /^to\.rooms is null/);
+    assert.match(await hintFor({ rooms: ["a"], session: null }), /^to\.session is null/);
+    assert.equal(await hintFor({ rooms: ["a"], namespace: null, except: null }), undefined);
+  });
+});
+
+test("below feature level 7, large ids are rounded as older nodes do it", async (t) => {
+  const [node] = await start(t, 1, { compatibility: "0.1.6", "cluster.max_feature_level": 6 });
+  await logIn(t, node, 1);
+  assert.equal((await ok(node, "sockets", withNumbers({ to: to(2) }))).total, 1);
+});
+
+test("a message leaves the disks of an idle cluster, also of a node that was down", async (t) => {
+  const TEXT = "your one-time code is 481516";
+  const settings = { ...SETTINGS, "raft.durability": "fsync", "namespaces./kept.recovery.max_age": "8s" };
+  const cluster = await startCluster(t, 3, settings);
+  const [first, second, third] = cluster.nodes;
+  const isOnDisk = (node) => spawnSync("grep", ["-rq", TEXT, node.settings.data_dir]).status !== 1;
+  const age = (node) =>
+    spawnSync("sh", ["-c", "touch -c -d yesterday . *"], { cwd: join(node.settings.data_dir, "snapshots") });
+  const untilGone = (nodes) => {
+    const isGone = () => {
+      nodes.forEach(age);
+      return !nodes.some(isOnDisk) || delay(500);
+    };
+    return first.until("the end of the message", isGone, 120_000);
+  };
+  const client = await connect(t, first, { sub: "7" }, "/kept");
+  await ok(first, "emit", note({ namespace: "/kept", everyone: true }, TEXT));
+  await until("the message on all disks", () => cluster.nodes.every(isOnDisk));
+  await third.stop("SIGKILL");
+  await untilGone([first, second]);
+
+  await second.stop("SIGKILL");
+  await cluster.resume(second);
+  const returned = await cluster.resume(third);
+  await untilGone([returned]);
+  assert.deepEqual(await heardBy(returned, [client]), [[TEXT]]);
+});
