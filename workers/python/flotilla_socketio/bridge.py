@@ -473,7 +473,8 @@ class Bridge:
         # The `disconnect` handlers of a lost link must end soon, because another worker may need what they save.
         has_lost_link = caller is not None and caller.outbox.is_closed and not self.is_linked
         can_wait = self.is_serving and not has_lost_link and not self.emits.is_muted
-        if is_awaited and can_wait and self.compatibility.has("awaited_rooms"):
+        waits = self.compatibility.has("awaited_rooms") and not self.compatibility.has("immediate_rooms")
+        if is_awaited and can_wait and waits:
             return self.confirmations.send(frame, write, namespace, sid)
         write(frame)
         return None
