@@ -30,8 +30,8 @@ class Player {
     this.#links.at(-1).send(...frames);
   }
 
-  async link() {
-    this.#links.push(await this.node.link(this.welcome));
+  async link(placement) {
+    this.#links.push(await this.node.link({ ...this.welcome, placement }));
     this.#control = this.#connect({});
     await this.#steps.open(this.#control);
   }
@@ -83,6 +83,10 @@ class Player {
   };
 
   async play(row) {
+    if (row.placement) {
+      this.#links.at(-1).ws.terminate();
+      await this.link(row.placement);
+    }
     const s = this.#connect(row);
     let early;
     for (const step of row.steps) {

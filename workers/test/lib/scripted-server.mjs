@@ -4,7 +4,15 @@ import { Server } from "@flotilla/socket.io";
 import { until } from "./cluster.mjs";
 import { scriptedNode } from "./scripted.mjs";
 
-const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", protocol: 4, transport: "websocket", issued: 0 };
+const CONNECTION = {
+  url: "/",
+  headers: {},
+  secure: false,
+  address: "127.0.0.1",
+  protocol: 4,
+  transport: "websocket",
+  issued: 0,
+};
 
 /** The frame for a socket. By default, the socket is connected, and has a connection of its own at another node. */
 export function connectFrame(s, options = {}) {
