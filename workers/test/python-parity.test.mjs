@@ -137,10 +137,15 @@ declared = {Requirement(text) for text in sum(project["optional-dependencies"].v
 assert declared == {Requirement(f"{name}>={first},<{end}") for name, first, end in versions.RANGES.values()}
 import flask_socketio
 assert not versions.version_warnings("aiohttp")
+server = socketio.AsyncServer(async_mode="aiohttp")
+assert not versions.name_warnings(server)
+del socketio.AsyncServer._trigger_event, flask_socketio._ManagedSession
+print(versions.name_warnings(server))
 versions.RANGES["flask_socketio"] = "flask-socketio", "4", "5"
 print(versions.version_warnings("threading"))`;
   const [exit, output] = await runJob(t, code);
   assert.equal(exit, 0, output);
+  assert.match(output, /lacks _trigger_event.*flask_socketio lacks _ManagedSession/);
   assert.match(output, /flask-socketio [\d.]+ is not tested.*"flask-socketio>=4,<5"/);
 });
 

@@ -20,7 +20,7 @@ from .proxy import client_url
 from .queues import has_push
 from .sessions import Session
 from .settings import has_cluster, keeps_adapter, log, session_keys
-from .versions import version_warnings
+from .versions import name_warnings, version_warnings
 
 H = TypeVar("H", bound=Callable[[str, str], object])
 
@@ -117,7 +117,7 @@ class BaseServer:
 
     def _join_cluster(self, runner: Runner, options: dict[str, Any]) -> Bridge:
         client_url()
-        for warning in (*version_warnings(self.async_mode), *option_warnings(options)):  # type: ignore[attr-defined]
+        for warning in (*version_warnings(self.async_mode), *name_warnings(self), *option_warnings(options)):  # type: ignore[attr-defined]
             log.warning("%s", warning)
         self.bridge = Bridge(self, runner, options)
         self.eio.sockets = EngineSockets(self._warn_of_engine)  # type: ignore[attr-defined]

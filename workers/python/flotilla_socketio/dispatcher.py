@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: ignore[import-untyped]
 
+from flotilla_worker.auth import is_for_application, visible_auth
 from flotilla_worker.codec import arguments, decode
 from flotilla_worker.drains import Drains
 from flotilla_worker.dropped_effects import dropping_effects
@@ -302,14 +303,14 @@ class Dispatcher:
                 return {"message": "Connection rejected by server", "data": {"status": status}}
             socket.environ["flotilla.replayed"] = True
         inherit_from_middleware(socket.environ)
-        [auth] = decode([socket.auth or None], self._decoder)
+        [auth] = decode([visible_auth(socket.auth, self._compatibility) or None], self._decoder)
         trigger = partial(self._bridge.runner.call, self._server._trigger_event, "connect", socket.namespace)
         try:
             try:
                 result = await trigger(socket.sid, socket.environ, auth)
             except TypeError as error:
                 # The parameter for `auth` is optional. python-socketio tries without it after any `TypeError`.
-                if socket.auth:
+                if auth and (is_for_application(socket.auth) or not lacks_parameter(error)):
                     raise
                 result = await trigger(socket.sid, socket.environ)
                 if not lacks_parameter(error):

@@ -4,6 +4,7 @@ The extras in `pyproject.toml` have the same ranges, but an installer applies on
 """
 
 import importlib.metadata
+import operator
 import re
 import sys
 
@@ -17,6 +18,47 @@ RANGES = {
     "uvicorn": ("uvicorn", "0.23", "0.59"),
     "websockets": ("websockets", "15", "18"),
 }
+
+# The private and undocumented names that this package uses: of a server, and of each module.
+SERVER_NAMES = (
+    "_handle_eio_connect",
+    "_trigger_event",
+    "eio._async",
+    "eio._cors_allowed_origins",
+    "eio._cors_headers",
+    "environ",
+    "handlers",
+    "manager.basic_enter_room",
+    "manager.basic_leave_room",
+    "manager.callbacks",
+    "manager.rooms",
+    "namespace_handlers",
+    "not_handled",
+    "packet_class.uses_binary_events",
+    "reserved_events",
+)
+MODULE_NAMES = {
+    "aiohttp.web": ("Application._handle",),
+    "engineio": ("AsyncServer._make_response",),
+    "flask_socketio": ("_ManagedSession",),
+    "socketio": ("PubSubManager._generate_ack_id", "PubSubManager._handle_emit", "PubSubManager._publish"),
+    "websockets.asyncio.client": ("ClientConnection.process_event", "ClientConnection.send_data"),
+}
+
+
+def name_warnings(server: object) -> list[str]:
+    """A fork or a patch release can rename something within a tested range of versions."""
+    owners = [(module, sys.modules[module], names) for module, names in MODULE_NAMES.items() if module in sys.modules]
+    warnings = []
+    for label, owner, names in [("the server of python-socketio", server, SERVER_NAMES), *owners]:
+        for name in names:
+            try:
+                operator.attrgetter(name)(owner)
+            except AttributeError:
+                warnings.append(
+                    f"{label} lacks {name}, which Flotilla needs. Install a tested version, or upgrade flotilla-worker"
+                )
+    return warnings
 
 
 def numbers(version: str) -> list[int]:

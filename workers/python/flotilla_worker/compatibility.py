@@ -26,6 +26,7 @@ BEHAVIOURS = {
     "cut_handler_closes": "0.1.5",
     "disconnect_in_surviving_worker": "0.1.5",
     "emit_suspends": "0.1.5",
+    "hidden_auth_keys": "0.1.6",
     "immediate_rooms": "0.1.6",
 }
 # Programs without the setting rely on this version, so it never changes.

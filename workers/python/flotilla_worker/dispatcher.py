@@ -4,6 +4,7 @@ import inspect
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from .auth import visible_auth
 from .compatibility import Compatibility
 from .confirmations import Confirmations
 from .drains import Drains
@@ -111,6 +112,7 @@ class Dispatcher:
                 self._emits.note_role(True)
                 confirmations = self._confirmations if self.compatibility.has("awaited_rooms") else None
                 socket = Socket(self.outbox, self.questions, frame, self.has_sessions, confirmations, self.parts)
+                socket.auth = visible_auth(socket.auth, self.compatibility)
                 self._sockets[number] = socket
                 self._spawn(self._admit(socket, connection, stage))
             case ["namespace", question, name, *_]:
