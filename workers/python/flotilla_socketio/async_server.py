@@ -209,38 +209,15 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
     async def enter_room(
         self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
     ) -> None:
-        if kept := self._kept(session):
-            await kept.change_room("join", sid, room, namespace or "/")
-        elif emitter := self._pushing():
-            await asyncio.to_thread(emitter.enter_room, sid, namespace, room, session=session)
-        elif self.bridge:
-            await self.bridge.wait_for(self.bridge.change_room("join", sid, room, namespace or "/", session))
-        else:
-            for one in self._own_targets(sid, namespace, session):
-                await super().enter_room(one, room, namespace)
+        await self._route_change_room("join", sid, room, namespace, session)
 
     async def leave_room(
         self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
     ) -> None:
-        if kept := self._kept(session):
-            await kept.change_room("leave", sid, room, namespace or "/")
-        elif emitter := self._pushing():
-            await asyncio.to_thread(emitter.leave_room, sid, namespace, room, session=session)
-        elif self.bridge:
-            await self.bridge.wait_for(self.bridge.change_room("leave", sid, room, namespace or "/", session))
-        else:
-            for one in self._own_targets(sid, namespace, session):
-                await super().leave_room(one, room, namespace)
+        await self._route_change_room("leave", sid, room, namespace, session)
 
     async def close_room(self, room: Any, namespace: str | None = None) -> None:
-        if kept := self._kept(None):
-            await kept.close_room(room, namespace or "/")
-        elif emitter := self._pushing():
-            await asyncio.to_thread(emitter.close_room, room, namespace)
-        elif self.bridge:
-            await self.bridge.wait_for(self.bridge.close_room(room, namespace or "/"))
-        else:
-            await super().close_room(room, namespace)
+        await self._route_close_room(room, namespace)
 
     async def disconnect(
         self,
@@ -250,15 +227,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         *,
         session: Filter | None = None,
     ) -> None:
-        if kept := self._kept(session, ignore_queue or self._is_own(sid, namespace)):
-            await kept.disconnect(sid, namespace or "/")
-        elif emitter := self._pushing():
-            await asyncio.to_thread(emitter.disconnect, sid, namespace, session=session)
-        elif self.bridge:
-            await self.bridge.disconnect(sid, namespace or "/", session)
-        else:
-            for one in self._own_targets(sid, namespace, session):
-                await super().disconnect(one, namespace, ignore_queue)
+        await self._route_disconnect(sid, namespace, ignore_queue, session)
 
     async def get_session(self, sid: str, namespace: str | None = None) -> Session:
         if self.bridge:

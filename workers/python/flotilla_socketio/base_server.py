@@ -1,5 +1,6 @@
 """What the servers for asyncio and for threads share."""
 
+import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
@@ -114,6 +115,52 @@ class BaseServer:
 
     def _own_targets(self, sid: str | None, namespace: str | None, session: Filter | None) -> list[str | None]:
         return [sid] if session is None else [*self._own_sockets(namespace, sid, None, session)]
+
+    async def _push(self, method: Callable[..., None], *args: object, **options: object) -> None:
+        if self.is_asyncio_based():  # type: ignore[attr-defined]
+            return await asyncio.to_thread(method, *args, **options)
+        method(*args, **options)
+
+    async def _call_original(self, method: str, *args: object) -> None:
+        if inspect.iscoroutine(result := getattr(super(), method)(*args)):
+            await result
+
+    async def _route_change_room(
+        self, kind: str, sid: str | None, room: object, namespace: str | None, session: Filter | None
+    ) -> None:
+        method = "enter_room" if kind == "join" else "leave_room"
+        if kept := self._kept(session):
+            await kept.change_room(kind, sid, room, namespace or "/")
+        elif emitter := self._pushing():
+            await self._push(getattr(emitter, method), sid, namespace, room, session=session)
+        elif self.bridge:
+            await self.bridge.wait_for(self.bridge.change_room(kind, sid, room, namespace or "/", session))
+        else:
+            for one in self._own_targets(sid, namespace, session):
+                await self._call_original(method, one, room, namespace)
+
+    async def _route_close_room(self, room: object, namespace: str | None) -> None:
+        if kept := self._kept(None):
+            await kept.close_room(room, namespace or "/")
+        elif emitter := self._pushing():
+            await self._push(emitter.close_room, room, namespace)
+        elif self.bridge:
+            await self.bridge.wait_for(self.bridge.close_room(room, namespace or "/"))
+        else:
+            await self._call_original("close_room", room, namespace)
+
+    async def _route_disconnect(
+        self, sid: str | None, namespace: str | None, is_local: bool, session: Filter | None
+    ) -> None:
+        if kept := self._kept(session, is_local or self._is_own(sid, namespace)):
+            await kept.disconnect(sid, namespace or "/")
+        elif emitter := self._pushing():
+            await self._push(emitter.disconnect, sid, namespace, session=session)
+        elif self.bridge:
+            await self.bridge.disconnect(sid, namespace or "/", session)
+        else:
+            for one in self._own_targets(sid, namespace, session):
+                await self._call_original("disconnect", one, namespace, is_local)
 
     def _join_cluster(self, runner: Runner, options: dict[str, Any]) -> Bridge:
         client_url()

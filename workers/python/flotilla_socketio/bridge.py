@@ -10,8 +10,8 @@ from flotilla_worker.codec import arguments, encode
 from flotilla_worker.compatibility import Compatibility
 from flotilla_worker.confirmations import EMPTY_ROOM, TIMEOUT, Confirmation, Confirmations, Write
 from flotilla_worker.drains import OLD_NODE_PAUSE
-from flotilla_worker.dropped_effects import drops_effects
 from flotilla_worker.guests import guests_of
+from flotilla_worker.life import CONNECTING, GONE, SERVED, Cause, Effect, Fate, Phase, fate
 from flotilla_worker.link_core import Node
 from flotilla_worker.members import Members
 from flotilla_worker.namespaces import Namespaces
@@ -28,7 +28,6 @@ from flotilla_worker.payload import (
 from flotilla_worker.presence import Presence
 from flotilla_worker.session import ABSENT, Filter, checked_filter, filtered, has_sessions, is_same, require_sessions
 from flotilla_worker.settings import ConfigurationError, Nodes
-from flotilla_worker.socket import NEW
 from flotilla_worker.standby_emits import StandbyEmits
 
 from .contexts import inherit, running_context
@@ -220,19 +219,12 @@ class Bridge:
         socket = self.registry.get(sid, namespace)
         return socket if socket and not socket.outbox.is_closed else None
 
-    def _is_muted(self) -> bool:
-        """Whether the caller is a `connect` or `disconnect` handler that runs for a handover. Its effects are dropped.
-
-        Also notes that the calling handler may have changed its session before this effect.
-        """
-        if drops_effects():
-            return True
+    def _drops(self, effect: Effect, target: Socket | None = None) -> bool:
+        """Also notes that the calling handler may have changed its session before this effect."""
         caller = current.get()
-        if caller and caller.is_open and self._dispatcher:
+        if caller and caller.phase in SERVED and self._dispatcher:
             self._dispatcher.touch(caller)
-        if caller and caller.is_handed_over:
-            return not caller.has_ended
-        return caller is not None and caller.is_taken_over and caller.is_connecting
+        return fate(effect, caller, target) is Fate.DROP
 
     def emit(
         self,
@@ -250,8 +242,7 @@ class Bridge:
             checked_filter(session)
         self.server.logger.info('emitting event "%s" to %s [%s]', event, to or "all", namespace)
         rooms, skip = None if to is None else room_names(to), [] if skip_sid is None else room_names(skip_sid)
-        # A handler that waits for an answer would never end without it.
-        if (self._is_muted() and not callback) or rooms == [] or self.emits.is_muted:
+        if self._drops(Effect.ASK if callback else Effect.EMIT) or rooms == [] or self.emits.is_muted:
             return
         flags = DIRECT if is_direct and self._offers("direct") else 0
         packet = Packet(self.encode((event, *arguments(data))), callback, flags)
@@ -270,7 +261,7 @@ class Bridge:
     def _emit_to_sid(self, socket: Socket, skip: list[str], packet: Packet) -> None:
         is_room, is_skipped = self.compatibility.has("sid_is_a_room"), socket.sid in skip
         # Only `send` waits for a socket that is not connected yet, and keeps its ack in order with its events.
-        if is_room and (is_skipped or not (packet.callback or socket.held is not None)):
+        if is_room and (is_skipped or not (packet.callback or socket.holds)):
             return self._broadcast(socket.namespace, [socket.sid], skip, packet, None)
         if not is_skipped:
             self._send(socket, packet)
@@ -294,7 +285,7 @@ class Bridge:
     def _send_to_own(self, sockets: list[Socket], rooms: list[str], skip: list[str], packet: Packet) -> None:
         """Lets the connected sockets share a frame. It must not list their ids: other sockets can be in those rooms."""
         sockets = [socket for socket in sockets if socket.sid not in skip and not socket.outbox.is_closed]
-        early = [socket for socket in sockets if socket.held is not None]
+        early = [socket for socket in sockets if socket.holds]
         excepted = {*skip, *(socket.sid for socket in early)}
         caller = current.get()
         if (
@@ -302,7 +293,7 @@ class Bridge:
             and len(sockets) - len(early) > 1
             and not packet.callback
             # A frame that waits for the caller's connect would select its recipients too late.
-            and not (caller and caller.held is not None)
+            and not (caller and caller.holds)
             and all(socket.rooms.keys().isdisjoint(excepted) for socket in sockets)
         ):
             head = ("emit", sockets[0].namespace, rooms, [*excepted])
@@ -334,12 +325,10 @@ class Bridge:
             raise
 
     def _send_frame(self, socket: Socket, frame: Payload) -> None:
-        if socket.held is not None and self._hold(socket, Held(frame)):
-            return
-        caller = current.get()
-        may_hold = caller is not None and caller.held is not None
-        if not (may_hold and self._hold(caller, Held.for_others(frame, frozenset([socket.sid]), False))):
+        if fate(Effect.ASK, caller := current.get(), socket) is Fate.SEND:
             socket.outbox.write(frame)
+        elif not self._hold(socket, Held(frame)):
+            self._hold(caller, Held.for_others(frame, frozenset([socket.sid]), False))
 
     def _broadcast(
         self, namespace: str, rooms: list[str], skip: list[str], packet: Packet, session: Filter | None
@@ -367,7 +356,7 @@ class Bridge:
             return frame_with_args(("emit", namespace, rooms, names), packet.args, (flags, ask, 0))
 
         frame = self._filtered(frame_except(skip), session)
-        if not (caller and caller.held is not None and not caller.has_ended):
+        if not (caller and caller.holds):
             return self.emits.write(frame)
         wanted = dict(session or {})
         is_recipient = (
@@ -389,7 +378,7 @@ class Bridge:
         self._hold(caller, Held(frame, split, frozenset([*rooms, *skip]), True))
 
     def _is_too_early(self, socket: Socket, rooms: list[str], session: Filter | None) -> bool:
-        return socket.held is not None and socket.is_connecting and not self._reaches_early(socket, rooms, session)
+        return socket.phase is Phase.ADMITTING and not self._reaches_early(socket, rooms, session)
 
     def _reaches_early(self, socket: Socket, rooms: list[str], session: Filter | None) -> bool:
         """Whether python-socketio would send an emit of the `connect` handler to the new socket, too."""
@@ -398,7 +387,7 @@ class Bridge:
         return session is not None or not hasattr(self.server.manager, "is_pre_connected")
 
     def _hold(self, socket: Socket | None, held: Held) -> bool:
-        if socket is None or socket.held is None or socket.has_ended:
+        if socket is None or not socket.holds:
             return False
         socket.outbox.check(held.frame)
         socket.held.append(held)
@@ -420,7 +409,7 @@ class Bridge:
             self.warn_once(message, message)
         name = room_name(room)
         # A socket is in the room of its id already. It must not become its own guest.
-        if self._is_muted() or (kind == "join" and name == sid):
+        if self._drops(effect := Effect[kind.upper()]) or (kind == "join" and name == sid):
             return None
         with self.registry.lock:
             socket = self._local(sid, namespace) if session is None else None
@@ -433,12 +422,10 @@ class Bridge:
                 frame = self._selection(f"sockets_{kind}", sid, namespace, session, [name])
                 return self._write_change(frame, self.emits.write, namespace, EMPTY_ROOM, is_awaited)
             (self.registry.enter if kind == "join" else self.registry.leave)(socket, room)
-            is_alive = socket.is_open or socket.is_connecting
-            # A `leave` of the `disconnect` handler could overtake the socket's end, and skip the grace period.
-            if kind == "leave" and not is_alive:
+            if fate(effect, target=socket) is Fate.DROP:
                 return None
             # The rooms of a new socket take effect together with its connect.
-            is_awaited = is_awaited and is_alive and (socket.has_verdict or socket.stage != NEW)
+            is_awaited = is_awaited and socket.phase not in (Phase.ADMITTING, *GONE)
             frame = encode_frame(kind, socket.number, [name])
             return self._write_change(frame, socket.outbox.write, namespace, socket.sid, is_awaited)
 
@@ -451,7 +438,7 @@ class Bridge:
 
     def close_room(self, room: object, namespace: str) -> Confirmation | None:
         names = [room_name(room)]
-        if self._is_muted():
+        if self._drops(Effect.LEAVE):
             return None
         with self.registry.lock:
             keeps_order = self.compatibility.has("connect_keeps_order")
@@ -459,7 +446,7 @@ class Bridge:
             for socket in self.registry.members(namespace, names):
                 self.registry.leave(socket, room)
                 # The cluster cannot select a socket that is not connected yet.
-                if keeps_order and socket.held is not None:
+                if keeps_order and socket.holds:
                     socket.send("leave", names)
             frame = encode_frame("sockets_leave", namespace, names, [], names)
             if not keeps_order and self._hold(current.get(), Held(frame)):
@@ -519,19 +506,18 @@ class Bridge:
     async def disconnect(self, sid: object, namespace: str, session: Filter | None) -> None:
         with self.registry.lock:
             socket, dispatcher = self._local(sid, namespace) if session is None else None, self._dispatcher
-            if drops_effects():
-                return
-            if self._is_muted() and (socket is not current.get() or (socket and socket.is_handed_over)):
+            if self._drops(Effect.DISCONNECT, socket):
                 return
             if not socket or socket is not current.get():
                 self._keep_order(lambda held: held.is_broadcast or session is not None or sid in held.names)
             if not (socket and dispatcher):
                 return self.emits.write(self._selection("sockets_disconnect", sid, namespace, session, False))
-            if socket.is_connecting:
+            if socket.phase in CONNECTING:
                 return dispatcher.refuse(socket, {"message": "Connection rejected by server"})
             socket.release_held()
             socket.send("disconnect", False)
-        await dispatcher.close(socket, "server disconnect")
+            dispatcher.end_socket(socket, Cause.DISCONNECTED)
+        await dispatcher.run_last_handler(socket, "server disconnect")
 
     def socket(self, sid: object, namespace: str | None) -> Socket:
         """For a caller that may change the session."""
@@ -545,15 +531,14 @@ class Bridge:
     def _unlinked_caller(self, sid: object, namespace: str) -> Socket | None:
         """A handler that outlasts its link keeps the session of its socket."""
         caller = current.get()
-        if caller and caller.outbox.is_closed and (caller.running_handlers or caller.is_connecting):
+        if caller and caller.outbox.is_closed and (caller.running_handlers or caller.phase in CONNECTING):
             return caller if (caller.sid, caller.namespace) == (sid, namespace) else None
         return None
 
     def save_session(self, sid: object, session: Session, namespace: str | None) -> None:
         with self.registry.lock:
             socket = self.socket(sid, namespace)
-            # A task of a given-up socket's last handler can find the same sid again, from the next link.
-            if not drops_effects() or socket.is_given_up:
+            if fate(Effect.SESSION, target=socket) is Fate.SEND:
                 socket.replace_session(session)
 
     def epoch(self, sid: object, namespace: str) -> int | None:

@@ -11,18 +11,17 @@ from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: 
 from flotilla_worker.auth import is_for_application, visible_auth
 from flotilla_worker.codec import arguments, decode
 from flotilla_worker.drains import Drains
-from flotilla_worker.dropped_effects import dropping_effects
 from flotilla_worker.failures import advice, is_temporary_status, should_retry
+from flotilla_worker.life import CONNECTING, HANDOVER, LOST, SERVED, Cause, Origin, Phase
 from flotilla_worker.link_core import RELEASE_WAIT, Node
 from flotilla_worker.members import FIRST_ASK
 from flotilla_worker.open_events import BINARY_REFUSED, HANDLER_FAILED, NO_LISTENER, SOCKET_ENDED, OpenEvents
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import JSON_ERRORS, Frame, socket_frame
 from flotilla_worker.presence import Batch
-from flotilla_worker.refusals import NodeWarning
+from flotilla_worker.refusals import NodeWarning, send_refusal
 from flotilla_worker.session import has_sessions
 from flotilla_worker.settings import drain_seconds, has_reports
-from flotilla_worker.socket import HANDOVER, NEW, RECOVERED
 
 from .contexts import inherit, inherit_from_middleware
 from .environ import is_origin_allowed
@@ -73,7 +72,6 @@ class Dispatcher:
         self._is_chosen = False
         self._has_let_go = False
         # The node counts an event as done while it still waits behind a join. So it must run after the link has ended.
-        self._open_at_end: set[Socket] = set()
         self._unstarted_events: set[int] = set()
         # With the handover `reconnect`: the number of the last event before it, and the connections that it has closed.
         self._last_early_event: int | None = None
@@ -86,7 +84,7 @@ class Dispatcher:
         self.events.note_welcome(welcome)
         self.drains.note_welcome(welcome)
         self._compatibility = self._bridge.compatibility
-        self._reports_handover = bool(welcome.get("placement")) and self._compatibility.has("disconnect_at_handover")
+        self._is_placed = bool(welcome.get("placement")) and self._compatibility.has("disconnect_at_handover")
         # Both came with the same version. Older nodes pass on no events after a `close`.
         self._has_planned_close = has_reports(welcome)
 
@@ -124,7 +122,7 @@ class Dispatcher:
                 self._bridge.emits.note_role(True)
                 keys = self._bridge.session_keys if self.has_sessions else frozenset()
                 with self._registry.lock:
-                    self._add(Socket(self.outbox, frame, keys, self._connections.get(connection, [])))
+                    self._add(Socket(self.outbox, frame, keys, self._connections.get(connection, []), self._is_placed))
             case ["lease", _, is_active, *_]:
                 self._is_chosen = is_active is True
                 self._bridge.emits.note_role(self._is_chosen)
@@ -175,13 +173,15 @@ class Dispatcher:
                 # The greeting travels with the `done` of this frame. Without both, the next worker greets.
                 with self._registry.lock:
                     socket.release_held()
+                    if socket.phase is Phase.ACCEPTED:
+                        socket.phase = Phase.OPEN
                 if self._server.always_connect:
                     self._submit(socket, self._admit, socket)
             case ["disconnected", _, reason, *_]:
                 self._forget(socket)
                 is_closed = socket.connection_number in self._closed
                 reason = "server disconnect" if is_closed else REASONS.get(reason, "transport error")
-                self._submit(socket, self.close, socket, reason)
+                self._end_in_order(socket, Cause.DISCONNECTED, reason)
             case ["room", _, room, is_member, *_]:
                 if not self._registry.mirror(socket, room, is_member) and self._compatibility.has("sid_is_a_room"):
                     log.warning("python-socketio does not let socket %s enter the room of socket %s", socket.sid, room)
@@ -219,8 +219,8 @@ class Dispatcher:
 
     def _add(self, socket: Socket) -> None:
         # With a kept queue, a connected socket has missed the packets of old servers while it had no worker.
-        has_gap = self._bridge.kept and socket.stage not in (NEW, RECOVERED)
-        if has_gap or (socket.is_taken_over and self.reconnects):
+        has_gap = self._bridge.kept and socket.origin is Origin.UNSERVED
+        if has_gap or (socket.origin is Origin.TAKEN_OVER and self.reconnects):
             return self._reconnect(socket)
         # Without a verdict, a new connection waits for the release, and then goes to the next worker.
         if self._last_early_event is not None and not socket.siblings:
@@ -229,13 +229,15 @@ class Dispatcher:
             return socket.send("refuse", {"message": "Unable to connect"})
         socket.context = socket.siblings[0].context if socket.siblings else self._bridge.context.copy()
         # A client can recover its socket before the node of its old connection has reported the end.
-        if old := self._registry.get(socket.sid, socket.namespace):
-            job = partial(self.close, old, "transport close")
+        if (old := self._registry.get(socket.sid, socket.namespace)) and old.phase in SERVED:
+            self.end_socket(old, Cause.REPLACED)
+            job = partial(self.run_last_handler, old, "transport close")
             self._bridge.runner.submit(socket.eio_sid, job, True, old.context.copy())
         self._sockets[socket.number] = socket
         self._connections.setdefault(socket.connection_number, socket.siblings).append(socket)
-        if socket.stage == NEW and self._server.always_connect:
+        if socket.origin is Origin.NEW and self._server.always_connect:
             self._accept(socket)
+            socket.phase = Phase.RESUMING
         else:
             self._submit(socket, self._admit, socket)
 
@@ -249,7 +251,6 @@ class Dispatcher:
 
     def _accept(self, socket: Socket) -> None:
         if not socket.has_verdict:
-            socket.has_verdict = True
             socket.send("accept")
 
     def _reconnect(self, socket: Socket) -> None:
@@ -262,7 +263,7 @@ class Dispatcher:
         should_return = False
         try:
             with self._registry.lock:
-                if socket.has_ended:
+                if socket.phase is Phase.ENDED:
                     return
                 self._registry.add(socket)
             if self._bridge.open_flask_session:
@@ -274,21 +275,22 @@ class Dispatcher:
                 outcome = advice(should_return, "socketio.exceptions.ConnectionRefusedError")
                 log.exception("the handler of 'connect' failed for socket %s. %s", socket.sid, outcome)
         with self._registry.lock:
-            socket.is_connecting = False
-            if socket.has_ended:
-                return
-            if socket.is_given_up:
+            if socket.cause in (Cause.REFUSED, *LOST):
                 # The next worker runs `connect` again, so nothing of this run is sent.
-                socket.held = None
-                socket.is_open = not refusal
+                socket.held.clear()
+                socket.phase = Phase.OPEN if socket.last_handler and not refusal else Phase.ENDED
                 return self._registry.remove(socket) if refusal else None
             if refusal:
-                return self.refuse(socket, refusal, should_return)
+                self.refuse(socket, refusal, should_return)
+                socket.phase = Phase.ENDED
+                return
+            needs_verdict = not socket.has_verdict
             socket.restore_sessions()
-            socket.is_open = True
+            socket.phase = Phase.ACCEPTED if socket.phase is Phase.ADMITTING else Phase.OPEN
             socket.share_session()
             self.touch(socket)
-            self._accept(socket)
+            if needs_verdict:
+                socket.send("accept")
 
     async def _connect(self, socket: Socket) -> Refusal | None:
         if not is_origin_allowed(self._server.eio, socket.environ):
@@ -327,24 +329,20 @@ class Dispatcher:
     def refuse(self, socket: Socket, refusal: Refusal, should_return: bool = False) -> None:
         """With `should_return`, the client sees only the end of its connection, and so connects again."""
         self._forget(socket)
-        self._registry.remove(socket)
+        self.end_socket(socket, Cause.REFUSED)
         socket.release_held()
-        if socket.is_taken_over or (should_return and (socket.has_verdict or socket.stage != NEW)):
+        if socket.origin is Origin.TAKEN_OVER or (should_return and socket.phase is Phase.RESUMING):
             self._reconnect(socket)
         elif socket.has_verdict:
             socket.send("disconnect", False)
         else:
             if should_return:
                 self.outbox.send("close", socket.connection_number)
-            try:
-                socket.send("refuse", refusal)
-            except JSON_ERRORS:
-                log.exception("the data of the refusal of socket %s cannot be sent", socket.sid)
-                socket.send("refuse", {"message": str(refusal.get("message"))})
+            send_refusal(self.outbox, socket.number, socket.sid, refusal, log)
 
     async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int, number: int) -> None:
         self._unstarted_events.discard(number)
-        if not socket.is_open and socket not in self._open_at_end:
+        if socket.phase not in SERVED:
             return self.events.fail(number, SOCKET_ENDED)
         if self._server.async_handlers and self._server.is_asyncio_based():
             inherit(socket.context)
@@ -378,25 +376,45 @@ class Dispatcher:
         except Exception:
             log.exception("the callback of an emit failed")
 
-    async def close(self, socket: Socket, reason: str) -> None:
-        """Runs the `disconnect` handler once."""
-        # python-socketio has reasons since 5.12.
-        args = (socket.sid, reason) if hasattr(self._server, "reason") else (socket.sid,)
-        handler = partial(self._server._trigger_event, "disconnect", socket.namespace, *args)
-        await self._run_last_handler(socket, "'disconnect'", handler)
-
-    async def _run_last_handler(self, socket: Socket, name: str, handler: Callable[[], object]) -> None:
-        """The socket keeps its rooms and its session until the handler ends."""
+    def end_socket(self, socket: Socket, cause: Cause, is_stopping: bool = False) -> bool:
+        """Every ending begins here. Returns whether the caller must go on with `run_last_handler`."""
         with self._registry.lock:
-            was_open, socket.is_open = socket.is_open, False
-            if not was_open:
+            if not socket.end(cause, self._compatibility, is_stopping, bool(self._bridge.handover_handler)):
+                return False
+            is_connecting = socket.phase in CONNECTING
+            if is_connecting and cause in LOST and not socket.environ:
+                socket.phase = Phase.ENDED  # Its `connect` handler has not begun.
+            elif socket.last_handler or (not is_connecting and self.awaits_rooms()):
+                return True
+            elif not is_connecting:
+                socket.phase = Phase.ENDED
+            self._registry.remove(socket)
+            return False
+
+    def _end_in_order(self, socket: Socket, cause: Cause, reason: str, is_stopping: bool = False) -> None:
+        if self.end_socket(socket, cause, is_stopping):
+            self._submit(socket, self.run_last_handler, socket, reason)
+
+    async def run_last_handler(self, socket: Socket, reason: str) -> None:
+        """Does so once. The socket keeps its rooms and its session until the handler ends."""
+        with self._registry.lock:
+            if socket.phase in CONNECTING:
+                socket.phase = Phase.ENDED  # With `always_connect`, `connect` still waited for the frame `connected`.
+            if socket.phase not in SERVED:
                 return
+            socket.phase = Phase.ENDING
             socket.release_held()
         token = current.set(socket)
         try:
-            await self._bridge.runner.call(handler)
+            with socket.ending():
+                if socket.last_handler == "disconnect":
+                    # python-socketio has reasons since 5.12.
+                    args = (socket.sid, reason) if hasattr(self._server, "reason") else (socket.sid,)
+                    await self._bridge.runner.call(self._server._trigger_event, "disconnect", socket.namespace, *args)
+                elif socket.last_handler and (handler := self._bridge.handover_handler):
+                    await self._bridge.runner.call(handler, socket.sid, socket.namespace)
         except Exception:
-            log.exception("the handler of %s failed for socket %s", name, socket.sid)
+            log.exception("the handler of %r failed for socket %s", socket.last_handler, socket.sid)
         finally:
             current.reset(token)
             self._registry.remove(socket)
@@ -449,7 +467,7 @@ class Dispatcher:
 
     def _end_sockets(self, sockets: list[Socket]) -> None:
         for socket in sockets:
-            self._submit(socket, self.close, socket, "server disconnect")
+            self._end_in_order(socket, Cause.DISCONNECTED, "server disconnect")
 
     def note_drained(self) -> None:
         if self.reconnects and self._has_planned_close:
@@ -465,40 +483,10 @@ class Dispatcher:
         self._touched.update(sockets)
         if self.reconnects:
             self._close_all_but(set())
-        elif self._reports_handover:
+        elif self._is_placed:
             self.save_data()
             for socket in sockets:
-                self._hand_over(socket, is_stopping=False)
-
-    def _hand_over(self, socket: Socket, is_stopping: bool) -> None:
-        """With placement, the application must learn that its copy of the client's document is no longer valid."""
-        if socket.is_open and self._reports_handover and not socket.is_given_up:
-            socket.is_handed_over = True
-            self._submit(socket, self.close, socket, HANDOVER)
-        elif not socket.is_handed_over:
-            self._give_up(socket, is_stopping, lives_on=True)
-
-    def _give_up(self, socket: Socket, is_stopping: bool, lives_on: bool) -> None:
-        """Lets the application release what it holds for a socket, also if its `connect` handler is still running."""
-        has_handler = self._compatibility.has("disconnect_in_surviving_worker") or self._bridge.handover_handler
-        with self._registry.lock:
-            if socket.is_given_up:
-                return
-            has_begun = socket.is_connecting and self._registry.get(socket.sid, socket.namespace) is socket
-            if is_stopping or not has_handler or not (socket.is_open or has_begun):
-                return self._registry.remove(socket)
-            socket.is_given_up = True
-        self._submit(socket, self._close_given_up, socket, lives_on)
-
-    async def _close_given_up(self, socket: Socket, lives_on: bool) -> None:
-        if lives_on:
-            # Without `connected`, the next worker greets.
-            socket.held = None
-        with dropping_effects(lives_on):
-            if self._compatibility.has("disconnect_in_surviving_worker"):
-                await self.close(socket, HANDOVER if lives_on else "transport close")
-            elif handler := self._bridge.handover_handler:
-                await self._run_last_handler(socket, "on_handover", partial(handler, socket.sid, socket.namespace))
+                self._end_in_order(socket, Cause.HANDED_OVER, HANDOVER)
 
     def note_release(self) -> None:
         self._bridge.emits.note_release()
@@ -512,15 +500,10 @@ class Dispatcher:
         self._bridge.standby.note_end_of_link()
         self.drains.note_end_of_link()
         for socket in list(self._sockets.values()):
-            lives_on = not self.reconnects and (is_released or socket.connection["remote"])
-            if lives_on:
-                if socket.is_open and not self._reports_handover and self._compatibility.has("awaited_rooms"):
-                    self._open_at_end.add(socket)
-                self._hand_over(socket, is_stopping)
-            elif not socket.is_open or socket.is_given_up:
-                self._give_up(socket, is_stopping, lives_on=False)
+            if not self.reconnects and (is_released or socket.connection["remote"]):
+                self._end_in_order(socket, Cause.HANDED_OVER, HANDOVER, is_stopping)
             else:
-                self._submit(socket, self.close, socket, "transport close")
+                self._end_in_order(socket, Cause.LINK_LOST, "transport close", is_stopping)
 
 
 def lacks_method(server: Any, socket: Socket, event: object) -> bool:

@@ -3,17 +3,17 @@
 from typing import Any
 
 from flotilla_worker import ConfigurationError
-from flotilla_worker.members import Answer, RoomMember, Wait, member_rooms, wait_with_asyncio
+from flotilla_worker.members import RoomMember, member_rooms
 from flotilla_worker.presence import P, check_handler
 from flotilla_worker.session import Filter
 
 from .bridge import Bridge
 from .settings import log
+from .threads import run_blocking
 
 
 class PresenceServer:
     bridge: Bridge | None
-    eio: Any
 
     def on_presence(self, handler: P) -> P:
         """Registers the function that gets lists of events: who has joined and left the rooms with presence.
@@ -28,12 +28,12 @@ class PresenceServer:
             log.warning("the handler of on_presence gets no events, because this server runs without a cluster")
         return handler
 
-    async def _read_members(self, to: object, namespace: str | None, is_narrowed: bool, wait: Wait) -> list[RoomMember]:
+    async def _read_members(self, to: object, namespace: str | None, is_narrowed: bool) -> list[RoomMember]:
         if not (rooms := member_rooms(to, namespace or "/", is_narrowed)):
             return []
         if not self.bridge:
             raise ConfigurationError("members needs a cluster, but this server runs without one. Set FLOTILLA_URL")
-        return await self.bridge.members.read(namespace or "/", rooms, wait)
+        return await self.bridge.members.read(namespace or "/", rooms, self.bridge.runner.wait_alone)
 
 
 class AsyncPresence(PresenceServer):
@@ -53,7 +53,7 @@ class AsyncPresence(PresenceServer):
         `skip_sid`, `ignore_queue` and `session`, which select sockets and not users.
         """
         is_narrowed = skip_sid is not None or ignore_queue or session is not None
-        return await self._read_members(room if to is None else to, namespace, is_narrowed, wait_with_asyncio)
+        return await self._read_members(room if to is None else to, namespace, is_narrowed)
 
 
 class BlockingPresence(PresenceServer):
@@ -69,15 +69,4 @@ class BlockingPresence(PresenceServer):
     ) -> list[RoomMember]:
         """See `AsyncPresence.members`."""
         is_narrowed = skip_sid is not None or ignore_queue or session is not None
-        try:
-            self._read_members(room if to is None else to, namespace, is_narrowed, self._block).send(None)
-        except StopIteration as end:
-            members: list[RoomMember] = end.value
-            return members
-        raise AssertionError("a coroutine that waits by `_block` never yields")
-
-    async def _block(self, answer: Answer, seconds: float) -> None:
-        # Unlike `answer.result()`, this event lets other greenlets run.
-        is_done = self.eio.create_event()
-        answer.add_done_callback(lambda _answer: is_done.set())
-        is_done.wait(seconds)
+        return run_blocking(self._read_members(room if to is None else to, namespace, is_narrowed))

@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
+from flotilla_worker.life import Origin
 from flotilla_worker.payload import room_name
 
 from .environ import Environ, environ_of
@@ -39,7 +40,7 @@ class Registry:
                 self._server.environ[socket.eio_sid] = environ | self.extra_environ
             self._counts[socket.eio_sid] += 1
             socket.environ = self._server.environ[socket.eio_sid]
-            socket.environ["flotilla.recovered"] = socket.is_taken_over
+            socket.environ["flotilla.recovered"] = socket.origin is Origin.TAKEN_OVER
             self._sockets[socket.namespace, socket.sid] = socket
             for room in (None, socket.sid):
                 for manager in self.managers:
@@ -48,7 +49,6 @@ class Registry:
 
     def remove(self, socket: Socket) -> None:
         with self.lock:
-            socket.is_open, socket.has_ended = False, True
             if self.get(socket.sid, socket.namespace) is socket:
                 self._drop(socket)
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from flotilla_worker.guests import OwnRoom
+from flotilla_worker.life import SERVED, Effect, Fate, Life, Origin, Phase, fate
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import Frame, Payload, to_json
 from flotilla_worker.session import ABSENT, SessionCopy, is_same
-from flotilla_worker.socket import NEW, RECOVERED
 
 from .environ import Environ
 from .sessions import Session, json_of, keys_of, pack, unpack
@@ -34,8 +34,10 @@ class Held(NamedTuple):
         return cls(frame, lambda: (frame, None), names, is_broadcast)
 
 
-class Socket:
-    def __init__(self, outbox: Outbox, frame: Frame, shared_keys: frozenset[str], siblings: list["Socket"]) -> None:
+class Socket(Life):
+    def __init__(
+        self, outbox: Outbox, frame: Frame, shared_keys: frozenset[str], siblings: list["Socket"], is_placed: bool
+    ) -> None:
         """The cluster gets the `shared_keys` of the session. `siblings` has the sockets of the connection."""
         _, number, connection_number, sid, namespace, stage, auth, connection, rooms, data, *rest = frame
         self.outbox = outbox
@@ -43,7 +45,6 @@ class Socket:
         self.connection_number: int = connection_number
         self.sid: str = sid
         self.namespace: str = namespace
-        self.stage: int = stage
         self.auth: Any = auth
         self.connection: dict[str, Any] = connection
         self.eio_sid: str = connection["id"]
@@ -66,34 +67,30 @@ class Socket:
         # A client with a `pid` can also come in this stage because it has recovered its socket on a new connection.
         self._can_recover = isinstance(auth, dict) and "pid" in auth
         has_reconnected = self._can_recover and self._data.get(LAST_CONNECTION) != self.eio_sid
-        self.is_taken_over: bool = stage == RECOVERED and not has_reconnected
+        is_taken_over = Origin(stage) is Origin.RECOVERED and not has_reconnected
+        super().__init__(Origin.TAKEN_OVER if is_taken_over else Origin(stage), is_placed)
         # The emits of the `connect` handler, until the socket can receive them.
-        self.held: list[Held] | None = [] if stage == NEW else None
-        self.has_verdict = False
+        self.held: list[Held] = []
         self.own_room = OwnRoom(outbox, number, namespace, sid)
-        # Until the end of the `connect` handler.
-        self.is_connecting = True
-        # From the end of the `connect` handler to the start of the `disconnect` handler.
-        self.is_open = False
-        self.has_ended = False
-        # With placement, `disconnect` also runs for a socket that lives on in another worker.
-        self.is_handed_over = False
-        # This worker has lost the socket without a `disconnected`, and its last handler is due.
-        self.is_given_up = False
         # One item for each running handler of an event. Threads can share a list, but not a counter.
         self.running_handlers: list[str] = []
+
+    @property
+    def has_verdict(self) -> bool:
+        """With `always_connect`, a new socket has it before its `connect` handler runs."""
+        return self.phase is not (Phase.ADMITTING if self.origin is Origin.NEW else Phase.RESUMING)
 
     def send(self, kind: str, *elements: object) -> None:
         self.outbox.send(kind, self.number, *elements)
 
     def release_held(self) -> None:
-        held, self.held = self.held or [], None
+        held, self.held = self.held, []
         for item in held:
             self.outbox.write(item.frame)
 
     def release_for_others(self, is_overtaken: Callable[[Held], bool]) -> None:
         """Releases the frames up to the last one that a change would overtake. This socket's copies still wait."""
-        held = self.held or []
+        held = self.held
         count = max((index + 1 for index, item in enumerate(held) if item.split and is_overtaken(item)), default=0)
         parts = [item.split() if item.split else (None, item.frame) for item in held[:count]]
         held[:count] = [Held(own) for _, own in parts if own]
@@ -103,12 +100,11 @@ class Socket:
 
     def keep_own_copies(self, room: str) -> None:
         """Called before the socket leaves a room. It must still get the emits that are held for that room."""
-        held = self.held or []
-        for index, item in reversed([*enumerate(held)]):
+        for index, item in reversed([*enumerate(self.held)]):
             if item.split and room in item.names:
                 others, own = item.split()
                 for_others = Held.for_others(others, item.names, item.is_broadcast)
-                held[index : index + 1] = [for_others, Held(own)] if own else [for_others]
+                self.held[index : index + 1] = [for_others, Held(own)] if own else [for_others]
 
     @property
     def flask_session(self) -> Session | None:
@@ -128,7 +124,7 @@ class Socket:
     def _restore(self, packed: Session, session: Session) -> None:
         shared = self.shared.values
         self._own_keys |= self._shared_keys & packed.keys()
-        if self.is_taken_over:
+        if self.origin is Origin.TAKEN_OVER:
             unpack(copy.deepcopy(shared), session)
         # The cluster's value may have changed while the socket had no worker.
         unpack({key: value for key, value in packed.items() if key not in self._shared_keys & shared.keys()}, session)
@@ -148,7 +144,7 @@ class Socket:
 
     def share_session(self) -> None:
         """Sends the changes of the shared keys to the cluster."""
-        if self.has_ended or self.is_handed_over or self.is_given_up or (self.is_taken_over and self.is_connecting):
+        if not self._shared_keys or fate(Effect.SHARE, target=self) is Fate.DROP:
             return
         before, values, remove = self.shared.values, {}, []
         for key in self._shared_keys:
@@ -189,7 +185,7 @@ class Socket:
         return packed
 
     def save_data(self) -> None:
-        if not self.is_open:
+        if self.phase not in SERVED:
             return
         self.share_session()
         data = self._pack(self.session, self._keys_at_connect)

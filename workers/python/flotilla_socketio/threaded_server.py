@@ -167,38 +167,15 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     def enter_room(
         self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
     ) -> None:
-        if kept := self._kept(session):
-            run_blocking(kept.change_room("join", sid, room, namespace or "/"))
-        elif emitter := self._pushing():
-            emitter.enter_room(sid, namespace, room, session=session)
-        elif self.bridge:
-            run_blocking(self.bridge.wait_for(self.bridge.change_room("join", sid, room, namespace or "/", session)))
-        else:
-            for one in self._own_targets(sid, namespace, session):
-                super().enter_room(one, room, namespace)
+        run_blocking(self._route_change_room("join", sid, room, namespace, session))
 
     def leave_room(
         self, sid: str | None, room: Any, namespace: str | None = None, *, session: Filter | None = None
     ) -> None:
-        if kept := self._kept(session):
-            run_blocking(kept.change_room("leave", sid, room, namespace or "/"))
-        elif emitter := self._pushing():
-            emitter.leave_room(sid, namespace, room, session=session)
-        elif self.bridge:
-            run_blocking(self.bridge.wait_for(self.bridge.change_room("leave", sid, room, namespace or "/", session)))
-        else:
-            for one in self._own_targets(sid, namespace, session):
-                super().leave_room(one, room, namespace)
+        run_blocking(self._route_change_room("leave", sid, room, namespace, session))
 
     def close_room(self, room: Any, namespace: str | None = None) -> None:
-        if kept := self._kept(None):
-            run_blocking(kept.close_room(room, namespace or "/"))
-        elif emitter := self._pushing():
-            emitter.close_room(room, namespace)
-        elif self.bridge:
-            run_blocking(self.bridge.wait_for(self.bridge.close_room(room, namespace or "/")))
-        else:
-            super().close_room(room, namespace)
+        run_blocking(self._route_close_room(room, namespace))
 
     def disconnect(
         self,
@@ -208,15 +185,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         *,
         session: Filter | None = None,
     ) -> None:
-        if kept := self._kept(session, ignore_queue or self._is_own(sid, namespace)):
-            run_blocking(kept.disconnect(sid, namespace or "/"))
-        elif emitter := self._pushing():
-            emitter.disconnect(sid, namespace, session=session)
-        elif self.bridge:
-            run_blocking(self.bridge.disconnect(sid, namespace or "/", session))
-        else:
-            for one in self._own_targets(sid, namespace, session):
-                super().disconnect(one, namespace, ignore_queue)
+        run_blocking(self._route_disconnect(sid, namespace, ignore_queue, session))
 
     def get_session(self, sid: str, namespace: str | None = None) -> Session:
         if self.bridge:

@@ -8,9 +8,9 @@ from .auth import visible_auth
 from .compatibility import Compatibility
 from .confirmations import Confirmations
 from .drains import Drains
-from .dropped_effects import dropping_effects
 from .emit_runs import EmitRuns
 from .failures import advice, should_retry
+from .life import HANDOVER, Cause, Origin, Phase
 from .link_core import Node
 from .members import FIRST_ASK, Members
 from .open_events import HANDLER_FAILED, NO_LISTENER, SOCKET_ENDED, OpenEvents
@@ -18,10 +18,10 @@ from .outbox import Outbox
 from .payload import JSON_ERRORS, Frame, encode_args, socket_frame
 from .presence import Batch, Presence
 from .questions import Questions
-from .refusals import NodeWarning
+from .refusals import NodeWarning, send_refusal
 from .session import has_sessions
 from .settings import log
-from .socket import HANDOVER, NEW, LinkParts, Socket
+from .socket import LinkParts, Socket
 from .standby_emits import StandbyEmits
 
 Handler = Callable[..., object]
@@ -76,7 +76,7 @@ class Dispatcher:
     def _note_welcome(self, welcome: dict[str, Any]) -> None:
         self.has_sessions = has_sessions(welcome)
         self.compatibility = Compatibility(welcome)
-        self._reports_handover = bool(welcome.get("placement")) and self.compatibility.has("disconnect_at_handover")
+        self.parts.is_placed = bool(welcome.get("placement")) and self.compatibility.has("disconnect_at_handover")
         self.events.note_welcome(welcome)
         self.parts.note_welcome(welcome)
         self._confirmations.note_link(welcome, self.outbox)
@@ -108,13 +108,13 @@ class Dispatcher:
                     self._confirmations.settle_all(None)
             case ["workers", count, *_]:
                 self._emits.worker_count = count
-            case ["connect", number, connection, _, _, stage, *_]:
+            case ["connect", number, *_]:
                 self._emits.note_role(True)
                 confirmations = self._confirmations if self.compatibility.has("awaited_rooms") else None
                 socket = Socket(self.outbox, self.questions, frame, self.has_sessions, confirmations, self.parts)
                 socket.auth = visible_auth(socket.auth, self.compatibility)
                 self._sockets[number] = socket
-                self._spawn(self._admit(socket, connection, stage))
+                self._spawn(self._admit(socket))
             case ["namespace", question, name, *_]:
                 self.outbox.send("verdict", question, None if name in self._handlers else "Invalid namespace")
             case ["presence", question, events, *_]:
@@ -152,10 +152,10 @@ class Dispatcher:
                 else:
                     self.events.drop(socket.number, NO_LISTENER, event)
             case ["connected", *_]:
-                socket.connected = True
+                socket._life.phase = Phase.OPEN
                 self._spawn(self._handle(socket, "connection", []))
             case ["disconnected", _, reason, *_]:
-                self._disconnect(socket, reason)
+                self._end_socket(socket, Cause.DISCONNECTED, reason)
             case ["room", _, room, joined, *_] if room == socket.id:
                 socket.own_room.note(joined)
             case ["room", _, room, joined, *_]:
@@ -192,60 +192,55 @@ class Dispatcher:
             log.exception("the handler of %r failed for socket %s", event, socket.id)
         self.events.finish(number)
 
-    async def _admit(self, socket: Socket, connection: int, stage: int) -> None:
+    async def _admit(self, socket: Socket) -> None:
         try:
             if socket.namespace not in self._handlers:
                 raise RefusedError("Invalid namespace")
             await self._call(socket, "connect", [])
         except Exception as error:
-            return self._turn_away(socket, connection, stage, error)
+            return self._turn_away(socket, error)
         self._sent_back.pop(socket.id, None)
         self.outbox.send("accept", socket.number)
-        if stage != NEW and socket.number in self._sockets:
-            socket.connected = True
+        if socket._life.phase is Phase.ADMITTING:
+            socket._life.phase = Phase.ACCEPTED
+        elif socket._life.phase is Phase.RESUMING:
+            socket._life.phase = Phase.OPEN
             await self._handle(socket, "connection", [])
 
-    def _turn_away(self, socket: Socket, connection: int, stage: int, error: Exception) -> None:
+    def _turn_away(self, socket: Socket, error: Exception) -> None:
         """A client connects again after its connection has closed, but not after a refusal."""
+        self._end_socket(socket, Cause.REFUSED)
+        is_connected = socket._life.origin is not Origin.NEW
         should_return = False
         if not isinstance(error, RefusedError):
             should_return = should_retry(error, self.compatibility)
             outcome = advice(should_return, "RefusedError")
             log.error("the handler of 'connect' failed for socket %s. %s", socket.id, outcome, exc_info=error)
         # The credentials are as old as the connection. A client that recovers the socket brings fresh ones.
-        if stage != NEW and socket.id not in self._sent_back:
+        if is_connected and socket.id not in self._sent_back:
             should_return, self._sent_back[socket.id] = True, None
             if len(self._sent_back) > MAX_SENT_BACK:
                 del self._sent_back[next(iter(self._sent_back))]
         if should_return:
-            self.outbox.send("close", connection)
-        if should_return and stage != NEW:
+            self.outbox.send("close", socket.connection_number)
+        if should_return and is_connected:
+            return self.outbox.send("accept", socket.number)
+        refusal = error if isinstance(error, RefusedError) else RefusedError("Internal error")
+        send_refusal(self.outbox, socket.number, socket.id, {"message": str(refusal), "data": refusal.data}, log)
+
+    def _end_socket(self, socket: Socket, cause: Cause, reason: str = HANDOVER, is_stopping: bool = False) -> None:
+        life = socket._life
+        if life.end(cause, self.compatibility, is_stopping):
             self._sockets.pop(socket.number, None)
-            self.outbox.send("accept", socket.number)
-        else:
-            self._refuse(socket, error if isinstance(error, RefusedError) else RefusedError("Internal error"))
+            self.parts.drains.note_end_of_socket(socket.number)
+            life.phase = Phase.ENDING if socket.connected and life.last_handler else Phase.ENDED
+            if life.phase is Phase.ENDING:
+                self._spawn(self._run_last_handler(socket, reason))
 
-    def _refuse(self, socket: Socket, refusal: RefusedError) -> None:
-        self._sockets.pop(socket.number, None)
-        try:
-            self.outbox.send("refuse", socket.number, {"message": str(refusal), "data": refusal.data})
-        except JSON_ERRORS:
-            log.exception("the data of the refusal of socket %s cannot be sent", socket.id)
-            self.outbox.send("refuse", socket.number, {"message": str(refusal)})
-
-    def _disconnect(self, socket: Socket, reason: str) -> None:
-        del self._sockets[socket.number]
-        socket.has_ended = True
-        self.parts.drains.note_end_of_socket(socket.number)
-        if socket.connected:
-            socket.connected = False
-            self._spawn(self._handle(socket, "disconnect", [reason]))
-
-    async def _give_up(self, socket: Socket) -> None:
-        """Lets the application release what it holds for a socket that lives on in another worker."""
-        with dropping_effects():
-            if self.compatibility.has("disconnect_in_surviving_worker"):
-                return await self._handle(socket, "disconnect", [HANDOVER])
+    async def _run_last_handler(self, socket: Socket, reason: str) -> None:
+        with socket._life.ending():
+            if socket._life.last_handler == "disconnect":
+                return await self._handle(socket, "disconnect", [reason])
             try:
                 if (handler := self._handover_handler()) and inspect.isawaitable(result := handler(socket)):
                     await result
@@ -272,10 +267,10 @@ class Dispatcher:
     def prepare_release(self) -> None:
         self._emits.note_closing()
         self._touched.update(self._sockets.values())
-        if self._reports_handover:
+        if self.parts.is_placed:
             self.save_data()
             for socket in list(self._sockets.values()):
-                self._disconnect(socket, HANDOVER)
+                self._end_socket(socket, Cause.HANDED_OVER)
 
     def note_release(self) -> None:
         self._emits.note_release()
@@ -291,9 +286,7 @@ class Dispatcher:
         self._members.note_end_of_link()
         self._confirmations.note_end_of_link()
         for socket in list(self._sockets.values()):
-            lives_on = is_released or socket.connection["remote"]
-            if lives_on and not self._reports_handover:
-                if socket.connected and not is_stopping:
-                    self._spawn(self._give_up(socket))
-                socket.connected = False
-            self._disconnect(socket, HANDOVER if lives_on else "transport close")
+            if is_released or socket.connection["remote"]:
+                self._end_socket(socket, Cause.HANDED_OVER, HANDOVER, is_stopping)
+            else:
+                self._end_socket(socket, Cause.LINK_LOST, "transport close")

@@ -1,9 +1,11 @@
-"""The refusals of a node, in the frame `warning`."""
+"""The refusals of a node, in the frame `warning`, and those of a worker."""
 
+import logging
 from collections.abc import Mapping
 from typing import NamedTuple, TypeVar
 
-from .payload import Frame
+from .outbox import Outbox
+from .payload import JSON_ERRORS, Frame
 
 Socket = TypeVar("Socket")
 
@@ -42,3 +44,11 @@ class NodeWarning(NamedTuple):
         if self.code is None and self.message.startswith(("a session was not set", "a session cannot be set")):
             return list(sockets.values())
         return [sockets[self.session_of]] if self.session_of in sockets else []
+
+
+def send_refusal(outbox: Outbox, number: int, sid: str, refusal: Mapping[str, object], log: logging.Logger) -> None:
+    try:
+        outbox.send("refuse", number, refusal)
+    except JSON_ERRORS:
+        log.exception("the data of the refusal of socket %s cannot be sent", sid)
+        outbox.send("refuse", number, {"message": str(refusal.get("message"))})

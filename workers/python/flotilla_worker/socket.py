@@ -7,9 +7,9 @@ from typing import Any
 
 from .confirmations import Confirmation, Confirmations
 from .drains import OLD_NODE_PAUSE, Drains
-from .dropped_effects import drops_effects
 from .emit_runs import EmitRuns
 from .guests import OwnRoom
+from .life import GONE, Effect, Fate, Life, Origin, Phase, fate
 from .outbox import Outbox
 from .payload import DIRECT, Frame, encode_args, encode_frame, room_names, socket_frame, to_json
 from .questions import Questions
@@ -17,10 +17,6 @@ from .refusals import ClusterError
 from .session import SessionCopy, require_sessions
 from .settings import log
 
-# Stages of the frame `connect`.
-NEW, RECOVERED = 0, 2
-# The reason for `disconnect` if the socket lives on in another worker.
-HANDOVER = "handover"
 RUN_ADVICE = "Call `await socket.drain()` or `await asyncio.sleep(0.001)` after each emit"
 
 
@@ -32,6 +28,7 @@ class LinkParts:
         self.runs = runs
         # `DIRECT`, or 0 at an old node.
         self.direct_flag = 0
+        self.is_placed = False
 
     def note_welcome(self, welcome: dict[str, Any]) -> None:
         self.drains.note_welcome(welcome)
@@ -53,8 +50,7 @@ class Socket:
         _, number, connection_number, sid, namespace, stage, auth, connection, rooms, data, *rest = frame
         self.id: str = sid
         self.namespace: str = namespace
-        self.recovered: bool = stage == RECOVERED
-        self.connected = self.has_ended = False
+        self.recovered: bool = Origin(stage) is Origin.RECOVERED
         self.auth: dict[str, Any] = auth or {}
         self.connection: dict[str, Any] = connection
         # Grows with each move of this client's placement key. A database can refuse late writes by it.
@@ -72,10 +68,19 @@ class Socket:
         self._confirmations = confirmations
         self._link = link or LinkParts(Drains(outbox, log), EmitRuns(log))
         self._saved_data = to_json(self.data)
+        self._life = Life(Origin(stage), self._link.is_placed)
+
+    @property
+    def connected(self) -> bool:
+        return self._life.phase is Phase.OPEN
+
+    @property
+    def has_ended(self) -> bool:
+        return self._life.phase in GONE
 
     def emit(self, event: str, *args: object, direct: bool = False) -> None:
         """With `direct`, the packet skips the log. It arrives sooner, but recovery does not replay it."""
-        if drops_effects():
+        if fate(Effect.EMIT) is Fate.DROP:
             return
         flags = self._link.direct_flag if direct else 0
         self._outbox.write(socket_frame("send", self.number, encode_args((event, *args)), (flags, 0)))
@@ -124,20 +129,14 @@ class Socket:
         return confirmation
 
     def _change_rooms(self, kind: str, names: list[str]) -> Confirmation | None:
-        if drops_effects():
-            return Confirmation.immediate() if self._confirmations else None
-        frame = encode_frame(kind, self.number, names)
-        # After a handover, the socket lives on. A `leave` would end its user's membership, without a grace period.
-        if kind == "join" or not self.has_ended:
+        failure = None
+        if fate(Effect[kind.upper()], target=self._life) is Fate.SEND:
+            frame = encode_frame(kind, self.number, names)
             if self._confirmations and not self._outbox.is_closed:
                 return self._confirmations.send(frame, self._outbox.write, self.namespace, self.id)
             self._outbox.write(frame)
-        if not self._confirmations:
-            return None
-        is_lost = kind == "join" and self._outbox.is_closed
-        return Confirmation.immediate(
-            ClusterError("the link of this socket has ended", "Unreachable") if is_lost else None
-        )
+            failure = ClusterError("the link of this socket has ended", "Unreachable") if kind == "join" else None
+        return Confirmation.immediate(failure) if self._confirmations else None
 
     @property
     def session(self) -> Mapping[str, Any]:
@@ -162,13 +161,13 @@ class Socket:
         require_sessions(self._has_sessions)
         if not all(isinstance(key, str) for key in (*values, *remove)):
             raise TypeError("The keys of a session are strings")
-        if not drops_effects():
+        if fate(Effect.SESSION) is Fate.SEND:
             self._outbox.send("set_session", self.number, values, remove)
             self.session_copy.write(values, remove)
 
     def disconnect(self, *, close: bool = False) -> None:
         """Ends the socket, and with `close` its connection too."""
-        if not drops_effects():
+        if fate(Effect.DISCONNECT) is Fate.SEND:
             self._outbox.send("disconnect", self.number, close)
 
     def save_data(self) -> None:

@@ -8,9 +8,9 @@ from typing import Any, TypeVar
 from .compatibility import Compatibility
 from .confirmations import Confirmation, Confirmations
 from .dispatcher import Dispatcher, Handler
-from .dropped_effects import drops_effects
 from .emit_runs import EmitRuns
 from .fetches import Fetches, Rows
+from .life import Effect, Fate, fate
 from .link import Uplink
 from .link_core import Node
 from .members import Members, RoomMember, member_rooms, wait_with_asyncio
@@ -127,7 +127,7 @@ class Worker:
         if not (frame := self._selection(kind, namespace, to, skip, rooms)):
             return Confirmation.immediate()
         frame = self._checked(frame, session)
-        if self._emits.is_muted or drops_effects():
+        if self._emits.is_muted or fate(Effect.JOIN) is Fate.DROP:
             return Confirmation.immediate()
         return self._confirmations.send(frame, self._emits.write, namespace)
 
@@ -193,7 +193,7 @@ class Worker:
 
     def _write(self, frame: Payload, session: Filter | None, is_query: bool = False) -> None:
         frame = self._checked(frame, session)
-        if is_query or not drops_effects():
+        if fate(Effect.ASK if is_query else Effect.EMIT) is Fate.SEND:
             (self._dispatcher.outbox if self._dispatcher and is_query else self._emits).write(frame)
 
     def _checked(self, frame: Payload, session: Filter | None) -> Payload:
