@@ -73,6 +73,13 @@ test("a socket has one request at a time, in order, and a hanging one holds up n
   assert.deepEqual(heard, range(300));
 });
 
+test("events wait for webhook.max_requests beyond the timeout while the backend responds", async (t) => {
+  const site = await startSite(t, 1, { ...EVENTS, "webhook.timeout": "3s", "webhook.max_requests": 1 });
+  const clients = await Promise.all(range(16).map((user) => site.connect(site.nodes[0], String(user))));
+  site.backend.onEvent = ({ args }, response) => setTimeout(answer, 250, response, { ack: args });
+  assert.deepEqual(await within("all acks", Promise.all(clients.map((client, at) => client.emitWithAck("say", at)))), range(16));
+});
+
 test("a response takes effect once for its key, and its ack comes before its close", async (t) => {
   const site = await startSite(t, 1, EVENTS);
   const [node] = site.nodes;

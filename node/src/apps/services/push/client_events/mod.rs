@@ -11,6 +11,7 @@ mod answer;
 mod closing_acks;
 mod queues;
 
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
@@ -41,7 +42,7 @@ use crate::socketio::{Payload, to_well_formed};
 use crate::state::{FeatureLevel, SocketId};
 use answer::BackendAnswer;
 use closing_acks::{ClosingAck, ClosingAcks};
-use queues::Queues;
+use queues::{Queues, Turn, WaitingEvent};
 
 /// Each open request may hold this much memory.
 const MAX_ANSWER_BYTES: usize = 2 << 20;
@@ -58,6 +59,7 @@ pub(crate) struct ClientEvents {
     requests: Semaphore,
     /// How long the last successful request took.
     last_duration_ms: AtomicU64,
+    successful_requests: AtomicU64,
     queues: Arc<Queues>,
     closing_acks: Arc<ClosingAcks>,
     log: Mutex<FailureLog>,
@@ -94,6 +96,7 @@ impl ClientEvents {
             timeout,
             requests: Semaphore::new(max_requests),
             last_duration_ms: AtomicU64::new(0),
+            successful_requests: AtomicU64::new(0),
             queues: Arc::new(Queues::new(timeout)),
             closing_acks: Arc::default(),
             log: Mutex::default(),
@@ -165,9 +168,7 @@ impl ClientEvents {
         let arrived = Instant::now();
         let waiting = self.queues.add(socket, event);
         let mut turn = waiting.turn().await?;
-        let permit = timeout(self.timeout, self.requests.acquire()).await.map_err(|_elapsed| {
-            Failure::new("backlog", "an event has waited too long for webhook.max_requests")
-        })?;
+        let permit = self.permit_for(&waiting, &mut turn).await?;
         if waiting.is_cancelled() {
             return Ok(Handled::Cancelled);
         }
@@ -187,6 +188,7 @@ impl ClientEvents {
         let request = Box::pin(self.ask(socket, data(socket, &waiting.session(), event)));
         let answer = timeout(time_left, request).await.map_err(|_| Failure::timeout())??;
         self.last_duration_ms.store(began.elapsed().as_millis() as u64, Ordering::Relaxed);
+        self.successful_requests.fetch_add(1, Ordering::Relaxed);
         drop(permit);
         let handled = if answer.is_refusal { Handled::Refused } else { Handled::Answered };
         // Clients choose the ids from which backends make keys, so users must not share keys.
@@ -197,6 +199,29 @@ impl ClientEvents {
         turn.note_progress();
         self.note_success();
         Ok(handled)
+    }
+
+    /// Waits for `webhook.max_requests`, as long as the backend responds to other events.
+    async fn permit_for(
+        &self,
+        waiting: &WaitingEvent<'_>,
+        turn: &mut Turn<'_>,
+    ) -> Result<SemaphorePermit<'_>, Failure> {
+        let mut acquiring = pin!(self.requests.acquire());
+        loop {
+            let successes = self.successful_requests.load(Ordering::Relaxed);
+            if let Ok(permit) = timeout(self.timeout, &mut acquiring).await {
+                return Ok(permit.expect("nothing closes the semaphore"));
+            }
+            if successes == self.successful_requests.load(Ordering::Relaxed)
+                || !self.push.io.cluster().has(Behaviour::WebhookBacklog)
+            {
+                let problem = "an event has waited too long for webhook.max_requests";
+                return Err(Failure::new("backlog", problem));
+            }
+            waiting.check_if_ended().await?;
+            turn.note_progress();
+        }
     }
 
     /// The timeout of the request for an event that has `waited` this long.

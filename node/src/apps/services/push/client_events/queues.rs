@@ -176,12 +176,18 @@ impl WaitingEvent<'_> {
             sleep(QUESTION_INTERVAL).await;
         }
         let progress = *turn.0.get_or_insert_with(Instant::now);
-        let (limit, has_ended) = (self.queues.timeout, !self.socket.is_connected());
-        if progress.max(self.arrived).elapsed() > limit * STALL_TIMEOUTS {
+        if progress.max(self.arrived).elapsed() > self.queues.timeout * STALL_TIMEOUTS {
             return Err(Failure::new("backlog", "the earlier events of a socket keep failing"));
         }
+        self.check_if_ended().await?;
+        Ok(turn)
+    }
+
+    /// Fails if the socket has ended, and its event must wait no longer.
+    pub(super) async fn check_if_ended(&self) -> Result<(), Failure> {
+        let has_ended = !self.socket.is_connected();
         if has_ended
-            && self.arrived.elapsed() > limit
+            && self.arrived.elapsed() > self.queues.timeout
             && lock(&self.queues.pending).bytes > MAX_BYTES
         {
             return Err(Failure::new("backlog", "too many events wait; set limits.event_rate"));
@@ -190,7 +196,7 @@ impl WaitingEvent<'_> {
             let problem = "this node was cut off, and another one may have sent later events";
             return Err(Failure::new("overtaken", problem));
         }
-        Ok(turn)
+        Ok(())
     }
 
     /// A node that is unreachable, silent or of an older version counts as having no events.
