@@ -74,6 +74,8 @@ behaviours! {
     ExactIntegers = [0, 1, 6],
     /// A client's `join` of a room that its socket is in succeeds without `may_join`.
     GrantedRoomsJoin = [0, 1, 6],
+    /// Each socket without a token has a session of its own, if its worker asks for that.
+    SeparateSessions = [0, 1, 6],
 }
 
 /// The release whose behaviour the application expects.

@@ -111,6 +111,7 @@ pub use namespace::dynamic::{InvalidPattern, ParentNamespace, ParentOperator};
 pub(crate) use namespace::namespace_table::NamespaceGuard;
 pub use objects::handler_call::{AckOnce, Context, Event, Occasion, ServerEvent};
 pub use objects::namespace_object::NamespaceHandle;
+pub(crate) use objects::namespace_object::RecoveryChecker;
 pub use objects::server_object::Io;
 pub use objects::socket_object::Socket;
 pub use session::{Session, SessionLayer, SessionService, SessionUpdate};

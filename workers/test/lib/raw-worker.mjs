@@ -23,10 +23,11 @@ class RawWorker {
     });
   }
 
-  #reply([kind, number, , id, , stage]) {
+  #reply({ 0: kind, 1: number, 3: id, 5: stage, 11: login }) {
     if (kind === "namespace") return [["verdict", number, null]];
     if (kind !== "connect") return [];
     this.sockets.set(id, number);
+    if (login?.check) return [];
     return stage === 0 ? this.onConnect(number) : [["accept", number]];
   }
 

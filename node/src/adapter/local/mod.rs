@@ -6,6 +6,7 @@
 
 pub(super) mod connecting;
 mod hashes;
+mod held_packets;
 pub(super) mod orphaned;
 pub(super) mod phase;
 pub(super) mod recipient;

@@ -3,7 +3,7 @@
 //! | New phase | Cause | The connection's task then |
 //! | --- | --- | --- |
 //! | `Connecting` | the client's CONNECT | runs the middleware, and proposes the socket |
-//! | `Provisional` | an early accept (`namespace/sockets.rs`) | holds the client's events |
+//! | `Provisional` | an early accept (`namespace/sockets.rs`), or a claim that a worker checks | holds the client's events |
 //! | `Connected` | the commit, or `accept_without_commit` | runs connect handlers, held events |
 //! | `Rejected` | middleware, a bad session, or a missed disconnect | forgets the socket |
 //! | `NotRecovered` | the cluster refuses a claim | starts again with a new socket |
@@ -22,7 +22,7 @@ pub enum Phase {
     /// Middleware runs, or the `SocketUp` or `SocketClaim` of the socket is not committed yet.
     Connecting = 0,
     /// The CONNECT has been queued, but the `SocketUp` is not committed yet. The socket takes part
-    /// in direct packets.
+    /// in direct packets. A recovered socket has this phase while a worker checks its client.
     Provisional = 1,
     /// The CONNECT has been queued, and handlers may run. This does not prove that the `SocketUp`
     /// is committed: see

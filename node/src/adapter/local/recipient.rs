@@ -4,10 +4,13 @@ use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
+use super::held_packets::{HeldPackets, PacketHold};
 use super::phase::{Phase, SharedPhase};
 use crate::adapter::acks::overdue_event::OverdueEvent;
 use crate::adapter::acks::{PendingAcks, Requester};
-use crate::adapter::packets::outbox::Outbox;
+use crate::adapter::packets::encoded::Encoded;
+use crate::adapter::packets::outbox::{Outbox, Pushed};
+use crate::metrics;
 use crate::socketio::Payload;
 use crate::state::{ClaimKey, NO_CLAIM, SessionId, SocketId};
 
@@ -41,6 +44,8 @@ pub struct Recipient {
     session: OnceLock<SessionId>,
     pub(in crate::adapter) overdue_event: OverdueEvent,
     phase: SharedPhase,
+    /// Set if a worker checks the client of this recovered socket.
+    hold: OnceLock<Box<PacketHold>>,
     has_outgoing_listeners: AtomicBool,
     /// In [`Phase::Rejected`]: the client has got a CONNECT and a DISCONNECT, and no CONNECT_ERROR.
     pub(crate) got_missed_disconnect: AtomicBool,
@@ -68,6 +73,7 @@ impl Recipient {
             session: OnceLock::new(),
             overdue_event: OverdueEvent::default(),
             phase: SharedPhase::default(),
+            hold: OnceLock::new(),
             has_outgoing_listeners: AtomicBool::new(false),
             got_missed_disconnect: AtomicBool::new(false),
             is_recoverable: AtomicBool::new(true),
@@ -141,6 +147,50 @@ impl Recipient {
             self.worker.load(Ordering::Acquire) == agent
                 || self.stopped_worker.load(Ordering::Acquire) == agent
         })
+    }
+
+    /// Queues an event for the client, or holds it.
+    #[inline]
+    pub(in crate::adapter) fn push(&self, packet: Arc<Encoded>) -> Pushed {
+        match self.held_packets() {
+            None => self.outbox.push(packet),
+            Some(mut held) => held.push(packet, &self.outbox),
+        }
+    }
+
+    #[inline]
+    pub(in crate::adapter) fn push_volatile(&self, packet: Arc<Encoded>) -> Pushed {
+        if self.is_held() {
+            metrics::DROPS_VOLATILE.add(1);
+            return Pushed::Dropped;
+        }
+        self.outbox.push_volatile(packet)
+    }
+
+    /// Holds all packets until [`admit`](Self::admit). Call this before the claim is proposed.
+    pub(crate) fn hold_packets(&self) {
+        self.hold.get_or_init(Box::default);
+    }
+
+    /// Stays true for a socket that ends before it is admitted.
+    pub(crate) fn is_held(&self) -> bool {
+        self.held_packets().is_some()
+    }
+
+    #[inline]
+    pub(in crate::adapter) fn held_packets(&self) -> Option<MutexGuard<'_, HeldPackets>> {
+        self.hold.get()?.lock()
+    }
+
+    /// Connects a held socket and sends its packets, unless it has ended.
+    pub(crate) fn admit(&self) {
+        self.release_packets(|| self.advance(Phase::Connected));
+    }
+
+    pub(in crate::adapter) fn release_packets(&self, may_release: impl FnOnce() -> bool) {
+        if let Some(hold) = self.hold.get() {
+            hold.release(&self.outbox, may_release);
+        }
     }
 
     pub fn phase(&self) -> Phase {

@@ -84,7 +84,7 @@ pub(in crate::adapter) enum EndStep {
 pub(in crate::adapter) fn end_step(phase: Phase, is_proposed: bool) -> EndStep {
     if is_proposed {
         EndStep::WithdrawOrPropose
-    } else if phase.has_connected() {
+    } else if phase.has_connected() || phase == Phase::Provisional {
         EndStep::Propose
     } else {
         EndStep::Nothing
@@ -96,8 +96,8 @@ pub(in crate::adapter) fn end_step(phase: Phase, is_proposed: bool) -> EndStep {
 pub(in crate::adapter) fn may_recover(phase: Phase, claim: ClaimKey, revision: Revision) -> bool {
     let client_has_socket = match phase {
         Phase::Connected => true,
-        // The claim may still be committed. The client had this socket before.
-        Phase::Connecting => claim != NO_CLAIM,
+        // The claim may still be committed, or awaits its check. The client had this socket before.
+        Phase::Connecting | Phase::Provisional => claim != NO_CLAIM,
         // The socket was refused or disconnected before its connection was lost.
         _ => false,
     };
@@ -152,7 +152,7 @@ mod tests {
         for phase in [Connecting, Provisional, Connected, Disconnected] {
             assert_eq!(end_step(phase, true), EndStep::WithdrawOrPropose);
         }
-        for phase in [Connected, Disconnected, Closed] {
+        for phase in [Provisional, Connected, Disconnected, Closed] {
             assert_eq!(end_step(phase, false), EndStep::Propose);
         }
         for phase in [Connecting, Rejected, NotRecovered, Gone] {

@@ -151,9 +151,9 @@ impl Adapter {
                 self.encode_event(None, &payload, flags)
             });
             let pushed = if flags.volatile {
-                recipient.outbox.push_volatile(packet.clone())
+                recipient.push_volatile(packet.clone())
             } else {
-                recipient.outbox.push(packet.clone())
+                recipient.push(packet.clone())
             };
             if let Some(observer) = &observer {
                 let (pushed, event) = ([(recipient.id, pushed)], &parts[part].payload);
@@ -171,7 +171,7 @@ impl Adapter {
     fn push_to_sockets(&self, outgoing: Outgoing<'_>, unstamped: &Payload) -> Vec<Arc<Recipient>> {
         let Outgoing { target, payload, plane, flags, requester, .. } = outgoing;
         let volatile = flags.volatile;
-        let ack_id = requester.map(|_| self.next_ack_id.fetch_add(1, Ordering::Relaxed));
+        let ack_id = requester.map(|_| self.new_ack_id());
         let mut encoded = None;
         let mut sent = 0;
         let mut forgotten = Vec::new();
@@ -186,9 +186,9 @@ impl Adapter {
                 sent += 1;
             }
             let pushed = if volatile {
-                recipient.outbox.push_volatile(packet.clone())
+                recipient.push_volatile(packet.clone())
             } else {
-                recipient.outbox.push(packet.clone())
+                recipient.push(packet.clone())
             };
             if is_reported {
                 if is_observed {
@@ -209,6 +209,10 @@ impl Adapter {
             self.cluster.report_ack(requester, AckReport::Count(sent));
         }
         listening
+    }
+
+    pub(in crate::adapter) fn new_ack_id(&self) -> u64 {
+        self.next_ack_id.fetch_add(1, Ordering::Relaxed)
     }
 
     /// `None` for a packet that no recovery replays.

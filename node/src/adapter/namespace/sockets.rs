@@ -480,6 +480,9 @@ impl Adapter {
         }
         drop(connecting);
         self.local.remove_recipient(recipient);
+        if let Some(mut held) = recipient.held_packets() {
+            held.clear();
+        }
         self.set_outgoing_listeners(recipient, false);
         for requester in recipient.take_pending_acks() {
             self.cluster.report_ack(requester, AckReport::Ended);
@@ -565,8 +568,12 @@ impl Adapter {
 
     /// Queues the DISCONNECT. The connection's task does the rest when it wakes up.
     fn send_disconnect(&self, recipient: &Recipient, phase: Phase) {
+        let mut held = recipient.held_packets();
         // The phase first: the client may connect again as soon as it gets the packet.
         if recipient.advance(phase) {
+            if let Some(held) = &mut held {
+                held.send_connect(&recipient.outbox);
+            }
             let packet = self.encode(Kind::Disconnect, None, &Payload::default());
             recipient.outbox.push_and_nudge(packet);
         }

@@ -28,7 +28,7 @@ impl Adapter {
         for room in watched {
             let Some(recipient) = self.local.get(socket) else { break };
             let EncodedList { payload, packet } = self.list_of(room);
-            let pushed = [(*socket, recipient.outbox.push(packet))];
+            let pushed = [(*socket, recipient.push(packet))];
             let observer = &self.cluster.observer;
             observer.tell(|it| it.handle_delivery(&pushed, None, &payload, None, false));
             if recipient.has_outgoing_listeners() {

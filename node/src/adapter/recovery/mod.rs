@@ -12,7 +12,8 @@
 //! 4. At the claim's position in the log, the state gives the socket to that node. It finds the
 //!    *backlog*: the packets after the client's offset that were for the socket. If some of them
 //!    have left the window, it refuses the claim, and the client gets a new socket.
-//! 5. The delivery task *replays* the backlog, and then answers the CONNECT.
+//! 5. The delivery task *replays* the backlog, and then answers the CONNECT. If a worker checks
+//!    the client, both wait for its verdict (`checked_socket.rs`).
 //!
 //! A node can be declared dead while its clients are still connected. Its sockets are then
 //! *orphaned*, and the node *reclaims* them: it proposes the claims itself.
@@ -37,9 +38,10 @@
 //! Each claim has a random key, which then identifies the connection that has the socket
 //! (`Recipient::claim`). So a late change of an old connection cannot end a recovered socket.
 //!
-//! `namespace/` is built on `claim.rs`, `offsets.rs` and `part_marks.rs`. `recover_socket.rs` is
-//! built on `namespace/`.
+//! `namespace/` is built on `claim.rs`, `offsets.rs` and `part_marks.rs`. `recover_socket.rs` and
+//! `checked_socket.rs` are built on `namespace/`.
 
+mod checked_socket;
 pub(super) mod claim;
 pub(super) mod offsets;
 pub(super) mod part_marks;

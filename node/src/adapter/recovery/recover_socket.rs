@@ -153,9 +153,9 @@ impl Adapter {
     /// with its `socket.data`, and its client can come back. Otherwise the socket ends.
     pub fn lose_connection(&self, recipient: &Recipient) {
         let (socket, claim) = (recipient.id, recipient.claim);
-        if self.recovery_of(recipient).is_none()
-            || !may_recover(recipient.phase(), claim, recipient.outbox.revision())
-        {
+        let may_return = may_recover(recipient.phase(), claim, recipient.outbox.revision())
+            || recipient.held_packets().is_some_and(|held| held.may_claim_again);
+        if self.recovery_of(recipient).is_none() || !may_return {
             return self.leave_namespace(recipient);
         }
         if recipient.phase() == Phase::Connecting {
@@ -230,8 +230,14 @@ impl Adapter {
         }
         let connect = self.connect_packet(&socket);
         self.local.insert(recipient.clone(), &rooms, value, |recipient| {
-            recipient.advance(Phase::Connected);
-            recipient.outbox.push_and_nudge(connect);
+            if let Some(mut held) = recipient.held_packets() {
+                held.push_connect(connect);
+                recipient.advance(Phase::Provisional);
+                recipient.outbox.nudge();
+            } else {
+                recipient.advance(Phase::Connected);
+                recipient.outbox.push_and_nudge(connect);
+            }
         });
         self.local.with_sent(recipient, |sent, _| *sent = SentPackets::after(socket.offset));
         self.note_replay(recipient, range, &backlog);
@@ -277,13 +283,16 @@ impl Adapter {
             return OutgoingEvents::default();
         };
         let recipient = socket.recipient.clone();
+        // No worker checks an ended socket. A required check runs before such a claim, unless this
+        // node did not know of the disconnect yet. The client then gets no packets.
+        recipient.release_packets(|| !self.requires_check());
         let (missed, fits) = newest_that_fit(&backlog, &recipient);
         let Replayed { events, range } =
             self.replay(&recipient, &backlog, missed, socket.partial_packet);
         if range.is_none() && fits && !is_unsent {
             return events;
         }
-        if has_gap || !fits {
+        if has_gap || !fits || recipient.is_held() {
             // With another `pid`, the client does not count as recovered.
             socket.pid = Pid::random();
         }
@@ -356,13 +365,13 @@ impl Adapter {
                 self.cluster.observer.tell(|it| it.handle_activity(recipient.id, replayed));
             }
             for part in parts {
-                recipient.outbox.push(self.encode(Kind::Event, None, &part));
+                recipient.push(self.encode(Kind::Event, None, &part));
                 if has_listeners {
                     events.add(recipient, part);
                 }
             }
             if gets_packet {
-                recipient.outbox.push(self.replay_frames(&packet, recipient));
+                recipient.push(self.replay_frames(&packet, recipient));
                 if has_listeners {
                     events.add(recipient, self.stamper().with_offset(&packet.payload, position));
                 }
@@ -482,7 +491,7 @@ impl Adapter {
         // The lock is held. So either the phase shows that the connection has ended, or its end is
         // proposed after the claim.
         let _connecting = self.connecting();
-        if recipient.phase() == Phase::Connected {
+        if recipient.phase().is_accepted() {
             let change = Change::SocketClaim(Box::new(claim));
             self.cluster.raft.proposals().enqueue_while_fenced(change, waiter);
         }

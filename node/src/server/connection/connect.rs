@@ -50,7 +50,7 @@ pub(in crate::server) async fn connect(
     socket: Socket,
     arrival: Arrival,
     token: Result<Option<String>, NoSession>,
-    middleware: Vec<BoxMiddleware>,
+    mut middleware: Vec<BoxMiddleware>,
     mut claim: Option<Claim>,
 ) {
     let io = socket.io();
@@ -76,6 +76,12 @@ pub(in crate::server) async fn connect(
     // Middleware must not see the id of another client's socket. A worker would end that socket.
     if !middleware.is_empty() && claim.is_some_and(|claim| socket.adapter().is_foreign(&claim)) {
         return refuse_recovery(&socket, RecoveryRefusal::OtherClaims);
+    }
+    if claim.is_some()
+        && !socket.adapter().requires_check()
+        && let Some(checker) = socket.namespace_inner().recovery_checker()
+    {
+        middleware.push(Arc::new(move |socket| checker.clone().prepare(socket)));
     }
     let checks =
         async { choose_session(&socket, token).await && run_middleware(&socket, middleware).await };
@@ -336,16 +342,20 @@ impl Socket {
     pub(crate) fn reject(&self, error: &ConnectError) {
         reject(self, error);
     }
+
+    /// Refuses the client of a recovered socket whose packets are held.
+    pub(crate) fn refuse_held(&self, error: &ConnectError) {
+        metrics::CONNECTS_REFUSED.middleware.add(1);
+        report_refusal(self, error);
+        self.adapter().refuse_held(self.recipient(), error.to_json());
+    }
 }
 
 /// Answers the CONNECT with an error.
 fn reject(socket: &Socket, error: &ConnectError) {
     // The phase changes before the answer is sent, because the client may connect again at once.
     if socket.recipient().advance(Phase::Rejected) {
-        log_refusal(&socket.handshake().sid, socket.namespace_name(), error);
-        let refused =
-            RefusedConnect::new(socket.namespace_name(), socket.raw_auth(), &error.message);
-        socket.cluster().observer.tell(|observer| observer.handle_refusal(refused));
+        report_refusal(socket, error);
         let outbox = &socket.recipient().outbox;
         let json = match outbox.revision() {
             Revision::V4 => error.to_json(),
@@ -353,6 +363,12 @@ fn reject(socket: &Socket, error: &ConnectError) {
         };
         outbox.push_and_nudge(connect_error(&socket.io(), socket.namespace_name(), json));
     }
+}
+
+fn report_refusal(socket: &Socket, error: &ConnectError) {
+    log_refusal(&socket.handshake().sid, socket.namespace_name(), error);
+    let refused = RefusedConnect::new(socket.namespace_name(), socket.raw_auth(), &error.message);
+    socket.cluster().observer.tell(|observer| observer.handle_refusal(refused));
 }
 
 /// The error's data stays out of the log, because middleware may put anything there.

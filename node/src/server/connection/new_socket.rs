@@ -166,8 +166,7 @@ impl ConnectionSockets {
             }
             (_, _) => Ok(None),
         };
-        let is_skipped =
-            claim.is_some() && namespace.adapter.recovery().is_some_and(|r| r.skip_middlewares);
+        let is_skipped = claim.is_some() && !namespace.adapter.requires_check();
         let mut middleware = if is_skipped { Vec::new() } else { self.io.middleware() };
         if !is_skipped {
             middleware.extend_from_slice(&namespace.handlers().middleware);

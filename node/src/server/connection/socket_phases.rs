@@ -49,7 +49,16 @@ impl ConnectionSockets {
         let Some(entry) = self.sockets.get_mut(namespace) else { return false };
         let Some(step) = entry.next_step() else { return false };
         let socket = entry.socket.clone();
+        // This also waits for a release in progress, so that no ack overtakes the CONNECT.
+        let is_held = socket.recipient().is_held();
         match step {
+            PhaseStep::HoldEvents if is_held => {
+                entry.handled = Handled::EarlyAccept;
+                self.core.handle_checking(namespace);
+                if let Some(checker) = socket.namespace_inner().recovery_checker() {
+                    checker.check(&socket);
+                }
+            }
             PhaseStep::HoldEvents => {
                 entry.handled = Handled::EarlyAccept;
                 self.core.handle_provisional(namespace);
@@ -61,7 +70,7 @@ impl ConnectionSockets {
             PhaseStep::Accept { was_provisional } => {
                 entry.handled = Handled::ConnectHandlers;
                 self.accept(&socket);
-                return !was_provisional;
+                return !was_provisional || socket.recovered();
             }
             PhaseStep::Forget => {
                 drop(self.remove_socket(namespace));
@@ -81,7 +90,12 @@ impl ConnectionSockets {
                 self.start_connect(namespace, guard, socket.auth_text(), None);
             }
             PhaseStep::End { accept_first, close_connection } => {
-                if accept_first {
+                if is_held {
+                    // No handler runs, and the client's events are dropped. The adapter knows
+                    // whether the client may claim the socket again.
+                    self.core.handle_accepted(namespace);
+                    socket.adapter().lose_connection(socket.recipient());
+                } else if accept_first {
                     entry.handled = Handled::ConnectHandlers;
                     self.accept(&socket);
                 }
@@ -188,6 +202,11 @@ impl ConnectionSockets {
             companions::ended(&socket, reason);
         } else {
             self.io.0.connect_gate.wake(arrival);
+            if socket.recovered()
+                && let Some(checker) = socket.namespace_inner().recovery_checker()
+            {
+                checker.handle_end(&socket, reason);
+            }
         }
         socket.drop_handlers();
     }

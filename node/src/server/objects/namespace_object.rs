@@ -6,10 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use arc_swap::{ArcSwap, Guard};
 use bytestring::ByteString;
+use futures_util::future::BoxFuture;
 
 use super::handler_call::{BoxHandler, BoxMiddleware, BoxServerHandler};
 use super::socket_object::Socket;
 use crate::adapter::{Adapter, DeliveryMode};
+use crate::server::base::connect_error::ConnectError;
 use crate::server::base::listeners::{EventListeners, Listeners};
 use crate::server::base::parent_rule::Rule;
 use crate::socketio::Payload;
@@ -65,6 +67,14 @@ impl NamespaceInner {
 
     pub(crate) fn handlers(&self) -> Guard<Arc<Handlers>> {
         self.registry.handlers()
+    }
+
+    pub(in crate::server) fn recovery_checker(&self) -> Option<Arc<dyn RecoveryChecker>> {
+        self.handlers().recovery_checker.clone()
+    }
+
+    pub(crate) fn set_recovery_checker(&self, checker: Arc<dyn RecoveryChecker>) {
+        self.registry.change(|handlers| handlers.recovery_checker = Some(checker));
     }
 
     /// Whether any handler runs when a socket connects or disconnects.
@@ -147,6 +157,18 @@ pub(crate) type AttachCompanion = Arc<dyn Fn(&Socket) + Send + Sync>;
 /// Takes an undecoded event with its ack id. Unlike a handler, it needs no allocation.
 pub(crate) type EventSink = Arc<dyn Fn(&Socket, Option<u64>, &Payload) + Send + Sync>;
 
+/// Checks the client of a recovered socket: see `adapter/recovery/checked_socket.rs`.
+pub(crate) trait RecoveryChecker: Send + Sync {
+    /// Runs before a claim in place of the skipped middleware. Either may hold the socket.
+    fn prepare(self: Arc<Self>, socket: Socket) -> BoxFuture<'static, Result<(), ConnectError>>;
+
+    /// The claim of a held socket is committed.
+    fn check(self: Arc<Self>, socket: &Socket);
+
+    /// A recovered socket has ended before its connect handlers, so no disconnect handler runs.
+    fn handle_end(&self, socket: &Socket, reason: &'static str);
+}
+
 /// The handlers and the middleware of a namespace. All its sockets share them, so they need no
 /// memory for each socket.
 #[derive(Clone, Default)]
@@ -163,6 +185,7 @@ pub(crate) struct Handlers {
     pub(in crate::server) companions: Vec<AttachCompanion>,
     /// Gets the events that have no handler, in place of companions and fallbacks.
     pub(in crate::server) sink: Option<EventSink>,
+    pub(in crate::server) recovery_checker: Option<Arc<dyn RecoveryChecker>>,
 }
 
 /// Holds the [`Handlers`], which can change while events are handled.

@@ -126,6 +126,10 @@ impl Io {
         self.0.presence_hook.load().as_deref().cloned()
     }
 
+    pub(crate) fn connect_timeout(&self) -> std::time::Duration {
+        self.0.settings.connect_timeout
+    }
+
     /// Whether clients of Engine.IO 3 can connect.
     pub(crate) fn accepts_eio3(&self) -> bool {
         self.0.settings.allow_eio3

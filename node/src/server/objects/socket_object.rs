@@ -283,6 +283,13 @@ impl Socket {
         self.0.own_session.get_or_init(|| Box::new(SessionId::random()));
     }
 
+    /// Gives a new socket a session of its own, unless a token or `session.sources` names one.
+    pub(crate) fn separate_session(&self) {
+        if !self.recovered() && self.0.token.get().is_none() && self.0.io.sessions().is_none() {
+            self.take_own_session();
+        }
+    }
+
     pub(in crate::server) fn has_own_session(&self) -> bool {
         self.0.own_session.get().is_some()
     }

@@ -183,6 +183,14 @@ impl Client {
         }
     }
 
+    /// Like [`handle_provisional`](Self::handle_provisional), while the application checks a
+    /// recovered socket. The connect timeout keeps running.
+    pub(crate) fn handle_checking(&mut self, namespace: &str) {
+        if let Some(state @ NamespaceState::Connecting) = self.state_mut(namespace) {
+            *state = NamespaceState::Provisional;
+        }
+    }
+
     /// Whether events are waiting for a namespace to accept the client.
     pub fn has_queued_events(&self) -> bool {
         self.early.is_some()

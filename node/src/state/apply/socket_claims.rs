@@ -115,6 +115,21 @@ impl State {
         Outcome::Refused(ClaimRefusal::Disconnected)
     }
 
+    /// Whether a client with this offset has missed the disconnect of its socket.
+    pub(crate) fn has_missed_disconnect(
+        &self,
+        namespace: &Namespace,
+        socket: SocketId,
+        offset: LogPosition,
+    ) -> bool {
+        let id = socket.to_bits();
+        let Some(window) = self.windows.get(namespace) else { return false };
+        let Some(kept) = window.disconnects.get(&id) else { return false };
+        let from = kept.history.resume_after(offset);
+        let missed = window.missed(&id, &kept.history, from, kept.session.as_ref());
+        kept.is_unsent || missed.iter().any(|packet| packet.place < kept.position)
+    }
+
     /// The `socket.data` that the state keeps for the socket of `claim`. None if the claim's `pid`
     /// is wrong. A successful claim removes the data from the state.
     pub(crate) fn data_kept_for(&self, claim: &SocketClaim) -> Option<Arc<str>> {

@@ -23,8 +23,7 @@ pub struct GatewayConfig {
     /// A worker that sends nothing for this long is lost.
     #[serde(with = "humantime_serde")]
     pub worker_timeout: Duration,
-    /// How long a new client waits for a worker, and for its verdict on a handshake or a
-    /// namespace. Then the client is refused.
+    /// How long a new client waits while no worker is connected. Then it is turned away.
     #[serde(with = "humantime_serde")]
     pub no_worker_timeout: Duration,
     /// How many workers may be connected to this node.

@@ -149,7 +149,12 @@ impl Gateway {
         let gateway = Arc::new_cyclic(|gateway: &Weak<Self>| Self {
             io: io.clone(),
             parent: clients::add_parent(io, gateway.clone()),
-            router: Mutex::new(Router::new(config.clone(), node.placement.clone(), prefers_own)),
+            router: Mutex::new(Router::new(
+                gateway.clone(),
+                config.clone(),
+                node.placement.clone(),
+                prefers_own,
+            )),
             reloaded: ArcSwap::new(config.clone()),
             config,
             node,

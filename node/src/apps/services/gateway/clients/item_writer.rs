@@ -3,7 +3,7 @@
 use std::mem::replace;
 
 use bytestring::ByteString;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::outbox_watches::OutboxWatches;
 use super::routing::{Item, Stage};
@@ -19,6 +19,8 @@ pub(super) struct ItemWriter<'a> {
     pub(super) batch: &'a mut FrameBatch,
     pub(super) slot: RouterSlot,
     pub(super) is_remote: bool,
+    /// `admits` of the hello.
+    pub(super) admits: bool,
     pub(super) sockets: &'a mut FastMap<SocketNumber, RoutedSocket>,
     pub(super) connections: &'a FastMap<ConnectionNumber, RoutedConnection>,
     pub(super) watches: &'a mut OutboxWatches,
@@ -40,6 +42,11 @@ impl ItemWriter<'_> {
                 frames.push("connected", format_args!("{}", socket.with_slot(slot)));
                 updates.push(AgentUpdate::Connected(socket.with_slot(slot)));
             }
+            Item::Answer { ask, payload } => {
+                let count = payload.attachments.len();
+                frames.push("answer", format_args!("{ask},{},{count}", payload.json));
+                frames.attach(&payload.attachments);
+            }
             Item::Error(socket, message) => {
                 frames.push("error", format_args!("{},{}", socket.with_slot(slot), Json(message)))
             }
@@ -51,7 +58,7 @@ impl ItemWriter<'_> {
             Item::Rooms(socket) => {
                 let Some(routed) = self.sockets.get_mut(socket) else { return };
                 routed.has_stale_rooms = false;
-                if routed.socket.is_connected() {
+                if routed.is_connected() {
                     updates.push(AgentUpdate::Rooms {
                         socket: socket.with_slot(slot),
                         rooms: rooms(&routed.socket),
@@ -62,7 +69,7 @@ impl ItemWriter<'_> {
                 let Some(routed) = self.sockets.get_mut(socket) else { return };
                 routed.has_stale_session = false;
                 let (session, revision) = routed.socket.session().text();
-                if routed.socket.is_connected()
+                if routed.is_connected()
                     && replace(&mut routed.session_revision, revision) != revision
                 {
                     frames.push("session", format_args!("{},{session}", socket.with_slot(slot)));
@@ -123,10 +130,11 @@ impl ItemWriter<'_> {
         let number = number.with_slot(self.slot);
         let (id, namespace) = (socket.id().to_string(), socket.namespace_name().to_owned());
         let rooms = if stage == Stage::Asking { Vec::new() } else { rooms(socket) };
+        let login = if self.admits { format!(",{}", login_of(socket)) } else { String::new() };
         self.batch.frames.push(
             "connect",
             format_args!(
-                "{number},{connection},\"{id}\",{},{},{},{details},{},{},{session}",
+                "{number},{connection},\"{id}\",{},{},{},{details},{},{},{session}{login}",
                 Json(&namespace),
                 stage as u8,
                 handshake.auth,
@@ -146,6 +154,15 @@ impl ItemWriter<'_> {
             self.batch.updates.push(AgentUpdate::Connected(number));
         }
     }
+}
+
+/// The last element of `connect`.
+fn login_of(socket: &Socket) -> Value {
+    let check = if socket.adapter().requires_check() { "required" } else { "optional" };
+    json!({
+        "check": socket.recipient().is_held().then_some(check),
+        "session": socket.session_id().to_string(),
+    })
 }
 
 fn write_question(frames: &mut Frames, number: u64, question: &WorkerQuestion) {

@@ -17,6 +17,7 @@ mod outbox_watches;
 mod placing;
 mod planned_closes;
 mod presence_workers;
+mod recovery_checks;
 mod remote_workers;
 mod router_workers;
 mod routing;
@@ -27,17 +28,17 @@ mod unreached_workers;
 mod worker_namespaces;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytestring::ByteString;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::FastMap;
 use super::config::GatewayConfig;
 use super::placement::Placement;
-use super::protocol::{ConnectionNumber, SLOTS, SocketNumber, UNWANTED_ACK};
-use crate::adapter::{AckDiversion, Activity, OutboxSize};
+use super::protocol::{Abilities, ConnectionNumber, SLOTS, SocketNumber, UNWANTED_ACK};
+use super::{FastMap, Gateway};
+use crate::adapter::{AckDiversion, Activity, OutboxSize, Phase};
 use crate::metrics::{DROPS_EVENT_ENDED, NodeGauges};
 use crate::server::{Ack, Conn, ConnectError, Reason, Socket};
 use crate::socketio::Payload;
@@ -62,6 +63,8 @@ type VerdictSender = oneshot::Sender<Result<(), ConnectError>>;
 
 /// The connections and sockets of this node by their numbers, and the workers of the cluster.
 pub(super) struct Router {
+    /// For the tasks that the router starts.
+    gateway: Weak<Gateway>,
     config: Arc<GatewayConfig>,
     last_number: u64,
     workers: BTreeMap<WorkerId, Worker>,
@@ -130,6 +133,17 @@ struct RoutedSocket {
 }
 
 impl RoutedSocket {
+    /// Whether the client has recovered the socket, and no worker has admitted it.
+    fn is_held(&self) -> bool {
+        self.socket.recipient().is_held()
+    }
+
+    /// Whether the socket counts as connected for its worker. A held one does.
+    fn is_connected(&self) -> bool {
+        let phase = self.socket.recipient().phase();
+        phase == Phase::Connected || (phase == Phase::Provisional && self.socket.recovered())
+    }
+
     /// `None` once the socket has ended, or its connection closes.
     fn outbox_size(&self) -> Option<OutboxSize> {
         let outbox = &self.socket.recipient().outbox;
@@ -151,12 +165,7 @@ struct Worker {
     /// get no ack, because it would claim effects that they may not have.
     failed_until: Option<Instant>,
     queue: WorkerQueue,
-    /// Whether the worker wants to check each handshake: `allow_request` in its hello.
-    checks_requests: bool,
-    /// Whether the worker knows the frame `presence`.
-    takes_presence: bool,
-    /// `kept_adapter` of its hello. Its clients miss packets whenever they are without it.
-    keeps_adapter: bool,
+    abilities: Abilities,
     namespaces: Vec<String>,
     /// Where the answer to each open question goes, by the number of the question.
     questions: FastMap<u64, oneshot::Sender<ByteString>>,
@@ -183,11 +192,13 @@ impl Worker {
 
 impl Router {
     pub(super) fn new(
+        gateway: Weak<Gateway>,
         config: Arc<GatewayConfig>,
         placement: Option<Placement>,
         prefers_own: bool,
     ) -> Self {
         Self {
+            gateway,
             config,
             prefers_own,
             last_number: 0,
@@ -334,7 +345,7 @@ impl Router {
             self.assign_waiting();
         }
         self.push(connection, Item::Announce(number));
-        // A recovered socket is added twice: for the middleware, and again when it is connected.
+        // A recovered socket may be added twice: for the middleware, and again after its claim.
         // Only the second one replaces the previous socket with this id.
         let only_asks_to_recover = socket.recovered() && phase == ConnectPhase::Asking;
         if !only_asks_to_recover && let Some(previous) = self.by_id.insert(socket.id(), number) {
@@ -504,10 +515,7 @@ impl Router {
         let Some(&number) = self.by_id.get(&id) else { return };
         let Some(socket) = self.sockets.get_mut(&number) else { return };
         // The `connect` frame of a socket has its rooms.
-        if !socket.progress.is_announced()
-            || socket.has_stale_rooms
-            || !socket.socket.is_connected()
-        {
+        if !socket.progress.is_announced() || socket.has_stale_rooms || !socket.is_connected() {
             return;
         }
         // Pausing a client does not stop others from changing its rooms. So one `Item::Rooms`
@@ -543,6 +551,8 @@ impl Router {
         self.by_claim.remove(&claim_key(&socket.socket));
         if socket.progress.has_ended_unnoticed() {
             self.withdraw_socket(number);
+        } else if socket.is_held() {
+            self.abandon_check(number);
         }
         self.push_for(number, Item::Disconnected(number, reason));
     }

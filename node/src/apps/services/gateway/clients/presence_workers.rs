@@ -33,19 +33,15 @@ impl Gateway {
 }
 
 impl Router {
-    pub(crate) fn set_takes_presence(&mut self, id: WorkerId, takes_presence: bool) {
-        if let Some(worker) = self.workers.get_mut(&id) {
-            worker.takes_presence = takes_presence;
-        }
-    }
-
     /// Chooses the worker that has confirmed the last batch. After a failure it chooses the next
     /// one, so that a broken worker does not block the queue. `agent` allows only its worker.
     fn take_presence_worker(&mut self, agent: Option<u64>) -> Option<WorkerId> {
         let able = || {
             let workers = self.workers.iter();
             let workers = workers.filter(move |(_, it)| agent.is_none_or(|only| it.agent == only));
-            workers.filter(|(_, worker)| worker.takes_presence && !worker.queue.is_draining())
+            workers.filter(|(_, worker)| {
+                worker.abilities.takes_presence && !worker.queue.is_draining()
+            })
         };
         let chosen = able()
             .find(|(id, _)| Some(**id) == self.presence_worker)

@@ -103,14 +103,7 @@ impl Gateway {
     /// Handles the first notice of a channel.
     fn handle_offer(self: &Arc<Self>, workers: &mut RemoteWorkers, notice: Notice) {
         let channel = notice.channel;
-        let NoticeContent::Offer {
-            incarnation,
-            checks_requests,
-            takes_presence,
-            namespaces,
-            kept_adapter,
-            resumes,
-        } = notice.content
+        let NoticeContent::Offer { incarnation, abilities, namespaces, resumes } = notice.content
         else {
             return self.refuse_notice(channel.node, &notice);
         };
@@ -122,12 +115,12 @@ impl Gateway {
         let added = if resumes {
             self.resume_worker(workers, node, agent, slot)
         } else {
-            Some(self.router().add_worker(agent, slot, checks_requests, kept_adapter))
+            Some(self.router().add_worker(agent, slot, abilities))
         };
         let Some((id, wake)) = added else {
             return self.notify(node, channel, 0, NoticeContent::Closed);
         };
-        self.router().set_takes_presence(id, takes_presence);
+        self.router().set_abilities(id, abilities);
         self.router().set_namespaces(id, namespaces);
         let worker = RemoteWorker {
             id,

@@ -16,10 +16,11 @@ use super::routing::{ConnectPhase, Hold, Item, Stage, Suspicion, WorkerQueue, ch
 use super::suspects::{MAX_ATTEMPTS, losses_of};
 use super::{RoutedSocket, Router, Worker, WorkerId, WorkerQuestion, is_superseded};
 use crate::apps::services::gateway::protocol::{
-    AgentUpdate, ConnectionNumber, FrameBatch, RouterSlot, SocketAction, SocketNumber,
+    Abilities, AgentUpdate, ConnectionNumber, FrameBatch, RouterSlot, SocketAction, SocketNumber,
     UNWANTED_ACK, WorkerCommand, WorkerReply, without_slot,
 };
 use crate::apps::services::gateway::{Gateway, ticks};
+use crate::compatibility::Behaviour;
 use crate::engineio::ServerCause;
 use crate::metrics::worker_metrics::{ACKS_WITHHELD, DELAY, MOVES_LOST, MOVES_RELEASED};
 use crate::server::ConnectError;
@@ -77,22 +78,23 @@ impl Router {
         &mut self,
         agent: u64,
         slot: RouterSlot,
-        checks_requests: bool,
-        keeps_adapter: bool,
+        abilities: Abilities,
     ) -> (WorkerId, Arc<Notify>) {
-        let worker = Worker {
-            agent,
-            queue: WorkerQueue::new(slot),
-            checks_requests,
-            keeps_adapter,
-            ..Worker::default()
-        };
+        let worker =
+            Worker { agent, queue: WorkerQueue::new(slot), abilities, ..Worker::default() };
         let (id, wake) = (WorkerId(self.next_number()), worker.wake.clone());
         self.workers.insert(id, worker);
         self.assign_waiting();
         self.placement_due.notify_one();
         self.report_workers();
         (id, wake)
+    }
+
+    /// Called after a move, because an older node passes on fewer abilities.
+    pub(crate) fn set_abilities(&mut self, id: WorkerId, abilities: Abilities) {
+        if let Some(worker) = self.workers.get_mut(&id) {
+            worker.abilities = abilities;
+        }
     }
 
     /// The workers that are not draining, even if they are full or unreachable.
@@ -109,6 +111,14 @@ impl Router {
     pub(super) fn choose_worker(&self) -> Option<WorkerId> {
         let queues = self.workers.iter().map(|(id, worker)| (*id, &worker.queue));
         choose_worker(queues, &self.config, self.prefers_own)
+    }
+
+    /// The same, or else the full worker with the shortest queue.
+    pub(super) fn available_worker(&self) -> Option<WorkerId> {
+        self.choose_worker().or_else(|| {
+            let available = self.workers.iter().filter(|(_, worker)| worker.queue.is_available());
+            available.min_by_key(|(_, worker)| worker.queue.pending()).map(|(id, _)| *id)
+        })
     }
 
     /// Gives the connections without a worker to workers, the oldest first.
@@ -211,7 +221,7 @@ impl Router {
         let sockets = own.flat_map(|connection| &connection.sockets);
         for routed in sockets.filter_map(|socket| self.sockets.get(socket)) {
             routed.socket.recipient().leave_worker(worker_stops);
-            if worker.keeps_adapter && routed.progress.is_decided() {
+            if worker.abilities.kept_adapter && routed.progress.is_decided() {
                 routed.close_for_kept_adapter();
             }
         }
@@ -249,6 +259,7 @@ impl Router {
         }
         let slot = worker.queue.slot;
         let is_remote = worker.queue.is_remote;
+        let admits = worker.abilities.admits;
         let mut too_large = Vec::new();
         loop {
             let next = worker.queue.unsent().next();
@@ -275,8 +286,15 @@ impl Router {
                 routed.enter_worker(worker, *stage);
             }
             let watches = &mut worker.outbox_watches;
-            let mut writer =
-                ItemWriter { batch: &mut batch, slot, is_remote, sockets, connections, watches };
+            let mut writer = ItemWriter {
+                batch: &mut batch,
+                slot,
+                is_remote,
+                admits,
+                sockets,
+                connections,
+                watches,
+            };
             // A question has no connection, and its frame does not use this number.
             writer.write(connection.unwrap_or(ConnectionNumber(0)).with_slot(slot), &item);
             if batch.frames.count > before {
@@ -329,6 +347,10 @@ impl Router {
         match reply {
             WorkerReply::Ack(answer, ack) => self.answer(SocketNumber(number), ack, &answer),
             WorkerReply::Accept => self.handle_verdict(worker, SocketNumber(number), Ok(())),
+            WorkerReply::Admit => self.handle_admit(worker, SocketNumber(number)),
+            WorkerReply::CheckEmit(emit) => {
+                self.emit_from_check(worker, SocketNumber(number), *emit)
+            }
             WorkerReply::Refuse(error) => {
                 self.handle_verdict(worker, SocketNumber(number), Err(*error))
             }
@@ -398,7 +420,11 @@ impl Router {
     }
 
     /// Returns the socket, if its connection is assigned to this worker.
-    fn socket_of(&mut self, worker: WorkerId, number: SocketNumber) -> Option<&mut RoutedSocket> {
+    pub(super) fn socket_of(
+        &mut self,
+        worker: WorkerId,
+        number: SocketNumber,
+    ) -> Option<&mut RoutedSocket> {
         let socket = self.sockets.get_mut(&number)?;
         (self.connections.get(&socket.connection)?.queue.worker() == Some(worker)).then_some(socket)
     }
@@ -429,7 +455,9 @@ impl Router {
         if !routed.progress.has_ended() {
             routed.suspicion = Suspicion::default();
         }
-        if let Err(error) = verdict
+        if routed.is_held() {
+            routed.fail_check(verdict.err());
+        } else if let Err(error) = verdict
             && !routed.progress.has_ended()
             && !is_superseded(&routed.socket)
         {
@@ -569,9 +597,16 @@ impl RoutedSocket {
         let recipient = self.socket.recipient();
         recipient.set_worker(worker.agent);
         if stage == Stage::Asking {
-            recipient.set_recoverable(!worker.keeps_adapter);
-        } else if worker.keeps_adapter {
+            recipient.set_recoverable(!worker.abilities.kept_adapter);
+            if worker.abilities.separate_sessions
+                && self.socket.cluster().has(Behaviour::SeparateSessions)
+            {
+                self.socket.separate_session();
+            }
+        } else if worker.abilities.kept_adapter {
             self.close_for_kept_adapter();
+        } else if self.is_held() && !worker.abilities.admits {
+            self.skip_check();
         }
     }
 

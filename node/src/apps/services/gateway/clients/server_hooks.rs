@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http::Extensions;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
@@ -21,7 +22,7 @@ use crate::engineio::ServerCause;
 use crate::metrics::worker_metrics::CLIENTS_TURNED_AWAY;
 use crate::server::{
     ConnectError, EventError, Forbidden, Handshake, HandshakeDetails, Io, NamespaceHandle,
-    NoWorker, ParentNamespace, Reason, RoomEvent, Socket,
+    NoWorker, ParentNamespace, Reason, RecoveryChecker, RoomEvent, Socket,
 };
 use crate::transport::HandshakeRefusal;
 
@@ -75,6 +76,35 @@ fn request_question(handshake: &Handshake) -> WorkerQuestion {
     WorkerQuestion::Request(request.to_string().into())
 }
 
+/// Whether a client waits for a worker without a limit. A close would also end its other sockets.
+fn must_stay(socket: &Socket) -> bool {
+    socket.cluster().has(Behaviour::RetryWithoutWorker) && socket.conn().has_connected_socket()
+}
+
+impl RecoveryChecker for Gateway {
+    fn prepare(self: Arc<Self>, socket: Socket) -> BoxFuture<'static, Result<(), ConnectError>> {
+        Box::pin(async move {
+            if !self.router().any_worker_admits() {
+                return Ok(());
+            }
+            socket.recipient().hold_packets();
+            self.check_late_handshake(&socket).await
+        })
+    }
+
+    fn check(self: Arc<Self>, socket: &Socket) {
+        let (number, _) = self.add_socket(socket, None);
+        self.router().announce_checks_beside(number);
+    }
+
+    fn handle_end(&self, socket: &Socket, reason: &'static str) {
+        let mut router = self.router();
+        if let Some(number) = router.number_of(socket) {
+            router.handle_disconnected(number, reason);
+        }
+    }
+}
+
 impl Gateway {
     pub(crate) fn add_hooks(self: &Arc<Self>) {
         let gateway = self.clone();
@@ -93,6 +123,7 @@ impl Gateway {
     fn serve_namespace(self: &Arc<Self>, namespace: &NamespaceHandle) {
         let gateway = self.clone();
         namespace.with(move |socket| gateway.clone().admit(socket));
+        namespace.0.set_recovery_checker(self.clone());
         let gateway = self.clone();
         namespace.on_connect(move |socket: Socket| {
             gateway.handle_connected(&socket);
@@ -113,10 +144,7 @@ impl Gateway {
         });
         let gateway = self.clone();
         namespace.on_disconnect(move |socket: Socket, Reason(reason): Reason| {
-            let mut router = gateway.router();
-            if let Some(number) = router.number_of(&socket) {
-                router.handle_disconnected(number, reason);
-            }
+            gateway.handle_end(&socket, reason);
             ready(())
         });
         let gateway = self.clone();
@@ -162,7 +190,7 @@ impl Gateway {
         handshake: Handshake,
     ) -> Result<Extensions, HandshakeRefusal> {
         let mut extensions = Extensions::new();
-        let worker = self.router().choose_worker();
+        let worker = self.router().available_worker();
         let has_waited = self.has_waited_in_vain.fetch_and(worker.is_none(), Ordering::Relaxed);
         let must_pass = || {
             (self.io.tokens().is_some() && !has_waited)
@@ -191,45 +219,55 @@ impl Gateway {
     }
 
     fn checks_requests(&self, worker: WorkerId) -> bool {
-        self.router().workers.get(&worker).is_none_or(|worker| worker.checks_requests)
+        self.router().workers.get(&worker).is_none_or(|worker| worker.abilities.checks_requests)
+    }
+
+    async fn wait_for_worker(&self) -> Result<WorkerId, NoWorker> {
+        let available = self.router().worker_available.clone();
+        let waiting = async {
+            loop {
+                let changed = available.notified();
+                if let Some(worker) = self.router().available_worker() {
+                    return worker;
+                }
+                changed.await;
+            }
+        };
+        timeout(self.config.no_worker_timeout, waiting).await.map_err(|_elapsed| {
+            self.note_wait_in_vain();
+            NoWorker
+        })
     }
 
     /// Asks any worker to allow a handshake or a namespace. Asks another if the worker is lost.
+    /// A slow worker has as much time as for its middleware.
     async fn verdict(&self, question: WorkerQuestion) -> Result<RefusalMessage, NoWorker> {
-        let available = self.router().worker_available.clone();
         let asking = async {
             let mut lost_workers = 0;
             while lost_workers < MAX_LOST_WORKERS {
-                let changed = available.notified();
-                let worker = self.router().choose_worker();
-                let Some(worker) = worker else {
-                    changed.await;
-                    continue;
-                };
+                let worker = self.wait_for_worker().await?;
                 if matches!(question, WorkerQuestion::Request(_)) && !self.checks_requests(worker) {
                     return Ok(None);
                 }
                 let (sender, answer) = oneshot::channel();
-                self.router().ask(worker, question.clone(), Some(sender));
-                if let Ok(text) = answer.await {
+                if !self.router().ask(worker, question.clone(), Some(sender)) {
+                    sleep(ASK_AGAIN_PAUSE).await;
+                } else if let Ok(text) = answer.await {
                     // A malformed verdict refuses.
                     return Ok(serde_json::from_str(&text).unwrap_or_else(|_| Some(String::new())));
+                } else {
+                    lost_workers += 1;
                 }
-                lost_workers += 1;
             }
             Err(NoWorker)
         };
-        timeout(self.config.no_worker_timeout, asking).await.unwrap_or_else(|_elapsed| {
-            self.note_wait_in_vain();
-            Err(NoWorker)
-        })
+        let limit = self.config.no_worker_timeout + self.io.connect_timeout();
+        timeout(limit, asking).await.unwrap_or(Err(NoWorker))
     }
 
-    /// The middleware: waits for the verdict of the worker's middleware.
-    async fn admit(self: Arc<Self>, socket: Socket) -> Result<(), ConnectError> {
+    /// Lets a worker check the handshake of this socket, if it is [`Unchecked`].
+    async fn check_late_handshake(&self, socket: &Socket) -> Result<(), ConnectError> {
         let refuses = !self.io.cluster().has(Behaviour::RetryWithoutWorker);
-        // A close would also end the client's other sockets.
-        let must_stay = || !refuses && socket.conn().has_connected_socket();
         let handshake = socket.handshake();
         while handshake.extensions.get::<Unchecked>().is_some()
             && socket.recipient().is_connecting()
@@ -242,9 +280,34 @@ impl Gateway {
                     socket.conn().close_because(ServerCause::WorkerClosed);
                     return Err(ConnectError::new(message));
                 }
-                Err(NoWorker) if must_stay() => sleep(ASK_AGAIN_PAUSE).await,
-                Err(NoWorker) => return Err(turn_away(&socket)),
+                Err(NoWorker) if must_stay(socket) || socket.recipient().is_held() => {
+                    sleep(ASK_AGAIN_PAUSE).await
+                }
+                Err(NoWorker) => return Err(turn_away(socket)),
             }
+        }
+        Ok(())
+    }
+
+    /// Whether the required check of a recovery can follow the claim. That depends on the workers,
+    /// so this waits for one.
+    async fn checks_after_claim(&self, socket: &Socket) -> Result<bool, ConnectError> {
+        while self.wait_for_worker().await.is_err() && socket.recipient().is_connecting() {
+            if !must_stay(socket) {
+                return Err(turn_away(socket));
+            }
+        }
+        let has_ended =
+            socket.auth_text().is_some_and(|auth| socket.adapter().has_missed_disconnect(&auth));
+        Ok(!has_ended && self.router().all_workers_admit())
+    }
+
+    /// The middleware: waits for the verdict of the worker's middleware.
+    async fn admit(self: Arc<Self>, socket: Socket) -> Result<(), ConnectError> {
+        self.check_late_handshake(&socket).await?;
+        if socket.recovered() && self.checks_after_claim(&socket).await? {
+            socket.recipient().hold_packets();
+            return Ok(());
         }
         if !socket.recipient().is_connecting() {
             return Ok(());
@@ -258,10 +321,12 @@ impl Gateway {
         {
             self.router().handle_closed(connection, reason.as_str());
         }
-        // Slow middleware is no reason to turn a client away, and neither is a key that moves.
+        // Slow middleware is no reason to turn a client away, nor is a full worker or a moving key.
         let may_wait = || {
             let router = self.router();
-            !router.lacks_worker(number) || router.choose_worker().is_some() || must_stay()
+            !router.lacks_worker(number)
+                || router.available_worker().is_some()
+                || must_stay(&socket)
         };
         let verdict = loop {
             match timeout(self.config.no_worker_timeout.max(ASK_AGAIN_PAUSE), &mut answer).await {
@@ -287,6 +352,8 @@ impl Gateway {
     fn handle_connected(self: &Arc<Self>, socket: &Socket) {
         let number = self.router().number_of(socket);
         match number {
+            // The worker has got this socket for its check.
+            Some(_) if socket.recovered() => {}
             Some(number) => self.router().handle_connected(number),
             None => {
                 self.add_socket(socket, None);

@@ -25,12 +25,11 @@ impl Gateway {
 }
 
 impl Router {
-    /// Must follow [`set_takes_presence`](Self::set_takes_presence).
     pub(crate) fn set_namespaces(&mut self, id: WorkerId, mut names: Vec<String>) {
         let Some(worker) = self.workers.get_mut(&id) else { return };
         // Released packages name none. With those of 0.1.3, which know presence, users rely on
         // the refusals. With older ones, they rely on the calls.
-        if names.is_empty() && worker.takes_presence {
+        if names.is_empty() && worker.abilities.takes_presence {
             names.push("*".to_owned());
         }
         worker.namespaces = names;

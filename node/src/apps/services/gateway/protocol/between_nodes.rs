@@ -6,7 +6,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 
-use super::{AgentUpdate, RouterSlot, SocketNumber};
+use super::{Abilities, AgentUpdate, RouterSlot, SocketNumber};
 use crate::state::{Incarnation, NodeId};
 
 /// How often each end of a channel sends a heartbeat.
@@ -38,13 +38,10 @@ pub(crate) enum NoticeContent {
     /// From an agent: its worker takes clients. Repeated until the router answers.
     Offer {
         incarnation: Incarnation,
-        checks_requests: bool,
-        #[serde(default)]
-        takes_presence: bool,
+        #[serde(flatten)]
+        abilities: Abilities,
         #[serde(default)]
         namespaces: Vec<String>,
-        #[serde(default)]
-        kept_adapter: bool,
         /// The worker has moved to the agent's node, and the router holds it.
         #[serde(default)]
         resumes: bool,

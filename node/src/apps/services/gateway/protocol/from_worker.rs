@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use bytestring::ByteString;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -24,6 +24,9 @@ const EXCEPT_SOCKETS: u64 = 8;
 
 /// A flag of `send` and `emit`: the packet skips the log.
 const DIRECT: u64 = 16;
+
+/// A flag of `send`: the packet comes from the check of a recovered socket, and is not held.
+const FROM_CHECK: u64 = 32;
 
 /// The closes of a worker are spread over at most this time. Packages wait 10 s for `drained`.
 pub(crate) const LONGEST_CLOSE_DELAY: Duration = Duration::from_secs(4);
@@ -50,6 +53,12 @@ pub(crate) struct Hello {
     /// Whether the worker's clients also get packets from outside the cluster, through the worker.
     #[serde(default)]
     pub(crate) kept_adapter: bool,
+    /// Whether the worker sends `admit` for a recovered socket.
+    #[serde(default)]
+    pub(crate) admits: bool,
+    /// Whether the worker's framework has a session for each socket, and not for each connection.
+    #[serde(default)]
+    pub(crate) separate_sessions: bool,
     /// The namespaces that the worker serves, or `*` for any. Empty if it does not say.
     #[serde(default)]
     pub(crate) namespaces: Vec<String>,
@@ -67,9 +76,27 @@ pub(crate) struct Hello {
     pub(crate) replaces: Option<String>,
 }
 
+/// What each router must know of a worker's [`Hello`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Abilities {
+    pub(crate) checks_requests: bool,
+    pub(crate) takes_presence: bool,
+    /// The worker's clients miss packets whenever they are without it.
+    pub(crate) kept_adapter: bool,
+    pub(crate) admits: bool,
+    pub(crate) separate_sessions: bool,
+}
+
 impl Hello {
-    pub(crate) fn checks_requests(&self) -> bool {
-        self.allow_request == Some(true)
+    pub(crate) fn abilities(&self) -> Abilities {
+        Abilities {
+            checks_requests: self.allow_request == Some(true),
+            takes_presence: self.presence,
+            kept_adapter: self.kept_adapter,
+            admits: self.admits,
+            separate_sessions: self.separate_sessions,
+        }
     }
 
     /// Whether the worker is known to handle the events of a connection after it has sent `close`.
@@ -161,6 +188,8 @@ pub(crate) enum WorkerReply {
     /// The arguments, and the `ack` of the event.
     Ack(Payload, u64),
     Accept,
+    Admit,
+    CheckEmit(Box<CheckEmit>),
     Refuse(Box<ConnectError>),
     Data(ByteString),
     /// The JSON text of a `verdict` or a `server_answer`.
@@ -172,6 +201,14 @@ pub(crate) enum WorkerReply {
     Dropped(Box<DroppedEvent>),
     /// With the mark that the reports repeat. 0 ends the watch.
     WatchOutbox(u64),
+}
+
+/// A `send` of the check of a recovered socket. The client's router carries it out.
+#[derive(Debug)]
+pub(crate) struct CheckEmit {
+    pub(crate) event: Payload,
+    pub(crate) ask: u64,
+    pub(crate) timeout: Duration,
 }
 
 #[derive(Debug)]
@@ -205,6 +242,7 @@ impl WorkerFrame {
         match &self.command {
             Some(WorkerCommand::Reply(_, WorkerReply::Ack(payload, _))) => &payload.attachments,
             Some(WorkerCommand::Socket(_, SocketAction::Emit { event, .. })) => &event.attachments,
+            Some(WorkerCommand::Reply(_, WorkerReply::CheckEmit(emit))) => &emit.event.attachments,
             _ => &[],
         }
     }
@@ -248,8 +286,15 @@ impl CommandParser<'_> {
             // them.
             "send" => {
                 let (socket, emit) = (self.socket(), self.emit());
-                let (emit, _bits) = emit?;
-                WorkerCommand::Socket(socket?, emit)
+                match emit? {
+                    (SocketAction::Emit { event, ask, timeout, .. }, bits)
+                        if bits & FROM_CHECK != 0 =>
+                    {
+                        let emit = Box::new(CheckEmit { event, ask, timeout });
+                        WorkerCommand::Reply(socket?.0, WorkerReply::CheckEmit(emit))
+                    }
+                    (emit, _) => WorkerCommand::Socket(socket?, emit),
+                }
             }
             "where" => {
                 let filter =
@@ -270,6 +315,7 @@ impl CommandParser<'_> {
             }
             "data" => WorkerCommand::Reply(self.number()?, WorkerReply::Data(self.text("{")?)),
             "accept" => WorkerCommand::Reply(self.number()?, WorkerReply::Accept),
+            "admit" => WorkerCommand::Reply(self.number()?, WorkerReply::Admit),
             "refuse" => WorkerCommand::Reply(self.number()?, self.refusal()),
             "verdict" => WorkerCommand::Reply(self.number()?, WorkerReply::Answer(self.text("")?)),
             "server_answer" => {

@@ -13,8 +13,9 @@ mod to_worker;
 pub(super) use crate::server::room_names::{name_for_worker, names_for_worker};
 pub(super) use between_nodes::{ChannelId, Notice, NoticeContent, TICK};
 pub(super) use from_worker::{
-    AgentCommand, Backlog, DropCause, DroppedEvent, Hello, LONGEST_CLOSE_DELAY, Selection,
-    SocketAction, WorkerCommand, WorkerFrame, WorkerReply, attachment_count, parse_message,
+    Abilities, AgentCommand, Backlog, CheckEmit, DropCause, DroppedEvent, Hello,
+    LONGEST_CLOSE_DELAY, Selection, SocketAction, WorkerCommand, WorkerFrame, WorkerReply,
+    attachment_count, parse_message,
 };
 pub(super) use liveness::{ChannelLoss, Liveness};
 pub(super) use move_tokens::{ArrivalToken, MoveTicket};

@@ -7,6 +7,7 @@ use proto::notice::Content;
 use proto::update::Kind;
 
 use super::between_nodes::{ChannelId, Notice, NoticeContent};
+use super::from_worker::Abilities;
 use super::router_numbers::{ConnectionNumber, SocketNumber};
 use super::to_worker::AgentUpdate;
 use crate::socketio::Payload;
@@ -51,21 +52,15 @@ impl Notice {
 
 fn content_to_wire(content: &NoticeContent) -> Content {
     match *content {
-        NoticeContent::Offer {
-            incarnation,
-            checks_requests,
-            takes_presence,
-            ref namespaces,
-            kept_adapter,
-            resumes,
-        } => {
-            let namespaces = namespaces.clone();
+        NoticeContent::Offer { incarnation, abilities, ref namespaces, resumes } => {
             Content::Offer(proto::Offer {
                 incarnation,
-                checks_requests,
-                takes_presence,
-                namespaces,
-                kept_adapter,
+                checks_requests: abilities.checks_requests,
+                takes_presence: abilities.takes_presence,
+                kept_adapter: abilities.kept_adapter,
+                admits: abilities.admits,
+                separate_sessions: abilities.separate_sessions,
+                namespaces: namespaces.clone(),
                 resumes,
             })
         }
@@ -86,20 +81,17 @@ fn content_to_wire(content: &NoticeContent) -> Content {
 
 fn content_from_wire(content: Content) -> Option<NoticeContent> {
     Some(match content {
-        Content::Offer(proto::Offer {
-            incarnation,
-            checks_requests,
-            takes_presence,
-            namespaces,
-            kept_adapter,
-            resumes,
-        }) => NoticeContent::Offer {
-            incarnation,
-            checks_requests,
-            takes_presence,
-            namespaces,
-            kept_adapter,
-            resumes,
+        Content::Offer(offer) => NoticeContent::Offer {
+            incarnation: offer.incarnation,
+            abilities: Abilities {
+                checks_requests: offer.checks_requests,
+                takes_presence: offer.takes_presence,
+                kept_adapter: offer.kept_adapter,
+                admits: offer.admits,
+                separate_sessions: offer.separate_sessions,
+            },
+            namespaces: offer.namespaces,
+            resumes: offer.resumes,
         },
         Content::Frames(proto::Frames { number, count, updates, losses }) => {
             let updates = updates.into_iter().map(update_from_wire).collect::<Option<_>>()?;
@@ -204,10 +196,14 @@ mod tests {
         for content in [
             NoticeContent::Offer {
                 incarnation: 7,
-                checks_requests: true,
-                takes_presence: true,
+                abilities: Abilities {
+                    checks_requests: true,
+                    takes_presence: true,
+                    kept_adapter: true,
+                    admits: true,
+                    separate_sessions: true,
+                },
                 namespaces: vec!["/".to_owned()],
-                kept_adapter: true,
                 resumes: true,
             },
             NoticeContent::Frames { number: 1, count: 2, updates, losses: 1 },

@@ -178,12 +178,10 @@ impl WorkerAgent {
         } else {
             let welcome = self.gateway.welcome(self.id);
             self.queue_frame("welcome", format_args!("{welcome}"));
-            let checks_requests = self.hello.checks_requests();
-            let kept_adapter = self.hello.kept_adapter;
-            self.gateway.router().add_worker(self.id, FIRST_SLOT, checks_requests, kept_adapter)
+            self.gateway.router().add_worker(self.id, FIRST_SLOT, self.hello.abilities())
         };
         self.worker = id;
-        self.gateway.router().set_takes_presence(id, self.hello.presence);
+        self.gateway.router().set_abilities(id, self.hello.abilities());
         self.gateway.router().set_namespaces(id, self.hello.namespaces.clone());
         info!(worker = self.hello.name, has_moved, "worker has connected");
         Ok(wake)

@@ -343,16 +343,10 @@ impl WorkerAgent {
                 NoticeContent::Heartbeat
             } else {
                 let incarnation = self.outage.incarnation;
-                let (checks_requests, takes_presence) =
-                    (self.hello.checks_requests(), self.hello.presence);
-                let namespaces = self.hello.namespaces.clone();
-                let kept_adapter = self.hello.kept_adapter;
                 NoticeContent::Offer {
                     incarnation,
-                    checks_requests,
-                    takes_presence,
-                    namespaces,
-                    kept_adapter,
+                    abilities: self.hello.abilities(),
+                    namespaces: self.hello.namespaces.clone(),
                     resumes: channel.awaits_resume(),
                 }
             };

@@ -27,6 +27,8 @@ enum Assignment {
 #[derive(Default)]
 pub(crate) struct ConnectionQueue {
     assignment: Assignment,
+    /// Further sockets whose verdicts the present adoption waits for.
+    also_adopted: BTreeSet<SocketNumber>,
     /// The items that are not yet in the queue of a worker. Pausing the client bounds them.
     held: VecDeque<Item>,
     held_bytes: usize,
@@ -67,6 +69,7 @@ impl ConnectionQueue {
 
     pub(crate) fn assign(&mut self, worker: WorkerId) {
         self.assignment = Assignment::Forwarding(worker);
+        self.also_adopted.clear();
     }
 
     pub(crate) fn push(&mut self, item: Item) {
@@ -93,6 +96,22 @@ impl ConnectionQueue {
         }
     }
 
+    /// During an adoption, takes the next announcement ahead of the held events, if `announce`
+    /// gives an item for it. It passes no end of a socket, which may have had the same namespace.
+    pub(crate) fn adopt_next(
+        &mut self,
+        announce: impl FnOnce(SocketNumber) -> Option<Item>,
+    ) -> Option<Item> {
+        self.adopted_socket()?;
+        let is_barrier = |item: &Item| matches!(item, Item::Announce(_) | Item::Disconnected(..));
+        let index = self.held.iter().position(is_barrier)?;
+        let Item::Announce(socket) = self.held[index] else { return None };
+        let item = announce(socket)?;
+        self.held.remove(index);
+        self.also_adopted.insert(socket);
+        Some(item)
+    }
+
     /// A client is paused while this queue or that of its worker is full. Returns whether
     /// [`is_paused`](Self::is_paused) has changed.
     pub(crate) fn update_pause(&mut self, is_worker_full: bool, config: &GatewayConfig) -> bool {
@@ -102,12 +121,16 @@ impl ConnectionQueue {
         std::mem::replace(&mut self.is_paused, must_pause) != must_pause
     }
 
-    /// Ends the adoption, if it waits for the verdict on this socket.
+    /// Ends the adoption, if it waits only for the verdict on this socket.
     pub(crate) fn handle_verdict(&mut self, decided: SocketNumber) {
+        self.also_adopted.remove(&decided);
         if let Assignment::Adopting { worker, socket, .. } = self.assignment
             && socket == decided
         {
-            self.assign(worker);
+            self.assignment = match self.also_adopted.pop_first() {
+                Some(socket) => Assignment::Adopting { worker, socket, checks: 0 },
+                None => Assignment::Forwarding(worker),
+            };
         }
     }
 

@@ -65,6 +65,11 @@ pub(crate) enum Item {
         /// How many workers were lost before they had handled the event.
         losses: u32,
     },
+    /// The client's ack for an emit of the check of a recovered socket.
+    Answer {
+        ask: u64,
+        payload: Payload,
+    },
     Error(SocketNumber, String),
     /// The socket has joined (true) or left a room.
     Room(SocketNumber, ByteString, bool),
@@ -106,7 +111,7 @@ impl Item {
     /// The size that counts towards the limits of the queues.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Event { payload, .. } => payload_bytes(payload),
+            Self::Event { payload, .. } | Self::Answer { payload, .. } => payload_bytes(payload),
             Self::Question { question, .. } => {
                 let (WorkerQuestion::Request(text)
                 | WorkerQuestion::Namespace(text)

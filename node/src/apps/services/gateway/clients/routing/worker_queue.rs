@@ -120,8 +120,13 @@ impl WorkerQueue {
         self.limited_items() >= config.max_pending_frames || self.bytes >= config.max_pending_bytes
     }
 
+    /// Whether the worker takes clients, now or when it has caught up.
+    pub(crate) fn is_available(&self) -> bool {
+        self.availability == Availability::Available
+    }
+
     pub(crate) fn takes_clients(&self, config: &GatewayConfig) -> bool {
-        self.availability == Availability::Available && !self.is_full(config)
+        self.is_available() && !self.is_full(config)
     }
 
     /// Whether new connections must wait, although the worker takes clients.

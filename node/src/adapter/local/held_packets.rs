@@ -1,0 +1,84 @@
+//! Holds the packets of a recovered socket until the application has checked its client.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use crate::adapter::packets::encoded::Encoded;
+use crate::adapter::packets::outbox::{Outbox, Pushed};
+use crate::engineio::ServerCause;
+
+#[derive(Debug, Default)]
+pub(super) struct PacketHold {
+    /// Written under the lock. After the release, a packet costs no further lock.
+    is_released: AtomicBool,
+    held: Mutex<HeldPackets>,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::adapter) struct HeldPackets {
+    packets: Vec<Arc<Encoded>>,
+    bytes: usize,
+    /// The index of the CONNECT in `packets`, unless the client has got it.
+    connect_at: Option<usize>,
+    /// The client has got a CONNECT_ERROR, and may claim the socket again with other credentials.
+    pub(in crate::adapter) may_claim_again: bool,
+}
+
+impl PacketHold {
+    /// `None` after the release. Take only the outbox's lock under this one.
+    pub(super) fn lock(&self) -> Option<MutexGuard<'_, HeldPackets>> {
+        if self.is_released.load(Ordering::Acquire) {
+            return None;
+        }
+        let held = self.held.lock().expect("nothing panics while it holds the packets");
+        (!self.is_released.load(Ordering::Acquire)).then_some(held)
+    }
+
+    /// Moves the packets into the outbox, if `may_release` returns true under the lock.
+    pub(super) fn release(&self, outbox: &Outbox, may_release: impl FnOnce() -> bool) {
+        let Some(mut held) = self.lock().filter(|_| may_release()) else { return };
+        for packet in std::mem::take(&mut held.packets) {
+            outbox.push(packet);
+        }
+        self.is_released.store(true, Ordering::Release);
+        outbox.nudge();
+    }
+}
+
+impl HeldPackets {
+    /// Beyond the limits of the outbox, the connection closes.
+    pub(super) fn push(&mut self, packet: Arc<Encoded>, outbox: &Outbox) -> Pushed {
+        self.bytes += packet.frames().len();
+        if self.bytes > outbox.limits().max_bytes {
+            outbox.close_because(ServerCause::OutboxBytes);
+        } else if self.packets.len() >= outbox.limits().max_packets {
+            outbox.close_because(ServerCause::OutboxPackets);
+        } else {
+            self.packets.push(packet);
+            return Pushed::Queued;
+        }
+        Pushed::Dropped
+    }
+
+    pub(in crate::adapter) fn push_connect(&mut self, connect: Arc<Encoded>) {
+        self.connect_at = Some(self.packets.len());
+        self.packets.push(connect);
+    }
+
+    pub(in crate::adapter) fn has_connect(&self) -> bool {
+        self.connect_at.is_some()
+    }
+
+    /// Lets the CONNECT pass the held packets.
+    pub(in crate::adapter) fn send_connect(&mut self, outbox: &Outbox) {
+        if let Some(index) = self.connect_at.take() {
+            outbox.push_own(self.packets.remove(index));
+        }
+    }
+
+    /// Frees the packets of a socket that has ended. Handlers of its connection keep the socket.
+    pub(in crate::adapter) fn clear(&mut self) {
+        self.packets = Vec::new();
+        self.connect_at = None;
+    }
+}
