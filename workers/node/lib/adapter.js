@@ -267,7 +267,10 @@ class ClusterAdapter extends Adapter {
     const decision = gate(this.#worker, "emit");
     if (own?.length === 0 || decision === "drop") return;
     const target = this.#target("emit", options);
-    const step = this.#worker.link?.step;
+    const { dispatcher, link } = this.#worker;
+    const step = link?.step;
+    if (link?.isHandling === false && dispatcher?.runningHandlers === 0 && dispatcher.streams.observables === 0)
+      dispatcher.streams.noteEmit(target, link.step);
     // Socket.IO drops a volatile packet while it is writing the previous packet.
     const isBusy = step === undefined || (step === this.#lastStep && target === this.#lastTarget);
     if (options.flags?.volatile && isBusy) return;
@@ -309,10 +312,14 @@ class ClusterAdapter extends Adapter {
 
   /** @type {Adapter["fetchSockets"]} */
   async fetchSockets(options) {
+    if (options.flags?.local) return super.fetchSockets(options);
+    const { fetches, isStopped, link } = this.#worker;
     // An application may ask in its own shutdown code, when no node will answer any more.
-    if (options.flags?.local || (this.#worker.isStopped && !this.#worker.link)) return super.fetchSockets(options);
-    const rows = await this.#worker.fetches.fetch(this.#target("fetch", options), options.flags?.timeout);
-    return rows?.map((row) => this.nsp.sockets.get(row.id) ?? remoteDetails(row)) ?? super.fetchSockets(options);
+    const rows =
+      isStopped && !link ? undefined : await fetches.fetch(this.#target("fetch", options), options.flags?.timeout);
+    if (rows) return rows.map((row) => this.nsp.sockets.get(row.id) ?? remoteDetails(row));
+    this.#worker.warnOfLostCall();
+    return super.fetchSockets(options);
   }
 
   /**

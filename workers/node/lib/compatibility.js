@@ -16,6 +16,7 @@ const BEHAVIOURS = {
   direct_property: "0.1.5",
   transport_shows_backlog: "0.1.5",
   immediate_rooms: "0.1.6",
+  heard_until_exit: "0.1.6",
 };
 
 /** Applies without `compatibility`. It never changes, so that an upgrade disturbs no program. */

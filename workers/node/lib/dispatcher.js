@@ -16,6 +16,7 @@ const { SESSIONS_FIX } = require("./options");
 const { PAST_ADAPTER_EVENT, PROBE_EVENT } = require("./server-events");
 const { untilNodeAnswers } = require("./silent-node");
 const { ACTIVE_EVENT } = require("./standby");
+const { Streams } = require("./streams");
 const { clearInterval, delay, nextTick, performance, setImmediate, setInterval, setTimeout } = require("./timers");
 const { warn } = require("./warnings");
 
@@ -97,6 +98,7 @@ class Dispatcher {
   /** @type {Set<import("./backpressure").Backpressure>} those that send a mark at the end of this message */
   dueMarks = new Set();
   runningHandlers = 0;
+  streams = new Streams();
   /** Times by `performance.now()`: of the last event without an ack, and of the begin of the handover, or 0. */
   lastUnackedAt = -Infinity;
   stoppedAt = 0;
@@ -111,10 +113,11 @@ class Dispatcher {
   /** @type {string | undefined} how the cluster knows this link */
   linkId;
   /** @type {string | null} */
-  #placement = null;
+  placement = null;
   /** By the last frame `lease`. */
   #isChosen = false;
   #hasLetGo = false;
+  #isNodeStopping = false;
   /** @type {Map<number, Connection>} */
   #connections = new Map();
   /** @type {Map<number, Connection>} by socket: the frames `connect` that a connection holds back */
@@ -248,7 +251,7 @@ class Dispatcher {
     this.features = new Set(welcome.features);
     this.maxDataBytes = welcome.max_data_bytes;
     if (!this.features.has("namespaces")) this.#namespaces = undefined;
-    this.#placement = welcome.placement ?? null;
+    this.placement = welcome.placement ?? null;
     const behaviours = (this.worker.behaviours = selectBehaviours(welcome));
     this.dropsSecondWrites = this.worker.options.handover === "seamless" && behaviours.has("handover_drops_writes");
     this.link.configure(welcome, behaviours.has("worker_lease"));
@@ -262,7 +265,7 @@ class Dispatcher {
     if (this.#move || this.stoppedAt !== 0) return;
     const move = (this.#move = new AbortController());
     const hello = { ...this.#hello, namespaces: this.#namespaces, ticket };
-    const present = { url: this.url, placement: this.#placement };
+    const present = { url: this.url, placement: this.placement };
     const arrival = await findArrival(this.worker.options, present, hello, move.signal);
     const isWanted = !move.signal.aborted && this.link.isOpen;
     this.#move = undefined;
@@ -340,7 +343,11 @@ class Dispatcher {
       const numbers = new Set(local);
       for (const [c, { details }] of this.#connections) details.remote = !numbers.has(c);
     },
-    stopping: () => this.handOver(),
+    stopping: () => {
+      this.#isNodeStopping = true;
+      if (this.link.isLingering) this.link.close();
+      else this.handOver();
+    },
     drained: () => (this.state = "drained"),
     released: () => (this.state = "released"),
   };
@@ -461,9 +468,29 @@ class Dispatcher {
     }
   }
 
-  /** Gives the clients to other workers, and closes the link. */
+  /** Gives the clients to other workers. Then the link closes, or lingers until the process exits. */
   handOver() {
-    return (this.#handover ??= this.#release().then(() => this.link.close()));
+    return (this.#handover ??= this.#release().then(() => {
+      const { isExiting, isStopped, options } = this.worker;
+      const isReleased = this.link.isOpen && this.state === "released" && !this.#isNodeStopping;
+      // With placement, this worker's memory is stale now. With a kept adapter, that adapter carries the calls.
+      const mayLinger = isReleased && isExiting && isStopped && !this.placement && !options.keepsAdapter;
+      if (mayLinger && (this.behaviours.has("heard_until_exit") || this.streams.observables > 0))
+        return this.link.linger();
+      this.streams.reportObservables();
+      return this.link.close();
+    }));
+  }
+
+  /** Whether the exit of the process must wait for an Observable. */
+  get delaysExit() {
+    const hasTime = performance.now() < this.stoppedAt + this.worker.options.drainTimeout;
+    return this.link.isLingering && this.link.isOpen && this.streams.observables > 0 && hasTime;
+  }
+
+  async untilExit() {
+    await this.#until(() => !this.delaysExit, Infinity);
+    await this.link.untilSent();
   }
 
   async #release() {
@@ -484,7 +511,7 @@ class Dispatcher {
     await this.#ask("drain", "drained");
     const drainedAt = performance.now();
     if (handover === "reconnect") this.#endConnections(() => false);
-    else if (this.#placement) await this.#until(isQuiet, timeLeft);
+    else if (this.placement) await this.#until(isQuiet, timeLeft);
     else {
       // The next worker would handle a client's later events before the held ones.
       await this.#until(() => ![...this.#connections.values()].some(({ heldFrames }) => heldFrames?.size), timeLeft);
@@ -492,7 +519,7 @@ class Dispatcher {
       await this.#until(isIdle, Math.min(RELEASE_WAIT_MS, drainTimeout));
     }
     for (const handle of this.handles.values()) handle.saveData();
-    if (this.#placement && this.link.isOpen) {
+    if (this.placement && this.link.isOpen) {
       // Applications save a document when its last client has gone. The next worker must not load it before that.
       cutHandlers.note(this.handles.values());
       this.#endConnections(() => true);
@@ -559,12 +586,15 @@ class Dispatcher {
     while (this.link.isOpen && !condition() && performance.now() < deadline) await delay(2);
   }
 
-  /** Cleans up after the link has closed. If the link broke, the clients of its node count as disconnected. */
+  /** Cleans up when the link closes or lingers. If the link broke, the clients of its node count as disconnected. */
   async end() {
     clearInterval(this.#sweeps);
     this.#move?.abort();
     this.#inquiry?.abort();
-    this.questions.abandonAll();
+    // Its timers keep the process alive.
+    if (this.delaysExit) this.untilExit();
+    if (this.worker.link) this.questions.holdProcess();
+    else this.questions.abandonAll();
     this.worker.standby.unlinked();
     // No other worker gets the held events, and the code after an `await` may add a listener for the end.
     const isHolding = () => [...this.#connections.values()].some(({ heldFrames }) => heldFrames?.isHolding);

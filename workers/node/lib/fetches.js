@@ -97,6 +97,8 @@ class Fetches {
    * @param {Call[]} calls
    */
   #defer(target, calls) {
+    // A lingering link would let the process end before the next attempt.
+    if (this.#worker.isStopped && this.#worker.link) this.#ticks?.ref();
     for (const call of calls) {
       if (this.#open.has(call)) this.#deferred.set(target, (this.#deferred.get(target) ?? new Set()).add(call));
     }
@@ -115,6 +117,7 @@ class Fetches {
     const waited = oldest ? performance.now() - oldest.calledAt : 0;
     if (!oldest) this.#ticks = void clearInterval(this.#ticks);
     if (waited >= ATTEMPT_MS && !this.#worker.isStarted) {
+      if (this.#worker.isStopped) return this.end();
       this.#deferred.clear();
       return this.#reject(this.#open, failure("fetchSockets: the server has not started. Call listen() or io.start()"));
     }

@@ -49,6 +49,10 @@ class SocketHandle {
   socket;
   /** @type {number | undefined} of the end */
   cause;
+  /** Whether its `connection` handlers have started here. */
+  wasServed = false;
+  /** Its part of `Streams.observables`. */
+  observables = 0;
   eventsInMiddleware = 0;
   /** When the last event without an ack was read. Its handler may go on without a sign of that. */
   lastUnackedAt = -Infinity;
@@ -114,12 +118,13 @@ class SocketHandle {
   }
 
   /**
-   * Sends a frame about this socket, unless the socket has ended.
+   * Sends a frame about this socket, unless the link no longer reaches it.
    * @param {string} kind
    * @param {unknown[]} fields
    */
   send(kind, ...fields) {
-    if (!this.hasEnded) this.link.send(kind, this.number, ...fields);
+    if (!this.hasEnded || (this.cause === Cause.HANDED_OVER && this.link.isLingering))
+      this.link.send(kind, this.number, ...fields);
   }
 
   /**
@@ -188,6 +193,7 @@ class SocketHandle {
 
   /** Called at `connection`. The note lets the next worker tell a handover from a recovery. */
   noteServed() {
+    this.wasServed = true;
     this.connection.backpressure?.watch(this);
     if (this.#canRecover) this.addNotes({ connection: this.connection.id });
   }
@@ -241,6 +247,8 @@ class SocketHandle {
       link.write(`["ack",${fields},${packet.id}]`, attachments);
       link.noteProgress();
     } else {
+      if (!link.isHandling && this.#runningHandlers + this.observables === 0)
+        this.dispatcher.streams.noteEmit(this.number, link.step);
       const timeout = flags.timeout === undefined ? 0 : wholeMilliseconds(flags.timeout);
       const ask = this.#ask(packet.id, flags);
       const bits = flagBits(flags, this.dispatcher.features) | (this.isInRecoveryCheck ? FROM_CHECK : 0);

@@ -45,6 +45,10 @@ class Heartbeat {
     return this.#silentMs > this.#timeoutMs ? `it was silent for ${this.#timeoutMs} ms` : undefined;
   }
 
+  unref() {
+    this.#timer.unref();
+  }
+
   noteBytes() {
     this.#silentMs = 0;
   }

@@ -4,7 +4,7 @@
 const { AsyncLocalStorage } = require("node:async_hooks");
 const { debug } = require("./debug");
 const { atMost } = require("./timers");
-const { warnOnce } = require("./warnings");
+const { warnNow, warnOnce } = require("./warnings");
 
 /** @import { SocketHandle } from "./handle" */
 
@@ -61,10 +61,30 @@ function gate(worker, effect, target, changes) {
     debug("dropping the effect %s of a %s", effect, isHandingOver ? "disconnect handler at a handover" : "second run");
     return "drop";
   }
+  if (target?.cause === Cause.HANDED_OVER && target.wasServed)
+    return reachesHandedOver(target, effect) ? "send" : "drop";
   if (target) return target.hasEnded && (effect === "emit" || effect === "ack") ? "drop" : "send";
   if (effect === "server event") return "send";
   if (worker.standbyEmits.isMuted) return "drop";
   return worker.standbyEmits.mustWait ? "hold" : "send";
+}
+
+/**
+ * A job or a stream can still hold a socket that another worker has by now. Only a lingering link reaches that socket.
+ * @param {SocketHandle} handle
+ * @param {Effect} effect
+ */
+function reachesHandedOver({ link, observables, worker }, effect) {
+  const isHeard = link === worker.link || (observables > 0 && (effect === "emit" || effect === "ack"));
+  // Shutdown code disconnects its own sockets, which must not undo their handover.
+  if (link.isLingering && link.isOpen && isHeard && effect !== "disconnect") return true;
+  if (worker.isStopped && !worker.link) worker.warnOfLostCall();
+  else
+    warnNow(
+      "handed over",
+      "A call on a socket was dropped, because the socket was handed over. To reach it, use io.to(socket.id)",
+    );
+  return false;
 }
 
 /** @param {SocketHandle} handle */

@@ -8,6 +8,7 @@ const { NO_ATTACHMENTS, decode } = require("./payload");
 const {
   clearInterval,
   clearTimeout,
+  delay,
   nextTick,
   performance,
   setImmediate,
@@ -54,6 +55,8 @@ class Link {
   step = 0;
   /** When the last message was read, or the last slice of a backlog began, by `performance.now()`. */
   readAt = 0;
+  /** See `linger`. */
+  isLingering = false;
   #ws;
   /** @type {WebSocketClient | undefined} during a move: the previous WebSocket, until its last frame is read */
   #previous;
@@ -62,6 +65,7 @@ class Link {
   #welcomeTimer;
   /** @type {(failure: Failure) => void} */
   #resolveClosed = () => {};
+  #resolveFinished = this.#resolveClosed;
   #lease = new Lease(() =>
     this.#ws.fail({ reason: "it has not renewed the lease, so this worker has given up its placement keys" }),
   );
@@ -101,6 +105,8 @@ class Link {
     this.#receiver = receiver;
     /** @type {Promise<Failure>} */
     this.closed = new Promise((resolve) => (this.#resolveClosed = resolve));
+    /** @type {Promise<Failure>} resolves when the link closes or lingers */
+    this.finished = Promise.race([this.closed, new Promise((resolve) => (this.#resolveFinished = resolve))]);
     this.#ws = ws;
     this.#listen(ws);
     ws.send(JSON.stringify(hello));
@@ -161,6 +167,11 @@ class Link {
     return this.#ws.isOpen;
   }
 
+  /** Whether a frame was handled since the last message, so that the running code may be its handler. */
+  get isHandling() {
+    return this.#handled > 0;
+  }
+
   /** The size of all messages for the present WebSocket. */
   get queuedBytes() {
     return this.#ws.queuedBytes;
@@ -202,7 +213,7 @@ class Link {
       if (partialReads !== this.#partialReads) (this.#previous ?? this.#ws).pong();
       partialReads = this.#partialReads;
       if (timeout) this.#ws.fail({ reason: timeout });
-      else this.#receiver.checkSilence();
+      else if (!this.isLingering) this.#receiver.checkSilence();
     });
     this.#heartbeat = heartbeat;
   }
@@ -330,6 +341,8 @@ class Link {
     this.#bytes += bytes;
     this.#frames += `,${frame}`;
     if (attachments.length > 0) for (const attachment of attachments) this.#attachments.push(attachment);
+    // A process that ends by a signal runs no listener for `exit`.
+    if (this.isLingering) this.#sendMessage();
     this.scheduleFlush();
     if (!this.#isReceiving && !this.#isReportScheduled && performance.now() >= this.#reportAt) this.#scheduleReport();
     return true;
@@ -382,6 +395,20 @@ class Link {
   /** @param {Failure} failure */
   fail(failure) {
     this.#ws.fail(failure);
+  }
+
+  /** Keeps a released link open for the last calls of the process, without keeping the process alive. */
+  linger() {
+    this.flush();
+    this.isLingering = true;
+    this.#ws.socket.unref();
+    this.#heartbeat?.unref();
+    this.#resolveFinished({ reason: "the worker has stopped" });
+  }
+
+  /** Resolves when the written frames have left the process, or the link has ended. */
+  async untilSent() {
+    while (this.isOpen && this.unsentBytes > 0) await delay(2);
   }
 
   async close() {

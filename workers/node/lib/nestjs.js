@@ -1,30 +1,115 @@
 // Lets a handover wait for the handlers of NestJS. It calls them through rxjs, so no listener returns their promises.
 "use strict";
 
+const { createRequire } = require("node:module");
+const { fileURLToPath } = require("node:url");
 const { handleOf } = require("./socket");
+const { warnOnce } = require("./warnings");
+
+/** @import { SocketHandle } from "./handle" */
 
 const ADAPTER_FILE = /[\\/]@nestjs[\\/]platform-socket\.io[\\/]adapters[\\/]io-adapter\.js$/;
+const CONTROLLER_FILE = /[\\/]@nestjs[\\/]websockets[\\/]web-sockets-controller\.js$/;
+const HOOKS = { subscribeConnectionEvent: "handleConnection", subscribeDisconnectEvent: "handleDisconnect" };
 
 /** @type {WeakSet<object>} */
 const hooked = new WeakSet();
 
-/** Does nothing unless the application has loaded NestJS. */
-function watchNestHandlers() {
-  for (const [file, module] of Object.entries(require.cache ?? {})) {
-    const adapter = ADAPTER_FILE.test(file) && module?.exports.IoAdapter?.prototype;
-    if (!adapter || hooked.has(adapter)) continue;
-    hooked.add(adapter);
-    const { bindMessageHandlers } = adapter;
-    /** @type {(socket: object, handlers: { message: string, callback: Function }[], ...rest: unknown[]) => void} */
-    adapter.bindMessageHandlers = function (socket, handlers, ...rest) {
-      const handle = handleOf(socket);
-      /** @param {{ message: string, callback: Function }} handler */
-      const counted = (handler) => ({
-        ...handler,
-        callback: (/** @type {unknown[]} */ ...args) => handle.call(handler.callback, undefined, args, handler.message),
-      });
-      return bindMessageHandlers.call(this, socket, handle ? handlers.map(counted) : handlers, ...rest);
+/** `require.cache` lacks ES modules, of which NestJS consists from version 12 on. */
+function callingFiles() {
+  const { prepareStackTrace, stackTraceLimit } = Error;
+  try {
+    Error.stackTraceLimit = 50;
+    Error.prepareStackTrace = (_error, sites) => sites.map((site) => site.getFileName()).join("\n");
+    return String(new Error().stack)
+      .split("\n")
+      .map((name) => (name.startsWith("file:") ? fileURLToPath(name) : name));
+  } catch {
+    return []; // `Error` can be frozen.
+  } finally {
+    Reflect.set(Error, "prepareStackTrace", prepareStackTrace);
+    Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
+  }
+}
+
+/**
+ * An Observable can be endless, so it does not count as a running handler.
+ * @param {SocketHandle} handle
+ * @param {any} result of a handler
+ * @param {any} rxjs
+ */
+function countObservable(handle, result, { Observable, isObservable }) {
+  if (!isObservable(result)) return result;
+  const { connection, dispatcher } = handle;
+  return new Observable((/** @type {unknown} */ subscriber) => {
+    handle.observables += 1;
+    dispatcher.streams.observables += 1;
+    result.subscribe(subscriber);
+    return () => {
+      // NestJS unsubscribes when the handover "reconnect" closes the connection.
+      if (connection.closeReason) dispatcher.streams.reportObservables();
+      handle.observables -= 1;
+      dispatcher.streams.observables -= 1;
     };
+  });
+}
+
+/** @type {(adapter: any, rxjs: unknown) => void} */
+function hookAdapter(adapter, rxjs) {
+  const { bindMessageHandlers } = adapter;
+  /** @type {(socket: object, handlers: { message: string, callback: Function }[], ...rest: unknown[]) => void} */
+  adapter.bindMessageHandlers = function (socket, handlers, ...rest) {
+    const handle = handleOf(socket);
+    const count = (/** @type {unknown} */ result) => countObservable(handle, result, rxjs);
+    /** @param {{ message: string, callback: Function }} handler */
+    const counted = (handler) => ({
+      ...handler,
+      callback: (/** @type {unknown[]} */ ...args) => {
+        const result = handle.call(handler.callback, undefined, args, handler.message);
+        return result instanceof Promise ? result.then(count) : count(result);
+      },
+    });
+    return bindMessageHandlers.call(this, socket, handle ? handlers.map(counted) : handlers, ...rest);
+  };
+}
+
+/** @param {any} controller */
+function hookController(controller) {
+  for (const [method, hook] of Object.entries(HOOKS)) {
+    const subscribe = controller[method];
+    /** @type {(gateway: any, ...rest: unknown[]) => void} Version 12 passes the hook in place of its gateway. */
+    controller[method] = function (gateway, ...rest) {
+      const isHook = typeof gateway === "function";
+      if (!isHook && !gateway?.[hook]) return subscribe.call(this, gateway, ...rest);
+      /** @param {any[]} args */
+      const followed = (...args) => {
+        const run = () => (isHook ? gateway(...args) : gateway[hook](...args));
+        const handle = handleOf(args[0]);
+        return handle ? handle.extendPhase(handle.call(run, undefined, [])) : run();
+      };
+      return subscribe.call(this, isHook ? followed : { [hook]: followed }, ...rest);
+    };
+  }
+}
+
+/** Does nothing unless the application has loaded NestJS. Call it from the constructor of a server. */
+function watchNestHandlers() {
+  for (const file of new Set([...Object.keys(require.cache ?? {}), ...callingFiles()])) {
+    if (!ADAPTER_FILE.test(file) && !CONTROLLER_FILE.test(file)) continue;
+    try {
+      const load = createRequire(file);
+      const { IoAdapter, WebSocketsController } = load(file);
+      const { prototype } = IoAdapter ?? WebSocketsController;
+      if (hooked.has(prototype)) continue;
+      hooked.add(prototype);
+      if (IoAdapter) hookAdapter(prototype, load("rxjs"));
+      else hookController(prototype);
+    } catch (error) {
+      warnOnce(
+        "NestJS",
+        `A handover cannot wait for the handlers of NestJS. Use Node.js 20.19, 22.12 or later. ${error}`,
+      );
+    }
   }
 }
 

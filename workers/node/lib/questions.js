@@ -35,6 +35,13 @@ class Questions {
   /** @type {Map<number, Question & { timer?: NodeJS.Timeout }>} */
   #open = new Map();
   #last = 0;
+  #holdsProcess = false;
+
+  /** A lingering link lets the process end, so the questions with a timeout must keep it alive for their answers. */
+  holdProcess() {
+    this.#holdsProcess = true;
+    for (const { timer } of this.#open.values()) timer?.ref();
+  }
 
   /**
    * @param {Question} question
@@ -47,6 +54,7 @@ class Questions {
     const expire = () => (hasMoved?.() ? timer?.refresh() : this.end(ask, false));
     /** @type {NodeJS.Timeout | undefined} */
     const timer = timeoutMs === undefined ? undefined : setTimeout(expire, timeoutMs).unref();
+    if (this.#holdsProcess) timer?.ref();
     this.#open.set(ask, { ...question, timer });
     return ask;
   }
@@ -73,6 +81,7 @@ class Questions {
   }
 
   abandonAll() {
+    this.#holdsProcess = false;
     for (const ask of [...this.#open.keys()]) this.end(ask, false);
   }
 }

@@ -77,6 +77,7 @@ class ServerEvents {
       isStarted && !link ? undefined : ATTEMPT_MS,
       link?.watchTransfers(),
     );
+    if (isStopped && !link) this.#worker.warnOfLostCall();
     if ((isStopped && !link) || !this.#worker.write(`${head},${ask}]`))
       process.nextTick(() => questions.end(ask, false));
   }

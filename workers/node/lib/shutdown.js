@@ -2,6 +2,7 @@
 "use strict";
 
 const { EventEmitter } = require("node:events");
+const { warnNow } = require("./warnings");
 
 /** @import { Worker } from "./worker" */
 
@@ -15,50 +16,82 @@ const EARLY_EXIT =
   "process.exit() has ended this worker without a handover, so running handlers lose their acks. " +
   "Call `await io.close()` before it, or start the application with `register`";
 
-/** Ends `delayExit`. */
-let allowExit = () => {};
+/** @type {Set<Worker>} the workers that were running at a signal */
+const exiting = new Set();
+/** From a signal until the last worker has ended. */
+let awaitsHandover = false;
+let hasPatchedExit = false;
 
 const stopAll = () => Promise.all([...workers].map((worker) => worker.stop()));
+
+const mustDelayExit = () => awaitsHandover || [...exiting].some(({ dispatcher }) => dispatcher?.delaysExit);
+
+async function untilExit() {
+  await stopAll();
+  // A supervisor repeats its SIGTERM, which would end a process without a listener.
+  const ignore = () => {};
+  process.on("SIGTERM", ignore);
+  for (const { dispatcher } of exiting) await dispatcher?.untilExit();
+  process.off("SIGTERM", ignore);
+}
+
+function noteSignal() {
+  for (const worker of workers) {
+    worker.isExiting = true;
+    exiting.add(worker);
+  }
+}
+
+/** A process that ends by itself has finished its tasks, so only `process.exit` and a signal can cut one. */
+function reportTasks() {
+  for (const { dispatcher } of exiting) dispatcher?.streams.reportTasks();
+}
 
 /** @param {string} signal */
 async function onSignal(signal) {
   const isAlone = process.listenerCount(signal) === 0;
+  noteSignal();
+  awaitsHandover = true;
   delayExit();
   // A supervisor repeats the SIGTERM that its whole group has got. That must not end the process either.
   if (signal === "SIGTERM")
     process.nextTick(() => workers.size > 0 && process.prependOnceListener("SIGTERM", onSignal));
   // An application that listens for the signal decides itself when it closes its servers.
   if (!isAlone) return;
-  await stopAll();
+  await untilExit();
   process.exit();
 }
 
 /**
  * Launchers and libraries also listen for signals, and end the process without closing a server. So from a signal on,
- * their `process.exit` and a signal of the process to itself start the handover, and take effect after it.
+ * their `process.exit` and a signal of the process to itself start the handover, and take effect after it and its Observables.
  * The application's own `process.exit` is not delayed, because the code behind it must not run.
  */
 function delayExit() {
-  allowExit();
+  if (hasPatchedExit) return;
+  hasPatchedExit = true;
   const { exit, kill } = process;
-  let isDelaying = true;
-  /** @param {() => unknown} end */
-  const afterHandover = (end) => stopAll().then(end);
   /** @type {(...args: [code?: number]) => unknown} */
   function exitLater(...args) {
-    if (isDelaying && isCalledByDependency(exitLater)) return afterHandover(() => exit(...args));
-    // `process.emitWarning` would come too late.
-    if (isDelaying) console.error(`FlotillaWarning: ${EARLY_EXIT}`);
+    if (mustDelayExit() && isCalledByDependency(exitLater)) return untilExit().then(() => exitLater(...args));
+    if (awaitsHandover) warnNow("early exit", EARLY_EXIT);
+    reportTasks();
     return exit(...args);
   }
   /** @type {typeof process.kill} */
   function killLater(pid, signal = "SIGTERM") {
-    if (!isDelaying || pid !== process.pid || !SIGNALS.includes(String(signal))) return kill(pid, signal);
-    afterHandover(() => kill(pid, signal));
-    return true;
+    if (pid !== process.pid || !SIGNALS.includes(String(signal))) return kill(pid, signal);
+    if (mustDelayExit()) {
+      untilExit().then(() => killLater(pid, signal));
+      return true;
+    }
+    if (process.listenerCount(String(signal)) === 0) {
+      reportTasks();
+      onExit(0);
+    }
+    return kill(pid, signal);
   }
   Object.assign(process, { exit: exitLater, kill: killLater });
-  allowExit = () => (isDelaying = false);
 }
 
 /** @param {Function} running */
@@ -70,14 +103,14 @@ function isCalledByDependency(running) {
 
 /** @param {number} code */
 function onExit(code) {
-  for (const worker of workers) worker.exit(code);
+  for (const worker of new Set([...workers, ...exiting])) worker.exit(code);
 }
 
 /** @param {Worker} worker */
 function watchProcess(worker) {
   if (workers.size === 0) {
     for (const signal of SIGNALS) process.prependOnceListener(/** @type {NodeJS.Signals} */ (signal), onSignal);
-    process.on("exit", onExit);
+    process.off("exit", onExit).on("exit", onExit);
   }
   workers.add(worker);
 }
@@ -86,9 +119,9 @@ function watchProcess(worker) {
 function unwatchProcess(worker) {
   workers.delete(worker);
   if (workers.size > 0) return;
-  allowExit();
+  awaitsHandover = false;
   for (const signal of SIGNALS) process.off(signal, onSignal);
-  process.off("exit", onExit);
+  if (exiting.size === 0) process.off("exit", onExit);
 }
 
 /**
@@ -116,9 +149,11 @@ function handOverBeforeListeners() {
     for (const listener of hiddenListeners(event)) listener.call(process, event, ...args);
     if (isHolding) return true;
     isHolding = true;
+    noteSignal();
     stopAll().then(() => {
       isHolding = false;
-      if (!emit.call(process, event, ...args)) process.exit();
+      delayExit();
+      if (!emit.call(process, event, ...args)) untilExit().then(() => process.exit());
     });
     return true;
   }

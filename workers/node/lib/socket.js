@@ -6,6 +6,7 @@ const { handlesByAuth } = require("./engine");
 const { watchHandshake } = require("./handshake");
 const { Cause, Origin, end, gate, runFor } = require("./life-cycle");
 const official = require("./official");
+const { roomNames } = require("./rooms");
 const { replaceSessionProperty, unlessEmpty } = require("./session-api");
 const { readChanges } = require("./session-values");
 const { delay } = require("./timers");
@@ -99,12 +100,19 @@ class Socket extends official.Socket {
 
   /** Removes a socket that lives on in another worker, without its handlers. */
   _forget() {
+    const handle = this.#handle;
     if (this.connected) {
       this.connected = false;
       this._cleanup();
     }
     // The `_cleanup` of Socket.IO 4.6.0 leaves it there.
-    this.nsp.sockets.delete(this.#handle.id);
+    this.nsp.sockets.delete(handle.id);
+    for (const kind of ["join", "leave"]) {
+      this[kind] = (/** @type {unknown} */ rooms) => {
+        const names = roomNames([rooms].flat()).filter((name) => name !== handle.id);
+        if (gate(handle.worker, "rooms", handle) === "send") handle.send(kind, names);
+      };
+    }
   }
 
   disconnect(close = false) {

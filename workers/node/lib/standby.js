@@ -118,7 +118,7 @@ class Standby {
 
   /** The result of the check for load balancers. */
   get isActive() {
-    return this.#worker.link !== undefined && (!this.#isSingle || this.#worker.hasSingleKey);
+    return this.#worker.link?.isLingering === false && (!this.#isSingle || this.#worker.hasSingleKey);
   }
 
   get #answersItself() {

@@ -21,6 +21,15 @@ function warnOnce(kind, message) {
 }
 
 /**
+ * Like `warnOnce`, for a process that may exit before `process.emitWarning` prints.
+ * @type {typeof warnOnce}
+ */
+function warnNow(kind, message) {
+  if (!reported.has(kind)) console.error(`FlotillaWarning: ${message}`);
+  reported.add(kind);
+}
+
+/**
  * @param {string} emitter
  * @param {string | symbol} event that only npm's server emits
  */
@@ -29,4 +38,4 @@ function warnOfSilentEvent(emitter, event) {
   warnOnce(subject, `A listener for ${subject} will never run, because the nodes hold the connections`);
 }
 
-module.exports = { warn, warnOfSilentEvent, warnOnce };
+module.exports = { warn, warnNow, warnOfSilentEvent, warnOnce };

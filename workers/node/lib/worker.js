@@ -21,7 +21,7 @@ const { unwatchProcess, watchProcess, workers } = require("./shutdown");
 const { Standby } = require("./standby");
 const { StandbyEmits } = require("./standby-emits");
 const { delay } = require("./timers");
-const { warn, warnOnce } = require("./warnings");
+const { warn, warnNow, warnOnce } = require("./warnings");
 
 const MAX_BACKLOG_BYTES = 16 * 1024 * 1024;
 const MAX_REDIAL_MS = 1000;
@@ -36,6 +36,8 @@ const NO_ADAPTER =
   "Call io.adapter() before the server listens, or remove the variable";
 const JOB_EMITS =
   "A broadcast reaches nobody, because FLOTILLA_ROLE is job. A job emits with @flotilla/socket.io/emitter";
+const NO_LINK =
+  "This worker ends without a link to a node, so its queued emits and changes are lost. List several nodes in FLOTILLA_URL";
 const TWO_SERVERS =
   "This process has two Socket.IO servers for one cluster, and each would get clients of the other. " +
   "Set FLOTILLA_SERVER to 1 or 2, to choose one for the cluster by the order of creation, or pass { flotilla: false } to the other. " +
@@ -95,6 +97,8 @@ class Worker {
   givenOptions = {};
   /** Whether `stop` was called after the last `start`. */
   isStopped = false;
+  /** The same for SIGTERM and SIGINT. */
+  isExiting = false;
   /** @type {Dispatcher | undefined} */
   dispatcher;
   /** @type {{ linked: Promise<void>, ended: Promise<void>, stop: AbortController } | undefined} */
@@ -124,6 +128,7 @@ class Worker {
   /** @returns {import("./link").Link | undefined} the link, if it takes frames */
   get link() {
     const dispatcher = this.dispatcher;
+    if (dispatcher?.link.isLingering && !this.behaviours.has("heard_until_exit")) return undefined;
     return dispatcher?.link.isOpen && dispatcher.state !== "dialling" ? dispatcher.link : undefined;
   }
 
@@ -139,7 +144,12 @@ class Worker {
         if (this.behaviours.has("one_server")) return (this.#refusal ??= Promise.reject(new Error(TWO_SERVERS)));
         warnOnce("two servers", TWO_SERVERS);
       }
+      if (this.dispatcher?.link.isLingering) {
+        this.dispatcher.link.close();
+        this.#endCalls();
+      }
       this.isStopped = false;
+      this.isExiting = false;
       watchProcess(this);
       this.standby.started();
       const stop = new AbortController();
@@ -148,6 +158,8 @@ class Worker {
         this.#run = undefined;
         unwatchProcess(this);
         this.standbyEmits.noteStop(this.#backlog.length);
+        if (this.isStopped && this.#backlog.length > 0 && !this.standbyEmits.mustWait) warnNow("lost call", NO_LINK);
+        this.link?.closed.then(() => this.#endCalls());
         this.#endCalls();
       });
       this.#run = { stop, ended, linked: Promise.race([ended, once(this.#events, "linked").then(() => undefined)]) };
@@ -163,7 +175,7 @@ class Worker {
   }
 
   #endCalls() {
-    if (this.isStarted) return;
+    if (this.isStarted || this.link) return;
     this.fetches.end();
     this.questions.abandonAll();
   }
@@ -174,7 +186,26 @@ class Worker {
    */
   exit(code) {
     if (code !== 0) this.dispatcher?.dropUndecided();
-    this.link?.flush();
+    const { link } = this;
+    link?.flush();
+    if (link?.unsentBytes)
+      warnNow(
+        "unsent",
+        `This process exits before ${link.unsentBytes} bytes of its emits have left. Let it end without process.exit()`,
+      );
+    else if (this.isStarted && !link && this.#backlog.length > 0) warnNow("lost call", NO_LINK);
+    this.dispatcher?.streams.reportObservables();
+  }
+
+  /** Call it for a call that has no link, after `stop`. */
+  warnOfLostCall() {
+    let reason = "its link has ended. Use @flotilla/socket.io/emitter, which needs none";
+    if (!this.isExiting) reason = "its server was closed. Close the server after the last call";
+    else if (this.dispatcher?.placement)
+      reason = "with placement, its memory may be stale. Use @flotilla/socket.io/emitter for calls that must arrive";
+    else if (!this.behaviours.has("heard_until_exit"))
+      reason = 'it has handed its clients over. With compatibility = "0.1.6", such calls work until the exit';
+    warnNow("lost call", `An emit, a change or a query of this stopped worker reaches nobody, because ${reason}`);
   }
 
   /** @param {AbortSignal} signal */
@@ -197,7 +228,7 @@ class Worker {
       const attempt = await dialer.next(() => fallbacks.shift() ?? nextUrl());
       if (!attempt || signal.aborted) return attempt?.ws.fail(NOT_NEEDED);
       const dispatcher = attempt.failure ? undefined : (this.dispatcher = new Dispatcher(this, attempt, lostLink));
-      const failure = /** @type {import("./link").Failure} */ (attempt.failure ?? (await dispatcher?.link.closed));
+      const failure = /** @type {import("./link").Failure} */ (attempt.failure ?? (await dispatcher?.link.finished));
       // The link may have moved.
       const { url } = dispatcher ?? attempt;
       const given = this.#givenUrls.get(url) ?? url;
@@ -309,7 +340,7 @@ class Worker {
   async clientAddress() {
     if (!this.link && this.isStarted)
       await Promise.allSettled([once(this.#events, "linked", { signal: AbortSignal.timeout(LINK_WAIT_MS) })]);
-    return this.link && this.#clientAddress;
+    return this.link && this.isStarted ? this.#clientAddress : undefined;
   }
 
   /** Throws if the linked node knows no session filters. Without a link, `linked` makes that check later. */
@@ -347,6 +378,8 @@ class Worker {
    * @param {readonly Buffer[]} attachments
    */
   #store(frame, attachments) {
+    // Only another `start` would send the frame.
+    if (this.isStopped && !this.link) this.warnOfLostCall();
     if (this.#backlogBytes > MAX_BACKLOG_BYTES) {
       this.backlogReports.dropped += 1;
       return false;
