@@ -1,7 +1,7 @@
 // Stands in for Engine.IO: `io.engine`, `socket.conn` and `socket.request` for connections that nodes hold.
 "use strict";
 
-const { createHash } = require("node:crypto");
+const { createHash, randomBytes } = require("node:crypto");
 const { EventEmitter } = require("node:events");
 const { IncomingMessage, ServerResponse } = require("node:http");
 const cors = require("cors");
@@ -9,7 +9,7 @@ const { Backpressure } = require("./backpressure");
 const { HeldFrames } = require("./held-frames");
 const { end, unfinishedDisconnect } = require("./life-cycle");
 const { ConstantTransport, Transport } = require("./transport");
-const { warnOfSilentEvent, warnOnce } = require("./warnings");
+const { warnOfIgnored, warnOfSilentEvent, warnOnce } = require("./warnings");
 
 /** @import { SocketHandle } from "./handle" */
 /**
@@ -94,9 +94,49 @@ class Engine extends EventEmitter {
   /** @type {Set<string>} the clients for which a middleware has failed, by `clientKey` */
   #failedClients = new Set();
 
-  constructor() {
+  #generateId = () => randomBytes(15).toString("base64url");
+  #proxy;
+
+  /** @param {import("./proxy").ClientProxy} proxy */
+  constructor(proxy) {
     super();
+    this.#proxy = proxy;
     this.on("newListener", (event) => SILENT_ENGINE_EVENTS.has(event) && warnOfSilentEvent("io.engine", event));
+  }
+
+  /** @type {import("engine.io").Server["handleRequest"]} */
+  handleRequest(request, response) {
+    this.#proxy.handleRequest(request, response, this.opts);
+  }
+
+  /** @type {import("engine.io").Server["handleUpgrade"]} */
+  handleUpgrade(request, socket, head) {
+    this.#proxy.handleUpgrade(request, socket, head, this.opts);
+  }
+
+  /** @type {import("engine.io").Server["attach"]} */
+  attach(server, options) {
+    this.#proxy.attach(server, { ...this.opts, path: "/engine.io", ...options });
+  }
+
+  /** @param {string} transport */
+  upgrades(transport) {
+    return transport === "polling" && this.opts.allowUpgrades !== false ? ["websocket"] : [];
+  }
+
+  get generateId() {
+    return this.#generateId;
+  }
+
+  set generateId(generate) {
+    warnOfIgnored("io.engine.generateId", "Keep your own id in the session");
+    this.#generateId = generate;
+  }
+
+  /** @param {{ close?(): void }} session */
+  async onWebTransportSession(session) {
+    warnOfIgnored("io.engine.onWebTransportSession", "Let clients use a WebSocket");
+    session.close?.();
   }
 
   /** @param {Middleware} middleware */
@@ -186,6 +226,8 @@ class Connection extends EventEmitter {
   /** @type {Set<SocketHandle>} */
   handles = new Set();
   readyState = "open";
+  upgrading = false;
+  upgraded = false;
   /** The `step` of the link in which the last packet was written. */
   writtenAt = -1;
   /** The packets of that step. A producer often asks for `writeBuffer` only after it has written them. */
@@ -258,8 +300,16 @@ class Connection extends EventEmitter {
    * Receives the only packet that Socket.IO writes without a socket: the refusal of an unknown namespace.
    * @param {Packet} packet
    */
-  write({ nsp, data }) {
-    for (const handle of this.handles) if (handle.namespace === nsp && !handle.socket) handle.refuse(data);
+  write(packet) {
+    if (!packet?.nsp) return this.send();
+    for (const handle of this.handles)
+      if (handle.namespace === packet.nsp && !handle.socket) handle.refuse(packet.data);
+    return this;
+  }
+
+  send() {
+    warnOfIgnored("socket.conn.send() or write()", "Use socket.emit()");
+    return this;
   }
 
   /**
@@ -338,6 +388,7 @@ class Connection extends EventEmitter {
 
   /** @param {string} name */
   upgrade(name) {
+    this.upgraded = true;
     this.transport = this.#createTransport(name);
     this.emit("upgrade", this.transport);
   }

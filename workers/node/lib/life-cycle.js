@@ -121,7 +121,7 @@ function isRepeated(effect, caller, target, changes) {
   return false;
 }
 
-/** @param {() => void} apply applies a write that the gate has passed to the sockets of this worker */
+/** @param {() => void} apply makes writes that count even in a second run */
 function behindGate(apply) {
   const before = hasPassedGate;
   hasPassedGate = true;

@@ -2,94 +2,49 @@
 "use strict";
 
 const { isDeepStrictEqual } = require("node:util");
+const values = require("./option-values");
+const { warnOfIgnored, warnOnce } = require("./warnings");
 
 /** @typedef {Record<string, any>} Table */
 
-/** Stands for a function in the options. No setting can express it. */
-const FUNCTION = Symbol("function");
-
-/** The highest value of `gateway.worker_timeout`. */
-const DAY_MS = 24 * 60 * 60 * 1000;
-
-/** @param {string | string[] | undefined} value */
-const list = (value) => (typeof value === "string" ? value.split(",").map((item) => item.trim()) : value);
-
-/** @param {number | string | undefined} seconds */
-const milliseconds = (seconds) => (seconds === undefined ? undefined : Number(seconds) * 1000);
-
-/** @param {unknown} origin */
-const originEntry = (origin) =>
-  origin instanceof RegExp ? `/${origin.source}/${origin.ignoreCase ? "i" : ""}` : origin;
-
-/** @param {any} options those of the npm package `cors` */
-function cors(options) {
-  if (typeof options === "function" || typeof options.origin === "function") return FUNCTION;
-  if (!options || options.origin === false) return false;
-  const { origin = "*" } = options;
-  return {
-    origin: origin instanceof Object ? [origin].flat().map(originEntry) : origin,
-    methods: list(options.methods),
-    allowed_headers: list(options.allowedHeaders ?? options.headers),
-    exposed_headers: list(options.exposedHeaders),
-    credentials: options.credentials,
-    max_age: milliseconds(options.maxAge),
-    preflight_continue: options.preflightContinue,
-    options_success_status: options.optionsSuccessStatus,
-  };
-}
-
-/** @param {any} options */
-function cookie(options) {
-  if (!options) return false;
-  const { name, path, domain, maxAge, httpOnly, secure, partitioned, priority, sameSite } = options;
-  return {
-    name,
-    path: path === false ? "" : path,
-    domain,
-    max_age: milliseconds(maxAge),
-    http_only: httpOnly,
-    secure,
-    partitioned,
-    priority,
-    same_site: { true: "strict", false: "unset" }[String(sameSite)] ?? sameSite,
-  };
-}
-
-/** @param {any} options */
-const compression = (options) =>
-  typeof options === "object" ? { threshold_bytes: options.threshold, level: options.level } : Boolean(options);
-
-/** @param {any} options those of `perMessageDeflate` */
-const deflate = (options) =>
-  compression(options instanceof Object ? { ...options.zlibDeflateOptions, threshold: options.threshold } : options);
+/** @param {unknown} value */
+const unlessFalse = (value) => value !== false;
 
 /**
- * For each option: its setting, the default of that, and the conversion if it needs one.
- * @type {Record<string, [string, unknown, ((value: any) => unknown)?]>}
+ * For each option: its setting, the default of that, and the conversion, which returns nothing if no value fits.
+ * @type {Record<string, [string, unknown, (value: any, remark: import("./option-values").Remark) => unknown]>}
  */
 const SETTINGS = {
-  path: ["engine.path", "/socket.io", (path) => path.replace(/(.)\/$/, "$1")],
-  addTrailingSlash: ["engine.add_trailing_slash", true],
-  allowEIO3: ["engine.allow_eio3", false],
-  allowUpgrades: ["engine.allow_upgrades", true],
-  cookie: ["engine.cookie", false, cookie],
-  cors: ["engine.cors", false, cors],
-  httpCompression: ["engine.http_compression", true, compression],
-  maxHttpBufferSize: ["engine.max_payload_bytes", 1e6, (bytes) => Math.min(bytes, 2 ** 30)],
-  perMessageDeflate: ["engine.websocket_compression", false, deflate],
-  pingInterval: ["engine.ping_interval", 25_000],
-  pingTimeout: ["engine.ping_timeout", 20_000],
-  transports: [
-    "engine.transports",
-    ["polling", "websocket"],
-    (names) => ["polling", "websocket"].filter((name) => names.includes(name)),
-  ],
-  upgradeTimeout: ["engine.upgrade_timeout", 10_000],
-  cleanupEmptyChildNamespaces: ["socketio.cleanup_empty_child_namespaces", false],
-  connectTimeout: ["socketio.connect_timeout", 45_000],
-  parser: ["socketio.parser", "default", (parser) => (parser.PacketType?.BINARY_EVENT ? "default" : "msgpack")],
-  serveClient: ["socketio.serve_client", true],
+  path: ["engine.path", "/socket.io", values.path],
+  addTrailingSlash: ["engine.add_trailing_slash", true, unlessFalse],
+  allowEIO3: ["engine.allow_eio3", false, Boolean],
+  allowUpgrades: ["engine.allow_upgrades", true, Boolean],
+  cookie: ["engine.cookie", false, values.cookie],
+  cors: ["engine.cors", false, values.cors],
+  httpCompression: ["engine.http_compression", true, values.compression],
+  maxHttpBufferSize: ["engine.max_payload_bytes", 1e6, values.payloadBytes],
+  perMessageDeflate: ["engine.websocket_compression", false, values.compression],
+  pingInterval: ["engine.ping_interval", 25_000, values.timeout],
+  pingTimeout: ["engine.ping_timeout", 20_000, values.timeout],
+  transports: ["engine.transports", ["polling", "websocket"], values.transports],
+  upgradeTimeout: ["engine.upgrade_timeout", 10_000, values.timeout],
+  cleanupEmptyChildNamespaces: ["socketio.cleanup_empty_child_namespaces", false, Boolean],
+  connectTimeout: ["socketio.connect_timeout", 45_000, (ms) => values.timeout(ms || undefined)],
+  parser: ["socketio.parser", "default", values.parserName],
+  serveClient: ["socketio.serve_client", true, unlessFalse],
 };
+
+/** The options without a setting, each with its fix. */
+const IGNORED_OPTIONS = {
+  httpRequestBodyTimeout: "They have their own limits",
+  initialPacket: "Emit in the connection handler",
+  maxBufferedChunks: "They have their own limits",
+  wsEngine: "Remove it",
+};
+
+const OWN_PARSER =
+  "The option parser does not run, because the nodes encode and decode all packets. So clients also get the fields that it would hide, " +
+  "and its own types and formats do not work. Convert such values before you emit them";
 
 /** @type {Record<string, Table>} The defaults of the settings that are tables, by the last part of their keys. */
 const TABLES = {
@@ -119,7 +74,7 @@ const givenEntries = (table) => Object.entries(table).filter(([, value]) => valu
  */
 function normalized(name, value) {
   if (typeof value === "string" || Array.isArray(value)) return [value].flat().sort();
-  if (!value || value === FUNCTION || !TABLES[name]) return value;
+  if (!value || !TABLES[name]) return value;
   const table = { ...TABLES[name], ...Object.fromEntries(givenEntries(value)) };
   // Socket.IO has no such option.
   delete table.max_bytes;
@@ -132,9 +87,7 @@ function normalized(name, value) {
  * @returns {string}
  */
 function assignment(name, value) {
-  if (value === FUNCTION)
-    return `# ${name} is a function in the code, and workers run it for each new connection. For polling, also list the origins: ${name} = { origin = ["https://example.com"] }`;
-  if (/(_age|_interval|_timeout)$/.test(name)) return `${name} = "${Math.ceil(value)}ms"`;
+  if (/(_age|_interval|_timeout)$/.test(name)) return `${name} = "${value}ms"`;
   if (Array.isArray(value)) return `${name} = [${value.map((item) => JSON.stringify(item)).join(", ")}]`;
   if (typeof value !== "object") return `${name} = ${JSON.stringify(value)}`;
   const entries = givenEntries(value).map(([key, item]) => assignment(key, item));
@@ -150,29 +103,33 @@ function assignment(name, value) {
 function differingSettings(options, namespaces, settings) {
   /** @type {Map<string, string[]>} */
   const sections = new Map();
-  /** @type {(key: string, wanted: unknown, fallback: unknown) => void} */
-  const compare = (key, wanted, fallback) => {
+  /** @type {(key: string, convert: (remark: import("./option-values").Remark) => unknown, fallback: unknown) => void} */
+  const compare = (key, convert, fallback) => {
     const [section, name] = key.split(/\.(?=\w+$)/);
-    if (isDeepStrictEqual(normalized(name, wanted), normalized(name, settings[key] ?? fallback))) return;
-    sections.set(section, [...(sections.get(section) ?? []), assignment(name, wanted)]);
+    const add = (/** @type {string} */ line) => void sections.set(section, [...(sections.get(section) ?? []), line]);
+    const wanted = convert((remark) => add(`# ${name} ${remark.replace(/\p{C}/gu, "?")}`));
+    if (wanted === undefined) return;
+    if (!isDeepStrictEqual(normalized(name, wanted), normalized(name, settings[key] ?? fallback)))
+      add(assignment(name, wanted));
   };
   for (const [option, value] of givenEntries(options)) {
     if (!Object.hasOwn(SETTINGS, option)) continue;
     const [key, fallback, convert] = SETTINGS[option];
-    compare(key, convert ? convert(value) : value, fallback);
+    compare(key, (remark) => convert(value, remark), fallback);
   }
   // Applications raise `pingTimeout` for handlers that block. Those now delay the worker's pongs, and not the client's.
   const [, defaultInterval] = SETTINGS.pingInterval;
   const [, defaultTimeout] = SETTINGS.pingTimeout;
   const pingTimeout = Number(options.pingTimeout);
   if (pingTimeout > Number(defaultTimeout) && pingTimeout > settings["gateway.worker_timeout"]) {
-    const wanted = Math.min(Number(options.pingInterval ?? defaultInterval) + pingTimeout, DAY_MS);
-    compare("gateway.worker_timeout", wanted, undefined);
+    const wanted = values.timeout(Number(values.timeout(options.pingInterval) ?? defaultInterval) + pingTimeout);
+    compare("gateway.worker_timeout", () => wanted, undefined);
   }
   const recovery = options.connectionStateRecovery;
   for (const namespace of recovery ? namespaces : []) {
-    const wanted = { max_age: recovery.maxDisconnectionDuration, skip_middlewares: recovery.skipMiddlewares };
-    compare(`namespaces.${JSON.stringify(namespace)}.recovery`, wanted, false);
+    // No client can enter a namespace with a comma in its name.
+    if (!namespace.includes(","))
+      compare(`namespaces.${JSON.stringify(namespace)}.recovery`, () => values.recovery(recovery), false);
   }
   return Array.from(sections, ([section, lines]) => [`[${section}]`, ...lines].join("\n")).join("\n\n");
 }
@@ -184,4 +141,14 @@ function differingSettings(options, namespaces, settings) {
 const recoverySetting = (settings = {}) =>
   Object.keys(settings).find((key) => key.endsWith(".recovery") && settings[key]);
 
-module.exports = { differingSettings, recoverySetting };
+/** @param {Table} options of Socket.IO */
+function warnOfIgnoredOptions(options) {
+  for (const [option, fix] of Object.entries(IGNORED_OPTIONS))
+    if (options[option]) warnOfIgnored(`The option ${option}`, fix);
+  if (!options.parser) return;
+  // A subclass of the encoder for msgpack has the same format, but can also hide fields.
+  const isDerived = Object.getPrototypeOf(options.parser.Encoder ?? Object) !== Function.prototype;
+  if (isDerived || !values.parserName(options.parser)) warnOnce("parser", OWN_PARSER);
+}
+
+module.exports = { differingSettings, recoverySetting, warnOfIgnoredOptions };

@@ -7,7 +7,7 @@ const FIX = "Run: npm install socket.io@4.8";
 
 /** The private names that this package calls or replaces. Those of methods end with parentheses. */
 const PRIVATE_NAMES = {
-  Server: "_checkNamespace() attachServe() initEngine() _nsps _opts parentNsps",
+  Server: "_checkNamespace() attachServe() initEngine() _nsps _opts _parser parentNsps",
   Namespace: "_doConnect() _initAdapter() _onServerSideEmit() _remove() emitReserved() run() _fns",
   Socket:
     "_cleanup() _onclose() _onconnect() _onerror() _onpacket() ack() dispatch() emitReserved() emitUntyped() leaveAll() " +

@@ -23,6 +23,12 @@ const CLOSE_GRACE_MS = 250;
 const CHECK_PATH = "active";
 const NO_ACTIVE_WORKER = "no active worker can take this request";
 
+/** @type {(options: ServerOptions) => Middleware} It answers a preflight itself, and passes an error to refuse an origin. */
+const corsOf = (options) => (options.cors ? cors(options.cors) : (_request, _response, next) => next());
+
+/** @param {http.IncomingMessage} request that the application has routed itself, from any path */
+const queryOf = ({ url = "" }) => url.replace(/^[^?]*/, "");
+
 /** @param {http.IncomingMessage} request */
 function forwardedHeaders({ headers, socket }) {
   return {
@@ -123,8 +129,6 @@ class ClientProxy {
     const prefix = path.replace(/\/$/, "") + (addTrailingSlash ? "/" : "");
     /** @param {http.IncomingMessage} request */
     const belowPath = ({ url = "" }) => url.slice(prefix.length).replace(/^\//, "");
-    /** @type {Middleware} It answers a preflight itself, and passes an error to refuse an origin. */
-    const applyCors = options.cors ? cors(options.cors) : (_request, _response, next) => next();
     const listeners = server.listeners("request");
     server.removeAllListeners("request");
     server.on("request", (request, response) => {
@@ -133,22 +137,32 @@ class ClientProxy {
         return;
       }
       if (belowPath(request).split("?")[0] === CHECK_PATH) return this.#answerCheck(response);
-      applyCors(request, response, (error) => {
-        if (!error) return this.#request(request, belowPath(request), response, Boolean(options.cors));
-        response.writeHead(400, { "content-type": "application/json" }).end('{"code":3,"message":"Bad request"}');
-      });
+      this.handleRequest(request, response, options, belowPath(request));
     });
     server.on("upgrade", (request, socket, head) => {
+      if (request.url?.startsWith(prefix))
+        return this.handleUpgrade(request, socket, head, options, belowPath(request));
       socket.on("error", () => socket.destroy());
-      if (request.url?.startsWith(prefix)) {
-        return applyCors(request, new http.ServerResponse(request), (error) =>
-          error ? refuse(socket, 400) : this.#upgrade(request, belowPath(request), socket, head),
-        );
-      }
       if (!destroyUpgrade) return;
       setTimeout(() => request.socket.bytesWritten === 0 && socket.destroy(), destroyUpgradeTimeout).unref();
     });
     this.#intercept(server, prefix);
+  }
+
+  /** @type {(request: http.IncomingMessage, response: http.ServerResponse, options: ServerOptions, rest?: string) => void} */
+  handleRequest(request, response, options, rest = queryOf(request)) {
+    corsOf(options)(request, response, (error) => {
+      if (!error) return this.#request(request, rest, response, Boolean(options.cors));
+      response.writeHead(400, { "content-type": "application/json" }).end('{"code":3,"message":"Bad request"}');
+    });
+  }
+
+  /** @type {(request: http.IncomingMessage, socket: Duplex, head: Buffer, options: ServerOptions, rest?: string) => void} */
+  handleUpgrade(request, socket, head, options, rest = queryOf(request)) {
+    socket.on("error", () => socket.destroy());
+    corsOf(options)(request, new http.ServerResponse(request), (error) =>
+      error ? refuse(socket, 400) : this.#upgrade(request, rest, socket, head),
+    );
   }
 
   /** @param {http.ServerResponse} response */

@@ -4,7 +4,7 @@
 const { ClusterAdapter } = require("./adapter");
 const { mayBeInRequest, outsideRequests } = require("./async-context");
 const { DIRECT_OF_SERVER, workersByServer } = require("./direct");
-const { identityParser } = require("./engine");
+const { Connection, identityParser } = require("./engine");
 const { noteServer, noteStart } = require("./idle-process");
 const { KeptAdapter } = require("./kept-adapter");
 const { addLocalSessions } = require("./local-sessions");
@@ -12,10 +12,9 @@ const { watchNestHandlers } = require("./nestjs");
 const official = require("./official");
 const { warnOfOldEmitter } = require("./old-senders");
 const { isChosenServer, readOptions, role } = require("./options");
-const { ClientProxy } = require("./proxy");
 const { filteringAdapters } = require("./session-api");
 const { setImmediate } = require("./timers");
-const { warn } = require("./warnings");
+const { warn, warnOfIgnored } = require("./warnings");
 const { Worker } = require("./worker");
 
 const OWN_ENGINE =
@@ -49,8 +48,6 @@ function clusterOptions(worker) {
 
 class Server extends official.Server {
   #worker;
-  /** @type {ClientProxy | undefined} */
-  #proxy;
   /** Whether the application has called `start`, and so gets a refusal itself. */
   #isStartedByCall = false;
   /** Such a request may have ended by the time the server listens. */
@@ -69,7 +66,6 @@ class Server extends official.Server {
     this.#worker = worker;
     noteServer(worker && ((why) => worker.isStopped || this.#startByItself(why)));
     if (worker) {
-      this.#proxy = new ClientProxy(worker);
       worker.server = this;
       workersByServer.set(this, worker);
       worker.engine.opts = worker.givenOptions = common;
@@ -139,10 +135,10 @@ class Server extends official.Server {
     worker.engine.opts = options;
     // Socket.IO has added these two, whether the application has passed them or not.
     const { parser, cleanupEmptyChildNamespaces } = worker.givenOptions;
-    worker.givenOptions = { ...options, parser, cleanupEmptyChildNamespaces };
+    worker.givenOptions = { ...worker.givenOptions, ...options, parser, cleanupEmptyChildNamespaces };
     this.httpServer = httpServer;
     this.#mayBeAttachedByRequest = mayBeInRequest(httpServer);
-    this.#proxy?.attach(httpServer, options);
+    worker.proxy.attach(httpServer, options);
     if (this.serveClient()) this.attachServe(httpServer);
     // No client may arrive before the application listens: its middleware may still be missing.
     const start = () => this.#startByItself("the HTTP server of Socket.IO listens");
@@ -160,6 +156,13 @@ class Server extends official.Server {
   bind(engine) {
     if (this.#worker && engine !== this.#worker.engine) warn(OWN_ENGINE);
     return super.bind(engine);
+  }
+
+  /** @param {unknown} connection */
+  onconnection(connection) {
+    if (this.#worker && !(connection instanceof Connection))
+      warnOfIgnored("io.onconnection()", "Send its clients to the nodes");
+    return super.onconnection(connection);
   }
 
   /** @param {unknown[]} args */
@@ -207,11 +210,20 @@ class Server extends official.Server {
   /** @param {(error?: Error) => void} [callback] */
   async close(callback) {
     if (this.#worker) await this.#worker.stop();
-    this.#proxy?.close();
+    this.#worker?.proxy.close();
     /** @type {Error | undefined} npm's server has no engine until it is attached, and cannot close without one */
     const error = this.engine && (await new Promise((resolve) => super.close(resolve)));
     callback?.(error);
   }
+}
+
+// The constructor of Socket.IO calls these too, before the server has a worker.
+for (const option of ["connectTimeout", "path", "serveClient"]) {
+  Server.prototype[option] = function (/** @type {unknown[]} */ ...args) {
+    const worker = workersByServer.get(this);
+    if (worker && args[0] !== undefined) worker.givenOptions[option] = args[0];
+    return official.Server.prototype[option].apply(this, args);
+  };
 }
 
 Object.defineProperty(Server.prototype, "direct", DIRECT_OF_SERVER);

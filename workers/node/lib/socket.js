@@ -5,7 +5,7 @@ const { DIRECT_OF_SOCKET } = require("./direct");
 const { handlesByAuth } = require("./engine");
 const { watchHandshake } = require("./handshake");
 const { Cause, Origin, end, gate, runFor } = require("./life-cycle");
-const official = require("./official");
+const { RenamableSocket } = require("./own-ids");
 const { roomNames } = require("./rooms");
 const { replaceSessionProperty, unlessEmpty } = require("./session-api");
 const { readChanges } = require("./session-values");
@@ -29,7 +29,7 @@ const clientEvent = (event) => (RESERVED_EVENTS.has(event) ? undefined : event);
 /** @param {object} socket */
 const handleOf = (socket) => /** @type {SocketHandle} */ (Socket.findHandle(socket));
 
-class Socket extends official.Socket {
+class Socket extends RenamableSocket {
   #handle;
 
   /**
@@ -37,7 +37,7 @@ class Socket extends official.Socket {
    * @param {unknown[]} args of Socket.IO's constructor
    */
   constructor(handle, ...args) {
-    super(...args);
+    super(handle.id, ...args);
     this.#handle = handle;
   }
 
@@ -78,7 +78,7 @@ class Socket extends official.Socket {
    */
   emit(...args) {
     const handle = Socket.findHandle(this);
-    if (!handle?.isInRecoveryCheck) return super.emit(...args);
+    if (!handle || (this.id === handle.id && !handle.isInRecoveryCheck)) return super.emit(...args);
     this.flags[SENDER] = handle;
     try {
       return super.emit(...args);
@@ -94,7 +94,7 @@ class Socket extends official.Socket {
 
   /** Socket.IO calls this when the middleware of an ended socket returns. By then, its client may have recovered the id. */
   _cleanup() {
-    const newest = this.adapter.handles.get(this.id);
+    const newest = this.adapter.handles.get(this.#handle.id);
     if (!newest || newest === handleOf(this)) super._cleanup();
   }
 
@@ -224,7 +224,7 @@ function createSocket(namespace, client, auth) {
   const socket = new Socket(handle, namespace, client, auth);
   const { issued, epoch } = handle.connection.details;
   // With `skipMiddlewares`, Socket.IO would not call `run` for a recovered socket.
-  Object.assign(socket, { id: handle.id, recovered: handle.recovered && handle.check !== "required" });
+  socket.recovered = handle.recovered && handle.check !== "required";
   if (typeof epoch === "number") Object.assign(socket, { epoch });
   Object.assign(socket.handshake, { issued, time: String(new Date(issued)) });
   handle.socket = socket;
@@ -255,10 +255,14 @@ async function followHandlers(handle) {
 
 /** @param {any} namespace */
 function hookNamespace(namespace) {
-  const { run, emitReserved } = Object.getPrototypeOf(namespace);
+  const { _doConnect, run, emitReserved } = Object.getPrototypeOf(namespace);
 
   /** @type {(client: unknown, auth: object) => Socket} */
   namespace._createSocket = (client, auth) => createSocket(namespace, client, auth);
+
+  /** @type {(socket: Socket, addToClient: (socket: Socket) => void) => void} */
+  namespace._doConnect = (socket, addToClient) =>
+    _doConnect.call(namespace, socket, () => socket._withNodeId(() => addToClient(socket)));
 
   /** @type {(socket: Socket, proceed: (error?: Error) => void) => void} */
   namespace.run = (socket, proceed) => {
@@ -269,6 +273,7 @@ function hookNamespace(namespace) {
     const decide = (error) => {
       const handshake = error ? undefined : findChanges?.();
       if (handshake) handle.addNotes({ handshake });
+      if (!error && !handle.hasEnded) socket._adoptId();
       handle.decide(error, proceed);
     };
     runFor(handle, () => run.call(namespace, socket, decide));
@@ -284,6 +289,7 @@ function hookNamespace(namespace) {
       for (const listener of namespace.rawListeners(event))
         handle.extendPhase(runFor(handle, () => handle.call(listener, namespace, [subject])));
     } finally {
+      if (!handle.hasEnded) handle.socket._adoptId();
       if (event === "connection") followHandlers(handle);
     }
   };

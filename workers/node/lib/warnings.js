@@ -38,4 +38,12 @@ function warnOfSilentEvent(emitter, event) {
   warnOnce(subject, `A listener for ${subject} will never run, because the nodes hold the connections`);
 }
 
-module.exports = { warn, warnNow, warnOfSilentEvent, warnOnce };
+/**
+ * @param {string} name of an option or a member of npm's server
+ * @param {string} fix
+ */
+function warnOfIgnored(name, fix) {
+  warnOnce(name, `${name} has no effect, because the nodes hold the connections. ${fix}`);
+}
+
+module.exports = { warn, warnNow, warnOfIgnored, warnOfSilentEvent, warnOnce };

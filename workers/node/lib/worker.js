@@ -10,10 +10,11 @@ const { Dispatcher } = require("./dispatcher");
 const { Engine } = require("./engine");
 const { Fetches } = require("./fetches");
 const { frameBytes } = require("./link");
-const { differingSettings } = require("./node-settings");
+const { differingSettings, warnOfIgnoredOptions } = require("./node-settings");
 const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
 const { Presence } = require("./presence");
+const { ClientProxy } = require("./proxy");
 const { Questions } = require("./questions");
 const { RoomChanges } = require("./room-changes");
 const { ServerEvents } = require("./server-events");
@@ -73,7 +74,9 @@ function wouldMixClients(one, other) {
 class Worker {
   /** By the last link. Before the first one, only the worker's own variable counts. */
   behaviours = selectBehaviours();
-  engine = new Engine();
+  /** @type {ClientProxy} */
+  proxy = new ClientProxy(this);
+  engine = new Engine(this.proxy);
   questions = new Questions();
   presence = new Presence();
   backlogReports = new BacklogReports();
@@ -325,6 +328,7 @@ class Worker {
     if (keepsAdapter && this.givenOptions.connectionStateRecovery)
       warnOnce("recovery", "connectionStateRecovery has no effect for moved clients while FLOTILLA_ADAPTER is keep");
     const namespaces = keepsAdapter ? [] : [...this.server._nsps.keys()];
+    warnOfIgnoredOptions(this.givenOptions);
     const toml = differingSettings(this.givenOptions, namespaces, {
       ...settings,
       "engine.path": path.replace(/\/$/, ""),
