@@ -1,6 +1,6 @@
 // What users and the backend do, before and during the faults.
 
-import { hasLogins, hasPublish, hasSessions } from "./setups.mjs";
+import { hasLogins, hasPublish, hasSessions, hasWorkers } from "./setups.mjs";
 import { BUSY, DOCS } from "./users.mjs";
 
 /** @import { Kind } from "./faults.mjs" */
@@ -23,6 +23,7 @@ export const ACTIONS = {
   "a user joins or leaves": { weight: 8, values: { tab, room: DOCS }, run: ({ users }, { tab, room }) => users.tabs[tab].toggle(room) },
   "all users join or leave": { values: { room: DOCS }, run: ({ users }, { room }) => tab.forEach((at) => users.tabs[at].toggle(room)) },
   "a user publishes": { weight: 4, fits: hasPublish, values: { tab, room: DOCS }, run: ({ users }, { tab, room }) => users.tabs[tab].publish(room) },
+  "a user asks for a stream": { weight: 5, fits: hasWorkers, values: { tab }, run: ({ users }, { tab }) => users.tabs[tab].send(["stream"]) },
   "a user loses a device": { weight: 2, fits: hasLogins, values: { tab }, run: ({ users }, { tab }) => users.logOut(users.tabs[tab]) },
   "a user reloads": { values: { tab }, run: ({ users }, { tab }) => users.reload(users.tabs[tab]) },
   "a user loses the connection": { values: { tab }, run: ({ users }, { tab }) => users.tabs[tab].client.io.engine.close() },

@@ -3,7 +3,8 @@
 import { DEVICE_RULES } from "./device-checks.mjs";
 import { revokes, roomsOf, troublesAround } from "./history.mjs";
 import { PUBLISH_RULES } from "./publish-checks.mjs";
-import { MAX_AGE, has } from "./setups.mjs";
+import { MAX_AGE, has, hasWorkers } from "./setups.mjs";
+import { STREAM_RULES, hasWholeStream } from "./stream-checks.mjs";
 import { WEBHOOK_RULES } from "./webhook-checks.mjs";
 
 /** @import { Story } from "./history.mjs" */
@@ -120,8 +121,7 @@ export const ALWAYS = {
   },
 
   *unrecovered(story, setup) {
-    // A released node has no way back to the older behaviour.
-    const endsForRoom = has(setup, "reconnect_undoes_calls") || setup.releasedNodes;
+    const endsForRoom = has(setup, "reconnect_undoes_calls");
     for (const tab of story.tabs.filter(({ canRecover }) => canRecover)) {
       for (const { at, previous, isRecovered } of tab.connections) {
         if (isRecovered || !(previous?.socket.settled < previous?.ended)) continue;
@@ -140,8 +140,9 @@ export const ALWAYS = {
 
   /** While the nodes and the backend work, each event on a lasting connection gets its ack, also across a seamless handover. */
   *unanswered(story, { handover }) {
-    const parts = ["node", "backend", ...(handover === "reconnect" ? ["worker"] : [])];
     for (const call of story.calls) {
+      // The ack of a stream follows a wait, so it ends with its worker.
+      const parts = ["node", "backend", ...(handover === "reconnect" || call.name === "stream" ? ["worker"] : [])];
       const { connection, at, over } = call;
       const isDue = call.answered === Infinity && call.name !== "renew" && connection?.ended > over && connection.socket.settled < at;
       if (isDue && !parts.some((part) => hasTrouble(story, part, at, over))) yield [call.tab, `has no ack for ${describe(call)}`, { call }];
@@ -179,6 +180,7 @@ export const ALWAYS = {
 
   ...DEVICE_RULES,
   ...PUBLISH_RULES,
+  ...STREAM_RULES,
   ...WEBHOOK_RULES,
 };
 
@@ -223,6 +225,13 @@ export const AFTER_CALM = {
         const isDue = !room.startsWith("presence:") && (tab.wanted.get(room) ?? decider(room, Infinity, Infinity)?.isIn);
         if (isDue && !heard.some((call) => call.room === room)) yield [tab.name, `is connected, but gets no note to ${room}`, { tab, room }];
       }
+    }
+  },
+
+  /** Direct emits and `drain` work again for each busy tab, wherever its socket and its worker have gone. */
+  *stalled(story, setup) {
+    for (const tab of hasWorkers(setup) ? openTabs(story).filter(isConnected) : []) {
+      if (tab.team !== "quiet" && !hasWholeStream(tab, story.steps.at(-1).calm)) yield [tab.name, "is connected, but gets no whole stream", { tab }];
     }
   },
 

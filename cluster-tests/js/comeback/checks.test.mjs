@@ -30,6 +30,7 @@ const publish = (room = "staff") => event("publish", { note: 1, room });
 const published = (fields) => event("published", { tab: "bob", note: 1, room: "staff", user: "ann", sender: "ann", ...fields });
 const members = (view, list, fields) => event("members", { view, members: list, ...fields });
 const request = (note, fields) => event("request", { socket: "ann", note, ...fields });
+const parts = (indexes, user = "ann") => indexes.map((index) => event("part", { run: "w1:1", index, user }));
 const ANN = ["user:ann ann"];
 
 /** For each rule, histories that are wrong if their argument is true. Each continues after Ann has connected. */
@@ -115,6 +116,12 @@ const CASES = {
       [{ ...publish(), at: 5000 }, published({ at: 5001 })],
     ],
   },
+  streamed: {
+    "a part reaches another user": (bad) => parts([0], bad ? "bob" : "ann"),
+    "a recovery repeats a part": (bad) => [parts([0]), reconnect("ann"), parts([bad ? 0 : 3])],
+    "a replicated emit overtakes a direct one": (bad) => [trouble(bad ? "worker" : "node"), parts([0, 1, 3])],
+  },
+  stalled: { "a stream waits for drain for ever": (bad) => [calm, parts(bad ? [0] : [0, 1, 2, 3])] },
   offline: {
     "a tab stays away": (bad) => [event("disconnect"), bad ? [] : event("close")],
     "a tab stays away without a logout": (bad) => [event("disconnect"), bad ? [] : event("logout")],
@@ -145,15 +152,15 @@ const ALL = CHOICES.compatibility.values;
 
 /** Histories, and the values of `compatibility` with which each breaks a rule. */
 const VERSIONED = [
-  ["lost", "reconnect withholds a note of an added room", [false, "0.1.5"], [order("join", "guests"), emit(1, "guests"), order("reconnect"), reconnect("ann"), emit(2), got([2])]],
+  ["lost", "reconnect withholds a note of an added room", [false, "0.1.5", "0.1.6"], [order("join", "guests"), emit(1, "guests"), order("reconnect"), reconnect("ann"), emit(2), got([2])]],
   ["lost", "reconnect withholds a note of a token's room", ALL, [emit(1), order("reconnect"), reconnect("ann"), emit(2), got([2])]],
   ["lost", "a note is missing before reconnect", ALL, [order("join", "guests"), emit(1, "guests"), emit(2), got([2]), order("reconnect")]],
-  ["forbidden", "a socket outlives reconnect", ["0.1.5"], [order("reconnect"), reconnect("ann"), emit(1), got([1])]],
-  ["forbidden", "an offline socket outlives reconnect", ["0.1.5"], [event("disconnect"), order("reconnect"), connect("ann"), emit(1), got([1])]],
+  ["forbidden", "a socket outlives reconnect", ["0.1.5", "0.1.6"], [order("reconnect"), reconnect("ann"), emit(1), got([1])]],
+  ["forbidden", "an offline socket outlives reconnect", ["0.1.5", "0.1.6"], [event("disconnect"), order("reconnect"), connect("ann"), emit(1), got([1])]],
   ["unrecovered", "reconnect ends a socket that loses no room", [false, "0.1.2", "0.1.3"], [order("reconnect"), reconnect("new")]],
   ["unrecovered", "reconnect ends a socket that loses a room", ["0.1.2", "0.1.3"], [order("join", "guests"), order("reconnect"), reconnect("new")]],
-  ["refused", "a page gets 503 while a node fails", [false, "0.1.2", "0.1.5"], [trouble("node"), call("page", { port: "w1" }, { error: "503" })]],
-  ["misplaced", "a standby makes the page", [false, "0.1.3", "0.1.5"], [calm, ask("echo", {}, { worker: "a" }), call("page", { port: "w1" }, { worker: "b" })]],
+  ["refused", "a page gets 503 while a node fails", [false, "0.1.2", "0.1.5", "0.1.6"], [trouble("node"), call("page", { port: "w1" }, { error: "503" })]],
+  ["misplaced", "a standby makes the page", [false, "0.1.3", "0.1.5", "0.1.6"], [calm, ask("echo", {}, { worker: "a" }), call("page", { port: "w1" }, { worker: "b" })]],
 ];
 
 for (const [rule, name, versions, history] of VERSIONED) {
@@ -166,7 +173,8 @@ for (const [rule, name, versions, history] of VERSIONED) {
 for (const [rule, find] of Object.entries(RULES)) {
   for (const [name, history] of Object.entries(CASES[rule])) {
     test(`${rule}: the checker notices that ${name}`, () => {
-      const findings = (bad) => check({ [rule]: find }, read(eventsOf(history(bad))), SETUP).map(({ text }) => text);
+      const setup = rule === "stalled" ? { ...SETUP, handlers: "node" } : SETUP;
+      const findings = (bad) => check({ [rule]: find }, read(eventsOf(history(bad))), setup).map(({ text }) => text);
       assert.deepEqual(findings(false), []);
       assert.notDeepEqual(findings(true), []);
     });

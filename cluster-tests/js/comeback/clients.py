@@ -52,6 +52,7 @@ async def run(tab: str, url: str, transports: list[str], token_url: str | None =
     client.on("disconnect", lambda reason: report(tab, "onDisconnect", reason), NAMESPACE)
     client.on("connect_error", lambda *error: report(tab, "onRefusal", json.dumps(error)), NAMESPACE)
     client.on("msg", lambda message, _offset=None: report(tab, "onMessage", message), NAMESPACE)
+    client.on("part", lambda part, _offset=None: report(tab, "onPart", part), NAMESPACE)
     # `retry` does not cover a first CONNECT without an answer.
     while not client.connected:
         try:

@@ -4,7 +4,6 @@ import { setTimeout as delay } from "node:timers/promises";
 import { newKey, sign } from "./provider.mjs";
 import { assertNobodyIsClosed, connectIdle, untilServed } from "./serving.mjs";
 import { hasWebhook, hasWorkers } from "./setups.mjs";
-import { statusOf } from "./site.mjs";
 
 /**
  * @typedef {object} Kind
@@ -96,7 +95,7 @@ export const FAULTS = {
     async run(round, { node, sync, seconds }) {
       const sick = nodeIn(round, node);
       const idle = await connectIdle(round, sick);
-      await delaySyncs(sick, sync, () => wait(seconds).then(() => untilServed(round, sick, idle)));
+      await delaySyncs(sick, sync, () => wait(seconds).then(() => untilServed(round, idle)));
     },
   },
   "a disk hangs": {
@@ -107,8 +106,8 @@ export const FAULTS = {
       const idle = await connectIdle(round, sick);
       await delaySyncs(sick, Infinity, async () => {
         // At first, the node still serves from its memory.
-        await round.site.until(`an unready ${sick.id}`, async () => !(await statusOf(sick)).ready, () => statusOf(sick));
-        await untilServed(round, sick, idle);
+        await round.site.until(`an unready ${sick.id}`, async () => !(await sick.status()).ready, () => sick.status());
+        await untilServed(round, idle);
       });
     },
   },
@@ -123,21 +122,17 @@ export const FAULTS = {
     async run(round, { node, way, rule }) {
       const { leader, follower } = round.roles;
       const sick = nodeIn(round, node) === leader ? follower : nodeIn(round, node);
-      // After an election, the cut is between followers. The last release does not cure that.
-      const hasOtherLeader = async () => (await statusOf(leader)).members?.some(({ name, role }) => role === "leader" && name !== leader.id);
       const idle = await connectIdle(round, sick);
-      const isOver = round.setup.releasedNodes ? hasOtherLeader : undefined;
-      await round.site.block(directions(sick, leader, way), rule, LEASE, () => untilServed(round, sick, idle, isOver));
+      await round.site.block(directions(sick, leader, way), rule, LEASE, () => untilServed(round, idle));
     },
   },
   "a link between followers stays cut": {
     ...LASTING,
-    fits: ({ releasedNodes }) => !releasedNodes,
     values: { way, rule },
     async run(round, { way, rule }) {
       const { follower, otherFollower } = round.roles;
       const idle = await connectIdle(round, follower);
-      await round.site.block(directions(follower, otherFollower, way), rule, LEASE, () => untilServed(round, follower, idle));
+      await round.site.block(directions(follower, otherFollower, way), rule, LEASE, () => untilServed(round, idle));
     },
   },
   "a node stays isolated": {
@@ -147,7 +142,7 @@ export const FAULTS = {
     async run(round, { node }) {
       const sick = nodeIn(round, node);
       const idle = await connectIdle(round, sick);
-      await round.site.partition([sick], round.site.nodes, LEASE, () => untilServed(round, sick, idle));
+      await round.site.partition([sick], round.site.nodes, LEASE, () => untilServed(round, idle));
     },
   },
   "a clock is wrong": {
@@ -158,7 +153,7 @@ export const FAULTS = {
       return sick.machine.shiftClock(offset, async () => {
         await wait(seconds);
         // This client connects during the fault, so the node must accept a new token.
-        await untilServed(round, sick, await connectIdle(round, sick));
+        await untilServed(round, await connectIdle(round, sick));
       });
     },
   },

@@ -3,7 +3,7 @@
 /**
  * @typedef {{at: number, type: string} & Record<string, any>} Event `at` is in milliseconds since the start. The types are:
  * - of the round: `step` (faults begin), `trouble` (a `part` fails), `whole` (all processes are back), `calm` (earlier calls have ended), `result`;
- * - of a `tab`: `open`, `close`, `want`, `login`, `logout`, `refusal`, `connect`, `disconnect`, `settled`, `brokenPoll`, `receive`, `list`, `error`;
+ * - of a `tab`: `open`, `close`, `want`, `login`, `logout`, `refusal`, `connect`, `disconnect`, `settled`, `brokenPoll`, `receive`, `part`, `list`, `error`;
  * - `call` and `done`, of a tab or the backend. Each try of a tab is a call. A call `emit` sends a numbered `note`;
  * - `publish`: a `tab` has sent an event to other clients. `published`: a `tab` has got one;
  * - `request`: the webhook has brought a note of a tab to the backend;
@@ -50,7 +50,7 @@ export function read(events) {
     else if (type === "trouble") step.troubles.push(event);
     else if (type === "whole" || type === "calm") step[type] = at;
     else if (type === "members") views.set(event.view, event);
-    else if (type === "open") tabs.set(event.tab, { ...event, name: event.tab, connections: [], sockets: [], tokens: [], refusals: [], published: [], wanted: new Map(), lists: new Map() });
+    else if (type === "open") tabs.set(event.tab, { ...event, name: event.tab, connections: [], sockets: [], tokens: [], refusals: [], published: [], parts: [], wanted: new Map(), lists: new Map() });
     else if (type === "close") tab.closed = at;
     else if (type === "want") tab.wanted.set(event.room, event.isIn);
     else if (type === "list") tab.lists.set(event.room, event.users);
@@ -58,6 +58,7 @@ export function read(events) {
     else if (type === "logout") tab.loggedOut = at;
     else if (type === "publish") publishes.set(event.note, { ...event, socket: connection?.socket });
     else if (type === "published") tab.published.push({ ...event, socket: connection.socket });
+    else if (type === "part") tab.parts.push({ ...event, connection });
     else if (type === "disconnect") Object.assign(connection, { ended: at, reason: event.reason });
     else if (type === "settled") connection.socket.settled = at;
     else if (type === "brokenPoll") connection.socket.settled = Infinity;
@@ -80,7 +81,7 @@ export function read(events) {
   }
   for (const call of calls.values()) call.over = call.confirmed < Infinity ? call.confirmed : (steps.find(({ whole }) => whole > call.at)?.calm ?? Infinity);
   const all = [...calls.values()];
-  const changes = all.filter(({ name }) => !["emit", "echo", "page"].includes(name));
+  const changes = all.filter(({ name }) => !["emit", "echo", "stream", "page"].includes(name));
   const requests = events.filter(({ type }) => type === "request");
   const listings = events.filter(({ type }) => type === "listing");
   return { tabs: [...tabs.values()], calls: all, requests, listings, changes, notes, publishes, views, steps, now: events.at(-1).at };

@@ -1,9 +1,11 @@
 // Runs one round: `node round.mjs SEED STEPS`. Each step has faults and actions, and then the checks.
 
-import { mkdirSync, rmSync, writeFileSync } from "node:fs";
+import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { path } from "../../../workers/test/lib/cluster.mjs";
+import { NEWEST_RELEASE } from "../../../workers/test/lib/releases.mjs";
+import { untilStatesAreEqual } from "../lib/states.mjs";
 import { PATIENCE } from "../lib/until.mjs";
 import { ACTIONS } from "./actions.mjs";
 import { Backend } from "./backend.mjs";
@@ -36,7 +38,7 @@ export class Round {
   constructor(seed) {
     Object.assign(this, { seed, setup: drawSetup(seed), directory: path(`../target/comeback-test/${seed}`) });
     if (this.isAllReleased) Object.assign(this.setup, { releasedNodes: true, releasedWorkers: hasWorkers(this.setup) || undefined });
-    if (!valuesOf("compatibility", this.setup).includes(this.setup.compatibility)) this.setup.compatibility = false;
+    if (!valuesOf("compatibility", this.setup).includes(this.setup.compatibility)) this.setup.compatibility = NEWEST_RELEASE;
     this.site = new Site(this);
     this.users = new Users(this);
     this.backend = new Backend(this);
@@ -52,10 +54,11 @@ export class Round {
     this.#keepTabs();
     await this.#check();
     while (this.#steps < steps) await this.#step(this.#steps++, this.#steps === steps);
-    await this.site.untilStatesAreEqual();
+    // Users keep renewing their tokens, so this may take several attempts.
+    await untilStatesAreEqual(this.site.nodes, this.site.patience);
     const count = (type) => history.events.filter((event) => event.type === type).length;
     const recoveries = read(history.events).tabs.flatMap(({ connections }) => connections.filter(({ isRecovered }) => isRecovered));
-    const summary = `${count("call")} calls, ${count("receive")} deliveries, ${count("connect")} connects, ${recoveries.length} recoveries, ${count("logout")} logouts, ${count("published")} events of other clients`;
+    const summary = `${count("call")} calls, ${count("receive")} deliveries, ${count("connect")} connects, ${recoveries.length} recoveries, ${count("logout")} logouts, ${count("published")} events of other clients, ${count("part")} parts of streams`;
     return [summary, ...this.#knownBugs].join("; known bug: ");
   }
 
@@ -125,6 +128,7 @@ export class Round {
   #probe(findings) {
     const all = (field, ...rules) => new Set(findings.flatMap((finding) => (rules.includes(finding.rule) && finding[field]) || []));
     for (const who of all("who", "unheard")) this.users.named(who).ask("echo");
+    for (const who of all("who", "stalled")) this.users.named(who).ask("stream");
     for (const room of all("room", "deaf")) this.backend.emit(room);
     for (const who of all("who", "presence")) if (!this.users.named(who)) this.backend.readMembers(who);
     if (all("who", "misplaced").size === 0) return;
@@ -139,7 +143,7 @@ export class Round {
 
   #assert(lasting) {
     const story = read(this.history.events);
-    const broken = [...this.site.uncaughtErrors(), ...check(ALWAYS, story, this.setup)];
+    const broken = [...this.site.uncaughtErrors().map((error) => ({ rule: "uncaught", ...error })), ...check(ALWAYS, story, this.setup)];
     const findings = [...lasting, ...broken.filter((finding) => !this.#isKnown(finding, story))];
     const lines = findings.slice(0, 12).map(({ rule, who, text }) => `\n  ${rule}: ${who} ${text}`);
     if (findings.length > 0) throw new Error(`the checker has ${findings.length} findings:${lines.join("")}`);
@@ -161,8 +165,7 @@ export class Round {
   /** Ends all processes, and saves the history and the logs. */
   end() {
     for (const end of this.#ends) end();
-    for (const old of [this.directory, this.site.directory]) rmSync(old, { recursive: true, force: true, maxRetries: 5 });
-    mkdirSync(this.directory, { recursive: true });
+    rmSync(this.directory, { recursive: true, force: true });
     this.site.saveLogs(this.directory);
     writeFileSync(join(this.directory, "history.jsonl"), this.history.events.map((event) => `${JSON.stringify(event)}\n`).join(""));
   }

@@ -3,13 +3,13 @@
 import { createHash } from "node:crypto";
 import { ACTIONS } from "./actions.mjs";
 import { FAULTS } from "./faults.mjs";
-import { CHOICES, valuesOf } from "./setups.mjs";
+import { CHOICES, PRODUCTION, valuesOf } from "./setups.mjs";
 
 /** @import { Setup } from "./setups.mjs" */
 /** @typedef {{kind: string, values: Record<string, any>}} Drawn An entry of `FAULTS` or `ACTIONS`, with one of each of its values. */
 
-/** The rounds of CI. */
-export const SHORT = { seeds: [2052, 12077, 16209, 17949, 18176], steps: 4 };
+/** The rounds of CI. The first one has the set-up `PRODUCTION`. */
+export const SHORT = { seeds: [900384, 2586, 2879, 3965, 11656, 54094], steps: 3 };
 
 /** Sorts by a hash of each item. So a new entry in a table changes only the draws that it wins. */
 function shuffled(label, items, weightOf = () => 1) {
@@ -29,6 +29,7 @@ function withValues(label, table, kind) {
 
 /** @param {number} seed @returns {Setup} */
 export function drawSetup(seed) {
+  if (seed === SHORT.seeds[0]) return { ...PRODUCTION };
   const setup = {};
   for (const name of Object.keys(CHOICES)) setup[name] = pick(`${seed} ${name}`, valuesOf(name, setup));
   return setup;

@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { NEWEST_COMPATIBILITY } from "../../../workers/test/lib/compatibility.mjs";
+import { NEWEST_RELEASE } from "../../../workers/test/lib/releases.mjs";
 import { ACTIONS } from "./actions.mjs";
 import { FAULTS } from "./faults.mjs";
 import { SHORT, choicesOf, drawAction, drawFaults, drawSetup, longRun, pairsOf } from "./seeds.mjs";
@@ -38,7 +40,7 @@ test("the rounds of CI have each kind of fault", () => {
 });
 
 test("the rounds of CI have a rebalance that can move clients with recovery", () => {
-  const canMove = (setup) => setup.recovery && !setup.releasedNodes;
+  const canMove = (setup) => setup.recovery;
   assertDrawn(["rebalance"], (seed, setup, step) => drawFaults(seed, setup, step).map(({ values }) => values.thenRebalance && canMove(setup) && "rebalance"));
 });
 
@@ -46,7 +48,12 @@ test("the rounds of CI have each action within the first turns of a step", () =>
   assertDrawn(Object.keys(ACTIONS), (...args) => range(10).map((turn) => drawAction(...args, turn).kind));
 });
 
-test("the rounds of CI have all handlers, both handovers, a standby, each compatibility, and each switch in both positions", () => {
-  const main = ALL_CHOICES.filter(([name, value]) => name === "handlers" || name === "compatibility" || value === "single" || CHOICES[name].values.length === 2);
-  assertDrawn(main.map((choice) => choice.join("=")), (_, setup) => choicesOf(setup));
+test("the rounds of CI have each value of each choice, and the production guide", () => {
+  assertDrawn([...ALL_CHOICES.map((choice) => choice.join("=")), "production=true"], (_, setup) => choicesOf(setup));
+});
+
+test("current workers run with the newest compatibility in both languages, with that of the last release, and without any", () => {
+  const wanted = [`node ${NEWEST_COMPATIBILITY}`, `python ${NEWEST_COMPATIBILITY}`, NEWEST_RELEASE, false];
+  const hasCurrentWorker = ({ workers, releasedWorkers }) => workers > (releasedWorkers ? 1 : 0);
+  assertDrawn(wanted, (_, setup) => (hasCurrentWorker(setup) ? [setup.compatibility, `${setup.handlers} ${setup.compatibility}`] : []));
 });

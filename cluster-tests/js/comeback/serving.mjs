@@ -47,16 +47,13 @@ function needsOf({ tabs, calls, notes }, name, since, canMove) {
 
 /**
  * Waits until each tab has got an ack for a new event, and a new note. The idle client needs the same, unless its node closes it.
- * @param {Round} round @param {{isReleased: boolean}} sick @param {Socket} idle @param {() => Promise<unknown>} [isOver] whether the fault has ended by itself
+ * @param {Round} round @param {Socket} idle
  */
-export async function untilServed({ history, setup, site, users, backend }, sick, idle, isOver) {
+export async function untilServed({ history, setup, site, users, backend }, idle) {
   // A client in Python keeps its address.
-  const canMove = ({ client, profile }) => (setup.balancer ? !isHeld(profile) : Boolean(client));
-  // A faulty node of 0.1.4 keeps the TCP connections of polling clients, and its workers.
-  const isHeld = ({ transports }) => sick.isReleased && setup.balancer === "tcp" && transports.includes("polling");
-  const holdsAllWorkers = sick.isReleased && site.hasAllWorkers(sick);
+  const canMove = ({ client }) => Boolean(setup.balancer || client);
   const since = history.now();
-  let waiting = holdsAllWorkers ? [] : users.tabs.map((tab) => ({ tab }));
+  let waiting = users.tabs.map((tab) => ({ tab }));
   async function probe() {
     const story = read(history.events);
     waiting = waiting.map(({ tab }) => ({ tab, needs: needsOf(story, tab.name, since, canMove(tab)) })).filter(({ needs }) => needs.length > 0);
@@ -64,14 +61,14 @@ export async function untilServed({ history, setup, site, users, backend }, sick
       if (needs.includes("ack")) tab.ask("echo");
       if (needs.includes("note")) backend.emit(`user:${tab.profile.user}`);
     }
-    return waiting.length === 0 || (await isOver?.()) || delay(500);
+    return waiting.length === 0 || delay(500);
   }
   await site.until("service during the fault", probe, () => waiting.map(({ tab, needs }) => `${tab.name} gets no ${needs.join(" and no ")}`));
 
   let hasNote = false;
   idle.on("msg", () => (hasNote = true));
   async function probeIdle() {
-    if (!idle.connected || (await isOver?.())) return true;
+    if (!idle.connected) return true;
     if (hasNote) return getsAck(idle);
     backend.emit(idle.id);
     await delay(300);

@@ -1,6 +1,8 @@
 // The choices of a set-up.
 
-/** @typedef {Record<keyof typeof CHOICES, any>} Setup A choice that does not apply is `undefined`. */
+import { NEWEST_COMPATIBILITY } from "../../../workers/test/lib/compatibility.mjs";
+
+/** @typedef {Record<keyof typeof CHOICES, any> & {production?: true}} Setup A choice that does not apply is `undefined`. */
 
 /** @param {Setup} setup */
 export const hasWorkers = ({ handlers }) => handlers === "node" || handlers === "python";
@@ -24,10 +26,10 @@ export const has = ({ compatibility }, behaviour) => (compatibility || "0.1.4").
 export const hasSessions = ({ tokens, presence }) => Boolean(tokens || presence);
 
 /** Whether the nodes can log out one device. @param {Setup} setup */
-export const hasLogins = ({ tokens, releasedNodes }) => Boolean(tokens) && !releasedNodes;
+export const hasLogins = ({ tokens, production }) => Boolean(tokens) && !production;
 
 /** Whether the nodes pass events between clients. @param {Setup} setup */
-export const hasPublish = ({ releasedNodes }) => !releasedNodes;
+export const hasPublish = ({ production }) => !production;
 
 /** `max_age` of the recovery. It exceeds the longest fault together with the clients' longest delay. */
 export const MAX_AGE = 25_000;
@@ -46,7 +48,7 @@ export const CHOICES = {
   tokens: {
     values: [false, "expiring", "renewed"],
     fits: ({ handlers }, tokens) => tokens || handlers !== "webhook",
-    settings: (_, setup) => ({ "auth.namespaces": setup.namespace, ...(hasLogins(setup) && { "auth.claims.login": "sid", "auth.max_lifetime": "2d" }) }),
+    settings: (_, { namespace }) => ({ "auth.namespaces": namespace, "auth.claims.login": "sid", "auth.max_lifetime": "2d" }),
   },
   // The value is the grace period. The relay does not set `user` itself.
   presence: {
@@ -64,7 +66,10 @@ export const CHOICES = {
   releasedNodes: { values: SWITCH },
   isolation: { values: SWITCH, settings: () => ({ "cluster.isolation_timeout": "10s" }) },
   // An operator selects the newest behaviour after the upgrade of the last node.
-  compatibility: { values: [false, "0.1.2", "0.1.3", "0.1.5"], fits: ({ releasedNodes }, version) => !releasedNodes || version !== "0.1.5" },
+  compatibility: {
+    values: [false, "0.1.2", "0.1.3", "0.1.5", NEWEST_COMPATIBILITY],
+    fits: ({ releasedNodes }, version) => !releasedNodes || version !== NEWEST_COMPATIBILITY,
+  },
   namespace: { values: ["/", "/recoverable"] },
   recovery: { values: SWITCH, settings: (_, { namespace }) => ({ [`namespaces.${namespace}.recovery.max_age`]: `${MAX_AGE}ms` }) },
   transports: { values: ["websocket", "polling", "upgrading", "mixed"] },
@@ -76,11 +81,29 @@ export const CHOICES = {
   balancer: { values: [false, "tcp", "http"] },
 };
 
+/** docs/production.md as choices. The round takes the files of the nodes and of HAProxy from that page, and the variables of the workers. */
+export const PRODUCTION = {
+  production: true,
+  handlers: "node",
+  tokens: "expiring",
+  presence: false,
+  nodes: 3,
+  workers: 3,
+  handover: "reconnect",
+  placement: false,
+  compatibility: NEWEST_COMPATIBILITY,
+  namespace: "/",
+  recovery: false,
+  transports: "upgrading",
+  packageClients: true,
+  balancer: "production",
+};
+
 /** @param {keyof Setup} name @param {Setup} setup */
 export const valuesOf = (name, setup) => CHOICES[name].values.filter((value) => !CHOICES[name].fits || CHOICES[name].fits(setup, value));
 
 /** @param {Setup} setup */
 export function settingsOf(setup) {
-  const publish = hasPublish(setup) ? { "publish.events": "cursor", "publish.rooms": "doc:*" } : {};
+  const publish = { "publish.events": "cursor", "publish.rooms": "doc:*" };
   return Object.assign(publish, ...Object.entries(setup).map(([name, value]) => value && CHOICES[name].settings?.(value, setup)));
 }

@@ -132,8 +132,12 @@ class Tab {
     done?.({ error: answer?.error?.code ?? answer?.error, worker: answer?.worker });
     if (!done || answer?.error) return;
     this.#open.delete(number);
-    if (changedRoom || event === "echo") this.#lastTries.delete(changedRoom);
+    if (changedRoom || event === "echo" || event === "stream") this.#lastTries.delete(changedRoom);
     if (changedRoom) this.#confirmed.set(changedRoom, event === "join");
+  }
+
+  onPart(part) {
+    if (this.isConnected) this.record("part", part);
   }
 
   onMessage({ note, via }) {
@@ -147,7 +151,8 @@ export class SocketTab extends Tab {
   constructor(round, profile) {
     super(round, profile, round.setup.recovery);
     const { user, team, transports } = profile;
-    this.socketOptions = { transports, query: { user, team }, transportOptions: { polling: { agent: new PollingAgent({ keepAlive: true }) } } };
+    const query = { user, team, ...(round.setup.production && { flotilla_close: "client" }) };
+    this.socketOptions = { transports, query, transportOptions: { polling: { agent: new PollingAgent({ keepAlive: true }) } } };
   }
 
   /** Packets show what events hide: each try of `retries`, late acks, and the connection that has carried each. */
@@ -171,6 +176,7 @@ export class SocketTab extends Tab {
       if (type === ACK) this.onAck(id, data[0]);
       if (type === EVENT && data[0] === "msg") messages.push(data[1]);
       if (this.isConnected) for (const message of messages.splice(0)) this.onMessage(message);
+      if (type === EVENT && data[0] === "part") this.onPart(data[1]);
       if (type === EVENT && data[0] === "flotilla:published" && this.isConnected) this.#onPublished(data[1]);
     });
     // The history must have a connect before the packets with which the page reacts to it.

@@ -63,7 +63,7 @@ export class Users {
       return { tab: tab.name, url: `${this.#nextUrl()}?user=${user}&team=${team}`, transports: tab.profile.transports, token_url: tab.profile.tokenUrl };
     });
     const env = { NAMESPACE: setup.namespace, CLIENTS: JSON.stringify(clients) };
-    const running = site.run("clients", "python", () => new Process(path(".venv/bin/python"), [here("clients.py")], env, { stdio: "pipe" })).process;
+    const running = site.run("python", () => new Process(path(".venv/bin/python"), [here("clients.py")], env, { stdio: "pipe" })).process;
     createInterface(running.child.stdout).on("line", (line) => {
       const [name, event, ...args] = JSON.parse(line);
       this.named(name)[event](...args);

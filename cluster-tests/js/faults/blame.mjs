@@ -5,9 +5,9 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { path } from "../../../workers/test/lib/cluster.mjs";
-import { ask, statusOf } from "./deployment.mjs";
 
 const RULES = path("../deploy/alerts.yml");
+const FIRING = 'ALERTS{alertstate="firing"}';
 const ALERTED_METRICS = new Set(readFileSync(RULES, "utf8").match(/\b(flotilla|process)_\w+/g));
 
 /** Longer than the `for` of each alert that a fault of the table can raise. */
@@ -58,9 +58,8 @@ export function checkAlerts(alerts, suspects, isNodeOut) {
   return wrong;
 }
 
-/** Resolves to the value of each series that the alerts read. */
-async function scrape(node) {
-  const text = await ask(node, "/metrics");
+async function scrapeNode(node) {
+  const text = await node.get("/metrics");
   const target = `job="flotilla",instance="${node.id}"`;
   const series = [...(text ?? "").matchAll(/^(\w+)(?:\{(.*)\})? (\S+)$/gm)]
     .filter(([, name]) => ALERTED_METRICS.has(name))
@@ -68,24 +67,40 @@ async function scrape(node) {
   return [...series, [`up{${target}}`, text ? 1 : 0]];
 }
 
+/** Resolves to the value of each series that the alerts read. */
+export const scrape = async (nodes) => new Map((await Promise.all(nodes.map(scrapeNode))).flat());
+
 /** The alerts that fire if the gauges stay as they are, and the counters keep their rates. */
 async function firingAlerts({ nodes, directory }) {
-  const scrapeAll = async () => new Map((await Promise.all(nodes.map(scrape))).flat());
   const began = Date.now();
-  const [before, after] = await Promise.all([scrapeAll(), delay(SCRAPE_GAP_MS).then(scrapeAll)]);
+  const [before, after] = await Promise.all([scrape(nodes), delay(SCRAPE_GAP_MS).then(() => scrape(nodes))]);
   const minutes = (Date.now() - began) / 60_000;
   const input = [...after].map(([series, value]) => {
     const growth = /_(total|bucket|sum|count)\{/.test(series) ? Math.max(0, value - (before.get(series) ?? value)) : 0;
     return { series, values: `${value}+${(growth / minutes).toFixed(3)}x${MINUTES}` };
   });
+  return evaluate(FIRING, input, 60_000, MINUTES, directory);
+}
+
+/** The alerts that fire at any of these scrapes. @param {Map<string, number>[]} scrapes @param {number} intervalMs */
+export function alertsDuring(scrapes, intervalMs, directory) {
+  const names = new Set(scrapes.flatMap((values) => [...values.keys()]));
+  const input = [...names].map((series) => ({ series, values: scrapes.map((it) => it.get(series) ?? "_").join(" ") }));
+  return evaluate(`last_over_time(${FIRING}[1h])`, input, intervalMs, scrapes.length - 1, directory);
+}
+
+/** Resolves to the labels of each alert that `expr` gives after so many steps. */
+async function evaluate(expr, input, intervalMs, steps, directory) {
+  const interval = `${intervalMs}ms`;
   // promtool prints the result of a query only if it differs from the expected one.
-  const query = { expr: 'ALERTS{alertstate="firing"}', eval_time: `${MINUTES}m`, exp_samples: [] };
+  const query = { expr, eval_time: `${steps * intervalMs}ms`, exp_samples: [] };
   const file = join(directory, "alerts-test.json");
   writeFileSync(
     file,
     JSON.stringify({
       rule_files: [RULES],
-      tests: [{ interval: "1m", input_series: input, promql_expr_test: [query] }],
+      evaluation_interval: interval,
+      tests: [{ interval, input_series: input, promql_expr_test: [query] }],
     }),
   );
   const [error, output] = await new Promise((resolve) => {
@@ -100,13 +115,13 @@ async function firingAlerts({ nodes, directory }) {
 
 /**
  * Resolves to the names of the unready node and of the alerts.
- * @param {import("./deployment.mjs").Deployment} deployment @param {string[]} suspects @param {number} patience
+ * @param {import("./site.mjs").Site} deployment @param {string[]} suspects @param {number} patience
  */
 export function untilBlamed(deployment, suspects, patience) {
   let wrong;
   async function probe() {
     const statuses = await Promise.all(
-      deployment.nodes.map(async (node) => ({ node: node.id, ...(await statusOf(node)) })),
+      deployment.nodes.map(async (node) => ({ node: node.id, ...(await node.status()) })),
     );
     wrong = checkStatuses(statuses, suspects);
     if (wrong.length > 0) return undefined;

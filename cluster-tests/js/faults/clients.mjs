@@ -4,7 +4,7 @@ import { io } from "socket.io-client";
 import { signToken } from "../../../workers/test/lib/tokens.mjs";
 import { PollingAgent } from "../comeback/tabs.mjs";
 import { SECRET } from "../push/push.mjs";
-import { PAUSE_TIMEOUTS } from "./deployment.mjs";
+import { PAUSE_TIMEOUTS } from "./site.mjs";
 
 /**
  * @typedef {object} Client
@@ -15,7 +15,7 @@ import { PAUSE_TIMEOUTS } from "./deployment.mjs";
  * @property {() => void} close
  */
 
-/** @param {import("./deployment.mjs").Deployment} deployment @returns {Client} */
+/** @param {import("./site.mjs").Site} deployment @returns {Client} */
 function open({ hasShortPings }, name, url, transports, key) {
   const agent = new PollingAgent({ keepAlive: true });
   const socket = io(url, {
@@ -52,7 +52,7 @@ export function openAtNodes(deployment, prefix) {
  */
 export function openWebSockets(deployment) {
   const { roles, workers, balancers, setup } = deployment;
-  const keys = setup.hasPlacement ? workers.map(({ id }) => id) : [undefined];
+  const keys = setup.hasPlacement ? workers.map(({ process }) => process.name) : [undefined];
   return Object.entries(roles).flatMap(([role, { addresses }]) =>
     keys.map((key) => {
       const client = open(

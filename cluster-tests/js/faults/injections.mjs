@@ -2,7 +2,7 @@
 
 import { setTimeout as delay } from "node:timers/promises";
 
-/** @typedef {(deployment: import("./deployment.mjs").Deployment, fault: import("./rows.mjs").Fault, during: () => Promise<void>) => Promise<void>} Injection */
+/** @typedef {(deployment: import("./site.mjs").Site, fault: import("./rows.mjs").Fault, during: () => Promise<void>) => Promise<void>} Injection */
 
 /** `RestartSec` of the service. */
 const RESTART_MS = 1000;
@@ -10,9 +10,9 @@ const RESTART_MS = 1000;
 const nodesOf = ({ roles }, { parts }) => parts.map((role) => roles[role]);
 
 async function withBlocks(deployment, isBlocked, rule, during) {
-  await deployment.block(isBlocked, rule);
+  const repair = await deployment.network.block(isBlocked, rule);
   await during();
-  await deployment.unblock();
+  await repair();
 }
 
 /** Each function keeps the fault until `during` resolves. @satisfies {Record<string, Injection>} */
@@ -30,16 +30,23 @@ export const INJECTIONS = {
 
   async kill(deployment, fault, during) {
     const [node] = nodesOf(deployment, fault);
-    node.process.mayEnd = true;
-    await node.process.stop("SIGKILL");
+    await node.stop("SIGKILL");
     await during();
-    deployment.startNode(node);
+    node.start();
   },
 
   async pause(deployment, fault, during) {
     for (const { process } of nodesOf(deployment, fault)) process.child.kill("SIGSTOP");
     await during();
     for (const { process } of nodesOf(deployment, fault)) process.child.kill("SIGCONT");
+  },
+
+  /** The node stands still for 1 s of each 1.2 s. */
+  async stutter(deployment, fault, during) {
+    const [node] = nodesOf(deployment, fault);
+    let lasts = true;
+    during().finally(() => (lasts = false));
+    while (lasts) await node.pause(1).then(() => delay(200));
   },
 
   async syncs(deployment, fault, during) {
@@ -55,15 +62,15 @@ export const INJECTIONS = {
     let isFull = true;
     async function supervise() {
       while (isFull) {
-        node.process.mayEnd = true;
+        node.process.mayFail = true;
         await delay(RESTART_MS);
-        if (isFull && node.process.child.exitCode !== null) deployment.startNode(node);
+        if (isFull && node.process.child.exitCode !== null) node.start();
       }
     }
     supervise();
     await node.machine.fillDisk(() => during().finally(() => (isFull = false)));
     // The newest process may still end from a write before the repair.
-    await node.process.stop("SIGKILL");
-    deployment.startNode(node);
+    await node.stop("SIGKILL");
+    node.start();
   },
 };

@@ -1,25 +1,40 @@
-// Runs the rows that its parent process names, one after another. A process for each row would cost much more CPU time.
+// Runs the rows that its parent process sends, one after another. A process for each row would cost much more CPU time.
 
-import { ROWS } from "./rows.mjs";
+import { rmSync } from "node:fs";
+import { loadavg } from "node:os";
+import { path } from "../../../workers/test/lib/cluster.mjs";
 import { Trial } from "./trial.mjs";
 
-/** @type {Trial | undefined} */
+const ends = [];
+const hooks = { after: (end) => ends.push(end) };
 let trial;
+let directory;
+
+/** Ends all processes and servers of the row. */
+function endRow() {
+  for (const end of ends.splice(0).reverse()) end();
+}
 
 /** A failed row can leave loops and timers behind, so its process ends. */
 async function fail(error) {
-  const failure = await trial.report(error);
-  process.send({ failure }, () => process.exit(1));
+  const lines = [
+    error.name === "Error" ? error.message : error.stack,
+    ...(await trial.report(directory)),
+    `Load average: ${loadavg()[0].toFixed(0)}. Logs: ${directory}`,
+  ];
+  process.send({ failure: lines.join("\n") }, () => process.exit(1));
 }
 
-process.on("message", async (name) => {
-  trial = new Trial(ROWS.find((row) => row.name === name));
+process.on("message", async (row) => {
+  directory = path(`../target/faults-test/${row.name}`);
+  rmSync(directory, { recursive: true, force: true });
+  trial = new Trial(row, hooks);
   const summary = await trial.run();
-  trial.end();
+  endRow();
   process.send({ summary });
 });
 
 let failing;
 process.on("uncaughtException", (error) => (failing ??= fail(error)));
-process.on("exit", () => trial?.end());
+process.on("exit", endRow);
 for (const event of ["disconnect", "SIGINT", "SIGTERM"]) process.on(event, () => process.exit(1));

@@ -6,7 +6,6 @@
 import { setTimeout as delay } from "node:timers/promises";
 import { Backend, WEBHOOK_SECRET } from "../presence/backend.mjs";
 import { call } from "../push/push.mjs";
-import { statusOf } from "./deployment.mjs";
 
 /** @typedef {{at: number, lacks?: string[]}} Result `lacks` is missing while the round is open. */
 
@@ -58,7 +57,7 @@ export class Probes {
   #number = 0;
   #timer;
 
-  /** @param {import("./deployment.mjs").Deployment} deployment @param {number} patience for one round */
+  /** @param {import("./site.mjs").Site} deployment @param {number} patience for one round */
   constructor(deployment, patience) {
     this.deployment = deployment;
     this.patience = patience;
@@ -130,7 +129,7 @@ export class Probes {
 
   #probeClients(needs, number, online) {
     // A key that is the name of a worker belongs to that worker. Any other key must have a single worker.
-    const owners = new Map(this.deployment.workers.map(({ id }) => [id, id]));
+    const owners = new Map(this.deployment.workers.map(({ process }) => [process.name, process.name]));
     for (const [at, { name, socket, key }] of online.entries()) {
       const receiver = online[(at + number) % online.length].name;
       const text = `the event of ${name}`;
@@ -149,10 +148,11 @@ export class Probes {
 
   #probeWorkers(needs, number, online) {
     const ids = online.map(({ name, socket }) => [name, socket.id]);
-    for (const { id, address, language } of this.deployment.workers) {
+    for (const { process, url, language } of this.deployment.workers) {
+      const id = process.name;
       for (const { name } of online) needs.add(hears(name, `the emit of ${id}`));
       const request = async () => {
-        const response = await fetch(`http://${address}/${number}`, { signal: AbortSignal.timeout(this.patience) });
+        const response = await fetch(`${url}/${number}`, { signal: AbortSignal.timeout(this.patience) });
         // python-socketio cannot list the sockets of a cluster.
         const { sockets } = await response.json();
         const missing = language === "node" ? ids.filter(([, id]) => !sockets.includes(id)) : [];
@@ -164,7 +164,7 @@ export class Probes {
 
   #probeBackend(needs, number, online) {
     const { nodes, roles } = this.deployment;
-    statusOf(this.witness ?? roles.L).then(({ leader }) => (this.#leader = nodes.find(({ id }) => id === leader)));
+    (this.witness ?? roles.L).status().then(({ leader }) => (this.#leader = nodes.find(({ id }) => id === leader)));
     const able = nodes.filter((node) => this.canCommit(node, this.#leader ?? roles.L));
     const push = (node, name, body) => {
       const attempt = call(node, name, body).then(

@@ -10,6 +10,7 @@ import { createHash } from "node:crypto";
  * @property {string} roles one letter for each node
  * @property {string} workers the node of each worker. Without workers, the webhook handles the clients' events
  * @property {boolean} [hasPlacement]
+ * @property {boolean} [hasStreams] the workers stream direct packets, and only the clients of healthy nodes are judged
  * @property {boolean} [isUnscaled] keeps the timeouts of the manual
  * @property {boolean} [hasNoCompatibility]
  *
@@ -17,7 +18,7 @@ import { createHash } from "node:crypto";
  * @property {string} name
  * @property {keyof typeof import("./injections.mjs").INJECTIONS} kind
  * @property {string[]} parts the nodes or the directions that fail
- * @property {"dropped" | "refused"} [rule]
+ * @property {import("../lib/network.mjs").Rule} [rule]
  * @property {number} [seconds] of each sync
  *
  * @typedef {object} Row
@@ -120,6 +121,10 @@ export const ROWS = [
     ...["L", "A"].flatMap((role) => [...nodeFaults(role), ...workerFaults(role)]),
   ]),
   ...["L", "A", "B"].flatMap(onlyWorkerRows),
+  ...rowsOf("direct", { roles: "LAB", workers: "LA", languages: ["node", "python"], hasStreams: true }, [
+    links("narrow", ["LB", "AB"]),
+    at("B", "stutter", "stutter"),
+  ]),
   ...rowsOf("webhook", { roles: "LAB", workers: "" }, [
     kill("L"),
     pause("L"),

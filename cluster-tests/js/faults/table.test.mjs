@@ -9,6 +9,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { NEWEST_RELEASE, hasSources, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { ROWS } from "./rows.mjs";
 
+const TABLE = ROWS;
 const PATTERN = process.env.ROWS || "^known/";
 const LANES = Number(process.env.LANES || 6 * availableParallelism());
 
@@ -19,15 +20,15 @@ const STAGGER = 3000;
 class Lane {
   #child;
 
-  /** Resolves to the summary of the row. @param {string} name */
-  async run(name) {
+  /** Resolves to the summary of the row. */
+  async run(row) {
     if (!this.#child) {
-      this.#child = fork(new URL("lane.mjs", import.meta.url), { execArgv: [] });
+      this.#child = fork(new URL("lane.mjs", import.meta.url), { execArgv: [], serialization: "advanced" });
       this.ended = once(this.#child, "exit").then(([code, signal]) => [
         { failure: `the row's process has ended with ${code ?? signal}` },
       ]);
     }
-    this.#child.send(name);
+    this.#child.send(row);
     const [{ summary, failure }] = await Promise.race([once(this.#child, "message"), this.ended]);
     if (!failure) return summary;
     await this.stop();
@@ -41,25 +42,32 @@ class Lane {
   }
 }
 
-test("no fault is worse than kill -9", { concurrency: true }, async (t) => {
-  if (process.env.RELEASED === "1" && !(releasedProgram(t, NEWEST_RELEASE) && hasSources(t, NEWEST_RELEASE))) return;
-  const names = ROWS.map(({ name }) => name).filter((name) => new RegExp(PATTERN).test(name));
-  assert.ok(names.length > 0, `no row matches ROWS=${PATTERN}`);
-  const waiting = names.values();
-  const failed = new Set(names);
-  async function runLane(_, at) {
-    const lane = new Lane();
-    t.after(() => lane.stop());
-    await delay(at * STAGGER);
-    for (const name of waiting) {
-      await t.test(name, async (t) => {
-        t.diagnostic(await lane.run(name));
-        failed.delete(name);
-      });
+test(
+  "no fault is worse than kill -9, and overload only makes an application slow",
+  { concurrency: true },
+  async (t) => {
+    if (process.env.RELEASED === "1" && !(releasedProgram(t, NEWEST_RELEASE) && hasSources(t, NEWEST_RELEASE))) return;
+    const rows = new Set([
+      ...TABLE.filter(({ name }) => new RegExp(PATTERN).test(name)),
+    ]);
+    const names = [...rows].map(({ name }) => name);
+    assert.ok(names.length > 0, `no row matches ROWS=${PATTERN}`);
+    const waiting = rows.values();
+    const failed = new Set(names);
+    async function runLane(_, at) {
+      const lane = new Lane();
+      t.after(() => lane.stop());
+      await delay(at * STAGGER);
+      for (const row of waiting) {
+        await t.test(row.name, async (t) => {
+          t.diagnostic(await lane.run(row));
+          failed.delete(row.name);
+        });
+      }
+      await lane.stop();
     }
-    await lane.stop();
-  }
-  await Promise.all(Array.from({ length: Math.min(LANES, names.length) }, runLane));
-  t.diagnostic(`${names.length - failed.size} of ${names.length} rows have passed; the table has ${ROWS.length}`);
-  if (failed.size > 0) t.diagnostic(`failed: ${[...failed].join(" ")}`);
-});
+    await Promise.all(Array.from({ length: Math.min(LANES, names.length) }, runLane));
+    t.diagnostic(`${names.length - failed.size} of ${names.length} rows have passed; the table has ${TABLE.length}`);
+    if (failed.size > 0) t.diagnostic(`failed: ${[...failed].join(" ")}`);
+  },
+);

@@ -1,33 +1,22 @@
 // Runs one row: starts a deployment, keeps the fault until the service is judged, repairs it, and checks the cluster.
 
-import { rmSync, writeFileSync } from "node:fs";
-import { loadavg } from "node:os";
+import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
-import { path } from "../../../workers/test/lib/cluster.mjs";
-import { untilStatesAreEqual } from "../comeback/states.mjs";
+import { LONG_PATIENCE } from "../lib/deployment.mjs";
+import { untilStatesAreEqual } from "../lib/states.mjs";
 import { PATIENCE } from "../lib/until.mjs";
 import { untilBlamed } from "./blame.mjs";
 import { openAtNodes, openBehindBalancers, openWebSockets } from "./clients.mjs";
-import { Deployment, LONG_PATIENCE, statusOf } from "./deployment.mjs";
 import { INJECTIONS } from "./injections.mjs";
 import { INTERVAL, Probes } from "./probes.mjs";
-
-/** With `TIMED=1`, the yardstick's times count. Otherwise the limits are so long that a busy machine cannot reach them. */
-const IS_TIMED = process.env.TIMED === "1";
+import { IS_TIMED, Site, untilHealthy } from "./site.mjs";
+import { Streams } from "./streams.mjs";
 
 /** The yardstick: service must be back after this time, or this long after `cluster.isolation_timeout`. */
 const LIMIT = 30_000;
 const AFTER_ISOLATION = 15_000;
 const UNTIMED_LIMIT = 180_000;
-
-/** With the default timeouts, two starved nodes can fail to keep a leader for minutes. */
-const CALM = {
-  "raft.heartbeat_interval": "200ms",
-  "raft.election_timeout_min": "1500ms",
-  "raft.election_timeout_max": "3s",
-  "cluster.lease": "6s",
-};
 
 /** So many rounds in a row are steady service. `STEADY` gives a time in seconds. */
 const STEADY_ROUNDS = 1 + Math.ceil((Number(process.env.STEADY || 10) * 1000) / INTERVAL);
@@ -41,26 +30,24 @@ const AT_ALL_NODES = 15_000;
 const seconds = (milliseconds) => `${(milliseconds / 1000).toFixed(0)} s`;
 
 export class Trial {
-  #ends = [];
-  #hooks = { after: (end) => this.#ends.push(end) };
+  #streams;
   #phase = "before the fault";
   #began = Date.now();
   #summary = [];
 
-  /** @param {import("./rows.mjs").Row} row */
-  constructor(row) {
+  /** @param {import("./rows.mjs").Row} row @param {{after(end: () => unknown): void}} hooks */
+  constructor(row, hooks) {
     this.row = row;
-    this.directory = path(`../target/faults-test/${row.name}`);
-    this.deployment = new Deployment(row, this.#hooks);
+    this.deployment = new Site(row, hooks);
     this.probes = new Probes(this.deployment, IS_TIMED ? 5000 : PATIENCE / 2);
   }
 
   /** Resolves to a summary. */
   async run() {
     const { row, deployment, probes } = this;
-    rmSync(this.directory, { recursive: true, force: true });
-    await deployment.start({ ...(await probes.startBackend()), ...(!IS_TIMED && CALM) });
+    await deployment.start(await probes.startBackend());
     await this.#takePlaces();
+    if (row.setup.hasStreams) this.#streams = await new Streams().start(deployment, row.culprits[0]);
 
     this.#phase = "during the fault";
     this.#began = Date.now();
@@ -69,20 +56,15 @@ export class Trial {
     this.#phase = "after the repair";
     const repaired = Date.now();
     probes.canCommit = () => true;
-    for (const node of deployment.nodes)
-      await deployment.until(
-        `a ready ${node.id}`,
-        async () => (await statusOf(node)).ready,
-        () => statusOf(node),
-      );
+    for (const node of deployment.nodes) await deployment.untilReady(node);
     probes.add(openAtNodes(deployment, "new"));
     await this.#untilServed();
     if (row.hitsAll) this.#assertNobodyWasClosed();
     probes.stop();
-    await deployment.untilHealthy();
+    await untilHealthy(deployment);
     this.#summary.push(`healthy ${seconds(Date.now() - repaired)} after the repair`);
     await untilStatesAreEqual(deployment.nodes, LONG_PATIENCE);
-    deployment.assertNoCrash();
+    deployment.assertNoError();
     return this.#summary.join("; ");
   }
 
@@ -94,7 +76,7 @@ export class Trial {
       // HAProxy itself refuses polls while no node is ready.
       probes.add([...openWebSockets(deployment), ...(row.hitsAll ? [] : openBehindBalancers(deployment))]);
       await this.#untilServed();
-      if ((await statusOf(deployment.roles.L)).leader === deployment.roles.L.id) return deployment.unblock();
+      if ((await deployment.roles.L.status()).leader === deployment.roles.L.id) return deployment.freeWorkers();
       probes.stop();
       await deployment.findRoles();
     }
@@ -111,6 +93,7 @@ export class Trial {
 
   async #duringFault() {
     const { row, deployment, probes } = this;
+    if (this.#streams) return this.#summary.push(await this.#streams.judge());
     if (row.hitsAll) return delay(AT_ALL_NODES);
     if (row.culprits.length === 0) return this.#outlastIncurable();
     const culprits = row.culprits.map((role) => deployment.roles[role]);
@@ -148,7 +131,7 @@ export class Trial {
       ? Math.max(LIMIT, this.#isolatesNode() ? deployment.isolationSeconds * 1000 + AFTER_ISOLATION : 0)
       : Date.now() - this.#began + UNTIMED_LIMIT;
     for (;;) {
-      deployment.assertNoCrash();
+      deployment.assertNoError();
       const { failure, good } = probes.streak(this.#began);
       // The next round must still begin within the limit.
       if (failure && failure.at + INTERVAL - this.#began > limit) {
@@ -175,7 +158,7 @@ export class Trial {
     await delay(INCURABLE);
     this.#summary.push("no kill would cure it");
     if (row.fault.parts.some((direction) => direction.includes("L"))) return;
-    const ready = (await Promise.all(deployment.nodes.map(statusOf))).filter((status) => status.ready);
+    const ready = (await Promise.all(deployment.nodes.map((node) => node.status()))).filter((status) => status.ready);
     if (ready.length * 2 <= deployment.nodes.length) throw new Error(`only ${ready.length} nodes are in service`);
   }
 
@@ -186,10 +169,10 @@ export class Trial {
     this.#summary.push("nobody was closed");
   }
 
-  /** Saves the logs, and resolves to the text of the failure. @param {Error} error */
-  async report(error) {
-    const { row, deployment, probes, directory } = this;
-    const statuses = await Promise.all(deployment.nodes.map(statusOf));
+  /** Saves the logs, and resolves to the lines that describe the row. @param {string} directory */
+  async report(directory) {
+    const { row, deployment, probes } = this;
+    const statuses = await Promise.all(deployment.nodes.map((node) => node.status()));
     deployment.saveLogs(directory);
     writeFileSync(join(directory, "status.json"), JSON.stringify(statuses, null, 2));
     const lineOf = ({ at, lacks }) =>
@@ -198,14 +181,8 @@ export class Trial {
     const roles = Object.entries(deployment.roles).map(([role, { id }]) => `${role} is ${id}`);
     const workers = deployment.workers.map(({ id, language, role }) => `${id} (${language}) began at ${role}`);
     return [
-      `${row.name} has failed ${this.#phase}: ${error.name === "Error" ? error.message : error.stack}`,
       `${[...roles, ...workers].join(", ")}. Handover: ${row.setup.handover}. HAProxy: ${row.setup.haproxy}`,
-      `The fault began at ${new Date(this.#began).toISOString()}. Load average: ${loadavg()[0].toFixed(0)}. Logs: ${directory}`,
-    ].join("\n");
-  }
-
-  /** Ends all processes and servers. */
-  end() {
-    for (const end of this.#ends.splice(0).reverse()) end();
+      `The row has failed ${this.#phase}. The fault began at ${new Date(this.#began).toISOString()}`,
+    ];
   }
 }

@@ -27,6 +27,12 @@ export function nodeConfig() {
   return file.replace(/THIS_MACHINE|\$N\d|0\.0\.0\.0/g, "127.0.0.1");
 }
 
+/** The variables of the application's service in the production guide, without the nodes' addresses. */
+export function workerEnvironment() {
+  const variables = find(PRODUCTION, /^((?:Environment=.*\n)+)/m).matchAll(/([A-Z_]+)=(\S+)/g);
+  return Object.fromEntries([...variables].map((found) => found.slice(1)).filter(([name]) => name !== "FLOTILLA_URL"));
+}
+
 /** Repeats each line for the first server once for each node, and removes the lines for the other servers. */
 function withServers(config, nodes) {
   const PORTS = { 3001: "listen", 4001: "admin" };

@@ -89,9 +89,12 @@ test("a response takes effect once for its key, and its ack comes before its clo
   for (const [client, value] of [[ann, "first"], [ann, "retry"], [bob, "other user"]]) await say(client, [{ emit: note({ everyone: true }, value) }], "1");
   assert.deepEqual(await heardBy(node, [ann]), [["first", "other user"]]);
 
-  for (const [sub, options] of Object.entries({ polls: { transports: ["polling"] }, recovers: { namespace: "/kept" } })) {
-    const to = { rooms: [`user:${sub}`] };
-    for (const closing of [{ reconnect: { to } }, { disconnect: { to } }, { disconnect: { to, close: true } }, { revoke: { sub } }]) {
+  for (const [name, options] of Object.entries({ polls: { transports: ["polling"] }, recovers: { namespace: "/kept" } })) {
+    for (const at of range(4)) {
+      // After `reconnect`, the node would ask the same user for a newer token.
+      const sub = `${name}${at}`;
+      const to = { rooms: [`user:${sub}`] };
+      const closing = [{ reconnect: { to } }, { disconnect: { to } }, { disconnect: { to, close: true } }, { revoke: { sub } }][at];
       const client = await site.connect(node, sub, {}, { ...options, reconnection: false });
       await say(client, [{ emit: note(to, "bye") }, closing]);
       assert.deepEqual(client.heard, ["bye"]);
@@ -135,7 +138,7 @@ test("waiting events keep their order across recoveries, and a drain finishes th
     await until("the recovery", () => client.connected && client.recovered);
     await sayAll(client, at + 1);
   }
-  const stopped = site.stop(first, "SIGTERM");
+  const stopped = first.stop("SIGTERM");
   await until("the drain", () => !client.connected && backend.release);
   assert.deepEqual(backend.heard, ["held:"]);
   backend.release();
@@ -179,7 +182,7 @@ test("with retries, 1,000 events arrive through a kill of their node and a faili
   let killed;
   let requests = 0;
   site.backend.onEvent = ({ socket, args: [value] }, response) => {
-    if (!arrived.has(value) && arrived.add(value).size === 300) killed = site.stop(doomed, "SIGKILL");
+    if (!arrived.has(value) && arrived.add(value).size === 300) killed = doomed.stop("SIGKILL");
     if (++requests % 200 === 0) response.destroy();
     else answer(response, { ack: [value], calls: [{ emit: note({ rooms: [socket] }, value) }] });
   };

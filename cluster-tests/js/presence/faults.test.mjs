@@ -20,7 +20,7 @@ test("of 200 users of a killed leader, only the 100 who do not return have left,
   assert.equal(await leader.metric("flotilla_sockets"), clients.length);
   const [before, returning] = [backend.events.length, clients.slice(100)];
   for (const client of clients.slice(0, 100)) client.io.reconnection(false);
-  await site.stop(leader, "SIGKILL");
+  await leader.stop("SIGKILL");
   await backend.untilTable(keysOf(returning), 90_000);
   assert.deepEqual(typesOf(backend.events.slice(before)), range(100).map(() => "left"));
   assert.deepEqual(await site.members(await site.leader(), clients.map(({ user }) => `user:${user}`)), keysOf(returning).sort());
@@ -34,8 +34,8 @@ test("a rolling restart that rotates the secret causes no event", async (t) => {
   await backend.untilTable(keysOf([...clients, watcher]));
   await untilList(watcher, "user:u0", ["u0"]);
   const [events, packets] = [backend.events.length, watcher.packets.length];
-  for (const node of [...site.nodes]) {
-    await site.stop(node, "SIGTERM");
+  for (const node of site.nodes) {
+    await node.stop("SIGTERM");
     await site.resume(node, { "webhook.secrets": `whsec_${"A".repeat(32)},${site.settings["webhook.secrets"]}` });
     await until("all clients", () => [...clients, watcher].every((client) => client.connected));
   }
@@ -52,16 +52,16 @@ test("a recovered cluster begins with a reset that has a higher number, and even
   await until("a waiting event", async () => (await site.nodes[0].metric("flotilla_presence_queue_events")) === 1);
   await until("a warning", () => /does not take events of presence.*503/.test(site.nodes[0].output));
   client.close();
-  let [node] = site.nodes;
-  await site.stop(node, "SIGKILL");
+  const [node] = site.nodes;
+  await node.stop("SIGKILL");
   backend.before = () => false;
-  node = await site.resume(node);
+  await site.resume(node);
   await until("both events", () => backend.heard("user:7").length === 2);
 
   await site.connect(node, "8");
   await backend.untilTable(["user:8 8"]);
   const before = backend.events.length;
-  await site.stop(node, "SIGKILL");
+  await node.stop("SIGKILL");
   execFileSync(FLOTILLA, ["recover", "--data-dir", node.settings.data_dir], { stdio: "pipe" });
   await site.resume(node);
   await until("a reset", () => backend.events.length > before);
@@ -83,7 +83,7 @@ test("a failing event is isolated and named, a reset ends the jam, and a new URL
 
   await until("the confirmation", async () => (await node.metric("flotilla_presence_queue_events")) === 0);
   const next = await new Backend().start(t);
-  await site.stop(node, "SIGTERM");
+  await node.stop("SIGTERM");
   await site.resume(node, { "webhook.url": next.url });
   await next.untilTable(["doc:1 7", "user:7 7"]);
 });
@@ -95,7 +95,7 @@ test("beside a node of 0.1.2, members answers Upgrading, and presence starts aft
   const [old, current] = site.nodes;
   const watcher = await site.connect(current, "7", { rooms: ["presence:user:7"] });
   assert.equal((await call(current, "members", { to: { rooms: ["user:7"] } })).error.code, "Upgrading");
-  await site.stop(old, "SIGTERM");
+  await old.stop("SIGTERM");
   await site.resume(old);
   await site.backend.untilTable(["user:7 7"]);
   await untilList(watcher, "user:7", ["7"]);

@@ -2,9 +2,11 @@
 
 import { randomBytes } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
-import { Cluster, FLOTILLA } from "../../../workers/test/lib/cluster.mjs";
+import { FLOTILLA, PATIENT } from "../../../workers/test/lib/cluster.mjs";
+import { COMPATIBILITY } from "../../../workers/test/lib/compatibility.mjs";
 import { untilConnected } from "../../../workers/test/lib/connect.mjs";
 import { signToken } from "../../../workers/test/lib/tokens.mjs";
+import { Deployment } from "../lib/deployment.mjs";
 import { until } from "../lib/until.mjs";
 import { SECRET, SETTINGS, ok, open } from "../push/push.mjs";
 import { Backend, WEBHOOK_SECRET } from "./backend.mjs";
@@ -14,44 +16,35 @@ export const range = (length) => Array.from({ length }, (_, number) => number);
 
 export const tokenOf = (sub, claims) => signToken(SECRET, { sub, ...claims });
 
-export class Site {
-  /** The nodes that run. */
-  nodes = [];
-
+class Site extends Deployment {
   /** `programs` has the program of each node, where that is not the current one. */
-  async start(t, count, settings = {}, programs = []) {
-    [this.t, this.cluster, this.backend] = [t, new Cluster(programs), await new Backend().start(t)];
-    t.after(() => this.cluster.stop());
+  async start(count, settings = {}, programs = []) {
+    this.backend = await new Backend().start(this.hooks);
     const webhook = { "presence.notify": "webhook", "webhook.url": this.backend.url, "webhook.secrets": WEBHOOK_SECRET };
     const presence = { "presence.rooms": "user:*,doc:*", "presence.keys": "name", "presence.grace": "4s" };
-    this.settings = { ...SETTINGS, ...presence, ...webhook, ...settings };
-    for (const at of range(count)) this.nodes.push(await this.cluster.addNode(programs[at] ? SETTINGS : this.settings));
-    await this.cluster.start(count);
+    this.settings = { compatibility: COMPATIBILITY, ...presence, ...webhook, ...settings };
+    await this.planNodes(count, { ...PATIENT, ...SETTINGS, compatibility: undefined });
+    for (const [at, node] of this.nodes.entries()) {
+      if (programs[at]) node.program = programs[at];
+      else Object.assign(node.settings, this.settings);
+    }
+    await this.startNodes();
     if (programs.length === 0) await until("the reset", () => this.backend.events.length > 0, () => this.nodes[0].output);
     return this;
   }
 
-  async leader() {
-    const leads = async (node) => ((await node.metric("flotilla_raft_is_leader")) === 1 ? node : undefined);
-    return until("a leader", async () => (await Promise.all(this.nodes.map(leads))).find(Boolean));
-  }
-
-  async stop(node, signal) {
-    this.nodes = this.nodes.filter((other) => other !== node);
-    await node.stop(signal);
-  }
-
   /** Starts a stopped node again, with its data and the current program. */
-  async resume(node, more) {
-    this.nodes.push(await this.cluster.resume(node, { ...this.settings, ...more }, { program: FLOTILLA }));
-    return this.nodes.at(-1);
+  resume(node, more) {
+    node.program = FLOTILLA;
+    Object.assign(node.settings, this.settings, more);
+    return super.resume(node);
   }
 
   /** An official client that reconnects to any node. `lists` has a `Map` of members for each room that it watches, or `null`. */
   open(node, sub, claims, { namespace = "", ...options } = {}) {
-    const client = open(this.t, node.url + namespace, { token: tokenOf(sub, claims) }, { reconnectionDelayMax: 500, ...options });
+    const client = open(this.hooks, node.url + namespace, { token: tokenOf(sub, claims) }, { reconnectionDelayMax: 500, ...options });
     let turn = this.nodes.indexOf(node);
-    client.io.on("reconnect_attempt", () => (client.io.uri = this.nodes[++turn % this.nodes.length]?.url ?? node.url));
+    client.io.on("reconnect_attempt", () => (client.io.uri = this.running[++turn % this.running.length]?.url ?? node.url));
     Object.assign(client, { user: sub, lists: {}, packets: [] });
     return client.on("presence", (packet) => {
       const { room, members, joined = [], left = [] } = packet;
@@ -78,7 +71,7 @@ export class Site {
 
   /** Resolves when the backend has the events of all that was committed before. */
   async settle() {
-    const [user, [node]] = [randomBytes(6).toString("hex"), this.nodes];
+    const [user, [node]] = [randomBytes(6).toString("hex"), this.running];
     const client = await this.connect(node, user);
     await until("the mark", () => this.backend.table.has(`user:${user} ${user}`));
     await ok(node, "leave", { to: { rooms: [client.id] }, rooms: [`user:${user}`] });
@@ -87,7 +80,7 @@ export class Site {
   }
 }
 
-export const startSite = (...args) => new Site().start(...args);
+export const startSite = (t, ...args) => new Site(t).start(...args);
 
 export function untilList(client, room, users) {
   const listed = () => client.lists[room] && [...client.lists[room].keys()].sort();

@@ -32,17 +32,17 @@ export class Load {
   failures = { events: 0, pushes: 0 };
   /** Counts the failures after which a client or a backend gives up, by their description. */
   refusals = new Map();
-  #addresses;
+  #nodes;
   #clients = [];
   #users = 0;
   #agent = new Agent({ keepAlive: true, maxSockets: 8 });
 
-  constructor(addresses) {
-    this.#addresses = addresses;
+  constructor(nodes) {
+    this.#nodes = nodes;
   }
 
   #anyUrl() {
-    return `http://${pick(this.#addresses).listen}`;
+    return pick(this.#nodes).url;
   }
 
   #refuse(description) {
@@ -98,7 +98,7 @@ export class Load {
   #push(call, fields) {
     const headers = { authorization: `Bearer ${KEY}`, "idempotency-key": randomUUID() };
     const options = { method: "POST", headers, agent: this.#agent, signal: AbortSignal.timeout(CALL_TIMEOUT) };
-    const asking = request(`http://${pick(this.#addresses).push}/v1/${call}`, options, (response) => {
+    const asking = request(`http://${pick(this.#nodes).addresses.push}/v1/${call}`, options, (response) => {
       const status = response.resume().statusCode;
       if (status === 200) this.counts.pushes += 1;
       else if (status > 500 || status === 429) this.failures.pushes += 1;

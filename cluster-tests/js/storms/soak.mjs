@@ -19,7 +19,8 @@ const ROUND_MS = 1000;
 const SLOW_TABLE = /table="idempotency/;
 const SETTLE_MS = IS_LONG ? 2 * PATIENCE : PATIENCE / 2;
 
-const site = new Site();
+const ends = [];
+const site = new Site({ after: (end) => ends.push(end) }, PATIENCE);
 const FAULTS = {
   "SIGTERM for node 2": () => site.restartNode(1, "SIGTERM"),
   "SIGTERM for a Python worker": () => site.restartWorker("Python", "SIGTERM"),
@@ -145,10 +146,11 @@ function checkPeaks() {
   if (!IS_LONG) console.log("This run is too short to show whether these peaks are flat");
 }
 
-for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => site.stop().finally(() => process.exit(1)));
+for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => process.exit(1));
+process.on("exit", () => ends.forEach((end) => end()));
 process.on("uncaughtException", (error) => violate(`the soak has failed: ${error.stack}`));
 
-const load = new Load(site.addresses);
+const load = new Load(site.nodes);
 await attempt("the soak has ended early", async () => {
   await site.start();
   await soak(load);
@@ -156,7 +158,6 @@ await attempt("the soak has ended early", async () => {
 load.leave();
 site.crashes().forEach(violate);
 for (const [message, count] of site.messages()) console.log(`${String(count).padStart(6)} × ${message}`);
-await site.stop();
 checkPeaks();
 console.log(violations.length > 0 ? `${violations.length} violations:\n- ${violations.join("\n- ")}` : "no violations");
 process.exit(Number(violations.length > 0));

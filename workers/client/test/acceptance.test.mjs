@@ -121,7 +121,7 @@ const FAULTS = {
     const lea = await open(t, "lea", { list: "doc:l" });
     await lea.say("doc:l", "before");
     const silent = await lea.node();
-    silent.child.kill("SIGSTOP");
+    silent.process.child.kill("SIGSTOP");
     assert.equal(await takesAtMost(t, 15_000, lea.say("doc:l", "silent")), "stored silent");
     await silent.stop("SIGKILL");
     await cluster.resume(silent);

@@ -5,8 +5,8 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 import { buildSync } from "esbuild";
-import { Cluster, path, until as untilWithin } from "../../test/lib/cluster.mjs";
-import { portReserver } from "../../test/lib/ports.mjs";
+import { Deployment } from "../../../cluster-tests/js/lib/deployment.mjs";
+import { FLOTILLA, PATIENT, path, until as untilWithin } from "../../test/lib/cluster.mjs";
 import { signToken } from "../../test/lib/tokens.mjs";
 
 const SECRET = "the-secret-that-signs-the-tokens";
@@ -39,31 +39,28 @@ async function startBackend(t) {
 }
 
 async function startNodes(t, program, settings) {
-  const cluster = new Cluster([program, program, program]);
-  t.after(() => cluster.stop());
-  const reservePort = await portReserver(t);
-  while (cluster.nodes.length < 3) {
-    await cluster.addNode({
-      apps: "push",
-      "listen.address": `127.0.0.1:${await reservePort()}`,
-      "cluster.address": `127.0.0.1:${await reservePort()}`,
-      "push.address": "127.0.0.1:0",
-      "push.keys": KEY,
-      "auth.namespaces": "/",
-      "auth.secrets": SECRET,
-      "namespaces./.recovery.max_age": "2m",
-      "presence.rooms": "doc:*",
-      "presence.grace": "1s",
-      "webhook.secrets": "whsec_OnlyForATry0123456789abcdefghijk",
-      "webhook.events": "say",
-      "limits.event_rate": 5,
-      "cluster.lease": "5s",
-      "raft.durability": "os",
-      "raft.propose_timeout": "3s",
-      ...settings,
-    });
-  }
-  return cluster.start(3);
+  const cluster = new Deployment(t);
+  await cluster.planNodes(3, {
+    ...PATIENT,
+    ...(program !== FLOTILLA && { compatibility: undefined }),
+    apps: "push",
+    "push.keys": KEY,
+    "auth.namespaces": "/",
+    "auth.secrets": SECRET,
+    "namespaces./.recovery.max_age": "2m",
+    "presence.rooms": "doc:*",
+    "presence.grace": "1s",
+    "webhook.secrets": "whsec_OnlyForATry0123456789abcdefghijk",
+    "webhook.events": "say",
+    "limits.event_rate": 5,
+    "cluster.lease": "5s",
+    "raft.durability": "os",
+    "raft.propose_timeout": "3s",
+    ...settings,
+  });
+  for (const node of cluster.nodes) node.program = program;
+  await cluster.startNodes();
+  return cluster;
 }
 
 export async function startSite(t, browser, program, settings) {

@@ -21,11 +21,7 @@ const ENVIRONMENT = Object.fromEntries(Object.entries(process.env).filter(([name
 const ANY_PORT = "127.0.0.1:0";
 
 /** The long times keep a busy machine from looking like a failure. */
-const SETTINGS = {
-  apps: "gateway",
-  "listen.address": ANY_PORT,
-  "admin.address": ANY_PORT,
-  "gateway.address": ANY_PORT,
+export const PATIENT = {
   "cluster.lease": "20s",
   "gateway.worker_timeout": "2m",
   "gateway.no_worker_timeout": "30s",
@@ -34,6 +30,26 @@ const SETTINGS = {
   "raft.election_timeout_min": "1s",
   "raft.election_timeout_max": "2s",
 };
+
+const SETTINGS = {
+  apps: "gateway",
+  "listen.address": ANY_PORT,
+  "admin.address": ANY_PORT,
+  "gateway.address": ANY_PORT,
+  ...PATIENT,
+};
+
+/** The flags of a node. A setting that is `undefined` is left out. */
+export const argumentsOf = (settings) =>
+  Object.entries(settings).flatMap(([key, value]) => (value === undefined ? [] : ["--set", `${key}=${value}`]));
+
+/** The sum of all series of a metric. */
+export async function metricOf({ addresses }, name) {
+  const text = await (await fetch(`http://${addresses.admin}/metrics`)).text();
+  const series = text.split("\n").filter((line) => line.startsWith(`${name} `) || line.startsWith(`${name}{`));
+  if (series.length === 0) throw new Error(`the node has no metric ${name}`);
+  return series.reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
+}
 
 export class Process {
   output = "";
@@ -56,9 +72,9 @@ export class Process {
   }
 
   /** Resolves to the exit code, or to the signal that ended the process. */
-  stop(signal) {
+  stop(signal, patience) {
     this.child.kill(signal);
-    return within("the end of a process", this.ended, () => this.output);
+    return within("the end of a process", this.ended, () => this.output, patience);
   }
 }
 
@@ -77,12 +93,8 @@ class Node extends Process {
     return (await fetch(`http://${this.addresses.admin}/status`)).json();
   }
 
-  /** The sum of all series of a metric. */
-  async metric(name) {
-    const text = await (await fetch(`http://${this.addresses.admin}/metrics`)).text();
-    const series = text.split("\n").filter((line) => line.startsWith(`${name} `) || line.startsWith(`${name}{`));
-    if (series.length === 0) throw new Error(`the node has no metric ${name}`);
-    return series.reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
+  metric(name) {
+    return metricOf(this, name);
   }
 
   residentMiB() {
@@ -131,8 +143,7 @@ export class Cluster {
   #startNode(place, program, settings, patience) {
     // A released node gets only the value that its test names.
     const defaults = program === FLOTILLA && { compatibility: COMPATIBILITY };
-    const given = Object.entries({ ...defaults, ...settings }).filter(([, value]) => value !== undefined);
-    const args = given.flatMap(([key, value]) => ["--set", `${key}=${value}`]);
+    const args = argumentsOf({ ...defaults, ...settings });
     const node = new Node(program, args, { FLOTILLA_GATEWAY__KEYS: `["${this.key}"]` });
     node.settings = settings;
     this.nodes[place] = node;

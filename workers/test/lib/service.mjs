@@ -1,40 +1,68 @@
 // Restarts and pauses a program, and notices its crashes.
 
+import { EventEmitter } from "node:events";
 import { setTimeout as delay } from "node:timers/promises";
 
-/** One program in its successive processes. */
-export class Service {
+/** One program in its successive processes. Emits `start` with each process, and `fault` with its name and a cause. */
+export class Service extends EventEmitter {
   processes = [];
   #signalled = new Set();
   #lastFault = Promise.resolve();
+  #hasEnded = false;
   #spawn;
-  #onFault;
+  #patience;
 
   /**
    * @param {string} id
    * @param {(name: string) => import("./cluster.mjs").Process} spawn gets a name that no earlier process had
-   * @param {(name: string, cause: string) => void} [onFault] runs before each fault
+   * @param {number} patience for the end of a process
    */
-  constructor(id, spawn, onFault) {
+  constructor(id, spawn, patience) {
+    super();
     this.id = id;
     this.#spawn = spawn;
-    this.#onFault = onFault;
-    this.#start();
+    this.#patience = patience;
   }
 
   get process() {
     return this.processes.at(-1);
   }
 
-  #start() {
+  get output() {
+    return this.process.output;
+  }
+
+  /** False from the call of `stop` on. */
+  get isRunning() {
+    return !this.#signalled.has(this.process);
+  }
+
+  until(...args) {
+    return this.process.until(...args);
+  }
+
+  start() {
+    if (this.#hasEnded) return;
     const name = `${this.id}-${this.processes.length + 1}`;
     this.processes.push(Object.assign(this.#spawn(name), { name }));
+    this.emit("start", this.process);
+  }
+
+  stop(signal) {
+    this.#signalled.add(this.process);
+    return this.process.stop(signal, this.#patience);
+  }
+
+  /** Kills the program for good, also in the middle of a restart. */
+  end() {
+    this.#hasEnded = true;
+    this.process?.child.kill("SIGKILL");
   }
 
   /** Runs `fault` after the earlier faults of this program have ended. */
   inject(cause, fault) {
     this.#lastFault = this.#lastFault.then(() => {
-      this.#onFault?.(this.process.name, cause);
+      this.emit("fault", this.process.name, cause);
       return fault();
     });
     return this.#lastFault;
@@ -43,11 +71,10 @@ export class Service {
   /** @param {string} signal @param {number} seconds @param {() => void} [whileDown] */
   restart(signal, seconds, whileDown) {
     return this.inject(signal, async () => {
-      this.#signalled.add(this.process);
-      await this.process.stop(signal);
+      await this.stop(signal);
       whileDown?.();
       await delay(seconds * 1000);
-      this.#start();
+      this.start();
     });
   }
 
@@ -59,13 +86,15 @@ export class Service {
     });
   }
 
-  /** Describes each process that has ended by itself or with an error. */
+  /** Describes each process that has ended by itself or with an error, unless it has `mayFail`. */
   crashes() {
     return this.processes.flatMap((running) => {
       const { exitCode, signalCode } = running.child;
       const end = exitCode ?? signalCode;
       const hasCrashed = exitCode > 0 || (end !== null && !this.#signalled.has(running));
-      return hasCrashed ? `${running.name} has crashed with ${end}:\n${running.output.slice(-1500)}` : [];
+      return hasCrashed && !running.mayFail
+        ? `${running.name} has crashed with ${end}:\n${running.output.slice(-1500)}`
+        : [];
     });
   }
 }

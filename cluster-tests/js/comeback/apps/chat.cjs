@@ -11,6 +11,26 @@ const chat = io.of(NAMESPACE);
 
 const answer = (ack) => ack({ worker });
 
+let streams = 0;
+
+function drained({ conn }) {
+  return new Promise((resolve) => {
+    const done = () => resolve(conn.off("drain", done).off("close", done));
+    conn.on("drain", done).on("close", done);
+  });
+}
+
+/** Every second stream goes to all tabs of the user. */
+async function stream(socket, user) {
+  const run = `${worker}:${(streams += 1)}`;
+  const room = streams % 2 ? socket.id : `user:${user}`;
+  for (const index of [0, 1, 2]) {
+    ((room === socket.id && socket.direct) || chat.to(room).direct).emit("part", { run, index, user });
+    if (index === 0 && socket.connected && socket.conn.writeBuffer.length > 0) await drained(socket);
+  }
+  chat.to(room).emit("part", { run, index: 3, user });
+}
+
 async function sendUsers() {
   const sockets = await chat.fetchSockets();
   chat.to("busy").emit("users", sockets.map(({ data }) => data.user));
@@ -23,6 +43,7 @@ chat.on("connection", async (socket) => {
   if (!socket.handshake.auth.token) socket.join([team, `user:${user}`]);
   // `@flotilla/client` puts an id before the ack.
   socket.on("echo", (...rest) => answer(rest.at(-1)));
+  socket.on("stream", (...rest) => stream(socket, user).then(() => answer(rest.at(-1))));
   socket.on("room", (room, message, ...rest) => {
     chat.to(room).emit("msg", { ...message, via: worker });
     answer(rest.at(-1));

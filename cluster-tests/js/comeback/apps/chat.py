@@ -1,9 +1,10 @@
-"""An application for python-socketio, with the events of the relay. Only `install()` is there for Flotilla."""
+"""An application for python-socketio, with the events of the relay. Only `install()` and streams need Flotilla."""
 
 import flotilla_socketio
 
 flotilla_socketio.install()
 
+import itertools  # noqa: E402
 import os  # noqa: E402
 from collections.abc import Callable  # noqa: E402
 from urllib.parse import parse_qsl  # noqa: E402
@@ -12,6 +13,7 @@ import socketio  # noqa: E402
 import uvicorn  # noqa: E402
 
 WORKER = os.environ["FLOTILLA_WORKER_NAME"]
+streams = itertools.count()
 
 
 class Chat(socketio.AsyncNamespace):
@@ -29,6 +31,17 @@ class Chat(socketio.AsyncNamespace):
     async def on_room(self, sid: str, room: str, message: dict, _id: str | None = None) -> dict:
         session = await self.get_session(sid)
         await self.emit("msg", message | {"from": session["user"], "via": WORKER}, to=room)
+        return {"worker": WORKER}
+
+    async def on_stream(self, sid: str, _id: str | None = None) -> dict:
+        user = (await self.get_session(sid))["user"]
+        number = next(streams)
+        room = sid if number % 2 else f"user:{user}"
+        for index in range(4):
+            part = {"run": f"{WORKER}:{number}", "index": index, "user": user}
+            await sio.emit("part", part, to=room, namespace=self.namespace, direct=index < 3)
+            if index == 0:
+                await sio.drain(sid, self.namespace)
         return {"worker": WORKER}
 
     async def on_join(self, sid: str, room: str) -> dict:

@@ -18,6 +18,14 @@ async def say(_sid: str, room: str, number: int, text: str) -> str:
     return WORKER
 
 
+@sio.event
+async def stream(sid: str, size: int) -> None:
+    while await sio.drain(sid):
+        for _ in range(100):
+            await sio.emit("part", "x" * size, to=sid, direct=True)
+            await sio.sleep(0.05)
+
+
 async def page(scope: dict, _receive: Callable, send: Callable) -> None:
     if scope["type"] == "http":
         await sio.emit("note", (int(scope["path"][1:]), f"the emit of {WORKER}"))

@@ -1,37 +1,74 @@
-// TCP proxies, which can drop or refuse connections as a firewall does, and break the connections of clients.
+// TCP proxies, which can drop or refuse connections as a firewall does, limit their bandwidth, and break the connections of clients.
 // They run in a thread of their own, so that the work of the clients delays no heartbeat.
 
 import { once } from "node:events";
 import { connect, createServer } from "node:net";
 import { setPriority } from "node:os";
-import { Worker, isMainThread, parentPort, workerData } from "node:worker_threads";
+import { Worker, isMainThread, parentPort } from "node:worker_threads";
 
-/** @typedef {Map<string, "dropped" | "refused">} Blocks The rule of each blocked proxy, by its address. */
+/** @typedef {"dropped" | "refused" | "narrow"} Rule */
+/** @typedef {(route: {from: any, to: any}) => unknown} Selector */
+
+/** What each connection of a narrow route carries towards its target. */
+const NARROW_BYTES_PER_MS = 100;
 
 /** With a long queue, a busy machine would accept each connection only after its node has given it up, and so never catch up. */
 const BACKLOG = 16;
 
 export const portOf = (address) => Number(address.split(":")[1]);
 
-/**
- * `setBlocks` replaces all rules. Both functions resolve when the proxies have obeyed.
- * @param {{after(end: () => unknown): void}} hooks
- * @param {{proxy: string, target: string}[]} routes
- * @returns {Promise<{setBlocks(blocks: Blocks): Promise<unknown>, breakAt(proxies: string[]): Promise<unknown>}>}
- */
-export async function startNetwork(hooks, routes) {
-  const thread = new Worker(new URL(import.meta.url), { workerData: routes });
-  hooks.after(() => thread.terminate());
-  let lastOrder = once(thread, "message");
-  await lastOrder;
-  function send(order) {
-    lastOrder = lastOrder.then(() => {
-      thread.postMessage(order);
-      return once(thread, "message");
-    });
-    return lastOrder;
+/** Each method resolves when the proxies have obeyed. */
+export class Network {
+  #routes = [];
+  #blocks = new Set();
+  #lastOrder = Promise.resolve();
+  #thread;
+  #reserve;
+
+  /** @param {{after(end: () => unknown): void}} hooks @param {() => Promise<string>} reserve gives a free address */
+  constructor(hooks, reserve) {
+    this.#reserve = reserve;
+    hooks.after(() => this.#thread?.terminate());
   }
-  return { setBlocks: (blocks) => send({ blocks }), breakAt: (proxies) => send({ proxies }) };
+
+  /** The route's address `proxy` leads to the address `target`. `from` and `to` are only for selectors. */
+  async addRoute(from, to, target) {
+    const route = { from, to, target, proxy: await this.#reserve() };
+    this.#routes.push(route);
+    await this.#update();
+    return route;
+  }
+
+  /** Resolves to the function that removes this rule. @param {Selector} selects @param {Rule} rule */
+  async block(selects, rule) {
+    const block = { selects, rule };
+    this.#blocks.add(block);
+    await this.#update();
+    return () => {
+      this.#blocks.delete(block);
+      return this.#update();
+    };
+  }
+
+  /** @param {Selector} selects */
+  breakLinks(selects) {
+    return this.#update(selects);
+  }
+
+  #update(breaks = () => false) {
+    const orders = this.#routes.map((route) => ({
+      proxy: route.proxy,
+      target: route.target,
+      rule: [...this.#blocks].findLast(({ selects }) => selects(route))?.rule,
+      isBroken: breaks(route),
+    }));
+    this.#thread ??= new Worker(new URL(import.meta.url));
+    this.#lastOrder = this.#lastOrder.then(() => {
+      this.#thread.postMessage(orders);
+      return once(this.#thread, "message");
+    });
+    return this.#lastOrder;
+  }
 }
 
 /** One connection through a proxy. While packets are dropped, neither its bytes nor its end get through. */
@@ -44,6 +81,11 @@ class Link {
     this.route = route;
     this.near = near;
     this.#forward(near, () => this.#far);
+    near.on("data", (bytes) => {
+      if (route.rule !== "narrow") return;
+      near.pause();
+      setTimeout(() => near.resume(), bytes.length / NARROW_BYTES_PER_MS);
+    });
     // The target never learns of a connection that is given up before the repair.
     near.on("close", () => this.#far || route.links.delete(this));
   }
@@ -84,7 +126,7 @@ class Route {
   #accept(near) {
     const link = new Link(this, near);
     this.links.add(link);
-    if (!this.rule) link.flow();
+    if (this.rule !== "dropped") link.flow();
   }
 
   breakLinks() {
@@ -100,26 +142,28 @@ class Route {
       this.breakLinks();
     } else if (before === "refused") {
       await once(this.#server.listen(portOf(this.proxy), "127.0.0.1", BACKLOG), "listening");
-    } else if (!rule) {
+    } else if (rule !== "dropped") {
       for (const link of this.links) link.flow();
     }
   }
 }
 
-async function serve(routes) {
+function serve() {
   try {
     // A real network does not wait for the CPU. On Linux, this applies only to the thread.
     setPriority(-10);
   } catch {
     // Only root may do that.
   }
-  async function obey({ blocks, proxies }) {
-    if (blocks) await Promise.all(routes.map((route) => route.setRule(blocks.get(route.proxy))));
-    else for (const route of routes) if (proxies.includes(route.proxy)) route.breakLinks();
+  const routes = [];
+  parentPort.on("message", async (orders) => {
+    for (const [at, order] of orders.entries()) {
+      routes[at] ??= new Route(order);
+      await routes[at].setRule(order.rule);
+      if (order.isBroken) routes[at].breakLinks();
+    }
     parentPort.postMessage("done");
-  }
-  parentPort.on("message", obey);
-  await obey({ blocks: new Map() });
+  });
 }
 
-if (!isMainThread) await serve(workerData.map((route) => new Route(route)));
+if (!isMainThread) serve();

@@ -15,7 +15,15 @@ const [SECTOR_BYTES, HEAD_BYTES] = [512, 12];
 /** Compiles machine.c, and returns the path of the library. @param {string} directory */
 export function buildShim(directory) {
   const library = join(directory, "machine.so");
-  execFileSync("cc", ["-shared", "-fPIC", "-Wall", "-o", library, fileURLToPath(new URL("machine.c", import.meta.url)), "-ldl"]);
+  execFileSync("cc", [
+    "-shared",
+    "-fPIC",
+    "-Wall",
+    "-o",
+    library,
+    fileURLToPath(new URL("machine.c", import.meta.url)),
+    "-ldl",
+  ]);
   return library;
 }
 
@@ -24,7 +32,15 @@ export class Machine {
 
   /** @param {string} shim @param {string} dataDir @param {{proxy: string, target: string}[]} routes the node reaches each target through its proxy */
   constructor(shim, dataDir, routes) {
-    this.#faults = new Float64Array([0, 0, 0, 0, ...routes.flatMap(({ proxy, target }) => [portOf(target), portOf(proxy)]), 0, 0]);
+    this.#faults = new Float64Array([
+      0,
+      0,
+      0,
+      0,
+      ...routes.flatMap(({ proxy, target }) => [portOf(target), portOf(proxy)]),
+      0,
+      0,
+    ]);
     this.dataDir = dataDir;
     this.env = { LD_PRELOAD: shim, MACHINE_FAULTS: `${dataDir}.faults` };
     writeFileSync(this.env.MACHINE_FAULTS, this.#faults);
@@ -62,7 +78,13 @@ export class Machine {
   /** Appends a record to the log of a stopped node. It has its full length, but its last sectors are zeros. @param {number} sectors */
   tearWrite(sectors) {
     const directory = join(this.dataDir, "log");
-    const file = join(directory, readdirSync(directory).filter((name) => name.endsWith(".wal")).sort().at(-1));
+    const file = join(
+      directory,
+      readdirSync(directory)
+        .filter((name) => name.endsWith(".wal"))
+        .sort()
+        .at(-1),
+    );
     const written = SECTOR_BYTES - (statSync(file).size % SECTOR_BYTES);
     const record = Buffer.alloc(written + sectors * SECTOR_BYTES, "unsynced");
     record.writeUInt32LE(record.length - HEAD_BYTES, 0);

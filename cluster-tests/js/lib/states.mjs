@@ -6,7 +6,7 @@ import { cpSync, rmSync } from "node:fs";
 import { setTimeout as delay } from "node:timers/promises";
 import { promisify } from "node:util";
 import { FLOTILLA } from "../../../workers/test/lib/cluster.mjs";
-import { until } from "../lib/until.mjs";
+import { until } from "./until.mjs";
 import { call } from "../push/push.mjs";
 
 /** The gauges that count rows of the state in a node's memory. */
