@@ -3,6 +3,7 @@
 import { rmSync } from "node:fs";
 import { loadavg } from "node:os";
 import { path } from "../../../workers/test/lib/cluster.mjs";
+import { OverloadTrial } from "./overload/trial.mjs";
 import { Trial } from "./trial.mjs";
 
 const ends = [];
@@ -28,7 +29,7 @@ async function fail(error) {
 process.on("message", async (row) => {
   directory = path(`../target/faults-test/${row.name}`);
   rmSync(directory, { recursive: true, force: true });
-  trial = new Trial(row, hooks);
+  trial = row.choices ? new OverloadTrial(row, hooks) : new Trial(row, hooks);
   const summary = await trial.run();
   endRow();
   process.send({ summary });

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { COMBINATIONS, OVERLOAD_ROWS, pairsOf } from "./overload/rows.mjs";
 import { ROWS } from "./rows.mjs";
 
 const culpritsOf = (name) => ROWS.find((row) => row.name === name).culprits.join("");
@@ -18,6 +19,15 @@ test("the rows and their mirror images have all 63 sets of directions, with each
     assert.equal(sets.length, 35);
     assert.equal(new Set(images).size, 63);
   }
+});
+
+test("the overload rows have each pair of choices, and are far fewer than the combinations", () => {
+  const drawn = new Set(OVERLOAD_ROWS.flatMap(pairsOf));
+  assert.deepEqual(
+    COMBINATIONS.flatMap(pairsOf).filter((pair) => !drawn.has(pair)),
+    [],
+  );
+  assert.ok(OVERLOAD_ROWS.length < COMBINATIONS.length / 10);
 });
 
 test("a kill cures a fault only if the node has a part in all of it", () => {

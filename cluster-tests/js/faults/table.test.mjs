@@ -7,9 +7,10 @@ import { availableParallelism } from "node:os";
 import { test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { NEWEST_RELEASE, hasSources, releasedProgram } from "../../../workers/test/lib/releases.mjs";
+import { COMBINATIONS, OVERLOAD_ROWS } from "./overload/rows.mjs";
 import { ROWS } from "./rows.mjs";
 
-const TABLE = ROWS;
+const TABLE = [...OVERLOAD_ROWS, ...ROWS];
 const PATTERN = process.env.ROWS || "^known/";
 const LANES = Number(process.env.LANES || 6 * availableParallelism());
 
@@ -49,6 +50,7 @@ test(
     if (process.env.RELEASED === "1" && !(releasedProgram(t, NEWEST_RELEASE) && hasSources(t, NEWEST_RELEASE))) return;
     const rows = new Set([
       ...TABLE.filter(({ name }) => new RegExp(PATTERN).test(name)),
+      ...COMBINATIONS.filter(({ name }) => PATTERN.split("|").includes(name)),
     ]);
     const names = [...rows].map(({ name }) => name);
     assert.ok(names.length > 0, `no row matches ROWS=${PATTERN}`);
