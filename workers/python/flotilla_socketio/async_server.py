@@ -31,6 +31,7 @@ from .tasks import Tasks
 Message = dict[str, Any]
 # Seconds for which an emit lets the link and other handlers run. One iteration of the loop would not be enough.
 EMIT_PAUSE = 0.001
+SANIC_MIDDLEWARE = "the middleware of Sanic does not run for clients of the cluster. Check clients in `connect`"
 
 
 class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type: ignore[misc]
@@ -120,11 +121,15 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
     def attach(self, app: Any, socketio_path: str = "socket.io") -> None:
         super().attach(app, socketio_path)
         if self.bridge and self.async_mode == "aiohttp":
+            from .aiohttp_replay import aiohttp_replay
+
             path = f"/{socketio_path.strip('/')}/"
             resource = next(resource for resource in app.router.resources() if resource.canonical == path)
-            self.bridge.replay = middleware.aiohttp_replay(app, resource)
+            self.bridge.replay = aiohttp_replay(app, resource)
             app.middlewares.insert(0, fronts.aiohttp_front(self.bridge.standby, resource))
             app.on_shutdown.insert(0, lambda _app: self.shutdown())
+        elif self.bridge and self.async_mode == "sanic":
+            app.after_server_start(lambda app, *_: log.warning(SANIC_MIDDLEWARE) if app.request_middleware else None)
 
     async def _pass_on(self, *args: Any, **options: Any) -> Any:
         """Replaces `handle_request` of python-engineio, which each web server calls."""
@@ -243,6 +248,11 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
 
 class ASGIApp(asgi.ASGIApp):  # type: ignore[misc]
     """Takes clients after the start-up of the application, and hands them over before its shutdown."""
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        if bridge := getattr(self.engineio_server, "bridge", None):
+            bridge.asgi_path = self.engineio_path or "/"
 
     async def __call__(self, scope: Message, receive: fronts.Receive, send: fronts.Send) -> None:
         bridge = getattr(self.engineio_server, "bridge", None)

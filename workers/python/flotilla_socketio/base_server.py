@@ -224,6 +224,10 @@ class BaseServer:
             process.servers.remove(self)
         self.bridge = self._emitter = None
 
+    def get_environ(self, sid: str, namespace: str | None = None) -> Any:
+        socket = self.bridge and self.bridge.registry.get(sid, namespace or "/")
+        return socket.environ if socket else super().get_environ(sid, namespace)  # type: ignore[misc]
+
     def transport(self, sid: str, namespace: str | None = None) -> str:
         if self.bridge:
             return self.bridge.transport(sid, namespace)

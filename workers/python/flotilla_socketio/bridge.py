@@ -15,6 +15,7 @@ from flotilla_worker.life import CONNECTING, GONE, SERVED, Cause, Effect, Fate, 
 from flotilla_worker.link_core import Node
 from flotilla_worker.members import Members
 from flotilla_worker.namespaces import Namespaces
+from flotilla_worker.other_applications import OtherApplications
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import (
     DIRECT,
@@ -26,8 +27,9 @@ from flotilla_worker.payload import (
     socket_frame,
 )
 from flotilla_worker.presence import Presence
+from flotilla_worker.recovery_checks import RecoveryChecks
 from flotilla_worker.session import ABSENT, Filter, checked_filter, filtered, has_sessions, is_same, require_sessions
-from flotilla_worker.settings import ConfigurationError, Nodes
+from flotilla_worker.settings import VERSION, ConfigurationError, Nodes
 from flotilla_worker.standby_emits import StandbyEmits
 
 from .contexts import inherit, running_context
@@ -83,6 +85,9 @@ class Bridge:
         self.server = server
         self.runner = runner
         self.nodes = Nodes(Namespaces(lambda: {*server.handlers, *server.namespace_handlers, *server.namespaces}))
+        # The nodes decide by their own setting, unless the worker's variable names an older version.
+        self.nodes.extras["separate_sessions"] = Compatibility({"compatibility": VERSION}).has("separate_sessions")
+        self.others = OtherApplications(lambda: events_of(server), log)
         # By the last link.
         self.compatibility = Compatibility()
         self.reconnects = reconnects_at_handover()
@@ -96,6 +101,9 @@ class Bridge:
         self.open_flask_session: Callable[[Socket], object] | None = None
         self.handover_handler: Callable[[str, str], object] | None = None
         self.replay: Replay | None = None
+        # The path that the `ASGIApp` of this server expects, without the prefixes of its mounts.
+        self.asgi_path: str | None = None
+        self.node_path = "/socket.io/"
         self.is_started = self.has_ended = False
         self.standby = Standby(self)
         self.presence = Presence(log, can_await=server.is_asyncio_based())
@@ -165,6 +173,7 @@ class Bridge:
             self.registry.mirrors_guests = self.compatibility.has("sid_is_a_room")
             self.standby.note_link(welcome, node.local_host)
             self.client_port = ClientPort.of(node.url, welcome)
+            self.node_path = f"{self.client_port.path}/"
             self.confirmations.note_link(welcome, outbox)
         self.presence.note_link(welcome)
         self.members.note_link(welcome, outbox)
@@ -261,7 +270,7 @@ class Bridge:
     def _emit_to_sid(self, socket: Socket, skip: list[str], packet: Packet) -> None:
         is_room, is_skipped = self.compatibility.has("sid_is_a_room"), socket.sid in skip
         # Only `send` waits for a socket that is not connected yet, and keeps its ack in order with its events.
-        if is_room and (is_skipped or not (packet.callback or socket.holds)):
+        if is_room and (is_skipped or not (packet.callback or socket.holds or self._check_of(socket))):
             return self._broadcast(socket.namespace, [socket.sid], skip, packet, None)
         if not is_skipped:
             self._send(socket, packet)
@@ -319,10 +328,19 @@ class Bridge:
     def _send(self, socket: Socket, packet: Packet) -> None:
         ask = self._ask(packet.callback, socket)
         try:
-            self._send_frame(socket, socket_frame("send", socket.number, packet.args, (packet.flags, ask)))
+            checks = self._check_of(socket)
+            if not (checks and checks.take_emit(socket.number, packet.args, packet.flags, ask)):
+                self._send_frame(socket, socket_frame("send", socket.number, packet.args, (packet.flags, ask)))
         except Exception:
             self.callbacks.pop(ask, None)
             raise
+
+    def _check_of(self, socket: Socket) -> RecoveryChecks | None:
+        """Only if the caller is the `connect` handler that decides on the recovery of this socket."""
+        dispatcher = self._dispatcher
+        if socket.is_checked and dispatcher and dispatcher.outbox is socket.outbox and socket is current.get():
+            return dispatcher.checks if socket.number in dispatcher.checks.open else None
+        return None
 
     def _send_frame(self, socket: Socket, frame: Payload) -> None:
         if fate(Effect.ASK, caller := current.get(), socket) is Fate.SEND:
@@ -356,6 +374,10 @@ class Bridge:
             return frame_with_args(("emit", namespace, rooms, names), packet.args, (flags, ask, 0))
 
         frame = self._filtered(frame_except(skip), session)
+        checks = self._check_of(caller) if caller and caller.sid not in skip else None
+        if caller and checks and (not rooms or self._reaches_early(caller, rooms, session)):
+            # The socket must get its own copy after the handler's earlier emits.
+            checks.release(caller.number)
         if not (caller and caller.holds):
             return self.emits.write(frame)
         wanted = dict(session or {})
@@ -551,6 +573,12 @@ class Bridge:
     def transport(self, sid: object, namespace: str | None) -> str:
         socket = self.socket(sid, namespace)
         return self.transports.get(socket.connection_number) or str(socket.connection["transport"])
+
+
+def events_of(server: Any) -> list[tuple[str, object]]:
+    functions = [(space, event) for space, events in server.handlers.items() for event in events]
+    classes = server.namespace_handlers.items()
+    return functions + [(space, name[3:]) for space, item in classes for name in dir(item) if name.startswith("on_")]
 
 
 def has_no_name(room: object) -> bool:

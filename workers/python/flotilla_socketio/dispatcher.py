@@ -19,6 +19,7 @@ from flotilla_worker.open_events import BINARY_REFUSED, HANDLER_FAILED, NO_LISTE
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import JSON_ERRORS, Frame, socket_frame
 from flotilla_worker.presence import Batch
+from flotilla_worker.recovery_checks import RecoveryChecks
 from flotilla_worker.refusals import NodeWarning, send_refusal
 from flotilla_worker.session import has_sessions
 from flotilla_worker.settings import drain_seconds, has_reports
@@ -60,6 +61,7 @@ class Dispatcher:
         self.outbox = outbox
         self.events = OpenEvents(outbox, log)
         self.drains = Drains(outbox, log)
+        self.checks = RecoveryChecks(outbox)
         self.reconnects = bridge.reconnects
         self._bridge = bridge
         bridge.nodes.namespaces.note_link(welcome, outbox)
@@ -132,8 +134,11 @@ class Dispatcher:
             case ["workers", count, *_]:
                 self._bridge.standby.note_workers(count)
                 self._bridge.emits.worker_count = count
+                self._bridge.others.receive(frame, self.outbox)
             case ["server_event", _, [event, *_], question, *_] if event == ACTIVE_EVENT and question:
                 self.outbox.send("server_answer", question, [self._bridge.standby.answer()])
+            case ["server_event", *_]:
+                self._bridge.others.receive(frame, self.outbox)
             case ["presence", question, events, *_]:
                 if self._bridge.presence.receive(Batch(self.outbox, question, events)):
                     self._bridge.runner.submit(object(), self._bridge.presence.run, False, self._bridge.context.copy())
@@ -175,6 +180,8 @@ class Dispatcher:
                     socket.release_held()
                     if socket.phase is Phase.ACCEPTED:
                         socket.phase = Phase.OPEN
+                    if socket.can_recover:
+                        self._touched.add(socket)
                 if self._server.always_connect:
                     self._submit(socket, self._admit, socket)
             case ["disconnected", _, reason, *_]:
@@ -191,7 +198,7 @@ class Dispatcher:
             case ["session", _, session, *_]:
                 with self._registry.lock:
                     before = socket.shared.values
-                    socket.shared.report(session, len(socket.siblings) == 1)
+                    socket.shared.report(session, len(socket.sharers) == 1)
                     socket.follow_session(before)
 
     def _allows(self, attachments: int) -> bool:
@@ -235,11 +242,9 @@ class Dispatcher:
             self._bridge.runner.submit(socket.eio_sid, job, True, old.context.copy())
         self._sockets[socket.number] = socket
         self._connections.setdefault(socket.connection_number, socket.siblings).append(socket)
-        if socket.origin is Origin.NEW and self._server.always_connect:
-            self._accept(socket)
-            socket.phase = Phase.RESUMING
-        else:
-            self._submit(socket, self._admit, socket)
+        if socket.is_checked:
+            self.checks.begin(socket.number)
+        self._submit(socket, self._admit, socket)
 
     def _forget(self, socket: Socket) -> None:
         with self._registry.lock:
@@ -259,16 +264,17 @@ class Dispatcher:
         self._accept(socket)
 
     async def _admit(self, socket: Socket) -> None:
+        """With `always_connect`, runs twice for a new socket: up to its verdict, and after the frame `connected`."""
+        if socket.phase not in CONNECTING:
+            return
         current.set(socket)
         should_return = False
         try:
-            with self._registry.lock:
-                if socket.phase is Phase.ENDED:
+            refusal = None if socket.has_verdict else await self._check_handshake(socket)
+            if not refusal:
+                if not self._begin_connect(socket):
                     return
-                self._registry.add(socket)
-            if self._bridge.open_flask_session:
-                self._bridge.open_flask_session(socket)
-            refusal = await self._connect(socket)
+                refusal = await self._connect(socket)
         except Exception as error:
             refusal, should_return = {"message": "Internal error"}, should_retry(error, self._compatibility)
             if not isinstance(error, UnavailableError):
@@ -289,10 +295,12 @@ class Dispatcher:
             socket.phase = Phase.ACCEPTED if socket.phase is Phase.ADMITTING else Phase.OPEN
             socket.share_session()
             self.touch(socket)
+            self.checks.end(socket.number, is_admitted=True)
             if needs_verdict:
                 socket.send("accept")
 
-    async def _connect(self, socket: Socket) -> Refusal | None:
+    async def _check_handshake(self, socket: Socket) -> Refusal | None:
+        socket.environ = self._registry.find_environ(socket)
         if not is_origin_allowed(self._server.eio, socket.environ):
             origin = socket.environ["HTTP_ORIGIN"]
             self._bridge.warn_once("origin", f"a page of {origin!r} was refused. Add it to cors_allowed_origins")
@@ -304,6 +312,25 @@ class Dispatcher:
                     raise UnavailableError
                 return {"message": "Connection rejected by server", "data": {"status": status}}
             socket.environ["flotilla.replayed"] = True
+        return None
+
+    def _begin_connect(self, socket: Socket) -> bool:
+        """Returns whether the `connect` handler must run now."""
+        with self._registry.lock:
+            if socket.phase is Phase.ENDED:
+                return False
+            if self._server.always_connect:
+                self.checks.end(socket.number, is_admitted=True)
+                if socket.phase is Phase.ADMITTING:
+                    socket.phase = Phase.RESUMING
+                    socket.send("accept")
+                    return False
+            self._registry.add(socket)
+            return True
+
+    async def _connect(self, socket: Socket) -> Refusal | None:
+        if self._bridge.open_flask_session:
+            self._bridge.open_flask_session(socket)
         inherit_from_middleware(socket.environ)
         [auth] = decode([visible_auth(socket.auth, self._compatibility) or None], self._decoder)
         trigger = partial(self._bridge.runner.call, self._server._trigger_event, "connect", socket.namespace)
@@ -331,6 +358,7 @@ class Dispatcher:
         self._forget(socket)
         self.end_socket(socket, Cause.REFUSED)
         socket.release_held()
+        self.checks.end(socket.number, is_admitted=False)
         if socket.origin is Origin.TAKEN_OVER or (should_return and socket.phase is Phase.RESUMING):
             self._reconnect(socket)
         elif socket.has_verdict:
@@ -382,7 +410,7 @@ class Dispatcher:
             if not socket.end(cause, self._compatibility, is_stopping, bool(self._bridge.handover_handler)):
                 return False
             is_connecting = socket.phase in CONNECTING
-            if is_connecting and cause in LOST and not socket.environ:
+            if is_connecting and cause in LOST and self._registry.get(socket.sid, socket.namespace) is not socket:
                 socket.phase = Phase.ENDED  # Its `connect` handler has not begun.
             elif socket.last_handler or (not is_connecting and self.awaits_rooms()):
                 return True
@@ -430,6 +458,7 @@ class Dispatcher:
             socket.share_session()
 
     def save_data(self) -> None:
+        self.checks.release_overdue()
         with self._registry.lock:
             while self._touched:
                 socket = self._touched.pop()

@@ -1,6 +1,5 @@
 """Flask-SocketIO with its clients on a cluster: `from flotilla_socketio.flask import SocketIO, emit`."""
 
-import copy
 import inspect
 from collections.abc import Callable
 from typing import Any
@@ -28,7 +27,7 @@ from flotilla_worker.session import Filter
 from . import fronts
 from .base_server import NO_COROUTINE, H
 from .environ import Environ
-from .socket import Socket
+from .flask_sessions import open_session
 from .threaded_server import is_test_request
 
 __all__ = [
@@ -77,15 +76,6 @@ def to_all(options: dict[str, Any]) -> dict[str, Any]:
     return options if "namespace" in options else options | {"namespace": getattr(flask.request, "namespace", "/")}
 
 
-def open_session(socket: Socket) -> None:
-    """Does what Flask-SocketIO does before the first handler of a connection, and adds the cluster's session."""
-    environ = socket.environ
-    if "saved_session" not in environ:
-        with environ["flask.app"].request_context(environ):
-            cookie_session = dict(flask.session)
-        environ["saved_session"] = flask_socketio._ManagedSession(cookie_session | copy.deepcopy(socket.shared.values))
-
-
 def mark_test_requests(app: flask.Flask, server: Any) -> None:
     """Wraps `app.test_client`, because no header could tell its requests from those of the network."""
     create_client = app.test_client
@@ -128,6 +118,7 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
         if app is None or not self.server.bridge:
             return
         self.server.bridge.registry.extra_environ["flask.app"] = app
+        self.server.bridge.nodes.extras["separate_sessions"] = False
         if self.manage_session:
             self.server.bridge.open_flask_session = open_session
         mark_test_requests(app, self.server)

@@ -4,6 +4,7 @@ The middleware may refuse the request, and handlers expect what it adds, such as
 """
 
 import asyncio
+import contextlib
 import contextvars
 import gc
 import inspect
@@ -15,6 +16,12 @@ from .environ import Environ
 # Changes the `environ`. Returns the HTTP status of a refusal, or `None`.
 Replay = Callable[[Environ], Awaitable[int | None]]
 Message = dict[str, Any]
+# The statuses of a request that no middleware has stopped, and that has not reached Socket.IO.
+OTHER_ROUTE = (200, 404, 405)
+NO_MIDDLEWARE = (
+    "the application's HTTP middleware does not run for clients of the cluster, because the path to its ASGIApp is "
+    "unknown. Set engine.path of the nodes to that path, or check clients in `connect`"
+)
 
 # During a replay, `handle_request` adds its first argument to this list, and serves nobody.
 arrivals = contextvars.ContextVar[list[Any] | None]("flotilla_arrivals", default=None)
@@ -58,14 +65,45 @@ def enclosed_app(app: Any) -> Any:
     return apps[0] if len(apps) == 1 else None
 
 
-def asgi_replay(app: Any, server: object, state: Message) -> Replay | None:
-    if not (path := find_path(app, server)):
+class ASGIReplay:
+    """If `find_path` fails, it tries the nodes' `engine.path`, because that is the path which clients have used."""
+
+    def __init__(self, app: Any, server: Any, state: Message) -> None:
+        self._app = app
+        self._bridge = server.bridge
+        self._state = state
+        self._path = find_path(app, server)
+
+    async def __call__(self, environ: Environ) -> int | None:
+        scope = environ["asgi.scope"]
+        # Never the path of the request: a client must not be able to choose one that skips the middleware.
+        path = self._path or self._bridge.node_path
+        if self._path:
+            result = await self._run(scope, path)
+        elif not path.endswith(self._bridge.asgi_path) or not (result := await self._try(scope, path)):
+            self._bridge.warn_once("middleware", NO_MIDDLEWARE)
+            return None
+        if isinstance(result, int):
+            return result
+        self._path = path
+        environ["asgi.scope"] = result
         return None
 
-    async def replay(environ: Environ) -> int | None:
-        scope = environ["asgi.scope"] | {"path": path, "raw_path": path.encode(), "state": dict(state)}
-        is_http = scope["type"] == "http"
-        messages: list[Message] = [{"type": "http.request" if is_http else "websocket.connect"}]
+    async def _try(self, scope: Message, path: str) -> Message | int:
+        """Returns 0 if the path leads somewhere else. For a WebSocket, that looks like a refusal, so HTTP must tell."""
+        if scope["type"] == "http":
+            result = await self._run(scope, path)
+            return 0 if result in OTHER_ROUTE else result
+        with contextlib.suppress(Exception):
+            if not isinstance(result := await self._run(scope, path), int):
+                return result
+        result = await self._try(scope | {"type": "http", "scheme": scope["scheme"].replace("ws", "http")}, path)
+        return result if isinstance(result, int) else await self._run(scope, path)
+
+    async def _run(self, scope: Message, path: str) -> Message | int:
+        """Returns the scope that has arrived, or else the status of the response."""
+        scope = scope | {"path": path, "raw_path": path.encode(), "state": dict(self._state)}
+        messages: list[Message] = [{"type": "http.request" if scope["type"] == "http" else "websocket.connect"}]
         statuses: list[int] = []
         is_answered = asyncio.Event()
 
@@ -80,12 +118,11 @@ def asgi_replay(app: Any, server: object, state: Message) -> Replay | None:
             if message["type"] != "http.response.start" and not message.get("more_body"):
                 is_answered.set()
 
-        if arrived := await arrival_of(app(scope, receive, send)):
-            environ["asgi.scope"] = arrived
-            return None
-        return statuses[0] if statuses else 500
+        return await arrival_of(self._app(scope, receive, send)) or (statuses[0] if statuses else 500)
 
-    return replay
+
+def asgi_replay(app: Any, server: Any, state: Message) -> Replay | None:
+    return ASGIReplay(app, server, state) if server.bridge.asgi_path or find_path(app, server) else None
 
 
 async def answer_asgi_replay(scope: Message, _receive: object, send: Callable[[Message], Awaitable[None]]) -> None:
@@ -94,37 +131,3 @@ async def answer_asgi_replay(scope: Message, _receive: object, send: Callable[[M
         await send({"type": "http.response.body", "body": b""})
     else:
         await send({"type": "websocket.close"})
-
-
-class Transport:
-    """As much of a transport as a request of aiohttp asks for."""
-
-    def __init__(self, environ: Environ) -> None:
-        self._details = {"peername": (environ["REMOTE_ADDR"], 0)}
-
-    def get_extra_info(self, name: str, default: object = None) -> object:
-        return self._details.get(name, default)
-
-
-def aiohttp_replay(app: Any, resource: Any) -> Replay:
-    from aiohttp import test_utils, web
-
-    async def replay(environ: Environ) -> int | None:
-        headers = [(name.decode(), value.decode()) for name, value in environ["asgi.scope"]["headers"]]
-        # The path of a sub-application gets its prefix after `attach`.
-        url = f"{resource.canonical}?{environ['QUERY_STRING']}"
-        request = test_utils.make_mocked_request("GET", url, headers, app=app, transport=Transport(environ))
-        responses: list[web.StreamResponse] = []
-
-        async def handle() -> None:
-            try:
-                responses.append(await app._handle(request.clone(scheme=environ["wsgi.url_scheme"])))
-            except web.HTTPException as refusal:
-                responses.append(refusal)
-
-        if (arrived := await arrival_of(handle())) is None:
-            return responses[0].status
-        environ["aiohttp.request"] = arrived
-        return None
-
-    return replay

@@ -10,13 +10,8 @@ from types import FrameType, FunctionType
 from typing import Any, NamedTuple
 
 from .fronts import ASGIFront
-from .middleware import Message, asgi_replay
+from .middleware import NO_MIDDLEWARE, Message, asgi_replay
 from .patching import wrap
-
-NO_MIDDLEWARE = (
-    "the application's HTTP middleware does not run for clients of the cluster, because the path to its ASGIApp is "
-    "unknown. Check clients in `connect`"
-)
 
 _uvicorns: list[Any] = []
 
@@ -28,8 +23,10 @@ class Lifespan(NamedTuple):
 
     @classmethod
     def find(cls) -> "Lifespan | None":
-        """For the running event loop."""
-        calls = (cls._of(frame) for task in asyncio.all_tasks() for frame in frames_of(task))
+        """For the running event loop. A dispatcher can run the lifespans of its mounts in later tasks."""
+        # The default name of a task ends with a rising number.
+        tasks = sorted(asyncio.all_tasks(), key=lambda task: (len(task.get_name()), task.get_name()))
+        calls = (cls._of(frame) for task in tasks for frame in frames_of(task))
         return next(filter(None, calls), None)
 
     @classmethod

@@ -30,16 +30,22 @@ class Registry:
     def get(self, sid: object, namespace: str) -> Socket | None:
         return self._sockets.get((namespace, sid)) if isinstance(sid, str) else None
 
+    def find_environ(self, socket: Socket) -> Environ:
+        """The sockets of a connection share it."""
+        with self.lock:
+            known: list[Environ] = [self._server.environ.get(socket.eio_sid)]
+            known += [other.environ for other in socket.siblings]
+            if environ := next(filter(None, known), None):
+                return environ
+            return environ_of(socket.connection, self._server.is_asyncio_based()) | self.extra_environ
+
     def add(self, socket: Socket) -> None:
         with self.lock:
             # After a recovery, a handler of the old connection can still be running.
             if old := self.get(socket.sid, socket.namespace):
                 self._drop(old)
-            if socket.eio_sid not in self._counts:
-                environ = environ_of(socket.connection, self._server.is_asyncio_based())
-                self._server.environ[socket.eio_sid] = environ | self.extra_environ
             self._counts[socket.eio_sid] += 1
-            socket.environ = self._server.environ[socket.eio_sid]
+            socket.environ = self._server.environ.setdefault(socket.eio_sid, socket.environ)
             socket.environ["flotilla.recovered"] = socket.origin is Origin.TAKEN_OVER
             self._sockets[socket.namespace, socket.sid] = socket
             for room in (None, socket.sid):

@@ -10,6 +10,7 @@ from flotilla_worker.guests import OwnRoom
 from flotilla_worker.life import SERVED, Effect, Fate, Life, Origin, Phase, fate
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import Frame, Payload, to_json
+from flotilla_worker.recovery_checks import details_of
 from flotilla_worker.session import ABSENT, SessionCopy, is_same
 
 from .environ import Environ
@@ -55,8 +56,11 @@ class Socket(Life):
         self.siblings = siblings
         # The context variables of the connection. `Dispatcher` sets them.
         self.context = contextvars.Context()
-        # The cluster has one session for the connection, and python-socketio one for each socket.
-        self.shared: SessionCopy = siblings[0].shared if siblings else SessionCopy(rest[0] if rest else {})
+        # Sockets of a connection with equal tags have one session in the cluster. A token has a session of its own.
+        has_token = isinstance(auth, dict) and "token" in auth
+        self._session_tag: object = details_of(frame).get("session", number if has_token else None)
+        sharers = [other for other in siblings if other._session_tag == self._session_tag]
+        self.shared: SessionCopy = sharers[0].shared if sharers else SessionCopy(rest[0] if rest else {})
         self._shared_keys = shared_keys
         # The shared keys that this socket has set. Other keys have come from a token, a call or another namespace.
         self._own_keys: set[str] = set()
@@ -65,8 +69,9 @@ class Socket(Life):
         self._saved_data = to_json(self._data)
         self._keys_at_connect = self._flask_keys_at_connect = frozenset[str]()
         # A client with a `pid` can also come in this stage because it has recovered its socket on a new connection.
-        self._can_recover = isinstance(auth, dict) and "pid" in auth
-        has_reconnected = self._can_recover and self._data.get(LAST_CONNECTION) != self.eio_sid
+        self.can_recover = isinstance(auth, dict) and "pid" in auth
+        self.is_checked = bool(details_of(frame).get("check"))
+        has_reconnected = self.is_checked or (self.can_recover and self._data.get(LAST_CONNECTION) != self.eio_sid)
         is_taken_over = Origin(stage) is Origin.RECOVERED and not has_reconnected
         super().__init__(Origin.TAKEN_OVER if is_taken_over else Origin(stage), is_placed)
         # The emits of the `connect` handler, until the socket can receive them.
@@ -105,6 +110,14 @@ class Socket(Life):
                 others, own = item.split()
                 for_others = Held.for_others(others, item.names, item.is_broadcast)
                 self.held[index : index + 1] = [for_others, Held(own)] if own else [for_others]
+
+    @property
+    def sharers(self) -> list["Socket"]:
+        return [socket for socket in self.siblings if socket.shared is self.shared]
+
+    def is_given(self, key: str) -> bool:
+        """Whether a key of the cluster's session has come from a token or a call, and not from the application."""
+        return key in self.shared.values and not any(key in socket._own_keys for socket in (self, *self.sharers))
 
     @property
     def flask_session(self) -> Session | None:
@@ -165,7 +178,7 @@ class Socket(Life):
     def follow_session(self, before: Session) -> None:
         """Copies into the application's sessions what has changed in the cluster's."""
         after = self.shared.values
-        sessions = [session for socket in self.siblings for session in socket._sessions()]
+        sessions = [session for socket in self.sharers for session in socket._sessions()]
         for key in before.keys() | after.keys():
             value = after.get(key, ABSENT)
             for session in sessions if not is_same(value, before.get(key, ABSENT)) else ():
@@ -191,7 +204,8 @@ class Socket(Life):
         data = self._pack(self.session, self._keys_at_connect)
         if self.flask_session is not None and (flask := self._pack(self.flask_session, self._flask_keys_at_connect)):
             data[FLASK_SESSION] = flask
-        if self._can_recover:
+        # Released nodes check a recovery with a socket that never connects, and pass its data on to the real one.
+        if self.can_recover and self.phase is Phase.OPEN:
             data[LAST_CONNECTION] = self.eio_sid
         text = to_json(data) if data else "{}"
         if text != self._saved_data:

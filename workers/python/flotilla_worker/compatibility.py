@@ -28,6 +28,7 @@ BEHAVIOURS = {
     "emit_suspends": "0.1.5",
     "hidden_auth_keys": "0.1.6",
     "immediate_rooms": "0.1.6",
+    "separate_sessions": "0.1.6",
 }
 # Programs without the setting rely on this version, so it never changes.
 DEFAULT_VERSION = "0.1.4"

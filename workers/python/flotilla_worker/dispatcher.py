@@ -7,17 +7,18 @@ from typing import Any
 from .auth import visible_auth
 from .compatibility import Compatibility
 from .confirmations import Confirmations
-from .drains import Drains
 from .emit_runs import EmitRuns
 from .failures import advice, should_retry
 from .life import HANDOVER, Cause, Origin, Phase
 from .link_core import Node
 from .members import FIRST_ASK, Members
 from .open_events import HANDLER_FAILED, NO_LISTENER, SOCKET_ENDED, OpenEvents
+from .other_applications import OtherApplications
 from .outbox import Outbox
 from .payload import JSON_ERRORS, Frame, encode_args, socket_frame
 from .presence import Batch, Presence
 from .questions import Questions
+from .recovery_checks import details_of
 from .refusals import NodeWarning, send_refusal
 from .session import has_sessions
 from .settings import log
@@ -59,8 +60,9 @@ class Dispatcher:
         self.outbox = outbox
         self.events = OpenEvents(outbox, log)
         self.questions = Questions()
-        self.parts = LinkParts(Drains(outbox, log), runs)
+        self.parts = LinkParts(outbox, runs)
         self._handlers = handlers
+        self._others = OtherApplications(lambda: [(name, event) for name in handlers for event in handlers[name]], log)
         self._handover_handler = handover_handler
         self._spawn = spawn
         self._on_end = on_end
@@ -108,12 +110,17 @@ class Dispatcher:
                     self._confirmations.settle_all(None)
             case ["workers", count, *_]:
                 self._emits.worker_count = count
+                self._others.receive(frame, self.outbox)
+            case ["server_event", *_]:
+                self._others.receive(frame, self.outbox)
             case ["connect", number, *_]:
                 self._emits.note_role(True)
                 confirmations = self._confirmations if self.compatibility.has("awaited_rooms") else None
                 socket = Socket(self.outbox, self.questions, frame, self.has_sessions, confirmations, self.parts)
                 socket.auth = visible_auth(socket.auth, self.compatibility)
                 self._sockets[number] = socket
+                if details_of(frame).get("check"):
+                    self.parts.checks.begin(number)
                 self._spawn(self._admit(socket))
             case ["namespace", question, name, *_]:
                 self.outbox.send("verdict", question, None if name in self._handlers else "Invalid namespace")
@@ -199,7 +206,10 @@ class Dispatcher:
             await self._call(socket, "connect", [])
         except Exception as error:
             return self._turn_away(socket, error)
+        if socket.has_ended and not socket._life.cause:
+            return self._end_socket(socket, Cause.REFUSED)
         self._sent_back.pop(socket.id, None)
+        self.parts.checks.end(socket.number, is_admitted=True)
         self.outbox.send("accept", socket.number)
         if socket._life.phase is Phase.ADMITTING:
             socket._life.phase = Phase.ACCEPTED
@@ -209,6 +219,7 @@ class Dispatcher:
 
     def _turn_away(self, socket: Socket, error: Exception) -> None:
         """A client connects again after its connection has closed, but not after a refusal."""
+        has_just_recovered = self.parts.checks.end(socket.number, is_admitted=False)
         self._end_socket(socket, Cause.REFUSED)
         is_connected = socket._life.origin is not Origin.NEW
         should_return = False
@@ -217,7 +228,7 @@ class Dispatcher:
             outcome = advice(should_return, "RefusedError")
             log.error("the handler of 'connect' failed for socket %s. %s", socket.id, outcome, exc_info=error)
         # The credentials are as old as the connection. A client that recovers the socket brings fresh ones.
-        if is_connected and socket.id not in self._sent_back:
+        if is_connected and not has_just_recovered and socket.id not in self._sent_back:
             should_return, self._sent_back[socket.id] = True, None
             if len(self._sent_back) > MAX_SENT_BACK:
                 del self._sent_back[next(iter(self._sent_back))]
@@ -248,6 +259,7 @@ class Dispatcher:
                 log.exception("the handler of on_handover failed for socket %s", socket.id)
 
     def save_data(self) -> None:
+        self.parts.checks.release_overdue()
         while self._touched:
             socket = self._touched.pop()
             try:

@@ -323,6 +323,7 @@ class Link:
                 # In uvloop, a timer that is overdue can run before the poll.
                 await asyncio.sleep(LEASE_SETTLE)
             self.core.look()
+            self._has_work.set()
             if reads == liveness.reads:
                 liveness.note_silence(began, seconds, has_written=self._writing.unsent_bytes < unsent)
                 if liveness.starts_probe():

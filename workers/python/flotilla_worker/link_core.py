@@ -49,7 +49,7 @@ class Receiver(Protocol):
         """Starts the handlers of a frame."""
 
     def save_data(self) -> None:
-        """Called before each message to the node."""
+        """Called before each message to the node, and several times a second."""
 
     def note_move(self, node: Node) -> None:
         """The link continues at another node, with all its sockets, numbers and open questions."""

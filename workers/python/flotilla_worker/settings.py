@@ -144,6 +144,7 @@ class Nodes:
             "name": worker_name(),
             "application": os.environ.get("FLOTILLA_APPLICATION", ""),
             "package": f"python {VERSION}",
+            "admits": True,
             "lease": True,
             "moves": True,
             "presence": True,

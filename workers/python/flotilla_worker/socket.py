@@ -13,6 +13,7 @@ from .life import GONE, Effect, Fate, Life, Origin, Phase, fate
 from .outbox import Outbox
 from .payload import DIRECT, Frame, encode_args, encode_frame, room_names, socket_frame, to_json
 from .questions import Questions
+from .recovery_checks import RecoveryChecks
 from .refusals import ClusterError
 from .session import SessionCopy, require_sessions
 from .settings import log
@@ -23,8 +24,9 @@ RUN_ADVICE = "Call `await socket.drain()` or `await asyncio.sleep(0.001)` after 
 class LinkParts:
     """What the sockets of one link share, apart from the outbox and the questions."""
 
-    def __init__(self, drains: Drains, runs: EmitRuns) -> None:
-        self.drains = drains
+    def __init__(self, outbox: Outbox, runs: EmitRuns) -> None:
+        self.drains = Drains(outbox, log)
+        self.checks = RecoveryChecks(outbox)
         self.runs = runs
         # `DIRECT`, or 0 at an old node.
         self.direct_flag = 0
@@ -66,7 +68,7 @@ class Socket:
         self._outbox = outbox
         self._questions = questions
         self._confirmations = confirmations
-        self._link = link or LinkParts(Drains(outbox, log), EmitRuns(log))
+        self._link = link or LinkParts(outbox, EmitRuns(log))
         self._saved_data = to_json(self.data)
         self._life = Life(Origin(stage), self._link.is_placed)
 
@@ -83,7 +85,9 @@ class Socket:
         if fate(Effect.EMIT) is Fate.DROP:
             return
         flags = self._link.direct_flag if direct else 0
-        self._outbox.write(socket_frame("send", self.number, encode_args((event, *args)), (flags, 0)))
+        payload = encode_args((event, *args))
+        if not (self._link.checks.open and self._link.checks.take_emit(self.number, payload, flags, 0)):
+            self._outbox.write(socket_frame("send", self.number, payload, (flags, 0)))
         if self._link.runs.note_emit():
             self._link.runs.warn(RUN_ADVICE)
 
@@ -167,7 +171,15 @@ class Socket:
 
     def disconnect(self, *, close: bool = False) -> None:
         """Ends the socket, and with `close` its connection too."""
-        if fate(Effect.DISCONNECT) is Fate.SEND:
+        if fate(Effect.DISCONNECT) is Fate.DROP:
+            return
+        # After a `disconnect`, the client would get its missed packets at the next attempt.
+        if self._link.checks.end(self.number, is_admitted=False):
+            self._life.phase = Phase.ENDED
+            self._outbox.send("refuse", self.number, {"message": "Connection rejected by server"})
+            if close:
+                self._outbox.send("close", self.connection_number)
+        else:
             self._outbox.send("disconnect", self.number, close)
 
     def save_data(self) -> None:
