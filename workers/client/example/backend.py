@@ -1,4 +1,4 @@
-"""The backend of the example: logins, tokens and messages in SQLite. run.mjs starts it, and sets its variables."""
+"""The backend of the example: logins, rooms and messages in SQLite. run.mjs starts it, and sets its variables."""
 
 import base64
 import hmac
@@ -19,9 +19,13 @@ from urllib.parse import parse_qsl, urlsplit
 TOKEN_KEY = os.environ["TOKEN_SECRET"].encode()
 WEBHOOK_KEY = base64.b64decode(os.environ["WEBHOOK_SECRET"].removeprefix("whsec_"))
 TOKEN_SECONDS = 600
+PUBLIC_ROOMS = ("chat:general", "chat:design", "chat:random")
+# The first user who logs in is its first member.
+PRIVATE_ROOM = "chat:board"
 SCHEMA = """
     PRAGMA journal_mode = WAL;
     CREATE TABLE IF NOT EXISTS logins (id TEXT PRIMARY KEY, secret TEXT UNIQUE, user TEXT, name TEXT, since INTEGER);
+    CREATE TABLE IF NOT EXISTS members (room TEXT, user TEXT, is_active INTEGER, PRIMARY KEY (room, user));
     CREATE TABLE IF NOT EXISTS messages (
         seq INTEGER PRIMARY KEY, id TEXT, room TEXT, user TEXT, text TEXT, at INTEGER, UNIQUE (user, id)
     );
@@ -58,20 +62,46 @@ def call_cluster(name: str, body: dict[str, Any]) -> bool:
     return False
 
 
-def announce_devices(user: str, retries: int = 30) -> None:
-    if not call_cluster("emit", {"to": {"rooms": [f"user:{user}"]}, "event": "devices"}) and retries > 0:
-        timer = threading.Timer(1, announce_devices, (user, retries - 1))
+def announce(room: str, event: str, retries: int = 30) -> None:
+    if not call_cluster("emit", {"to": {"rooms": [room]}, "event": event}) and retries > 0:
+        timer = threading.Timer(1, announce, (room, event, retries - 1))
         timer.daemon = True
         timer.start()
 
 
-def sign_token(login: sqlite3.Row) -> str:
+def is_member(db: sqlite3.Connection, user: str, room: str) -> bool:
+    """Guards every room that a page names. It looks names up, because a page can also ask for the prefix chat:*."""
+    query = "SELECT 1 FROM members WHERE (room, user) = (?, ?) AND is_active"
+    return room in PUBLIC_ROOMS or db.execute(query, (room, user)).fetchone() is not None
+
+
+def invite(db: sqlite3.Connection, room: str, user: str) -> Response:
+    if room in PUBLIC_ROOMS or not 0 < len(user) <= 24:
+        return Response(400)
+    db.execute("REPLACE INTO members VALUES (?, ?, TRUE)", (room, user))
+    announce(f"user:{user}", "invited")
+    announce(room, "access")
+    return Response(200)
+
+
+def remove(db: sqlite3.Connection, room: str, user: str) -> Response:
+    # First new tokens lack the room, and then the user's pages must fetch one. The row stays until then, for a retry.
+    if db.execute("UPDATE members SET is_active = FALSE WHERE (room, user) = (?, ?)", (room, user)).rowcount == 0:
+        return Response(200)
+    if not call_cluster("reconnect", {"to": {"session": {"user": user}}}):
+        return Response(503)
+    db.execute("DELETE FROM members WHERE (room, user) = (?, ?) AND NOT is_active", (room, user))
+    announce(room, "access")
+    return Response(200)
+
+
+def sign_token(login: sqlite3.Row, rooms: list[str]) -> str:
     def encode(data: bytes) -> str:
         return base64.urlsafe_b64encode(data).decode().rstrip("=")
 
     now = time.time()
     claims = {"sub": login["user"], "sid": login["id"], "iat": now, "exp": int(now) + TOKEN_SECONDS}
-    claims["may_join"] = ["chat:*", "presence:chat:*"]
+    claims["may_join"] = rooms + [f"presence:{room}" for room in rooms]
     signed = ".".join(encode(json.dumps(part).encode()) for part in ({"alg": "HS256", "typ": "JWT"}, claims))
     return f"{signed}.{encode(hmac.digest(TOKEN_KEY, signed.encode(), 'sha256'))}"
 
@@ -83,7 +113,8 @@ def log_in(db: sqlite3.Connection, user: str, device: str) -> Response:
     login_id = secrets.token_hex(8)
     secret = secrets.token_urlsafe()
     db.execute("INSERT INTO logins VALUES (?, ?, ?, ?, ?)", (login_id, secret, user, device, now_ms()))
-    announce_devices(user)
+    db.execute("INSERT INTO members SELECT ?, ?, TRUE WHERE NOT EXISTS (SELECT 1 FROM members)", (PRIVATE_ROOM, user))
+    announce(f"user:{user}", "devices")
     return Response(200, {"user": user, "device": login_id, "secret": secret})
 
 
@@ -93,12 +124,14 @@ def log_out(db: sqlite3.Connection, user: str, login_id: str) -> Response:
     if not call_cluster("revoke", {"sub": user, "login": login_id}):
         return Response(503)
     db.execute("DELETE FROM logins WHERE (id, user) = (?, ?)", (login_id, user))
-    announce_devices(user)
+    announce(f"user:{user}", "devices")
     return Response(200)
 
 
 def say(db: sqlite3.Connection, user: str, room: str, text: str, message_id: str) -> Response:
-    if not (room.startswith("chat:") and len(room) <= 64 and 0 < len(text) <= 1000):
+    if not is_member(db, user, room):
+        return Response(403)
+    if not 0 < len(text) <= 1000:
         return Response(400)
     if not (message_id.isascii() and message_id.isalnum() and len(message_id) <= 64):
         return Response(400)
@@ -106,7 +139,9 @@ def say(db: sqlite3.Connection, user: str, room: str, text: str, message_id: str
     row = (message_id, room, user, text, now_ms())
     db.execute("INSERT INTO messages VALUES (NULL, ?, ?, ?, ?, ?) ON CONFLICT DO NOTHING", row)
     message = dict(db.execute("SELECT * FROM messages WHERE (user, id) = (?, ?)", (user, message_id)).fetchone())
-    emit = {"to": {"rooms": [message["room"]]}, "event": "said", "args": [message]}
+    if message["room"] != room:
+        return Response(400)
+    emit = {"to": {"rooms": [room]}, "event": "said", "args": [message]}
     return Response(200, {"calls": [{"emit": emit}]}, idempotency_key=message_id)
 
 
@@ -134,8 +169,17 @@ def handle_page(db: sqlite3.Connection, route: str, fields: dict[str, Any], secr
             return log_in(db, user.strip(), device.strip())
         case _ if login is None:
             return Response(401)
-        case "GET /api/token", _:
-            return Response(200, sign_token(login))
+        case "POST /api/token", {"rooms": list(rooms)}:
+            return Response(200, sign_token(login, [it for it in map(str, rooms) if is_member(db, login["user"], it)]))
+        case _, {"room": room} if not is_member(db, login["user"], str(room)):
+            return Response(403)
+        case "GET /api/access", {"room": room}:
+            rows = db.execute("SELECT user FROM members WHERE room = ? ORDER BY user", (room,))
+            return Response(200, [row["user"] for row in rows])
+        case "POST /api/invite", {"room": room, "user": str(user)}:
+            return invite(db, room, user.strip())
+        case "POST /api/remove", {"room": room, "user": str(user)}:
+            return remove(db, room, user)
         case "GET /api/messages", {"room": room}:
             return Response(200, [dict(row) for row in db.execute("SELECT * FROM messages WHERE room = ?", (room,))])
         case "GET /api/devices", _:

@@ -8,6 +8,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 import { launch } from "../../../cluster-tests/js/lib/pages.mjs";
 import { FLOTILLA, Process, path, until } from "../../test/lib/cluster.mjs";
+import { COMPATIBILITY } from "../../test/lib/compatibility.mjs";
 
 const WIDE = { width: 1180, height: 760 };
 const PHONE = { width: 360, height: 700 };
@@ -38,7 +39,7 @@ async function untilEqual(what, read, expected) {
 }
 
 test("the chat stores and shows each message once, and its lists are exact", async (t) => {
-  const env = { PORT: "0", RESTART: "2", FLOTILLA_BIN: FLOTILLA };
+  const env = { PORT: "0", RESTART: "2", FLOTILLA_BIN: FLOTILLA, FLOTILLA_COMPATIBILITY: COMPATIBILITY ?? "" };
   const example = new Process(process.execPath, [path("client/example/run.mjs")], env);
   const last = (pattern) => [...example.output.matchAll(new RegExp(pattern, "g"))].at(-1)?.[1];
   const pidOf = (name) => Number(last(`${name} runs. Try: kill -9 (\\d+)`));
@@ -73,6 +74,8 @@ test("the chat stores and shows each message once, and its lists are exact", asy
     const nodeAt = (address) =>
       NODES.find((name) => address.includes(`//${last(`${name} has the clients at (\\S+),`)}/`));
     page.on("websocket", (socket) => (page.node = nodeAt(socket.url()) ?? page.node));
+    page.received = [];
+    page.on("websocket", (socket) => socket.on("framereceived", ({ payload }) => page.received.push(payload)));
     await page.goto(url);
     await page.getByLabel("Your name").fill(user);
     await page.getByLabel("This device").fill(device);
@@ -91,7 +94,7 @@ test("the chat stores and shows each message once, and its lists are exact", asy
   const phone = await logIn("Ann", "Phone", PHONE);
   let pages = [ann, bob, phone];
   let room = "general";
-  const sent = { general: [], design: [], random: [] };
+  const sent = { general: [], design: [], random: [], board: [] };
 
   async function say(page, text = `Message ${sent[room].length + 1}`) {
     sent[room].push(text);
@@ -162,15 +165,19 @@ test("the chat stores and shows each message once, and its lists are exact", asy
     await shoot(phone, "people-narrow-dark");
   });
 
-  await t.test("a logout ends one device", async () => {
-    const button = ann.getByRole("button", { name: "Log out Phone" });
+  /** The backend responds with 503 while the cluster has no quorum, and the page then asks the user to try again. */
+  async function clickUntil(name, read, expected) {
+    const button = ann.getByRole("button", { name });
     await button.click();
-    // The backend responds with 503 while the cluster has no quorum, and the page then asks the user to try again.
     const retryAndRead = async () => {
       if (await ann.getByRole("alert").isVisible()) await button.evaluateAll((found) => found[0]?.click());
-      return devices(ann)();
+      return read();
     };
-    await untilEqual("the devices", retryAndRead, ["Laptop"]);
+    await untilEqual(`the effect of ${name}`, retryAndRead, expected);
+  }
+
+  await t.test("a logout ends one device", async () => {
+    await clickUntil("Log out Phone", devices(ann), ["Laptop"]);
     await phone.getByText("This device has been logged out.").waitFor();
     await phone.close();
     pages = [ann, bob];
@@ -182,6 +189,49 @@ test("the chat stores and shows each message once, and its lists are exact", asy
     await untilEqual("Bob alone", members(bob), ["Bob"]);
     await enter("general");
     await check();
+  });
+
+  /** Bob goes around the page's controls, and the test reads all that his connection receives. */
+  async function checkBobIsOutside(text) {
+    await enter("board");
+    await bob.getByText("# board is private").waitFor();
+    bob.received = [];
+    await say(ann, text);
+    await ann.locator(".messages li:not([data-draft])", { hasText: text }).waitFor();
+    const results = await bob.evaluate(async (room) => {
+      const { client } = await import("/realtime.ts");
+      const { authorization: headers } = await import("/api.ts");
+      const rooms = [client.join("chat:*"), client.join(room), client.watch(room)];
+      for (const it of rooms) while (it.status === "joining") await new Promise((changed) => it.subscribe(changed));
+      const results = rooms.map((it) => it.status);
+      for (const it of rooms) it.leave();
+      results.push(await client.send("say", room, "Let me in").catch((error) => error.cause.status));
+      for (const path of ["messages", "access"])
+        results.push((await fetch(`/api/${path}?room=${room}`, { headers })).status);
+      const body = JSON.stringify({ room, user: "Bob" });
+      return [...results, (await fetch("/api/invite", { method: "POST", headers, body })).status];
+    }, "chat:board");
+    assert.deepEqual(results, ["refused", "refused", "refused", 403, 403, 403, 403]);
+    assert.match(bob.received.join(), /Forbidden/);
+    assert.doesNotMatch(bob.received.join(), /"room":"chat:board"/);
+    await untilEqual("Ann alone", members(ann), ["Ann"]);
+  }
+
+  await t.test("an outsider can neither read a private room, post there, nor see its members", async () => {
+    await checkBobIsOutside("The budget for next year is ready.");
+    await shoot(bob, "private-outside");
+  });
+
+  await t.test("an invited user enters without a reload, and a removed one is outside again", async () => {
+    const access = texts(ann, "[aria-label=Access] b");
+    await ann.getByLabel("Name to invite").fill("Bob");
+    await clickUntil("Invite", access, ["Ann", "Bob"]);
+    await say(bob, "Thanks for the invitation. I will read it today.");
+    await check();
+    await shoot(ann, "private-inside");
+    await clickUntil("Remove Bob", access, ["Ann"]);
+    await checkBobIsOutside("Bob has left.");
+    await enter("general");
   });
 
   await step("kill -9 of a user's node", (chat) => Promise.all([kill([ann.node]), chat()]));
@@ -231,6 +281,8 @@ test("the chat stores and shows each message once, and its lists are exact", asy
       await tablet.getByText("This device has been logged out.").waitFor();
     });
   }
+
+  await t.test("the removed user is still outside", () => checkBobIsOutside("All nodes have restarted."));
 
   await t.test("a reloaded page has the same messages", async () => {
     await bob.reload();

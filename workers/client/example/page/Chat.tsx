@@ -11,6 +11,7 @@ import { Typing } from "./Typing";
 interface Draft {
   id: string;
   text: string;
+  cancel(): void;
   failure?: ClientError;
 }
 
@@ -39,8 +40,8 @@ export function Chat({ room, name, user }: { room: string; name: string; user: s
     event.preventDefault();
     if (!text.trim()) return;
     const sending = client.send("say", room, text);
-    const { id } = sending;
-    setDrafts((old) => [...old, { id, text }]);
+    const { id, cancel } = sending;
+    setDrafts((old) => [...old, { id, text, cancel }]);
     sending.catch((failure) => setDrafts((old) => old.map((it) => (it.id === id ? { ...it, failure } : it))));
     setText("");
   }
@@ -62,10 +63,13 @@ export function Chat({ room, name, user }: { room: string; name: string; user: s
           ))}
           {drafts
             .filter((it) => !stored.has(it.id))
-            .map(({ id, text, failure }) => (
+            .map(({ id, text, cancel, failure }) => (
               <li key={id} data-own data-follows data-draft={failure ? "failed" : "sending"}>
                 <p>{text}</p>
-                <small>{failure ? (failure.mayHaveHappened ? "Not confirmed" : "Not sent") : "Sending…"}</small>
+                <small>
+                  {failure ? (failure.mayHaveHappened ? "Not confirmed" : "Not sent") : "Sending…"}
+                  {!failure && <button onClick={cancel}>Cancel</button>}
+                </small>
               </li>
             ))}
         </ol>

@@ -1,8 +1,9 @@
 // Shows the chat while the user is logged in, and otherwise the login.
 
-import { useStatus } from "@flotilla/client/react";
+import { useEvent, useRoom, useStatus } from "@flotilla/client/react";
 import { StrictMode, useState } from "react";
 import { createRoot } from "react-dom/client";
+import { Access } from "./Access";
 import { login, type Login } from "./api";
 import { Chat } from "./Chat";
 import { Devices } from "./Devices";
@@ -10,13 +11,17 @@ import { LoginForm } from "./LoginForm";
 import { Members } from "./Members";
 import { client } from "./realtime";
 
-const ROOMS = ["general", "design", "random"];
+const PRIVATE_ROOM = "board";
+const ROOMS = ["general", "design", "random", PRIVATE_ROOM];
 
 function App({ login }: { login: Login }) {
   const { status, reason } = useStatus(client);
   const [name, setName] = useState(ROOMS[0]);
   const [hasPanel, setPanel] = useState(false);
   const room = `chat:${name}`;
+  const isRefused = useRoom(client, room).status === "refused";
+  // The client tries a refused room again with its next token.
+  useEvent(client, "invited", client.refresh);
 
   if (status === "ended") {
     return <LoginForm notice={reason?.code === "LoggedOut" ? "This device has been logged out." : reason?.message} />;
@@ -39,9 +44,16 @@ function App({ login }: { login: Login }) {
           ))}
         </nav>
       </header>
-      <Chat key={room} room={room} name={name} user={login.user} />
+      {isRefused ? (
+        <main data-room="refused">
+          <p className="empty"># {name} is private. Ask a member to invite you.</p>
+        </main>
+      ) : (
+        <Chat key={room} room={room} name={name} user={login.user} />
+      )}
       <aside>
-        <Members room={room} user={login.user} />
+        {!isRefused && <Members room={room} user={login.user} />}
+        {!isRefused && name === PRIVATE_ROOM && <Access room={room} user={login.user} />}
         <Devices current={login.device} />
       </aside>
     </div>
