@@ -44,6 +44,10 @@ useEvent(typed, "said", (text: number) => text);
 typed.join("doc:7").publish("cursor");
 // @ts-expect-error
 connect("/", { socket: { retries: 3 } });
+// @ts-expect-error
+connect("/", { token: (_signal: AbortSignal, { rooms }: { rooms: string[] }) => rooms.join() });
+connect("/", { token: (signal) => String(signal.aborted) });
+useRoom(typed, undefined);
 
 const untyped = connect("/", { socket: { path: "/realtime", query: { version: 2 }, auth: { theme: "dark" } } });
 untyped.send("any", 1, "two");

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { describe, test } from "node:test";
@@ -58,11 +58,9 @@ describe("the guide to push", () => {
     await run("bash", "-c", /`(\(umask .*?)`/.exec(GUIDE)[1]);
     for (const text of blocks("toml", GUIDE + AUTHENTICATION)) await run(FLOTILLA, "--check-config", "--config", file("more.toml", text));
 
-    await t.test("the guide to authentication admits a client to its rooms, and logs the pages out", async () => {
-      assert.equal(block("sh", 0, AUTHENTICATION), block("sh"));
-      mkdirSync(join(cwd, "node_modules/@flotilla"), { recursive: true });
-      symlinkSync(path("client"), join(cwd, "node_modules/@flotilla/client"));
-      assert.equal(await run(process.execPath, file("login.mjs", block("js", 0, AUTHENTICATION))), block("text", 0, AUTHENTICATION).trim());
+    await t.test("the guide to authentication admits a page, and logs the pages out", async () => {
+      const { token } = JSON.parse(await run("bash", "-c", block("sh", 0, AUTHENTICATION)));
+      await visit(address.replace(/#.*/, `#${token}`));
       assert.equal(await run("bash", "-c", block("sh", 1, AUTHENTICATION)), "{}");
       await shows(page, /paid\nconnected/);
       assert.equal(await run("bash", "-c", block("sh", 2, AUTHENTICATION)), "{}");

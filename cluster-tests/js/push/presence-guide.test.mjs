@@ -24,10 +24,10 @@ const [SETTINGS] = blocks("webhooks", "toml");
 /** The page's commands carry no key. */
 const PRODUCTION = blocks("push", "toml")[0].replace(/^keys_file = .*$/m, "");
 const [START_NODE, START_BACKEND, PRINT_PAGES, RESET] = blocks("webhooks", "sh");
-const ASK_FOR_FRIENDS = blocks("presence", "sh")[2];
+const ASK_FOR_FRIENDS = blocks("presence", "sh")[0];
 const example = (file) => readFileSync(path(`../docs/examples/${file}`), "utf8");
 const BACKEND = example("backend.php");
-const [CORE, MAIL] = blocks("webhooks", "php");
+const [MAIL] = blocks("webhooks", "php");
 const [ONLINE] = blocks("presence", "php");
 const [PUSH] = /^.*?^}\n/ms.exec(blocks("push", "php")[0]);
 const [SECRET] = /whsec_\w+/.exec(SETTINGS);
@@ -199,13 +199,10 @@ async function visit(context, url) {
 describe("the guide to presence", () => {
   const open = openBrowser();
 
-  test("shows a part of the example", () => assert.ok(BACKEND.includes(CORE)));
-
   test("pages show who is online without a backend", async (t) => {
-    assert.deepEqual(blocks("presence", "sh").slice(0, 2), [START_NODE, PRINT_PAGES]);
     const folder = new Folder(t);
     await folder.startDevNode(blocks("presence", "toml")[0]);
-    folder.write("index.html", blocks("presence", "html")[0]);
+    folder.write("index.html", blocks("webhooks", "html")[0]);
     const context = await open(t);
     const pages = await Promise.all((await folder.pages()).map((address) => visit(context, address)));
     for (const page of pages) await shows(page, "#online", /^2 online: Ann, Bob$/);
