@@ -47,6 +47,7 @@ connect("/", { socket: { retries: 3 } });
 // @ts-expect-error
 connect("/", { token: (_signal: AbortSignal, { rooms }: { rooms: string[] }) => rooms.join() });
 connect("/", { token: (signal) => String(signal.aborted) });
+connect("/", { privateRooms: true, token: (_signal, { rooms }) => rooms.join() });
 useRoom(typed, undefined);
 
 const untyped = connect("/", { socket: { path: "/realtime", query: { version: 2 }, auth: { theme: "dark" } } });

@@ -179,7 +179,8 @@ export function createConnection(
   function start(): void {
     socket.connect();
     const missing = missingNames(socket).join();
-    if (missing) report(new ClientError("BadVersion", `socket.io-client has no ${missing}`));
+    // Pages may show what `onError` receives, and most features still work.
+    if (missing) console.warn(`flotilla: socket.io-client has no ${missing}`);
     globalThis.addEventListener?.("online", endPauses, { signal: ended.signal });
   }
 

@@ -24,6 +24,13 @@ export type {
   Shapes,
 } from "./types.js";
 
+// With a union of both options, TypeScript would not infer the parameters of `token`.
+/** Connects with tokens that name only the open rooms. */
+export function connect<
+  Listen extends Events = AnyEvents,
+  Emit extends Events = AnyEvents,
+  More extends Shapes = Shapes,
+>(urls: string | readonly string[], options: PrivateRoomOptions): Client<Listen, Emit, More>;
 /**
  * Connects to a balancer, or to one of several nodes. The path of an address is the namespace.
  *
@@ -34,7 +41,8 @@ export function connect<
   Listen extends Events = AnyEvents,
   Emit extends Events = AnyEvents,
   More extends Shapes = Shapes,
->(urls: string | readonly string[], options: ClientOptions | PrivateRoomOptions = {}): Client<Listen, Emit, More> {
+>(urls: string | readonly string[], options?: ClientOptions): Client<Listen, Emit, More>;
+export function connect(urls: string | readonly string[], options: ClientOptions | PrivateRoomOptions = {}): Client {
   const addresses = [urls].flat();
   if (!addresses[0]) throw new TypeError("no address");
 
@@ -60,7 +68,7 @@ export function connect<
     return room.join();
   }
 
-  const client: Client = {
+  return {
     get socket() {
       return open().socket;
     },
@@ -83,5 +91,4 @@ export function connect<
     refresh: () => open().refresh(),
     close,
   };
-  return client as unknown as Client<Listen, Emit, More>;
 }

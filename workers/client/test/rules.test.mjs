@@ -126,10 +126,11 @@ describe("the official socket", () => {
     const reconnect = Object.getOwnPropertyDescriptor(Manager.prototype, "reconnect");
     delete Manager.prototype.reconnect;
     const messages = [];
-    const { client, advance } = scripted(t, { onError: ({ message }) => messages.push(message) });
+    t.mock.method(console, "warn", (message) => messages.push(message));
+    const { client, advance } = scripted(t);
     Object.defineProperty(Manager.prototype, "reconnect", reconnect);
     await advance();
-    assert.deepEqual([client.status, messages], ["connected", ["socket.io-client has no reconnect"]]);
+    assert.deepEqual([client.status, messages], ["connected", ["flotilla: socket.io-client has no reconnect"]]);
   });
 
   test("reconnects and fetches its token at once when the browser is online again", async (t) => {
