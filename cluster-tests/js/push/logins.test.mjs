@@ -6,8 +6,9 @@ import { SignJWT } from "jose";
 import { Cluster, startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { until, within } from "../lib/until.mjs";
 import { openPage } from "./plain-page.mjs";
-import { SECRET, SETTINGS, call, connect, heardBy, note, ok, open, start } from "./push.mjs";
+import { SECRET, SETTINGS, call, connect, heardBy, note, ok, open } from "./push.mjs";
 
+const UNSET = { ...SETTINGS, compatibility: undefined };
 const now = () => Date.now() / 1000;
 
 /** @returns {Promise<string>} a token as providers sign it, with an `iat` in whole seconds */
@@ -48,7 +49,14 @@ async function goAway(client) {
 describe("on three nodes", () => {
   const ends = [];
   let nodes;
-  before(async () => (nodes = await start({ after: (end) => ends.push(end) }, 3)));
+  /** The last node has no `compatibility`. It acks temporary failures, and clients can recover after its `reconnect`. */
+  let unset;
+  before(async () => {
+    const cluster = await startCluster({ after: (end) => ends.push(end) }, 1, SETTINGS);
+    await cluster.addNode(SETTINGS);
+    ({ nodes } = await cluster.start(3, UNSET));
+    unset = nodes[2];
+  });
   after(() => Promise.all(ends.map((end) => end())));
 
   test("the client of the manual outlives its tokens in two namespaces, without a disconnect", async (t) => {
@@ -91,11 +99,11 @@ describe("on three nodes", () => {
   });
 
   test("a wrong token changes nothing, and a shorter one ends the connection", async (t) => {
-    const client = await connected(open(t, nodes[0].url, { token: await sign({ sub: "wrong", rooms: ["a"] }) }, { reconnection: false }));
+    const client = await connected(open(t, unset.url, { token: await sign({ sub: "wrong", rooms: ["a"] }) }, { reconnection: false }));
     const tokens = [null, 7, "a.b.c", sign({ sub: "other" }), sign({ sub: "wrong", exp: 1 }), sign({ sub: "wrong", nbf: now() + 200 })];
     const errors = await Promise.all(tokens.map(async (token) => (await renew(client, token)).error));
     assert.deepEqual(errors, ["NoToken", "BadToken", "BadToken", "OtherUser", "TokenExpired", "TooEarly"]);
-    assert.deepEqual((await rightsOf(nodes[0], client)).rooms, ["a"]);
+    assert.deepEqual((await rightsOf(unset, client)).rooms, ["a"]);
     await until("a short token", () => renew(client, sign({ sub: "wrong", rooms: ["a"], exp: now() + 1 })).then(({ error }) => !error, () => !client.connected));
     await until("the expiry", () => !client.connected);
   });
@@ -129,7 +137,7 @@ describe("on three nodes", () => {
     const clients = await Promise.all(["websocket", "polling"].map((transport, at) => connected(open(t, `${nodes[at].url}/kept`, auth, { transports: [transport] }))));
     let pass;
     [claims, gate] = [{ sub: "more", rooms: ["deck", "team"], session: { team: 4 } }, new Promise((resolve) => (pass = resolve))];
-    await ok(nodes[2], "reconnect", { to: { namespace: "/kept", session: { user: "more" } } });
+    await ok(unset, "reconnect", { to: { namespace: "/kept", session: { user: "more" } } });
     await ok(nodes[2], "emit", note({ namespace: "/kept", rooms: ["deck"] }, "meanwhile"));
     pass();
     await until("the return", () => clients.every((client) => client.ends.length === 1 && client.connected));
@@ -150,7 +158,7 @@ describe("on three nodes", () => {
       const [client, to] = [await connected(await connect(t, nodes[0], claims, "/kept")), { namespace: "/kept", session: { user: claims.sub } }];
       await within("the join", client.emitWithAck("join", "doc:1"));
       client.auth = { token: await sign({ ...claims, rooms: [...added, "deck"] }) };
-      await ok(nodes[1], "batch", { calls: [{ [name]: { to, ...fields } }, { reconnect: { to } }] });
+      await ok(unset, "batch", { calls: [{ [name]: { to, ...fields } }, { reconnect: { to } }] });
       await until("the return", async () => client.ends.length > 0 && client.connected && (await rightsOf(nodes[0], client)).session.user);
       const rights = { session: { user: claims.sub, role: "guest" }, rooms: [...added, "deck", ...(isRecovered ? ["doc:1"] : [])] };
       assert.deepEqual([name, client.recovered, await rightsOf(nodes[0], client)], [name, isRecovered, rights]);
@@ -211,7 +219,7 @@ test("a revocation outlasts a kill of the node", async (t) => {
 test("below feature level 4, only a token with the same rights is taken", async (t) => {
   const cluster = new Cluster();
   t.after(() => cluster.stop());
-  const [node] = (await cluster.start(1, { ...SETTINGS, "cluster.max_feature_level": 3 })).nodes;
+  const [node] = (await cluster.start(1, { ...UNSET, "cluster.max_feature_level": 3 })).nodes;
   const client = await connect(t, node, { sub: "7", rooms: ["a"] }, "/kept");
   const errors = [["a"], ["a", "b"]].map(async (rooms) => (await renew(client, sign({ sub: "7", rooms }))).error);
   assert.deepEqual(await Promise.all(errors), [undefined, "Upgrading"]);

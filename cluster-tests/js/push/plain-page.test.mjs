@@ -20,7 +20,7 @@ before(async () => {
     response.end();
   };
   const webhook = { "webhook.url": backend.url, "webhook.secrets": WEBHOOK_SECRET, "webhook.events": "say" };
-  [node] = await start(hooks, 1, { compatibility: "0.1.5", "presence.rooms": "doc:*", ...webhook });
+  [node] = await start(hooks, 1, { "presence.rooms": "doc:*", ...webhook });
 });
 after(() => Promise.all(ends.map((end) => end())));
 

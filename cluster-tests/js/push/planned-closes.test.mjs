@@ -19,9 +19,9 @@ let owner, relay, older;
 
 before(async () => {
   const settings = { ...SETTINGS, apps: "relay", "auth.namespaces": "/", "namespaces./.recovery.max_age": "2m" };
-  await cluster.start(1, { ...settings, compatibility: "0.1.5" });
-  await cluster.addNode({ ...settings, compatibility: "0.1.5" });
-  await cluster.start(3, settings);
+  await cluster.start(1, settings);
+  await cluster.addNode(settings);
+  await cluster.start(3, { ...settings, compatibility: undefined });
   [owner, relay, older] = cluster.nodes;
 });
 after(() => cluster.stop());

@@ -45,7 +45,7 @@ test("on nodes that disagree on compatibility, the node of the call decides", as
   const cluster = new Cluster();
   t.after(() => cluster.stop());
   const newest = await cluster.addNode({ ...SETTINGS, compatibility: "0.1.5" });
-  const unset = await cluster.addNode(SETTINGS);
+  const unset = await cluster.addNode({ ...SETTINGS, compatibility: undefined });
   const oldest = await cluster.addNode({ ...SETTINGS, compatibility: "0.1.3" });
 
   await t.test("0.1.5 gives a new socket to a connected client and to an offline one", async (t) => {

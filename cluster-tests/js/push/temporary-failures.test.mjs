@@ -9,7 +9,7 @@ import { Backend, WEBHOOK_SECRET, range, tokenOf } from "../presence/site.mjs";
 import { RETRY_OPTIONS } from "./plain-page.mjs";
 import { call, note, ok, open, start } from "./push.mjs";
 
-const NEWEST = { compatibility: "0.1.5" };
+const UNSET = { compatibility: undefined };
 const PUBLISH = { "publish.events": "typing", "publish.rooms": "doc:*" };
 const MAY_JOIN = { may_join: ["doc:*"] };
 
@@ -44,7 +44,7 @@ describe("on one node with a rate limit", () => {
     const webhook = { "webhook.url": backend.url, "webhook.secrets": WEBHOOK_SECRET, "webhook.events": "say,fail" };
     const timeouts = { "webhook.timeout": "1m", drain_timeout: "1m" };
     const settings = { ...webhook, ...PUBLISH, ...timeouts, "limits.event_rate": 25 };
-    [[node], [released]] = await Promise.all([start(hooks, 1, { ...settings, ...NEWEST }), start(hooks, 1, settings)]);
+    [[node], [released]] = await Promise.all([start(hooks, 1, settings), start(hooks, 1, { ...settings, ...UNSET })]);
   });
   after(() => Promise.all(ends.map((end) => end())));
 
@@ -145,7 +145,7 @@ describe("on one node with a rate limit", () => {
 });
 
 test("without a quorum, joins, leaves and tokens wait, and then get no ack", async (t) => {
-  const settings = { ...NEWEST, ...PUBLISH, "cluster.lease": "4s", "raft.propose_timeout": "2s" };
+  const settings = { ...PUBLISH, "cluster.lease": "4s", "raft.propose_timeout": "2s" };
   const [own, ...others] = await start(t, 3, settings);
 
   // A busy machine can close a connection, or let the quorum return too late for the waiting events.

@@ -101,16 +101,21 @@ test("the status names each node with another behaviour", async (t) => {
   await untilWarnings(first);
 });
 
-test("the status names a node that is too old for the selected behaviour", async (t) => {
-  const program = releasedProgram(t, "0.1.4");
-  if (!program) return;
-  const settings = { ...SETTINGS, compatibility: "0.1.5" };
-  const cluster = await startCluster(t, 1, { ...settings, "cluster.max_feature_level": 5 });
-  cluster.programs[1] = program;
-  await cluster.addNode(settings);
-  const [node] = cluster.nodes;
-  await node.until("the warning", async () => /^n2 runs 0\.1\.4, which lacks/.test((await node.status()).warnings));
-});
+for (const [release, level, compatibility, expected] of [
+  ["0.1.4", 5, "0.1.5", /^n2 runs 0\.1\.4, which lacks/],
+  ["0.1.5", 6, "0.1.6", /^n2 .* 0\.1\.5, .* 0\.1\.6/],
+]) {
+  test(`the status names a node of ${release}, which is too old for the selected behaviour`, async (t) => {
+    const program = releasedProgram(t, release);
+    if (!program) return;
+    const settings = { ...SETTINGS, compatibility };
+    const cluster = await startCluster(t, 1, { ...settings, "cluster.max_feature_level": level });
+    cluster.programs[1] = program;
+    await cluster.addNode(settings);
+    const [node] = cluster.nodes;
+    await node.until("the warning", async () => expected.test((await node.status()).warnings));
+  });
+}
 
 test("a duration that is never by default accepts never and off", () => {
   for (const word of ["never", "off"]) {

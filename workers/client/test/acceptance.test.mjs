@@ -1,5 +1,6 @@
 // The package in Chromium under StrictMode, on three nodes of this version and of the oldest supported release.
 // TIMED=1 adds the later releases and the time limits, and sends 100 events beyond the rate limit. That needs a quiet machine.
+// LONG=1 adds only the later releases.
 
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
@@ -10,7 +11,7 @@ import { releasedProgram } from "../../test/lib/releases.mjs";
 import { startSite, until } from "./site.mjs";
 
 const IS_TIMED = process.env.TIMED === "1";
-const CURRENT = { compatibility: "0.1.5", "publish.events": "cursor", "publish.rooms": "doc:*" };
+const PUBLISH = { "publish.events": "cursor", "publish.rooms": "doc:*" };
 
 async function takesAtMost(t, ms, promise) {
   const start = Date.now();
@@ -32,6 +33,17 @@ const CASES = {
     await bob.sees("the other room", ({ list }) => list.room === "doc:b" && list.members === "bob");
     await ann.show({ list: "doc:a", second: "doc:b" });
     await ann.sees("two rooms", ({ list, second }) => list.members === "ann" && second?.members === "ann,bob");
+  },
+
+  async "hooks wait for a missing room, but not for an empty name"(t, { open }) {
+    const max = await open(t, "max", {});
+    await max.run(({ show }) => show({ list: undefined, panel: null }));
+    await max.sees("no room", ({ list, panel }) => list?.status === "left" && panel?.status === "left");
+    await max.show({ list: "doc:m", panel: null });
+    await max.sees("the room", ({ list }) => list.status === "joined" && list.members === "max");
+    assert.ok(!max.view.errors.some((code) => ["BadRequest", "Forbidden"].includes(code)));
+    await max.show({ list: "" });
+    await max.sees("the refusal", ({ list }) => list.status === "refused");
   },
 
   async "sends beyond the rate limit all arrive, in order"(t, { open, backend }) {
@@ -137,12 +149,14 @@ describe("the package on nodes", { concurrency: true }, () => {
   before(async () => (browser = await launch()));
   after(() => browser?.close());
 
-  for (const release of [undefined, "0.1.3", ...(IS_TIMED ? ["0.1.4"] : [])]) {
+  for (const release of [undefined, "0.1.3", ...(IS_TIMED || process.env.LONG ? ["0.1.4", "0.1.5"] : [])]) {
     test(`of ${release ?? "this version"}`, { concurrency: true }, async (t) => {
       const program = release ? releasedProgram(t, release) : FLOTILLA;
       if (!program) return;
-      const site = await startSite(t, browser, program, release ? {} : CURRENT);
-      const run = ([name, body]) => t.test(name, { timeout: 300_000 }, (t) => body(t, site, !release));
+      const isCurrent = !release || release === "0.1.5";
+      const settings = isCurrent ? { ...PUBLISH, ...(release && { compatibility: release }) } : {};
+      const site = await startSite(t, browser, program, settings);
+      const run = ([name, body]) => t.test(name, { timeout: 300_000 }, (t) => body(t, site, isCurrent));
       await Promise.all(Object.entries(CASES).map(run));
       for (const fault of Object.entries(FAULTS)) await run(fault);
       assert.deepEqual(site.pageErrors, []);

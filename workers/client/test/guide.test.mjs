@@ -90,7 +90,8 @@ test("the guide leads to a chat with a private room", async (t) => {
   await shows(ann, "ann: before");
   await eve.goto(url.replace("ann", "eve"));
   await checkEveIsOutside();
-  for (const file of ["/.env", "/.flotilla/addresses.json"]) assert.equal((await fetch(new URL(file, url))).status, 403);
+  for (const file of ["/.env", "/.flotilla/addresses.json"])
+    assert.equal((await fetch(new URL(file, url))).status, 403);
   const unsigned = { event: "say", args: ["chat:team", "unsigned", "1"], session: { user: "ann" } };
   assert.notEqual(await post("/api/webhook", { type: "event", data: unsigned }), 200);
 
