@@ -12,7 +12,7 @@ import { Polling, Socket, Tcp, frame } from "../lib/raw.mjs";
 const [first] = three;
 
 describe("hostile clients", () => {
-  withBystanders(three);
+  const bystanders = withBystanders(three);
 
   test("JSON that is nested without end closes its sender's connection", async (t) => {
     const bomb = "[".repeat(500_000);
@@ -56,7 +56,7 @@ describe("hostile clients", () => {
     const filler = "x".repeat(50_000);
     // Far more than the kernel's buffers hold for the slow one.
     for (let n = 0; n < 400; n += 1) {
-      await flood(clients[n % 3], { tag, n, filler });
+      await flood(clients[n % 3], { tag, n, filler }, [...clients, ...bystanders]);
     }
     for (const client of clients) {
       const got = await client.expectTagged(tag, 400);
@@ -73,7 +73,7 @@ describe("hostile clients", () => {
     const tag = unique("flood");
     const filler = "x".repeat(50_000);
     for (let n = 0; n < 200; n += 1) {
-      await flood(clients[0], { tag, n, filler });
+      await flood(clients[0], { tag, n, filler }, [...clients, ...bystanders]);
     }
     for (const client of clients) await client.expectTagged(tag, 200);
     assert.ok(idle.sid);
@@ -164,8 +164,11 @@ describe("hostile clients", () => {
   });
 });
 
-/** Sends to everyone, and waits for each twentieth to be agreed: of a slow cluster no queue shall be full. */
-async function flood(client, data) {
-  if (data.n % 20 === 19) await client.done("bcast", data);
-  else client.emit("bcast", data);
+/**
+ * Sends to everyone, and waits for the healthy `readers` after each twentieth message. Otherwise one poll could return
+ * the whole flood, and the official client would need longer than its ping timeout to read that.
+ */
+async function flood(client, data, readers) {
+  client.emit("bcast", data);
+  if (data.n % 20 === 19) await Promise.all(readers.map((reader) => reader.expectTagged(data.tag, data.n + 1)));
 }
