@@ -9,10 +9,13 @@ import subprocess
 import sys
 import tempfile
 import time
+import tomllib
 import urllib.request
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+MANIFEST = tomllib.loads((Path(__file__).resolve().parents[2] / "Cargo.toml").read_text())
+NEWEST_COMPATIBILITY: str = MANIFEST["workspace"]["package"]["version"]
 MAX_VOTERS = 3
 RESERVED_PORTS: collections.deque[socket.socket] = collections.deque(maxlen=64)
 WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -29,7 +32,8 @@ def free_port() -> int:
 
 def environment() -> dict[str, str]:
     """The settings of `make cluster`: the log is not synced, and a thread that wakes does not preempt another."""
-    return {"FLOTILLA_RAFT__DURABILITY": "os", "FLOTILLA_NODE__SCHEDULING": "batch"} | dict(os.environ)
+    local = {"FLOTILLA_RAFT__DURABILITY": "os", "FLOTILLA_NODE__SCHEDULING": "batch"}
+    return local | {"FLOTILLA_COMPATIBILITY": NEWEST_COMPATIBILITY} | dict(os.environ)
 
 
 class Node:

@@ -30,7 +30,6 @@ try {
   await once(web, "listening");
   const { port } = web.address();
   await cluster.start(3, {
-    compatibility: "0.1.6",
     "engine.cors_origins": `http://127.0.0.1:${port},http://localhost:${port}`,
   });
   console.log(`Open http://127.0.0.1:${port}/ in two windows. Ctrl-C stops everything.`);
