@@ -28,6 +28,7 @@ fn main() -> ExitCode {
         Some("run") => program.run(serve),
         Some("flags") => with_flags(program).report(),
         Some("express.io") => flotilla::main(configure_as_express_io),
+        Some("overload") => program.main(serve_slowly),
         Some("failing") => flotilla::main(|_io| Err::<(), _>("the database is away")),
         form => released(form == Some("released-check")).report(),
     }
@@ -66,4 +67,43 @@ async fn released(knows_check: bool) -> Result<(), Failure> {
         return Ok(());
     }
     Ok(Node::start(config.into()).await?.run().await?)
+}
+
+/// The Rust form of `js/faults/apps/overload.cjs`.
+fn serve_slowly(io: &Io) {
+    io.of("/").with(async |socket: Socket| {
+        let auth = socket.auth::<serde_json::Value>().unwrap_or_default();
+        let number = |key: &str| auth[key].as_u64().unwrap_or_default();
+        work(number("id"), number("ms")).await;
+        Ok::<(), flotilla::server::ConnectError>(())
+    });
+    io.of("/").on(
+        "work",
+        async |socket: Socket, Data(event): Data<(u64, u64, String)>, ack: Ack| {
+            let (id, milliseconds, _padding) = event;
+            work(id, milliseconds).await;
+            if id.is_multiple_of(20) {
+                socket.emit("progress", &id);
+            }
+            ack.send(&id)
+        },
+    );
+}
+
+#[expect(clippy::print_stdout, reason = "the test reads these lines")]
+async fn work(id: u64, milliseconds: u64) {
+    // With these locks, the capacity does not depend on the number of cores.
+    static CORE: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    static DATABASE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+    let time = std::time::Duration::from_millis(milliseconds);
+    println!("began {id}");
+    if std::env::var_os("WORK").is_some_and(|work| work == "computes") {
+        let _core = CORE.lock();
+        std::thread::sleep(time);
+    } else if !time.is_zero() {
+        let _connection = DATABASE.lock().await;
+        tokio::time::sleep(time).await;
+    }
+    println!("ended {id}");
 }
