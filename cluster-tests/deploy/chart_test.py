@@ -312,8 +312,17 @@ class Chart(unittest.TestCase):
         settings = {"compatibility": "0.1.2", "cluster": {"isolation_timeout": "1m", "rebalance_after": "1m"}}
         self.compare_with_release("0.1.4", {"existingSecret": "mine", "workers": WORKERS, "settings": settings})
 
+    def test_values_of_0_1_5_give_the_same_settings_and_immutable_fields(self):
+        self.compare_with_release("0.1.5", {"existingSecret": "mine", "workers": WORKERS, "settings": {"compatibility": "0.1.5"}})
+
     def test_unchanged_values_install_the_pods_of_0_1_4(self):
-        chart = released_chart("0.1.4", self.enterContext(tempfile.TemporaryDirectory()))
+        self.compare_pods_with_release("0.1.4")
+
+    def test_unchanged_values_install_the_pods_of_0_1_5(self):
+        self.compare_pods_with_release("0.1.5")
+
+    def compare_pods_with_release(self, version):
+        chart = released_chart(version, self.enterContext(tempfile.TemporaryDirectory()))
         for values in ({}, EVERYTHING, {"existingSecret": "mine", "workers": WORKERS}):
             values = values | {"image": {"tag": "mine"}}
             old, new = rendered(values, chart=chart), rendered(values)

@@ -239,6 +239,14 @@ class Rollouts(unittest.TestCase):
             self.assertEqual([self.variable("COMPATIBILITY"), self.variable("CLUSTER__ISOLATION_TIMEOUT")], [None, "30s"])
             self.assertEqual(self.kubelet.secrets(), secrets)
 
+    def test_release_of_0_1_5_keeps_its_compatibility(self):
+        chart = released_chart("0.1.5", self.enterContext(tempfile.TemporaryDirectory()))
+        self.upgrade({"settings": {"compatibility": "0.1.5"}}, chart=chart)
+        secrets = self.kubelet.secrets()
+        self.upgrade({}, "--reuse-values")
+        self.assertEqual(self.variable("COMPATIBILITY"), "0.1.5")
+        self.assertEqual(self.kubelet.secrets(), secrets)
+
     def test_subchart_of_0_1_2_is_not_renamed(self):
         released, old, new = (self.enterContext(tempfile.TemporaryDirectory()) for _ in range(3))
         parents = [parent_chart(old, "chat", chart=released_chart("0.1.2", released)), parent_chart(new, "chat")]

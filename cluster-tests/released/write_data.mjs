@@ -8,6 +8,7 @@ import { existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from "no
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
 import { fileURLToPath } from "node:url";
+import { NEWEST_RELEASE } from "../../workers/test/lib/releases.mjs";
 import { until } from "../../workers/test/lib/until.mjs";
 
 const { io } = createRequire(new URL("../js/", import.meta.url))("socket.io-client");
@@ -21,7 +22,7 @@ rmSync(data, { recursive: true, force: true });
 
 async function startNode(/** @type {string[]} */ settings) {
   const flags = ["--listen", "--admin", "--cluster-address"].flatMap((flag) => [flag, "127.0.0.1:0"]);
-  const all = ["raft.snapshot_interval=100", ...settings].flatMap((setting) => ["--set", setting]);
+  const all = ["raft.snapshot_interval=100", `compatibility=${NEWEST_RELEASE}`, ...settings].flatMap((setting) => ["--set", setting]);
   const child = spawn(program, ["--data-dir", data, "--log", "warn", ...flags, ...all], { stdio: "inherit" });
   process.on("exit", () => child.kill("SIGKILL"));
   await until("the addresses", () => existsSync(`${data}/addresses.json`));
@@ -59,6 +60,8 @@ const node = await startNode([
   "push.address=127.0.0.1:0",
   `auth.namespaces=${namespace}`,
   `auth.secrets=${randomBytes(24).toString("hex")}`,
+  "auth.claims.login=sid",
+  "auth.max_lifetime=1d",
   "presence.rooms=harbour",
   "presence.keys=username",
   "presence.notify=webhook",
@@ -76,7 +79,7 @@ async function call(/** @type {string} */ name, /** @type {object} */ body, head
 }
 
 async function logIn(/** @type {string} */ name) {
-  const auth = await call("token", { sub: name, rooms: ["crew"] });
+  const auth = await call("token", { sub: name, login: `phone of ${name}`, rooms: ["crew"] });
   const socket = io(`http://${node.listen}${namespace}`, { forceNew: true, reconnection: false, auth });
   await socket.emitWithAck("login", name);
   await socket.emitWithAck("join", "harbour");
@@ -88,12 +91,13 @@ async function logIn(/** @type {string} */ name) {
 async function changeRights(/** @type {string[]} */ ...names) {
   const [promoted, , offline] = await Promise.all(names.map(logIn));
   const to = (/** @type {string} */ user) => ({ namespace, session: { user } });
-  const { token } = await call("token", { sub: names[0], rooms: ["crew", "bridge"] });
+  const { token } = await call("token", { sub: names[0], login: `phone of ${names[0]}`, rooms: ["crew", "bridge"] });
   assert.ifError((await promoted.emitWithAck("flotilla:token", token)).error);
   await call("emit", { to: to(names[0]), event: "promoted" });
   await call("reconnect", { to: to(names[0]) });
   offline.io.engine.close();
   await call("revoke", { sub: names[1] });
+  await call("revoke", { sub: names[0], login: "lost tablet" });
   await call("disconnect", { to: to(names[2]) });
 }
 

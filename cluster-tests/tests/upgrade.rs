@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
-use cluster_tests::released::{Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4};
+use cluster_tests::released::{Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5};
 use cluster_tests::{traffic, wait};
 use flotilla::raft::state::FeatureLevel;
 use serde_json::{Value, json};
@@ -15,11 +15,14 @@ use tokio::task::LocalSet;
 
 use crate::load::{LoadedCluster, with_recovery};
 
+const NO_COMPATIBILITY: &str = "";
+
 struct Upgrade(LoadedCluster);
 
 impl Upgrade {
-    async fn start(nodes: usize, released: &Path) -> Self {
+    async fn start(nodes: usize, released: &Path, compatibility: &str) -> Self {
         let mut cluster = with_recovery(Cluster::builder(nodes))
+            .setting(&["compatibility"], compatibility)
             // Snapshots of each version are read by the other.
             .setting(&["raft", "snapshot_interval"], 100)
             .prepare()
@@ -109,12 +112,29 @@ async fn cluster_of_0_1_3_is_upgraded_and_rolled_back_under_load_and_loses_nothi
 }
 
 #[tokio::test]
+async fn cluster_of_0_1_4_is_upgraded_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_4, Route::Direct)).await;
+}
+
+#[tokio::test]
+#[ignore = "`make upgrades-test` runs it"]
 async fn cluster_of_0_1_4_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
     LocalSet::new().run_until(story(V0_1_4, Route::WithRollback)).await;
 }
 
-/// A rollback more than doubles the restarts. So `make test` rolls back only to the oldest and the
-/// newest release.
+#[tokio::test]
+async fn cluster_of_0_1_5_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing() {
+    LocalSet::new().run_until(story_with(V0_1_5, Route::WithRollback, "0.1.5")).await;
+}
+
+#[tokio::test]
+#[ignore = "`make upgrades-test` runs it"]
+async fn cluster_of_0_1_5_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_5, Route::WithRollback)).await;
+}
+
+/// A rollback more than doubles the restarts. So `make test-all` rolls back only to the oldest and
+/// the newest release.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Route {
     Direct,
@@ -122,8 +142,12 @@ enum Route {
 }
 
 async fn story(release: Release, route: Route) {
+    story_with(release, route, NO_COMPATIBILITY).await;
+}
+
+async fn story_with(release: Release, route: Route, compatibility: &str) {
     let Some(released) = release.binary() else { return };
-    let mut upgrade = Upgrade::start(3, &released).await;
+    let mut upgrade = Upgrade::start(3, &released, compatibility).await;
     // 0.1.0 has no metric for its level.
     if release.level > 1 {
         upgrade.expect_level(release.level).await;
@@ -158,13 +182,19 @@ async fn cluster_of_0_1_3_is_upgraded_with_parcels_in_use_and_loses_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "`make upgrades-test` runs it"]
 async fn cluster_of_0_1_4_is_upgraded_with_parcels_in_use_and_loses_nothing() {
     LocalSet::new().run_until(story_with_parcels(V0_1_4)).await;
 }
 
+#[tokio::test]
+async fn cluster_of_0_1_5_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+    LocalSet::new().run_until(story_with_parcels(V0_1_5)).await;
+}
+
 async fn story_with_parcels(release: Release) {
     let Some(released) = release.binary() else { return };
-    let mut upgrade = Upgrade::start(5, &released).await;
+    let mut upgrade = Upgrade::start(5, &released, NO_COMPATIBILITY).await;
     upgrade.expect_level(release.level).await;
     for id in upgrade.0.cluster.ids() {
         let mut room = ParcelRoom::join(&upgrade.0.cluster, &id).await;
@@ -307,6 +337,11 @@ async fn data_of_0_1_3_opens_whole() {
 #[tokio::test]
 async fn data_of_0_1_4_opens_whole() {
     data_opens_whole(V0_1_4).await;
+}
+
+#[tokio::test]
+async fn data_of_0_1_5_opens_whole() {
+    data_opens_whole(V0_1_5).await;
 }
 
 async fn data_opens_whole(release: Release) {

@@ -70,6 +70,10 @@ class Executor:
             env |= CALM
             cluster = [f"{self.programs}/cluster", "--nodes=3", f"--flotilla={self.programs / suite.nodes}"]
             cluster += [f"--config={tree / NODE_SETTINGS}", f"--client-dir={WEB}/socket.io-client/dist"]
+            # Without the variable, `cluster` would give the nodes the newest value.
+            if SWITCH not in env:
+                cluster = ["env", f"{SWITCH}=", *cluster]
+                command = ["env", "-u", SWITCH, *command]
             command = [*cluster, f"--dir={folder}/nodes", "--exec", *command]
         if suite.settings:
             command = ["bash", "-c", '. "$0" && exec "$@"', str(tree / suite.settings), *command]

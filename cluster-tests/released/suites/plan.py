@@ -20,7 +20,7 @@ ROOT = HERE.parents[2]
 TEST_FILES = ["*.test.mjs", "*_test.py"]
 NODE_SETTINGS = "deploy/local.toml"
 # The packages under test. Today's replace those of the release.
-PACKAGES = ("workers/node/", "workers/python/")
+PACKAGES = ("workers/node/", "workers/python/", "workers/client/src/", "workers/client/dist/")
 RELATIVE_PATH = re.compile(r"""["'](\.\.?/[^"'\n]+)["']""")
 
 

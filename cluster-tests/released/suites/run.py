@@ -83,7 +83,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--releases", nargs="*", default=[], help="versions, such as 0.1.2")
     parser.add_argument("--suites", nargs="*", default=[], help="names from suites.toml")
     parser.add_argument("--files", nargs="*", default=[], help="parts of the paths of test files")
-    parser.add_argument("--short", action="store_true", help="only the part that `make test` runs")
+    parser.add_argument("--short", action="store_true", help="only the part that `make test-all` runs")
     parser.add_argument("--list", action="store_true", help="prints the selected files, and runs nothing")
     parser.add_argument("--jobs", type=int, default=2, help="how many files run at once")
     parser.add_argument("--deadline", type=float, default=900, help="seconds for each file")

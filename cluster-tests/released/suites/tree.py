@@ -11,6 +11,7 @@ SHARED = [
     "cluster-tests/py/.venv",
     "node/web/node_modules",
     "workers/.venv",
+    "workers/client/node_modules",
     "target/debug",
     "target/programs.json",
     "target/released",
