@@ -1,4 +1,4 @@
-# Every command of the project. `make help` lists them; CI calls `make test`.
+# Every command of the project. `make help` lists them; cluster-tests/runner/parts.toml has those of the suites.
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
@@ -16,10 +16,12 @@ RESTART ?= 8
 DEV_ARGS ?=
 # The build that `make dev`, `make cluster`, `make run` and the examples run: `quick` compiles fast, `release` runs fast.
 PROFILE ?= quick
-# Options of `make test`: the parts to run, if not all; 1 skips those that have passed on this tree; how many suites run at once.
+# Options of `make test`, `test-all` and `test-long`: other parts to run; 1 skips those that have passed on this tree; how many suites run at once.
 PARTS ?=
 SKIP_PASSED ?=
 SUITES ?=
+# 1 lets `make test-all` leave out the parts of `make test`.
+SKIP_DAILY ?=
 # 2/4 runs the second quarter of the parts. 0 lifts their deadlines, as the options for long runs do.
 SHARD ?=
 DEADLINES ?= $(if $(MINUTES)$(FAULTS)$(ROWS)$(FUZZ_SECONDS),0,1)
@@ -43,7 +45,7 @@ PLAIN ?=
 LONG ?=
 # The programs with which `make bench-counts` compares the node.
 BASELINES ?= target/released/$(lastword $(RELEASES))/optimised
-# Options of `make comeback-test`: see cluster-tests/README.md. `make parity-test` takes SETUP, SEED and MINUTES, and `make soak` MINUTES.
+# Options of `make comeback-test`: see cluster-tests/README.md. `make parity-test` takes SETUP, SEED and MINUTES, and `make soak` and `make test-long` MINUTES.
 SETUP ?=
 SEED ?=
 FAULTS ?=
@@ -97,23 +99,27 @@ TEST_CLUSTER = $(call NODES_OF,flotilla) --delivery $(DELIVERY)
 # Long timeouts for suites that test no node failures, so that no node is declared dead when the machine stalls briefly.
 CALM := FLOTILLA_CLUSTER__LEASE=20s FLOTILLA_RAFT__PROPOSE_TIMEOUT=20s
 
-.PHONY: help setup web build dev cluster run dist check format quick test test-build programs unit-test part-test doc-test started-test \
-	cluster-test client-test differential-test matrix-test balancer-test browser-test dialects-test \
-	sim-test fuzz-test fuzz-build bench reference
+.PHONY: help setup web build dev cluster run dist check format quick test test-all test-long test-build programs part-test fuzz-build bench reference
+
+PART_TABLE := cluster-tests/runner/parts.toml
+# Prints `name: help` for each suite. This uses sed, because `make help` and `make cluster` need no Python.
+LIST_SUITES := sed -n -e '/^\[parts\./h' -e '/^help = /{H;g;s/^\[parts\.\(.*\)\]\nhelp = "\(.*\)"/\1: \2/p;}' $(PART_TABLE)
 
 # Prints a heading, and the commands whose names match a pattern but not a second one.
-help_group = awk -F ':.*\#\# ' 'BEGIN { print "$(1)" } /^[a-z-]+%?:.*\#\# / { sub("%", "NAME", $$1); sub(":.*", "", $$1); \
-	if ($$1 ~ /^($(2))$$/ && $$1 !~ /^($(3))$$/) printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-HELP_USE := dev|cluster|run|example-.*|build|site|dist
-HELP_DEVELOP := setup|types|check|quick|test|part-test
+help_group = { sed -n 's/^\([a-z%-]*\):.*\#\# /\1: /p' $(MAKEFILE_LIST); $(LIST_SUITES); } | \
+	awk -F ': ' 'BEGIN { print "$(1)" } { name = $$1; sub("%", "NAME", name); sub("^[^:]*: ", ""); \
+	if (name ~ /^($(2))$$/ && name !~ /^($(3))$$/) printf "  make %-20s %s\n", name, $$0 }'
+HELP_DAILY := setup|cluster|dev|build|check|types|quick|test|test-all|part-test
+HELP_USE := run|example-.*|site|dist
+HELP_TEST := .*-test|.*-check|test-long|released-suites|fault-table|reference
 HELP_MEASURE := bench.*|compare|soak
 
 help: ## Lists these commands.
-	@$(call help_group,Run and build,$(HELP_USE),none)
-	@$(call help_group,\nDevelop,$(HELP_DEVELOP),none)
-	@$(call help_group,\nSingle test suites,.*-test|fault-table|reference,$(HELP_DEVELOP))
+	@$(call help_group,Every day,$(HELP_DAILY),none)
+	@$(call help_group,\nRun and build,$(HELP_USE),none)
+	@$(call help_group,\nTest suites,$(HELP_TEST),$(HELP_DAILY))
 	@$(call help_group,\nMeasure,$(HELP_MEASURE),none)
-	@$(call help_group,\nOther,.*,$(HELP_USE)|$(HELP_DEVELOP)|$(HELP_MEASURE)|.*-test|fault-table|reference)
+	@$(call help_group,\nOther,.*,$(HELP_DAILY)|$(HELP_USE)|$(HELP_TEST)|$(HELP_MEASURE))
 
 .PHONY: tools npm-packages pip-packages kubernetes
 setup: tools web npm-packages pip-packages kubernetes ## Installs what the tests need. Without root, prints one command for the packages of the system.
@@ -154,7 +160,7 @@ $(LAUNCHERS_INSTALLED): workers/test/apps/launched/requirements.txt $(WORKERS_PY
 		--requirement $< --constraint workers/requirements.txt
 	@touch $@
 
-# Installs Debian packages for a command that is no part of `make test`. Without root, prints the command to run and fails.
+# Installs Debian packages for a command that is no part of `make test-all`. Without root, prints the command to run and fails.
 debian = { [ "$$(id -u)" = 0 ] || { echo "this needs: sudo apt-get install $(1)" >&2; exit 1; }; \
 	apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1); }
 
@@ -215,6 +221,10 @@ CHECKS := format js-check python-check shell-check packages-check programs test-
 check: TOOLS_FOR = $(CHECKS)
 check: tools $(CHECKS) ## Format and lints; a warning is an error.
 
+# The name in the first releases.
+.PHONY: workers-check
+workers-check: js-check python-check
+
 .PHONY: types cross-types smoke workflow-lint
 types: ## Only checks the types of the Rust workspace, with its tests and examples.
 	cargo check --locked --workspace --all-targets --keep-going
@@ -238,16 +248,6 @@ workflow-lint: ## Checks the workflow for GitHub Actions. Needs actionlint, or m
 format: tools
 	cargo fmt --all --check
 
-.PHONY: js-check python-check shell-check
-js-check: tools $(WORKERS_INSTALLED) $(CLIENT_BUILT) ## Format, lints and types of all JavaScript.
-	cluster-tests/runner/lint.py --language js
-
-python-check: tools $(WORKERS_PY_INSTALLED) ## Format, lints and types of all Python.
-	cluster-tests/runner/lint.py --language python
-
-shell-check: tools ## Lints of all shell scripts.
-	cluster-tests/runner/lint.py --language shell
-
 # The summary repeats the variables that change what the parts test.
 VARIANT := $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAULTS ROWS MINUTES PLAIN LONG,$(if $(filter-out file,$(origin $(name))),$(name)="$($(name))")))
 RUN_PARTS = $(RUNNER) --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) $(if $(filter 1,$(SKIP_PASSED)),--skip-passed) \
@@ -256,12 +256,54 @@ RUN_PARTS = $(RUNNER) --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) 
 quick: ## The check before a commit. It ends by naming the further suites that the changes need; SINCE=HEAD.
 	@$(RUN_PARTS) --advise '$(SINCE)' format unit-test doc-test differential-test
 
-test: ## Everything that CI runs; SKIP_PASSED=1 skips what has passed on this tree; PARTS="push-test sim-test" runs only these.
-	@$(RUN_PARTS) $(PARTS)
+test: ## The daily tests; SKIP_PASSED=1 skips what has passed on this tree; PARTS="push-test sim-test" runs only these.
+	@$(RUN_PARTS) $(if $(SHARD),,--tiers=daily) $(PARTS)
 
-.PHONY: runner-test
-runner-test: tools $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The runner of make test, the check of the tools, and the linters.
-	python3 cluster-tests/runner/run_tests.py
+test-all: ## Everything that CI runs, with the same options. It also needs a browser, servers and the Git history.
+	@$(RUN_PARTS) $(if $(filter 1,$(SKIP_DAILY)),--tiers=full) $(PARTS)
+
+test-long: ## The nightly job: new seeds for MINUTES=180 in all, and then the fault table and the suites of the releases.
+	@[[ "$(LONG_MINUTES)" =~ ^[1-9][0-9]*$$ ]] || { echo "MINUTES must be a whole number from 1" >&2; exit 1; }
+	@$(RUN_PARTS) --no-deadlines --tiers=long $(PARTS)
+
+# The rule of each suite in parts.toml. A single suite needs no `test-build`, because cargo builds the tests that it runs.
+SUITE_NAMES := $(shell $(LIST_SUITES) 2> /dev/null | sed 's/:.*//')
+part_list = $(shell sed -n '/^\[parts\.$(1)\]/,/^$$/{/^$(2) = /{s/.*=//;s/[]",[]//g;p;};}' $(PART_TABLE))
+.PHONY: $(SUITE_NAMES)
+.SECONDEXPANSION:
+$(SUITE_NAMES): %: tools $$(filter-out test-build,$$(call part_list,$$*,needs)) $$(call part_list,$$*,includes)
+	$(eval commands = $(or $(shell $(RUNNER) --commands $@),false))$(commands)
+
+# For the commands in parts.toml.
+WITH_NODE = FLOTILLA_BIN=$(abspath $(PROGRAMS))/flotilla
+TEST_RUNNER := node --test --test-reporter=spec --test-concurrency=1
+NODE_TEST = $(WITH_NODE) $(TEST_RUNNER) --test-timeout=900000
+# Generated tests can run for hours, and on another build.
+ENDLESS_TEST = FLOTILLA_BIN=$${FLOTILLA_BIN:-$(abspath $(PROGRAMS))/flotilla} $(TEST_RUNNER)
+NPM_RUN := npm --prefix $(JS) run --silent
+ON_CLUSTER = $(CALM) $(TEST_CLUSTER) --exec
+# Nodes that serve only the application of the given program, and none of the built-in ones.
+on_dialect = $(CALM) FLOTILLA_APPS='[]' $(call NODES_OF,$(1)) --exec
+# Each test starts several nodes, and a busy machine can look like a lost lease. So at most two tests run at once.
+# They start without cargo, which would wait for other builds.
+STORIES = cd cluster-tests && ../$(PROGRAMS)/stories --test-threads=2
+
+# `make test` runs these files of three large suites. They need no browser, no Redis and no release.
+DAILY_STORIES := any_node:: dead_node:: drain:: metrics:: node_loss:: partition:: quorum_loss:: recovery:: sessions::
+DAILY_WORKERS := api awaited-rooms backpressure client-events compatibility direct dropped-events emitter frameworks harmful-events \
+	leases lifecycle limits link logins moving outages placement presence python python-awaited-rooms python-emitter python-links \
+	python-restarts python-socketio restarts rolling-restart standby websocket
+DAILY_PUSH := failures guards logins publish reconnect recovery temporary-failures tokens
+# The test files of the folder $(1) with the names $(2), and all its others.
+named_files = $(2:%=$(CURDIR)/$(1)/%.test.mjs)
+other_files = $(filter-out $(named_files),$(wildcard $(CURDIR)/$(1)/*.test.mjs))
+
+LONG_MINUTES = $(or $(MINUTES),180)
+LONG_MAKE = $(MAKE) --no-print-directory PARTS= MINUTES=
+# One in $(1) of these minutes, rounded up.
+share = $$((($(LONG_MINUTES) + $(1) - 1) / $(1)))
+# Repeats the command $(2) with a new `seed` for a share of the minutes.
+with_new_seeds = while ((SECONDS < 60 * $(share))); do $(DRAW_SEED) && $(2) || exit 1; done
 
 # All targets compile with this wrapper, and select the whole workspace with the dependencies of its tests. With another
 # wrapper, cargo would compile our crates again. With another selection, it would also compile dependencies again.
@@ -295,19 +337,13 @@ DRAW_SEED = seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM + 1))) && echo "SEED=$
 # Most tests spend most of their time waiting, so three threads per core halve the run time.
 SIDE_BY_SIDE := --test-threads=$$((3 * $(CORES)))
 
-unit-test: tools ## The node's own tests: cores, properties, one node at its public API.
-	$(DRAW_SEED) && PROPTEST_RNG_SEED=$$seed $(TEST) --lib --test node --test whole_process -- $(SIDE_BY_SIDE) $(ONLY)
-
 # Compiles the node once, without optimisation and lints. The first run also compiles the dependencies whose features
 # differ from those of the whole workspace.
 part-test: ## The fast loop: the unit tests of one part of the node, PART=raft, or by name, ONLY=dropped_poll.
 	$(DRAW_SEED) && PROPTEST_RNG_SEED=$$seed cargo test --locked --package flotilla --lib --no-default-features --features planted-bugs \
 		-- $(SIDE_BY_SIDE) $(or $(ONLY),$(PART)::)
 
-doc-test: tools ## The code blocks of the documentation.
-	$(TEST) --doc
-
-.PHONY: released-binaries released-build released-test
+.PHONY: released-binaries released-build
 # Builds the newest release. The tests also use each older one whose program is there.
 BUILT_RELEASES = $(if $(filter 1,$(FLOTILLA_REQUIRE_RELEASES)),$(RELEASES),$(lastword $(RELEASES)))
 released-binaries: ## Builds the newest release for the tests; FLOTILLA_REQUIRE_RELEASES=1 builds all.
@@ -318,121 +354,32 @@ released-suites upgrades-test: export FLOTILLA_REQUIRE_RELEASES = 1
 released-build: programs
 	cluster-tests/released/programs.py build
 
-released-test: released-build ## The releases' examples, tests, public paths and the programs in their docs, built against this version.
-	cluster-tests/released/programs.py run $(ONLY)
-
-.PHONY: released-suites released-suites-test upgrades-test
+.PHONY: released-suites upgrades-test
 RELEASED_SUITES := cluster-tests/released/suites
 
 released-suites: export PATH := $(PATH):$(CURDIR)/target/helm/bin
 released-suites: programs setup released-binaries ## All JavaScript and Python suites of the releases, unchanged, on this version. Only some: RELEASE=0.1.2 SUITE=push ONLY=tokens
 	$(RELEASED_SUITES)/run.py --programs $(PROGRAMS) --jobs $(or $(SUITES),2) --releases $(RELEASE) --suites $(SUITE) --files $(ONLY)
 
-released-suites-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## A short part of make released-suites.
-	python3 $(RELEASED_SUITES)/suites_test.py
-	$(RELEASED_SUITES)/run.py --programs $(PROGRAMS) --jobs 1 --short --name short
-
 upgrades-test: TOOLS_FOR = cluster-test npm-packages pip-packages
-upgrades-test: programs released-binaries $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The long rounds of upgrades, rollbacks and mixed workers, for every release. Not part of make test.
-	cd cluster-tests && ../$(PROGRAMS)/stories --test-threads=2 --include-ignored upgrade::
-	ALL_TURNS=1 FLOTILLA_BIN=$(abspath $(PROGRAMS))/flotilla node --test --test-reporter=spec --test-timeout=900000 workers/test/releases.test.mjs
-
-started-test: programs $(JS_INSTALLED) ## docs/getting-started.md, as a newcomer follows it.
-	node --test --test-reporter=spec --test-timeout=900000 $(JS)/examples/getting-started.test.mjs
-
-# Each test starts several nodes, and a busy machine can look like a lost lease. So at most two tests run at once.
-# They start without cargo, which would wait for other builds.
-cluster-test: programs released-binaries ## Tests of several real nodes with faults.
-	cd cluster-tests && ../$(PROGRAMS)/stories --test-threads=2 $(ONLY)
-
-# The optimised `simulate` runs the seeds. With PLAIN=1, cargo also builds a plain one, which must write the same history.
-sim-test: programs ## The deterministic simulation.
-	FLOTILLA_SIMULATE=$(CURDIR)/$(PROGRAMS)/simulate $(if $(filter 1,$(PLAIN)),cargo,$(CARGO)) test --locked --workspace --no-fail-fast --test 'sim*'
-
-client-test: programs $(JS_INSTALLED) ## Official and raw clients against real clusters.
-	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent client
-	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent raw
-	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent grpc
-	. $(JS)/timers/settings.sh && $(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent timers
-	. $(JS)/msgpack/settings.sh && $(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent msgpack
-
-.PHONY: options-test
-options-test: programs $(JS_INSTALLED) $(PY_INSTALLED) ## The options of clients and servers, with compression and the PROXY protocol.
-	. $(JS)/options/settings.sh && FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla $(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent options
-
-differential-test: programs $(JS_INSTALLED) ## Raw scripts against a node and the official server: the same answers, byte for byte.
-	@for eio3 in false true; do \
-		FLOTILLA_ENGINE__ALLOW_EIO3=$$eio3 $(CALM) $(TEST_CLUSTER) --exec bash $(JS)/reference/differential.sh || exit 1; \
-	done
+upgrades-test: programs released-binaries $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The long rounds of upgrades, rollbacks and mixed workers, for every release. Not part of make test-all.
+	$(STORIES) --include-ignored upgrade::
+	ALL_TURNS=1 $(NODE_TEST) workers/test/releases.test.mjs
 
 # Debian has no packages of Helm and of Kubernetes' servers. Without them and without micromamba, the tests of the chart are skipped.
-.PHONY: deploy-test
 kubernetes deploy-test: export PATH := $(PATH):$(CURDIR)/target/helm/bin
 kubernetes:
 	@hash helm etcd kube-apiserver kube-controller-manager 2> /dev/null || ! command -v micromamba > /dev/null || \
 		micromamba create --quiet --yes --prefix $(CURDIR)/target/helm --channel conda-forge kubernetes-helm kubernetes-server etcd
-
-deploy-test: programs kubernetes $(JS_INSTALLED) $(PY_INSTALLED) $(WORKERS_INSTALLED) ## The files in deploy/, with a running cluster and Prometheus.
-	$(PY)/.venv/bin/ruff check --no-cache --select E4,E7,E9,F,B cluster-tests/deploy
-	$(CALM) $(TEST_CLUSTER) --exec $(PY)/.venv/bin/python cluster-tests/deploy/run.py
 
 # A separate package with its own target directory, because the crate under test depends on a TLS library.
 .PHONY: rust-client
 rust-client: tools
 	$(CARGO) build --locked --manifest-path cluster-tests/rust-client/Cargo.toml --target-dir target/rust-client
 
-# The nodes run a test application that also exists for the official server: see cluster-tests/matrix/README.md.
-matrix-test: programs rust-client $(JS_INSTALLED) $(PY_INSTALLED) ## Runs the same scenarios with every client library.
-	@for parser in default msgpack; do \
-		(. $(JS)/matrix/settings.sh && FLOTILLA_SOCKETIO__PARSER=$$parser $(CALM) $(call NODES_OF,scenarios) \
-			--exec bash $(JS)/matrix/run.sh) || exit 1; \
-	done
-
-balancer-test: programs $(JS_INSTALLED) ## The client suites through HAProxy, with round-robin by connection and by request.
-	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent balancer
-
-browser-test: programs $(JS_INSTALLED) ## The demo page and the admin UI in Chromium; UPDATE_SCREENSHOT=1 renews docs/demo.png.
-	PROGRAMS=$(CURDIR)/$(PROGRAMS) npm --prefix $(JS) run --silent demo
-	$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent browser
-	FLOTILLA_APPS=relay,admin FLOTILLA_ADMIN_UI__PASSWORD=password-of-the-test FLOTILLA_ADMIN_UI__DIR=$(CURDIR)/$(ADMIN_UI_DIR) \
-		$(CALM) $(TEST_CLUSTER) --exec npm --prefix $(JS) run --silent admin
-
-# Nodes that serve only the application of the given program, and none of the built-in ones.
-DIALECT = FLOTILLA_APPS='[]' $(call NODES_OF,$(1))
-
-dialects-test: programs $(JS_INSTALLED) ## Applications in each dialect, and the dialects' examples with their pages, on three nodes.
-	. $(JS)/api/settings.sh && $(CALM) $(call DIALECT,dialects) --exec npm --prefix $(JS) run --silent api
-	@for dialect in controllers routes; do \
-		$(CALM) $(call DIALECT,dialects) --exec npm --prefix $(JS) run --silent $$dialect || exit 1; \
-	done
-	@for example in $(EXAMPLES); do \
-		$(CALM) $(call DIALECT,examples/$$example) --exec npm --prefix $(JS) run --silent $$example-example || exit 1; \
-	done
-
-.PHONY: workers-test example-node
-workers-test: programs released-binaries $(WORKERS_INSTALLED) $(LAUNCHERS_INSTALLED) ## Workers for Node.js and Python on real clusters, under load and with restarts.
-	cd workers && FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm test --silent
-
-.PHONY: parity-test
-parity-test: programs $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Random programs on workers and on the official servers with Redis, which must agree; MINUTES=60 runs longer.
-	cd workers && FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla node --test --test-reporter=spec --test-concurrency=1 test/differential/*.test.mjs
-
-.PHONY: push-test
-push-test: programs released-binaries $(JS_INSTALLED) $(CLIENT_BUILT) ## The HTTP API and tokens on real clusters, and the programs in docs/push.md and docs/presence.md.
-	php -l docs/examples/backend.php && diff docs/examples/backend.go <(gofmt docs/examples/backend.go)
-	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent push
-
-.PHONY: packages-check packages-test
-packages-check: tools ## The licences of the dependencies, and the versions of the packages.
-	deploy/notices.py > /dev/null
-	deploy/release.py --versions
-
-packages-test: programs $(JS_INSTALLED) $(CLIENT_BUILT) $(WORKERS_PY_INSTALLED) ## The packages, and docs/production.md on three network namespaces.
-	rm -rf target/$@ && PATH="$(CURDIR)/workers/.venv/bin:$$PATH" deploy/dist.sh $(PROGRAMS)/flotilla target/$@
-	FLOTILLA_DIST=$(CURDIR)/target/$@ node --test --test-reporter=spec --test-concurrency=1 --test-timeout=900000 $(JS)/packages/*.test.mjs
-
+.PHONY: example-node
 .PHONY: images-test
-images-test: $(JS_INSTALLED) ## Builds both Dockerfiles with buildah, from stand-ins for their base images, and runs them. Not part of make test.
+images-test: $(JS_INSTALLED) ## Builds both Dockerfiles with buildah, from stand-ins for their base images, and runs them. Not part of make test-all.
 	@hash buildah mmdebstrap pgrep 2> /dev/null || $(call debian,buildah mmdebstrap procps)
 	$(JS)/images/build.sh target/images
 	FLOTILLA_IMAGES=$(CURDIR)/target/images node --test --test-reporter=spec $(JS)/images/images.test.mjs
@@ -448,7 +395,7 @@ $(MDBOOK):
 	else cargo install --locked --root $(MDBOOK_ROOT) mdbook@$(MDBOOK_VERSION); fi
 
 # Runs no tests. The script takes the place of rustdoc, and so can use the dependencies that the tests have built.
-.PHONY: rustdoc site site-test
+.PHONY: rustdoc site
 rustdoc:
 	@rm -rf target/$@
 	RUSTDOC=$(CURDIR)/deploy/site/rustdoc.sh RUSTDOC_OUTPUT=$(CURDIR)/target/$@ $(TEST) --doc
@@ -456,43 +403,18 @@ rustdoc:
 site: $(MDBOOK) rustdoc ## Builds the manual as a site with search, with rustdoc and the reference of the HTTP API, in target/site.
 	MDBOOK=$(MDBOOK) deploy/site/build.py target/rustdoc target/$@
 
-site-test: tools site $(JS_INSTALLED) ## The links of the site and of rustdoc; its search, and its width on a phone, in Chromium.
-	node --test --test-reporter=spec --test-concurrency=1 --test-timeout=900000 $(JS)/site/*.test.mjs
-
-.PHONY: parcels-test
-parcels-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Packets that travel beside the log, on five and six nodes, also with kills.
-	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla npm --prefix $(JS) run --silent parcels
-
-.PHONY: presence-test
-presence-test: programs released-binaries $(JS_INSTALLED) ## Presence and the webhook through kills and failing backends.
-	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla node --test --test-reporter=spec --test-concurrency=2 $(JS)/presence/*.test.mjs
-
-.PHONY: storms-test
-storms-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Many clients at once, and the limits that the clients of a dead node meet.
-	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla node --test --test-reporter=spec --test-timeout=900000 $(JS)/storms/*.test.mjs
-
-.PHONY: comeback-test
-comeback-test: programs released-binaries $(JS_INSTALLED) $(CLIENT_BUILT) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The whole product, with random set-ups, actions and faults; MINUTES=30 runs longer.
-	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(PROGRAMS)/flotilla} node --test --test-reporter=spec --test-concurrency=4 $(JS)/comeback/*.test.mjs
-
-.PHONY: faults-test fault-table
-faults-test: programs $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The known rows of the fault table, without its time limits.
-	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(PROGRAMS)/flotilla} node --test --test-reporter=spec $(JS)/faults/*.test.mjs
-
+.PHONY: fault-table
 fault-table: TOOLS_FOR = faults-test
 fault-table: tools build $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Each lasting fault of a node or a link must do no more harm than kill -9; ROWS=pattern.
+	@$(BUILD) --release --bin programs
 	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(FLOTILLA)} TIMED=1 ROWS="$${ROWS:-.}" node --test-reporter=spec $(JS)/faults/table.test.mjs
 
 example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
 	@PORT=$(PORT) FLOTILLA_BIN="$(CURDIR)/target/$(PROFILE)/flotilla" exec node workers/example/run.mjs
 
-.PHONY: example-react page-test
+.PHONY: example-react
 example-react: local-build $(CLIENT_BUILT) ## Runs a React chat with a Python backend on three nodes until Ctrl-C.
 	@PORT=$(PORT) RESTART=$(RESTART) FLOTILLA_BIN="$(CURDIR)/target/$(PROFILE)/flotilla" exec node workers/client/example/run.mjs
-
-page-test: programs released-binaries $(JS_INSTALLED) $(WORKERS_INSTALLED) $(CLIENT_BUILT) ## The client package and the React chat in Chromium, through faults; TIMED=1 FAULTS=all adds time limits and slow faults.
-	FLOTILLA_BIN=$(CURDIR)/$(PROGRAMS)/flotilla node --test --test-reporter=spec --test-concurrency=1 --test-timeout=900000 \
-		workers/client/test/*.test.mjs workers/client/example/*.test.mjs
 
 example-%: web-if-possible ## Runs an example of node/examples on three nodes until Ctrl-C: make example-routes.
 	@$(LOCAL_BUILD) --example $*
@@ -514,12 +436,6 @@ fuzz-build: tools
 	@$(call link_programs,$(FUZZERS).json,$(FUZZERS))
 
 fuzz_limit = $(if $(FUZZ_SECONDS),-max_total_time=$(FUZZ_SECONDS),-runs=$(or $(patsubst $(1)=%,%,$(filter $(1)=%,$(FUZZ_RUNS))),100000))
-
-fuzz-test: fuzz-build ## Each fuzz target, of the codecs and of queries, as many at once as there are cores; FUZZ_SECONDS=600 runs longer.
-	@$(DRAW_SEED) && export seed && printf '%s\n' $(foreach name,$(FUZZ_TARGETS),$(name) $(call fuzz_limit,$(name))) | xargs -P "$$(nproc)" -n 2 bash -c \
-		'found=target/fuzz-corpus/$$0; mkdir -p $$found; \
-		$(FUZZERS)/fuzz_$$0 $$found node/fuzz/corpus/$$0 -artifact_prefix=$$found- $$1 -seed=$$seed -verbosity=0 -print_final_stats=1 > $$found.log 2>&1; \
-		status=$$?; echo "fuzzing $$0 with $$1"; [ $$status = 0 ] && grep ^stat:: $$found.log || cat $$found.log; exit $$status'
 
 GROWTH = { command -v ss > /dev/null || $(call debian,iproute2); } && \
 	python3 cluster-tests/compare/growth.py --flotilla $(FLOTILLA) $(GROWTH_ARGS)

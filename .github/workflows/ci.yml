@@ -78,7 +78,7 @@ jobs:
         with:
           path: target/released/*/flotilla
           key: ${{ needs.releases.outputs.key }}
-      - run: make test SHARD=${{ matrix.shard }} 2>&1 | tee test.log
+      - run: make test-all SHARD=${{ matrix.shard }} 2>&1 | tee test.log
       - name: Summary
         if: ${{ !cancelled() }}
         run: sed -n '/^== parts ==$/,$s/^/    /p' test.log >> "$GITHUB_STEP_SUMMARY"
@@ -164,18 +164,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        command:
-          - make released-suites
-          - make upgrades-test
-          - make sim-test PLAIN=1 LONG=1
-          - make released-test LONG=1
-          - make comeback-test MINUTES=30
-          - make fault-table
-          - make page-test TIMED=1 FAULTS=all
-          - make parity-test MINUTES=30
-          - FLOTILLA_FAULTS=500 make cluster-test ONLY="faults::"
-          - make fuzz-test FUZZ_SECONDS=600
-          - make soak
+        shard: [1/5, 2/5, 3/5, 4/5, 5/5]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
@@ -194,11 +183,12 @@ jobs:
           path: target/released/*/flotilla
           key: ${{ needs.releases.outputs.key }}
       - run: make setup
-      - run: ${{ matrix.command }}
+      - run: make test-long SHARD=${{ matrix.shard }}
       - uses: actions/upload-artifact@v6
         if: always()
         with:
           name: logs-long-${{ strategy.job-index }}
           path: |
+            target/parts/*.log
             target/*-test/**/*.log
             target/fuzz-corpus/*-crash-*

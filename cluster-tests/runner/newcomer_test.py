@@ -24,7 +24,7 @@ REAL = "bash sh env make nice sed mkdir dirname flock"
 FAKE = """cargo cc c++ node npm chromium haproxy nginx redis-server openssl pkg-config prometheus promtool php go git
     curl jq ip lintian shellcheck"""
 # What these tests do not run. With --old-file, make takes them as done.
-BUILT = ["--old-file=programs", "--old-file=cluster-tests/js/node_modules/.package-lock.json"]
+BUILT = ["--old-file=programs", "--old-file=npm-packages"]
 
 
 class Machine(unittest.TestCase):
@@ -65,6 +65,8 @@ class Machine(unittest.TestCase):
         makefile = self.tree / "Makefile"
         names = "|".join(tomllib.loads((HERE / "parts.toml").read_text())["parts"])
         makefile.write_text(re.sub(rf"(?m)^({names}):(?! export).*\n(\t.*\n)*", r"\1: ; @:\n", makefile.read_text()))
+        table = self.tree / "cluster-tests/runner/parts.toml"
+        table.write_text(re.sub(r"(?ms)^run = \[.*?\]$", 'run = ["true"]', table.read_text()))
 
     def install_commands(self) -> set[str]:
         return set(re.findall(r"(?m)^ *(.*apt-get install.*)$", self.output))
@@ -93,7 +95,7 @@ class Tools(Machine):
     def test_suites_that_have_their_tools_run_and_the_others_fail_the_run(self) -> None:
         self.remove("redis-server", "php")
         self.empty_the_parts()
-        self.assertEqual(self.make("test"), 2)
+        self.assertEqual(self.make("test-all"), 2)
         self.assertTrue(self.output.startswith("MISSING TOOLS: php, redis-server\n"), self.output)
         not_run = re.findall(r"(?m)^NOT RUN: (.*)", self.output)
         self.assertIn("push-test, which needs php", not_run)
@@ -127,6 +129,38 @@ class Tools(Machine):
         self.assertEqual(self.make("test", "PARTS=push-test client-test"), 2)
         self.assertIn("NOT RUN: push-test, which needs tools", self.output)
         self.assertIn("client-test", self.passed())
+
+
+class Tiers(Machine):
+    def suites_of(self, *arguments: str) -> set[str]:
+        self.assertEqual(self.make(*arguments), 0, self.output)
+        return {name for name in self.passed() if name.endswith(("-test", "-check")) or name.startswith("long-")}
+
+    def test_daily_tests_need_no_server_no_browser_and_no_git(self) -> None:
+        self.remove(*set(FAKE.split()) - {"cargo", "cc", "node", "npm", "openssl"})
+        self.empty_the_parts()
+        self.assertLessEqual({"js-check", "unit-test", "sim-test", "workers-daily-test"}, self.suites_of("test"))
+        self.assertNotIn("released-binaries", self.passed())
+
+    def test_ci_runs_each_suite_once_and_the_daily_tests_name_the_rest(self) -> None:
+        self.empty_the_parts()
+        daily = self.suites_of("test")
+        left_out = re.findall(r"(?m)^LEFT OUT.*: (.*)", self.output)[0].split()
+        self.assertCountEqual(self.suites_of("test-all", "SKIP_DAILY=1"), left_out)
+        self.assertCountEqual(self.suites_of("test", "SHARD=1/1"), [*daily, *left_out])
+        self.assertTrue(self.suites_of("test-long").isdisjoint([*daily, *left_out]))
+
+    def test_named_suite_includes_its_daily_part(self) -> None:
+        self.empty_the_parts()
+        self.assertEqual(self.suites_of("test", "PARTS=push-test"), {"push-test", "push-daily-test"})
+
+    def test_suite_gets_its_variables_and_goes_on_after_a_failed_command(self) -> None:
+        self.script(self.tree / "target/programs/cluster", 'echo "ran $*"; case "$*" in *raw) exit 1;; esac')
+        for name in ("timers", "msgpack"):
+            self.script(self.tree / "cluster-tests/js" / name / "settings.sh")
+        self.assertEqual(self.make(*BUILT, "client-test", "NODES=5"), 2)
+        ran = re.findall(r"(?m)^ran --nodes 5 .* (\w+)$", self.output)
+        self.assertEqual(ran, ["client", "raw", "grpc", "timers", "msgpack"])
 
 
 class Releases(Machine):

@@ -31,6 +31,8 @@ FAILURES = re.compile(r"^(failures:|✖ failing tests:|=+ FAILURES =+)$|^(FAIL|E
 SKIPPED_TEST = re.compile(r"^\s*\N{SMALL HYPHEN-MINUS} |(^|\.\.\. )skipped ['\"]|^test .* \.\.\. ignored")
 # Tests that a filter leaves out, those that another test runs, and code in the docs that is no test.
 NOT_MISSING = re.compile(r"(test name does not match pattern|` runs it|\(line \d+\) \.\.\. ignored)$")
+# Precedes the reason in such a report.
+SKIPPED_NAME = re.compile(r"^.*?( # |ignored, |skipped ['\"](\S+::\S+ )?)")
 SEED = re.compile(r"SEED=\[?\d")
 # The part that installs packages of the system. It runs only if one is missing, and root can install it.
 INSTALLER = "tools"
@@ -46,6 +48,10 @@ class Part:
     """parts.toml explains the fields."""
 
     name: str
+    tier: str = "full"
+    help: str | None = None
+    run: list[str] = field(default_factory=list)
+    includes: list[str] = field(default_factory=list)
     needs: list[str] = field(default_factory=list)
     tools: list[str] = field(default_factory=list)
     takes: dict[str, int] = field(default_factory=dict)
@@ -61,6 +67,10 @@ class Part:
     @property
     def log(self) -> Path:
         return LOGS / f"{self.name}.log"
+
+    def recipe(self) -> str:
+        """One line for make that runs all commands, and fails if one of them does."""
+        return "; ".join(["failed=0", *(f"( {command} ) || failed=1" for command in self.run), "exit $$failed"])
 
     def excerpt(self) -> list[str]:
         """The lines of the log that name the first failed test and its reason, or else the last ones."""
@@ -223,7 +233,7 @@ class Run:
         print(f"== {part.name} starts; its output is in {part.log}", flush=True)
         part.stamp.unlink(missing_ok=True)
         # These have just been made. To make them again would wait for cargo, and replace programs that are in use.
-        made = [f"--old-file={name}" for name in sorted(with_needs(self.parts, part.needs))]
+        made = [f"--old-file={name}" for name in sorted(with_needs(self.parts, part.needs)) + part.includes]
         if part.name == INSTALLER:
             options = [f"PARTS={' '.join(self.installed_for)}"]
         else:
@@ -289,8 +299,9 @@ class Run:
         if self.skipped:
             print(f"SKIPPED, passed on this tree before: {' '.join(self.skipped)}")
         for name in self.passed + self.failed:
-            for line in self.parts[name].skipped_tests():
-                print(f"SKIPPED in {name}: {line}")
+            reasons = Counter(SKIPPED_NAME.sub("", line).rstrip("'\"") for line in self.parts[name].skipped_tests())
+            for reason, count in reasons.items():
+                print(f"SKIPPED in {name}: {f'{count} tests: ' if count > 1 else ''}{reason}")
         for name in self.timed_out:
             minutes = self.parts[name].deadline_minutes
             print(f"TIMED OUT: {name} was killed after {minutes} minutes. On a very slow machine, set DEADLINES=0")
@@ -309,7 +320,7 @@ class Run:
 
 def print_advice(parts: list[Part], since: str) -> None:
     if not is_clone() or not shutil.which("git"):
-        print("Without Git, it is unknown which further suites the changes need. `make test` runs all of them.")
+        print("Without Git, it is unknown which further suites the changes need. `make test-all` runs all of them.")
         return
     try:
         changed = changed_paths(since)
@@ -323,7 +334,9 @@ def print_advice(parts: list[Part], since: str) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("parts", nargs="*", help="by default all")
+    parser.add_argument("parts", nargs="*", help="by default those of the tiers")
+    parser.add_argument("--tiers", default="daily,full", help="daily, full or long, with commas")
+    parser.add_argument("--commands", action="store_true", help="only prints the recipe of a part, for make")
     parser.add_argument("--table", type=Path, default=Path(__file__).with_name("parts.toml"))
     parser.add_argument("--suites", type=int, help="how many suites may run at once")
     parser.add_argument("--tools", action="store_true", help="only installs or names the missing tools of the parts")
@@ -344,11 +357,15 @@ def main() -> int:
         return provide_tools(tools_table, tools_of(parts, names))
     if unknown:
         parser.error(f"there is no part {' '.join(unknown)}. The parts are: {' '.join(parts)}")
+    if options.commands:
+        print(parts[options.parts[0]].recipe())
+        return 0
     slots = count_slots(table["slots-per-core"], options.suites)
 
     LOGS.mkdir(parents=True, exist_ok=True)
     run = Run(parts, slots, options.variant, has_deadlines=not options.no_deadlines)
-    wanted = options.parts or list(parts)
+    named = list(dict.fromkeys(each for name in options.parts for each in [*parts[name].includes, name]))
+    wanted = named or [name for name, part in parts.items() if part.tier in options.tiers.split(",")]
     if options.shard:
         wanted = shard(parts, wanted, *options.shard)
     waiting = run.check_tools(tools_table, run.choose(wanted, options.skip_passed and not is_ci()))
@@ -359,6 +376,9 @@ def main() -> int:
     except KeyboardInterrupt:
         run.interrupt()
     run.print_summary(waiting)
+    if options.tiers == "daily" and not named:
+        left_out = [name for name, part in parts.items() if part.tier == "full" and part.run]
+        print(f"LEFT OUT, and run by `make test-all`: {' '.join(left_out)}")
     if options.advise:
         print_advice([part for name, part in parts.items() if name not in run.passed + run.failed], options.advise)
     return 1 if run.failed or waiting else 0

@@ -166,6 +166,11 @@ class Runner(unittest.TestCase):
             self.assertEqual(self.run_parts("bad", "--skip-passed"), (0, ["build", "bad"]))
             self.assertEqual(re.findall(r"(?m)^SKIPPED in bad: .* (\w+)'?$", self.output), ["time", "root", "helm"])
 
+    def test_skipped_tests_get_one_line_for_each_reason(self) -> None:
+        self.write("target/said", "skipped 'old::a needs Git'\nskipped 'old::b needs Git'\nskipped 'needs root'\n")
+        self.run_parts("whole")
+        self.assertEqual(re.findall(r"SKIPPED in whole: (.*)", self.output), ["2 tests: needs Git", "needs root"])
+
     def test_part_that_must_be_complete_fails_in_ci_if_it_skips_a_test(self) -> None:
         self.write("target/said", "skipped 'needs root'\n")
         self.assertEqual(self.run_parts("whole")[0], 0)
@@ -178,7 +183,7 @@ class Runner(unittest.TestCase):
     def test_archive_skips_what_has_passed_and_gets_advice(self) -> None:
         shutil.rmtree(self.root / ".git")
         self.assertEqual(self.run_parts("good", "--advise=HEAD"), (0, ["build", "good"]))
-        self.assertTrue(self.output.endswith("`make test` runs all of them.\n"), self.output)
+        self.assertTrue(self.output.endswith("`make test-all` runs all of them.\n"), self.output)
         self.assertEqual(self.run_parts("good", "--skip-passed"), (0, []))
         self.write("src/file")
         self.assertEqual(self.run_parts("good", "--skip-passed"), (0, ["build", "good"]))
@@ -201,6 +206,7 @@ class Table(unittest.TestCase):
         self.parts = self.table["parts"]
         rules = re.findall(r"(?m)^([a-z-]+):(?!=| export)([^#\n]*)", (ROOT / "Makefile").read_text())
         self.rules = {name: prerequisites.split() for name, prerequisites in rules}
+        self.suites = {name for name, part in self.parts.items() if "run" in part}
 
     def needs(self, name: str) -> set[str]:
         direct = self.parts[name].get("needs", [])
@@ -208,14 +214,44 @@ class Table(unittest.TestCase):
 
     def test_each_suite_of_the_makefile_is_a_part(self) -> None:
         suites = {name for name in self.rules if name.endswith(("-test", "-check"))}
-        self.assertEqual(suites - set(self.parts), {"part-test", "images-test", "upgrades-test"})
+        self.assertEqual(suites - set(self.parts), {"part-test", "images-test", "upgrades-test", "workers-check"})
 
     def test_parts_need_what_their_rules_need(self) -> None:
         installers = ["web", "npm-packages", "pip-packages"]
         installer_of = {file: name for name in installers for file in self.rules[name]}
-        for name in set(self.parts) - set(installers):
+        for name in set(self.parts) - set(installers) - self.suites:
             for prerequisite in set(self.rules[name]) - {"tools", "$(MDBOOK)"}:
                 self.assertIn(installer_of.get(prerequisite, prerequisite), self.needs(name), name)
+
+    def make(self, *arguments: str) -> str:
+        return subprocess.check_output(["make", *arguments], cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True)
+
+    def test_make_reads_the_suites_and_their_needs_from_the_table(self) -> None:
+        rules = dict(re.findall(r"(?m)^([a-z-]+): tools(.*)", self.make("--print-data-base", "help")))
+        for name in self.suites:
+            needs = [need for need in self.parts[name].get("needs", []) if need != "test-build"]
+            self.assertEqual(rules[name].split(), needs + self.parts[name].get("includes", []), name)
+
+    def test_help_begins_with_ten_commands_and_names_each_suite_once(self) -> None:
+        groups = [re.findall(r"(?m)^  make (\S+)", group) for group in self.make("help").split("\n\n")]
+        self.assertEqual(len(groups[0]), 10)
+        self.assertCountEqual([name for group in groups for name in group if name in self.suites], self.suites)
+
+    def test_daily_part_and_its_suite_run_each_file_once(self) -> None:
+        for name, folder in {"workers-test": "workers/test", "push-test": "cluster-tests/js/push"}.items():
+            files = re.findall(r"\S+\.test\.mjs", self.make("--just-print", name))
+            self.assertCountEqual(map(Path, files), (ROOT / folder).glob("*.test.mjs"))
+
+    def test_released_commands_and_options_remain(self) -> None:
+        today = self.make("--print-data-base", "help")
+        releases = tomllib.loads((ROOT / "cluster-tests/released/suites/suites.toml").read_text())["releases"]
+        for commit in releases.values():
+            shown = subprocess.run(["git", "show", f"{commit}:Makefile"], cwd=ROOT, capture_output=True, text=True)
+            if shown.returncode != 0:
+                self.skipTest("needs the Git history")
+            for then, now in {r"([a-z%-]+):.*## ": r"([a-z%-]+):", r"(\w+) \?=": r"(\w+) :?="}.items():
+                lost = set(re.findall(f"(?m)^{then}", shown.stdout)) - set(re.findall(f"(?m)^{now}", today))
+                self.assertEqual(lost, set(), commit)
 
     def test_each_tool_is_declared_and_used(self) -> None:
         used = {tool for part in self.parts.values() for tool in part.get("tools", [])}
@@ -242,8 +278,9 @@ class Table(unittest.TestCase):
     def test_workflow_calls_existing_targets_and_all_shards(self) -> None:
         workflow = WORKFLOW.read_text()
         self.assertLessEqual(set(re.findall(r"\bmake ([a-z-]+)", workflow)), set(self.rules))
-        shards = re.findall(r"shard: \[(.*)\]", workflow)[0].split(", ")
-        self.assertEqual(shards, [f"{number + 1}/{len(shards)}" for number in range(len(shards))])
+        for listed in re.findall(r"shard: \[(.*)\]", workflow):
+            shards = listed.split(", ")
+            self.assertEqual(shards, [f"{number + 1}/{len(shards)}" for number in range(len(shards))])
 
 
 class Versions(unittest.TestCase):
