@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { path, startCluster, until } from "./lib/cluster.mjs";
+import { rawWorker } from "./lib/raw-worker.mjs";
 import { hasSources, unpackRelease } from "./lib/releases.mjs";
 import { pair, serve } from "./lib/servers.mjs";
 
@@ -75,6 +76,17 @@ test("a recovery that fails leaves no client connected without a worker", async 
 
   const ended = next(client, "disconnect");
   await next(twinOf(t, client, node.url, { isBad: true }), "connect_error");
+  assert.equal(await ended, "transport close");
+});
+
+test("a claim that is refused in stage 0 closes the connection whose socket the worker has dropped", async (t) => {
+  const cluster = await startCluster(t, 1, WITH_MIDDLEWARE);
+  const [node] = cluster.nodes;
+  const worker = await rawWorker(t, cluster, node);
+  const client = await connect(t, node.url);
+  worker.onConnect = (number) => [["refuse", number, {}]];
+  const ended = next(client, "disconnect");
+  await next(twinOf(t, client, node.url), "connect_error");
   assert.equal(await ended, "transport close");
   assert.equal(await node.metric("flotilla_worker_sockets_unserved_total"), 1);
 });
