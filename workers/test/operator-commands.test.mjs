@@ -125,9 +125,8 @@ test("on three nodes", async (t) => {
 });
 
 test("without compatibility, missing workers are a problem only if the last one was lost", async (t) => {
-  const cluster = await startCluster(t, 1, { compatibility: undefined });
-  const other = await cluster.addNode({ compatibility: undefined });
-  const [node] = cluster.nodes;
+  const cluster = await startCluster(t, 3, { compatibility: undefined });
+  const [node, other] = cluster.nodes;
   const untilStatus = (pattern, expectedCode) =>
     node.until(`the status ${pattern}`, async () => {
       const { code, output } = await run(node.addresses.admin, "status", "--check");

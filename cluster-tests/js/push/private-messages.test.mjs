@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { until } from "../lib/until.mjs";
-import { SETTINGS, connect, heardBy, note, ok, open, start, tokenFor } from "./push.mjs";
+import { SETTINGS, call, connect, heardBy, note, ok, open, start, tokenFor } from "./push.mjs";
 
 /** Neighbouring ids, which are equal as JavaScript numbers. */
 const account = (number) => ({ account: `132380287303680000${number}` });
@@ -40,8 +40,11 @@ test("the node of the caller decides whether large ids are rounded", async (t) =
       ]) {
         const count = async () => (await ok(node, "sockets", { to: { namespace, everyone: true } })).total;
         await until("all sockets", async () => (await count()) === 3 && (await node.metric("flotilla_peers_up")));
-        assert.match((await ok(node, "emit", withNumbers(note(to(1, namespace), 1)))).hint, /Use strings/);
-        assert.deepEqual(await heardBy(node, group), expected);
+        assert.match((await call(node, "emit", withNumbers(note(to(1, namespace), 1)))).hint, /Use strings/);
+        await call(node, "emit", note({ namespace, everyone: true }, "end"));
+        await until("the end", () => group.every((client) => client.heard.at(-1) === "end"));
+        const heard = group.map((client) => client.heard.splice(0).slice(0, -1));
+        assert.deepEqual(heard, expected);
         await node.until("the warning", () => /WARN.*Use strings/.test(node.output));
       }
     }

@@ -173,6 +173,8 @@ struct Worker {
     closing: BTreeSet<ConnectionNumber>,
     /// The worker has sent `drain`, which waits for these connections.
     awaits_closes: bool,
+    /// Whether it has sent `drain`. The queue of a lost worker drains too.
+    has_announced_stop: bool,
     hold: Hold,
     /// For the emits that waited for acks when the worker last moved its link.
     ack_diversion: Option<AckDiversion>,

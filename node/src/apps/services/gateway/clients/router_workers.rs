@@ -193,7 +193,7 @@ impl Router {
 
     pub(crate) fn remove_worker(&mut self, id: WorkerId, now: Instant, has_crashed: bool) {
         if let Some(worker) = self.workers.get(&id) {
-            self.has_lost_worker = !worker.queue.is_draining();
+            self.has_lost_worker = !worker.has_announced_stop;
         }
         MOVES_LOST.add(self.hand_over(id, HandoverCause::Lost { at: now, has_crashed }));
         self.workers.remove(&id);
