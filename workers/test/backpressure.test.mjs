@@ -96,7 +96,7 @@ test("with an old node, drain follows each write, with a warning", async (t) => 
 });
 
 test("without the setting, the transport is always writable, and a warning explains its missing socket", async (t) => {
-  const { io, link } = await scriptedServer(t, { features: ["outbox"] });
+  const { io, link } = await scriptedServer(t, { compatibility: null, features: ["outbox"] });
   const socket = await admit(io, link, 1);
   const warning = nextWarning(t, /bufferedAmount, set compatibility/);
   socket.emit("part", "x".repeat(90_000));

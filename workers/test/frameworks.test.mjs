@@ -33,7 +33,10 @@ const FRAMEWORKS = {
 
 for (const [framework, { app, preload, exit, call, callSlowly }] of Object.entries(FRAMEWORKS)) {
   test(`${framework}: clients log in again after each deployment, and miss no broadcast`, async (t) => {
-    const cluster = await startCluster(t, 3, { "namespaces./.recovery.max_age": "2m" });
+    const cluster = await startCluster(t, 3, {
+      "namespaces./.recovery.max_age": "2m",
+      "gateway.prefer_own_workers": true,
+    });
     const { nodes } = cluster;
     const startWorker = async (node) => {
       const worker = await cluster.worker(app, [node], {

@@ -22,13 +22,20 @@ async function start(t) {
   return { cluster, node, sign };
 }
 
+/** After `reconnect`, the node wants a token that is newer than the call. Tokens count whole seconds. */
+async function renew(sign) {
+  const second = Math.floor(Date.now() / 1000);
+  await until("the next second", () => Math.floor(Date.now() / 1000) > second);
+  return sign(SECOND);
+}
+
 test("a Node.js worker sees only the new rights of a token, and its emitter revokes it", async (t) => {
   const { cluster, node, sign } = await start(t);
   const io = await serve(t, cluster);
   const [client, socket] = await connected(t, io, node.url, { auth: await sign(FIRST) });
   const seen = [];
   socket.onAny((event) => seen.push(event)).on("last", (ack) => ack());
-  const auth = await sign(SECOND);
+  let auth = await sign(SECOND);
   await ask(client, "flotilla:token", auth);
   await ask(client, "last");
   await until("the new rights", () => socket.session.role === "editor" && socket.rooms.has("new"));
@@ -36,6 +43,7 @@ test("a Node.js worker sees only the new rights of a token, and its emitter revo
 
   const emitter = new Emitter({ url: node.pushUrl, key: PUSH_KEY });
   await Promise.all([next(socket, "disconnect"), emitter.session({ user: "7" }).reconnectSockets()]);
+  auth = await renew(sign);
   const [, again] = await connected(t, io, node.url, { auth });
   const [, phone] = await connected(t, io, node.url, { auth: await sign({ sub: "7", login: "phone" }) });
   assert.throws(() => emitter.revokeLogin(7, undefined), TypeError);
@@ -49,7 +57,7 @@ test("a Python worker sees the new rights of a token, and its emitter revokes it
   const { cluster, node, sign } = await start(t);
   await cluster.worker("counter.py");
   const client = await connect(t, node.url, { auth: await sign(FIRST) });
-  const auth = await sign(SECOND);
+  let auth = await sign(SECOND);
   await ask(client, "flotilla:token", auth);
   await until("the new session", async () => (await ask(client, "session")).role === "editor");
   await until("the new rooms", async () => String(await ask(client, "join", [])) === "new,user:7");
@@ -58,6 +66,7 @@ test("a Python worker sees the new rights of a token, and its emitter revokes it
   const run = async (call) =>
     assert.deepEqual(await runJob(t, `from flotilla_worker import Emitter\nEmitter().${call}`, env), [0, ""]);
   await Promise.all([next(client, "disconnect"), run(`reconnect(session={"user": "7"})`)]);
+  auth = await renew(sign);
   const phone = await connect(t, node.url, { auth: await sign({ sub: "7", login: "phone" }) });
   await Promise.all([next(phone, "disconnect"), run(`revoke_login(7, "phone")`)]);
   await Promise.all([next(await connect(t, node.url, { auth }), "disconnect"), run("revoke(7)")]);

@@ -115,7 +115,7 @@ function differingSettings(options, namespaces, settings) {
   for (const [option, value] of givenEntries(options)) {
     if (!Object.hasOwn(SETTINGS, option)) continue;
     const [key, fallback, convert] = SETTINGS[option];
-    compare(key, (remark) => convert(value, remark), fallback);
+    if (value !== settings[key]) compare(key, (remark) => convert(value, remark), fallback);
   }
   // Applications raise `pingTimeout` for handlers that block. Those now delay the worker's pongs, and not the client's.
   const [, defaultInterval] = SETTINGS.pingInterval;
