@@ -18,7 +18,7 @@ import { hasWorkers } from "./rows.mjs";
 
 export const WORKER_TIMEOUT = 20_000;
 
-/** When an event has waited this long for its handler, the time for a warning begins. */
+/** When an event has waited this long for the end of its handler, the time for a warning begins. */
 const LONG_WAIT = 5000;
 const WARNING_TIME = 15_000;
 
@@ -108,10 +108,10 @@ function workAfterLoad(record) {
   return (1000 * limits.slice(1).reduce((sum, to, at) => sum + busiest(limits[at], to), 0)) / record.bestRate;
 }
 
-/** The time by which a warning is due, if events wait for their handlers until then. @param {Record} record */
+/** The time by which a warning is due, if events keep waiting until then. @param {Record} record */
 export function warningDeadline(record) {
   const load = loadOf(record);
-  const hasLongWait = ({ at }) => load.some(({ sent, runs }) => sent + LONG_WAIT <= at && at < runs[0]?.began);
+  const hasLongWait = ({ at }) => load.some(({ sent, runs }) => sent + LONG_WAIT <= at && at < runs[0]?.ended);
   const lasts = (from) => record.looks.filter(({ at }) => from <= at && at <= from + WARNING_TIME).every(hasLongWait);
   const first = record.looks.find(({ at }) => at + WARNING_TIME < record.looks.at(-1).at && lasts(at));
   return first && first.at + WARNING_TIME;
