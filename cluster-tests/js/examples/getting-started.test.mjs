@@ -11,6 +11,7 @@ import { join } from "node:path";
 import { describe, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
+import { assertSurvives, chat as talk, openClients, planSite } from "../comeback/guide-checks.mjs";
 import { openBrowser } from "../lib/pages.mjs";
 import { until } from "../lib/until.mjs";
 
@@ -125,5 +126,16 @@ describe("docs/getting-started.md", () => {
     await tab.fill("input", "Hello from the page");
     await tab.press("input", "Enter");
     await until("the client to print it", () => terminal.output.includes("Hello from the page"), outputs);
+
+    await t.test("also with recovery and both clients, through a node's restart and a deployment", async (t) => {
+      const site = await planSite(t);
+      for (const node of site.nodes) node.program = join(chat, "target/debug/chat");
+      await site.startNodes();
+      const { sockets } = openClients(site);
+      async function deploy() {
+        for (const node of site.nodes) await node.stop("SIGTERM").then(() => site.resume(node));
+      }
+      await assertSurvives(site, sockets, { deploy, check: () => talk(site, sockets) });
+    });
   });
 });
