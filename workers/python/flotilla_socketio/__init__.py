@@ -74,3 +74,8 @@ def install() -> None:
     if importlib.util.find_spec("flask_socketio"):
         flask = importlib.import_module(".flask", __name__)
         vars(flask.flask_socketio).update({name: getattr(flask, name) for name in flask.__all__})
+
+
+# The command's hook asks for this if it has only started with the import of python-socketio above.
+if globals().get("_installs_itself"):
+    install()

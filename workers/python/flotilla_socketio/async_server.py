@@ -19,6 +19,7 @@ from flotilla_worker.session import Filter
 from . import contexts, fronts, middleware, outermost, process
 from .base_server import SUSPEND_ADVICE, BaseServer, prepare
 from .bridge import Bridge
+from .environ import separate_underscores
 from .launch import launch
 from .listeners import Listener
 from .presence import AsyncPresence
@@ -148,6 +149,8 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         deadline = time.monotonic() + LINK_WAIT
         while self._is_serving and not self.bridge.client_port and time.monotonic() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
+        if environ and self.bridge.compatibility.has("underscore_headers"):
+            separate_underscores(environ)
         return await self._proxy.forward(self.bridge.client_port, environ) if environ else None
 
     async def emit(

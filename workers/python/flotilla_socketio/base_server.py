@@ -13,7 +13,7 @@ from flotilla_worker.session import Filter, checked_filter, is_same
 
 from . import process
 from .bridge import Bridge, Runner
-from .engine_sockets import ALWAYS_EMPTY, EngineSockets
+from .engine_sockets import ALWAYS_EMPTY, EngineSockets, warn_of_local_calls
 from .kept_manager import KeptManager, is_queue
 from .launch import launch
 from .options import option_warnings
@@ -152,6 +152,8 @@ class BaseServer:
     async def _route_disconnect(
         self, sid: str | None, namespace: str | None, is_local: bool, session: Filter | None
     ) -> None:
+        if self.bridge and is_local and session is None and not self._is_own(sid, namespace):
+            return
         if kept := self._kept(session, is_local or self._is_own(sid, namespace)):
             await kept.disconnect(sid, namespace or "/")
         elif emitter := self._pushing():
@@ -167,13 +169,14 @@ class BaseServer:
         for warning in (*version_warnings(self.async_mode), *name_warnings(self), *option_warnings(options)):  # type: ignore[attr-defined]
             log.warning("%s", warning)
         self.bridge = Bridge(self, runner, options)
-        self.eio.sockets = EngineSockets(self._warn_of_engine)  # type: ignore[attr-defined]
+        self.eio.sockets = EngineSockets(lambda: self._warn_once(ALWAYS_EMPTY))  # type: ignore[attr-defined]
+        warn_of_local_calls(self.manager, self._warn_once)  # type: ignore[attr-defined]
         launch.add(self)
         return self.bridge
 
-    def _warn_of_engine(self) -> None:
+    def _warn_once(self, message: str) -> None:
         if self.bridge:
-            self.bridge.warn_once("engine", ALWAYS_EMPTY)
+            self.bridge.warn_once(message, message)
 
     def on_handover(self, handler: H) -> H:
         """Registers the function for each socket that this worker gives up without running `disconnect`.

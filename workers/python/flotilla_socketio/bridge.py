@@ -166,6 +166,8 @@ class Bridge:
         settings = node_settings(self._options, welcome.get("settings", {})) + worker_timeout(self._options, welcome)
         if lines := "\n".join(settings):
             self.warn_once("settings", f"options of this server need these settings on the nodes:\n{lines}")
+        if "generate_id" in vars(self.server.eio):
+            self.warn_once("ids", "sio.eio.generate_id has no effect: the nodes choose the ids")
         if self.session_keys and not has_sessions(welcome):
             self.warn_once("sessions", "FLOTILLA_SESSION_KEYS has no effect until all nodes run 0.1.2 or later")
         with self.registry.lock:
@@ -362,16 +364,19 @@ class Bridge:
     def _write_broadcast(
         self, namespace: str, rooms: list[str], skip: list[str], packet: Packet, session: Filter | None, ask: int
     ) -> None:
+        caller = current.get()
+        target = rooms
         if len(rooms) == 1 and rooms[0] in skip:
             # Every node can reach the guests of a socket without that socket.
-            rooms, skip = [guests_of(rooms[0])], [name for name in skip if name != rooms[0]]
-        caller = current.get()
+            target, skip = [guests_of(rooms[0])], [name for name in skip if name != rooms[0]]
+            if caller and caller.sid == rooms[0]:
+                rooms = target
         if caller and self._is_too_early(caller, rooms, session):
             skip = [*skip, caller.sid]
 
         def frame_except(names: list[str]) -> Payload:
             flags = packet.flags | self._except_flag(names)
-            return frame_with_args(("emit", namespace, rooms, names), packet.args, (flags, ask, 0))
+            return frame_with_args(("emit", namespace, target, names), packet.args, (flags, ask, 0))
 
         frame = self._filtered(frame_except(skip), session)
         checks = self._check_of(caller) if caller and caller.sid not in skip else None

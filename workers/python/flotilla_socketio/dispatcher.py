@@ -25,8 +25,9 @@ from flotilla_worker.session import has_sessions
 from flotilla_worker.settings import drain_seconds, has_reports
 
 from .contexts import inherit, inherit_from_middleware
-from .environ import is_origin_allowed
+from .environ import is_origin_allowed, keys_with_underscores
 from .options import max_attachments
+from .outermost import drops_underscores
 from .settings import log
 from .socket import RunningEvent, Socket, current, current_event
 from .standby import ACTIVE_EVENT
@@ -50,6 +51,10 @@ REASONS = {
     "ping timeout": "ping timeout",
     "transport close": "transport close",
 }
+LOST_HEADER = (
+    "environ lacks %.100r, because the name of that header has an underscore. Let clients use hyphens, or set "
+    'compatibility = "0.1.6" on the nodes'
+)
 
 
 class UnavailableError(Exception):
@@ -301,6 +306,12 @@ class Dispatcher:
 
     async def _check_handshake(self, socket: Socket) -> Refusal | None:
         socket.environ = self._registry.find_environ(socket)
+        if self._server.is_asyncio_based() and not socket.environ.get("flotilla.replayed") and not drops_underscores():
+            keys = keys_with_underscores(socket.environ)
+            if self._compatibility.has("underscore_headers"):
+                socket.environ |= keys
+            elif keys:
+                self._bridge.warn_once("underscores", LOST_HEADER % min(keys))
         if not is_origin_allowed(self._server.eio, socket.environ):
             origin = socket.environ["HTTP_ORIGIN"]
             self._bridge.warn_once("origin", f"a page of {origin!r} was refused. Add it to cors_allowed_origins")

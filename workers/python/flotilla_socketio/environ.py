@@ -6,6 +6,8 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 Environ = dict[str, Any]
+# In the `environ` of a request at the application's port: the headers with underscores, under their own names.
+UNDERSCORE_HEADERS = "flotilla.underscore_headers"
 
 
 def as_latin1(text: str) -> str:
@@ -61,6 +63,35 @@ def environ_of(connection: dict[str, Any], is_asyncio: bool) -> Environ:
 def key_of(header: str) -> str:
     key = header.upper().replace("-", "_")
     return key if key in ("CONTENT_TYPE", "CONTENT_LENGTH") else f"HTTP_{key}"
+
+
+def keys_with_underscores(environ: Environ) -> dict[str, str]:
+    """The keys that `environ_of` has left out. A header with hyphens wins, because a proxy may have set it."""
+    headers = {key_of(name.decode()): value.decode() for name, value in environ["asgi.scope"]["headers"] if b"_" in name}
+    return {key: value for key, value in headers.items() if key not in environ and not is_for_proxies(key)}
+
+
+def is_for_proxies(key: str) -> bool:
+    return key.startswith(("HTTP_X_FORWARDED_", "CONTENT_"))
+
+
+def separate_underscores(environ: Environ) -> None:
+    """For a request at the application's port. The drivers for asyncio have merged both spellings of each header."""
+    if "asgi.scope" in environ:
+        raw = environ["asgi.scope"]["headers"]
+        headers = [(name.decode("latin-1"), value.decode(errors="replace")) for name, value in raw]
+    else:
+        requests = (environ[key] for key in ("aiohttp.request", "sanic.request") if key in environ)
+        request = environ["tornado.handler"].request if "tornado.handler" in environ else next(requests)
+        headers = [*request.headers.items()]
+    environ[UNDERSCORE_HEADERS] = {name.lower(): value for name, value in headers if "_" in name}
+    keys = {f"HTTP_{name.upper().replace('-', '_')}" for name in environ[UNDERSCORE_HEADERS]}
+    for key in keys:
+        environ.pop(key, None)
+    for name, value in headers:
+        if "_" not in name and (key := key_of(name)) in keys:
+            environ[key] = f"{environ[key]},{value}" if key in environ else value
+    environ["wsgi.url_scheme"] = environ.get("HTTP_X_FORWARDED_PROTO", "http")
 
 
 def is_origin_allowed(eio: Any, environ: Environ) -> bool:

@@ -3,6 +3,8 @@
 import inspect
 import json
 import math
+import re
+from types import SimpleNamespace
 from typing import Any
 
 from engineio.base_server import BaseServer as EngineServer  # type: ignore[import-untyped]
@@ -44,8 +46,11 @@ NODE_SETTINGS = {
 MAX_ATTACHMENTS = 10
 # As in the package for Node.js, a limit beyond this is no limit.
 MAX_PAYLOAD_BYTES = 2**30
-# The defaults of python-engineio, and the highest `gateway.worker_timeout`, in seconds.
-PING_INTERVAL, PING_TIMEOUT, MAX_WORKER_TIMEOUT = 25, 20, 24 * 60 * 60
+MIN_PAYLOAD_BYTES = 1024
+# What a browser can send. python-engineio compares whole strings, so no other entry ever matches.
+ORIGIN = re.compile(r"null|https?://[a-z0-9._:\[\]-]+|(?!https?:)[a-z][a-z0-9+.-]*://((?![/?#,])[!-~])*")
+# The defaults of python-engineio, and the longest time that a setting takes, in seconds.
+PING_INTERVAL, PING_TIMEOUT, MAX_SECONDS = 25, 20, 24 * 60 * 60
 
 
 def parameters(server_class: Any) -> list[str]:
@@ -110,6 +115,8 @@ def node_settings(options: Options, actual: dict[str, Any]) -> list[str]:
     elif "cors_credentials" in differing:
         # `engine.cors` overrides `engine.cors_origins`, and its default is any origin.
         origins, _ = values["cors_allowed_origins"]
+        if callable(origins):
+            differing["cors_credentials"] = None
         differing["cors_allowed_origins"] = True if origins == ["*"] else origins
         settings = settings | {"cors_allowed_origins": "engine.cors.origin"}
     return [
@@ -127,36 +134,48 @@ def worker_timeout(options: Options, welcome: dict[str, Any]) -> list[str]:
     """
     timeout = options.get("ping_timeout") or PING_TIMEOUT
     interval = options.get("ping_interval") or PING_INTERVAL
-    seconds = min(timeout + (interval[0] if isinstance(interval, tuple) else interval), MAX_WORKER_TIMEOUT)
+    seconds = min(timeout + (interval[0] if isinstance(interval, tuple) else interval), MAX_SECONDS)
     if timeout > PING_TIMEOUT and 1000 * min(timeout, seconds) > welcome.get("timeout_ms", math.inf):
         return [f'gateway.worker_timeout = "{round(1000 * seconds)}ms"']
     return []
 
 
 def compared(option: str, value: Any, actual: dict[str, Any]) -> tuple[object, object]:
-    """Returns the value of an option and that of its setting, both in the form of the setting."""
+    """Returns the value of an option and that of its setting, both in the form of the setting.
+
+    The first is `None` if every value of the setting would allow more than the option.
+    """
     has = actual.get(NODE_SETTINGS[option])
     cors = actual.get("engine.cors") or {}
     match option:
         case "ping_interval" | "ping_timeout":
-            return f"{round(1000 * (value[0] if isinstance(value, tuple) else value))}ms", f"{has}ms"
+            seconds = value[0] if isinstance(value, tuple) else value
+            return f"{round(1000 * min(seconds, MAX_SECONDS))}ms" if seconds >= 0.001 else None, f"{has}ms"
         case "max_http_buffer_size":
-            return int(min(value, MAX_PAYLOAD_BYTES)), has
+            return int(min(value, MAX_PAYLOAD_BYTES)) if value >= MIN_PAYLOAD_BYTES else None, has
         case "compression_threshold":
-            return int(value), (actual.get("engine.http_compression") or {}).get("threshold_bytes")
+            has = (actual.get("engine.http_compression") or {}).get("threshold_bytes")
+            return int(max(0, min(value, MAX_PAYLOAD_BYTES))), has
         case "cookie" if value and not isinstance(value, bool):
             return value.get("name", "io") if isinstance(value, dict) else value, (has or {}).get("name")
         case "cookie" | "http_compression" | "allow_upgrades":
             return bool(value), bool(has)
         case "transports":
-            return as_list(value), as_list(has or [])
+            return sorted({*as_list(value)} & {"polling", "websocket"}), as_list(has or [])
         case "cors_allowed_origins" if not callable(value):
-            return as_list(value), as_list("*" if cors.get("origin") is True else cors.get("origin", []))
+            return origins_of(value or []), as_list("*" if cors.get("origin") is True else cors.get("origin") or [])
         case "cors_credentials":
             return bool(value), bool(cors.get("credentials"))
         case "serializer" if isinstance(value, type):
             return "msgpack" if msgpack_base(value) else "default", has
     return value, has
+
+
+def origins_of(value: Any) -> list[str]:
+    # Only newer versions take a star inside a list.
+    if EngineServer._cors_allowed_origins(SimpleNamespace(cors_allowed_origins=value), {}) is None:
+        return ["*"]
+    return [origin for origin in as_list(value) if ORIGIN.fullmatch(origin)]
 
 
 def as_list(value: Any) -> list[str]:

@@ -5,6 +5,7 @@ A mounted `ASGIApp` sees neither. But the call for the lifespan lasts as long as
 
 import asyncio
 import gc
+import sys
 from collections.abc import Callable, Iterator
 from types import FrameType, FunctionType
 from typing import Any, NamedTuple
@@ -77,6 +78,11 @@ def watch_uvicorn() -> None:
 
 def is_in_uvicorn() -> bool:
     return bool(_uvicorns)
+
+
+def drops_underscores() -> bool:
+    """Whether the ASGI server drops the headers with underscores, as WSGI servers do."""
+    return not _uvicorns and any(name in sys.modules for name in ("daphne.server", "gunicorn.workers.gasgi"))
 
 
 def connect(server: Any) -> None:

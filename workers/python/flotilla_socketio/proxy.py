@@ -17,7 +17,7 @@ from flotilla_worker.settings import NODE_WAIT
 
 from .active_port import Address, address_in
 from .blocking_socket import BlockingWebSocket, Stream, open_stream
-from .environ import Environ, as_latin1
+from .environ import UNDERSCORE_HEADERS, Environ, as_latin1
 from .settings import log
 
 Headers = list[tuple[str, str]]
@@ -115,6 +115,7 @@ def as_sent(text: str, environ: Environ) -> str:
 
 def forwarded_headers(environ: Environ, address: str) -> Headers:
     headers = {key[5:].lower().replace("_", "-"): value for key, value in environ.items() if key.startswith("HTTP_")}
+    headers |= environ.get(UNDERSCORE_HEADERS, {})
     if environ.get("CONTENT_TYPE"):
         headers["content-type"] = environ["CONTENT_TYPE"]
     headers.setdefault("x-forwarded-proto", environ["wsgi.url_scheme"])

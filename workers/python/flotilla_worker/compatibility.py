@@ -26,9 +26,11 @@ BEHAVIOURS = {
     "cut_handler_closes": "0.1.5",
     "disconnect_in_surviving_worker": "0.1.5",
     "emit_suspends": "0.1.5",
+    "heard_until_exit": "0.1.6",
     "hidden_auth_keys": "0.1.6",
     "immediate_rooms": "0.1.6",
     "separate_sessions": "0.1.6",
+    "underscore_headers": "0.1.6",
 }
 # Programs without the setting rely on this version, so it never changes.
 DEFAULT_VERSION = "0.1.4"

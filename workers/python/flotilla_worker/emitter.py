@@ -93,7 +93,9 @@ class Emitter:
         *,
         session: Filter | None = None,
     ) -> None:
-        self._change("join", sid, namespace, session, rooms=[room_name(room)])
+        # A socket is in the room of its id already. It must not become its own guest.
+        if room_name(room) != sid:
+            self._change("join", sid, namespace, session, rooms=[room_name(room)])
 
     def leave_room(
         self, sid: str | None, namespace: str | None, room: object, *, session: Filter | None = None
