@@ -1,6 +1,8 @@
-// With `awaited_rooms`, a Python worker's joins and leaves wait for the node. The node is scripted.
+// When a Python worker's joins and leaves wait for the node, and when they return at once. The node is scripted.
 
 import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { describe, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { Cluster, path, until } from "./lib/cluster.mjs";
@@ -35,7 +37,7 @@ async function start(t, app, env) {
     link.send(["connected", 1], ["connected", 2]);
     return link;
   }
-  return { worker, relink };
+  return { worker, relink, directory: cluster.directory };
 }
 
 /** Resolves to the notes of the worker, and shows that no other ack has come before. */
@@ -49,7 +51,10 @@ async function notesOf(link) {
 describe("awaited rooms", { concurrency: 2 }, () => {
   for (const MODE of ["asgi", "threading", "gevent"]) {
     test(`python-socketio with ${MODE}`, { concurrency: 1 }, async (t) => {
-      const { worker, relink } = await start(t, "rooms.py", { MODE, FLOTILLA_WORKER_DRAIN_TIMEOUT: "60000" });
+      const { worker, relink, directory } = await start(t, "rooms.py", {
+        MODE,
+        FLOTILLA_WORKER_DRAIN_TIMEOUT: "60000",
+      });
       let link = await relink(CURRENT);
 
       await t.test("a client's next event waits for all joins of a handler, and other clients do not", async () => {
@@ -128,6 +133,17 @@ describe("awaited rooms", { concurrency: 2 }, () => {
         link.send(["answered", ask, true]);
       });
 
+      if (MODE === "gevent") {
+        await t.test("a greenlet that blocks the process during a join is logged with both places", async () => {
+          const file = join(directory, "lock");
+          link.send(run(1, 13, JOIN), run(2, 0, ["block", [file]]));
+          await worker.until("the report", () => /monkey patching.*in enter_room.*in block/s.test(worker.output));
+          writeFileSync(file, "");
+          link.send(["answered", (await link.take("join"))[3], true]);
+          await link.take("ack");
+        });
+      }
+
       await t.test("a lost link ends the wait, and the waiting event runs before disconnect", async () => {
         link.send(run(1, 8, JOIN), run(1, 9, ["note", ["late"]]));
         await link.take("join");
@@ -153,6 +169,47 @@ describe("awaited rooms", { concurrency: 2 }, () => {
         link.send(run(1, 1, JOIN, ["close_room", ["a"]]));
         assert.deepEqual(await link.take("join"), ["join", 1, ["a"]]);
         await link.take("ack");
+      });
+
+      await t.test("with 0.1.6, a change leaves at its call, with the earlier effects and their done", async () => {
+        link = await relink({ ...CURRENT, compatibility: "0.1.6" });
+        await notesOf(link);
+        const file = join(directory, "job");
+        const messages = [];
+        link.ws.on("message", (message) => messages.push(JSON.parse(message).slice(1)));
+        const first = run(1, 1, ["emit", ["before"]], JOIN, ["block", [file]], ["note", ["joiner"]]);
+        link.send(first, run(2, 2, ["note", ["other"]]), run(1, 3));
+        assert.deepEqual(await link.take("join"), ["join", 1, ["a"]]);
+        writeFileSync(file, "");
+        for (let count = 0; count < 2; count++) await link.take("ack");
+        if (MODE === "threading") return;
+        await link.take("ack");
+        const [[kind], ...rest] = messages.find((frames) => frames.some(([kind]) => kind === "join"));
+        assert.deepEqual([kind, ...rest], ["emit", ["join", 1, ["a"]], ["done", 1]]);
+        assert.deepEqual((await notesOf(link)).slice(-2), ["joiner", "other"]);
+      });
+
+      await t.test("confirm_rooms waits for the earlier changes in every mode", async () => {
+        for (const compatibility of [null, "0.1.6"]) {
+          link = await relink({ ...CURRENT, compatibility });
+          link.send(run(1, 1, JOIN, ["confirm_rooms", []]));
+          const barrier = await link.take("sockets_join");
+          assert.deepEqual(barrier.slice(1, -1), ["/", [], [], []]);
+          await notesOf(link);
+          link.send(["answered", barrier.at(-1), true]);
+          assert.equal((await link.take("ack"))[4], 1);
+        }
+      });
+
+      await t.test("an emit to the guests of a sid reaches a socket that has joined them in connect", async () => {
+        const steps = [
+          ["enter_room", ["s3", "host"]],
+          ["emit", ["news"], { to: "host", skip_sid: "host" }],
+        ];
+        link.send(connect(3, { steps }));
+        await link.take("accept");
+        link.send(["connected", 3]);
+        assert.deepEqual((await link.take("emit")).slice(2, 4), [["flotilla:room:host"], []]);
       });
 
       await t.test("a handover releases the sockets only after the events that wait behind joins", async () => {

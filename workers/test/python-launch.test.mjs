@@ -2,8 +2,10 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { writeFileSync } from "node:fs";
 import net from "node:net";
 import { hostname } from "node:os";
+import { join } from "node:path";
 import { describe, test } from "node:test";
 import { Cluster, Process, path, within } from "./lib/cluster.mjs";
 import { startKeyed } from "./lib/keyed.mjs";
@@ -30,6 +32,18 @@ async def main():
     tornado.web.Application([]).listen(0, "127.0.0.1")
     await asyncio.Event().wait()
 asyncio.run(main())`,
+};
+
+const TRACE = `import os, sys\nsys.traces = getattr(sys, "traces", 0) + 1`;
+const TRACERS = {
+  "hides ours": TRACE,
+  "imports ours": `${TRACE}
+sys.path.remove(os.path.dirname(__file__))
+own = sys.modules.pop("sitecustomize")
+try:
+    import sitecustomize
+except ImportError:
+    sys.modules["sitecustomize"] = own`,
 };
 
 /** Starts a standby whose active worker responds with `response`. Without one, the active worker is out of reach. */
@@ -70,6 +84,24 @@ describe("a Python process", { concurrency: 4 }, () => {
         assert.equal(await within("the end", suite.ended, () => suite.output), 0, suite.output);
       });
     }
+  }
+
+  for (const [tracer, isFirst, module] of [
+    ["hides ours", false, "flask_socketio"],
+    ["hides ours", false, "flotilla_socketio"],
+    ["imports ours", true, "socketio"],
+  ]) {
+    test(`${module} is replaced beside a tracer whose sitecustomize ${tracer}`, async (t) => {
+      const cluster = new Cluster();
+      t.after(() => cluster.stop());
+      writeFileSync(join(cluster.directory, "sitecustomize.py"), TRACERS[tracer]);
+      const trace = ["sh", "-c", `PYTHONPATH=${cluster.directory}:$PYTHONPATH exec "$@"`, "sh"];
+      const ours = ["python", "-m", "flotilla_socketio"];
+      const code = `import ${module}, socketio, sys; print(socketio.Server.__module__, sys.traces)`;
+      const app = launch(t, [...(isFirst ? [...trace, ...ours] : [...ours, ...trace]), "python", "-c", code]);
+      await within("the end", app.ended);
+      assert.equal(app.output, "flotilla_socketio.threaded_server 1\n");
+    });
   }
 
   for (const [name, code] of Object.entries(WITHOUT_PATH)) {

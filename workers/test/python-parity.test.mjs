@@ -4,7 +4,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Manager } from "socket.io-client";
 import { ask, connect, next } from "./lib/clients.mjs";
-import { Process, path, startCluster, until } from "./lib/cluster.mjs";
+import { Cluster, FLOTILLA, Process, path, startCluster, until, within } from "./lib/cluster.mjs";
+import { connectFrame } from "./lib/scripted-server.mjs";
+import { scriptedNode } from "./lib/scripted.mjs";
 import { runJob } from "./python/push.mjs";
 import { record } from "./python/servers.mjs";
 
@@ -39,6 +41,10 @@ async function seenVariables(t, url) {
 async function seenEnviron(t, url, transport = "websocket") {
   const extraHeaders = { cookie: COOKIE, "content-type": "text/plain" };
   return ask(await connect(t, url, { extraHeaders, transports: [transport] }), "environ");
+}
+
+async function seenHeaders(t, url, extraHeaders, ...keys) {
+  return ask(await connect(t, url, { extraHeaders }), "headers", keys);
 }
 
 async function seenInEqualRooms(t, url) {
@@ -93,6 +99,15 @@ for (const [webServer, options] of [
       const [cookie] = await compare(t, seenEnviron);
       assert.equal(cookie, webServer === "threads" ? COOKIE : Buffer.from(COOKIE, "latin1").toString());
       for (const transport of ["websocket", "polling"]) await compare(t, seenEnviron, ownPort, transport);
+    });
+
+    await t.test("a header with an underscore arrives, unless a proxy could have set its twin", async (t) => {
+      for (const url of [cluster.nodes[0].url, ownPort]) {
+        const seen = await compare(t, seenHeaders, url, { access_token: "sesame" }, "HTTP_ACCESS_TOKEN");
+        assert.deepEqual(seen, [webServer === "threads" ? null : "sesame"]);
+        const twins = { "x-user": "ann", x_user: "admin", x_forwarded_host: "other" };
+        assert.deepEqual(await seenHeaders(t, url, twins, "HTTP_X_USER", "HTTP_X_FORWARDED_HOST"), ["ann", null]);
+      }
     });
 
     await t.test("equal values are one room", async (t) => {
@@ -176,3 +191,60 @@ test("options that the worker cannot follow are named, and the printed settings 
   });
   assert.doesNotMatch(await outputWith(settings), /need these settings/);
 });
+
+const SEED = process.env.SEED ?? String(Date.now());
+
+test(`the node accepts the settings for random options, and none allows more (SEED=${SEED})`, async (t) => {
+  const args = [path("test/python/printed_settings.py"), FLOTILLA, SEED];
+  const job = new Process(path(".venv/bin/python"), args, { PYTHONPATH: path("python") });
+  t.after(() => job.stop("SIGKILL"));
+  assert.equal(await within("the end", job.ended), 0, job.output);
+});
+
+/** For each member: the frame that it sends, its result, or that it warns. `members.py` fails if one is missing. */
+const MEMBERS = {
+  emit: { frame: "emit" },
+  send: { frame: "emit" },
+  call: { result: "answer" },
+  enter_room: { frame: "join" },
+  rooms: { result: ["s1", "deck"] },
+  "manager.get_participants": { result: [["s1", "c1"]] },
+  leave_room: { frame: "leave" },
+  close_room: { frame: "sockets_leave" },
+  save_session: {},
+  get_session: { result: { user: "ann" } },
+  session: { result: { user: "ann" } },
+  get_environ: { result: "127.0.0.1" },
+  transport: { result: "websocket" },
+  disconnect: { frame: "sockets_disconnect" },
+  "disconnect with ignore_queue": {},
+  instrument: { warns: true },
+  "manager.emit": { warns: true },
+  "manager.enter_room": { warns: true },
+  "manager.leave_room": { warns: true },
+  "manager.close_room": { warns: true },
+  "manager.disconnect": { warns: true },
+};
+
+for (const MODE of ["asgi", "flask"]) {
+  test(`${MODE}: each public member works or warns`, async (t) => {
+    const cluster = new Cluster();
+    t.after(() => cluster.stop());
+    const node = await scriptedNode(t);
+    const worker = cluster.spawn(path("test/python/members.py"), [node], { MODE });
+    const failure = worker.ended.then(() => assert.fail(worker.output));
+    const link = await Promise.race([node.link({}, connectFrame(1)), failure]);
+    await link.take("accept");
+    for (const [name, { frame, result = null, warns = false }] of Object.entries(MEMBERS)) {
+      link.send(["event", 1, ["use", name], 0, 1]);
+      if (name === "call") {
+        const question = await link.take("send");
+        await link.take("emit"); // For the guests of the sid.
+        link.send(["answer", question[5], ["answer"], 0]);
+      }
+      const [, , seen] = await worker.until(name, () => link.frames.find(([kind]) => kind === "ack"));
+      const [sent] = link.frames.splice(0).find(([kind]) => !["ack", "data", "done"].includes(kind)) ?? [];
+      assert.deepEqual([sent, ...seen], [frame, result, warns], name);
+    }
+  });
+}

@@ -87,6 +87,7 @@ describe("recipients", { concurrency: 2 }, () => {
 emitter = Emitter()
 emitter.enter_room("${host.id}", "/", "b")
 emitter.emit("said", "b", to="b")
+emitter.enter_room("${host.id}", "/", "${host.id}")
 emitter.emit("said", "guests", to="${host.id}", skip_sid="${host.id}")
 emitter.enter_room("a", "/", "${host.id}")`;
           const env = { FLOTILLA_PUSH_URL: cluster.nodes[0].pushUrl, FLOTILLA_PUSH_KEY: PUSH_KEY };

@@ -15,6 +15,7 @@ from flotilla_worker.emit_runs import EmitRuns
 from flotilla_worker.link import Uplink
 from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
+from flotilla_worker.settings import NODE_WAIT
 
 from . import contexts, fronts, middleware, outermost, process
 from .base_server import SUSPEND_ADVICE, BaseServer, prepare
@@ -75,7 +76,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             self._serving = asyncio.create_task(self._serve(self.bridge, reason), context=contextvars.Context())
             loop = asyncio.get_running_loop()
             service = Service(
-                lambda: loop.is_closed() or loop.call_soon_threadsafe(self._uplink.stop),
+                lambda: loop.is_closed() or loop.call_soon_threadsafe(self._uplink.stop, True),
                 lambda: self._is_serving and loop.is_running(),
                 lambda: self._uplink.submitted_jobs,
             )
@@ -86,7 +87,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
 
         def after_handover(proceed: Callable[[], object]) -> None:
             if self._serving and self._is_serving and listener and not listener.is_open:
-                self._uplink.stop()
+                self._uplink.stop(process.is_supervised())
                 self._serving.add_done_callback(lambda _task: proceed())
             else:
                 proceed()
@@ -189,6 +190,12 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         # A loop that only emits must let the link run.
         if not bridge.is_linked:
             await asyncio.sleep(0)
+        elif bridge.has_ended:
+            # The process may exit right after this emit.
+            deadline = time.monotonic() + NODE_WAIT
+            await asyncio.sleep(0)
+            while self._uplink.has_unsent and time.monotonic() < deadline:  # noqa: ASYNC110
+                await asyncio.sleep(EMIT_PAUSE)
         elif self._runs.note_emit():
             await self._suspend(bridge)
         while bridge.is_full:  # noqa: ASYNC110
@@ -226,6 +233,14 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
 
     async def close_room(self, room: Any, namespace: str | None = None) -> None:
         await self._route_close_room(room, namespace)
+
+    async def confirm_rooms(self) -> None:
+        """Returns when this worker's earlier joins and leaves have taken effect on all nodes.
+
+        Call it before you tell another process to emit. In an outage, it logs a warning and returns.
+        """
+        if self.bridge:
+            await self.bridge.confirm_rooms()
 
     async def disconnect(
         self,
@@ -270,6 +285,7 @@ class ASGIApp(asgi.ASGIApp):  # type: ignore[misc]
         async def receive_event() -> Message:
             event = await receive()
             if event["type"] == "lifespan.shutdown":
+                server._uplink.is_exiting |= process.is_supervised()
                 await server.shutdown()
             return event
 

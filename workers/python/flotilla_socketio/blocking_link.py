@@ -98,6 +98,7 @@ class BlockingUplink:
         self.threads = threads
         self.open_receiver = open_receiver
         self.is_stopping = False
+        self.is_exiting = False
         # The time of the first emit since the reader has last run.
         self.emitted_at: float | None = None
         self._native_id: int | None = None
@@ -125,7 +126,11 @@ class BlockingUplink:
     def serve(self, nodes: Nodes) -> None:
         """Serves until `is_stopping`. Raises `ConfigurationError` for a refusal before the first link."""
         self._native_id = threading.get_native_id()
+        # The link of an earlier start may still linger.
+        while self.threads.link:
+            self.eio.sleep(POLL_SECONDS)
         while not self.is_stopping:
+            self.threads.deadlocks.ticks += 1
             try:
                 dialled = dial(self.eio, nodes, nodes.next_url())
                 nodes.linked()
@@ -150,11 +155,14 @@ class BlockingLink:
         self._arrivals = deque[Dialled | None]()
         self._failure: Exception | None = None
         self._has_ended = False
+        self._is_lingering = False
         self._is_writing = False
+        # After the handover, each thread writes its own calls. A signal handler can interrupt that.
+        self._write_lock = threading.RLock()
         self._has_work = uplink.eio.create_event()
         self._native_id = threading.get_native_id()
         self._read_began = time.monotonic()
-        self._core = LinkCore(uplink, nodes, dialled.node, self._wake, time.monotonic)
+        self._core = LinkCore(uplink, nodes, dialled.node, self._note_output, time.monotonic)
         self._watch(dialled.websocket)
         self._note_frames(dialled.frames)
         self._threads.link = self
@@ -163,6 +171,15 @@ class BlockingLink:
         if self._eio.async_mode == "threading" or threading.get_native_id() == self._native_id:
             self._has_work.set()
 
+    def _note_output(self) -> None:
+        if self._is_lingering and (self._eio.async_mode == "threading" or threading.get_native_id() == self._native_id):
+            self.write_at_once()
+        self._wake()
+
+    @property
+    def has_unsent(self) -> bool:
+        return self._writing.has_unsent or self._core.has_output
+
     def serve(self) -> None:
         reader = self._eio.start_background_task(self._read)
         try:
@@ -170,22 +187,42 @@ class BlockingLink:
             for wait in self._core.hand_over():
                 self._work()
                 self._work_until(wait.is_over, wait.seconds)
-            # The node answers after it has read everything. Closing at once could discard the last message.
-            with contextlib.suppress(OSError, WebSocketException):
-                self._writing.send_close()
-                deadline = time.monotonic() + NODE_WAIT
-                while not self._failure and time.monotonic() < deadline:
-                    self._eio.sleep(0.002)
+            if not self._core.should_linger:
+                return self._close()
+            self._core.linger()
+            self._work()
+            self._eio.start_background_task(self._linger, reader)
+            self._is_lingering = True
         finally:
-            self._has_ended = True
-            self._threads.link = None
-            self._interrupt()
-            reader.join()
-            self._core.end()
-            self._threads.run_turn()
-            self._drop_arrivals()
-            self._reading.stream.socket.close()
-            self._writing.stream.socket.close()
+            if not self._is_lingering:
+                self._end(reader)
+
+    def _linger(self, reader: Any) -> None:
+        """Neither a greenlet nor a thread of python-engineio delays the exit."""
+        with contextlib.suppress(OSError, WebSocketException):
+            self._work_until(lambda: not self._core.should_linger, float("inf"))
+            self._close()
+        self._end(reader)
+
+    def _close(self) -> None:
+        """The node answers after it has read everything. Closing at once could discard the last message."""
+        self._is_lingering = False
+        with contextlib.suppress(OSError, WebSocketException):
+            self._writing.send_close()
+            deadline = time.monotonic() + NODE_WAIT
+            while not self._failure and time.monotonic() < deadline:
+                self._eio.sleep(0.002)
+
+    def _end(self, reader: Any) -> None:
+        self._has_ended = True
+        self._interrupt()
+        reader.join()
+        self._core.end()
+        self._threads.run_turn()
+        self._threads.link = None
+        self._drop_arrivals()
+        self._reading.stream.socket.close()
+        self._writing.stream.socket.close()
 
     def _interrupt(self) -> None:
         """Ends a read or a write that waits for a node."""
@@ -216,6 +253,7 @@ class BlockingLink:
     def _note_read(self, frames: list[WireFrame] | None) -> None:
         liveness, socket = self._core.liveness, self._reading.stream.socket
         self._core.look()
+        self._threads.deadlocks.ticks += 1
         self._uplink.emitted_at = None
         if frames is None:
             liveness.note_silence(self._read_began, socket.gettimeout() or 0)
@@ -261,8 +299,9 @@ class BlockingLink:
             self._eio.start_background_task(self._dial_for_move, ticket)
         self._core.begin_turn()
         self._threads.run_turn()
-        self._core.end_turn()
-        self._write(self._writing, self._core.take_messages())
+        with self._write_lock:
+            self._core.end_turn()
+        self._flush()
         if self._arrivals:
             self._switch(self._arrivals.popleft())
 
@@ -271,8 +310,17 @@ class BlockingLink:
             self._uplink.emitted_at = None
             self.write_at_once(with_pong=True)
 
+    def _flush(self) -> None:
+        with self._write_lock:
+            if not self._is_writing:
+                self._write(self._writing, self._core.take_messages())
+
     def write_at_once(self, with_pong: bool = False) -> None:
-        if not self._is_writing:
+        if self._eio.async_mode == "threading":
+            # The reader notices the failure, too.
+            with contextlib.suppress(OSError, WebSocketException):
+                self._flush()
+        elif not self._is_writing and not self._has_ended:
             messages = () if self._writing.has_unsent else self._core.take_small_messages()
             self._writing.send_at_once([part for message in messages for part in message], with_pong)
 

@@ -11,7 +11,7 @@ from flotilla_worker.compatibility import Compatibility
 from flotilla_worker.confirmations import EMPTY_ROOM, TIMEOUT, Confirmation, Confirmations, Write
 from flotilla_worker.drains import OLD_NODE_PAUSE
 from flotilla_worker.guests import guests_of
-from flotilla_worker.life import CONNECTING, GONE, SERVED, Cause, Effect, Fate, Phase, fate
+from flotilla_worker.life import CONNECTING, GONE, LOST, SERVED, Cause, Effect, Fate, Phase, fate
 from flotilla_worker.link_core import Node
 from flotilla_worker.members import Members
 from flotilla_worker.namespaces import Namespaces
@@ -31,6 +31,7 @@ from flotilla_worker.recovery_checks import RecoveryChecks
 from flotilla_worker.session import ABSENT, Filter, checked_filter, filtered, has_sessions, is_same, require_sessions
 from flotilla_worker.settings import VERSION, ConfigurationError, Nodes
 from flotilla_worker.standby_emits import StandbyEmits
+from flotilla_worker.streams import Streams
 
 from .contexts import inherit, running_context
 from .dispatcher import Dispatcher, Job
@@ -48,6 +49,10 @@ from .standby import Standby
 OWN_SOCKETS, EXCEPT_SOCKETS = 4, 8
 # After a join or a leave has failed with one of these codes, the client should send its event again.
 OUTAGES = ("NoQuorum", "Timeout", "Draining", "Unreachable")
+SPARED = (
+    "disconnect() has no effect on a socket that this stopping worker has handed over. To end such a socket, use an "
+    "Emitter"
+)
 
 
 class Packet(NamedTuple):
@@ -69,6 +74,14 @@ class Runner(Protocol):
 
     async def call(self, function: Callable[..., Any], *args: object) -> Any:
         """Calls code of the application."""
+
+    def background_task(self) -> object:
+        """The calling task, thread or greenlet, unless it runs a handler."""
+
+    def is_cut_by_exit(self, task: Any) -> bool: ...
+
+    def write_early(self) -> None:
+        """Lets the effects so far leave before the calling handler blocks. No other handler starts because of it."""
 
     async def wait(self, outcome: Future[Any], seconds: float) -> None:
         """Waits for the node where python-socketio would not wait.
@@ -107,7 +120,7 @@ class Bridge:
         self.is_started = self.has_ended = False
         self.standby = Standby(self)
         self.presence = Presence(log, can_await=server.is_asyncio_based())
-        self.members = Members(lambda: self.is_serving)
+        self.members = Members(lambda: self.is_heard)
         self.emits = StandbyEmits(log)
         self.confirmations = Confirmations()
         # One item for each call of an event's handler that waits for a confirmation.
@@ -115,8 +128,10 @@ class Bridge:
         manager = options.get("client_manager")
         self.kept = KeptManager(self, manager) if keeps_adapter() and is_queue(manager) else None
         self._options = options
+        self._streams = Streams(log, runner.is_cut_by_exit)
         self._dispatcher: Dispatcher | None = None
         self._asks = itertools.count(1)
+        self._changed_namespace = "/"
         self._warnings: set[str] = set()
 
     def join_queue(self) -> None:
@@ -130,17 +145,25 @@ class Bridge:
 
     def note_start(self) -> None:
         self.is_started, self.has_ended = True, False
+        self.emits.note_start()
         self.standby.note_start()
 
     def note_stop(self) -> None:
         self.emits.note_stop()
+        self._streams.note_stop()
         with self.registry.lock:
             self.has_ended = True
-            self.confirmations.note_end_of_link()
+            if not self.is_linked:
+                self.confirmations.note_end_of_link()
 
     @property
     def is_serving(self) -> bool:
         return self.is_started and not self.has_ended
+
+    @property
+    def is_heard(self) -> bool:
+        """Whether calls can reach the cluster. After a signal, the link can outlast the handover."""
+        return self.is_started and (not self.has_ended or self.is_linked)
 
     def add_start_context(self) -> None:
         """Lets handlers also see the caller's context variables. The caller is the web server, and never a request."""
@@ -255,6 +278,8 @@ class Bridge:
         rooms, skip = None if to is None else room_names(to), [] if skip_sid is None else room_names(skip_sid)
         if self._drops(Effect.ASK if callback else Effect.EMIT) or rooms == [] or self.emits.is_muted:
             return
+        if rooms:
+            self._streams.note_emit(self.runner.background_task(), rooms)
         flags = DIRECT if is_direct and self._offers("direct") else 0
         packet = Packet(self.encode((event, *arguments(data))), callback, flags)
         with self.registry.lock:
@@ -483,15 +508,27 @@ class Bridge:
     def _write_change(
         self, frame: Payload, write: Write, namespace: str, sid: str, is_awaited: bool
     ) -> Confirmation | None:
+        self._changed_namespace = namespace
+        is_immediate = self.compatibility.has("immediate_rooms")
+        if is_awaited and not is_immediate and self.compatibility.has("awaited_rooms") and self._can_wait():
+            return self.confirmations.send(frame, write, namespace, sid)
+        write(frame)
+        if is_awaited and is_immediate:
+            self.runner.write_early()
+        return None
+
+    def _can_wait(self) -> bool:
         caller = current.get()
         # The `disconnect` handlers of a lost link must end soon, because another worker may need what they save.
         has_lost_link = caller is not None and caller.outbox.is_closed and not self.is_linked
-        can_wait = self.is_serving and not has_lost_link and not self.emits.is_muted
-        waits = self.compatibility.has("awaited_rooms") and not self.compatibility.has("immediate_rooms")
-        if is_awaited and can_wait and waits:
-            return self.confirmations.send(frame, write, namespace, sid)
-        write(frame)
-        return None
+        return self.is_heard and not has_lost_link and not self.emits.is_muted
+
+    async def confirm_rooms(self) -> None:
+        with self.registry.lock:
+            if self._drops(Effect.JOIN) or not self._can_wait():
+                return
+            confirmation = self.confirmations.barrier(self.emits.write, self._changed_namespace)
+        await self.wait_for(confirmation)
 
     async def wait_for(self, confirmation: Confirmation | None) -> None:
         """Never raises, because the loops of an application must outlast an outage, as they do with Redis."""
@@ -535,6 +572,9 @@ class Bridge:
             socket, dispatcher = self._local(sid, namespace) if session is None else None, self._dispatcher
             if self._drops(Effect.DISCONNECT, socket):
                 return
+            # Shutdown code often disconnects the clients that it remembers.
+            if dispatcher and isinstance(sid, str) and sid in dispatcher.former_sids:
+                return self.warn_once("spared", SPARED)
             if not socket or socket is not current.get():
                 self._keep_order(lambda held: held.is_broadcast or session is not None or sid in held.names)
             if not (socket and dispatcher):
@@ -558,7 +598,11 @@ class Bridge:
     def _unlinked_caller(self, sid: object, namespace: str) -> Socket | None:
         """A handler that outlasts its link keeps the session of its socket."""
         caller = current.get()
-        if caller and caller.outbox.is_closed and (caller.running_handlers or caller.phase in CONNECTING):
+        if (
+            caller
+            and (caller.outbox.is_closed or caller.cause in LOST)
+            and (caller.running_handlers or caller.phase in CONNECTING)
+        ):
             return caller if (caller.sid, caller.namespace) == (sid, namespace) else None
         return None
 

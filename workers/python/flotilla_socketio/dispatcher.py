@@ -67,6 +67,8 @@ class Dispatcher:
         self.events = OpenEvents(outbox, log)
         self.drains = Drains(outbox, log)
         self.checks = RecoveryChecks(outbox)
+        # The sockets that `let_go` has ended.
+        self.former_sids: set[str] = set()
         self.reconnects = bridge.reconnects
         self._bridge = bridge
         bridge.nodes.namespaces.note_link(welcome, outbox)
@@ -535,11 +537,18 @@ class Dispatcher:
         return bool(self._bridge.standby.open_requests)
 
     def end(self, is_released: bool, is_stopping: bool) -> None:
-        """If the link broke, the clients of its node count as disconnected. The others live on in another worker."""
         self._bridge.unlink()
         self._bridge.standby.note_end_of_link()
+        if self.outbox.has_lost_calls:
+            self._bridge.emits.report_loss()
+        self.let_go(is_released, is_stopping)
+
+    def let_go(self, is_released: bool, is_stopping: bool) -> None:
+        """If the link broke, the clients of its node count as disconnected. The others live on in another worker."""
+        self._bridge.client_port = None
         self.drains.note_end_of_link()
         for socket in list(self._sockets.values()):
+            self.former_sids.add(socket.sid)
             if not self.reconnects and (is_released or socket.connection["remote"]):
                 self._end_in_order(socket, Cause.HANDED_OVER, HANDOVER, is_stopping)
             else:

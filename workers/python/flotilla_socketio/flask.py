@@ -170,6 +170,10 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
         """See `Server.drain`. As for `emit` of this class, the default is the main namespace."""
         return self.server.drain(sid, namespace, timeout=timeout)  # type: ignore[no-any-return]
 
+    def confirm_rooms(self) -> None:
+        """See `Server.confirm_rooms`."""
+        self.server.confirm_rooms()
+
     def members(
         self, to: Any = None, room: Any = None, namespace: str | None = None, **options: Any
     ) -> list[RoomMember]:

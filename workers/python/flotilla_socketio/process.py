@@ -2,6 +2,7 @@
 
 import inspect
 import logging
+import multiprocessing
 import os
 import sys
 from typing import Any, NoReturn
@@ -47,6 +48,11 @@ def announce(reason: str) -> None:
     """Python hides the level `INFO` by default."""
     level = logging.INFO if log.isEnabledFor(logging.INFO) else logging.WARNING
     log.log(level, "this process becomes a worker, because %s. FLOTILLA_ROLE=job prevents that", reason)
+
+
+def is_supervised() -> bool:
+    """Such a process exits with its web server. Hypercorn's supervisor keeps the signal for itself."""
+    return multiprocessing.parent_process() is not None
 
 
 def check_alone(server: Any) -> None:

@@ -135,7 +135,8 @@ class Standby:
     @property
     def is_active(self) -> bool:
         """The result of the check for load balancers."""
-        return self._bridge.is_linked and (not self._is_single or self._bridge.has_single_key)
+        bridge = self._bridge
+        return bridge.is_linked and not bridge.has_ended and (not self._is_single or bridge.has_single_key)
 
     @property
     def answers_itself(self) -> bool:

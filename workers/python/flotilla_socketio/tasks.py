@@ -63,6 +63,15 @@ class Tasks:
         own_job.set((asyncio.current_task(), key))
         await job()
 
+    def background_task(self) -> object:
+        return self._uplink.background_task()
+
+    def is_cut_by_exit(self, task: Any) -> bool:
+        return not task.done()
+
+    def write_early(self) -> None:
+        self._uplink.write_at_once()
+
     async def wait(self, outcome: Future[Any], seconds: float) -> None:
         task, key = own_job.get() or (None, None)
         with self._hold(key) if task is asyncio.current_task() else contextlib.nullcontext():

@@ -13,6 +13,7 @@ from flotilla_worker import ConfigurationError
 from flotilla_worker.emit_runs import BLOCKED
 from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
+from flotilla_worker.settings import NODE_WAIT
 
 from . import fronts, process
 from .base_server import SUSPEND_ADVICE, BaseServer, prepare
@@ -61,12 +62,16 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
             if self.bridge.is_serving or (self.bridge.is_started and not may_restart):
                 return
             process.check_alone(self)
-            self._uplink.is_stopping = False
+            self._uplink.is_stopping = self._uplink.is_exiting = False
             self.bridge.note_start()
         atexit.unregister(self.shutdown)
         atexit.register(self.shutdown)
-        hold(Service(self._stop, lambda: self._is_serving and self.has_run, lambda: self._uplink.submitted_jobs))
+        hold(Service(self._exit, lambda: self._is_serving and self.has_run, lambda: self._uplink.submitted_jobs))
         self.eio.start_background_task(self._serve, self.bridge, reason)
+
+    def _exit(self) -> None:
+        self._uplink.is_exiting = True
+        self._stop()
 
     def _stop(self) -> None:
         self._uplink.is_stopping = True
@@ -90,6 +95,8 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
             self._stop()
             service = Service(self._stop, lambda: self._is_serving, lambda: self._uplink.submitted_jobs)
             service.wait_for_handover(self.sleep)
+        if self.bridge and self.bridge.is_heard and (link := self._uplink.threads.link):
+            self._wait_until(lambda: not link.has_unsent, NODE_WAIT)
         super().shutdown()
 
     def _wait_until(self, condition: Callable[[], object], seconds: float) -> None:
@@ -176,6 +183,14 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
 
     def close_room(self, room: Any, namespace: str | None = None) -> None:
         run_blocking(self._route_close_room(room, namespace))
+
+    def confirm_rooms(self) -> None:
+        """Returns when this worker's earlier joins and leaves have taken effect on all nodes.
+
+        Call it before you tell another process to emit. In an outage, it logs a warning and returns.
+        """
+        if self.bridge:
+            run_blocking(self.bridge.confirm_rooms())
 
     def disconnect(
         self,

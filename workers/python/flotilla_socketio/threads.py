@@ -14,6 +14,7 @@ from concurrent.futures import Future
 from contextvars import Context, ContextVar
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from .deadlocks import DeadlockWatch
 from .dispatcher import MAX_HELD_JOBS, MAX_HELD_SECONDS, Job
 from .settings import log
 
@@ -39,8 +40,14 @@ def run_blocking(work: Coroutine[Any, Any, T]) -> T:
 
 
 class Link(Protocol):
+    @property
+    def has_unsent(self) -> bool: ...
+
     def report_progress(self) -> None:
         """Called between two handlers in greenlets."""
+
+    def write_at_once(self) -> None:
+        """Writes the effects so far, and `done` for the jobs that have started."""
 
 
 class Submitted(NamedTuple):
@@ -58,6 +65,8 @@ class Progress:
     def __init__(self) -> None:
         self.is_running = self.is_still = False
         self.sleeping_probes = 0
+        # For a killed worker, a join or a leave counts as the first wait.
+        self.has_changed_rooms = False
         self._native_id = threading.get_native_id()
         self._first_cpu: float | None = None
         self._last_cpu: float | None = None
@@ -110,6 +119,7 @@ class Threads:
         self.running = 0
         self.submitted_jobs = 0
         self.link: Link | None = None
+        self.deadlocks = DeadlockWatch()
         self._eio = eio
         self._has_greenlets = eio.async_mode != "threading"
         # The jobs that are in no lane yet.
@@ -120,6 +130,8 @@ class Threads:
         self._lock = threading.Lock()
         self._settled = eio.create_event()
         self._has_started_job = False
+        self._last_started_job = 0
+        self._has_unwritten_change = False
         self._native_id: int | None = None
 
     async def call(self, function: Callable[..., Any], *args: object) -> Any:
@@ -154,7 +166,41 @@ class Threads:
             if lane in self._active:
                 last = lane
 
+    def background_task(self) -> object:
+        if own_lane.get():
+            return None
+        return sys.modules["greenlet"].getcurrent() if self._has_greenlets else threading.current_thread()
+
+    def is_cut_by_exit(self, task: Any) -> bool:
+        return bool(not task.dead if self._has_greenlets else task.daemon and task.is_alive())
+
+    def write_early(self) -> None:
+        """Takes no lock, because the caller holds that of the sockets."""
+        if self._has_greenlets:
+            if self.link and threading.get_native_id() == self._native_id:
+                self.link.write_at_once()
+            return
+        lane, thread = own_lane.get() or (None, None)
+        if lane and (progress := lane.progress) and lane.thread is thread:
+            progress.has_changed_rooms = True
+        self._has_unwritten_change = True
+        self._settled.set()
+
+    def _write_changes(self) -> None:
+        """With threads, writes during a turn if `done` can name exactly the events whose effects would leave."""
+        with self._lock:
+            have_all_changed = all(lane.progress and lane.progress.has_changed_rooms for lane in self._active)
+            if self.link and have_all_changed and self._last_started_job <= self.started_jobs:
+                self._has_unwritten_change = False
+                self.link.write_at_once()
+
     async def wait(self, outcome: Future[Any], seconds: float) -> None:
+        if not self._has_greenlets or threading.get_native_id() != self._native_id:
+            return self._wait_in_lane(outcome, seconds)
+        with self.deadlocks.waiting(sys._getframe()):
+            self._wait_in_lane(outcome, seconds)
+
+    def _wait_in_lane(self, outcome: Future[Any], seconds: float) -> None:
         """Ends the turn at once, so that the frame leaves. The lane keeps its thread, and so starts no other job."""
         lane, thread = own_lane.get() or (None, None)
         began = time.monotonic()
@@ -214,16 +260,22 @@ class Threads:
         """Starts the submitted jobs, and returns when each of them has ended or waits."""
         self._native_id = threading.get_native_id()
         # A thread that waits for the interpreter's lock wakes up once in each switch interval. So it is not still.
-        interval, pause = 2 * sys.getswitchinterval(), 0.002
+        interval = 2 * sys.getswitchinterval()
+        probe_at = None
         with self._lock:
             self._fill_lanes()
         while self._start_lanes():
             if self._has_greenlets:
                 self._eio.sleep(0)
-            elif self._settled.wait(pause):
-                continue
-            pause = interval
+            else:
+                if self._has_unwritten_change:
+                    self._write_changes()
+                probe_at = probe_at or time.monotonic() + 0.002
+                if self._settled.wait(probe_at - time.monotonic()) and time.monotonic() < probe_at:
+                    continue
             self._probe()
+            probe_at = time.monotonic() + interval
+        self._has_unwritten_change = False
 
     def _probe(self) -> None:
         with self._lock:
@@ -283,7 +335,7 @@ class Threads:
     def _remove(self, lane: Lane) -> None:
         self._lanes.pop(lane.key, None)
         self._active.pop(lane, None)
-        if not self._active:
+        if not self._active or self._has_unwritten_change:
             self._settled.set()
 
     def _run(self, lane: Lane, thread: object) -> None:
@@ -297,11 +349,13 @@ class Threads:
 
     def _take(self, lane: Lane, thread: object) -> Submitted | None:
         if self._has_greenlets and self.link:
+            self.deadlocks.ticks += 1
             self.link.report_progress()
         with self._lock:
             if lane.thread is thread and lane.jobs:
                 taken = lane.jobs.popleft()
                 lane.is_exclusive = taken.is_exclusive
+                self._last_started_job = max(self._last_started_job, taken.number)
                 lane.progress, self._has_started_job = Progress(), True
                 # After an exclusive job that has waited, no turn waits for the lane. Its next job must be watched.
                 self._active[lane] = None

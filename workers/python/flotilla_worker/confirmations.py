@@ -73,6 +73,12 @@ class Confirmations:
         write(Payload(f"{change.text[:-1]},{ask}]"))
         return confirmation
 
+    def barrier(self, write: Write, namespace: str) -> Confirmation:
+        """Confirms the earlier changes, which had no `ask`."""
+        if self._confirming_link and not self._confirming_link.is_closed:
+            return self.send(encode_frame("sockets_join", namespace, [], [], []), write, namespace)
+        return self.fetch(write, namespace)
+
     def fetch(self, write: Write, namespace: str, sid: str = EMPTY_ROOM) -> Confirmation:
         """Every node answers a `fetch` after it has committed the worker's earlier changes."""
         ask, confirmation = self._add(Confirmation(is_fetch=True))

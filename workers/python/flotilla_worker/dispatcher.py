@@ -7,7 +7,6 @@ from typing import Any
 from .auth import visible_auth
 from .compatibility import Compatibility
 from .confirmations import Confirmations
-from .emit_runs import EmitRuns
 from .failures import advice, should_retry
 from .life import HANDOVER, Cause, Origin, Phase
 from .link_core import Node
@@ -54,13 +53,13 @@ class Dispatcher:
         members: Members,
         emits: StandbyEmits,
         confirmations: Confirmations,
-        runs: EmitRuns,
+        note_emit: Callable[[object], None],
         handover_handler: Callable[[], Handler | None],
     ) -> None:
         self.outbox = outbox
         self.events = OpenEvents(outbox, log)
         self.questions = Questions()
-        self.parts = LinkParts(outbox, runs)
+        self.parts = LinkParts(outbox, note_emit)
         self._handlers = handlers
         self._others = OtherApplications(lambda: [(name, event) for name in handlers for event in handlers[name]], log)
         self._handover_handler = handover_handler
@@ -291,12 +290,15 @@ class Dispatcher:
         return False
 
     def end(self, is_released: bool, is_stopping: bool) -> None:
-        """If the link broke, the clients of its node count as disconnected."""
         self._on_end()
         self.questions.abandon()
-        self.parts.drains.note_end_of_link()
         self._members.note_end_of_link()
         self._confirmations.note_end_of_link()
+        self.let_go(is_released, is_stopping)
+
+    def let_go(self, is_released: bool, is_stopping: bool) -> None:
+        """If the link broke, the clients of its node count as disconnected."""
+        self.parts.drains.note_end_of_link()
         for socket in list(self._sockets.values()):
             if is_released or socket.connection["remote"]:
                 self._end_socket(socket, Cause.HANDED_OVER, HANDOVER, is_stopping)

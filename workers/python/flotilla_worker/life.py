@@ -88,6 +88,11 @@ class Life:
 def fate(effect: Effect, caller: Life | None = None, target: Life | None = None) -> Fate:
     """`caller` is the socket whose handler causes the effect. `flotilla_worker` names none, and holds nothing."""
     is_dropped = drops_effects()
+    # Nearly all effects end here.
+    if not (
+        is_dropped or (caller and (caller.cause or caller.phase is not Phase.OPEN)) or (target and target is not caller)
+    ):
+        return Fate.SEND
     if target and effect is Effect.SHARE:
         is_second_run = target.origin is Origin.TAKEN_OVER and target.phase is Phase.RESUMING
         is_dropped = is_second_run or target.phase is Phase.ENDED or target.cause in (Cause.REFUSED, *LOST)
@@ -97,6 +102,9 @@ def fate(effect: Effect, caller: Life | None = None, target: Life | None = None)
     elif target and effect is Effect.LEAVE and target.phase in GONE:
         # It could overtake the socket's end, and its user would leave the members without a grace period.
         is_dropped = True
+    elif target and target.phase is Phase.ENDED and effect is Effect.DISCONNECT:
+        # The link can outlast a handover, which the client must not notice.
+        is_dropped |= target.cause is Cause.HANDED_OVER
     elif caller and caller.phase in CONNECTING:
         # The first worker has greeted the client. The second run of `connect` may only turn it away.
         is_dropped |= caller.origin is Origin.TAKEN_OVER and not (effect is Effect.DISCONNECT and target is caller)

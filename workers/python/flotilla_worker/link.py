@@ -6,7 +6,7 @@ import contextvars
 import socket
 import threading
 import time
-from collections.abc import Awaitable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any, NamedTuple, TypeVar
 
 from websockets.asyncio.client import ClientConnection, connect
@@ -37,12 +37,20 @@ class WatchedConnection(ClientConnection):
         # Whether the current read has completed a text message or a ping.
         self._has_completed = False
         self._is_writing = False
+        self.unread_messages = 0
+        # Called after each read, and when the connection has ended.
+        self.on_input: Callable[[], None] = lambda: None
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
+        self.on_input()
 
     def data_received(self, data: bytes) -> None:
         self._has_completed = False
         super().data_received(data)
         if self.liveness and self.liveness.note_read(not self._has_completed, time.monotonic()):
             self.send_pong()
+        self.on_input()
 
     def send_pong(self) -> None:
         if self.is_open:
@@ -51,6 +59,7 @@ class WatchedConnection(ClientConnection):
 
     def process_event(self, event: Any) -> None:
         self._has_completed |= getattr(event, "fin", True) and getattr(event, "opcode", None) is not Opcode.BINARY
+        self.unread_messages += getattr(event, "opcode", None) is Opcode.TEXT
         super().process_event(event)
 
     @property
@@ -68,6 +77,7 @@ class WatchedConnection(ClientConnection):
 
     async def read_frames(self) -> list[Frame]:
         count, frames = parse_message(await self.recv())
+        self.unread_messages -= 1
         if count:
             restore_attachments(frames, [await self.recv() for _ in range(count)])
         return frames
@@ -160,6 +170,7 @@ class Uplink:
         self.open_receiver = open_receiver
         self.submitted_jobs = 0
         self.started_jobs = 0
+        self.is_exiting = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._link: Link | None = None
         self._is_stopping = False
@@ -173,6 +184,15 @@ class Uplink:
     @property
     def running_handlers(self) -> int:
         return len(self._tasks)
+
+    @property
+    def has_unsent(self) -> bool:
+        return self._link is not None and self._link.has_unsent
+
+    def background_task(self) -> object:
+        """The calling task, unless it runs a handler."""
+        task = asyncio.current_task() if asyncio._get_running_loop() else None
+        return None if task in self._tasks else task
 
     def spawn(self, work: Coroutine[Any, Any, None], context: contextvars.Context | None = None) -> None:
         """Runs a handler. A handover waits for it."""
@@ -196,17 +216,25 @@ class Uplink:
             self.stop()
         self._report_progress()
 
+    def write_at_once(self) -> None:
+        if self._link:
+            self._link.write_at_once()
+
     def _report_progress(self) -> None:
         if self._link and self._link.core.needs_report():
             self._link.write_at_once(with_pong=True)
 
-    def stop(self) -> None:
+    def stop(self, is_exiting: bool = False) -> None:
+        self.is_exiting |= is_exiting
         self._is_stopping = True
         if self._link:
             self._link.leaving.set()
 
     def reset(self) -> None:
         """Lets `serve` run again after it has returned."""
+        if self._link:
+            self._link.end_lingering()
+        self.is_exiting = False
         self._link, self._exit, self._is_stopping = None, None, False
         self._has_stopped = False
 
@@ -232,7 +260,8 @@ class Uplink:
                 self._link = Link(self, nodes, dialled)
                 await self._link.serve()
         finally:
-            await dialled.websocket.close()
+            if not (self._link and self._link.core.is_lingering):
+                await dialled.websocket.close()
 
 
 class Link:
@@ -251,10 +280,13 @@ class Link:
         self._has_work = asyncio.Event()
         # Held during a turn, so that its effects are not sent without its `done`.
         self._turn = asyncio.Lock()
+        self._is_lingering = False
         self.core = LinkCore(uplink, nodes, dialled.node, self._wake, time.monotonic)
         self._reading.liveness = self.core.liveness
 
     def _wake(self) -> None:
+        if self._is_lingering:
+            return self._write_last_calls()
         if threading.get_ident() == self._thread:
             return self._has_work.set()
         with contextlib.suppress(RuntimeError):  # The loop has closed.
@@ -272,17 +304,68 @@ class Link:
                     self._start(work)
                 await self.leaving.wait()
                 await self._hand_over()
-                for task in self._tasks:
-                    task.cancel()
+                async with self._turn:
+                    for task in self._tasks:
+                        task.cancel()
+            if self.core.should_linger:
+                self._linger()
         except Exception:
             # A silent node would not respond to a close frame.
             self._writing.transport.abort()
             raise
         finally:
+            if not self.core.is_lingering:
+                self.core.end()
+                if self._reading is not self._writing:
+                    self._reading.transport.abort()
+                await self._writing.close()
+
+    def _linger(self) -> None:
+        """Keeps no task, because an application may cancel all tasks at its end, or wait for them."""
+        self._is_lingering = True
+        self._tasks.clear()
+        self.core.linger()
+        self._writing.on_input = self._note_last_input
+        self._note_last_input()
+
+    @property
+    def has_unsent(self) -> bool:
+        return self._writing.unsent_bytes > 0
+
+    def _write_last_calls(self) -> None:
+        if threading.get_ident() != self._thread and self._loop.is_running():
+            self._loop.call_soon_threadsafe(self._write_last_calls)
+        elif not self._writing.is_open:
+            self.core.close_outbox()
+        else:
+            try:
+                self._writing.write_at_once(self.core.take_messages())
+            except RuntimeError:  # The loop has closed.
+                self.core.close_outbox()
+
+    def _note_last_input(self) -> None:
+        if not self._writing.is_open:
+            self.end_lingering()
+        elif (self._writing.unread_messages or self.core.has_frames) and all(task.done() for task in self._tasks):
+            self._tasks = {self._loop.create_task(self._read_answers())}
+
+    async def _read_answers(self) -> None:
+        with contextlib.suppress(WebSocketException):
+            while self._writing.unread_messages or self.core.has_frames:
+                if not self.core.has_frames:
+                    self.core.receive(await self._writing.read_frames())
+                self.core.begin_turn()
+                self.core.end_turn()
+        self._write_last_calls()
+        if not self.core.should_linger:
+            self.end_lingering()
+
+    def end_lingering(self) -> None:
+        if self._is_lingering:
+            self._is_lingering = False
             self.core.end()
-            if self._reading is not self._writing:
-                self._reading.transport.abort()
-            await self._writing.close()
+            with contextlib.suppress(RuntimeError):  # The loop has closed.
+                self._writing.transport.close()
 
     def _note_frames(self, frames: list[Frame]) -> None:
         self.core.liveness.note_frames(frames, time.monotonic())

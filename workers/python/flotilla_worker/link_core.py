@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Protocol
 
 from .backlog_report import BacklogReport
+from .compatibility import Compatibility
 from .liveness import Liveness
 from .open_events import OpenEvents
 from .outbox import Message, Outbox
@@ -72,8 +73,11 @@ class Receiver(Protocol):
     def is_passing_on(self) -> bool:
         """Whether HTTP requests of the application's port need the link."""
 
+    def let_go(self, is_released: bool, is_stopping: bool) -> None:
+        """Ends all sockets in this worker."""
+
     def end(self, is_released: bool, is_stopping: bool) -> None:
-        """Called when the link has closed, after a handover or without one."""
+        """Called when the link has closed, after a handover or without one. Includes `let_go`."""
 
 
 OpenReceiver = Callable[[Node, Outbox], Receiver]
@@ -83,6 +87,8 @@ class Host(Protocol):
     """The part of a worker that outlasts its links."""
 
     open_receiver: OpenReceiver
+    # Whether the worker stops because its process will exit.
+    is_exiting: bool
 
     @property
     def is_stopping(self) -> bool: ...
@@ -121,10 +127,14 @@ class LinkCore:
     ) -> None:
         """`wake` is called when `take_messages` has something to return."""
         self.liveness = Liveness(node.welcome, clock())
+        # A *lingering* link has handed its sockets over, and only carries the calls of a process that will exit.
+        self.is_lingering = False
         self._host = host
         self._nodes = nodes
         self._clock = clock
         self._has_placement = bool(node.welcome.get("placement"))
+        # With placement, the memory of a released worker is stale.
+        self._may_linger = Compatibility(node.welcome).has("heard_until_exit") and not self._has_placement
         nodes.placement = node.welcome.get("placement")
         self._outbox = Outbox(node.welcome["max_message_bytes"], wake)
         self._backlog = BacklogReport(self._outbox)
@@ -158,6 +168,10 @@ class LinkCore:
     @property
     def has_frames(self) -> bool:
         return bool(self._inbox)
+
+    @property
+    def has_output(self) -> bool:
+        return self._outbox.backlog(0)[0] > 0
 
     @property
     def progress(self) -> tuple[int, int]:
@@ -221,15 +235,16 @@ class LinkCore:
 
     def take_messages(self) -> Iterator[Message]:
         """The effects, `data` and `done` so far. The caller writes each message before it takes the next."""
-        self._receiver.save_data()
-        started = bisect.bisect_left(self._turn, self._host.started_jobs) if self._turn else 0
+        if not self.is_lingering:
+            self._receiver.save_data()
+        started = bisect.bisect_left(self._turn, self._host.started_jobs) if self._turn and not self.is_lingering else 0
         del self._turn[:started]
         handled, self._handled = self._handled + started, 0
         return self._with_reports(self._outbox.take_messages(handled))
 
     def take_small_messages(self) -> Iterable[Message]:
         """For a caller that cannot wait for the network. A pile stays in the outbox, where senders notice it."""
-        return () if self._outbox.is_full else self.take_messages()
+        return () if self._outbox.is_full and not self.is_lingering else self.take_messages()
 
     def _with_reports(self, messages: list[tuple[Message, int]]) -> Iterator[Message]:
         for message, size in messages:
@@ -291,6 +306,19 @@ class LinkCore:
         # If the process lives on, only the handlers of events lose something: their acks.
         receiver.events.cut(self._host.running_handlers if self._host.is_stopping else 0)
         yield Wait(lambda: True, 0)
+
+    @property
+    def should_linger(self) -> bool:
+        return self._may_linger and self._host.is_exiting and "stopping" not in self._steps
+
+    def linger(self) -> None:
+        """Called after the handover. From now on, `wake` must write at once, because the exit can come at any time."""
+        self._receiver.let_go(is_released=True, is_stopping=True)
+        self.is_lingering = True
+        self._outbox.wake()
+
+    def close_outbox(self) -> None:
+        self._outbox.close()
 
     def _for_handlers(self, seconds: float) -> Wait:
         return Wait(lambda: not self._host.running_handlers, seconds)

@@ -12,6 +12,8 @@ ENVELOPE_BYTES = 32
 FULL_BYTES = 2**18
 # The highest value of `gateway.max_message_bytes`.
 LARGEST_MESSAGE_BYTES = 16 * 2**20
+# How the frames of emits and changes begin.
+CALLS = ('["emit', '["send', '["join', '["leave', '["disconnect', '["sockets_', '["where')
 
 # A text message, followed by its attachments.
 Message = list[str | bytes]
@@ -25,6 +27,8 @@ class Outbox:
         self.is_closed = False
         # Counts the frames that the worker has dropped.
         self.dropped = 0
+        # Whether `close` has dropped a call of the application.
+        self.has_lost_calls = False
         self._frames: list[Payload] = []
         self._bytes = 0
         self._first_frame_at = 0.0
@@ -97,6 +101,7 @@ class Outbox:
     def close(self) -> None:
         """Drops the frames that were not sent: the next worker gets their events again."""
         with self._lock:
+            self.has_lost_calls |= any(frame.text.startswith(CALLS) for frame in self._frames)
             self.is_closed, self._frames, self._bytes = True, [], 0
 
 

@@ -1,13 +1,12 @@
 """One client in one namespace."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any
 
 from .confirmations import Confirmation, Confirmations
 from .drains import OLD_NODE_PAUSE, Drains
-from .emit_runs import EmitRuns
 from .guests import OwnRoom
 from .life import GONE, Effect, Fate, Life, Origin, Phase, fate
 from .outbox import Outbox
@@ -18,16 +17,15 @@ from .refusals import ClusterError
 from .session import SessionCopy, require_sessions
 from .settings import log
 
-RUN_ADVICE = "Call `await socket.drain()` or `await asyncio.sleep(0.001)` after each emit"
-
 
 class LinkParts:
     """What the sockets of one link share, apart from the outbox and the questions."""
 
-    def __init__(self, outbox: Outbox, runs: EmitRuns) -> None:
+    def __init__(self, outbox: Outbox, note_emit: Callable[[object], None]) -> None:
+        """`note_emit` gets the target of each emit."""
         self.drains = Drains(outbox, log)
         self.checks = RecoveryChecks(outbox)
-        self.runs = runs
+        self.note_emit = note_emit
         # `DIRECT`, or 0 at an old node.
         self.direct_flag = 0
         self.is_placed = False
@@ -68,7 +66,7 @@ class Socket:
         self._outbox = outbox
         self._questions = questions
         self._confirmations = confirmations
-        self._link = link or LinkParts(outbox, EmitRuns(log))
+        self._link = link or LinkParts(outbox, lambda _target: None)
         self._saved_data = to_json(self.data)
         self._life = Life(Origin(stage), self._link.is_placed)
 
@@ -88,8 +86,7 @@ class Socket:
         payload = encode_args((event, *args))
         if not (self._link.checks.open and self._link.checks.take_emit(self.number, payload, flags, 0)):
             self._outbox.write(socket_frame("send", self.number, payload, (flags, 0)))
-        if self._link.runs.note_emit():
-            self._link.runs.warn(RUN_ADVICE)
+        self._link.note_emit(self.id)
 
     async def drain(self) -> bool:
         """Waits until the node has written the earlier emits to the client, and nothing else waits for that client.
@@ -171,7 +168,7 @@ class Socket:
 
     def disconnect(self, *, close: bool = False) -> None:
         """Ends the socket, and with `close` its connection too."""
-        if fate(Effect.DISCONNECT) is Fate.DROP:
+        if fate(Effect.DISCONNECT, target=self._life) is Fate.DROP:
             return
         # After a `disconnect`, the client would get its missed packets at the next attempt.
         if self._link.checks.end(self.number, is_admitted=False):

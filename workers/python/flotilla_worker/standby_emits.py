@@ -19,6 +19,10 @@ UNSENT = (
     "this worker has stopped, and %d queued emits or changes were not sent, because it was not the active worker. "
     "Emit before the disconnect handlers end, and let timers check is_active()"
 )
+LOST = (
+    "an emit or a change is lost, because this worker has stopped and has no link. With compatibility = "
+    '"0.1.6" and without placement, the link stays from SIGTERM to the exit. Otherwise use an Emitter for such calls'
+)
 
 
 class StandbyEmits:
@@ -36,13 +40,15 @@ class StandbyEmits:
         self._is_single = self._has_key = self._has_let_go = False
         # By the last lease. A standby stays one while it has no link.
         self._is_standby = False
+        self._has_stopped = False
+        self._has_reported_loss = False
         # A signal handler can emit while its thread holds the lock.
         self._lock = threading.RLock()
 
     @property
     def is_active(self) -> bool:
         is_linked = self._outbox is not None and not self._outbox.is_closed
-        return is_linked and (not self._is_single or (self._has_key and not self._has_let_go))
+        return is_linked and not self._has_stopped and (not self._is_single or (self._has_key and not self._has_let_go))
 
     @property
     def is_muted(self) -> bool:
@@ -83,10 +89,22 @@ class StandbyEmits:
         with self._lock:
             self._has_key = False
 
+    def note_start(self) -> None:
+        self._has_stopped = False
+
     def note_stop(self) -> None:
         with self._lock:
+            self._has_stopped = True
             if self._is_single and self._is_local and self._backlog:
+                self._has_reported_loss = True
                 self._log.warning(UNSENT, len(self._backlog))
+            elif self._backlog or (self._outbox and self._outbox.has_lost_calls):
+                self.report_loss()
+
+    def report_loss(self) -> None:
+        if self._has_stopped and not self._has_reported_loss:
+            self._has_reported_loss = True
+            self._log.warning("%s", LOST)
 
     def _settle_backlog(self) -> None:
         if self.is_muted:
@@ -104,3 +122,5 @@ class StandbyEmits:
                 outbox.write(frame)
             elif not self.is_muted:
                 self._backlog.add(frame)
+            if self._has_stopped and not self.is_muted and not self._open_outbox():
+                self.report_loss()

@@ -20,11 +20,12 @@ from .payload import Payload, encode_args, encode_frame, frame_with_args, room_n
 from .presence import P, Presence, check_handler
 from .session import Filter, filtered, require_sessions
 from .settings import Nodes, log
-from .socket import RUN_ADVICE
 from .standby_emits import StandbyEmits
+from .streams import Streams
 
 H = TypeVar("H", bound=Handler)
 Rooms = str | int | Iterable[str | int]
+RUN_ADVICE = "Call `await socket.drain()` or `await asyncio.sleep(0.001)` after each emit"
 
 
 class Worker:
@@ -42,8 +43,9 @@ class Worker:
         self._emits = StandbyEmits(log)
         self._confirmations = Confirmations()
         self._runs = EmitRuns(log)
+        self._streams = Streams(log, lambda task: not task.done())
         self._handover_handler: Handler | None = None
-        self._presence, self._members = Presence(log, can_await=True), Members(lambda: self._is_serving)
+        self._presence, self._members = Presence(log, can_await=True), Members(self._is_heard)
 
     def on(self, event: str, namespace: str = "/") -> Callable[[H], H]:
         """Registers a function or a coroutine function. It gets the socket and the arguments, and returns the ack."""
@@ -93,8 +95,14 @@ class Worker:
         head = ("emit", namespace, room_names(to), room_names(skip))
         flags = self._dispatcher.parts.direct_flag if direct and self._dispatcher else 0
         self._write(frame_with_args(head, encode_args((event, *args)), (flags, 0, 0)), session)
+        self._note_emit(head[2])
+
+    def _note_emit(self, target: object) -> None:
+        self._streams.note_emit(self._uplink.background_task(), target)
         if self._runs.note_emit():
             self._runs.warn(RUN_ADVICE)
+        if not self._is_heard():
+            self._emits.report_loss()
 
     def sockets_join(
         self,
@@ -212,7 +220,7 @@ class Worker:
 
     def stop(self) -> None:
         """Makes `serve` hand the clients over and return."""
-        self._uplink.stop()
+        self._uplink.stop(is_exiting=True)
 
     async def run(self) -> None:
         """Serves until SIGTERM or Ctrl-C."""
@@ -230,8 +238,11 @@ class Worker:
         finally:
             self._is_serving = False
             self._fetches.end()
-            self._confirmations.note_end_of_link()
+            self.linked.clear()
+            if not self._is_heard():
+                self._confirmations.note_end_of_link()
             self._emits.note_stop()
+            self._streams.note_stop()
 
     def _open(self, node: Node, outbox: Outbox) -> Dispatcher:
         welcome = node.welcome
@@ -245,7 +256,7 @@ class Worker:
             self._members,
             self._emits,
             self._confirmations,
-            self._runs,
+            self._note_emit,
             lambda: self._handover_handler,
         )
         self._emits.note_link(welcome, outbox)
@@ -254,6 +265,10 @@ class Worker:
         self.linked.set()
         return dispatcher
 
+    def _is_heard(self) -> bool:
+        """The link can outlast `serve`."""
+        return self._is_serving or (self._dispatcher is not None and not self._dispatcher.outbox.is_closed)
+
     def _require_serving(self) -> None:
-        if not self._is_serving:
+        if not self._is_heard():
             raise ConnectionError("the worker has no link to a node, because it has not started or has stopped")

@@ -5,6 +5,7 @@ With REDIS, its manager takes only the emits for rooms that have a member in the
 
 import asyncio
 import os
+import time
 
 import flotilla_socketio as socketio
 
@@ -28,6 +29,11 @@ class Manager(socketio.RedisManager):
             super()._handle_emit(message)
 
 
+def block(file):
+    while not os.path.exists(file):
+        time.sleep(0.01)
+
+
 def prepare(sio, sid, step):
     """A step is the name of a method, its arguments, and perhaps its options. "$sid" is the caller's sid."""
     name, args, *options = step
@@ -41,6 +47,8 @@ def prepare(sio, sid, step):
         return lambda: [*notes]
     if name == "background":
         return lambda: bool(sio.start_background_task(prepare(sio, sid, args)))
+    if name == "block":
+        return lambda: block(*args)
     if name == "pid":
         return os.getpid
     target = sio.bridge.kept._manager if name.startswith("manager.") else sio

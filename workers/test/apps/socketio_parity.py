@@ -108,6 +108,9 @@ def show_environ(sid: str) -> list[str | None]:
     return [environ.get(key) for key in ("HTTP_COOKIE", "CONTENT_TYPE", "HTTP_CONTENT_TYPE", "PATH_INFO")]
 
 
+sio.on("headers", lambda sid, keys: [sio.get_environ(sid).get(key) for key in keys])
+
+
 @sio.on("equal rooms")
 def use_equal_rooms(sid: str) -> None:
     calls = []
