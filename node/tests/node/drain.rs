@@ -191,13 +191,11 @@ pub(crate) const REFUSED: &str = r#"[{"error":{"message":"Draining"}}]"#;
 
 #[tokio::test]
 async fn client_whose_events_always_overlap_gets_an_answer_to_each() {
-    let node = start_with(
-        "n1",
-        Vec::new(),
-        |config| config.drain_timeout = DRAIN_TIMEOUT * 2,
-        answer_late,
-    )
-    .await;
+    let settings = |config: &mut FullConfig| {
+        config.base.drain_timeout = DRAIN_TIMEOUT * 2;
+        config.compatibility = None;
+    };
+    let node = start_full("n1", Vec::new(), settings, answer_late).await;
     let mut client = node.connect().await;
     client.send(r#"20["overlap"]"#).await;
     client.send(r#"21["overlap"]"#).await;

@@ -23,10 +23,11 @@ use crate::support::{self, Node};
 const MANY: usize = 50;
 
 async fn start(change: impl FnOnce(&mut Config)) -> TestNode {
-    start_with("n1", Vec::new(), change, |io: &Io| {
-        io.of("/").on("echo", async |args: Args, ack: Ack| ack.send_args(&args));
-    })
-    .await
+    start_with("n1", Vec::new(), change, echo).await
+}
+
+fn echo(io: &Io) {
+    io.of("/").on("echo", async |args: Args, ack: Ack| ack.send_args(&args));
 }
 
 fn refused(limit: &str) -> u64 {
@@ -40,7 +41,11 @@ fn refused(limit: &str) -> u64 {
 
 #[tokio::test]
 async fn events_beyond_the_rate_are_refused_and_the_client_stays() {
-    let node = start(|config| config.limits.event_rate = NonZeroUsize::new(1)).await;
+    let settings = |config: &mut FullConfig| {
+        config.base.limits.event_rate = NonZeroUsize::new(1);
+        config.compatibility = None;
+    };
+    let node = start_full("n1", Vec::new(), settings, echo).await;
     let mut client = node.connect().await;
     let before = refused("event_rate");
     for id in 0..MANY {
@@ -224,7 +229,8 @@ async fn client_with_many_waiting_handlers_is_not_read_and_loses_nothing() {
 #[tokio::test]
 async fn client_that_owes_an_ack_is_read_and_its_surplus_events_are_refused() {
     const ADMITTED: usize = 8 * 2048;
-    let (node, gate) = start_with_gate().await;
+    let settings = |config: &mut FullConfig| config.compatibility = None;
+    let (node, gate) = add_gate(start_full("n1", Vec::new(), settings, |_| {}).await);
     let mut client = node.connect().await;
     let socket = until("the socket", async || node.io().of("/").sockets().pop()).await;
     let asked = socket.timeout(Duration::MAX).emit_with_ack("there?", ());

@@ -2,6 +2,7 @@
 
 use flotilla::adapter::DeliveryMode;
 use flotilla::server::{Io, NamespaceHandle, Socket};
+use flotilla::state::FeatureLevel;
 
 use crate::common::client::Client;
 use crate::common::{TestNode, gauge, start_three, until};
@@ -18,7 +19,7 @@ fn application(io: &Io) {
 
 /// A client of the second node, its socket, and the namespace on the first node.
 async fn connect(nodes: &[TestNode; 3], name: &str) -> (Client, Socket, NamespaceHandle) {
-    gauge(&nodes[0], "feature_level", 6).await;
+    gauge(&nodes[0], "feature_level", FeatureLevel::LATEST.number().into()).await;
     let mut client = nodes[1].open().await;
     client.connect(name, "").await;
     let sender = nodes[0].io().of(name);
