@@ -34,7 +34,8 @@ const [SECRET] = /whsec_\w+/.exec(SETTINGS);
 const OTHER_SECRET = `whsec_${"A".repeat(32)}`;
 
 /** The long times keep a busy machine from looking like a failure. */
-const CALM = { "cluster.lease": "20s", "raft.propose_timeout": "30s", "raft.durability": "memory", "webhook.timeout": "30s" };
+const CALM = { "cluster.lease": "20s", "raft.propose_timeout": "30s", "raft.durability": "memory", "webhook.timeout": "30s",
+  "raft.election_timeout_min": "1s", "raft.election_timeout_max": "2s" };
 
 async function freeAddress() {
   const server = createServer().listen(0, "127.0.0.1");

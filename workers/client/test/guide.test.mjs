@@ -42,6 +42,13 @@ test("the guide leads to a chat with a private room", async (t) => {
   const shells = new Set();
   const kill = (shell) => process.kill(-shell.pid, "SIGKILL") && shell.ended;
   t.after(() => Promise.all([...shells].map(kill)).then(() => rmSync(cwd, { recursive: true })));
+  // Each shell has its own process group, which a signal for the tests does not reach.
+  for (const signal of ["SIGINT", "SIGTERM"]) {
+    process.once(signal, () => {
+      shells.forEach(kill);
+      process.exit(1);
+    });
+  }
   function start(script) {
     const shell = new Process("bash", ["-ec", script], env, { cwd, detached: true });
     shells.add(shell);
