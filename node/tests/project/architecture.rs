@@ -40,7 +40,13 @@ const PARTS: [&str; 27] = [
     "errors",
 ];
 
-const CORES: [&str; 3] = ["socketio", "engineio", "state"];
+const CORES: [&str; 5] = [
+    "socketio",
+    "engineio",
+    "state",
+    "apps/services/gateway/clients/routing",
+    "apps/services/gateway/workers/cores",
+];
 
 /// Text that the code of a core must not contain.
 const IO: [&str; 7] =
@@ -160,6 +166,7 @@ fn imports_point_down() {
 #[test]
 fn cores_do_no_io() {
     for core in CORES {
+        assert!(!sources(core).is_empty(), "{core} does not exist");
         for (path, text) in sources(core) {
             if is_test(&path) {
                 continue;

@@ -1,7 +1,7 @@
 //! Bounds the attempts for an event or a socket that ends its workers.
 //!
 //! The items that a crashed or hung worker has not handled become *suspects*. The next agent gives
-//! each suspect to its worker alone (`workers/isolation.rs`). If that worker is lost before it
+//! each suspect to its worker alone (`cores/isolation.rs`). If that worker is lost before it
 //! has handled the suspect, its agent blames the suspect, and the router drops it.
 
 use std::collections::BTreeSet;

@@ -73,7 +73,7 @@ impl WorkerAgent {
                 ClaimStep::Announce(connect) => {
                     let mut frames = Frames::default();
                     frames.push_text(&connect);
-                    self.queue(None, frames);
+                    self.outgoing.queue(None, frames);
                 }
                 ClaimStep::Accept(socket) => self.reply_for_worker(socket.0, accept_frame(socket)),
             }

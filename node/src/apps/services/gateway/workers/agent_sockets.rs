@@ -94,15 +94,15 @@ impl ServedSockets {
 impl WorkerAgent {
     /// Queues `rooms` frames while there is capacity. Returns whether it has queued any.
     pub(super) fn queue_stale_rooms(&mut self) -> bool {
-        let before = self.outgoing.count;
-        while self.has_capacity()
+        let before = self.outgoing.message().count;
+        while self.outgoing.has_capacity()
             && let Some(socket) = self.stale_rooms.pop_first()
         {
             let Some(known) = self.sockets.get(&socket) else { continue };
             let rooms = Json(names_for_worker(&known.rooms.rooms)).to_string();
-            self.queue_frame("rooms", format_args!("{socket},{rooms}"));
+            self.outgoing.queue_frame("rooms", format_args!("{socket},{rooms}"));
         }
-        self.outgoing.count > before
+        self.outgoing.message().count > before
     }
 
     /// Tells the worker which rooms a socket really has, after a join or a leave has failed.
@@ -134,7 +134,8 @@ impl WorkerAgent {
             changed.retain(|room| known.rooms.handle_report(room, last.contains(room)));
             for room in changed {
                 let name = Json(name_for_worker(&room));
-                self.queue_frame("room", format_args!("{socket},{name},{}", last.contains(&room)));
+                self.outgoing
+                    .queue_frame("room", format_args!("{socket},{name},{}", last.contains(&room)));
             }
         }
     }
@@ -142,7 +143,7 @@ impl WorkerAgent {
     /// Called for each socket that was removed from `sockets`.
     pub(super) fn forget_socket(&mut self, number: SocketNumber, socket: &AgentSocket) {
         self.claims.remove(number);
-        socket.deferred.iter().for_each(|action| self.skip(action));
+        socket.deferred.iter().for_each(|action| self.outgoing.answer(action.ask(), false));
         if socket.is_accepted {
             self.served.remove(number, socket.id);
         }
@@ -213,10 +214,10 @@ impl WorkerAgent {
             AgentUpdate::Room { socket, room, is_member } => {
                 let Some(known) = self.sockets.get_mut(&socket) else { return };
                 let must_report = known.rooms.handle_report(&room, is_member);
-                if must_report && !self.has_capacity() {
+                if must_report && !self.outgoing.has_capacity() {
                     self.stale_rooms.insert(socket);
                 } else if must_report {
-                    self.queue_frame(
+                    self.outgoing.queue_frame(
                         "room",
                         format_args!("{socket},{},{is_member}", Json(name_for_worker(&room))),
                     );

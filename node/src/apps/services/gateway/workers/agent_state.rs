@@ -3,7 +3,7 @@
 //! It travels as JSON between nodes that may have different versions. So a new field needs a
 //! default, and no field may change its meaning.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use super::ask_ends::TaskAsk;
 use super::awaited_acks::{AwaitedAcks, MovedAcks};
 use super::channels::RouterChannel;
 use super::claim_order::{ClaimOrder, MovedClaims};
+use super::cores::outgoing::{Origins, Outgoing};
 use crate::adapter::EmitFlags;
 use crate::apps::services::gateway::lock;
 use crate::apps::services::gateway::protocol::{
@@ -34,7 +35,7 @@ pub(super) struct AgentState {
     sockets: Vec<MovedSocket>,
     claims: MovedClaims,
     stale_rooms: BTreeSet<SocketNumber>,
-    origins: VecDeque<(Option<RouterSlot>, usize)>,
+    origins: Origins,
     sends: Vec<MovedAcks>,
     emits: Vec<MovedAcks>,
     forwarded_asks: Vec<(RouterSlot, TaskAsk)>,
@@ -116,7 +117,7 @@ impl WorkerAgent {
         let sends = self.export_acks(sends);
         let emits = std::mem::take(&mut self.emits);
         let emits = self.export_acks(emits);
-        self.queue_frame("moved", format_args!(""));
+        self.outgoing.queue_frame("moved", format_args!(""));
 
         let own_router = MovedRouter {
             slot: self.own_slot,
@@ -148,7 +149,7 @@ impl WorkerAgent {
             sockets: sockets.collect(),
             claims: std::mem::take(&mut self.claims).export(),
             stale_rooms: std::mem::take(&mut self.stale_rooms),
-            origins: self.origins.clone(),
+            origins: self.outgoing.export(),
             sends,
             emits,
             forwarded_asks,
@@ -159,7 +160,7 @@ impl WorkerAgent {
     fn export_acks(&mut self, awaited: FuturesUnordered<AwaitedAcks>) -> Vec<MovedAcks> {
         let export = |acks: AwaitedAcks| {
             let (frames, rest) = acks.export();
-            self.queue(None, frames);
+            self.outgoing.queue(None, frames);
             rest
         };
         awaited.into_iter().filter_map(export).collect()
@@ -172,14 +173,14 @@ impl WorkerAgent {
         self.last_slot = state.last_slot;
         self.claims = ClaimOrder::import(state.claims);
         self.stale_rooms = state.stale_rooms;
-        self.origins = state.origins;
+        self.outgoing = Outgoing::import(state.origins);
         self.forwarded_asks = state.forwarded_asks;
         self.sends = state.sends.iter().map(|it| AwaitedAcks::import(&self.gateway, it)).collect();
         self.emits = state.emits.iter().map(|it| AwaitedAcks::import(&self.gateway, it)).collect();
         for MovedRouter { slot, node, incarnation, connections } in state.routers {
             if node == own_node {
                 self.own_slot = slot;
-                self.queue_frame("resumed", format_args!("{}", Json(connections)));
+                self.outgoing.queue_frame("resumed", format_args!("{}", Json(connections)));
             } else {
                 let id = self.channel_id(slot);
                 self.channels

@@ -16,10 +16,11 @@ use tracing::{debug, info, warn};
 use super::agent_state::AgentState;
 use super::worker_stream::{StreamEnd, WorkerMessage, WorkerStream};
 use super::{AgentPhase, Listing, WorkerAgent};
+use crate::apps::services::gateway::placement::Placement;
 use crate::apps::services::gateway::protocol::{
     FIRST_SLOT, Frames, Hello, Notice, TICK, VERSION, parse_message,
 };
-use crate::apps::services::gateway::{AgentEntry, Gateway, Placement, lock, ticks};
+use crate::apps::services::gateway::{AgentEntry, Gateway, lock, ticks};
 use crate::compatibility::Behaviour;
 use crate::fairness::yield_to_ready;
 use crate::metrics::worker_metrics::LINKS_REFUSED;
@@ -177,7 +178,7 @@ impl WorkerAgent {
             resumed.ok_or(StreamEnd::MoveFailed)?
         } else {
             let welcome = self.gateway.welcome(self.id);
-            self.queue_frame("welcome", format_args!("{welcome}"));
+            self.outgoing.queue_frame("welcome", format_args!("{welcome}"));
             self.gateway.router().add_worker(self.id, FIRST_SLOT, self.hello.abilities())
         };
         self.worker = id;
@@ -203,7 +204,7 @@ impl WorkerAgent {
                 return Err(StreamEnd::Replaced);
             }
             self.check_arrival();
-            let has_capacity = self.has_capacity();
+            let has_capacity = self.outgoing.has_capacity();
             tokio::select! {
                 progress = poll_fn(|context| self.poll_worker(context, stream, has_capacity)) => {
                     progress?;
@@ -214,14 +215,15 @@ impl WorkerAgent {
                     self.take_from_own_router();
                 }
                 Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
-                Some(frames) = inputs.answers.recv(), if has_capacity => self.queue(None, frames),
+                Some(frames) = inputs.answers.recv(), if has_capacity => {
+                    self.outgoing.queue(None, frames);
+                }
                 _ = inputs.ticks.tick() => {
                     self.handle_tick();
                     self.check_link()?;
                     self.renew_lease();
                     self.check_claims();
-                    self.isolation.handle_tick();
-                    self.write_waiting(false);
+                    self.outgoing.handle_tick();
                     self.run_incoming();
                     self.check_move();
                     self.report_load(self.gateway.config.heartbeat() * stream.late_pongs());
@@ -271,17 +273,17 @@ impl WorkerAgent {
         self.finish_steps(context);
         self.poll_closes(context);
         while !self.emits.is_empty()
-            && self.has_capacity()
+            && self.outgoing.has_capacity()
             && let Poll::Ready(Some((frames, rest))) = self.emits.poll_next_unpin(context)
         {
-            self.queue(None, frames);
+            self.outgoing.queue(None, frames);
             self.emits.extend(rest);
         }
-        let was_full = !self.has_capacity();
+        let was_full = !self.outgoing.has_capacity();
         // After a failed write, the last messages of the worker are still read. Then the read
         // fails.
         let _ = if self.may_write() {
-            stream.poll_write(context, &mut self.outgoing)
+            stream.poll_write(context, self.outgoing.message())
         } else {
             stream.poll_write(context, &mut Frames::default())
         };
@@ -297,9 +299,9 @@ impl WorkerAgent {
             return Poll::Ready(Ok(()));
         }
         // The write may have made room for answers that were not polled above.
-        let has_stalled = was_full && self.has_capacity();
+        let has_stalled = was_full && self.outgoing.has_capacity();
         let is_idle = !self.queue_stale_rooms()
-            && has_capacity == self.has_capacity()
+            && has_capacity == self.outgoing.has_capacity()
             && !has_stalled
             && !self.is_held();
         if is_idle { Poll::Pending } else { Poll::Ready(Ok(())) }
@@ -315,7 +317,7 @@ impl WorkerAgent {
         while !self.sends.is_empty()
             && let Poll::Ready(Some((frames, rest))) = self.sends.poll_next_unpin(context)
         {
-            self.queue(None, frames);
+            self.outgoing.queue(None, frames);
             self.sends.extend(rest);
         }
     }
@@ -336,7 +338,7 @@ impl WorkerAgent {
     /// all routers that the worker is gone, until they confirm it or are lost.
     async fn finish(&mut self, mut inputs: AgentInputs, has_worker_failed: bool) {
         inputs.answers.close();
-        self.isolation.discard_waiting();
+        self.outgoing.discard_waiting();
         self.gateway.router().drain_worker(self.worker);
         while !self.pending.is_empty() {
             let finished = poll_fn(|context| {
@@ -348,7 +350,7 @@ impl WorkerAgent {
                 _ = inputs.ticks.tick() => self.check_quorum(),
             }
         }
-        if let Some(slot) = self.isolation.isolated().filter(|_| has_worker_failed) {
+        if let Some(slot) = self.outgoing.isolated().filter(|_| has_worker_failed) {
             match self.channels.get_mut(&slot) {
                 Some(channel) => channel.replies.push("blame", format_args!("")),
                 None if slot == self.own_slot => self.gateway.router().handle_blame(self.worker),

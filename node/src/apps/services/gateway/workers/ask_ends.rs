@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::cores::outgoing::answered;
 use crate::apps::services::gateway::protocol::Frames;
 
 /// An ask that a task answers.
@@ -19,8 +20,4 @@ impl TaskAsk {
             Self::Other(ask) => answered(ask, false),
         }
     }
-}
-
-pub(super) fn answered(ask: u64, is_complete: bool) -> Frames {
-    Frames::one("answered", format_args!("{ask},{is_complete}"))
 }

@@ -11,8 +11,9 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 
 use super::WorkerAgent;
-use super::ask_ends::{TaskAsk, answered};
+use super::ask_ends::TaskAsk;
 use super::awaited_acks::AwaitedAcks;
+use super::cores::outgoing::answered;
 use super::fetch::Fetch;
 use super::pending_changes::{ActionTarget, Confirmation, OpenAsk};
 use super::warnings::{Refused, code};
@@ -32,17 +33,10 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_OPEN_ASKS: usize = 100_000;
 
 impl WorkerAgent {
-    /// Ends an ask without answers, unless it is 0.
-    pub(super) fn answer(&mut self, ask: u64, is_complete: bool) {
-        if ask != 0 {
-            self.queue(None, answered(ask, is_complete));
-        }
-    }
-
     /// Passes the acks of clients to the worker: an `answer` frame for each, and then `answered`.
     pub(super) fn stream_answers(&mut self, open: OpenAsk) {
         let OpenAsk { ask, answers, timeout, namespace, target } = open;
-        let Some(answers) = answers else { return self.answer(ask, false) };
+        let Some(answers) = answers else { return self.outgoing.answer(ask, false) };
         self.limit_awaited_acks();
         let awaited = AwaitedAcks::new(ask, answers, timeout, namespace);
         match target {
@@ -55,7 +49,7 @@ impl WorkerAgent {
         let problem =
             format!("more than {MAX_OPEN_ASKS} questions of this worker wait for answers");
         self.warn(Refused::Ask(ask), code::TOO_MANY_ASKS, &problem);
-        self.queue(None, failed);
+        self.outgoing.queue(None, failed);
     }
 
     /// Fetches sockets once the other nodes have the `data` that the worker has written before.
@@ -83,7 +77,7 @@ impl WorkerAgent {
             Ok(lists) => lists,
             Err(error) => {
                 self.warn(Refused::Ask(ask), error.as_str(), &error.to_string());
-                return self.queue(None, answered(ask, false));
+                return self.outgoing.queue(None, answered(ask, false));
             }
         };
         self.spawn_ask(TaskAsk::Other(ask), Duration::MAX, answered(ask, false), async move {

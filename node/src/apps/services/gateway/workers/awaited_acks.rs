@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::ask_ends::answered;
+use super::cores::outgoing::answered;
 use super::used_namespace::UsedNamespace;
 use crate::adapter::{AnswersFuture, MovedCollector};
 use crate::apps::services::gateway::Gateway;

@@ -392,13 +392,15 @@ impl WorkerAgent {
         sockets.iter().for_each(|(number, socket)| self.forget_socket(*number, socket));
         if !matches!(self.phase, AgentPhase::Releasing(_)) {
             for (socket, _) in sockets {
-                self.queue_frame("disconnected", format_args!("{socket},\"transport close\""));
+                self.outgoing
+                    .queue_frame("disconnected", format_args!("{socket},\"transport close\""));
             }
             // The worker ignores the end of an ask that is answered already.
             let lost: Vec<_> = self.forwarded_asks.extract_if(.., |(at, _)| *at == slot).collect();
-            lost.into_iter().for_each(|(_, ask)| self.queue(None, ask.failure()));
+            lost.into_iter().for_each(|(_, ask)| self.outgoing.queue(None, ask.failure()));
             for connection in channel.connections {
-                self.queue_frame("closed", format_args!("{connection},\"transport close\""));
+                self.outgoing
+                    .queue_frame("closed", format_args!("{connection},\"transport close\""));
             }
         }
         self.confirm_phase(slot);

@@ -77,7 +77,7 @@ impl WorkerAgent {
             }
             StopStep::HandOver => {
                 self.pace_closes();
-                self.queue_frame("stopping", format_args!(""));
+                self.outgoing.queue_frame("stopping", format_args!(""));
             }
         }
     }
@@ -100,7 +100,7 @@ impl WorkerAgent {
 
     fn ask_to_move(&mut self, limit: usize) {
         let ticket = MoveTicket { agent: self.id, limit };
-        self.queue_frame("move", format_args!("\"{ticket}\""));
+        self.outgoing.queue_frame("move", format_args!("\"{ticket}\""));
     }
 
     /// Whether `moved` must wait: until the node of this arrival has answered the offer, and until
@@ -123,10 +123,7 @@ impl WorkerAgent {
         }
         self.link_move.target = target;
         self.incoming.clear();
-        // No `done` comes on this link any more.
-        for waiting in self.isolation.take_all() {
-            self.write(waiting.origin, waiting.frames);
-        }
+        self.outgoing.end_isolation();
         let awaited = self.sends.iter().chain(&self.emits);
         let ack_keys: Vec<_> = awaited.filter_map(AwaitedAcks::key).collect();
         self.channels.retain(|_, channel| channel.is_open);
@@ -186,7 +183,7 @@ impl WorkerAgent {
         loop {
             let message = poll_fn(|context| {
                 // If the write fails, so does the read.
-                let _: Poll<_> = stream.poll_write(context, &mut self.outgoing);
+                let _: Poll<_> = stream.poll_write(context, self.outgoing.message());
                 stream.poll_message(context)
             });
             tokio::select! {

@@ -12,17 +12,16 @@ mod awaited_acks;
 mod channels;
 mod claim_order;
 mod close_pace;
+mod cores;
 mod direct_emits;
 mod fetch;
 mod ignored_acks;
-mod isolation;
 mod link_moves;
 mod listing;
 mod logged_packets;
 mod metered_stream;
 mod move_plan;
 mod outages;
-mod overload;
 mod own_sockets;
 mod pending_changes;
 mod room_asks;
@@ -36,7 +35,6 @@ mod worker_port;
 mod worker_stream;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
@@ -57,16 +55,11 @@ use awaited_acks::AwaitedAcks;
 use channels::RouterChannel;
 use claim_order::ClaimOrder;
 use close_pace::ClosePace;
-use isolation::{Isolation, WaitingFrames};
+use cores::outgoing::Outgoing;
+use cores::overload::WorkerLoad;
 use logged_packets::LoggedPackets;
 use move_plan::MovePlan;
-use overload::WorkerLoad;
 use pending_changes::PendingChanges;
-
-/// While this many bytes wait to be written to a worker, its agent takes no frames from its own
-/// router or from the tasks in `asks.rs`, and drops warnings. `gateway.max_pending_bytes` limits
-/// the frames from other routers.
-const MAX_OUTGOING_BYTES: usize = 256 << 10;
 
 struct WorkerAgent {
     gateway: Arc<Gateway>,
@@ -75,6 +68,7 @@ struct WorkerAgent {
     hello: Hello,
     /// The id of the worker in the router of this node.
     worker: WorkerId,
+    outgoing: Outgoing,
     /// The slot of that router.
     own_slot: RouterSlot,
     phase: AgentPhase,
@@ -106,11 +100,6 @@ struct WorkerAgent {
     incoming: VecDeque<WorkerFrame>,
     pending: PendingChanges,
     logged: LoggedPackets,
-    isolation: Isolation,
-    outgoing: Frames,
-    /// The origins of the frames that the worker has not handled, in order: the slot of a router
-    /// (`None` for the agent itself), and the number of consecutive frames from it.
-    origins: VecDeque<(Option<RouterSlot>, usize)>,
     /// The tasks in `asks.rs` send their frames for the worker through clones of this.
     answers: mpsc::Sender<Frames>,
     /// The asks of these tasks.
@@ -126,8 +115,6 @@ struct WorkerAgent {
     emits: FuturesUnordered<AwaitedAcks>,
     /// How many more emits with an ack fit, because the agent has just given up as many.
     freed_acks: usize,
-    /// The number in the last `workers` frame.
-    worker_count: usize,
 }
 
 #[derive(Default)]
@@ -159,6 +146,7 @@ impl WorkerAgent {
             id: crate::random::number(),
             hello,
             worker: WorkerId::NONE,
+            outgoing: Outgoing::default(),
             given_up: BTreeMap::new(),
             listing: Listing::Unlisted,
             lease_ends: None,
@@ -172,7 +160,6 @@ impl WorkerAgent {
             is_arriving: false,
             is_replaced: false,
             load: WorkerLoad::default(),
-            isolation: Isolation::default(),
             task_asks: Arc::default(),
             forwarded_asks: Vec::new(),
             emits: FuturesUnordered::new(),
@@ -183,12 +170,9 @@ impl WorkerAgent {
             incoming: VecDeque::new(),
             pending: PendingChanges::default(),
             logged: LoggedPackets::default(),
-            outgoing: Frames::default(),
-            origins: VecDeque::new(),
             answers,
             large_fetch: Arc::default(),
             freed_acks: 0,
-            worker_count: 0,
             sends: FuturesUnordered::new(),
         }
     }
@@ -197,59 +181,12 @@ impl WorkerAgent {
         ChannelId { node: self.gateway.io.cluster().raft().node_id(), agent: self.id, slot }
     }
 
-    fn has_capacity(&self) -> bool {
-        self.outgoing.bytes() < MAX_OUTGOING_BYTES
-    }
-
-    fn queue(&mut self, origin: Option<RouterSlot>, frames: Frames) {
-        if self.isolation.is_holding() && frames.count > 0 {
-            return self.isolation.push(WaitingFrames { origin, frames, losses: 0 });
-        }
-        self.write(origin, frames);
-    }
-
-    /// Queues a frame that the worker must get alone.
-    fn queue_suspect(&mut self, slot: RouterSlot, frames: Frames, losses: u32) {
-        if self.origins.is_empty() && !self.isolation.is_holding() {
-            // The `done` for this frame shows that the worker is alive.
-            let count = self.gateway.router().active_workers().count();
-            self.queue_frame("workers", format_args!("{count}"));
-        }
-        self.isolation.push(WaitingFrames { origin: Some(slot), frames, losses });
-    }
-
-    /// Writes the frames that need not wait any longer for the isolation of a suspect.
-    fn write_waiting(&mut self, follows_done: bool) {
-        while self.isolation.is_holding() {
-            let is_idle = follows_done && self.origins.iter().all(|(origin, _)| origin.is_none());
-            let Some(waiting) = self.isolation.pop(is_idle) else { return };
-            self.write(waiting.origin, waiting.frames);
-        }
-    }
-
-    /// Adds frames to the next message, ahead of those that wait for a suspect.
-    fn write(&mut self, origin: Option<RouterSlot>, frames: Frames) {
-        match self.origins.back_mut() {
-            _ if frames.count == 0 => return,
-            Some((last, count)) if *last == origin => *count += frames.count,
-            _ => self.origins.push_back((origin, frames.count)),
-        }
-        self.outgoing.append(frames);
-    }
-
-    /// Queues a frame of the agent itself for the worker.
-    fn queue_frame(&mut self, kind: &str, elements: fmt::Arguments<'_>) {
-        self.queue(None, Frames::one(kind, elements));
-    }
-
     fn take_from_own_router(&mut self) {
         let mut router = self.gateway.router();
         let batch = router.next_batch(self.worker, usize::MAX);
         let count = router.active_workers().count();
         drop(router);
-        if std::mem::replace(&mut self.worker_count, count) != count {
-            self.queue_frame("workers", format_args!("{count}"));
-        }
+        self.outgoing.report_workers(count);
         self.handle_batch(self.own_slot, batch);
     }
 
@@ -261,9 +198,10 @@ impl WorkerAgent {
         self.report_last_rooms(&batch.updates);
         // A worker that moves sends its `done` to the next agent.
         if batch.losses > 0 && !matches!(self.phase, AgentPhase::Moving(_)) {
-            self.queue_suspect(slot, batch.frames, batch.losses);
+            let workers = self.gateway.router().active_workers().count();
+            self.outgoing.queue_suspect(slot, batch.frames, batch.losses, workers);
         } else {
-            self.queue(Some(slot), batch.frames);
+            self.outgoing.queue(Some(slot), batch.frames);
         }
         batch.updates.into_iter().for_each(|update| self.handle_update(slot, update));
         self.settle_claims();
@@ -282,7 +220,7 @@ impl WorkerAgent {
             AgentPhase::Releasing(awaited) => ("released", awaited),
         };
         if awaited.remove(&slot) && awaited.is_empty() {
-            self.queue_frame(kind, format_args!(""));
+            self.outgoing.queue_frame(kind, format_args!(""));
         }
     }
 }

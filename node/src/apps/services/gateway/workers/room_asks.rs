@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytestring::ByteString;
 
 use super::WorkerAgent;
-use super::ask_ends::{TaskAsk, answered};
+use super::ask_ends::TaskAsk;
+use super::cores::outgoing::answered;
 use super::pending_changes::{ActionTarget, PendingStep, RoomChange, Ticket};
 use super::used_namespace::UsedNamespace;
 use super::warnings::Refused;
@@ -49,7 +50,7 @@ impl WorkerAgent {
             self.act_on_socket(number, SocketAction::Rooms { rooms: rooms.clone(), joins, ask });
         } else {
             // Middleware may await the answer, and the socket connects only after its middleware.
-            self.answer(ask, true);
+            self.outgoing.answer(ask, true);
         }
     }
 
@@ -81,7 +82,7 @@ impl WorkerAgent {
         match result.and_then(|()| self.check_socket(target, excess_room)) {
             Ok(()) if ask == 0 => {}
             Ok(()) => self.answer_after_peers(ask, namespace),
-            Err(ErrorKind::Gone) => self.answer(ask, false),
+            Err(ErrorKind::Gone) => self.outgoing.answer(ask, false),
             Err(error) => {
                 self.pending.last_failed_rooms = Some((self.pending.finished(), error));
                 self.fail_ask(ask, error);
@@ -94,7 +95,7 @@ impl WorkerAgent {
 
     fn fail_ask(&mut self, ask: u64, error: ErrorKind) {
         self.warn_of_action(Refused::Ask(ask), error);
-        self.answer(ask, false);
+        self.outgoing.answer(ask, false);
     }
 
     fn answer_after_peers(&mut self, ask: u64, namespace: Arc<UsedNamespace>) {

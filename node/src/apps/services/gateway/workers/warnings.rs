@@ -35,9 +35,9 @@ impl WorkerAgent {
             Refused::Ask(ask) => (ask, 0),
             Refused::Session(socket) => (0, socket.0),
         };
-        if self.has_capacity() {
+        if self.outgoing.has_capacity() {
             let (problem, code) = (Json(problem), Json(code));
-            self.queue_frame("warning", format_args!("{problem},{code},{ask},{socket}"));
+            self.outgoing.queue_frame("warning", format_args!("{problem},{code},{ask},{socket}"));
         }
     }
 

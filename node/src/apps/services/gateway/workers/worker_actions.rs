@@ -32,16 +32,16 @@ impl WorkerAgent {
                 let problem =
                     "too many emits with an ack, joins or leaves wait for their socket to connect";
                 self.warn(Refused::Ask(action.ask()), code::TOO_MANY_ASKS, problem);
-                return self.skip(&action);
+                return self.outgoing.answer(action.ask(), false);
             }
-            None => return self.skip(&action),
+            None => return self.outgoing.answer(action.ask(), false),
         };
         let (id, namespace) = (socket.id, socket.namespace.clone());
         if let SocketAction::Rooms { rooms, joins, ask } = &mut action {
             // A socket always stays in the room of its own id.
             rooms.retain(|room| name_for_worker(room) != id.as_str());
             if rooms.is_empty() {
-                return self.answer(*ask, true);
+                return self.outgoing.answer(*ask, true);
             }
             rooms.iter().for_each(|room| socket.rooms.handle_own_change(room, *joins));
         }
@@ -73,16 +73,11 @@ impl WorkerAgent {
         }
     }
 
-    /// Drops an action. If the worker waits for answers, tells it that none will come.
-    pub(super) fn skip(&mut self, action: &SocketAction) {
-        self.answer(action.ask(), false);
-    }
-
     pub(super) fn act_on_selection(&mut self, selection: Selection, action: SocketAction) {
         let (mut operator, namespace) = self.select(selection);
         if let SocketAction::Emit { own_sockets: true, ask, .. } = action {
             let Some(target) = self.own_target(&namespace.adapter, operator.target()) else {
-                return self.answer(ask, true);
+                return self.outgoing.answer(ask, true);
             };
             operator = operator.with_target(target);
         }

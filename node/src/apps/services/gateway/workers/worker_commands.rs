@@ -103,7 +103,7 @@ impl WorkerAgent {
             if *joins && !socket.namespace.adapter.admits_room_names(rooms) {
                 let problem = "a join has failed, because the name of a room is too long";
                 self.warn(Refused::Ask(*ask), ErrorKind::RoomNameTooLong.as_str(), problem);
-                return self.answer(*ask, false);
+                return self.outgoing.answer(*ask, false);
             }
             rooms.retain(|room| socket.namespace.adapter.may_have_members(room));
         }
@@ -271,24 +271,13 @@ impl WorkerAgent {
 
     /// Splits a `done` for `left` frames among the routers that have sent these frames.
     fn pass_done(&mut self, mut left: usize) {
-        while left > 0
-            && let Some((origin, count)) = self.origins.pop_front()
-        {
-            let done = count.min(left);
-            left -= done;
-            if done < count {
-                self.origins.push_front((origin, count - done));
-            }
-            if origin.is_some() {
-                self.isolation.handle_done();
-            }
-            if origin == Some(self.own_slot) {
+        while let Some((slot, done)) = self.outgoing.pop_done(&mut left) {
+            if slot == self.own_slot {
                 self.reply_behind_actions(WorkerCommand::Done(done));
-            } else if let Some(channel) = origin.and_then(|slot| self.channels.get_mut(&slot)) {
+            } else if let Some(channel) = self.channels.get_mut(&slot) {
                 channel.replies.push("done", format_args!("{done}"));
             }
         }
-        self.write_waiting(true);
     }
 
     /// Passes a reply such as `done` to this node's router, once the earlier actions are committed.
@@ -382,7 +371,7 @@ impl WorkerAgent {
             (PendingStep::UnwatchedOutbox(socket, mark), _) => {
                 let mut frames = Frames::default();
                 push_outbox_report(&mut frames, socket, mark, Some(OutboxSize::default()));
-                self.queue(None, frames);
+                self.outgoing.queue(None, frames);
             }
             (PendingStep::Rooms(change), result) => self.finish_rooms(change, result),
             (PendingStep::Barrier { ask, namespace, after }, _) => {
@@ -392,7 +381,7 @@ impl WorkerAgent {
             (PendingStep::Ask(open), Err(error)) => {
                 let problem = format!("an emit has failed: {error}");
                 self.warn(Refused::Ask(open.ask), error.as_str(), &problem);
-                self.answer(open.ask, false);
+                self.outgoing.answer(open.ask, false);
             }
             (PendingStep::Fetch(selection, ask, confirmed), _) => {
                 self.fetch(selection, ask, confirmed)

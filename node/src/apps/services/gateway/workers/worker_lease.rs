@@ -49,7 +49,7 @@ impl WorkerAgent {
         let (ms, is_active, epoch) = (lease.as_millis(), json!(is_active), json!(epoch));
         // Also if the queue is full, or a busy worker would lose its lease. One that reads nothing
         // loses its link after `gateway.worker_timeout`.
-        self.write(None, Frames::one("lease", format_args!("{ms},{is_active},{epoch}")));
+        self.outgoing.write(None, Frames::one("lease", format_args!("{ms},{is_active},{epoch}")));
     }
 
     /// A worker that has moved here may still have the lease of its previous node.

@@ -20,12 +20,11 @@ impl WorkerAgent {
     /// Called with each tick. Updates what `flotilla status` shows of the worker.
     pub(super) fn report_load(&mut self, pong_delay: Duration) {
         let has_changed = self.load.update(pong_delay);
-        let unhandled: usize = self.origins.iter().map(|(_, count)| count).sum();
         let report = WorkerReport {
             name: shorten(&self.hello.name).to_owned(),
             package: self.hello.package.as_deref().map(|package| shorten(package).to_owned()),
             sockets: self.sockets.len() as u64,
-            unhandled_frames: (unhandled + self.isolation.waiting_frames()) as u64,
+            unhandled_frames: self.outgoing.unhandled() as u64,
             backlog_bytes: self.load.backlog.bytes,
             delay_ms: self.load.delay.as_millis() as u64,
             is_overloaded: self.load.is_overloaded,

@@ -1,4 +1,4 @@
-//! Gives a worker each suspect alone, so that its loss shows the cause. It does no I/O.
+//! Gives a worker each suspect alone, so that its loss shows the cause.
 //!
 //! `clients/suspects.rs` explains suspects. A suspect waits until the worker has handled all earlier
 //! frames of all routers, and later frames wait for the suspect. The last `done` also shows that the
@@ -18,16 +18,16 @@ const MAX_LOSSES: u32 = 2;
 /// A suspect that has been alone for this many ticks keeps the blame when later frames pass.
 const TICKS_ALONE: u32 = 3;
 
-pub(super) struct WaitingFrames {
+pub(crate) struct WaitingFrames {
     /// The slot of a router, or `None` for the agent itself.
-    pub(super) origin: Option<RouterSlot>,
-    pub(super) frames: Frames,
+    pub(crate) origin: Option<RouterSlot>,
+    pub(crate) frames: Frames,
     /// Above 0 for a suspect.
-    pub(super) losses: u32,
+    pub(crate) losses: u32,
 }
 
 #[derive(Default)]
-pub(super) struct Isolation {
+pub(crate) struct Isolation {
     /// The limits of the routers bound these frames.
     waiting: VecDeque<WaitingFrames>,
     /// The router of the suspect that the worker has got alone, and has not handled.
@@ -40,7 +40,7 @@ pub(super) struct Isolation {
 
 impl Isolation {
     /// Whether new frames must be [pushed](Self::push) instead of written.
-    pub(super) fn is_holding(&self) -> bool {
+    pub(crate) fn is_holding(&self) -> bool {
         !self.waiting.is_empty() || (self.isolated.is_some() && !self.is_overdue())
     }
 
@@ -48,7 +48,7 @@ impl Isolation {
         self.ticks >= MAX_TICKS && (self.isolated.is_none() || self.suspect_ticks >= TICKS_ALONE)
     }
 
-    pub(super) fn push(&mut self, frames: WaitingFrames) {
+    pub(crate) fn push(&mut self, frames: WaitingFrames) {
         if !self.is_holding() && self.isolated.is_none() {
             self.ticks = 0;
         }
@@ -56,18 +56,18 @@ impl Isolation {
     }
 
     /// The worker has handled a frame of a router.
-    pub(super) fn handle_done(&mut self) {
+    pub(crate) fn handle_done(&mut self) {
         self.isolated = None;
     }
 
-    pub(super) fn handle_tick(&mut self) {
+    pub(crate) fn handle_tick(&mut self) {
         self.ticks = self.ticks.saturating_add(1);
         self.suspect_ticks = self.suspect_ticks.saturating_add(1);
     }
 
     /// Takes the next frames that the worker may get. `is_idle` says that it has just sent `done`,
     /// and has no frame of a router left.
-    pub(super) fn pop(&mut self, is_idle: bool) -> Option<WaitingFrames> {
+    pub(crate) fn pop(&mut self, is_idle: bool) -> Option<WaitingFrames> {
         let next = self.waiting.front()?;
         if !self.is_overdue() || next.losses >= MAX_LOSSES {
             if self.isolated.is_some() || (next.losses > 0 && !is_idle) {
@@ -82,21 +82,19 @@ impl Isolation {
     }
 
     /// Ends the isolation, and returns all waiting frames.
-    pub(super) fn take_all(&mut self) -> VecDeque<WaitingFrames> {
+    pub(crate) fn take_all(&mut self) -> VecDeque<WaitingFrames> {
         std::mem::take(self).waiting
     }
 
-    /// The link has ended, so no further suspect can reach the worker.
-    pub(super) fn discard_waiting(&mut self) {
+    pub(crate) fn discard_waiting(&mut self) {
         self.waiting.clear();
     }
 
-    /// The router whose suspect is to blame if the worker is lost now.
-    pub(super) fn isolated(&self) -> Option<RouterSlot> {
+    pub(crate) fn isolated(&self) -> Option<RouterSlot> {
         self.isolated
     }
 
-    pub(super) fn waiting_frames(&self) -> usize {
+    pub(crate) fn waiting_frames(&self) -> usize {
         self.waiting.iter().map(|waiting| waiting.frames.count).sum()
     }
 }

@@ -1,4 +1,4 @@
-//! Decides whether a worker is overloaded. It does no I/O.
+//! Decides whether a worker is overloaded.
 
 use std::time::Duration;
 
@@ -11,17 +11,17 @@ const OVERLOAD: Duration = Duration::from_secs(5);
 const RECOVERY: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub(super) struct WorkerLoad {
+pub(crate) struct WorkerLoad {
     /// The last report of the worker.
-    pub(super) backlog: Backlog,
-    pub(super) delay: Duration,
-    pub(super) is_overloaded: bool,
+    pub(crate) backlog: Backlog,
+    pub(crate) delay: Duration,
+    pub(crate) is_overloaded: bool,
 }
 
 impl WorkerLoad {
     /// `pong_delay` also shows the backlog of a worker whose reports are late, or that sends none.
     /// Returns whether the overload has begun or ended.
-    pub(super) fn update(&mut self, pong_delay: Duration) -> bool {
+    pub(crate) fn update(&mut self, pong_delay: Duration) -> bool {
         self.delay = pong_delay.max(self.backlog.age);
         let limit = if self.is_overloaded { RECOVERY } else { OVERLOAD };
         let was_overloaded = std::mem::replace(&mut self.is_overloaded, self.delay >= limit);
