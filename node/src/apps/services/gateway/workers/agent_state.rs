@@ -4,26 +4,20 @@
 //! default, and no field may change its meaning.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use bytes::Bytes;
-use bytestring::ByteString;
 use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 
 use super::WorkerAgent;
-use super::agent_sockets::{AgentSocket, KnownRooms};
 use super::ask_ends::TaskAsk;
 use super::awaited_acks::{AwaitedAcks, MovedAcks};
 use super::channels::RouterChannel;
-use super::claim_order::{ClaimOrder, MovedClaims};
+use super::cores::agent_socket::MovedSocket;
+use super::cores::claim_order::MovedClaims;
 use super::cores::outgoing::{Origins, Outgoing};
-use crate::adapter::EmitFlags;
 use crate::apps::services::gateway::lock;
-use crate::apps::services::gateway::protocol::{
-    ConnectionNumber, Json, RouterSlot, SocketAction, SocketNumber,
-};
-use crate::socketio::Payload;
+use crate::apps::services::gateway::protocol::{ConnectionNumber, Json, RouterSlot, SocketNumber};
 use crate::state::{Incarnation, NodeId};
 
 #[derive(Serialize, Deserialize)]
@@ -49,67 +43,6 @@ struct MovedRouter {
     connections: BTreeSet<ConnectionNumber>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct MovedSocket {
-    number: SocketNumber,
-    id: String,
-    namespace: ByteString,
-    is_connected: bool,
-    is_accepted: bool,
-    rooms: KnownRooms,
-    deferred: Vec<MovedAction>,
-}
-
-/// The actions that can wait for their socket to connect.
-#[derive(Serialize, Deserialize)]
-enum MovedAction {
-    Emit {
-        json: ByteString,
-        attachments: Vec<Vec<u8>>,
-        volatile: bool,
-        uncompressed: bool,
-        #[serde(default)]
-        direct: bool,
-        ask: u64,
-        timeout: Duration,
-    },
-    Rooms {
-        rooms: Vec<ByteString>,
-        joins: bool,
-        ask: u64,
-    },
-}
-
-impl MovedAction {
-    fn new(action: SocketAction) -> Option<Self> {
-        match action {
-            SocketAction::Emit { event, flags, ask, timeout, .. } => Some(Self::Emit {
-                json: event.json,
-                attachments: event.attachments.into_iter().map(Vec::from).collect(),
-                volatile: flags.volatile,
-                uncompressed: flags.uncompressed,
-                direct: flags.direct,
-                ask,
-                timeout,
-            }),
-            SocketAction::Rooms { rooms, joins, ask } => Some(Self::Rooms { rooms, joins, ask }),
-            SocketAction::Disconnect { .. } | SocketAction::SetSession(_) => None,
-        }
-    }
-
-    fn into_action(self) -> SocketAction {
-        match self {
-            Self::Emit { json, attachments, volatile, uncompressed, direct, ask, timeout } => {
-                let attachments = attachments.into_iter().map(Bytes::from).collect();
-                let flags = EmitFlags { volatile, uncompressed, direct, ..EmitFlags::default() };
-                let event = Payload { json, attachments };
-                SocketAction::Emit { event, flags, own_sockets: false, ask, timeout }
-            }
-            Self::Rooms { rooms, joins, ask } => SocketAction::Rooms { rooms, joins, ask },
-        }
-    }
-}
-
 impl WorkerAgent {
     /// Queues the last frames for the worker, and takes the state from this agent.
     pub(super) fn export_state(&mut self) -> Bytes {
@@ -131,24 +64,16 @@ impl WorkerAgent {
             incarnation: channel.incarnation(),
             connections: std::mem::take(&mut channel.connections),
         });
-        let sockets = self.sockets.drain().map(|(number, socket)| MovedSocket {
-            number,
-            id: socket.id.to_string(),
-            namespace: socket.namespace.adapter.name().clone(),
-            is_connected: socket.is_connected,
-            is_accepted: socket.is_accepted,
-            rooms: socket.rooms,
-            deferred: socket.deferred.into_iter().filter_map(MovedAction::new).collect(),
-        });
+        let (sockets, claims, stale_rooms) = self.sockets.export();
         let mut forwarded_asks = std::mem::take(&mut self.forwarded_asks);
         forwarded_asks.extend(lock(&self.task_asks).iter().map(|ask| (self.own_slot, *ask)));
         let state = AgentState {
             id: self.id,
             routers: routers.chain([own_router]).collect(),
             last_slot: self.last_slot,
-            sockets: sockets.collect(),
-            claims: std::mem::take(&mut self.claims).export(),
-            stale_rooms: std::mem::take(&mut self.stale_rooms),
+            sockets,
+            claims,
+            stale_rooms,
             origins: self.outgoing.export(),
             sends,
             emits,
@@ -171,8 +96,8 @@ impl WorkerAgent {
         let own_node = self.gateway.io.cluster().raft().node_id();
         self.id = state.id;
         self.last_slot = state.last_slot;
-        self.claims = ClaimOrder::import(state.claims);
-        self.stale_rooms = state.stale_rooms;
+        let sockets = (state.sockets, state.claims, state.stale_rooms);
+        self.sockets.import(sockets, |name| self.gateway.use_namespace(name));
         self.outgoing = Outgoing::import(state.origins);
         self.forwarded_asks = state.forwarded_asks;
         self.sends = state.sends.iter().map(|it| AwaitedAcks::import(&self.gateway, it)).collect();
@@ -187,24 +112,6 @@ impl WorkerAgent {
                     .insert(slot, RouterChannel::resumed(id, node, incarnation, connections));
             }
         }
-        for moved in state.sockets {
-            let Ok(id) = moved.id.parse() else { continue };
-            let mut socket = AgentSocket {
-                id,
-                namespace: self.gateway.use_namespace(&moved.namespace),
-                is_connected: moved.is_connected,
-                is_accepted: false,
-                deferred: Vec::new(),
-                deferred_bytes: 0,
-                rooms: moved.rooms,
-                last_ack: 0,
-            };
-            moved.deferred.into_iter().for_each(|action| socket.defer(action.into_action()));
-            self.sockets.insert(moved.number, socket);
-            if moved.is_accepted {
-                self.mark_accepted(moved.number);
-            }
-        }
         self.is_arriving = true;
     }
 
@@ -215,8 +122,7 @@ impl WorkerAgent {
             return;
         }
         self.is_arriving = false;
-        let waiting =
-            self.sockets.iter().filter(|(_, it)| it.is_connected && !it.deferred.is_empty());
+        let waiting = self.sockets.iter().filter(|(_, it)| it.phase().is_connected());
         for number in waiting.map(|(number, _)| *number).collect::<Vec<_>>() {
             self.run_deferred(number);
         }

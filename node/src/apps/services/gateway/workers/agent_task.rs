@@ -300,7 +300,7 @@ impl WorkerAgent {
         }
         // The write may have made room for answers that were not polled above.
         let has_stalled = was_full && self.outgoing.has_capacity();
-        let is_idle = !self.queue_stale_rooms()
+        let is_idle = !self.sockets.queue_stale_rooms(&mut self.outgoing)
             && has_capacity == self.outgoing.has_capacity()
             && !has_stalled
             && !self.is_held();

@@ -388,10 +388,11 @@ impl WorkerAgent {
     /// Removes the channel to a lost router, and tells the worker that its clients there are gone.
     fn close_channel(&mut self, slot: RouterSlot) {
         let Some(channel) = self.channels.remove(&slot) else { return };
-        let sockets: Vec<_> = self.sockets.extract_if(|number, _| number.slot() == slot).collect();
-        sockets.iter().for_each(|(number, socket)| self.forget_socket(*number, socket));
+        let numbers = self.sockets.iter().map(|(number, _)| *number);
+        let sockets: Vec<_> = numbers.filter(|number| number.slot() == slot).collect();
+        sockets.iter().for_each(|number| self.sockets.remove(*number, &mut self.outgoing));
         if !matches!(self.phase, AgentPhase::Releasing(_)) {
-            for (socket, _) in sockets {
+            for socket in sockets {
                 self.outgoing
                     .queue_frame("disconnected", format_args!("{socket},\"transport close\""));
             }

@@ -44,7 +44,7 @@ impl ClosePace {
 impl WorkerAgent {
     /// Spreads the closes that follow over time, as a drain does.
     pub(super) fn pace_closes(&mut self) {
-        let clients = self.sockets.len();
+        let clients = self.sockets.iter().len();
         let longest = if self.hello.reads_after_close() {
             LONGEST_CLOSE_DELAY
         } else {

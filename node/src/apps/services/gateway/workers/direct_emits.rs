@@ -6,11 +6,11 @@ use crate::state::{MANY_SOCKETS, SocketId, State, Target};
 
 impl WorkerAgent {
     pub(super) fn has_logged_packet_for(&self, number: SocketNumber) -> bool {
-        let Some(socket) = self.sockets.get(&number) else { return false };
+        let Some(socket) = self.sockets.get(number) else { return false };
         let raft = self.gateway.io.cluster().raft();
         // The agent knows of pending joins, and the state of those that others have made.
         self.logged.has_any(&self.pending)
-            && (socket.rooms.iter().any(|room| self.logged.has_for(room, &self.pending))
+            && (socket.rooms.all().iter().any(|room| self.logged.has_for(room, &self.pending))
                 || raft.read_state(|state| self.is_recipient(state, socket.id)))
     }
 

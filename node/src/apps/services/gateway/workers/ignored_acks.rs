@@ -56,7 +56,7 @@ impl WorkerAgent {
         let count = (waiting.len() + BATCH).saturating_sub(MAX_AWAITED_ACKS);
         let chosen = most_ignored(&candidates.collect::<Vec<_>>(), count);
         let Some(&first) = chosen.first() else { return };
-        let socket = waiting[first].socket().and_then(|number| self.sockets.get(&number));
+        let socket = waiting[first].socket().and_then(|number| self.sockets.get(number));
         let socket = socket.map(|socket| socket.id.to_string());
         chosen.iter().for_each(|index| waiting[*index].give_up());
         ACKS_GIVEN_UP_WORKER.add(chosen.len() as u64);

@@ -2,7 +2,6 @@
 //! the actions of the worker. One task owns it: start at `agent_task.rs`.
 
 mod agent_claims;
-mod agent_sockets;
 mod agent_state;
 mod agent_task;
 mod arrivals;
@@ -10,7 +9,6 @@ mod ask_ends;
 mod asks;
 mod awaited_acks;
 mod channels;
-mod claim_order;
 mod close_pace;
 mod cores;
 mod direct_emits;
@@ -22,7 +20,6 @@ mod logged_packets;
 mod metered_stream;
 mod move_plan;
 mod outages;
-mod own_sockets;
 mod pending_changes;
 mod room_asks;
 mod used_namespace;
@@ -42,24 +39,24 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 
+use super::Gateway;
 use super::clients::WorkerId;
 use super::protocol::{
-    ArrivalToken, ChannelId, FIRST_SLOT, FrameBatch, Frames, Hello, RouterSlot, SocketNumber,
-    WorkerFrame,
+    AgentUpdate, ArrivalToken, ChannelId, FIRST_SLOT, FrameBatch, Frames, Hello, RouterSlot,
+    SocketNumber, WorkerFrame,
 };
-use super::{FastMap, Gateway};
 use crate::state::{Incarnation, NodeId};
-use agent_sockets::{AgentSocket, ServedSockets};
 use ask_ends::TaskAsk;
 use awaited_acks::AwaitedAcks;
 use channels::RouterChannel;
-use claim_order::ClaimOrder;
 use close_pace::ClosePace;
 use cores::outgoing::Outgoing;
 use cores::overload::WorkerLoad;
+use cores::sockets::Sockets;
 use logged_packets::LoggedPackets;
 use move_plan::MovePlan;
 use pending_changes::PendingChanges;
+use used_namespace::UsedNamespace;
 
 struct WorkerAgent {
     gateway: Arc<Gateway>,
@@ -68,6 +65,7 @@ struct WorkerAgent {
     hello: Hello,
     /// The id of the worker in the router of this node.
     worker: WorkerId,
+    sockets: Sockets<UsedNamespace>,
     outgoing: Outgoing,
     /// The slot of that router.
     own_slot: RouterSlot,
@@ -90,12 +88,6 @@ struct WorkerAgent {
     lease_ends: Option<Instant>,
     /// When the worker was last told of a filter with the wrong type.
     last_hint: Option<Instant>,
-    /// The sockets of the worker, by the numbers that it knows.
-    sockets: FastMap<SocketNumber, AgentSocket>,
-    served: ServedSockets,
-    claims: ClaimOrder,
-    /// The sockets for which the worker gets a `rooms` frame as soon as `outgoing` has capacity.
-    stale_rooms: BTreeSet<SocketNumber>,
     /// The frames of the worker's last message that are not carried out yet.
     incoming: VecDeque<WorkerFrame>,
     pending: PendingChanges,
@@ -146,6 +138,7 @@ impl WorkerAgent {
             id: crate::random::number(),
             hello,
             worker: WorkerId::NONE,
+            sockets: Sockets::new(),
             outgoing: Outgoing::default(),
             given_up: BTreeMap::new(),
             listing: Listing::Unlisted,
@@ -163,10 +156,6 @@ impl WorkerAgent {
             task_asks: Arc::default(),
             forwarded_asks: Vec::new(),
             emits: FuturesUnordered::new(),
-            sockets: FastMap::default(),
-            served: ServedSockets::default(),
-            claims: ClaimOrder::default(),
-            stale_rooms: BTreeSet::new(),
             incoming: VecDeque::new(),
             pending: PendingChanges::default(),
             logged: LoggedPackets::default(),
@@ -194,8 +183,12 @@ impl WorkerAgent {
         // Answers that came before these frames go first. No waker is needed, because the task
         // polls again before it sleeps.
         self.finish_steps(&mut Context::from_waker(Waker::noop()));
-        self.order_claims(&mut batch);
-        self.report_last_rooms(&batch.updates);
+        self.sockets.report_last_rooms(&batch.updates, &mut self.outgoing);
+        self.sockets.admit(&mut batch, |name| {
+            let namespace = self.gateway.use_namespace(name);
+            let has_recovery = namespace.adapter.recovery().is_some();
+            (namespace, has_recovery)
+        });
         // A worker that moves sends its `done` to the next agent.
         if batch.losses > 0 && !matches!(self.phase, AgentPhase::Moving(_)) {
             let workers = self.gateway.router().active_workers().count();
@@ -221,6 +214,49 @@ impl WorkerAgent {
         };
         if awaited.remove(&slot) && awaited.is_empty() {
             self.outgoing.queue_frame(kind, format_args!(""));
+        }
+    }
+
+    fn handle_update(&mut self, slot: RouterSlot, update: AgentUpdate) {
+        match update {
+            AgentUpdate::Socket { connection, .. } => {
+                if let Some(channel) = self.channels.get_mut(&slot) {
+                    channel.connections.insert(connection);
+                }
+            }
+            AgentUpdate::Connected(number) => {
+                // During a move, the next agent runs them when it has arrived.
+                if !self.is_arriving && !matches!(self.phase, AgentPhase::Moving(_)) {
+                    self.run_deferred(number);
+                }
+            }
+            AgentUpdate::Disconnected(number) => self.sockets.remove(number, &mut self.outgoing),
+            AgentUpdate::Closed(connection) => {
+                self.close_pace.note_progress(Instant::now);
+                if let Some(channel) = self.channels.get_mut(&slot) {
+                    channel.connections.remove(&connection);
+                }
+            }
+            AgentUpdate::Room { socket, room, is_member } => {
+                self.sockets.handle_room(socket, &room, is_member, &mut self.outgoing)
+            }
+            AgentUpdate::Rooms { socket, rooms } => {
+                self.sockets.reset_rooms(socket, |known| known.replace(rooms))
+            }
+            // A late confirmation of `drain` must not count as one of `release`.
+            AgentUpdate::Drained if matches!(self.phase, AgentPhase::Releasing(_)) => {}
+            AgentUpdate::Drained | AgentUpdate::Released => self.confirm_phase(slot),
+        }
+    }
+
+    /// Carries out the actions that have waited for a socket to connect.
+    fn run_deferred(&mut self, number: SocketNumber) {
+        let Some(socket) = self.sockets.get_mut(number) else { return };
+        for action in socket.take_deferred() {
+            self.persistently(|agent| {
+                agent.act_on_socket(number, action);
+                agent.flush_message();
+            });
         }
     }
 }

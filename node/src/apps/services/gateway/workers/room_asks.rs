@@ -6,6 +6,7 @@ use bytestring::ByteString;
 
 use super::WorkerAgent;
 use super::ask_ends::TaskAsk;
+use super::cores::known_rooms::KnownRooms;
 use super::cores::outgoing::answered;
 use super::pending_changes::{ActionTarget, PendingStep, RoomChange, Ticket};
 use super::used_namespace::UsedNamespace;
@@ -38,7 +39,7 @@ impl WorkerAgent {
         rooms: &[ByteString],
     ) -> Option<ByteString> {
         let ActionTarget::Socket(number) = target else { return None };
-        let known = &self.sockets.get(&number)?.rooms;
+        let known = &self.sockets.get(number)?.rooms;
         rooms.iter().find(|room| !known.contains(room)).cloned()
     }
 
@@ -46,7 +47,7 @@ impl WorkerAgent {
     /// connected yet.
     pub(super) fn confirm_early_rooms(&mut self, number: SocketNumber, action: &SocketAction) {
         let &SocketAction::Rooms { ref rooms, joins, ask: ask @ 1.. } = action else { return };
-        if self.sockets.get(&number).is_some_and(|socket| socket.is_accepted) {
+        if self.sockets.get(number).is_some_and(|socket| socket.phase().is_accepted()) {
             self.act_on_socket(number, SocketAction::Rooms { rooms: rooms.clone(), joins, ask });
         } else {
             // Middleware may await the answer, and the socket connects only after its middleware.
@@ -117,12 +118,22 @@ impl WorkerAgent {
         excess_room: Option<ByteString>,
     ) -> Result<(), ErrorKind> {
         let ActionTarget::Socket(number) = target else { return Ok(()) };
-        let id = self.sockets.get(&number).ok_or(ErrorKind::Gone)?.id;
+        let id = self.sockets.get(number).ok_or(ErrorKind::Gone)?.id;
         self.gateway.io.cluster().raft().read_state(|state| {
             let socket = state.socket(id).ok_or(ErrorKind::Gone)?;
             let has_room =
                 excess_room.is_none_or(|room| socket.rooms().any(|joined| *joined == *room));
             if has_room { Ok(()) } else { Err(ErrorKind::TooManyRooms) }
         })
+    }
+
+    /// Tells the worker which rooms a socket really has, after a join or a leave has failed.
+    fn restore_rooms(&mut self, number: SocketNumber) {
+        let Some(id) = self.sockets.get(number).map(|socket| socket.id) else { return };
+        self.gateway.io.cluster().raft().read_state(|state| {
+            let Some(row) = state.socket(id) else { return };
+            let rooms = KnownRooms::new(row.rooms().map(ByteString::from));
+            self.sockets.reset_rooms(number, |known| *known = rooms);
+        });
     }
 }

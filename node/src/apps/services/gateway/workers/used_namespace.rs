@@ -12,6 +12,12 @@ pub(super) struct UsedNamespace {
     _guard: Option<NamespaceGuard>,
 }
 
+impl AsRef<str> for UsedNamespace {
+    fn as_ref(&self) -> &str {
+        self.adapter.name()
+    }
+}
+
 impl Gateway {
     pub(super) fn use_namespace(&self, name: &str) -> Arc<UsedNamespace> {
         let existing = self.io.enter_namespace(name);

@@ -25,8 +25,8 @@ const HINT_INTERVAL: Duration = Duration::from_secs(60);
 
 impl WorkerAgent {
     pub(super) fn act_on_socket(&mut self, number: SocketNumber, mut action: SocketAction) {
-        let socket = match self.sockets.get_mut(&number) {
-            Some(socket) if socket.is_connected => socket,
+        let socket = match self.sockets.get_mut(number) {
+            Some(socket) if socket.phase().is_connected() => socket,
             Some(socket) if socket.may_defer() => return socket.defer(action),
             Some(_) => {
                 let problem =
@@ -211,6 +211,33 @@ impl WorkerAgent {
             self.fail_message();
         }
         self.pending.push_action(action, step, packet_of)
+    }
+
+    /// The part of `target` that the worker serves. `None` if that is known to be empty.
+    ///
+    /// Usually the target names the worker, and each node checks its own sockets. Older nodes and
+    /// recovery windows do not know the worker of a socket, so they get a list of ids.
+    fn own_target(&mut self, adapter: &Adapter, target: &Target) -> Option<Target> {
+        let mut own = target.clone();
+        if !self.must_list_sockets(adapter) {
+            own.restrict_to_worker(self.id);
+            return Some(own);
+        }
+        let members = self.sockets.own_members(&adapter.view(), adapter.name(), own.rooms);
+        if members.is_empty() {
+            return None;
+        }
+        let mut listed = Target::by_id(members.iter().map(|id| id.as_str().into()).collect());
+        listed.exclude(own.except);
+        listed.filter = own.filter;
+        Some(listed)
+    }
+
+    /// The list comes from this node's state. So the emit must wait for earlier joins and leaves.
+    pub(super) fn must_list_sockets(&self, adapter: &Adapter) -> bool {
+        self.gateway.level() < FeatureLevel::SIXTH
+            || adapter.recovery().is_some()
+            || adapter.cluster().raft().read_state(|state| state.keeps_packets_of(adapter.name()))
     }
 }
 

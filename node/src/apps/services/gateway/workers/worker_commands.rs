@@ -85,7 +85,7 @@ impl WorkerAgent {
             _ if !self.pending.has(self.pending.last_before_direct) => false,
             Some(WorkerCommand::Socket(number, SocketAction::Emit { flags, .. })) => self
                 .sockets
-                .get(number)
+                .get(*number)
                 .is_some_and(|socket| socket.namespace.adapter.is_direct(*flags)),
             Some(WorkerCommand::Selected(selection, SocketAction::Emit { flags, .. })) => {
                 self.gateway.use_namespace(&selection.namespace).adapter.is_direct(*flags)
@@ -98,7 +98,7 @@ impl WorkerAgent {
         // The agent keeps the names of a socket's rooms, too.
         if let Some(WorkerCommand::Socket(number, SocketAction::Rooms { rooms, joins, ask })) =
             &mut frame.command
-            && let Some(socket) = self.sockets.get(number)
+            && let Some(socket) = self.sockets.get(*number)
         {
             if *joins && !socket.namespace.adapter.admits_room_names(rooms) {
                 let problem = "a join has failed, because the name of a room is too long";
@@ -132,13 +132,12 @@ impl WorkerAgent {
                 self.warn_of_session(number, ErrorKind::SessionTooLarge)
             }
             Some(WorkerCommand::Reply(number, WorkerReply::Accept)) => {
-                self.claims.handle_accept(SocketNumber(number));
-                self.mark_accepted(SocketNumber(number));
+                self.sockets.handle_accept(SocketNumber(number));
                 self.pass_on(number, frame)
             }
             // A worker refuses the socket that it replaces. Its client must not take that as final.
             Some(WorkerCommand::Reply(number, WorkerReply::Refuse(_)))
-                if self.claims.is_displaced(SocketNumber(number)) =>
+                if self.sockets.is_displaced(SocketNumber(number)) =>
             {
                 self.pass_on(number, accept_frame(SocketNumber(number)))
             }
@@ -154,7 +153,7 @@ impl WorkerAgent {
             }
             Some(WorkerCommand::Reply(number, _)) => self.pass_on(number, frame),
             Some(WorkerCommand::Socket(number, ref action))
-                if self.record_if_early(number, action) =>
+                if self.sockets.record_if_early(number, action) =>
             {
                 self.confirm_early_rooms(number, action);
                 self.pass_on(number.0, frame)
@@ -205,21 +204,6 @@ impl WorkerAgent {
         }
     }
 
-    /// Whether the router must carry out an action, because the socket is not connected yet. If
-    /// so, records its change of rooms.
-    fn record_if_early(&mut self, number: SocketNumber, action: &SocketAction) -> bool {
-        let Some(socket) = self.sockets.get_mut(&number).filter(|socket| !socket.is_connected)
-        else {
-            return false;
-        };
-        if let SocketAction::Rooms { rooms, joins, .. } = action {
-            for room in rooms {
-                socket.rooms.set(room, *joins);
-            }
-        }
-        !matches!(action, SocketAction::Emit { ask: 1.., .. })
-    }
-
     /// Passes `watch_outbox` to the client's router, behind the worker's earlier packets.
     fn watch_outbox(&mut self, socket: SocketNumber, mark: u64, frame: WorkerFrame) {
         if socket.slot() == self.own_slot {
@@ -243,7 +227,7 @@ impl WorkerAgent {
                 && let WorkerReply::Ack(..)
                 | WorkerReply::Close { .. }
                 | WorkerReply::WatchOutbox(_) = reply
-                && let Some(socket) = self.sockets.get(&SocketNumber(number))
+                && let Some(socket) = self.sockets.get(SocketNumber(number))
             {
                 let adapter = &socket.namespace.adapter;
                 channel.set_namespace(adapter, &mut self.pending);
@@ -295,7 +279,7 @@ impl WorkerAgent {
     /// come before later packets, so the delivery task sends it.
     fn ack_local_client(&mut self, socket: SocketNumber, ack: u64, answer: Payload) {
         let channel = self.channel_id(self.own_slot);
-        let Some(known) = self.sockets.get_mut(&socket) else { return };
+        let Some(known) = self.sockets.get_mut(socket) else { return };
         let socket = socket.without_slot();
         let (adapter, last_action) = (&known.namespace.adapter, self.pending.last_action);
         if self.outage.has_message_failed {

@@ -23,7 +23,7 @@ impl WorkerAgent {
         let report = WorkerReport {
             name: shorten(&self.hello.name).to_owned(),
             package: self.hello.package.as_deref().map(|package| shorten(package).to_owned()),
-            sockets: self.sockets.len() as u64,
+            sockets: self.sockets.iter().len() as u64,
             unhandled_frames: self.outgoing.unhandled() as u64,
             backlog_bytes: self.load.backlog.bytes,
             delay_ms: self.load.delay.as_millis() as u64,

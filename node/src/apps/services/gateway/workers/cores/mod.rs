@@ -1,5 +1,9 @@
 //! The state and the decisions of an agent, without streams, receipts, locks or a clock.
 
+pub(super) mod agent_socket;
+pub(super) mod claim_order;
 pub(super) mod isolation;
+pub(super) mod known_rooms;
 pub(super) mod outgoing;
 pub(super) mod overload;
+pub(super) mod sockets;

@@ -1,4 +1,4 @@
-//! Decides which connection of a recoverable socket a worker has. It does no I/O.
+//! Decides which connection of a recoverable socket a worker has.
 //!
 //! Around a recovery, two routers can announce one socket, in either order. A worker has one socket
 //! for each id, and takes the later `connect` frame for the newer one. So the agent holds a second
@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::agent_socket::Phase;
 use crate::apps::services::gateway::FastMap;
 use crate::apps::services::gateway::protocol::{ConnectionNumber, OLDEST_CLAIM, SocketNumber};
 use crate::state::SocketId;
@@ -19,27 +20,23 @@ const VERDICT_TICKS: u32 = 20;
 /// In this many ticks, a router passes on the last events of an old connection, and its end.
 const END_TICKS: u32 = 3;
 
+/// Looks the phase of a socket up.
+type Phases<'a> = &'a dyn Fn(SocketNumber) -> Phase;
+
 /// One connection's claim to a socket.
 #[derive(Clone, Copy)]
-pub(super) struct Claim {
-    pub(super) id: SocketId,
-    pub(super) connection: ConnectionNumber,
+pub(crate) struct Claim {
+    pub(crate) id: SocketId,
+    pub(crate) connection: ConnectionNumber,
     /// See `AgentUpdate::Socket`.
-    pub(super) claimed_at: u64,
-    pub(super) is_connected: bool,
-    pub(super) is_accepted: bool,
+    pub(crate) claimed_at: u64,
 }
 
 impl Claim {
-    fn takes_events(&self) -> bool {
-        self.is_connected && self.is_accepted
-    }
-
-    /// A client that only asks for its socket needs the worker's verdict, so it is never older.
     fn is_older_than(&self, other: &Self) -> bool {
         // A released node tells no index, but no claim is older than the first.
         let other_at = if other.claimed_at == 0 { OLDEST_CLAIM + 1 } else { other.claimed_at };
-        self.is_connected && (OLDEST_CLAIM..other_at).contains(&self.claimed_at)
+        (OLDEST_CLAIM..other_at).contains(&self.claimed_at)
     }
 }
 
@@ -50,7 +47,7 @@ struct HeldConnect {
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) enum ClaimStep {
+pub(crate) enum ClaimStep {
     /// Send this `connect` frame.
     Announce(String),
     /// Answer the router in place of the worker, which never learns of this socket.
@@ -58,7 +55,7 @@ pub(super) enum ClaimStep {
 }
 
 #[derive(Default)]
-pub(super) struct ClaimOrder {
+pub(crate) struct ClaimOrder {
     claims: FastMap<SocketNumber, Claim>,
     /// The socket that the worker has for each id.
     in_worker: FastMap<SocketId, SocketNumber>,
@@ -71,7 +68,7 @@ pub(super) struct ClaimOrder {
 
 /// A [`ClaimOrder`] on its way to the worker's next agent.
 #[derive(Serialize, Deserialize)]
-pub(super) struct MovedClaims {
+pub(crate) struct MovedClaims {
     claims: Vec<MovedClaim>,
     held: BTreeMap<SocketNumber, HeldConnect>,
     just_adopted: BTreeMap<SocketNumber, u32>,
@@ -90,30 +87,28 @@ struct MovedClaim {
 }
 
 impl ClaimOrder {
-    pub(super) fn export(self) -> MovedClaims {
+    pub(crate) fn export(self, phase: Phases<'_>) -> MovedClaims {
         let Self { claims, in_worker, held, just_adopted, superseded } = self;
         let claims = claims.into_iter().map(|(number, claim)| MovedClaim {
             number,
             id: claim.id.to_bits(),
             connection: claim.connection,
             claimed_at: claim.claimed_at,
-            is_connected: claim.is_connected,
-            is_accepted: claim.is_accepted,
+            is_connected: phase(number).is_connected(),
+            is_accepted: phase(number).is_accepted(),
             is_in_worker: in_worker.get(&claim.id) == Some(&number),
         });
         MovedClaims { claims: claims.collect(), held, just_adopted, superseded }
     }
 
-    pub(super) fn import(moved: MovedClaims) -> Self {
+    pub(crate) fn import(moved: MovedClaims, mut set: impl FnMut(SocketNumber, Phase)) -> Self {
         let MovedClaims { claims, held, just_adopted, superseded } = moved;
         let mut order = Self { held, just_adopted, superseded, ..Self::default() };
         for moved in claims {
-            let MovedClaim { number, connection, claimed_at, is_connected, is_accepted, .. } =
-                moved;
+            let MovedClaim { number, connection, claimed_at, .. } = moved;
             let id = SocketId::from_bits(moved.id);
-            order
-                .claims
-                .insert(number, Claim { id, connection, claimed_at, is_connected, is_accepted });
+            set(number, Phase::new(moved.is_connected, moved.is_accepted));
+            order.claims.insert(number, Claim { id, connection, claimed_at });
             if moved.is_in_worker {
                 order.in_worker.insert(id, number);
             }
@@ -122,11 +117,11 @@ impl ClaimOrder {
     }
 
     /// Returns whether the `connect` frame must be passed to [`hold`](Self::hold).
-    pub(super) fn add(&mut self, number: SocketNumber, claim: Claim) -> bool {
+    pub(crate) fn add(&mut self, number: SocketNumber, claim: Claim, phase: Phases<'_>) -> bool {
         self.claims.insert(number, claim);
         let present = *self.in_worker.entry(claim.id).or_insert(number);
         if present != number {
-            let ticks_left = if self.claims[&present].takes_events() {
+            let ticks_left = if phase(present) == Phase::Open {
                 self.just_adopted.get(&present).copied().unwrap_or(0)
             } else {
                 VERDICT_TICKS
@@ -137,26 +132,18 @@ impl ClaimOrder {
     }
 
     /// Keeps a `connect` frame, if the worker must not get it now.
-    pub(super) fn hold(&mut self, number: SocketNumber, frame: &str) -> bool {
+    pub(crate) fn hold(&mut self, number: SocketNumber, frame: &str) -> bool {
         self.held.get_mut(&number).map(|held| frame.clone_into(&mut held.frame)).is_some()
     }
 
-    pub(super) fn handle_connected(&mut self, number: SocketNumber) {
-        if let Some(claim) = self.claims.get_mut(&number) {
-            claim.is_connected = true;
+    /// The worker has accepted a socket that was connected already.
+    pub(crate) fn handle_adoption(&mut self, number: SocketNumber) {
+        if self.claims.contains_key(&number) {
+            self.just_adopted.insert(number, END_TICKS);
         }
     }
 
-    pub(super) fn handle_accept(&mut self, number: SocketNumber) {
-        if let Some(claim) = self.claims.get_mut(&number) {
-            claim.is_accepted = true;
-            if claim.is_connected {
-                self.just_adopted.insert(number, END_TICKS);
-            }
-        }
-    }
-
-    pub(super) fn remove(&mut self, number: SocketNumber) {
+    pub(crate) fn remove(&mut self, number: SocketNumber) {
         let Some(claim) = self.claims.remove(&number) else { return };
         if self.in_worker.get(&claim.id) == Some(&number) {
             self.in_worker.remove(&claim.id);
@@ -166,34 +153,30 @@ impl ClaimOrder {
         self.superseded.remove(&number);
     }
 
-    pub(super) fn has_held(&self) -> bool {
-        !self.held.is_empty()
-    }
-
-    pub(super) fn has_superseded(&self) -> bool {
+    pub(crate) fn has_superseded(&self) -> bool {
         !self.superseded.is_empty()
     }
 
-    /// Whether a router has this connected socket, and the worker has another one with its id.
-    pub(super) fn is_displaced(&self, number: SocketNumber) -> bool {
-        self.superseded.contains_key(&number) && self.claims[&number].is_connected
+    pub(crate) fn is_superseded(&self, number: SocketNumber) -> bool {
+        self.superseded.contains_key(&number)
     }
 
     /// The socket that takes the last events of a superseded one.
-    pub(super) fn successor_of(&self, number: SocketNumber) -> Option<SocketNumber> {
+    pub(crate) fn successor_of(&self, number: SocketNumber) -> Option<SocketNumber> {
         self.superseded.get(&number)?;
-        let present = *self.in_worker.get(&self.claims[&number].id)?;
-        self.claims[&present].takes_events().then_some(present)
+        self.in_worker.get(&self.claims[&number].id).copied()
     }
 
     /// Decides on the held frames that need not wait any longer.
-    pub(super) fn next_steps(&mut self) -> Vec<ClaimStep> {
+    pub(crate) fn next_steps(&mut self, phase: Phases<'_>) -> Vec<ClaimStep> {
         let mut steps = Vec::new();
         self.held.retain(|&number, held| {
             let claim = &self.claims[&number];
-            if let Some(present) = self.in_worker.get(&claim.id).map(|it| &self.claims[it]) {
-                let is_older = claim.is_older_than(present);
-                if present.takes_events() {
+            if let Some(present) = self.in_worker.get(&claim.id) {
+                // A client that only asks for its socket needs a verdict, so it is never older.
+                let is_older =
+                    phase(number).is_connected() && claim.is_older_than(&self.claims[present]);
+                if phase(*present) == Phase::Open {
                     held.ticks_left = held.ticks_left.min(if is_older { 0 } else { END_TICKS });
                 }
                 if held.ticks_left > 0 {
@@ -213,7 +196,7 @@ impl ClaimOrder {
     }
 
     /// Returns the superseded sockets whose end is overdue.
-    pub(super) fn handle_tick(&mut self) -> Vec<(SocketNumber, Claim)> {
+    pub(crate) fn handle_tick(&mut self) -> Vec<(SocketNumber, Claim)> {
         self.held.values_mut().for_each(|held| held.ticks_left = held.ticks_left.saturating_sub(1));
         self.just_adopted.retain(|_, ticks_left| {
             *ticks_left -= 1;
@@ -232,18 +215,19 @@ mod tests {
 
     const FIRST: SocketNumber = SocketNumber(1025);
     const SECOND: SocketNumber = SocketNumber(1026);
+    const RESUMING: Phases<'_> = &|_| Phase::Resuming;
+    const OPEN: Phases<'_> = &|_| Phase::Open;
 
     /// Two connections announce one socket. The worker has not accepted the first yet.
     fn arrivals(first_at: u64, second_at: u64) -> ClaimOrder {
         let (mut order, id) = (ClaimOrder::default(), SocketId::random());
         for (number, claimed_at) in [(FIRST, first_at), (SECOND, second_at)] {
             let connection = ConnectionNumber(number.0);
-            let claim =
-                Claim { id, connection, claimed_at, is_connected: true, is_accepted: false };
-            assert_eq!(order.add(number, claim), number == SECOND);
+            let claim = Claim { id, connection, claimed_at };
+            assert_eq!(order.add(number, claim, RESUMING), number == SECOND);
             assert_eq!(order.hold(number, "connect"), number == SECOND);
         }
-        assert_eq!(order.next_steps(), []);
+        assert_eq!(order.next_steps(RESUMING), []);
         order
     }
 
@@ -255,29 +239,20 @@ mod tests {
     #[test]
     fn older_claim_gives_its_events_to_the_newer_one() {
         let mut order = arrivals(20, 10);
-        order.handle_accept(FIRST);
-        assert_eq!(order.next_steps(), [Accept(SECOND)]);
+        order.handle_adoption(FIRST);
+        assert_eq!(order.next_steps(OPEN), [Accept(SECOND)]);
         assert_eq!([FIRST, SECOND].map(|it| order.successor_of(it)), [None, Some(FIRST)]);
         order.remove(SECOND);
         assert_eq!(after_ticks(&mut order, END_TICKS), []);
     }
 
     #[test]
-    fn held_claim_survives_a_move() {
-        let json = serde_json::to_string(&arrivals(20, 10).export()).unwrap();
-        let mut order = ClaimOrder::import(serde_json::from_str(&json).unwrap());
-        order.handle_accept(FIRST);
-        assert_eq!(order.next_steps(), [Accept(SECOND)]);
-        assert_eq!(order.successor_of(SECOND), Some(FIRST));
-    }
-
-    #[test]
     fn newer_claim_waits_for_the_last_events_of_the_older_one() {
         let mut order = arrivals(10, 20);
-        order.handle_accept(FIRST);
-        assert_eq!(order.next_steps(), []);
+        order.handle_adoption(FIRST);
+        assert_eq!(order.next_steps(OPEN), []);
         order.remove(FIRST);
-        assert_eq!(order.next_steps(), [Announce("connect".into())]);
+        assert_eq!(order.next_steps(OPEN), [Announce("connect".into())]);
         order.remove(SECOND);
         assert!(order.claims.is_empty() && order.in_worker.is_empty() && !order.has_superseded());
     }
@@ -286,8 +261,8 @@ mod tests {
     fn middleware_that_hangs_does_not_block_the_newer_claim() {
         let mut order = arrivals(10, 20);
         after_ticks(&mut order, VERDICT_TICKS);
-        assert_eq!(order.next_steps(), [Announce("connect".into())]);
-        assert!(order.is_displaced(FIRST));
+        assert_eq!(order.next_steps(RESUMING), [Announce("connect".into())]);
+        assert!(order.is_superseded(FIRST));
     }
 
     #[test]
@@ -296,27 +271,27 @@ mod tests {
             let mut order = arrivals(10, 20);
             let newer = order.claims[&SECOND];
             order.remove(SECOND);
-            order.handle_accept(FIRST);
+            order.handle_adoption(FIRST);
             after_ticks(&mut order, ticks);
-            order.add(SECOND, newer);
-            assert_eq!(order.next_steps().len(), steps);
+            order.add(SECOND, newer, OPEN);
+            assert_eq!(order.next_steps(OPEN).len(), steps);
         }
     }
 
     #[test]
     fn first_connection_is_older_than_one_at_a_released_node() {
         let mut order = arrivals(0, OLDEST_CLAIM);
-        order.handle_accept(FIRST);
-        assert_eq!(order.next_steps(), [Accept(SECOND)]);
+        order.handle_adoption(FIRST);
+        assert_eq!(order.next_steps(OPEN), [Accept(SECOND)]);
     }
 
     #[test]
     fn socket_that_a_released_node_has_displaced_is_reported() {
         let mut order = arrivals(20, 0);
-        order.handle_accept(FIRST);
-        assert_eq!(order.next_steps(), []);
+        order.handle_adoption(FIRST);
+        assert_eq!(order.next_steps(OPEN), []);
         after_ticks(&mut order, END_TICKS);
-        assert_eq!(order.next_steps(), [Announce("connect".into())]);
+        assert_eq!(order.next_steps(OPEN), [Announce("connect".into())]);
         order.remove(SECOND);
         assert_eq!(after_ticks(&mut order, END_TICKS), [FIRST]);
     }
