@@ -2,8 +2,8 @@
 
 use tracing::warn;
 
+use super::WorkerAgent;
 use super::cores::claim_order::{Claim, ClaimStep};
-use super::{AgentPhase, WorkerAgent};
 use crate::apps::services::gateway::protocol::{
     Frames, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply,
 };
@@ -15,7 +15,7 @@ static WARNINGS: WarningLimit = WarningLimit::new();
 impl WorkerAgent {
     /// Acts on the held `connect` frames. If the worker stops, the next one gets their sockets.
     pub(super) fn settle_claims(&mut self) {
-        if self.phase != AgentPhase::Serving {
+        if !self.link.stays() {
             return;
         }
         for step in self.sockets.next_claim_steps() {
@@ -32,7 +32,7 @@ impl WorkerAgent {
 
     /// Closes each connection whose socket the worker has dropped for a claim that has not won.
     pub(super) fn check_claims(&mut self) {
-        if self.phase != AgentPhase::Serving {
+        if !self.link.stays() {
             return;
         }
         let raft = self.gateway.io.cluster().raft();

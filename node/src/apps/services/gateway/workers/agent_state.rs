@@ -15,6 +15,7 @@ use super::awaited_acks::{AwaitedAcks, MovedAcks};
 use super::channels::RouterChannel;
 use super::cores::agent_socket::MovedSocket;
 use super::cores::claim_order::MovedClaims;
+use super::cores::link_phase::LinkStep;
 use super::cores::outgoing::{Origins, Outgoing};
 use crate::apps::services::gateway::lock;
 use crate::apps::services::gateway::protocol::{ConnectionNumber, Json, RouterSlot, SocketNumber};
@@ -112,16 +113,17 @@ impl WorkerAgent {
                     .insert(slot, RouterChannel::resumed(id, node, incarnation, connections));
             }
         }
-        self.is_arriving = true;
+        self.link.begin(LinkStep::Arriving, []);
     }
 
-    /// Ends the arrival once each router has resumed the worker or is lost. Before that, the replies
-    /// of the worker could not keep their place among its actions.
+    /// Ends the arrival once each router has resumed the worker or is lost.
     pub(super) fn check_arrival(&mut self) {
-        if !self.is_arriving || self.channels.values().any(RouterChannel::awaits_resume) {
+        if !self.link.is(LinkStep::Arriving)
+            || self.channels.values().any(RouterChannel::awaits_resume)
+        {
             return;
         }
-        self.is_arriving = false;
+        self.link.begin(LinkStep::Serving, []);
         let waiting = self.sockets.iter().filter(|(_, it)| it.phase().is_connected());
         for number in waiting.map(|(number, _)| *number).collect::<Vec<_>>() {
             self.run_deferred(number);

@@ -1,6 +1,5 @@
 //! The task of an agent: waits for the worker, the routers, the cluster and the clock.
 
-use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -14,11 +13,12 @@ use tokio::time::{Instant, Interval};
 use tracing::{debug, info, warn};
 
 use super::agent_state::AgentState;
+use super::cores::link_phase::LinkStep;
 use super::worker_stream::{StreamEnd, WorkerMessage, WorkerStream};
-use super::{AgentPhase, Listing, WorkerAgent};
+use super::{Listing, WorkerAgent};
 use crate::apps::services::gateway::placement::Placement;
 use crate::apps::services::gateway::protocol::{
-    FIRST_SLOT, Frames, Hello, Notice, TICK, VERSION, parse_message,
+    FIRST_SLOT, Frames, Hello, Notice, TICK, VERSION, WorkerCommand, WorkerFrame, parse_message,
 };
 use crate::apps::services::gateway::{AgentEntry, Gateway, lock, ticks};
 use crate::compatibility::Behaviour;
@@ -90,7 +90,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     agent.renew_lease();
     agent.check_channels();
     let served = agent.serve(&mut stream, &mut inputs).await;
-    let has_left = matches!(agent.phase, AgentPhase::Releasing(_));
+    let has_left = agent.link.is(LinkStep::Releasing);
     let moving = match served {
         Ok(()) => agent.end_old_link(&mut stream, &mut inputs).await,
         Err(end) => Err(end),
@@ -196,7 +196,7 @@ impl WorkerAgent {
     ) -> Result<(), StreamEnd> {
         let mut pings = ticks(self.gateway.config.heartbeat());
         let mut stopping = pin!(self.gateway.stopping.clone().cancelled_owned().fuse());
-        while !self.is_held() {
+        while !self.link.is_held() {
             if self.outage.has_node_ended {
                 return Err(StreamEnd::NodeEnded);
             }
@@ -303,7 +303,7 @@ impl WorkerAgent {
         let is_idle = !self.sockets.queue_stale_rooms(&mut self.outgoing)
             && has_capacity == self.outgoing.has_capacity()
             && !has_stalled
-            && !self.is_held();
+            && !self.link.is_held();
         if is_idle { Poll::Pending } else { Poll::Ready(Ok(())) }
     }
 
@@ -322,14 +322,29 @@ impl WorkerAgent {
         }
     }
 
+    /// Repeats `drain` when the closes have stopped making progress. The routers then wait no more.
+    fn poll_closes(&mut self, context: &mut Context<'_>) {
+        let has_passed = |deadline| {
+            self.close_timer.as_mut().reset(deadline);
+            self.close_timer.poll_unpin(context).is_ready()
+        };
+        if self.link.take_quiet(has_passed) {
+            let drain =
+                WorkerFrame { text: r#"["drain"]"#.into(), command: Some(WorkerCommand::Drain) };
+            self.persistently(|agent| {
+                agent.pass_to_all(drain);
+                agent.flush_replies();
+            });
+        }
+    }
+
     fn may_read(&self) -> bool {
         let proposed_bytes = || {
             let (_changes, bytes) = self.gateway.io.cluster().raft().proposals().queued();
             bytes
         };
         self.incoming.is_empty()
-            && !self.is_arriving
-            && !matches!(self.phase, AgentPhase::Moving(_))
+            && self.link.may_act()
             && self.pending.len() < MAX_PENDING_CHANGES
             && (self.pending.is_empty() || proposed_bytes() < MAX_PROPOSED_BYTES)
     }
@@ -358,7 +373,7 @@ impl WorkerAgent {
             }
         }
         self.gateway.router().remove_worker(self.worker, Instant::now(), has_worker_failed);
-        self.phase = AgentPhase::Releasing(BTreeSet::new());
+        self.link.begin(LinkStep::Releasing, []);
         self.given_up.clear();
         self.unlist(self.keys_free_at());
         self.retry_unlisting();

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::agent_state::AgentState;
-use super::move_plan::ANSWER_TICKS;
+use super::cores::move_plan::ANSWER_TICKS;
 use super::worker_stream::{StreamEnd, WorkerStream};
 use crate::apps::services::gateway::protocol::{ArrivalToken, Frames, MoveTicket, TICK};
 use crate::apps::services::gateway::{Arrival, Gateway, lock, ticks};

@@ -19,8 +19,9 @@ use std::mem::{replace, take};
 use tokio::sync::oneshot;
 use tracing::warn;
 
+use super::WorkerAgent;
+use super::cores::link_phase::LinkStep;
 use super::pending_changes::{Confirmation, PendingChanges, PendingStep};
-use super::{AgentPhase, WorkerAgent};
 use crate::adapter::{Adapter, Cluster, EmitFlags};
 use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::protocol::{
@@ -321,7 +322,7 @@ impl WorkerAgent {
 
     /// Offers the worker to new nodes, sends heartbeats, and repeats lost notices.
     pub(super) fn check_channels(&mut self) {
-        if self.phase == AgentPhase::Serving && !self.outage.has_node_ended {
+        if self.link.stays() && !self.outage.has_node_ended {
             self.add_channels();
         }
         let cluster = self.gateway.io.cluster();
@@ -333,7 +334,7 @@ impl WorkerAgent {
                     let peer_name = self.gateway.peer_name(peer);
                     warn!(peer, peer_name, connections, %cause, "a worker lost the clients of a node");
                 }
-                if !matches!(self.phase, AgentPhase::Releasing(_)) {
+                if !self.link.is(LinkStep::Releasing) {
                     self.given_up.insert(*slot, (peer, channel.frames.received()));
                 }
                 lost.push(*slot);
@@ -391,7 +392,7 @@ impl WorkerAgent {
         let numbers = self.sockets.iter().map(|(number, _)| *number);
         let sockets: Vec<_> = numbers.filter(|number| number.slot() == slot).collect();
         sockets.iter().for_each(|number| self.sockets.remove(*number, &mut self.outgoing));
-        if !matches!(self.phase, AgentPhase::Releasing(_)) {
+        if !self.link.is(LinkStep::Releasing) {
             for socket in sockets {
                 self.outgoing
                     .queue_frame("disconnected", format_args!("{socket},\"transport close\""));
@@ -404,6 +405,6 @@ impl WorkerAgent {
                     .queue_frame("closed", format_args!("{connection},\"transport close\""));
             }
         }
-        self.confirm_phase(slot);
+        self.link.confirm(slot, &mut self.outgoing);
     }
 }

@@ -10,9 +10,9 @@
 //!
 //! A failure in any step has the effect of a lost link.
 
-use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -20,11 +20,14 @@ use tracing::info;
 
 use super::agent_task::AgentInputs;
 use super::awaited_acks::AwaitedAcks;
-use super::move_plan::{ANSWER_TICKS, StopStep, WorkerCounts};
+use super::cores::link_phase::LinkStep;
+use super::cores::move_plan::{ANSWER_TICKS, StopStep, WorkerCounts};
 use super::worker_stream::{StreamEnd, WorkerStream};
-use super::{AgentPhase, LinkMove, Listing, WorkerAgent};
+use super::{Listing, WorkerAgent};
 use crate::apps::services::gateway::clients::WorkerId;
-use crate::apps::services::gateway::protocol::{ArrivalToken, Json, MoveTicket, TICK};
+use crate::apps::services::gateway::protocol::{
+    ArrivalToken, Json, LONGEST_CLOSE_DELAY, MoveTicket, TICK,
+};
 use crate::apps::services::gateway::ticks;
 use crate::metrics::worker_metrics::LINK_MOVES;
 use crate::state::FeatureLevel;
@@ -32,13 +35,16 @@ use crate::state::FeatureLevel;
 /// How long the routers may take to resume the worker. The new node must list it first.
 const RESUME_TICKS: u32 = 24;
 
+/// Replaces [`LONGEST_CLOSE_DELAY`] for a worker that drops a client's events during the delay.
+const LONGEST_UNSERVED_DELAY: Duration = Duration::from_millis(500);
+
 /// The state travels in notices of this size.
 const STATE_PART_BYTES: usize = 1 << 20;
 
 impl WorkerAgent {
     /// Called with each tick.
     pub(super) fn check_move(&mut self) {
-        self.link_move.plan.handle_tick();
+        self.moves.handle_tick();
         if self.gateway.stopping.is_cancelled() {
             return self.ask_to_leave();
         }
@@ -46,46 +52,50 @@ impl WorkerAgent {
             return;
         }
         let limit = self.counts_for_spreading().and_then(|counts| counts.spreading_limit());
-        let LinkMove { plan, turn, .. } = &mut self.link_move;
-        if !plan.is_asked() {
-            *turn = None;
+        if !self.moves.is_asked() {
+            self.spreading_turn = None;
         }
-        if plan.is_spreading_due(limit.is_some())
+        if self.moves.is_spreading_due(limit.is_some())
             && let Some(limit) = limit
             && let Ok(permit) = self.gateway.spreading_turn.clone().try_acquire_owned()
         {
-            *turn = Some(permit);
-            plan.start_spreading();
+            self.spreading_turn = Some(permit);
+            self.moves.start_spreading();
             self.ask_to_move(limit);
         }
     }
 
     /// Takes the next step that gets the worker away from a node that stops.
     pub(super) fn ask_to_leave(&mut self) {
-        if matches!(self.phase, AgentPhase::Moving(_)) {
+        if self.link.is(LinkStep::Moving) {
             return;
         }
         let others = self.channels.values().map(|it| self.gateway.worker_count_at(it.node));
         let counts =
             WorkerCounts { own: self.gateway.own_worker_count(), others: others.collect() };
         let counts = Some(&counts).filter(|it| self.can_move() && !it.others.is_empty());
-        match self.link_move.plan.next_at_stop(counts) {
+        match self.moves.next_at_stop(counts) {
             StopStep::Wait => {}
             StopStep::Move(limit) => {
                 self.gateway.wait_for_workers_until(Instant::now() + TICK * ANSWER_TICKS);
                 self.ask_to_move(limit);
             }
             StopStep::HandOver => {
-                self.pace_closes();
+                let clients = self.sockets.iter().len();
+                let longest = if self.hello.reads_after_close() {
+                    LONGEST_CLOSE_DELAY
+                } else {
+                    LONGEST_UNSERVED_DELAY
+                };
+                let window = self.gateway.node.drain_pace.window(clients).min(longest);
+                self.link.pace_closes(clients, window, Instant::now());
                 self.outgoing.queue_frame("stopping", format_args!(""));
             }
         }
     }
 
     fn can_move(&self) -> bool {
-        self.hello.moves
-            && self.phase == AgentPhase::Serving
-            && self.gateway.level() >= FeatureLevel::SIXTH
+        self.hello.moves && self.link.stays() && self.gateway.level() >= FeatureLevel::SIXTH
     }
 
     /// `None` while a node is out of reach, because a move would make all clients wait for it.
@@ -108,20 +118,19 @@ impl WorkerAgent {
     pub(super) fn must_delay_move(&self, target: ArrivalToken) -> bool {
         let mut awaited = self.sends.iter().chain(&self.emits);
         self.channels.values().any(|channel| channel.node == target.node && !channel.is_open)
-            || (self.link_move.plan.is_asked() && !awaited.all(AwaitedAcks::is_sent))
+            || (self.moves.is_asked() && !awaited.all(AwaitedAcks::is_sent))
     }
 
     /// Handles the worker's `moved`. No change may be pending.
     pub(super) fn handle_moved(&mut self, target: Option<ArrivalToken>) {
+        self.moves.handle_answer(target);
         if target.is_none() {
-            self.link_move.plan.handle_refusal();
-            self.link_move.turn = None;
+            self.spreading_turn = None;
             if self.gateway.stopping.is_cancelled() {
                 self.ask_to_leave();
             }
             return;
         }
-        self.link_move.target = target;
         self.incoming.clear();
         self.outgoing.end_isolation();
         let awaited = self.sends.iter().chain(&self.emits);
@@ -132,13 +141,8 @@ impl WorkerAgent {
         }
         self.gateway.hold_worker(self.worker, ack_keys);
         let slots = self.channels.keys().copied().chain([self.own_slot]);
-        self.phase = AgentPhase::Moving(slots.collect());
+        self.link.begin(LinkStep::Moving, slots);
         self.gateway.wait_for_workers_until(Instant::now() + TICK * RESUME_TICKS);
-    }
-
-    /// Whether all routers hold the worker, and have sent their last frames.
-    pub(super) fn is_held(&self) -> bool {
-        matches!(&self.phase, AgentPhase::Moving(awaited) if awaited.is_empty())
     }
 
     /// Passes the worker to its next agent. After an error, the routers that still hold the worker
@@ -151,7 +155,7 @@ impl WorkerAgent {
         self.publish(None);
         self.send_state(state)?;
         let resumed = self.await_resume(inputs).await;
-        self.link_move.turn = None;
+        self.spreading_turn = None;
         let worker = self.worker;
         // Under one lock, so that the router does not resume a worker that this agent then removes.
         {
@@ -178,7 +182,7 @@ impl WorkerAgent {
         inputs: &mut AgentInputs,
     ) -> Result<Bytes, StreamEnd> {
         let state = self.export_state();
-        self.phase = AgentPhase::Releasing(BTreeSet::new());
+        self.link.begin(LinkStep::Releasing, []);
         let mut pings = ticks(self.gateway.config.heartbeat());
         loop {
             let message = poll_fn(|context| {
@@ -203,7 +207,7 @@ impl WorkerAgent {
     }
 
     fn send_state(&mut self, mut state: Bytes) -> Result<(), StreamEnd> {
-        let ArrivalToken { node, id } = self.link_move.target.ok_or(StreamEnd::MoveFailed)?;
+        let ArrivalToken { node, id } = self.moves.target().ok_or(StreamEnd::MoveFailed)?;
         let channel = self.channels.values_mut().find(|channel| channel.node == node);
         let channel = channel.ok_or(StreamEnd::MoveFailed)?;
         while !state.is_empty() {

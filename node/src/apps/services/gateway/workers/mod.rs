@@ -9,7 +9,6 @@ mod ask_ends;
 mod asks;
 mod awaited_acks;
 mod channels;
-mod close_pace;
 mod cores;
 mod direct_emits;
 mod fetch;
@@ -18,7 +17,6 @@ mod link_moves;
 mod listing;
 mod logged_packets;
 mod metered_stream;
-mod move_plan;
 mod outages;
 mod pending_changes;
 mod room_asks;
@@ -32,29 +30,30 @@ mod worker_port;
 mod worker_stream;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, mpsc};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::Gateway;
 use super::clients::WorkerId;
 use super::protocol::{
-    AgentUpdate, ArrivalToken, ChannelId, FIRST_SLOT, FrameBatch, Frames, Hello, RouterSlot,
-    SocketNumber, WorkerFrame,
+    AgentUpdate, ChannelId, FIRST_SLOT, FrameBatch, Frames, Hello, RouterSlot, SocketNumber,
+    WorkerFrame,
 };
 use crate::state::{Incarnation, NodeId};
 use ask_ends::TaskAsk;
 use awaited_acks::AwaitedAcks;
 use channels::RouterChannel;
-use close_pace::ClosePace;
+use cores::link_phase::{LinkPhase, LinkStep};
+use cores::move_plan::MovePlan;
 use cores::outgoing::Outgoing;
 use cores::overload::WorkerLoad;
 use cores::sockets::Sockets;
 use logged_packets::LoggedPackets;
-use move_plan::MovePlan;
 use pending_changes::PendingChanges;
 use used_namespace::UsedNamespace;
 
@@ -65,15 +64,12 @@ struct WorkerAgent {
     hello: Hello,
     /// The id of the worker in the router of this node.
     worker: WorkerId,
+    link: LinkPhase,
+    moves: MovePlan,
     sockets: Sockets<UsedNamespace>,
     outgoing: Outgoing,
     /// The slot of that router.
     own_slot: RouterSlot,
-    phase: AgentPhase,
-    link_move: LinkMove,
-    close_pace: ClosePace,
-    /// The worker has just moved here, and some routers have not resumed it yet.
-    is_arriving: bool,
     /// The worker has given this link up, and has another one.
     is_replaced: bool,
     load: WorkerLoad,
@@ -105,28 +101,11 @@ struct WorkerAgent {
     sends: FuturesUnordered<AwaitedAcks>,
     /// The same for `emit` frames. The agent polls them while `outgoing` has capacity.
     emits: FuturesUnordered<AwaitedAcks>,
+    /// Held during a move for spreading, so that the node does not give away too many workers.
+    spreading_turn: Option<OwnedSemaphorePermit>,
+    close_timer: Pin<Box<Sleep>>,
     /// How many more emits with an ack fit, because the agent has just given up as many.
     freed_acks: usize,
-}
-
-#[derive(Default)]
-struct LinkMove {
-    plan: MovePlan,
-    /// Held during a move for spreading. One worker of a node moves at a time, so that the node
-    /// does not give away too many.
-    turn: Option<OwnedSemaphorePermit>,
-    /// From `moved` on.
-    target: Option<ArrivalToken>,
-}
-
-/// How far the worker is in an orderly stop or a move. Each set has the routers that have not
-/// confirmed the phase yet.
-#[derive(PartialEq, Eq)]
-enum AgentPhase {
-    Serving,
-    Draining(BTreeSet<RouterSlot>),
-    Releasing(BTreeSet<RouterSlot>),
-    Moving(BTreeSet<RouterSlot>),
 }
 
 impl WorkerAgent {
@@ -138,19 +117,19 @@ impl WorkerAgent {
             id: crate::random::number(),
             hello,
             worker: WorkerId::NONE,
+            link: LinkPhase::default(),
+            moves: MovePlan::default(),
+            spreading_turn: None,
+            close_timer: Box::pin(sleep_until(Instant::now())),
             sockets: Sockets::new(),
             outgoing: Outgoing::default(),
             given_up: BTreeMap::new(),
             listing: Listing::Unlisted,
             lease_ends: None,
             last_hint: None,
-            phase: AgentPhase::Serving,
             channels: BTreeMap::new(),
             own_slot: FIRST_SLOT,
             last_slot: FIRST_SLOT,
-            link_move: LinkMove::default(),
-            close_pace: ClosePace::default(),
-            is_arriving: false,
             is_replaced: false,
             load: WorkerLoad::default(),
             task_asks: Arc::default(),
@@ -190,7 +169,7 @@ impl WorkerAgent {
             (namespace, has_recovery)
         });
         // A worker that moves sends its `done` to the next agent.
-        if batch.losses > 0 && !matches!(self.phase, AgentPhase::Moving(_)) {
+        if batch.losses > 0 && !self.link.is(LinkStep::Moving) {
             let workers = self.gateway.router().active_workers().count();
             self.outgoing.queue_suspect(slot, batch.frames, batch.losses, workers);
         } else {
@@ -200,23 +179,6 @@ impl WorkerAgent {
         self.settle_claims();
     }
 
-    /// Records that a router has confirmed the phase, or is lost. After the last router, the
-    /// worker gets `drained` or `released`.
-    fn confirm_phase(&mut self, slot: RouterSlot) {
-        let (kind, awaited) = match &mut self.phase {
-            AgentPhase::Serving => return,
-            AgentPhase::Moving(awaited) => {
-                awaited.remove(&slot);
-                return;
-            }
-            AgentPhase::Draining(awaited) => ("drained", awaited),
-            AgentPhase::Releasing(awaited) => ("released", awaited),
-        };
-        if awaited.remove(&slot) && awaited.is_empty() {
-            self.outgoing.queue_frame(kind, format_args!(""));
-        }
-    }
-
     fn handle_update(&mut self, slot: RouterSlot, update: AgentUpdate) {
         match update {
             AgentUpdate::Socket { connection, .. } => {
@@ -224,15 +186,12 @@ impl WorkerAgent {
                     channel.connections.insert(connection);
                 }
             }
-            AgentUpdate::Connected(number) => {
-                // During a move, the next agent runs them when it has arrived.
-                if !self.is_arriving && !matches!(self.phase, AgentPhase::Moving(_)) {
-                    self.run_deferred(number);
-                }
-            }
+            AgentUpdate::Connected(number) if self.link.may_act() => self.run_deferred(number),
+            // During a move, the next agent runs the deferred actions when it has arrived.
+            AgentUpdate::Connected(_) => {}
             AgentUpdate::Disconnected(number) => self.sockets.remove(number, &mut self.outgoing),
             AgentUpdate::Closed(connection) => {
-                self.close_pace.note_progress(Instant::now);
+                self.link.handle_closed(Instant::now);
                 if let Some(channel) = self.channels.get_mut(&slot) {
                     channel.connections.remove(&connection);
                 }
@@ -244,8 +203,10 @@ impl WorkerAgent {
                 self.sockets.reset_rooms(socket, |known| known.replace(rooms))
             }
             // A late confirmation of `drain` must not count as one of `release`.
-            AgentUpdate::Drained if matches!(self.phase, AgentPhase::Releasing(_)) => {}
-            AgentUpdate::Drained | AgentUpdate::Released => self.confirm_phase(slot),
+            AgentUpdate::Drained if self.link.is(LinkStep::Releasing) => {}
+            AgentUpdate::Drained | AgentUpdate::Released => {
+                self.link.confirm(slot, &mut self.outgoing)
+            }
         }
     }
 

@@ -1,23 +1,29 @@
 //! Carries out the frames of a worker in their order, and passes its replies to the routers.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::WorkerAgent;
 use super::agent_claims::accept_frame;
+use super::cores::link_phase::LinkStep;
 use super::pending_changes::{PendingStep, StepOutcome};
 use super::warnings::{Refused, code};
 use super::worker_load::count_dropped;
-use super::{AgentPhase, WorkerAgent};
 use crate::adapter::{EmitFlags, OutboxSize};
 use crate::apps::services::gateway::protocol::{
     Frames, Notice, NoticeContent, RouterSlot, SocketAction, SocketNumber, UNWANTED_ACK,
     WorkerCommand, WorkerFrame, WorkerReply, push_outbox_report, slot_of,
 };
+use crate::compatibility::Behaviour;
 use crate::metrics::CLIENT_LIMITS;
 use crate::server::ErrorKind;
 use crate::socketio::Payload;
 use crate::state::FeatureLevel;
+
+/// After its last close, a worker gets this long to see the connection end, and to hand over.
+const TIME_AFTER_CLOSE: Duration = Duration::from_secs(5);
 
 /// How much of an invalid frame a warning quotes.
 const QUOTED_CHARS: usize = 80;
@@ -184,16 +190,16 @@ impl WorkerAgent {
             Some(WorkerCommand::Done(count)) => self.pass_done(count),
             Some(WorkerCommand::Drain) => {
                 self.list_as_draining();
-                self.phase = AgentPhase::Draining(self.pass_to_all(frame))
+                let slots = self.pass_to_all(frame);
+                self.link.begin(LinkStep::Draining, slots)
             }
             Some(WorkerCommand::Release) => {
                 self.unlist(Instant::now());
-                self.phase = AgentPhase::Releasing(self.pass_to_all(frame))
+                let slots = self.pass_to_all(frame);
+                self.link.begin(LinkStep::Releasing, slots)
             }
             Some(WorkerCommand::Backlog(backlog)) => self.handle_backlog(backlog),
-            Some(WorkerCommand::Moved(target))
-                if target.is_none() || self.phase == AgentPhase::Serving =>
-            {
+            Some(WorkerCommand::Moved(target)) if target.is_none() || self.link.stays() => {
                 self.handle_moved(target)
             }
             Some(WorkerCommand::Moved(_) | WorkerCommand::OfAgent(_)) | None => {
@@ -202,6 +208,24 @@ impl WorkerAgent {
                 self.warn(Refused::Frame, code::INVALID_FRAME, &problem);
             }
         }
+    }
+
+    /// Passes `close` on, with its delay.
+    fn pass_close(&mut self, number: u64, is_marked: bool, frame: WorkerFrame) {
+        // Packages before 0.1.5 mark no close as planned.
+        let is_planned = is_marked || (self.link.paces_closes() && self.hello.package.is_none());
+        if !is_planned {
+            return self.pass_on(number, frame);
+        }
+        let now = Instant::now();
+        let awaits_client = self.gateway.io.cluster().has(Behaviour::HandoverAwaitsClients);
+        let delay = self.link.plan_close(awaits_client, now);
+        if self.link.paces_closes() {
+            self.gateway.wait_for_workers_until(now + delay + TIME_AFTER_CLOSE);
+        }
+        let text = format!(r#"["close",{number},true,{}]"#, delay.as_millis());
+        let command = WorkerCommand::Reply(number, WorkerReply::Close { planned_in: Some(delay) });
+        self.pass_on(number, WorkerFrame { text: text.into(), command: Some(command) });
     }
 
     /// Passes `watch_outbox` to the client's router, behind the worker's earlier packets.

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use super::{AgentPhase, WorkerAgent};
+use super::WorkerAgent;
+use super::cores::link_phase::LinkStep;
 use crate::apps::services::gateway::protocol::{Backlog, DropCause};
 use crate::apps::services::gateway::{WorkerReport, lock};
 use crate::limits::shorten;
@@ -28,7 +29,7 @@ impl WorkerAgent {
             backlog_bytes: self.load.backlog.bytes,
             delay_ms: self.load.delay.as_millis() as u64,
             is_overloaded: self.load.is_overloaded,
-            is_stopping: matches!(self.phase, AgentPhase::Draining(_) | AgentPhase::Releasing(_)),
+            is_stopping: self.link.is(LinkStep::Draining) || self.link.is(LinkStep::Releasing),
         };
         if has_changed && report.is_overloaded {
             warn!(

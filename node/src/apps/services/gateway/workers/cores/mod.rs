@@ -4,6 +4,8 @@ pub(super) mod agent_socket;
 pub(super) mod claim_order;
 pub(super) mod isolation;
 pub(super) mod known_rooms;
+pub(super) mod link_phase;
+pub(super) mod move_plan;
 pub(super) mod outgoing;
 pub(super) mod overload;
 pub(super) mod sockets;

@@ -1,7 +1,9 @@
-//! Decides when an agent asks its worker to move its link to another node. It does no I/O.
+//! Decides when an agent asks its worker to move its link to another node.
+
+use crate::apps::services::gateway::protocol::ArrivalToken;
 
 /// How long a worker may take to answer `move`.
-pub(super) const ANSWER_TICKS: u32 = 16;
+pub(crate) const ANSWER_TICKS: u32 = 16;
 
 /// A surplus must last this long before a worker moves. Each attempt that fails doubles the time,
 /// because a worker may know no other node.
@@ -9,14 +11,14 @@ const FIRST_PAUSE_TICKS: u32 = 2;
 const LONGEST_PAUSE_TICKS: u32 = 32;
 
 /// The number of workers at this node, and at each other node that could take one.
-pub(super) struct WorkerCounts {
-    pub(super) own: usize,
-    pub(super) others: Vec<usize>,
+pub(crate) struct WorkerCounts {
+    pub(crate) own: usize,
+    pub(crate) others: Vec<usize>,
 }
 
 impl WorkerCounts {
     /// The limit for a move that makes the nodes more even, if there is such a move.
-    pub(super) fn spreading_limit(&self) -> Option<usize> {
+    pub(crate) fn spreading_limit(&self) -> Option<usize> {
         let limit = self.own.checked_sub(1)?;
         self.others.iter().any(|count| *count < limit).then_some(limit)
     }
@@ -28,7 +30,7 @@ impl WorkerCounts {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum StopStep {
+pub(crate) enum StopStep {
     Wait,
     /// Ask for a move to a node that has fewer workers than this.
     Move(usize),
@@ -37,7 +39,7 @@ pub(super) enum StopStep {
 }
 
 #[derive(Default)]
-pub(super) struct MovePlan {
+pub(crate) struct MovePlan {
     /// The ticks since the last `move`, while its answer is missing.
     asked_ticks: Option<u32>,
     surplus_ticks: u32,
@@ -45,19 +47,26 @@ pub(super) struct MovePlan {
     spreading_attempts: u32,
     stop_attempts: u32,
     has_handed_over: bool,
+    /// From `moved` on.
+    target: Option<ArrivalToken>,
 }
 
 impl MovePlan {
-    pub(super) fn is_asked(&self) -> bool {
+    pub(crate) fn is_asked(&self) -> bool {
         self.asked_ticks.is_some()
     }
 
-    /// The worker has found no node to move to.
-    pub(super) fn handle_refusal(&mut self) {
+    /// `target` is `None` if the worker has found no node to move to.
+    pub(crate) fn handle_answer(&mut self, target: Option<ArrivalToken>) {
         self.asked_ticks = None;
+        self.target = target;
     }
 
-    pub(super) fn handle_tick(&mut self) {
+    pub(crate) fn target(&self) -> Option<ArrivalToken> {
+        self.target
+    }
+
+    pub(crate) fn handle_tick(&mut self) {
         self.asked_ticks = self.asked_ticks.map(|ticks| ticks + 1);
         if self.asked_ticks.take_if(|ticks| *ticks >= ANSWER_TICKS).is_some()
             && self.stop_attempts > 0
@@ -68,7 +77,7 @@ impl MovePlan {
     }
 
     /// Counts a tick of a node that keeps running. Returns whether a move is due.
-    pub(super) fn is_spreading_due(&mut self, has_surplus: bool) -> bool {
+    pub(crate) fn is_spreading_due(&mut self, has_surplus: bool) -> bool {
         if !has_surplus {
             self.surplus_ticks = 0;
             self.spreading_attempts = 0;
@@ -79,14 +88,14 @@ impl MovePlan {
         self.surplus_ticks >= pause.min(LONGEST_PAUSE_TICKS)
     }
 
-    pub(super) fn start_spreading(&mut self) {
+    pub(crate) fn start_spreading(&mut self) {
         self.asked_ticks = Some(0);
         self.surplus_ticks = 0;
         self.spreading_attempts = self.spreading_attempts.saturating_add(1);
     }
 
     /// The next step for a node that stops. `counts` is `None` if the worker cannot move.
-    pub(super) fn next_at_stop(&mut self, counts: Option<&WorkerCounts>) -> StopStep {
+    pub(crate) fn next_at_stop(&mut self, counts: Option<&WorkerCounts>) -> StopStep {
         if self.has_handed_over || (self.is_asked() && counts.is_some()) {
             return StopStep::Wait;
         }
@@ -128,7 +137,7 @@ mod tests {
             let is_due = plan.is_spreading_due(true);
             if is_due {
                 plan.start_spreading();
-                plan.handle_refusal();
+                plan.handle_answer(None);
             }
             is_due
         };
@@ -143,7 +152,7 @@ mod tests {
         for step in [Move(3), Move(usize::MAX), HandOver, Wait] {
             assert_eq!(plan.next_at_stop(Some(&counts)), step);
             assert_eq!(plan.next_at_stop(Some(&counts)), Wait);
-            plan.handle_refusal();
+            plan.handle_answer(None);
         }
         assert_eq!(MovePlan::default().next_at_stop(None), HandOver);
     }
