@@ -12,10 +12,11 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, Interval};
 use tracing::{debug, info, warn};
 
+use super::WorkerAgent;
 use super::agent_state::AgentState;
+use super::cores::key_lease::Listing;
 use super::cores::link_phase::LinkStep;
 use super::worker_stream::{StreamEnd, WorkerMessage, WorkerStream};
-use super::{Listing, WorkerAgent};
 use crate::apps::services::gateway::placement::Placement;
 use crate::apps::services::gateway::protocol::{
     FIRST_SLOT, Frames, Hello, Notice, TICK, VERSION, WorkerCommand, WorkerFrame, parse_message,
@@ -170,7 +171,10 @@ impl WorkerAgent {
         let has_moved = state.is_some();
         if let Some(state) = state {
             self.import_state(state);
-            self.inherit_lease();
+            if self.hello.lease && self.gateway.node.placement.is_some() {
+                // The worker may still have the longest lease, from its previous node.
+                self.keys.renew(Duration::MAX, Instant::now());
+            }
         }
         self.list().await?;
         let (id, wake) = if has_moved {
@@ -375,7 +379,7 @@ impl WorkerAgent {
         self.gateway.router().remove_worker(self.worker, Instant::now(), has_worker_failed);
         self.link.begin(LinkStep::Releasing, []);
         self.given_up.clear();
-        self.unlist(self.keys_free_at());
+        self.unlist(false);
         self.retry_unlisting();
         // Otherwise each router sees the end of this node in its log, behind the last replies.
         if !self.has_node_ended() {
@@ -396,6 +400,7 @@ impl WorkerAgent {
 
     /// The end of a node that stops frees the keys of its workers, too.
     fn must_retry_unlisting(&self) -> bool {
-        matches!(self.listing, Listing::Leaving { .. }) && !self.gateway.stopping.is_cancelled()
+        matches!(self.keys.listing(), Listing::Leaving { .. })
+            && !self.gateway.stopping.is_cancelled()
     }
 }

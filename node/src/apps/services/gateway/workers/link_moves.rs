@@ -18,12 +18,12 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tracing::info;
 
+use super::WorkerAgent;
 use super::agent_task::AgentInputs;
 use super::awaited_acks::AwaitedAcks;
 use super::cores::link_phase::LinkStep;
 use super::cores::move_plan::{ANSWER_TICKS, StopStep, WorkerCounts};
 use super::worker_stream::{StreamEnd, WorkerStream};
-use super::{Listing, WorkerAgent};
 use crate::apps::services::gateway::clients::WorkerId;
 use crate::apps::services::gateway::protocol::{
     ArrivalToken, Json, LONGEST_CLOSE_DELAY, MoveTicket, TICK,
@@ -169,7 +169,7 @@ impl WorkerAgent {
         resumed?;
         LINK_MOVES.add(1);
         info!(worker = self.hello.name, "worker has moved to another node");
-        self.listing = Listing::Left;
+        self.keys.handle_left();
         self.forward_answers(worker, inputs).await;
         Ok(())
     }

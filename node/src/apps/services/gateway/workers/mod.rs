@@ -24,7 +24,6 @@ mod used_namespace;
 mod warnings;
 mod worker_actions;
 mod worker_commands;
-mod worker_lease;
 mod worker_load;
 mod worker_port;
 mod worker_stream;
@@ -48,6 +47,7 @@ use crate::state::{Incarnation, NodeId};
 use ask_ends::TaskAsk;
 use awaited_acks::AwaitedAcks;
 use channels::RouterChannel;
+use cores::key_lease::KeyLease;
 use cores::link_phase::{LinkPhase, LinkStep};
 use cores::move_plan::MovePlan;
 use cores::outgoing::Outgoing;
@@ -64,6 +64,7 @@ struct WorkerAgent {
     hello: Hello,
     /// The id of the worker in the router of this node.
     worker: WorkerId,
+    keys: KeyLease,
     link: LinkPhase,
     moves: MovePlan,
     sockets: Sockets<UsedNamespace>,
@@ -79,9 +80,6 @@ struct WorkerAgent {
     /// worker has got.
     given_up: BTreeMap<RouterSlot, (NodeId, u64)>,
     outage: Outage,
-    listing: Listing,
-    /// When the last lease of the worker ends, if it has got any.
-    lease_ends: Option<Instant>,
     /// When the worker was last told of a filter with the wrong type.
     last_hint: Option<Instant>,
     /// The frames of the worker's last message that are not carried out yet.
@@ -117,6 +115,7 @@ impl WorkerAgent {
             id: crate::random::number(),
             hello,
             worker: WorkerId::NONE,
+            keys: KeyLease::default(),
             link: LinkPhase::default(),
             moves: MovePlan::default(),
             spreading_turn: None,
@@ -124,8 +123,6 @@ impl WorkerAgent {
             sockets: Sockets::new(),
             outgoing: Outgoing::default(),
             given_up: BTreeMap::new(),
-            listing: Listing::Unlisted,
-            lease_ends: None,
             last_hint: None,
             channels: BTreeMap::new(),
             own_slot: FIRST_SLOT,
@@ -245,17 +242,4 @@ impl Outage {
             has_message_failed: false,
         }
     }
-}
-
-/// What the state knows, or must still learn, of the worker. `listing.rs` acts on it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Listing {
-    Unlisted,
-    Listed,
-    /// The worker is gone, but its lease still runs, or the queue has not accepted this change yet.
-    Leaving {
-        may_return: bool,
-        not_before: Instant,
-    },
-    Left,
 }

@@ -194,7 +194,7 @@ impl WorkerAgent {
                 self.link.begin(LinkStep::Draining, slots)
             }
             Some(WorkerCommand::Release) => {
-                self.unlist(Instant::now());
+                self.unlist(true);
                 let slots = self.pass_to_all(frame);
                 self.link.begin(LinkStep::Releasing, slots)
             }

@@ -3,6 +3,7 @@
 pub(super) mod agent_socket;
 pub(super) mod claim_order;
 pub(super) mod isolation;
+pub(super) mod key_lease;
 pub(super) mod known_rooms;
 pub(super) mod link_phase;
 pub(super) mod move_plan;
