@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::WorkerAgent;
+use super::cores::action_order::Mark;
 use super::cores::link_phase::LinkStep;
 use super::pending_changes::{Confirmation, PendingChanges, PendingStep};
 use crate::adapter::{Adapter, Cluster, EmitFlags};
@@ -160,12 +161,13 @@ impl RouterChannel {
         }
         let is_direct = self.has_direct_acks();
         let number = self.seal(false);
-        if !pending.has(pending.last_action) {
+        if !pending.order.awaits(Mark::Action) {
             self.send_now(cluster, number);
         } else if is_direct {
             // In the log, the acks could overtake direct emits.
             let step = PendingStep::Replies { slot: self.id.slot, number, is_logged: false };
-            pending.last_before_direct = pending.push(None, step);
+            pending.push(None, step);
+            pending.order.mark(Mark::BeforeDirect);
         } else {
             self.log(cluster, pending);
         }

@@ -10,12 +10,10 @@ mod asks;
 mod awaited_acks;
 mod channels;
 mod cores;
-mod direct_emits;
 mod fetch;
 mod ignored_acks;
 mod link_moves;
 mod listing;
-mod logged_packets;
 mod metered_stream;
 mod outages;
 mod pending_changes;
@@ -53,7 +51,6 @@ use cores::move_plan::MovePlan;
 use cores::outgoing::Outgoing;
 use cores::overload::WorkerLoad;
 use cores::sockets::Sockets;
-use logged_packets::LoggedPackets;
 use pending_changes::PendingChanges;
 use used_namespace::UsedNamespace;
 
@@ -85,7 +82,6 @@ struct WorkerAgent {
     /// The frames of the worker's last message that are not carried out yet.
     incoming: VecDeque<WorkerFrame>,
     pending: PendingChanges,
-    logged: LoggedPackets,
     /// The tasks in `asks.rs` send their frames for the worker through clones of this.
     answers: mpsc::Sender<Frames>,
     /// The asks of these tasks.
@@ -134,7 +130,6 @@ impl WorkerAgent {
             emits: FuturesUnordered::new(),
             incoming: VecDeque::new(),
             pending: PendingChanges::default(),
-            logged: LoggedPackets::default(),
             answers,
             large_fetch: Arc::default(),
             freed_acks: 0,

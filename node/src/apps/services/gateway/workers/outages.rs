@@ -10,6 +10,7 @@
 //!   fail, and their events get no ack. Events without actions go on.
 
 use super::WorkerAgent;
+use super::cores::action_order::Mark;
 use super::pending_changes::PendingStep;
 use crate::apps::services::gateway::protocol::TICK;
 use crate::raft::{Persistence, Status};
@@ -73,7 +74,8 @@ impl WorkerAgent {
     pub(super) fn finish_message(&mut self) {
         if std::mem::take(&mut self.outage.has_message_failed) {
             self.channels.values_mut().for_each(|channel| channel.has_failed = false);
-            self.pending.last_own_reply = self.pending.push(None, PendingStep::Failure);
+            self.pending.push(None, PendingStep::Failure);
+            self.pending.order.mark(Mark::OwnReply);
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytestring::ByteString;
 use tokio::sync::oneshot;
 
+use super::cores::action_order::{ActionOrder, Mark, Ticket};
 use super::used_namespace::UsedNamespace;
 use crate::adapter::AnswersFuture;
 use crate::apps::services::gateway::protocol::{
@@ -17,9 +18,6 @@ use crate::apps::services::gateway::{Gateway, lock};
 use crate::server::{Agreed, ErrorKind};
 use crate::socketio::Payload;
 use crate::state::Namespace;
-
-/// The sequence number of a step, counted from 1.
-pub(super) type Ticket = u64;
 
 /// Work that the agent does once the change of the step, and all earlier changes, are committed or
 /// have failed.
@@ -134,31 +132,15 @@ struct LastPacket {
 #[derive(Default)]
 pub(super) struct PendingChanges {
     steps: VecDeque<Step>,
-    /// The last step that has left the queue.
-    finished: Ticket,
-    /// The last action that had to wait for its commit. All later replies must follow it.
-    pub(super) last_action: Ticket,
     last_packet: Option<LastPacket>,
-    /// The last [`PendingStep::OwnReply`].
-    pub(super) last_own_reply: Ticket,
-    /// The last join or leave that has failed, with the cause.
-    pub(super) last_failed_rooms: Option<(Ticket, ErrorKind)>,
-    /// The last join or leave.
-    pub(super) last_room_change: Ticket,
-    /// The last step that a direct emit must not overtake.
-    pub(super) last_before_direct: Ticket,
+    pub(super) order: ActionOrder,
 }
 
 impl PendingChanges {
-    pub(super) fn push(&mut self, change: Option<Agreed>, step: PendingStep) -> Ticket {
+    pub(super) fn push(&mut self, change: Option<Agreed>, step: PendingStep) {
         let is_accepted = change.as_ref().is_some_and(Agreed::is_pending);
         self.steps.push_back(Step { change, is_accepted, step });
-        self.last()
-    }
-
-    /// The last step that has entered the queue.
-    pub(super) fn last(&self) -> Ticket {
-        self.finished + self.steps.len() as u64
+        self.order.push();
     }
 
     /// Adds an action. `packet_of` is its namespace, if it is an emit.
@@ -167,19 +149,18 @@ impl PendingChanges {
         action: Agreed,
         step: PendingStep,
         packet_of: Option<&Namespace>,
-    ) -> Ticket {
-        let ticket = self.push(Some(action), step);
+    ) {
+        self.push(Some(action), step);
         if self.steps.back().is_some_and(|step| step.is_accepted) {
-            self.last_action = ticket;
+            self.order.mark(Mark::Action);
             self.last_packet =
                 packet_of.map(|name| LastPacket { namespace: name.clone(), acks: None });
         }
-        ticket
     }
 
     /// Whether an ack in this namespace can [wait for the last action](Self::hold_ack).
     pub(super) fn can_hold_ack(&self, namespace: &Namespace) -> bool {
-        self.has(self.last_action)
+        self.order.awaits(Mark::Action)
             && self.last_packet.as_ref().is_some_and(|packet| packet.namespace == *namespace)
     }
 
@@ -192,7 +173,8 @@ impl PendingChanges {
         ack: u64,
         answer: Payload,
     ) {
-        let step = &mut self.steps[(self.last_action - self.finished - 1) as usize];
+        let index = self.order.last_with(Mark::Action) - self.order.finished() - 1;
+        let step = &mut self.steps[index as usize];
         let Some(packet) = &mut self.last_packet else { return };
         let held = packet.acks.get_or_insert_with(|| {
             let held = Arc::new(Mutex::new(HeldAcks::Waiting(Vec::new())));
@@ -222,16 +204,6 @@ impl PendingChanges {
         }
     }
 
-    /// Whether the step with this ticket is still pending.
-    pub(super) fn has(&self, ticket: Ticket) -> bool {
-        ticket > self.finished
-    }
-
-    /// The last step that has left the queue.
-    pub(super) fn finished(&self) -> Ticket {
-        self.finished
-    }
-
     pub(super) fn len(&self) -> usize {
         self.steps.len()
     }
@@ -250,7 +222,7 @@ impl PendingChanges {
             Some(_) => Ok(()),
             None => return Poll::Pending,
         };
-        self.finished += 1;
+        self.order.pop();
         let Step { is_accepted, step, .. } = self.steps.pop_front().expect("the first step exists");
         let outcome = match result.map_err(|error| error.kind()) {
             Ok(()) => StepOutcome::Done,
@@ -275,16 +247,16 @@ mod tests {
     fn step_waits_for_all_earlier_changes_even_if_they_fail() {
         let context = &mut Context::from_waker(Waker::noop());
         let (mut pending, (waiter, receipt)) = (PendingChanges::default(), Receipt::pending());
-        let first = pending.push(Some(receipt.into()), PendingStep::Action);
-        let second = pending.push(None, PendingStep::Action);
+        pending.push(Some(receipt.into()), PendingStep::Action);
+        pending.push(None, PendingStep::Action);
         pending.push(Some(Receipt::resolved(Err(ErrorKind::NoQuorum)).into()), PendingStep::Action);
-        assert!(pending.poll_next(context).is_pending() && pending.has(first));
+        assert!(pending.poll_next(context).is_pending() && pending.order.has(1));
         waiter.resolve(Err(ErrorKind::NoQuorum));
         assert!(matches!(
             pending.poll_next(context),
             Poll::Ready((_, StepOutcome::Lost { is_certain: true }))
         ));
-        assert!(!pending.has(first) && pending.has(second));
+        assert!(!pending.order.has(1) && pending.order.has(2));
         assert!(matches!(pending.poll_next(context), Poll::Ready((_, StepOutcome::Done))));
         assert!(matches!(pending.poll_next(context), Poll::Ready((_, StepOutcome::Failed(_)))));
     }

@@ -6,9 +6,10 @@ use bytestring::ByteString;
 
 use super::WorkerAgent;
 use super::ask_ends::TaskAsk;
+use super::cores::action_order::{Mark, Ticket};
 use super::cores::known_rooms::KnownRooms;
 use super::cores::outgoing::answered;
-use super::pending_changes::{ActionTarget, PendingStep, RoomChange, Ticket};
+use super::pending_changes::{ActionTarget, PendingStep, RoomChange};
 use super::used_namespace::UsedNamespace;
 use super::warnings::Refused;
 use crate::apps::services::gateway::protocol::{Frames, Json, SocketAction, SocketNumber};
@@ -19,9 +20,9 @@ use crate::server::{Agreed, ErrorKind};
 const LEASES: u32 = 3;
 
 impl WorkerAgent {
-    pub(super) fn track_rooms(&mut self, result: Agreed, change: RoomChange) -> Ticket {
-        self.pending.last_room_change = self.track_action(result, PendingStep::Rooms(change), None);
-        self.pending.last_room_change
+    pub(super) fn track_rooms(&mut self, result: Agreed, change: RoomChange) {
+        self.track_action(result, PendingStep::Rooms(change), None);
+        self.pending.order.mark(Mark::RoomChange);
     }
 
     /// Like `track_rooms`, but later replies do not wait for the commit. An ask still does.
@@ -29,7 +30,8 @@ impl WorkerAgent {
         if result.has_failed() {
             self.fail_message();
         }
-        self.pending.last_room_change = self.pending.push(Some(result), PendingStep::Rooms(change));
+        self.pending.push(Some(result), PendingStep::Rooms(change));
+        self.pending.order.mark(Mark::RoomChange);
     }
 
     /// The first of these rooms that the agent has not recorded, if `target` is one socket.
@@ -58,7 +60,7 @@ impl WorkerAgent {
     /// Handles a `sockets_join` or `sockets_leave` without rooms, which only has an ask.
     pub(super) fn confirm_earlier_changes(&mut self, namespace: &str, ask: u64) {
         let namespace = self.gateway.use_namespace(namespace);
-        let after = self.pending.finished();
+        let after = self.pending.order.finished();
         self.pending.push(None, PendingStep::Barrier { ask, namespace, after });
     }
 
@@ -68,9 +70,9 @@ impl WorkerAgent {
         namespace: Arc<UsedNamespace>,
         after: Ticket,
     ) {
-        match self.pending.last_failed_rooms {
-            Some((failed, error)) if failed > after => self.fail_ask(ask, error),
-            _ => self.answer_after_peers(ask, namespace),
+        match self.pending.order.rooms_failure(after) {
+            Some(error) => self.fail_ask(ask, error),
+            None => self.answer_after_peers(ask, namespace),
         }
     }
 
@@ -85,7 +87,7 @@ impl WorkerAgent {
             Ok(()) => self.answer_after_peers(ask, namespace),
             Err(ErrorKind::Gone) => self.outgoing.answer(ask, false),
             Err(error) => {
-                self.pending.last_failed_rooms = Some((self.pending.finished(), error));
+                self.pending.order.fail_rooms(error);
                 self.fail_ask(ask, error);
                 if let ActionTarget::Socket(number) = target {
                     self.restore_rooms(number);

@@ -7,7 +7,8 @@ use bytestring::ByteString;
 use tokio::time::Instant;
 
 use super::WorkerAgent;
-use super::pending_changes::{ActionTarget, OpenAsk, PendingStep, RoomChange, Ticket};
+use super::cores::action_order::Mark;
+use super::pending_changes::{ActionTarget, OpenAsk, PendingStep, RoomChange};
 use super::used_namespace::UsedNamespace;
 use super::warnings::{Refused, code};
 use crate::adapter::{Adapter, EmitFlags};
@@ -124,8 +125,8 @@ impl WorkerAgent {
             Err(limit) => return self.warn_of_session(number, limit),
         };
         let receipt = io.cluster().raft().proposals().enqueue(change);
-        self.pending.last_before_direct =
-            self.track_action(receipt.into(), PendingStep::Session(number), None);
+        self.track_action(receipt.into(), PendingStep::Session(number), None);
+        self.pending.order.mark(Mark::BeforeDirect);
     }
 
     fn act(
@@ -137,15 +138,15 @@ impl WorkerAgent {
     ) {
         match action {
             SocketAction::Emit { event, flags, ask, timeout, .. } => {
-                if flags.direct && self.pending.is_empty() {
-                    self.logged.start_recording();
+                if flags.direct {
+                    self.pending.order.start_recording();
                 }
                 if namespace.adapter.is_direct(flags) {
                     self.flush_replies();
                 } else {
                     self.flush_replies_to_log();
-                    let ticket = self.pending.last() + 1;
-                    self.logged.note(&operator.target().rooms, ticket, &self.pending);
+                    let ticket = self.pending.order.last() + 1;
+                    self.pending.order.note_packet(&operator.target().rooms, ticket);
                 }
                 let operator = with_flags(operator, flags);
                 let name = namespace.adapter.name().clone();
@@ -168,8 +169,8 @@ impl WorkerAgent {
                 } else {
                     operator.sockets_leave(rooms)
                 };
-                self.pending.last_before_direct =
-                    self.track_rooms(change, RoomChange { ask, namespace, target, excess_room });
+                self.track_rooms(change, RoomChange { ask, namespace, target, excess_room });
+                self.pending.order.mark(Mark::BeforeDirect);
             }
             SocketAction::Disconnect { close } => {
                 self.flush_replies_to_log();
@@ -177,8 +178,8 @@ impl WorkerAgent {
                     ActionTarget::Socket(number) => PendingStep::Disconnect(number, close),
                     ActionTarget::Selection => PendingStep::Action,
                 };
-                self.pending.last_before_direct =
-                    self.track_action(operator.disconnect_sockets(close), step, None);
+                self.track_action(operator.disconnect_sockets(close), step, None);
+                self.pending.order.mark(Mark::BeforeDirect);
             }
             // No frame sets the sessions of a selection.
             SocketAction::SetSession(_) => {}
@@ -190,7 +191,7 @@ impl WorkerAgent {
         for channel in self.channels.values_mut() {
             channel.flush(self.gateway.io.cluster(), &mut self.pending);
         }
-        self.logged.note_flush(&self.pending);
+        self.pending.order.note_flush();
     }
 
     /// Proposes the replies for other nodes, so that the next change cannot overtake them.
@@ -198,7 +199,7 @@ impl WorkerAgent {
         for channel in self.channels.values_mut() {
             channel.flush_to_log(self.gateway.io.cluster(), &mut self.pending);
         }
-        self.logged.note_flush(&self.pending);
+        self.pending.order.note_flush();
     }
 
     pub(super) fn track_action(
@@ -206,7 +207,7 @@ impl WorkerAgent {
         action: Agreed,
         step: PendingStep,
         packet_of: Option<&Namespace>,
-    ) -> Ticket {
+    ) {
         if action.has_failed() {
             self.fail_message();
         }

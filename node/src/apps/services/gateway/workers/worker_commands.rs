@@ -7,20 +7,21 @@ use tokio::time::Instant;
 
 use super::WorkerAgent;
 use super::agent_claims::accept_frame;
+use super::cores::action_order::Mark;
 use super::cores::link_phase::LinkStep;
 use super::pending_changes::{PendingStep, StepOutcome};
 use super::warnings::{Refused, code};
 use super::worker_load::count_dropped;
 use crate::adapter::{EmitFlags, OutboxSize};
 use crate::apps::services::gateway::protocol::{
-    Frames, Notice, NoticeContent, RouterSlot, SocketAction, SocketNumber, UNWANTED_ACK,
+    Frames, Notice, NoticeContent, RouterSlot, Selection, SocketAction, SocketNumber, UNWANTED_ACK,
     WorkerCommand, WorkerFrame, WorkerReply, push_outbox_report, slot_of,
 };
 use crate::compatibility::Behaviour;
 use crate::metrics::CLIENT_LIMITS;
 use crate::server::ErrorKind;
 use crate::socketio::Payload;
-use crate::state::FeatureLevel;
+use crate::state::{FeatureLevel, MANY_SOCKETS, SocketId, State, Target};
 
 /// After its last close, a worker gets this long to see the connection end, and to hand over.
 const TIME_AFTER_CLOSE: Duration = Duration::from_secs(5);
@@ -71,7 +72,7 @@ impl WorkerAgent {
             Some(WorkerCommand::Selected(
                 selection,
                 SocketAction::Emit { own_sockets: true, .. },
-            )) if self.pending.has(self.pending.last_room_change)
+            )) if self.pending.order.awaits(Mark::RoomChange)
                 && self.must_list_sockets(
                     &self.gateway.use_namespace(&selection.namespace).adapter,
                 ) =>
@@ -88,7 +89,7 @@ impl WorkerAgent {
             {
                 true
             }
-            _ if !self.pending.has(self.pending.last_before_direct) => false,
+            _ if !self.pending.order.awaits(Mark::BeforeDirect) => false,
             Some(WorkerCommand::Socket(number, SocketAction::Emit { flags, .. })) => self
                 .sockets
                 .get(*number)
@@ -98,6 +99,42 @@ impl WorkerAgent {
             }
             _ => false,
         }
+    }
+
+    fn has_logged_packet_for(&self, number: SocketNumber) -> bool {
+        let Some(socket) = self.sockets.get(number) else { return false };
+        let raft = self.gateway.io.cluster().raft();
+        // The agent knows of pending joins, and the state of those that others have made.
+        self.pending.order.has_packets()
+            && (socket.rooms.all().iter().any(|room| self.pending.order.has_packet_for(room))
+                || raft.read_state(|state| self.is_recipient(state, socket.id)))
+    }
+
+    fn has_logged_packet_in(&self, selection: &Selection) -> bool {
+        if !self.pending.order.has_packets() {
+            return false;
+        }
+        let Selection { namespace, rooms, .. } = selection;
+        // A pending join of a socket of this node is not in the state yet.
+        if rooms.is_empty()
+            || self.pending.order.awaits(Mark::RoomChange)
+            || rooms.iter().any(|room| self.pending.order.has_packet_for(room))
+        {
+            return true;
+        }
+        let target = Target { rooms: rooms.iter().cloned().collect(), ..Target::default() };
+        self.gateway.io.cluster().raft().read_state(|state| {
+            let members = || state.selected(namespace, &target).into_iter();
+            state.selection_cost(namespace, &target) >= MANY_SOCKETS
+                || members().any(|socket| self.is_recipient(state, socket.id()))
+        })
+    }
+
+    /// Whether a logged packet names the socket or one of its committed rooms.
+    fn is_recipient(&self, state: &State, socket: SocketId) -> bool {
+        let is_named = |room: &str| self.pending.order.has_packet_for(room);
+        is_named(socket.as_str())
+            || state.socket(socket).is_some_and(|row| row.rooms().any(is_named))
     }
 
     fn run_frame(&mut self, mut frame: WorkerFrame) {
@@ -257,7 +294,7 @@ impl WorkerAgent {
                 channel.set_namespace(adapter, &mut self.pending);
                 if matches!(reply, WorkerReply::Ack(..)) && !adapter.is_direct(EmitFlags::default())
                 {
-                    self.logged.note_unsent_ack(socket.id);
+                    self.pending.order.note_unsent_ack(socket.id);
                 }
             }
             channel.replies.push_text(&frame.text);
@@ -291,9 +328,9 @@ impl WorkerAgent {
     /// Passes a reply such as `done` to this node's router, once the earlier actions are committed.
     /// If they are lost, the next worker then gets the event, and the data from before it.
     fn reply_behind_actions(&mut self, reply: WorkerCommand) {
-        if self.pending.has(self.pending.last_action.max(self.pending.last_own_reply)) {
-            self.pending.last_own_reply =
-                self.pending.push(None, PendingStep::OwnReply(Box::new(reply)));
+        if self.pending.order.awaits(Mark::Action) || self.pending.order.awaits(Mark::OwnReply) {
+            self.pending.push(None, PendingStep::OwnReply(Box::new(reply)));
+            self.pending.order.mark(Mark::OwnReply);
         } else {
             self.gateway.router().handle_command(self.worker, reply, Instant::now);
         }
@@ -305,15 +342,16 @@ impl WorkerAgent {
         let channel = self.channel_id(self.own_slot);
         let Some(known) = self.sockets.get_mut(socket) else { return };
         let socket = socket.without_slot();
-        let (adapter, last_action) = (&known.namespace.adapter, self.pending.last_action);
+        let adapter = &known.namespace.adapter;
+        let last_action = self.pending.order.last_with(Mark::Action);
         if self.outage.has_message_failed {
             return self.gateway.router().withhold_ack(socket, ack);
         }
-        if !self.pending.has(last_action.max(known.last_ack)) {
+        if !self.pending.order.has(last_action.max(known.last_ack)) {
             return self.gateway.router().answer(socket, ack, &answer);
         }
         if last_action > known.last_ack && self.pending.can_hold_ack(adapter.name()) {
-            self.logged.note_ack(known.id, &self.pending);
+            self.pending.order.note_ack(known.id);
             return self.pending.hold_ack(&self.gateway, socket, ack, answer);
         }
         let notice = Notice::new(channel, 0, NoticeContent::Ack { socket, ack });
@@ -321,9 +359,9 @@ impl WorkerAgent {
         let payload = notice.encode(self.gateway.level());
         let receipt =
             adapter.cluster().propose_notice(channel.node, adapter.name().clone(), payload);
-        known.last_ack =
-            self.pending.push(Some(receipt.into()), PendingStep::Ack { socket, ack, answer });
-        self.pending.last_before_direct = known.last_ack;
+        self.pending.push(Some(receipt.into()), PendingStep::Ack { socket, ack, answer });
+        known.last_ack = self.pending.order.last();
+        self.pending.order.mark(Mark::BeforeDirect);
     }
 
     /// Runs a step after all earlier changes are committed or have failed.

@@ -1,5 +1,6 @@
 //! The state and the decisions of an agent, without streams, receipts, locks or a clock.
 
+pub(super) mod action_order;
 pub(super) mod agent_socket;
 pub(super) mod claim_order;
 pub(super) mod isolation;

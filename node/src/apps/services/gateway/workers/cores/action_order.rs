@@ -1,0 +1,200 @@
+//! Numbers the pending steps of a worker, and remembers which of them a later frame must wait for.
+//!
+//! An emit with the flag `direct` must not overtake packets in the log. While it waits, the agent
+//! carries out no later frame. So it waits only for packets to its own recipients: otherwise a
+//! worker that alternates between both deliveries would need one commit for each emit.
+
+use std::collections::BTreeSet;
+
+use bytestring::ByteString;
+
+use crate::apps::services::gateway::FastMap;
+use crate::server::ErrorKind;
+use crate::state::SocketId;
+
+/// The sequence number of a step, counted from 1.
+pub(crate) type Ticket = u64;
+
+/// The kinds of steps that hold others back.
+#[derive(Clone, Copy)]
+pub(crate) enum Mark {
+    /// An action that waits for its commit. All later replies must follow it.
+    Action,
+    /// A reply for the router of this node.
+    OwnReply,
+    RoomChange,
+    /// A step that no direct emit may overtake.
+    BeforeDirect,
+}
+
+#[derive(Default)]
+pub(crate) struct ActionOrder {
+    last: Ticket,
+    finished: Ticket,
+    /// The last step with each [`Mark`].
+    marked: [Ticket; Mark::BeforeDirect as usize + 1],
+    /// The last join or leave that has failed, with the cause.
+    failed_rooms: Option<(Ticket, ErrorKind)>,
+    /// No packet is recorded before the worker's first direct emit. Most workers have none.
+    is_recording: bool,
+    newest: Ticket,
+    /// The last packet to a whole namespace.
+    to_all: Ticket,
+    /// The last packet to each room or socket id, in any namespace.
+    to_rooms: FastMap<ByteString, Ticket>,
+    /// The sockets of other nodes with an ack in the replies that are not flushed yet.
+    unsent_acks: BTreeSet<ByteString>,
+}
+
+impl ActionOrder {
+    pub(crate) fn push(&mut self) {
+        self.last += 1;
+    }
+
+    /// Finishes the oldest step.
+    pub(crate) fn pop(&mut self) {
+        self.finished += 1;
+    }
+
+    pub(crate) fn last(&self) -> Ticket {
+        self.last
+    }
+
+    pub(crate) fn finished(&self) -> Ticket {
+        self.finished
+    }
+
+    /// Marks the last step.
+    pub(crate) fn mark(&mut self, mark: Mark) {
+        self.marked[mark as usize] = self.last;
+    }
+
+    pub(crate) fn last_with(&self, mark: Mark) -> Ticket {
+        self.marked[mark as usize]
+    }
+
+    pub(crate) fn awaits(&self, mark: Mark) -> bool {
+        self.has(self.last_with(mark))
+    }
+
+    /// Whether the step with this ticket is still pending.
+    pub(crate) fn has(&self, ticket: Ticket) -> bool {
+        ticket > self.finished
+    }
+
+    /// The step that has just finished was a join or a leave, and has failed.
+    pub(crate) fn fail_rooms(&mut self, error: ErrorKind) {
+        self.failed_rooms = Some((self.finished, error));
+    }
+
+    pub(crate) fn rooms_failure(&self, after: Ticket) -> Option<ErrorKind> {
+        self.failed_rooms.filter(|(failed, _)| *failed > after).map(|(_, error)| error)
+    }
+
+    pub(crate) fn start_recording(&mut self) {
+        self.is_recording |= !self.has(self.last);
+    }
+
+    /// Records a packet to these rooms, or without rooms to a whole namespace.
+    pub(crate) fn note_packet(&mut self, rooms: &[ByteString], ticket: Ticket) {
+        if !self.is_recording {
+            return;
+        }
+        // Before the map grows, drop the packets that have arrived.
+        if self.to_rooms.len() + rooms.len() > self.to_rooms.capacity() {
+            self.to_rooms.retain(|_, ticket| *ticket > self.finished);
+            self.to_rooms.reserve(self.to_rooms.len());
+        }
+        self.newest = ticket;
+        if rooms.is_empty() {
+            self.to_all = ticket;
+        }
+        // A room of a frame is a slice of its whole message, which must not stay in memory.
+        self.to_rooms.extend(rooms.iter().map(|room| (ByteString::from(&**room), ticket)));
+    }
+
+    /// Records an ack that reaches its client with the last pending step.
+    pub(crate) fn note_ack(&mut self, socket: SocketId) {
+        if self.is_recording {
+            self.note_packet(&[socket.as_str().into()], self.last);
+        }
+    }
+
+    /// Records an ack for another node. Its way is decided when the replies are flushed.
+    pub(crate) fn note_unsent_ack(&mut self, socket: SocketId) {
+        if self.is_recording {
+            self.unsent_acks.insert(socket.as_str().into());
+        }
+    }
+
+    /// The replies for other nodes were sent, or have become pending steps.
+    pub(crate) fn note_flush(&mut self) {
+        while let Some(socket) = self.unsent_acks.pop_first() {
+            if self.has(self.last) {
+                self.note_packet(&[socket], self.last);
+            }
+        }
+    }
+
+    /// Whether a packet for any client may be on its way.
+    pub(crate) fn has_packets(&self) -> bool {
+        if !self.is_recording {
+            return self.has(self.last);
+        }
+        self.has(self.newest) || (!self.unsent_acks.is_empty() && self.awaits(Mark::Action))
+    }
+
+    /// Whether a packet for the members of this room may be on its way. A socket's id is a room.
+    pub(crate) fn has_packet_for(&self, room: &str) -> bool {
+        if !self.is_recording {
+            return self.has(self.last);
+        }
+        self.has(self.to_all)
+            || self.to_rooms.get(room).is_some_and(|ticket| self.has(*ticket))
+            || (self.unsent_acks.contains(room) && self.awaits(Mark::Action))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn recording() -> ActionOrder {
+        ActionOrder { is_recording: true, ..ActionOrder::default() }
+    }
+
+    #[test]
+    fn only_the_recipients_of_a_pending_packet_wait() {
+        let mut order = recording();
+        order.push();
+        order.note_packet(&["deck".into()], 1);
+        assert!(order.has_packet_for("deck") && !order.has_packet_for("hold"));
+        order.push();
+        order.note_packet(&[], 2);
+        assert!(order.has_packet_for("hold"));
+        (0..2).for_each(|_| order.pop());
+        assert!(!order.has_packets() && !order.has_packet_for("deck"));
+    }
+
+    #[test]
+    fn first_direct_emit_waits_for_everything() {
+        let mut order = ActionOrder::default();
+        order.push();
+        assert!(order.has_packet_for("deck"));
+    }
+
+    #[test]
+    fn ack_for_another_node_counts_until_its_notice_is_committed() {
+        let mut order = recording();
+        let socket = SocketId::random();
+        order.note_unsent_ack(socket);
+        assert!(!order.has_packets(), "it will go over the stream");
+        order.push();
+        order.mark(Mark::Action);
+        assert!(order.has_packet_for(socket.as_str()) && !order.awaits(Mark::RoomChange));
+        order.push();
+        order.note_flush();
+        order.pop();
+        assert!(order.has_packet_for(socket.as_str()) && !order.awaits(Mark::Action));
+    }
+}
