@@ -56,7 +56,7 @@ impl WorkerAgent {
         let own_router = MovedRouter {
             slot: self.own_slot,
             node: self.gateway.io.cluster().raft().node_id(),
-            incarnation: self.outage.incarnation,
+            incarnation: self.outage.incarnation(),
             connections: self.gateway.router().connections_of(self.worker).collect(),
         };
         let routers = self.channels.iter_mut().map(|(slot, channel)| MovedRouter {

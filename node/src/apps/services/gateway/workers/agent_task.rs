@@ -16,6 +16,7 @@ use super::WorkerAgent;
 use super::agent_state::AgentState;
 use super::cores::key_lease::Listing;
 use super::cores::link_phase::LinkStep;
+use super::pending_changes::PendingStep;
 use super::worker_stream::{StreamEnd, WorkerMessage, WorkerStream};
 use crate::apps::services::gateway::placement::Placement;
 use crate::apps::services::gateway::protocol::{
@@ -25,6 +26,7 @@ use crate::apps::services::gateway::{AgentEntry, Gateway, lock, ticks};
 use crate::compatibility::Behaviour;
 use crate::fairness::yield_to_ready;
 use crate::metrics::worker_metrics::LINKS_REFUSED;
+use crate::raft::Status;
 use crate::state::{FeatureLevel, NodeId};
 
 /// How many notices may wait for an agent. Further ones are dropped, and their routers repeat
@@ -201,7 +203,7 @@ impl WorkerAgent {
         let mut pings = ticks(self.gateway.config.heartbeat());
         let mut stopping = pin!(self.gateway.stopping.clone().cancelled_owned().fuse());
         while !self.link.is_held() {
-            if self.outage.has_node_ended {
+            if self.outage.has_node_ended() {
                 return Err(StreamEnd::NodeEnded);
             }
             if self.is_replaced {
@@ -248,7 +250,7 @@ impl WorkerAgent {
 
     /// Fails if this node must not keep the link.
     pub(super) fn check_link(&self) -> Result<(), StreamEnd> {
-        if self.outage.has_node_ended {
+        if self.outage.has_node_ended() {
             Err(StreamEnd::NodeEnded)
         } else if self.is_replaced {
             Err(StreamEnd::Replaced)
@@ -291,7 +293,7 @@ impl WorkerAgent {
         } else {
             stream.poll_write(context, &mut Frames::default())
         };
-        if self.outage.has_node_ended {
+        if self.outage.has_node_ended() {
             return Poll::Ready(Err(StreamEnd::NodeEnded));
         }
         if self.may_read()
@@ -340,6 +342,28 @@ impl WorkerAgent {
                 agent.flush_replies();
             });
         }
+    }
+
+    /// Counts a tick. Gives the pending changes up if the quorum is gone.
+    fn check_quorum(&mut self) {
+        self.outage.handle_tick(self.gateway.io.cluster().raft().proposals().is_fenced());
+        if self.outage.waits_for_quorum() || self.pending.is_empty() {
+            return;
+        }
+        // Without the incarnation, the routers give the events to the next worker.
+        if self.has_node_ended() {
+            self.outage.handle_loss(Some(true));
+        }
+        self.pending.give_up();
+        self.channels.values_mut().for_each(|channel| channel.fail_unsent());
+        self.pending.push(None, PendingStep::Failure);
+    }
+
+    /// With placement, a node without a lease gives its workers no events. Their keys may belong
+    /// to other workers already.
+    fn may_write(&self) -> bool {
+        let status = || self.gateway.io.cluster().raft().current_status();
+        self.gateway.node.placement.is_none() || !matches!(status(), Status::Fenced | Status::Down)
     }
 
     fn may_read(&self) -> bool {

@@ -324,7 +324,7 @@ impl WorkerAgent {
 
     /// Offers the worker to new nodes, sends heartbeats, and repeats lost notices.
     pub(super) fn check_channels(&mut self) {
-        if self.link.stays() && !self.outage.has_node_ended {
+        if self.link.stays() && !self.outage.has_node_ended() {
             self.add_channels();
         }
         let cluster = self.gateway.io.cluster();
@@ -345,7 +345,7 @@ impl WorkerAgent {
             let content = if channel.is_open {
                 NoticeContent::Heartbeat
             } else {
-                let incarnation = self.outage.incarnation;
+                let incarnation = self.outage.incarnation();
                 NoticeContent::Offer {
                     incarnation,
                     abilities: self.hello.abilities(),

@@ -73,7 +73,7 @@ impl WorkerAgent {
     pub(super) fn renew_lease(&mut self) {
         let Some(placement) = &self.gateway.node.placement else { return };
         let node_lease = self.gateway.io.cluster().raft().lease_left();
-        if !self.hello.lease || node_lease.is_zero() || self.outage.has_node_ended {
+        if !self.hello.lease || node_lease.is_zero() || self.outage.has_node_ended() {
             return;
         }
         let (is_active, epoch) = match placement {

@@ -15,7 +15,6 @@ mod ignored_acks;
 mod link_moves;
 mod listing;
 mod metered_stream;
-mod outages;
 mod pending_changes;
 mod room_asks;
 mod used_namespace;
@@ -41,13 +40,15 @@ use super::protocol::{
     AgentUpdate, ChannelId, FIRST_SLOT, FrameBatch, Frames, Hello, RouterSlot, SocketNumber,
     WorkerFrame,
 };
-use crate::state::{Incarnation, NodeId};
+use crate::raft::Persistence;
+use crate::state::NodeId;
 use ask_ends::TaskAsk;
 use awaited_acks::AwaitedAcks;
 use channels::RouterChannel;
 use cores::key_lease::KeyLease;
 use cores::link_phase::{LinkPhase, LinkStep};
 use cores::move_plan::MovePlan;
+use cores::outage::Outage;
 use cores::outgoing::Outgoing;
 use cores::overload::WorkerLoad;
 use cores::sockets::Sockets;
@@ -104,9 +105,10 @@ struct WorkerAgent {
 
 impl WorkerAgent {
     fn new(gateway: Arc<Gateway>, hello: Hello, answers: mpsc::Sender<Frames>) -> Self {
+        // No incarnation has the number 0, so the agent then ends at once.
+        let incarnation = gateway.io.cluster().raft().incarnation().unwrap_or(0);
         Self {
-            // No incarnation has the number 0, so the agent then ends at once.
-            outage: Outage::none(gateway.io.cluster().raft().incarnation().unwrap_or(0)),
+            outage: Outage::new(incarnation, gateway.node.lease),
             gateway,
             id: crate::random::number(),
             hello,
@@ -212,29 +214,17 @@ impl WorkerAgent {
             });
         }
     }
-}
 
-/// How an agent stands with the cluster. `outages.rs` acts on it.
-struct Outage {
-    /// The incarnation of the node when the worker connected.
-    incarnation: Incarnation,
-    fenced_ticks: u128,
-    /// The incarnation has ended.
-    has_node_ended: bool,
-    /// Set once an action is lost with the incarnation: whether it was certainly not committed.
-    lost_action: Option<bool>,
-    /// An action of the worker's present message has failed.
-    has_message_failed: bool,
-}
+    /// Runs `propose` so that its changes are persistent and share a log entry.
+    fn persistently<R>(&mut self, propose: impl FnOnce(&mut Self) -> R) -> R {
+        let proposals = self.gateway.io.cluster().raft().proposals().clone();
+        let passes_fence = self.outage.waits_for_quorum();
+        let persistence = Persistence { incarnation: self.outage.incarnation(), passes_fence };
+        proposals.in_one_entry(persistence, || propose(self))
+    }
 
-impl Outage {
-    fn none(incarnation: Incarnation) -> Self {
-        Self {
-            incarnation,
-            fenced_ticks: 0,
-            has_node_ended: false,
-            lost_action: None,
-            has_message_failed: false,
-        }
+    fn has_node_ended(&mut self) -> bool {
+        self.outage.handle_incarnation(self.gateway.io.cluster().raft().incarnation());
+        self.outage.has_node_ended()
     }
 }

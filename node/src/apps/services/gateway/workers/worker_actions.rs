@@ -240,6 +240,13 @@ impl WorkerAgent {
             || adapter.recovery().is_some()
             || adapter.cluster().raft().read_state(|state| state.keeps_packets_of(adapter.name()))
     }
+
+    /// The queue has refused an action. The acks from here to the end of the message are withheld.
+    pub(super) fn fail_message(&mut self) {
+        self.outage.set_message_failed(true);
+        let used = self.channels.values_mut().filter(|channel| !channel.connections.is_empty());
+        used.for_each(|channel| channel.has_failed = true);
+    }
 }
 
 /// Whether replies need not wait for a join or a leave of a socket of this node. Each packet for

@@ -54,8 +54,11 @@ impl WorkerAgent {
     /// Sends the replies of the frames that were carried out.
     pub(super) fn flush_message(&mut self) {
         self.flush_replies();
-        if self.incoming.is_empty() {
-            self.finish_message();
+        if self.incoming.is_empty() && self.outage.has_message_failed() {
+            self.outage.set_message_failed(false);
+            self.channels.values_mut().for_each(|channel| channel.has_failed = false);
+            self.pending.push(None, PendingStep::Failure);
+            self.pending.order.mark(Mark::OwnReply);
         }
     }
 
@@ -344,7 +347,7 @@ impl WorkerAgent {
         let socket = socket.without_slot();
         let adapter = &known.namespace.adapter;
         let last_action = self.pending.order.last_with(Mark::Action);
-        if self.outage.has_message_failed {
+        if self.outage.has_message_failed() {
             return self.gateway.router().withhold_ack(socket, ack);
         }
         if !self.pending.order.has(last_action.max(known.last_ack)) {
@@ -370,19 +373,17 @@ impl WorkerAgent {
             StepOutcome::Done => Ok(()),
             StepOutcome::Failed(error) => Err(error),
             StepOutcome::Lost { is_certain } => {
-                self.outage.has_node_ended = true;
-                if !matches!(step, PendingStep::Replies { .. } | PendingStep::Ack { .. }) {
-                    self.outage.lost_action = self.outage.lost_action.max(Some(is_certain));
-                }
-                return;
+                let is_reply =
+                    matches!(step, PendingStep::Replies { .. } | PendingStep::Ack { .. });
+                return self.outage.handle_loss((!is_reply).then_some(is_certain));
             }
         };
         match (step, result) {
             // An event that may have had its effects does not go to the next worker.
-            (PendingStep::OwnReply(reply), _) if self.outage.lost_action != Some(true) => {
+            (PendingStep::OwnReply(reply), _) if self.outage.lost_action() != Some(true) => {
                 self.gateway.router().handle_command(self.worker, *reply, Instant::now)
             }
-            _ if self.outage.lost_action.is_some() => {}
+            _ if self.outage.lost_action().is_some() => {}
             (PendingStep::Failure, _) => self.gateway.router().handle_failure(self.worker),
             (
                 PendingStep::Action | PendingStep::Disconnect(..) | PendingStep::Session(_),
