@@ -38,7 +38,7 @@ impl WorkerAgent {
         let raft = self.gateway.io.cluster().raft();
         let unserved = self.sockets.handle_tick(|number, id| {
             let node =
-                self.channels.get(&number.slot()).map_or_else(|| raft.node_id(), |it| it.node);
+                self.routers.get(number.slot()).map_or_else(|| raft.node_id(), |it| it.node());
             raft.read_state(|state| state.socket(id).is_some_and(|it| it.owner().node == node))
         });
         for (number, Claim { connection, .. }) in unserved {
@@ -52,7 +52,7 @@ impl WorkerAgent {
     /// The worker has ended a socket, but the cluster has not. The socket's own node can end it
     /// without a quorum.
     pub(super) fn disconnect_at_router(&mut self, socket: SocketNumber, close: bool) {
-        if self.channels.contains_key(&socket.slot()) {
+        if self.routers.get(socket.slot()).is_some() {
             self.count_unserved(socket);
             let action = WorkerCommand::Socket(socket, SocketAction::Disconnect { close });
             self.reply_for_worker(

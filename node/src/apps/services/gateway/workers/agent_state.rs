@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 use super::WorkerAgent;
 use super::ask_ends::TaskAsk;
 use super::awaited_acks::{AwaitedAcks, MovedAcks};
-use super::channels::RouterChannel;
 use super::cores::agent_socket::MovedSocket;
 use super::cores::claim_order::MovedClaims;
 use super::cores::link_phase::LinkStep;
 use super::cores::outgoing::{Origins, Outgoing};
+use super::cores::router_channel::{MovedRouter, RouterChannel};
+use super::cores::routers::Routers;
 use crate::apps::services::gateway::lock;
-use crate::apps::services::gateway::protocol::{ConnectionNumber, Json, RouterSlot, SocketNumber};
-use crate::state::{Incarnation, NodeId};
+use crate::apps::services::gateway::protocol::{Json, RouterSlot, SocketNumber};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct AgentState {
@@ -36,14 +36,6 @@ pub(super) struct AgentState {
     forwarded_asks: Vec<(RouterSlot, TaskAsk)>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct MovedRouter {
-    slot: RouterSlot,
-    node: NodeId,
-    incarnation: Incarnation,
-    connections: BTreeSet<ConnectionNumber>,
-}
-
 impl WorkerAgent {
     /// Queues the last frames for the worker, and takes the state from this agent.
     pub(super) fn export_state(&mut self) -> Bytes {
@@ -54,24 +46,24 @@ impl WorkerAgent {
         self.outgoing.queue_frame("moved", format_args!(""));
 
         let own_router = MovedRouter {
-            slot: self.own_slot,
+            slot: self.routers.own_slot(),
             node: self.gateway.io.cluster().raft().node_id(),
             incarnation: self.outage.incarnation(),
             connections: self.gateway.router().connections_of(self.worker).collect(),
         };
-        let routers = self.channels.iter_mut().map(|(slot, channel)| MovedRouter {
-            slot: *slot,
-            node: channel.node,
-            incarnation: channel.incarnation(),
-            connections: std::mem::take(&mut channel.connections),
-        });
         let (sockets, claims, stale_rooms) = self.sockets.export();
         let mut forwarded_asks = std::mem::take(&mut self.forwarded_asks);
-        forwarded_asks.extend(lock(&self.task_asks).iter().map(|ask| (self.own_slot, *ask)));
+        forwarded_asks
+            .extend(lock(&self.task_asks).iter().map(|ask| (self.routers.own_slot(), *ask)));
         let state = AgentState {
             id: self.id,
-            routers: routers.chain([own_router]).collect(),
-            last_slot: self.last_slot,
+            routers: self
+                .routers
+                .iter_mut()
+                .map(RouterChannel::export)
+                .chain([own_router])
+                .collect(),
+            last_slot: self.routers.last_slot(),
             sockets,
             claims,
             stale_rooms,
@@ -96,30 +88,23 @@ impl WorkerAgent {
     pub(super) fn import_state(&mut self, state: AgentState) {
         let own_node = self.gateway.io.cluster().raft().node_id();
         self.id = state.id;
-        self.last_slot = state.last_slot;
         let sockets = (state.sockets, state.claims, state.stale_rooms);
         self.sockets.import(sockets, |name| self.gateway.use_namespace(name));
         self.outgoing = Outgoing::import(state.origins);
         self.forwarded_asks = state.forwarded_asks;
         self.sends = state.sends.iter().map(|it| AwaitedAcks::import(&self.gateway, it)).collect();
         self.emits = state.emits.iter().map(|it| AwaitedAcks::import(&self.gateway, it)).collect();
-        for MovedRouter { slot, node, incarnation, connections } in state.routers {
-            if node == own_node {
-                self.own_slot = slot;
-                self.outgoing.queue_frame("resumed", format_args!("{}", Json(connections)));
-            } else {
-                let id = self.channel_id(slot);
-                self.channels
-                    .insert(slot, RouterChannel::resumed(id, node, incarnation, connections));
-            }
+        if let Some(own) = state.routers.iter().find(|router| router.node == own_node) {
+            self.outgoing.queue_frame("resumed", format_args!("{}", Json(&own.connections)));
         }
+        self.routers = Routers::import(self.channel_id(), state.routers, state.last_slot);
         self.link.begin(LinkStep::Arriving, []);
     }
 
     /// Ends the arrival once each router has resumed the worker or is lost.
     pub(super) fn check_arrival(&mut self) {
         if !self.link.is(LinkStep::Arriving)
-            || self.channels.values().any(RouterChannel::awaits_resume)
+            || self.routers.iter().any(RouterChannel::awaits_resume)
         {
             return;
         }

@@ -180,7 +180,7 @@ impl WorkerAgent {
         }
         self.list().await?;
         let (id, wake) = if has_moved {
-            let resumed = self.gateway.resume_own_worker(self.id, self.own_slot);
+            let resumed = self.gateway.resume_own_worker(self.id, self.routers.own_slot());
             resumed.ok_or(StreamEnd::MoveFailed)?
         } else {
             let welcome = self.gateway.welcome(self.id);
@@ -355,7 +355,7 @@ impl WorkerAgent {
             self.outage.handle_loss(Some(true));
         }
         self.pending.give_up();
-        self.channels.values_mut().for_each(|channel| channel.fail_unsent());
+        self.routers.iter_mut().for_each(|channel| channel.fail_unsent());
         self.pending.push(None, PendingStep::Failure);
     }
 
@@ -394,27 +394,23 @@ impl WorkerAgent {
             }
         }
         if let Some(slot) = self.outgoing.isolated().filter(|_| has_worker_failed) {
-            match self.channels.get_mut(&slot) {
-                Some(channel) => channel.replies.push("blame", format_args!("")),
-                None if slot == self.own_slot => self.gateway.router().handle_blame(self.worker),
-                None => {}
+            if let Some(channel) = self.routers.get(slot) {
+                channel.replies().push("blame", format_args!(""));
+            } else if slot == self.routers.own_slot() {
+                self.gateway.router().handle_blame(self.worker);
             }
         }
         self.gateway.router().remove_worker(self.worker, Instant::now(), has_worker_failed);
         self.link.begin(LinkStep::Releasing, []);
-        self.given_up.clear();
+        self.routers.forget_lost();
         self.unlist(false);
         self.retry_unlisting();
         // Otherwise each router sees the end of this node in its log, behind the last replies.
         if !self.has_node_ended() {
-            self.persistently(|agent| {
-                for channel in agent.channels.values_mut() {
-                    channel.finish(agent.gateway.io.cluster(), &mut agent.pending);
-                }
-            });
+            self.persistently(Self::finish_channels);
         }
-        self.channels.retain(|_, channel| channel.is_open);
-        while !self.channels.is_empty() || self.must_retry_unlisting() {
+        self.routers.withdraw_offers();
+        while self.routers.iter().len() > 0 || self.must_retry_unlisting() {
             tokio::select! {
                 Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
                 _ = inputs.ticks.tick() => self.handle_tick(),

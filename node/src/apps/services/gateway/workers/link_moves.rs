@@ -21,6 +21,7 @@ use tracing::info;
 use super::WorkerAgent;
 use super::agent_task::AgentInputs;
 use super::awaited_acks::AwaitedAcks;
+use super::channels::flush;
 use super::cores::link_phase::LinkStep;
 use super::cores::move_plan::{ANSWER_TICKS, StopStep, WorkerCounts};
 use super::worker_stream::{StreamEnd, WorkerStream};
@@ -70,7 +71,7 @@ impl WorkerAgent {
         if self.link.is(LinkStep::Moving) {
             return;
         }
-        let others = self.channels.values().map(|it| self.gateway.worker_count_at(it.node));
+        let others = self.routers.iter().map(|it| self.gateway.worker_count_at(it.node()));
         let counts =
             WorkerCounts { own: self.gateway.own_worker_count(), others: others.collect() };
         let counts = Some(&counts).filter(|it| self.can_move() && !it.others.is_empty());
@@ -101,10 +102,10 @@ impl WorkerAgent {
     /// `None` while a node is out of reach, because a move would make all clients wait for it.
     fn counts_for_spreading(&self) -> Option<WorkerCounts> {
         let cluster = self.gateway.io.cluster();
-        let open = self.channels.values().filter(|channel| channel.is_open);
+        let open = self.routers.iter().filter(|channel| channel.is_open());
         let count_at =
             |node| cluster.is_connected_to(node).then(|| self.gateway.worker_count_at(node));
-        let others = open.map(|channel| count_at(channel.node)).collect::<Option<_>>()?;
+        let others = open.map(|channel| count_at(channel.node())).collect::<Option<_>>()?;
         Some(WorkerCounts { own: self.gateway.own_worker_count(), others })
     }
 
@@ -117,7 +118,7 @@ impl WorkerAgent {
     /// the delivery tasks have told each emit which nodes will answer it.
     pub(super) fn must_delay_move(&self, target: ArrivalToken) -> bool {
         let mut awaited = self.sends.iter().chain(&self.emits);
-        self.channels.values().any(|channel| channel.node == target.node && !channel.is_open)
+        self.routers.iter().any(|channel| channel.node() == target.node && !channel.is_open())
             || (self.moves.is_asked() && !awaited.all(AwaitedAcks::is_sent))
     }
 
@@ -135,13 +136,11 @@ impl WorkerAgent {
         self.outgoing.end_isolation();
         let awaited = self.sends.iter().chain(&self.emits);
         let ack_keys: Vec<_> = awaited.filter_map(AwaitedAcks::key).collect();
-        self.channels.retain(|_, channel| channel.is_open);
-        for channel in self.channels.values_mut() {
-            channel.replies.push("hold", format_args!("{}", Json(&ack_keys)));
+        for channel in self.routers.iter_mut() {
+            channel.replies().push("hold", format_args!("{}", Json(&ack_keys)));
         }
         self.gateway.hold_worker(self.worker, ack_keys);
-        let slots = self.channels.keys().copied().chain([self.own_slot]);
-        self.link.begin(LinkStep::Moving, slots);
+        self.link.begin(LinkStep::Moving, self.routers.withdraw_offers());
         self.gateway.wait_for_workers_until(Instant::now() + TICK * RESUME_TICKS);
     }
 
@@ -208,13 +207,13 @@ impl WorkerAgent {
 
     fn send_state(&mut self, mut state: Bytes) -> Result<(), StreamEnd> {
         let ArrivalToken { node, id } = self.moves.target().ok_or(StreamEnd::MoveFailed)?;
-        let channel = self.channels.values_mut().find(|channel| channel.node == node);
+        let channel = self.routers.iter_mut().find(|channel| channel.node() == node);
         let channel = channel.ok_or(StreamEnd::MoveFailed)?;
         while !state.is_empty() {
             let part = state.split_to(state.len().min(STATE_PART_BYTES));
-            channel.replies.push("state", format_args!("{id},{}", state.is_empty()));
-            channel.replies.attach(&[part]);
-            channel.flush(self.gateway.io.cluster(), &mut self.pending);
+            channel.replies().push("state", format_args!("{id},{}", state.is_empty()));
+            channel.replies().attach(&[part]);
+            flush(channel, self.gateway.io.cluster(), &mut self.pending);
         }
         Ok(())
     }
@@ -223,7 +222,7 @@ impl WorkerAgent {
     async fn await_resume(&mut self, inputs: &mut AgentInputs) -> Result<(), StreamEnd> {
         let mut ticks_left = RESUME_TICKS;
         self.gateway.wait_for_workers_until(Instant::now() + TICK * RESUME_TICKS);
-        while !self.channels.is_empty() || self.gateway.router().is_own_worker(self.worker) {
+        while self.routers.iter().len() > 0 || self.gateway.router().is_own_worker(self.worker) {
             tokio::select! {
                 () = inputs.router.notified() => {}
                 Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),

@@ -25,7 +25,7 @@ mod worker_load;
 mod worker_port;
 mod worker_stream;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -37,20 +37,18 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::Gateway;
 use super::clients::WorkerId;
 use super::protocol::{
-    AgentUpdate, ChannelId, FIRST_SLOT, FrameBatch, Frames, Hello, RouterSlot, SocketNumber,
-    WorkerFrame,
+    AgentUpdate, ChannelId, FrameBatch, Frames, Hello, RouterSlot, SocketNumber, WorkerFrame,
 };
 use crate::raft::Persistence;
-use crate::state::NodeId;
 use ask_ends::TaskAsk;
 use awaited_acks::AwaitedAcks;
-use channels::RouterChannel;
 use cores::key_lease::KeyLease;
 use cores::link_phase::{LinkPhase, LinkStep};
 use cores::move_plan::MovePlan;
 use cores::outage::Outage;
 use cores::outgoing::Outgoing;
 use cores::overload::WorkerLoad;
+use cores::routers::Routers;
 use cores::sockets::Sockets;
 use pending_changes::PendingChanges;
 use used_namespace::UsedNamespace;
@@ -62,21 +60,15 @@ struct WorkerAgent {
     hello: Hello,
     /// The id of the worker in the router of this node.
     worker: WorkerId,
+    routers: Routers,
     keys: KeyLease,
     link: LinkPhase,
     moves: MovePlan,
     sockets: Sockets<UsedNamespace>,
     outgoing: Outgoing,
-    /// The slot of that router.
-    own_slot: RouterSlot,
     /// The worker has given this link up, and has another one.
     is_replaced: bool,
     load: WorkerLoad,
-    channels: BTreeMap<RouterSlot, RouterChannel>,
-    last_slot: RouterSlot,
-    /// The routers that the agent has given up, each with the number of its notices that the
-    /// worker has got.
-    given_up: BTreeMap<RouterSlot, (NodeId, u64)>,
     outage: Outage,
     /// When the worker was last told of a filter with the wrong type.
     last_hint: Option<Instant>,
@@ -113,6 +105,7 @@ impl WorkerAgent {
             id: crate::random::number(),
             hello,
             worker: WorkerId::NONE,
+            routers: Routers::default(),
             keys: KeyLease::default(),
             link: LinkPhase::default(),
             moves: MovePlan::default(),
@@ -120,11 +113,7 @@ impl WorkerAgent {
             close_timer: Box::pin(sleep_until(Instant::now())),
             sockets: Sockets::new(),
             outgoing: Outgoing::default(),
-            given_up: BTreeMap::new(),
             last_hint: None,
-            channels: BTreeMap::new(),
-            own_slot: FIRST_SLOT,
-            last_slot: FIRST_SLOT,
             is_replaced: false,
             load: WorkerLoad::default(),
             task_asks: Arc::default(),
@@ -139,7 +128,8 @@ impl WorkerAgent {
         }
     }
 
-    fn channel_id(&self, slot: RouterSlot) -> ChannelId {
+    fn channel_id(&self) -> ChannelId {
+        let slot = self.routers.own_slot();
         ChannelId { node: self.gateway.io.cluster().raft().node_id(), agent: self.id, slot }
     }
 
@@ -149,7 +139,7 @@ impl WorkerAgent {
         let count = router.active_workers().count();
         drop(router);
         self.outgoing.report_workers(count);
-        self.handle_batch(self.own_slot, batch);
+        self.handle_batch(self.routers.own_slot(), batch);
     }
 
     fn handle_batch(&mut self, slot: RouterSlot, mut batch: FrameBatch) {
@@ -174,22 +164,14 @@ impl WorkerAgent {
     }
 
     fn handle_update(&mut self, slot: RouterSlot, update: AgentUpdate) {
+        self.routers.handle_update(slot, &update);
         match update {
-            AgentUpdate::Socket { connection, .. } => {
-                if let Some(channel) = self.channels.get_mut(&slot) {
-                    channel.connections.insert(connection);
-                }
-            }
+            AgentUpdate::Socket { .. } => {}
             AgentUpdate::Connected(number) if self.link.may_act() => self.run_deferred(number),
             // During a move, the next agent runs the deferred actions when it has arrived.
             AgentUpdate::Connected(_) => {}
             AgentUpdate::Disconnected(number) => self.sockets.remove(number, &mut self.outgoing),
-            AgentUpdate::Closed(connection) => {
-                self.link.handle_closed(Instant::now);
-                if let Some(channel) = self.channels.get_mut(&slot) {
-                    channel.connections.remove(&connection);
-                }
-            }
+            AgentUpdate::Closed(_) => self.link.handle_closed(Instant::now),
             AgentUpdate::Room { socket, room, is_member } => {
                 self.sockets.handle_room(socket, &room, is_member, &mut self.outgoing)
             }

@@ -49,7 +49,9 @@ impl WorkerAgent {
         let adapter = &namespace.adapter;
         match action {
             // The direct emits of this node see such a change at once, so they need not wait.
-            SocketAction::Rooms { rooms, joins, ask } if number.slot() == self.own_slot => {
+            SocketAction::Rooms { rooms, joins, ask }
+                if number.slot() == self.routers.own_slot() =>
+            {
                 let is_visible = is_visible_before_commit(adapter, &rooms);
                 let receipt = if joins {
                     adapter.join(id, rooms.into())
@@ -186,22 +188,6 @@ impl WorkerAgent {
         }
     }
 
-    /// Sends the replies for other nodes, so that the next direct packet cannot overtake them.
-    pub(super) fn flush_replies(&mut self) {
-        for channel in self.channels.values_mut() {
-            channel.flush(self.gateway.io.cluster(), &mut self.pending);
-        }
-        self.pending.order.note_flush();
-    }
-
-    /// Proposes the replies for other nodes, so that the next change cannot overtake them.
-    fn flush_replies_to_log(&mut self) {
-        for channel in self.channels.values_mut() {
-            channel.flush_to_log(self.gateway.io.cluster(), &mut self.pending);
-        }
-        self.pending.order.note_flush();
-    }
-
     pub(super) fn track_action(
         &mut self,
         action: Agreed,
@@ -244,8 +230,7 @@ impl WorkerAgent {
     /// The queue has refused an action. The acks from here to the end of the message are withheld.
     pub(super) fn fail_message(&mut self) {
         self.outage.set_message_failed(true);
-        let used = self.channels.values_mut().filter(|channel| !channel.connections.is_empty());
-        used.for_each(|channel| channel.has_failed = true);
+        self.routers.set_failed(true);
     }
 }
 

@@ -1,12 +1,12 @@
 //! Carries out the frames of a worker in their order, and passes its replies to the routers.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::WorkerAgent;
 use super::agent_claims::accept_frame;
+use super::channels::{flush, send_now};
 use super::cores::action_order::Mark;
 use super::cores::link_phase::LinkStep;
 use super::pending_changes::{PendingStep, StepOutcome};
@@ -14,7 +14,7 @@ use super::warnings::{Refused, code};
 use super::worker_load::count_dropped;
 use crate::adapter::{EmitFlags, OutboxSize};
 use crate::apps::services::gateway::protocol::{
-    Frames, Notice, NoticeContent, RouterSlot, Selection, SocketAction, SocketNumber, UNWANTED_ACK,
+    Frames, Notice, NoticeContent, Selection, SocketAction, SocketNumber, UNWANTED_ACK,
     WorkerCommand, WorkerFrame, WorkerReply, push_outbox_report, slot_of,
 };
 use crate::compatibility::Behaviour;
@@ -38,7 +38,7 @@ impl WorkerAgent {
         if self.has_node_ended() {
             return self.incoming.clear();
         }
-        // The changes and the `done` of a message must share one log entry: see `channels.rs`.
+        // The changes and the `done` of a message share one log entry: see `router_channel.rs`.
         self.persistently(|agent| {
             while agent.incoming.front().is_some_and(|frame| !agent.must_wait(frame))
                 && let Some(frame) = agent.incoming.pop_front()
@@ -56,7 +56,7 @@ impl WorkerAgent {
         self.flush_replies();
         if self.incoming.is_empty() && self.outage.has_message_failed() {
             self.outage.set_message_failed(false);
-            self.channels.values_mut().for_each(|channel| channel.has_failed = false);
+            self.routers.set_failed(false);
             self.pending.push(None, PendingStep::Failure);
             self.pending.order.mark(Mark::OwnReply);
         }
@@ -157,7 +157,7 @@ impl WorkerAgent {
         match frame.command {
             Some(WorkerCommand::Reply(_, WorkerReply::Ack(_, UNWANTED_ACK))) => {}
             Some(WorkerCommand::Reply(socket, WorkerReply::Ack(answer, ack)))
-                if slot_of(socket) == self.own_slot =>
+                if slot_of(socket) == self.routers.own_slot() =>
             {
                 self.ack_local_client(SocketNumber(socket), ack, answer)
             }
@@ -168,7 +168,7 @@ impl WorkerAgent {
                 self.warn(Refused::Frame, code::DATA_TOO_LARGE, problem)
             }
             Some(data @ WorkerCommand::Reply(socket, WorkerReply::Data(_)))
-                if slot_of(socket) == self.own_slot =>
+                if slot_of(socket) == self.routers.own_slot() =>
             {
                 self.reply_behind_actions(data)
             }
@@ -224,19 +224,18 @@ impl WorkerAgent {
             }
             Some(WorkerCommand::Namespaces(ref names)) => {
                 self.hello.namespaces.clone_from(names);
-                self.channels.values_mut().for_each(|it| it.replies.push_text(&frame.text));
-                self.pass_on(self.own_slot, frame)
+                self.pass_to_all(frame)
             }
             Some(WorkerCommand::Done(count)) => self.pass_done(count),
             Some(WorkerCommand::Drain) => {
                 self.list_as_draining();
-                let slots = self.pass_to_all(frame);
-                self.link.begin(LinkStep::Draining, slots)
+                self.pass_to_all(frame);
+                self.link.begin(LinkStep::Draining, self.routers.withdraw_offers())
             }
             Some(WorkerCommand::Release) => {
                 self.unlist(true);
-                let slots = self.pass_to_all(frame);
-                self.link.begin(LinkStep::Releasing, slots)
+                self.pass_to_all(frame);
+                self.link.begin(LinkStep::Releasing, self.routers.withdraw_offers())
             }
             Some(WorkerCommand::Backlog(backlog)) => self.handle_backlog(backlog),
             Some(WorkerCommand::Moved(target)) if target.is_none() || self.link.stays() => {
@@ -270,7 +269,7 @@ impl WorkerAgent {
 
     /// Passes `watch_outbox` to the client's router, behind the worker's earlier packets.
     fn watch_outbox(&mut self, socket: SocketNumber, mark: u64, frame: WorkerFrame) {
-        if socket.slot() == self.own_slot {
+        if socket.slot() == self.routers.own_slot() {
             self.reply_behind_actions(WorkerCommand::Reply(
                 socket.0,
                 WorkerReply::WatchOutbox(mark),
@@ -284,7 +283,7 @@ impl WorkerAgent {
 
     /// Passes a frame to the router that `number` belongs to.
     pub(super) fn pass_on(&mut self, number: u64, frame: WorkerFrame) {
-        if let Some(channel) = self.channels.get_mut(&slot_of(number)) {
+        if let Some(channel) = self.routers.get(slot_of(number)) {
             // These replies must follow the earlier packets of their socket. For `close`, the
             // lookup finds the connection's first socket, which has the same number.
             if let Some(WorkerCommand::Reply(_, reply)) = &frame.command
@@ -294,36 +293,36 @@ impl WorkerAgent {
                 && let Some(socket) = self.sockets.get(SocketNumber(number))
             {
                 let adapter = &socket.namespace.adapter;
-                channel.set_namespace(adapter, &mut self.pending);
-                if matches!(reply, WorkerReply::Ack(..)) && !adapter.is_direct(EmitFlags::default())
-                {
+                let is_direct = adapter.is_direct(EmitFlags::default());
+                if channel.has_other_namespace(adapter.name()) {
+                    flush(channel, adapter.cluster(), &mut self.pending);
+                }
+                channel.set_namespace(adapter.name(), is_direct);
+                if matches!(reply, WorkerReply::Ack(..)) && !is_direct {
                     self.pending.order.note_unsent_ack(socket.id);
                 }
             }
-            channel.replies.push_text(&frame.text);
-            channel.replies.attach(frame.attachments());
-        } else if slot_of(number) == self.own_slot
+            channel.replies().push_text(&frame.text);
+            channel.replies().attach(frame.attachments());
+        } else if slot_of(number) == self.routers.own_slot()
             && let Some(command) = frame.command
         {
             self.gateway.router().handle_command(self.worker, command, Instant::now);
         }
     }
 
-    /// Passes a frame to all routers that know the worker, and returns their slots.
-    pub(super) fn pass_to_all(&mut self, frame: WorkerFrame) -> BTreeSet<RouterSlot> {
-        self.channels.retain(|_, channel| channel.is_open);
-        self.channels.values_mut().for_each(|channel| channel.replies.push_text(&frame.text));
-        self.pass_on(self.own_slot, frame);
-        self.channels.keys().copied().chain([self.own_slot]).collect()
+    pub(super) fn pass_to_all(&mut self, frame: WorkerFrame) {
+        self.routers.iter_mut().for_each(|channel| channel.replies().push_text(&frame.text));
+        self.pass_on(self.routers.own_slot(), frame);
     }
 
     /// Splits a `done` for `left` frames among the routers that have sent these frames.
     fn pass_done(&mut self, mut left: usize) {
         while let Some((slot, done)) = self.outgoing.pop_done(&mut left) {
-            if slot == self.own_slot {
+            if slot == self.routers.own_slot() {
                 self.reply_behind_actions(WorkerCommand::Done(done));
-            } else if let Some(channel) = self.channels.get_mut(&slot) {
-                channel.replies.push("done", format_args!("{done}"));
+            } else if let Some(channel) = self.routers.get(slot) {
+                channel.replies().push("done", format_args!("{done}"));
             }
         }
     }
@@ -342,7 +341,7 @@ impl WorkerAgent {
     /// Answers a client of this node, once the earlier actions are committed. The ack must still
     /// come before later packets, so the delivery task sends it.
     fn ack_local_client(&mut self, socket: SocketNumber, ack: u64, answer: Payload) {
-        let channel = self.channel_id(self.own_slot);
+        let channel = self.channel_id();
         let Some(known) = self.sockets.get_mut(socket) else { return };
         let socket = socket.without_slot();
         let adapter = &known.namespace.adapter;
@@ -407,11 +406,11 @@ impl WorkerAgent {
                 self.gateway.router().answer(socket, ack, &answer)
             }
             (PendingStep::Replies { slot, number, is_logged }, outcome) => {
-                if let Some(channel) = self.channels.get_mut(&slot) {
+                if let Some(channel) = self.routers.get(slot) {
                     if is_logged && outcome.is_ok() {
                         channel.mark_sendable(number);
                     } else {
-                        channel.send_now(self.gateway.io.cluster(), number);
+                        send_now(channel, self.gateway.io.cluster(), number);
                     }
                 }
             }

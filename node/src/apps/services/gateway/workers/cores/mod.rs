@@ -11,4 +11,6 @@ pub(super) mod move_plan;
 pub(super) mod outage;
 pub(super) mod outgoing;
 pub(super) mod overload;
+pub(super) mod router_channel;
+pub(super) mod routers;
 pub(super) mod sockets;

@@ -144,7 +144,7 @@ impl<N: AsRef<str>> Sockets<N> {
     /// replicated state.
     pub(crate) fn handle_tick(
         &mut self,
-        has_won: impl Fn(SocketNumber, SocketId) -> bool,
+        mut has_won: impl FnMut(SocketNumber, SocketId) -> bool,
     ) -> Vec<(SocketNumber, Claim)> {
         let mut unserved = self.claims.handle_tick();
         unserved.retain(|(number, claim)| has_won(*number, claim.id));
