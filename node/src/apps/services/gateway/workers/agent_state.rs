@@ -10,15 +10,14 @@ use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 
 use super::WorkerAgent;
-use super::ask_ends::TaskAsk;
 use super::awaited_acks::{AwaitedAcks, MovedAcks};
 use super::cores::agent_socket::MovedSocket;
 use super::cores::claim_order::MovedClaims;
 use super::cores::link_phase::LinkStep;
+use super::cores::open_asks::{OpenAsks, TaskAsk};
 use super::cores::outgoing::{Origins, Outgoing};
 use super::cores::router_channel::{MovedRouter, RouterChannel};
 use super::cores::routers::Routers;
-use crate::apps::services::gateway::lock;
 use crate::apps::services::gateway::protocol::{Json, RouterSlot, SocketNumber};
 
 #[derive(Serialize, Deserialize)]
@@ -52,9 +51,6 @@ impl WorkerAgent {
             connections: self.gateway.router().connections_of(self.worker).collect(),
         };
         let (sockets, claims, stale_rooms) = self.sockets.export();
-        let mut forwarded_asks = std::mem::take(&mut self.forwarded_asks);
-        forwarded_asks
-            .extend(lock(&self.task_asks).iter().map(|ask| (self.routers.own_slot(), *ask)));
         let state = AgentState {
             id: self.id,
             routers: self
@@ -70,7 +66,7 @@ impl WorkerAgent {
             origins: self.outgoing.export(),
             sends,
             emits,
-            forwarded_asks,
+            forwarded_asks: self.asks.export(self.routers.own_slot()),
         };
         serde_json::to_vec(&state).expect("the state has only plain values").into()
     }
@@ -91,7 +87,7 @@ impl WorkerAgent {
         let sockets = (state.sockets, state.claims, state.stale_rooms);
         self.sockets.import(sockets, |name| self.gateway.use_namespace(name));
         self.outgoing = Outgoing::import(state.origins);
-        self.forwarded_asks = state.forwarded_asks;
+        self.asks = OpenAsks::import(state.forwarded_asks);
         self.sends = state.sends.iter().map(|it| AwaitedAcks::import(&self.gateway, it)).collect();
         self.emits = state.emits.iter().map(|it| AwaitedAcks::import(&self.gateway, it)).collect();
         if let Some(own) = state.routers.iter().find(|router| router.node == own_node) {

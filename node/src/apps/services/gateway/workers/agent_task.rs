@@ -16,6 +16,7 @@ use super::WorkerAgent;
 use super::agent_state::AgentState;
 use super::cores::key_lease::Listing;
 use super::cores::link_phase::LinkStep;
+use super::cores::open_asks::TaskAnswer;
 use super::pending_changes::PendingStep;
 use super::worker_stream::{StreamEnd, WorkerMessage, WorkerStream};
 use crate::apps::services::gateway::placement::Placement;
@@ -50,7 +51,7 @@ const SILENCE_MARGIN: Duration = Duration::from_secs(2);
 pub(super) struct AgentInputs {
     pub(super) router: Arc<Notify>,
     pub(super) notices: mpsc::Receiver<(NodeId, Notice)>,
-    pub(super) answers: mpsc::Receiver<Frames>,
+    pub(super) answers: mpsc::Receiver<TaskAnswer>,
     pub(super) ticks: Interval,
 }
 
@@ -221,8 +222,8 @@ impl WorkerAgent {
                     self.take_from_own_router();
                 }
                 Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
-                Some(frames) = inputs.answers.recv(), if has_capacity => {
-                    self.outgoing.queue(None, frames);
+                Some(answer) = inputs.answers.recv(), if has_capacity => {
+                    self.asks.handle_answer(answer, &mut self.outgoing);
                 }
                 _ = inputs.ticks.tick() => {
                     self.handle_tick();

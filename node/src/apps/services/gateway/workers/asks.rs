@@ -11,14 +11,13 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 
 use super::WorkerAgent;
-use super::ask_ends::TaskAsk;
 use super::awaited_acks::AwaitedAcks;
+use super::cores::open_asks::TaskAsk;
 use super::cores::outgoing::answered;
 use super::fetch::Fetch;
 use super::pending_changes::{ActionTarget, Confirmation, OpenAsk};
 use super::warnings::{Refused, code};
 use crate::apps::services::gateway::clients::WorkerQuestion;
-use crate::apps::services::gateway::lock;
 use crate::apps::services::gateway::protocol::{Frames, Json, Selection};
 use crate::server::MemberLists;
 
@@ -122,7 +121,7 @@ impl WorkerAgent {
                         continue;
                     };
                     let frame = Frames::one("answer", format_args!("{ask},{args},0"));
-                    agent.send(frame).await.ok()?;
+                    agent.send((frame, None)).await.ok()?;
                 }
                 Some(answered(ask, is_complete))
             },
@@ -145,16 +144,14 @@ impl WorkerAgent {
             return self.refuse_ask(ask, failed);
         }
         let agent = self.answers.clone();
-        let open_asks = self.task_asks.clone();
-        lock(&open_asks).insert(task);
+        self.asks.begin(task);
         self.gateway.io.cluster().spawn(async move {
             let result = tokio::select! {
                 result = tokio::time::timeout(timeout, work) => result.ok().flatten(),
                 () = agent.closed() => return,
             };
             // This fails if the agent has ended.
-            let _ = agent.send(result.unwrap_or(failed)).await;
-            lock(&open_asks).remove(&task);
+            let _ = agent.send((result.unwrap_or(failed), Some(task))).await;
         });
     }
 }

@@ -187,9 +187,7 @@ impl WorkerAgent {
                 self.outgoing
                     .queue_frame("disconnected", format_args!("{socket},\"transport close\""));
             }
-            // The worker ignores the end of an ask that is answered already.
-            let lost: Vec<_> = self.forwarded_asks.extract_if(.., |(at, _)| *at == slot).collect();
-            lost.into_iter().for_each(|(_, ask)| self.outgoing.queue(None, ask.failure()));
+            self.asks.handle_lost_router(slot, &mut self.outgoing);
             for connection in closed {
                 self.outgoing
                     .queue_frame("closed", format_args!("{connection},\"transport close\""));

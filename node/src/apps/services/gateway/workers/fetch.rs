@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Mutex, mpsc};
 
+use super::cores::open_asks::TaskAnswer;
 use crate::adapter::Adapter;
 use crate::apps::services::gateway::protocol::{Frames, Json, name_for_worker};
 use crate::server::{Details, DetailsReader, Operator};
@@ -18,7 +19,7 @@ pub(super) struct Fetch {
     pub(super) operator: Operator,
     pub(super) adapter: Arc<Adapter>,
     /// Takes the frames `sockets_part`. `None` if the worker needs all rows in one frame.
-    pub(super) parts: Option<mpsc::Sender<Frames>>,
+    pub(super) parts: Option<mpsc::Sender<TaskAnswer>>,
     pub(super) large_fetch: Arc<Mutex<()>>,
 }
 
@@ -64,7 +65,7 @@ impl Fetch {
                 }
                 if let Some(parts) = self.parts.as_ref().filter(|_| rows.len() >= PART_BYTES) {
                     let frame = Frames::one("sockets_part", format_args!("{ask},[{rows}]"));
-                    parts.send(frame).await.ok()?;
+                    parts.send((frame, None)).await.ok()?;
                     rows.clear();
                 }
             }

@@ -240,7 +240,7 @@ impl WorkerAgent {
     async fn forward_answers(&mut self, worker: WorkerId, inputs: &mut AgentInputs) {
         while self.answers.strong_count() > 1 || !inputs.answers.is_empty() {
             tokio::select! {
-                Some(frames) = inputs.answers.recv() => {
+                Some((frames, _)) = inputs.answers.recv() => {
                     self.gateway.router().forward_answers(worker, &frames);
                 }
                 Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),

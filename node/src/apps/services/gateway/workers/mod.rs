@@ -1,11 +1,12 @@
 //! The agent of one worker. It passes frames between the worker and the routers, and carries out
 //! the actions of the worker. One task owns it: start at `agent_task.rs`.
+//!
+//! `cores/` has its state and its decisions. The other files add streams, receipts and the clock.
 
 mod agent_claims;
 mod agent_state;
 mod agent_task;
 mod arrivals;
-mod ask_ends;
 mod asks;
 mod awaited_acks;
 mod channels;
@@ -25,7 +26,7 @@ mod worker_load;
 mod worker_port;
 mod worker_stream;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -37,14 +38,14 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::Gateway;
 use super::clients::WorkerId;
 use super::protocol::{
-    AgentUpdate, ChannelId, FrameBatch, Frames, Hello, RouterSlot, SocketNumber, WorkerFrame,
+    AgentUpdate, ChannelId, FrameBatch, Hello, RouterSlot, SocketNumber, WorkerFrame,
 };
 use crate::raft::Persistence;
-use ask_ends::TaskAsk;
 use awaited_acks::AwaitedAcks;
 use cores::key_lease::KeyLease;
 use cores::link_phase::{LinkPhase, LinkStep};
 use cores::move_plan::MovePlan;
+use cores::open_asks::{OpenAsks, TaskAnswer};
 use cores::outage::Outage;
 use cores::outgoing::Outgoing;
 use cores::overload::WorkerLoad;
@@ -60,6 +61,7 @@ struct WorkerAgent {
     hello: Hello,
     /// The id of the worker in the router of this node.
     worker: WorkerId,
+    asks: OpenAsks,
     routers: Routers,
     keys: KeyLease,
     link: LinkPhase,
@@ -76,11 +78,7 @@ struct WorkerAgent {
     incoming: VecDeque<WorkerFrame>,
     pending: PendingChanges,
     /// The tasks in `asks.rs` send their frames for the worker through clones of this.
-    answers: mpsc::Sender<Frames>,
-    /// The asks of these tasks.
-    task_asks: Arc<std::sync::Mutex<BTreeSet<TaskAsk>>>,
-    /// The asks whose tasks ran on an earlier node of the worker, with the slot of that node.
-    forwarded_asks: Vec<(RouterSlot, TaskAsk)>,
+    answers: mpsc::Sender<TaskAnswer>,
     /// Held during a fetch of many sockets, so that only one of them takes memory.
     large_fetch: Arc<Mutex<()>>,
     /// The awaited answers to `send` frames. The agent polls them before it queues a batch, so
@@ -91,12 +89,10 @@ struct WorkerAgent {
     /// Held during a move for spreading, so that the node does not give away too many workers.
     spreading_turn: Option<OwnedSemaphorePermit>,
     close_timer: Pin<Box<Sleep>>,
-    /// How many more emits with an ack fit, because the agent has just given up as many.
-    freed_acks: usize,
 }
 
 impl WorkerAgent {
-    fn new(gateway: Arc<Gateway>, hello: Hello, answers: mpsc::Sender<Frames>) -> Self {
+    fn new(gateway: Arc<Gateway>, hello: Hello, answers: mpsc::Sender<TaskAnswer>) -> Self {
         // No incarnation has the number 0, so the agent then ends at once.
         let incarnation = gateway.io.cluster().raft().incarnation().unwrap_or(0);
         Self {
@@ -105,6 +101,7 @@ impl WorkerAgent {
             id: crate::random::number(),
             hello,
             worker: WorkerId::NONE,
+            asks: OpenAsks::default(),
             routers: Routers::default(),
             keys: KeyLease::default(),
             link: LinkPhase::default(),
@@ -116,14 +113,11 @@ impl WorkerAgent {
             last_hint: None,
             is_replaced: false,
             load: WorkerLoad::default(),
-            task_asks: Arc::default(),
-            forwarded_asks: Vec::new(),
             emits: FuturesUnordered::new(),
             incoming: VecDeque::new(),
             pending: PendingChanges::default(),
             answers,
             large_fetch: Arc::default(),
-            freed_acks: 0,
             sends: FuturesUnordered::new(),
         }
     }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytestring::ByteString;
 
 use super::WorkerAgent;
-use super::ask_ends::TaskAsk;
 use super::cores::action_order::{Mark, Ticket};
 use super::cores::known_rooms::KnownRooms;
+use super::cores::open_asks::TaskAsk;
 use super::cores::outgoing::answered;
 use super::pending_changes::{ActionTarget, PendingStep, RoomChange};
 use super::used_namespace::UsedNamespace;
