@@ -36,9 +36,6 @@ use crate::state::FeatureLevel;
 /// How long the routers may take to resume the worker. The new node must list it first.
 const RESUME_TICKS: u32 = 24;
 
-/// Replaces [`LONGEST_CLOSE_DELAY`] for a worker that drops a client's events during the delay.
-const LONGEST_UNSERVED_DELAY: Duration = Duration::from_millis(500);
-
 /// The state travels in notices of this size.
 const STATE_PART_BYTES: usize = 1 << 20;
 
@@ -83,10 +80,11 @@ impl WorkerAgent {
             }
             StopStep::HandOver => {
                 let clients = self.sockets.iter().len();
+                // Some workers would drop a client's events during its delay.
                 let longest = if self.hello.reads_after_close() {
                     LONGEST_CLOSE_DELAY
                 } else {
-                    LONGEST_UNSERVED_DELAY
+                    Duration::ZERO
                 };
                 let window = self.gateway.node.drain_pace.window(clients).min(longest);
                 self.link.pace_closes(clients, window, Instant::now());
