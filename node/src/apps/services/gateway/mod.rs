@@ -177,7 +177,7 @@ impl Gateway {
         if gateway.node.placement.is_some() {
             io.cluster().spawn(gateway.clone().place_connections());
         }
-        io.cluster().spawn(gateway.clone().watch_adoptions());
+        io.cluster().spawn(gateway.clone().watch_workers());
         io.cluster().spawn(gateway.clone().report_outboxes());
         io.cluster().spawn(gateway.clone().watch_unreached_workers());
         gateway

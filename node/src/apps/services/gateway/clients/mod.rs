@@ -47,6 +47,7 @@ use outbox_watches::{DrainSignal, OutboxWatches};
 use routing::{
     ConnectPhase, ConnectionQueue, Hold, Item, NeededFrame, SocketProgress, Suspicion, WorkerQueue,
 };
+use suspects::{Doubt, Evidence};
 use unanswered::Unanswered;
 
 pub(super) use remote_workers::RemoteWorkers;
@@ -87,6 +88,8 @@ pub(super) struct Router {
     by_sid: FastMap<(ByteString, Option<u64>), ConnectionNumber>,
     /// Whether actions of any worker have ever failed. Otherwise an ack needs no check.
     has_failures: bool,
+    /// The lost workers that may still return. Each expires within half a minute.
+    doubts: Vec<Doubt>,
     /// Whether the worker that was removed last had not announced its stop.
     pub(super) has_lost_worker: bool,
     /// The worker that has confirmed the last batch of presence events.
@@ -176,6 +179,7 @@ struct Worker {
     /// Whether it has sent `drain`. The queue of a lost worker drains too.
     has_announced_stop: bool,
     hold: Hold,
+    evidence: Evidence,
     /// For the emits that waited for acks when the worker last moved its link.
     ack_diversion: Option<AckDiversion>,
     outbox_watches: OutboxWatches,
@@ -214,6 +218,7 @@ impl Router {
             bucket_counts: bucket_uses::BucketCounts::default(),
             placement_due: Arc::default(),
             has_failures: false,
+            doubts: Vec::new(),
             has_lost_worker: false,
             presence_worker: None,
             last_asked_for_presence: None,

@@ -73,9 +73,6 @@ impl Gateway {
                     WorkerCommand::OfAgent(AgentCommand::State { arrival, part, is_last }) => {
                         has_ended |= !self.add_state(arrival, &part, is_last);
                     }
-                    WorkerCommand::OfAgent(AgentCommand::Blame) => {
-                        self.router().handle_blame(worker.id)
-                    }
                     command => self.router().handle_command(worker.id, command, Instant::now),
                 }
             }

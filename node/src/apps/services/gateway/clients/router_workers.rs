@@ -1,6 +1,7 @@
 //! The router's methods for workers: adds and removes them, moves connections from one to another,
 //! takes their queued items in batches, acts on their replies, and asks them questions.
 
+use std::collections::BTreeSet;
 use std::mem::{replace, take};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,9 @@ use tracing::{debug, warn};
 
 use super::dropped_events::refuse_event;
 use super::item_writer::ItemWriter;
-use super::routing::{ConnectPhase, Hold, Item, Stage, Suspicion, WorkerQueue, choose_worker};
+use super::routing::{
+    ConnectPhase, HandoverCause, Hold, Item, Stage, Suspicion, WorkerQueue, choose_worker,
+};
 use super::suspects::{MAX_ATTEMPTS, losses_of};
 use super::{RoutedSocket, Router, Worker, WorkerId, WorkerQuestion, is_superseded};
 use crate::apps::services::gateway::protocol::{
@@ -27,32 +30,26 @@ use crate::server::ConnectError;
 use crate::socketio::Payload;
 use crate::state::KeyPlace;
 
-/// The time between two checks of adoptions. In an *adoption*, a worker takes over a socket that
+const CHECK: Duration = Duration::from_secs(1);
+
+/// The seconds between two checks of adoptions. In an *adoption*, a worker takes over a socket that
 /// is already connected. The third check ends it, so the worker has 30 to 45 seconds to accept.
-const ADOPTION_CHECK: Duration = Duration::from_secs(15);
+const ADOPTION_CHECK: u32 = 15;
 
 /// A batch takes no more items at this size.
 const BATCH_BYTES: usize = 256 << 10;
 const BATCH_UPDATES: usize = 1024;
 
-/// Why the connections of a worker move to other workers.
-#[derive(Clone, Copy)]
-enum HandoverCause {
-    /// The worker has sent `release`. It still answers the events that it has handled.
-    Released,
-    Lost {
-        at: Instant,
-        /// A handler may be the cause. Otherwise a node or the network has failed.
-        has_crashed: bool,
-    },
-}
-
 impl Gateway {
-    pub(crate) async fn watch_adoptions(self: Arc<Self>) {
-        let mut checks = ticks(ADOPTION_CHECK);
-        loop {
+    pub(crate) async fn watch_workers(self: Arc<Self>) {
+        let mut checks = ticks(CHECK);
+        for second in (0..ADOPTION_CHECK).cycle() {
             checks.tick().await;
-            self.router().end_late_adoptions();
+            let mut router = self.router();
+            router.check_doubts();
+            if second == 0 {
+                router.end_late_adoptions();
+            }
         }
     }
 }
@@ -191,11 +188,15 @@ impl Router {
         }
     }
 
-    pub(crate) fn remove_worker(&mut self, id: WorkerId, now: Instant, has_crashed: bool) {
+    pub(crate) fn remove_worker(&mut self, id: WorkerId, now: Instant, may_have_crashed: bool) {
         if let Some(worker) = self.workers.get(&id) {
             self.has_lost_worker = !worker.has_announced_stop;
         }
-        MOVES_LOST.add(self.hand_over(id, HandoverCause::Lost { at: now, has_crashed }));
+        MOVES_LOST.add(if may_have_crashed {
+            self.hand_over_suspects(id, now)
+        } else {
+            self.hand_over(id, HandoverCause::Lost { at: now, has_crashed: false })
+        });
         self.workers.remove(&id);
         self.collect_namespaces();
         self.report_workers();
@@ -203,11 +204,14 @@ impl Router {
 
     /// Takes all connections and items from a worker. Returns the number of connections.
     fn hand_over(&mut self, id: WorkerId, cause: HandoverCause) -> u64 {
-        let culprits = match cause {
-            HandoverCause::Lost { has_crashed: true, .. } => self.mark_suspects(id),
-            HandoverCause::Lost { .. } | HandoverCause::Released => Vec::new(),
-        };
-        let Some(worker) = self.workers.get_mut(&id) else { return 0 };
+        let connections = self.take_connections(id);
+        self.reassign(&connections, cause);
+        connections.len() as u64
+    }
+
+    /// The connections hold their items until they are [reassigned](Self::reassign).
+    pub(super) fn take_connections(&mut self, id: WorkerId) -> BTreeSet<ConnectionNumber> {
+        let Some(worker) = self.workers.get_mut(&id) else { return BTreeSet::new() };
         // A worker that only this router has lost may go on serving other clients.
         let worker_stops = worker.queue.is_draining();
         worker.queue.start_draining();
@@ -225,15 +229,19 @@ impl Router {
                 routed.close_for_kept_adapter();
             }
         }
-        for socket in culprits {
-            self.discard_socket(socket, "its workers were lost while they ran its handlers");
-        }
+        connections
+    }
+
+    pub(super) fn reassign(
+        &mut self,
+        connections: &BTreeSet<ConnectionNumber>,
+        cause: HandoverCause,
+    ) {
         connections.iter().for_each(|number| self.reset_connection(*number, cause));
         self.assign_waiting();
         if self.active_workers().next().is_none() {
             connections.iter().for_each(|number| self.report_waiting_events(*number));
         }
-        connections.len() as u64
     }
 
     /// Makes a connection wait for its next worker.
@@ -331,11 +339,11 @@ impl Router {
             WorkerCommand::Namespaces(names) => self.set_namespaces(worker, names),
             WorkerCommand::Drain => self.drain_after_closes(worker),
             WorkerCommand::Release => self.release_worker(worker),
+            WorkerCommand::OfAgent(command) => self.handle_evidence(worker, &command),
             // The agent or the channel carries these out.
             WorkerCommand::Selected(..)
             | WorkerCommand::Moved(_)
             | WorkerCommand::Backlog(_)
-            | WorkerCommand::OfAgent(_)
             | WorkerCommand::Fetch(..)
             | WorkerCommand::Members { .. }
             | WorkerCommand::ServerEmit { .. } => {}

@@ -3,18 +3,53 @@
 //! The items that a crashed or hung worker has not handled become *suspects*. The next agent gives
 //! each suspect to its worker alone (`cores/isolation.rs`). If that worker is lost before it
 //! has handled the suspect, its agent blames the suspect, and the router drops it.
+//!
+//! A broken link looks like a crash. So the connections that would lose something wait a moment,
+//! and lose nothing if the worker links again.
 
 use std::collections::BTreeSet;
 
+use tokio::time::Instant;
+
 use super::dropped_events::refuse_event;
-use super::routing::{Item, Stage};
+use super::routing::{HandoverCause, Item, Stage};
 use super::{RoutedSocket, Router, WorkerId};
 use crate::apps::services::gateway::FastMap;
-use crate::apps::services::gateway::protocol::SocketNumber;
+use crate::apps::services::gateway::protocol::{AgentCommand, ConnectionNumber, SocketNumber};
 
 /// Isolation cannot find a handler that ends its worker after a wait. So an event for
 /// `gateway.redeliver`, and a socket whose verdict is open, may be at this many lost workers.
 pub(super) const MAX_ATTEMPTS: u8 = 3;
+
+/// A worker has this many checks to return. Packages dial at least once a second.
+const RETURN_CHECKS: u32 = 5;
+
+/// It has this many times as long while no worker is linked, because the way may still be broken.
+const NO_WORKER_FACTOR: u32 = 5;
+
+/// An event at which this many links have broken is their cause, as when it exceeds a proxy's limit.
+const MAX_BROKEN_LINKS: u32 = 16;
+
+/// What agents have said about the end of a worker's link: see [`AgentCommand`].
+#[derive(Clone, Copy, Default)]
+pub(super) struct Evidence {
+    is_blamed: bool,
+    is_broken: bool,
+    has_survived: bool,
+}
+
+/// The loss of a worker that may have crashed.
+pub(super) struct Doubt {
+    agent: u64,
+    at: Instant,
+    patience: u32,
+    /// Its first held event is dropped after a crash.
+    blamed: Option<ConnectionNumber>,
+    /// These wait for the decision.
+    accused: BTreeSet<ConnectionNumber>,
+    /// These go to other workers at once, and count the loss as a crash until the decision.
+    others: BTreeSet<ConnectionNumber>,
+}
 
 /// The socket whose middleware, `connection` or `disconnect` handlers this item runs.
 fn socket_of(item: &Item) -> Option<SocketNumber> {
@@ -38,23 +73,89 @@ pub(super) fn losses_of(item: &Item, sockets: &FastMap<SocketNumber, RoutedSocke
 }
 
 impl Router {
-    /// The worker was lost while it had only the oldest unhandled frame of this router.
-    pub(crate) fn handle_blame(&mut self, id: WorkerId) {
-        let Some(worker) = self.workers.get_mut(&id) else { return };
-        let Some((_, oldest)) = worker.queue.sent().front() else { return };
-        if let Some(routed) = socket_of(oldest).and_then(|socket| self.sockets.get_mut(&socket)) {
-            routed.suspicion.attempts = MAX_ATTEMPTS;
-        } else if matches!(oldest, Item::Event { losses: 1.., .. })
-            && let Some((_, Item::Event { socket, payload, .. })) = worker.queue.pop_done()
+    pub(super) fn handle_evidence(&mut self, id: WorkerId, command: &AgentCommand) {
+        match (command, self.workers.get_mut(&id)) {
+            (AgentCommand::Blame, Some(worker)) => worker.evidence.is_blamed = true,
+            (AgentCommand::Broken, Some(worker)) => worker.evidence.is_broken = true,
+            (&AgentCommand::Survived(agent), _) => {
+                // The new link can be known before the end of the old one.
+                let old = self.workers.values_mut().filter(|worker| worker.agent == agent);
+                old.for_each(|worker| worker.evidence.has_survived = true);
+                if let Some(index) = self.doubts.iter().position(|doubt| doubt.agent == agent) {
+                    let doubt = self.doubts.remove(index);
+                    self.decide(doubt, false);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Hands over the connections of a worker whose link has ended. Returns their number.
+    pub(super) fn hand_over_suspects(&mut self, id: WorkerId, at: Instant) -> u64 {
+        let Some(worker) = self.workers.get(&id) else { return 0 };
+        let Evidence { is_blamed, mut is_broken, has_survived } = worker.evidence;
+        let agent = worker.agent;
+        let mut blamed = None;
+        if let Some((connection, oldest)) = worker.queue.sent().front().filter(|_| is_blamed) {
+            is_broken &= losses_of(oldest, &self.sockets) < MAX_BROKEN_LINKS;
+            blamed = connection.filter(|_| matches!(oldest, Item::Event { losses: 1.., .. }));
+            if let Some(routed) = socket_of(oldest).and_then(|it| self.sockets.get_mut(&it)) {
+                routed.suspicion.attempts = MAX_ATTEMPTS;
+            }
+        }
+        self.mark_suspects(id);
+        let connections = self.take_connections(id);
+        let (accused, others) = connections.iter().partition(|&&number| {
+            let sockets = self.connections.get(&number).into_iter().flat_map(|it| &it.sockets);
+            let mut attempts = sockets
+                .filter_map(|socket| self.sockets.get(socket))
+                .map(|it| it.suspicion.attempts.max(it.unanswered.most_crashes() + 1));
+            blamed == Some(number) || attempts.any(|count| count >= MAX_ATTEMPTS)
+        });
+        let patience = RETURN_CHECKS * NO_WORKER_FACTOR;
+        let doubt = Doubt { agent, at, patience, blamed, accused, others };
+        self.reassign(&doubt.others, HandoverCause::Lost { at, has_crashed: true });
+        if !is_broken || has_survived || connections.is_empty() {
+            self.decide(doubt, !is_broken);
+        } else {
+            self.doubts.push(doubt);
+        }
+        connections.len() as u64
+    }
+
+    /// Called once a second. A worker that has not returned in time has crashed.
+    pub(super) fn check_doubts(&mut self) {
+        let step = if self.active_workers().next().is_some() { NO_WORKER_FACTOR } else { 1 };
+        for mut doubt in std::mem::take(&mut self.doubts) {
+            doubt.patience = doubt.patience.saturating_sub(step);
+            if doubt.patience == 0 { self.decide(doubt, true) } else { self.doubts.push(doubt) }
+        }
+    }
+
+    fn decide(&mut self, Doubt { at, blamed, accused, others, .. }: Doubt, has_crashed: bool) {
+        if has_crashed
+            && let Some(connection) = blamed.and_then(|number| self.connections.get_mut(&number))
+            && let Some(Item::Event { socket, payload, .. }) = connection.queue.take_first()
             && let Some(routed) = self.sockets.get(&socket)
         {
             refuse_event(&routed.socket, &payload, "two workers were lost while they handled it");
         }
+        let numbers = accused.iter().chain(others.iter().filter(|_| !has_crashed));
+        let connections = numbers.filter_map(|number| self.connections.get(number));
+        for socket in connections.flat_map(|it| &it.sockets).copied().collect::<Vec<_>>() {
+            let Some(routed) = self.sockets.get_mut(&socket) else { continue };
+            if !has_crashed {
+                routed.suspicion.attempts = 0;
+                routed.unanswered.forget_crashes();
+            } else if routed.suspicion.attempts >= MAX_ATTEMPTS {
+                self.discard_socket(socket, "its workers were lost while they ran its handlers");
+            }
+        }
+        self.reassign(&accused, HandoverCause::Lost { at, has_crashed });
     }
 
-    /// Marks the suspects of a lost worker. Returns the sockets that no further worker may get.
-    pub(super) fn mark_suspects(&mut self, id: WorkerId) -> Vec<SocketNumber> {
-        let Some(worker) = self.workers.get_mut(&id) else { return Vec::new() };
+    fn mark_suspects(&mut self, id: WorkerId) {
+        let Some(worker) = self.workers.get_mut(&id) else { return };
         let mut unhandled = BTreeSet::new();
         for item in worker.queue.sent_mut() {
             if let Item::Event { losses, .. } = item {
@@ -67,7 +168,6 @@ impl Router {
         let adopted = connections.filter_map(|connection| connection.queue.adopted_socket());
         let begun: Vec<_> =
             adopted.filter(|it| !unhandled.contains(it) && !unsent.contains(it)).collect();
-        let mut culprits = Vec::new();
         for number in begun.into_iter().chain(unhandled.iter().copied()) {
             let Some(RoutedSocket { suspicion, .. }) = self.sockets.get_mut(&number) else {
                 continue;
@@ -77,10 +177,6 @@ impl Router {
             } else {
                 suspicion.attempts += 1;
             }
-            if suspicion.attempts >= MAX_ATTEMPTS {
-                culprits.push(number);
-            }
         }
-        culprits
     }
 }

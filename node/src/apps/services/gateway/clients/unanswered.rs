@@ -83,6 +83,16 @@ impl Unanswered {
         }
     }
 
+    pub(super) fn most_crashes(&self) -> u8 {
+        let kept = self.events.iter().filter(|event| event.kept.is_some());
+        kept.map(|event| event.crashes).max().unwrap_or(0)
+    }
+
+    /// A worker has outlived these events, so the row of crashes has ended.
+    pub(super) fn forget_crashes(&mut self) {
+        self.events.iter_mut().for_each(|event| event.crashes = 0);
+    }
+
     /// Takes the kept events, with their acks and their numbers of crashes.
     pub(super) fn take_kept(&mut self) -> Vec<(u64, Payload, u8)> {
         self.bytes = 0;

@@ -151,6 +151,10 @@ pub(crate) enum AgentCommand {
     State { arrival: u64, part: Bytes, is_last: bool },
     /// The worker was lost while it had only the router's oldest unhandled frame.
     Blame,
+    /// The link has ended, but the worker's process may still run.
+    Broken,
+    /// The worker of the agent with this id has not crashed.
+    Survived(u64),
 }
 
 /// What waits inside a worker for its node.
@@ -358,6 +362,8 @@ impl CommandParser<'_> {
                 part: self.attachments.next()?,
             }),
             "blame" => WorkerCommand::OfAgent(AgentCommand::Blame),
+            "broken" => WorkerCommand::OfAgent(AgentCommand::Broken),
+            "survived" => WorkerCommand::OfAgent(AgentCommand::Survived(self.number()?)),
             kind => return self.with_target(kind),
         })
     }

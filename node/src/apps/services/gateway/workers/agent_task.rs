@@ -18,10 +18,11 @@ use super::cores::key_lease::Listing;
 use super::cores::link_phase::LinkStep;
 use super::cores::open_asks::TaskAnswer;
 use super::pending_changes::PendingStep;
-use super::worker_stream::{StreamEnd, WorkerMessage, WorkerStream};
+use super::worker_stream::{EndCause, StreamEnd, WorkerMessage, WorkerStream};
 use crate::apps::services::gateway::placement::Placement;
 use crate::apps::services::gateway::protocol::{
-    FIRST_SLOT, Frames, Hello, Notice, TICK, VERSION, WorkerCommand, WorkerFrame, parse_message,
+    AgentCommand, FIRST_SLOT, Frames, Hello, Notice, TICK, VERSION, WorkerCommand, WorkerFrame,
+    parse_message,
 };
 use crate::apps::services::gateway::{AgentEntry, Gateway, lock, ticks};
 use crate::compatibility::Behaviour;
@@ -57,7 +58,8 @@ pub(super) struct AgentInputs {
 
 /// Serves a worker until its stream has ended, and other workers or another agent can take over.
 pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerStream) {
-    if let Some(agent) = hello.replaces.as_ref().and_then(|link| link.parse().ok()) {
+    let replaced = hello.replaces.as_ref().and_then(|link| link.parse().ok());
+    if let Some(agent) = replaced {
         gateway.replace_link(agent);
     }
     let mut state = None;
@@ -83,7 +85,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
         Err(end) => {
             LINKS_REFUSED.add(1);
             warn!(worker = agent.hello.name, reason = %end, "worker cannot connect");
-            tokio::join!(stream.close(end), agent.finish(inputs, false));
+            tokio::join!(stream.close(end), agent.finish(inputs, EndCause::Other));
             return;
         }
     }
@@ -93,6 +95,9 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     agent.report_load(Duration::ZERO);
     agent.renew_lease();
     agent.check_channels();
+    if let Some(previous) = replaced {
+        agent.report_survivor(previous);
+    }
     let served = agent.serve(&mut stream, &mut inputs).await;
     let has_left = agent.link.is(LinkStep::Releasing);
     let moving = match served {
@@ -109,7 +114,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
             if let Err(end) = moved {
                 warn!(worker = agent.hello.name, reason = %end, "worker is lost");
             }
-            agent.finish(inputs, false).await;
+            agent.finish(inputs, EndCause::Other).await;
         }
         Err(end) => {
             if has_left {
@@ -117,8 +122,8 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
             } else {
                 warn!(worker = agent.hello.name, reason = %end, "worker is lost");
             }
-            let has_worker_failed = end.is_caused_by_worker();
-            tokio::join!(stream.close(end), agent.finish(inputs, has_worker_failed));
+            let cause = end.cause();
+            tokio::join!(stream.close(end), agent.finish(inputs, cause));
         }
     }
     lock(&gateway.agents).remove(&agent.id);
@@ -380,7 +385,7 @@ impl WorkerAgent {
 
     /// Completes the worker's actions, so that those of the next worker follow them. Then tells
     /// all routers that the worker is gone, until they confirm it or are lost.
-    async fn finish(&mut self, mut inputs: AgentInputs, has_worker_failed: bool) {
+    async fn finish(&mut self, mut inputs: AgentInputs, cause: EndCause) {
         inputs.answers.close();
         self.outgoing.discard_waiting();
         self.gateway.router().drain_worker(self.worker);
@@ -394,14 +399,17 @@ impl WorkerAgent {
                 _ = inputs.ticks.tick() => self.check_quorum(),
             }
         }
-        if let Some(slot) = self.outgoing.isolated().filter(|_| has_worker_failed) {
-            if let Some(channel) = self.routers.get(slot) {
-                channel.replies().push("blame", format_args!(""));
-            } else if slot == self.routers.own_slot() {
-                self.gateway.router().handle_blame(self.worker);
-            }
+        let may_have_crashed = cause != EndCause::Other;
+        if let Some(slot) = self.outgoing.isolated().filter(|_| may_have_crashed) {
+            self.pass_on(slot, evidence(r#"["blame"]"#, AgentCommand::Blame));
         }
-        self.gateway.router().remove_worker(self.worker, Instant::now(), has_worker_failed);
+        if cause != EndCause::Worker {
+            self.pass_to_all(evidence(r#"["broken"]"#, AgentCommand::Broken));
+        }
+        if !may_have_crashed {
+            self.report_survivor(self.id);
+        }
+        self.gateway.router().remove_worker(self.worker, Instant::now(), may_have_crashed);
         self.link.begin(LinkStep::Releasing, []);
         self.routers.forget_lost();
         self.unlist(false);
@@ -419,9 +427,21 @@ impl WorkerAgent {
         }
     }
 
+    fn report_survivor(&mut self, agent: u64) {
+        self.pass_to_all(evidence(
+            &format!(r#"["survived",{agent}]"#),
+            AgentCommand::Survived(agent),
+        ));
+    }
+
     /// The end of a node that stops frees the keys of its workers, too.
     fn must_retry_unlisting(&self) -> bool {
         matches!(self.keys.listing(), Listing::Leaving { .. })
             && !self.gateway.stopping.is_cancelled()
     }
+}
+
+/// Tells a router why a link has ended: see `clients/suspects.rs`.
+fn evidence(text: &str, command: AgentCommand) -> WorkerFrame {
+    WorkerFrame { text: text.into(), command: Some(WorkerCommand::OfAgent(command)) }
 }

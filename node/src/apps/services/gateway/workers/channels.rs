@@ -110,7 +110,7 @@ impl WorkerAgent {
             return;
         };
         let was_open = channel.is_open();
-        // A frame `namespaces` has waited until the router knows the channel.
+        // Replies such as `namespaces` have waited until the router knows the channel.
         let must_flush = !was_open && channel.replies().count > 0;
         channel.handle_notice(notice);
         if is_closed {

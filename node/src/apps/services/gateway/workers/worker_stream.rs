@@ -66,11 +66,23 @@ pub(super) enum StreamEnd {
     MoveFailed,
 }
 
+/// Whether a handler that crashes or blocks can have ended a link.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum EndCause {
+    Worker,
+    WorkerOrNetwork,
+    Other,
+}
+
 impl StreamEnd {
-    /// Whether a handler that crashes or blocks can end a link in this way.
-    pub(super) fn is_caused_by_worker(&self) -> bool {
-        use StreamEnd::{Closed, Failed, InvalidFrame, Malformed, Silent, TooLarge};
-        matches!(self, Closed | Failed(_) | InvalidFrame | Silent | Malformed | TooLarge)
+    pub(super) fn cause(&self) -> EndCause {
+        match self {
+            Self::InvalidFrame | Self::Silent | Self::Malformed | Self::TooLarge => {
+                EndCause::Worker
+            }
+            Self::Closed | Self::Failed(_) => EndCause::WorkerOrNetwork,
+            _ => EndCause::Other,
+        }
     }
 }
 

@@ -159,6 +159,10 @@ impl ConnectionQueue {
         own
     }
 
+    pub(crate) fn take_first(&mut self) -> Option<Item> {
+        self.held.pop_front().inspect(|item| self.held_bytes -= item.bytes())
+    }
+
     /// Puts an unhandled item of the previous worker in front of the held items.
     pub(crate) fn put_back(&mut self, item: Item) {
         let item = match item {

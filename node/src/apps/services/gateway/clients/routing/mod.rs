@@ -29,6 +29,18 @@ pub(super) enum Hold {
     Confirmed,
 }
 
+/// Why the connections of a worker move to other workers.
+#[derive(Clone, Copy)]
+pub(super) enum HandoverCause {
+    /// The worker has sent `release`. It still answers the events that it has handled.
+    Released,
+    Lost {
+        at: Instant,
+        /// A handler may be the cause. Otherwise a node or the network has failed.
+        has_crashed: bool,
+    },
+}
+
 /// What speaks against a connected socket. `MAX_LOST_WORKERS` covers a new one.
 #[derive(Default)]
 pub(super) struct Suspicion {
