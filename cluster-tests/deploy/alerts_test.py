@@ -234,6 +234,9 @@ class Alerts(unittest.TestCase):
         self.check_one_node({"flotilla_workers_overloaded": then(0, *[1] * 4, 0)}, {1: "", 3: "WorkerOverloaded", 4: ""})
         self.check_one_node({"flotilla_webhook_queue_age_seconds": then(3, *[40] * 4, 0)}, {1: "", 3: "WebhookBacklog", 4: ""})
 
+    def test_events_wait_for_seconds(self):
+        self.check_one_node({'flotilla_event_wait_seconds{cause="workers"}': then(0, 6, 0)}, {-1: "", 0: "EventsWait", 1: ""})
+
     def test_node_gets_no_log_entries(self):
         stuck = [min(index, 100 * FAULT) for index in growing(100)]
         self.check_one_node({"flotilla_raft_commit_index": stuck, "flotilla_raft_applied_index": stuck}, {5: "FallsBehind"})

@@ -1,8 +1,8 @@
 # Lets Prometheus read the metrics of three nodes, and load the alert rules. Replace the targets by the admin ports of your
 # nodes. These are the ones of deploy/compose.yaml.
 global:
-  scrape_interval: 15s
-  evaluation_interval: 15s
+  scrape_interval: 5s
+  evaluation_interval: 5s
 
 rule_files:
   - ../alerts.yml

@@ -8,6 +8,7 @@ pub(crate) mod presence_metrics;
 mod process;
 pub(crate) mod push_metrics;
 mod tables;
+pub(crate) mod waits;
 pub(crate) mod worker_metrics;
 
 use declare::Metric;

@@ -216,6 +216,11 @@ groups:
         for: 3m
         labels: { severity: ticket }
         annotations: { summary: "the backend is {{ $value | humanizeDuration }} behind the events of presence. Its list of users is old" }
+      - alert: FlotillaEventsWait
+        # The node reports only waits that have lasted, so this rule fires at once.
+        expr: flotilla_event_wait_seconds >= 5
+        labels: { severity: ticket }
+        annotations: { summary: "events of clients at {{ $labels.instance }} wait {{ $value | humanizeDuration }} for {{ $labels.cause }}. flotilla status names the worker or node" }
       - alert: FlotillaWorkerOverloaded
         expr: flotilla_workers_overloaded > 0
         for: 2m

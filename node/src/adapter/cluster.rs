@@ -33,6 +33,7 @@ use super::unconfirmed_packets::UnconfirmedPackets;
 use crate::compatibility::{Behaviour, Compatibility};
 use crate::errors::ErrorKind;
 use crate::limits::WarningLimit;
+use crate::metrics::waits::HandlerWaits;
 use crate::peers::{Broadcast, Inbound, Message, Peers, SendError, ack_with_socket, split_ack};
 use crate::raft::{Raft, Receipt, Status, UnhandledBatches};
 use crate::socketio::Payload;
@@ -55,6 +56,7 @@ pub struct Cluster {
     compatibility: OnceLock<Compatibility>,
     pub(super) member_lists: ListCache,
     pub(crate) observer: ObserverSlot,
+    pub(crate) handler_waits: HandlerWaits,
     adapters: RwLock<HashMap<Namespace, Arc<Adapter>, FixedState>>,
     /// Shared by the broadcasts of other nodes that wait for the delivery task of any namespace.
     broadcast_budget: InboundBudget,
@@ -96,6 +98,7 @@ impl Cluster {
             compatibility: OnceLock::new(),
             member_lists: ListCache::default(),
             observer: ObserverSlot::default(),
+            handler_waits: HandlerWaits::default(),
             adapters: RwLock::default(),
             broadcast_budget: InboundBudget::default(),
             postponed_ends: Mutex::default(),

@@ -75,10 +75,13 @@ declare_gauges! {
         "flotilla_worker_waiting_connections" { worker_waiting_connections: u64 }
         /// Connections that are not read, because too much waits for a worker.
         "flotilla_worker_paused_connections" { worker_paused_connections: u64 }
-        /// Workers of this node whose emits and acks wait for 5 s or longer.
+        /// Workers of this node whose events, emits or acks wait for 5 s or longer.
         "flotilla_workers_overloaded" { workers_overloaded: u64 }
         /// Emits and acks that wait inside the workers of this node, by their own reports.
         "flotilla_worker_backlog_bytes" { worker_backlog_bytes: u64 }
+        /// How long the events of this node's clients wait, or 0 below 5 s: `workers`, `handlers`,
+        /// `webhook`, `cpu`.
+        "flotilla_event_wait_seconds" by cause { event_waits: Rows<f64> }
         /// Members, whether they run or not: `voter`, `learner`. Cluster-wide.
         "flotilla_members" by role { members: Rows<f64> }
         /// Members that the cluster has declared dead, or that this node cannot reach.

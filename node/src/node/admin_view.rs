@@ -11,6 +11,7 @@ use crate::apps::push::ClientEvents;
 use crate::auth::{KeysStatus, Tokens};
 use crate::backbone::Backbone;
 use crate::limits;
+use crate::metrics::waits::long_seconds;
 use crate::metrics::{NodeGauges, TableUsage};
 use crate::raft::{GroupMember, OutOfService, Role, Sickness, Status};
 use crate::server::Io;
@@ -110,9 +111,22 @@ impl AdminView {
             presence_queue_events: queue.len() as u64,
             presence_queue_age_seconds: waited_ms.unwrap_or(0) / 1000,
             webhook_queue_age_seconds: webhook_wait.unwrap_or_default().as_secs(),
+            event_waits: self.event_waits(webhook_wait.unwrap_or_default()),
             tables: self.table_usage(),
             ..self.gateway.as_deref().map(Gateway::gauges).unwrap_or_default()
         }
+    }
+
+    fn event_waits(&self, webhook: Duration) -> Vec<(&'static str, f64)> {
+        let own = &self.io.cluster().handler_waits;
+        let workers = self.gateway.as_deref().map(Gateway::long_waits).unwrap_or_default();
+        let waits = [
+            ("workers", workers.iter().map(|it| it.queued).max().unwrap_or_default()),
+            ("handlers", workers.iter().map(|it| it.answered).fold(own.for_handlers(), Ord::max)),
+            ("webhook", webhook),
+            ("cpu", own.for_cpu()),
+        ];
+        waits.map(|(cause, wait)| (cause, long_seconds(wait).unwrap_or(0) as f64)).into()
     }
 
     pub(super) fn table_usage(&self) -> Vec<TableUsage> {

@@ -176,7 +176,8 @@ pub(crate) fn run_for_event(future: HandlerFuture, socket: &Socket, event: Optio
         let bytes = event.map_or(0, |event| {
             event.json.len() + event.attachments.iter().map(|part| part.len()).sum::<usize>()
         });
-        socket.recipient().outbox.count_waiting_handler(bytes)
+        let timer = event.map(|_| socket.cluster().handler_waits.start_timer());
+        (socket.recipient().outbox.count_waiting_handler(bytes), timer)
     });
 }
 

@@ -12,6 +12,7 @@ use crate::apps::services::gateway::{Gateway, GatewayReport, WorkerReport};
 use crate::apps::services::push::ClientEvents;
 use crate::compatibility::Behaviour;
 use crate::metrics::TableUsage;
+use crate::metrics::waits::long_seconds;
 use crate::raft::GroupMember;
 
 const REPORT: NodeCall<(), NodeServices> = NodeCall::new(",status", "services", "0.1.5");
@@ -50,7 +51,7 @@ pub(crate) struct ServiceStatus {
     /// The warnings that would be problems without `workers_optional`.
     pub(crate) workers_awaited: Vec<String>,
     pub(crate) warnings: Vec<String>,
-    /// Apart from the warnings, because clients do not notice a table that still has room.
+    /// The warnings that do not make the cluster `degraded`: about tables, and about waits.
     pub(crate) table_warnings: Vec<String>,
 }
 
@@ -58,6 +59,7 @@ pub(crate) struct ServiceStatus {
 #[serde(default)]
 struct NodeServices {
     gateway: Option<GatewayReport>,
+    wait_warnings: Vec<String>,
     /// How long the oldest event has waited for the webhook, if that is too long.
     webhook_backlog_seconds: Option<u64>,
     /// About the tables that are not replicated.
@@ -83,6 +85,7 @@ impl ServiceMonitor {
         let tables = Box::new(tables);
         let monitor =
             Arc::new(Self { cluster: cluster.clone(), node_name, gateway, client_events, tables });
+        cluster.spawn(cluster.handler_waits.clone().watch());
         cluster.register(&REPORT, &monitor, |monitor, ()| ready(monitor.own_services()));
         monitor
     }
@@ -109,9 +112,24 @@ impl ServiceMonitor {
         tables.filter_map(|usage| usage.warning(&self.node_name)).collect()
     }
 
+    fn wait_warnings(&self, has_webhook_warning: bool) -> Vec<String> {
+        let node = &self.node_name;
+        let waits = &self.cluster.handler_waits;
+        let cause =
+            if self.client_events.is_some() { "the webhook's backend" } else { "their handlers" };
+        let handlers = long_seconds(waits.for_handlers())
+            .filter(|_| !has_webhook_warning)
+            .map(|seconds| format!("events wait for {seconds} s at {node} for {cause}"));
+        let cpu = long_seconds(waits.for_cpu()).map(|seconds| {
+            format!("events wait at {node}, because a thread has been busy for {seconds} s")
+        });
+        handlers.into_iter().chain(cpu).collect()
+    }
+
     fn own_services(&self) -> NodeServices {
         let backlog = self.client_events.as_deref().and_then(ClientEvents::overdue_wait);
         NodeServices {
+            wait_warnings: self.wait_warnings(backlog.is_some()),
             gateway: self.gateway.as_deref().map(Gateway::report),
             webhook_backlog_seconds: backlog.map(|wait| wait.as_secs()),
             table_warnings: self.table_warnings(|usage| !usage.is_replicated()),
@@ -128,7 +146,13 @@ impl ServiceStatus {
         let mut gateways = Vec::new();
         for (node, report) in reports {
             match report {
-                Ok(NodeServices { gateway, webhook_backlog_seconds, table_warnings }) => {
+                Ok(NodeServices {
+                    gateway,
+                    webhook_backlog_seconds,
+                    table_warnings,
+                    wait_warnings,
+                }) => {
+                    status.table_warnings.extend(wait_warnings);
                     status.table_warnings.extend(table_warnings);
                     status.warnings.extend(webhook_backlog_seconds.map(|seconds| {
                         format!(
@@ -145,6 +169,7 @@ impl ServiceStatus {
             status.workers_unknown.clear();
             return status;
         }
+        status.table_warnings.extend(GatewayReport::wait_warnings(&gateways));
         let has_workers = gateways.iter().any(|(_, gateway)| gateway.cluster_workers > 0);
         let has_lost_worker = gateways.iter().any(|(_, gateway)| gateway.has_lost_worker);
         for (node, gateway) in gateways {

@@ -6,7 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::worker_report::WaitReport;
 use super::{Gateway, MAX_AWAITED_ACKS, WorkerReport, lock};
+use crate::metrics::waits::{LONG_WAIT, long_seconds};
 use crate::metrics::{NodeGauges, Table, TableUsage};
 
 /// A client that was turned away counts as waiting for this long. Official clients retry sooner.
@@ -23,6 +25,7 @@ pub(crate) struct GatewayReport {
     pub(crate) waiting_clients: u64,
     /// Whether a client has just found no worker in time, and there is still none.
     pub(crate) has_turned_away: bool,
+    pub(crate) waits: Vec<WaitReport>,
     /// Whether the worker that has gone last had not announced its stop.
     pub(crate) has_lost_worker: bool,
 }
@@ -31,6 +34,36 @@ impl GatewayReport {
     /// Whether there is no worker, although a client needs one.
     pub(crate) fn client_waits(&self) -> bool {
         self.cluster_workers == 0 && (self.waiting_clients > 0 || self.has_turned_away)
+    }
+
+    /// Names the worker or the node at which events wait. `nodes` has the name of each node.
+    pub(crate) fn wait_warnings(nodes: &[(String, Self)]) -> Vec<String> {
+        let workers =
+            || nodes.iter().flat_map(|(node, it)| it.workers.iter().map(move |it| (node, it)));
+        // If a worker handles its frames at once, a late `done` is not its fault.
+        let is_cause = |worker: &WorkerReport, wait: &WaitReport| {
+            wait.agent != 0
+                && worker.agent == wait.agent
+                && !(wait.is_done_late && worker.wait.is_zero())
+        };
+        let mut warnings = Vec::new();
+        for (node, worker @ WorkerReport { name, .. }) in workers() {
+            let waits =
+                nodes.iter().flat_map(|(_, it)| &it.waits).filter(|it| is_cause(worker, it));
+            let longest = waits.map(|it| it.queued.max(it.answered)).fold(worker.wait, Ord::max);
+            warnings.extend(long_seconds(longest).map(|seconds| {
+                format!("events wait for {seconds} s for the worker {name} at {node}")
+            }));
+        }
+        for (node, report) in nodes.iter().filter(|(_, report)| !report.client_waits()) {
+            let rest =
+                report.waits.iter().filter(|wait| !workers().any(|(_, it)| is_cause(it, wait)));
+            let longest = rest.map(|it| it.queued.max(it.answered)).max();
+            warnings.extend(longest.and_then(long_seconds).map(|seconds| {
+                format!("events of the clients of {node} wait for {seconds} s in the cluster")
+            }));
+        }
+        warnings
     }
 }
 
@@ -45,6 +78,7 @@ impl Gateway {
             workers,
             cluster_workers,
             waiting_clients: router.waiting_clients().count() as u64,
+            waits: router.long_waits(Instant::now()),
             has_turned_away: is_recent && cluster_workers == 0,
             has_lost_worker: router.has_lost_worker,
         }
@@ -53,13 +87,18 @@ impl Gateway {
     /// The gauges of the gateway. All others are zero.
     pub(crate) fn gauges(&self) -> NodeGauges {
         let workers = self.worker_reports();
+        let overloaded = workers.iter().filter(|it| it.is_overloaded || it.wait >= LONG_WAIT);
         NodeGauges {
-            workers_overloaded: workers.iter().filter(|it| it.is_overloaded).count() as u64,
+            workers_overloaded: overloaded.count() as u64,
             worker_backlog_bytes: workers
                 .iter()
                 .fold(0, |sum, it| it.backlog_bytes.saturating_add(sum)),
             ..self.router().gauges()
         }
+    }
+
+    pub(crate) fn long_waits(&self) -> Vec<WaitReport> {
+        self.router().long_waits(Instant::now())
     }
 
     /// The emits that wait for acks, of the worker that has the most.
@@ -76,5 +115,38 @@ impl Gateway {
 
     fn worker_reports(&self) -> Vec<WorkerReport> {
         lock(&self.agents).values().filter_map(|agent| agent.report.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn worker_is_named_unless_the_time_is_lost_on_the_way() {
+        let of_worker = "events wait for 5 s for the worker w at n1";
+        let of_node = "events of the clients of n2 wait for 5 s in the cluster";
+        for (wait, is_done_late, expected) in
+            [(4, true, of_worker), (0, false, of_worker), (0, true, of_node)]
+        {
+            let mut nodes = ["n1", "n2"].map(|name| (name.to_owned(), GatewayReport::default()));
+            for (name, agent, wait) in
+                [("w", 7, Duration::from_secs(wait)), ("idle", 8, Duration::ZERO)]
+            {
+                nodes[0].1.workers.push(WorkerReport {
+                    name: name.to_owned(),
+                    agent,
+                    wait,
+                    ..WorkerReport::default()
+                });
+            }
+            nodes[1].1.waits.push(WaitReport {
+                agent: 7,
+                queued: LONG_WAIT,
+                answered: Duration::ZERO,
+                is_done_late,
+            });
+            assert_eq!(GatewayReport::wait_warnings(&nodes), [expected]);
+        }
     }
 }

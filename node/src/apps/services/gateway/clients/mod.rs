@@ -25,6 +25,7 @@ mod server_hooks;
 mod suspects;
 mod unanswered;
 mod unreached_workers;
+mod waits;
 mod worker_namespaces;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -49,6 +50,7 @@ use routing::{
 };
 use suspects::{Doubt, Evidence};
 use unanswered::Unanswered;
+use waits::WorkerWaits;
 
 pub(super) use remote_workers::RemoteWorkers;
 pub(super) use routing::{WorkerId, WorkerQuestion};
@@ -88,6 +90,8 @@ pub(super) struct Router {
     by_sid: FastMap<(ByteString, Option<u64>), ConnectionNumber>,
     /// Whether actions of any worker have ever failed. Otherwise an ack needs no check.
     has_failures: bool,
+    /// The time of the last check of waits, which serves as a coarse clock.
+    checked_at: Instant,
     /// The lost workers that may still return. Each expires within half a minute.
     doubts: Vec<Doubt>,
     /// Whether the worker that was removed last had not announced its stop.
@@ -131,6 +135,8 @@ struct RoutedSocket {
     session_revision: u64,
     unanswered: Unanswered,
     suspicion: Suspicion,
+    /// When its worker got the `connect` frame, until the verdict.
+    asked_at: Option<Instant>,
     /// Its rooms when the application disconnected it.
     last_rooms: Option<Box<[ByteString]>>,
 }
@@ -179,6 +185,7 @@ struct Worker {
     /// Whether it has sent `drain`. The queue of a lost worker drains too.
     has_announced_stop: bool,
     hold: Hold,
+    waits: WorkerWaits,
     evidence: Evidence,
     /// For the emits that waited for acks when the worker last moved its link.
     ack_diversion: Option<AckDiversion>,
@@ -218,6 +225,7 @@ impl Router {
             bucket_counts: bucket_uses::BucketCounts::default(),
             placement_due: Arc::default(),
             has_failures: false,
+            checked_at: Instant::now(),
             doubts: Vec::new(),
             has_lost_worker: false,
             presence_worker: None,
@@ -280,6 +288,7 @@ impl Router {
             is_worker_full = worker.queue.is_full(&self.config);
             if is_worker_full {
                 worker.queue.paused.insert(number);
+                worker.waits.was_full = true;
             }
         }
         // With placement by namespace, another queue of the client may have ended its pause.
@@ -342,6 +351,7 @@ impl Router {
             session_revision: 0,
             unanswered: Unanswered::default(),
             suspicion: Suspicion::default(),
+            asked_at: None,
             last_rooms: None,
         };
         self.sockets.insert(number, routed);

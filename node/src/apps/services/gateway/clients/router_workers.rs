@@ -47,6 +47,7 @@ impl Gateway {
             checks.tick().await;
             let mut router = self.router();
             router.check_doubts();
+            router.check_waits(Instant::now());
             if second == 0 {
                 router.end_late_adoptions();
             }
@@ -289,8 +290,9 @@ impl Router {
             let before = batch.frames.count;
             let (sockets, connections) = (&mut self.sockets, &self.connections);
             if let Item::Connect(socket, stage, _) = &item
-                && let Some(routed) = sockets.get(socket)
+                && let Some(routed) = sockets.get_mut(socket)
             {
+                routed.asked_at = Some(self.checked_at);
                 routed.enter_worker(worker, *stage);
             }
             let watches = &mut worker.outbox_watches;
@@ -403,6 +405,7 @@ impl Router {
         }
         routed.socket.answer_now(id, answer);
         routed.unanswered.remove(ack);
+        self.note_answer(socket, read_at);
     }
 
     /// Leaves an event without its ack, because actions of its worker have failed.
@@ -443,6 +446,8 @@ impl Router {
         number: SocketNumber,
         verdict: Result<(), ConnectError>,
     ) {
+        let asked_at = self.socket_of(worker, number).and_then(|routed| routed.asked_at.take());
+        self.note_answer(number, asked_at);
         let Some(routed) = self.socket_of(worker, number) else { return };
         match routed.progress.handle_verdict() {
             ConnectPhase::Asking => {
@@ -497,6 +502,7 @@ impl Router {
     pub(crate) fn handle_done(&mut self, id: WorkerId, count: usize, now: Instant) {
         let Some(worker) = self.workers.get_mut(&id) else { return };
         let sent = worker.queue.sent();
+        worker.waits.sent.note_taken(count.min(sent.len()));
         DELAY.record_all(sent.iter().take(count).filter_map(|(_, item)| match item {
             Item::Event { read_at, .. } => {
                 worker.handled_until = worker.handled_until.max(Some(*read_at));

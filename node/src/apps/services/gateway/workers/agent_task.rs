@@ -235,7 +235,7 @@ impl WorkerAgent {
                     self.check_link()?;
                     self.renew_lease();
                     self.check_claims();
-                    self.outgoing.handle_tick();
+                    self.outgoing.handle_tick(self.may_read() && self.may_write());
                     self.run_incoming();
                     self.check_move();
                     self.report_load(self.gateway.config.heartbeat() * stream.late_pongs());

@@ -28,6 +28,8 @@ impl WorkerAgent {
             unhandled_frames: self.outgoing.unhandled() as u64,
             backlog_bytes: self.load.backlog.bytes,
             delay_ms: self.load.delay.as_millis() as u64,
+            agent: self.id,
+            wait: self.outgoing.wait(),
             is_overloaded: self.load.is_overloaded,
             is_stopping: self.link.is(LinkStep::Draining) || self.link.is(LinkStep::Releasing),
         };

@@ -3,9 +3,11 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::mem::replace;
+use std::time::Duration;
 
 use super::isolation::{Isolation, WaitingFrames};
-use crate::apps::services::gateway::protocol::{Frames, RouterSlot};
+use crate::apps::services::gateway::protocol::{Frames, RouterSlot, TICK};
+use crate::metrics::waits::QueueAge;
 
 /// While this many bytes wait to be written to a worker, its agent takes no frames from its own
 /// router or from the tasks in `asks.rs`, and drops warnings. `gateway.max_pending_bytes` limits
@@ -22,6 +24,7 @@ pub(crate) struct Outgoing {
     /// For the frames that the worker has not handled.
     origins: Origins,
     isolation: Isolation,
+    age: QueueAge,
     /// The number in the last `workers` frame.
     worker_count: usize,
 }
@@ -110,6 +113,7 @@ impl Outgoing {
         {
             let done = count.min(*left);
             *left -= done;
+            self.age.note_taken(done);
             if done < count {
                 self.origins.push_front((origin, count - done));
             }
@@ -122,7 +126,22 @@ impl Outgoing {
         None
     }
 
-    pub(crate) fn handle_tick(&mut self) {
+    /// How long the worker has left its oldest frame unhandled.
+    pub(crate) fn wait(&self) -> Duration {
+        TICK * self.age.ticks()
+    }
+
+    /// How many frames the worker has handled on this link.
+    pub(crate) fn handled(&self) -> u64 {
+        self.age.taken()
+    }
+
+    /// The time in which the agent does not read is not the worker's fault.
+    pub(crate) fn handle_tick(&mut self, is_reading: bool) {
+        if is_reading {
+            let has_events = self.origins.iter().any(|(origin, _)| origin.is_some());
+            self.age.handle_tick(if has_events { self.unhandled() } else { 0 });
+        }
         self.isolation.handle_tick();
         self.write_waiting(false);
     }
