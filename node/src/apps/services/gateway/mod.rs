@@ -213,8 +213,13 @@ impl Gateway {
     /// Lets the workers handle the last disconnects and leave. Called when all clients have left.
     pub(crate) async fn finish(&self) {
         self.stopping.cancel();
-        self.wait_for_workers_until(Instant::now() + FINISH_TIMEOUT);
+        let mut fewest = u64::MAX;
         while self.has_workers_or_events() {
+            let pending = self.router().gauges().worker_pending_frames;
+            if pending < fewest {
+                fewest = pending;
+                self.wait_for_busy_workers();
+            }
             if Instant::now() >= *lock(&self.workers_deadline) {
                 warn!("workers have not left in time");
                 break;
@@ -234,6 +239,11 @@ impl Gateway {
         let has_agents = has_arrivals || !lock(&self.agents).is_empty();
         let router = self.router();
         has_agents || router.gauges().worker_pending_frames > 0 || router.unsent_events() > 0
+    }
+
+    /// A worker makes progress, so only `drain_timeout` limits the wait for it.
+    fn wait_for_busy_workers(&self) {
+        self.wait_for_workers_until(Instant::now() + FINISH_TIMEOUT);
     }
 
     /// Lets [`finish`](Self::finish) wait at least until then.

@@ -61,7 +61,11 @@ impl Router {
     fn end_late_adoptions(&mut self) {
         let mut late = Vec::new();
         for (number, connection) in &mut self.connections {
-            late.extend(connection.queue.check_adoption().map(|socket| (*number, socket)));
+            let worker = connection.queue.worker().and_then(|id| self.workers.get(&id));
+            // The verdict of a worker that is behind is late, and not missing.
+            if worker.is_some_and(|worker| !worker.waits.is_behind()) {
+                late.extend(connection.queue.check_adoption().map(|socket| (*number, socket)));
+            }
         }
         // One line for all sockets, because a stuck worker may have thousands.
         if let Some(first) = late.iter().find_map(|(_, socket)| self.sockets.get(socket)) {

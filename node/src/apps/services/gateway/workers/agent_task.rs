@@ -237,7 +237,7 @@ impl WorkerAgent {
                     self.check_claims();
                     self.outgoing.handle_tick(self.may_read() && self.may_write());
                     self.run_incoming();
-                    self.check_move();
+                    self.check_move(stream);
                     self.report_load(self.gateway.config.heartbeat() * stream.late_pongs());
                     self.list().await?;
                 }

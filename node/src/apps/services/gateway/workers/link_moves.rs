@@ -41,8 +41,13 @@ const STATE_PART_BYTES: usize = 1 << 20;
 
 impl WorkerAgent {
     /// Called with each tick.
-    pub(super) fn check_move(&mut self) {
-        self.moves.handle_tick();
+    pub(super) fn check_move(&mut self, stream: &WorkerStream) {
+        // The answer to `move` or `stopping` may wait behind the worker's events.
+        if stream.is_heard() && !self.outgoing.wait().is_zero() {
+            self.gateway.wait_for_busy_workers();
+        } else {
+            self.moves.handle_tick();
+        }
         if self.gateway.stopping.is_cancelled() {
             return self.ask_to_leave();
         }
@@ -197,6 +202,9 @@ impl WorkerAgent {
                 _ = inputs.ticks.tick() => {
                     self.handle_tick();
                     self.check_link()?;
+                    if stream.is_heard() {
+                        self.gateway.wait_for_busy_workers();
+                    }
                 }
                 _ = pings.tick() => stream.ping(true, self.gateway.config.pings_until_lost())?,
             }

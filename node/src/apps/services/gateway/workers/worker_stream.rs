@@ -27,6 +27,7 @@ const OTHER_APPLICATION_CODE: u16 = 4409;
 const RETRY_CODE: u16 = 1013;
 /// The longest reason that fits into a close frame (RFC 6455, section 5.5).
 const MAX_REASON_BYTES: usize = 123;
+const RECENT_PINGS: u32 = 2;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why the stream of a worker ends.
@@ -169,6 +170,11 @@ impl WorkerStream {
 
     pub(super) fn has_unread_message(&self) -> bool {
         self.unread.is_some()
+    }
+
+    /// Whether the worker has sent anything during the last heartbeats.
+    pub(super) fn is_heard(&self) -> bool {
+        self.unanswered_pings <= RECENT_PINGS
     }
 
     /// For how many heartbeats the oldest missing pong is overdue. It waits behind the worker's
