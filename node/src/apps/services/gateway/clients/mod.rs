@@ -184,6 +184,8 @@ struct Worker {
     awaits_closes: bool,
     /// Whether it has sent `drain`. The queue of a lost worker drains too.
     has_announced_stop: bool,
+    /// The worker has sent `release`. Its link may stay open until its process exits.
+    is_released: bool,
     hold: Hold,
     waits: WorkerWaits,
     evidence: Evidence,
@@ -240,12 +242,16 @@ impl Router {
     }
 
     pub(super) fn gauges(&self) -> NodeGauges {
-        let own = self.workers.values().filter(|worker| !worker.queue.is_remote).count();
+        let own = self
+            .workers
+            .values()
+            .filter(|worker| !worker.queue.is_remote && !worker.is_released)
+            .count();
         let paused = self.connections.values().filter(|connection| connection.queue.is_paused());
         let pending = self.workers.values().map(|worker| worker.queue.pending());
         NodeGauges {
             workers: own as u64,
-            remote_workers: (self.workers.len() - own) as u64,
+            remote_workers: (self.worker_count() - own) as u64,
             worker_sockets: self.sockets.len() as u64,
             worker_pending_frames: pending.sum::<usize>() as u64,
             worker_waiting_connections: (self.waiting.len() + self.unplaced.len()) as u64,
@@ -255,11 +261,11 @@ impl Router {
     }
 
     pub(super) fn worker_count(&self) -> usize {
-        self.workers.len()
+        self.workers.values().filter(|worker| !worker.is_released).count()
     }
 
     pub(super) fn lacks_workers(&self) -> bool {
-        self.workers.is_empty() && !self.connections.is_empty()
+        self.worker_count() == 0 && !self.connections.is_empty()
     }
 
     fn next_number(&mut self) -> u64 {

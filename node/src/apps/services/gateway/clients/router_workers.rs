@@ -185,6 +185,7 @@ impl Router {
     pub(super) fn release_worker(&mut self, id: WorkerId) {
         MOVES_RELEASED.add(self.hand_over(id, HandoverCause::Released));
         if let Some(worker) = self.workers.get_mut(&id) {
+            worker.is_released = true;
             // The handover has dropped the queued reports, and a running handler may await one.
             for socket in worker.outbox_watches.queue_all() {
                 worker.push(None, Item::Outbox(socket));
