@@ -17,7 +17,7 @@ use crate::apps::services::gateway::protocol::{
 use crate::apps::services::gateway::{Gateway, lock};
 use crate::server::{Agreed, ErrorKind};
 use crate::socketio::Payload;
-use crate::state::Namespace;
+use crate::state::{Namespace, Rooms, Target};
 
 /// Work that the agent does once the change of the step, and all earlier changes, are committed or
 /// have failed.
@@ -72,6 +72,19 @@ pub(super) struct RoomChange {
     /// A room that may exceed the limit of the join's one socket. The state reports that failure
     /// only to the socket's own node.
     pub(super) excess_room: Option<ByteString>,
+    /// The rooms of a leave.
+    pub(super) left: Rooms,
+    /// For [`ActionTarget::Selection`].
+    pub(super) selected: Option<Box<Target>>,
+    /// The agent waits no longer, but the change is committed when the quorum returns.
+    pub(super) is_delayed: bool,
+}
+
+impl RoomChange {
+    pub(super) fn new(ask: u64, namespace: Arc<UsedNamespace>, target: ActionTarget) -> Self {
+        let left = Rooms::new();
+        Self { ask, namespace, target, excess_room: None, left, selected: None, is_delayed: false }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -195,6 +208,9 @@ impl PendingChanges {
     pub(super) fn give_up(&mut self) {
         self.last_packet = None;
         for step in &mut self.steps {
+            if let PendingStep::Rooms(change) = &mut step.step {
+                change.is_delayed |= step.is_accepted;
+            }
             step.is_accepted = false;
             if matches!(step.step, PendingStep::Ack { .. }) {
                 (step.change, step.step) = (None, PendingStep::Action);

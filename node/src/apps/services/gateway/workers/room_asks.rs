@@ -1,8 +1,10 @@
 //! Tracks the joins and leaves of a worker, and tells it when they have taken effect on all nodes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytestring::ByteString;
+use tracing::warn;
 
 use super::WorkerAgent;
 use super::cores::action_order::{Mark, Ticket};
@@ -12,12 +14,17 @@ use super::cores::outgoing::answered;
 use super::pending_changes::{ActionTarget, PendingStep, RoomChange};
 use super::used_namespace::UsedNamespace;
 use super::warnings::Refused;
-use crate::apps::services::gateway::protocol::{Frames, Json, SocketAction, SocketNumber};
+use crate::apps::services::gateway::protocol::{
+    Frames, Json, SocketAction, SocketNumber, name_for_worker,
+};
 use crate::server::{Agreed, ErrorKind};
 
 /// An answer waits this many times `cluster.lease` for other nodes. The cluster declares a silent
 /// node dead before that, even if it must elect a leader first.
 const LEASES: u32 = 3;
+
+/// The warning for one failed call names this many of its leaves.
+const MAX_NAMED_LEAVES: usize = 100;
 
 impl WorkerAgent {
     pub(super) fn track_rooms(&mut self, result: Agreed, change: RoomChange) {
@@ -71,33 +78,33 @@ impl WorkerAgent {
         after: Ticket,
     ) {
         match self.pending.order.rooms_failure(after) {
-            Some(error) => self.fail_ask(ask, error),
+            Some(error) => self.fail_ask(ask, error, ""),
             None => self.answer_after_peers(ask, namespace),
         }
     }
 
     /// This node has applied the change, or the change has failed.
     pub(super) fn finish_rooms(&mut self, change: RoomChange, result: Result<(), ErrorKind>) {
-        let RoomChange { ask, namespace, target, excess_room } = change;
+        let RoomChange { ask, target, ref excess_room, .. } = change;
         if result.is_ok() && ask == 0 && excess_room.is_none() {
             return;
         }
-        match result.and_then(|()| self.check_socket(target, excess_room)) {
+        match result.and_then(|()| self.check_socket(target, excess_room.clone())) {
             Ok(()) if ask == 0 => {}
-            Ok(()) => self.answer_after_peers(ask, namespace),
+            Ok(()) => self.answer_after_peers(ask, change.namespace),
             Err(ErrorKind::Gone) => self.outgoing.answer(ask, false),
             Err(error) => {
                 self.pending.order.fail_rooms(error);
-                self.fail_ask(ask, error);
-                if let ActionTarget::Socket(number) = target {
-                    self.restore_rooms(number);
-                }
+                // A removed user must not count as a member while the leave is on its way.
+                let will_leave = change.is_delayed && !change.left.is_empty();
+                let undone = if will_leave { String::new() } else { self.restore_rooms(&change) };
+                self.fail_ask(ask, error, &undone);
             }
         }
     }
 
-    fn fail_ask(&mut self, ask: u64, error: ErrorKind) {
-        self.warn_of_action(Refused::Ask(ask), error);
+    fn fail_ask(&mut self, ask: u64, error: ErrorKind, details: &str) {
+        self.warn_of_action(Refused::Ask(ask), error, details);
         self.outgoing.answer(ask, false);
     }
 
@@ -129,13 +136,40 @@ impl WorkerAgent {
         })
     }
 
-    /// Tells the worker which rooms a socket really has, after a join or a leave has failed.
-    fn restore_rooms(&mut self, number: SocketNumber) {
-        let Some(id) = self.sockets.get(number).map(|socket| socket.id) else { return };
-        self.gateway.io.cluster().raft().read_state(|state| {
-            let Some(row) = state.socket(id) else { return };
-            let rooms = KnownRooms::new(row.rooms().map(ByteString::from));
+    /// Tells the worker which rooms its sockets really have, after a change has failed. Returns
+    /// the leaves that this undoes, as the end of a warning.
+    fn restore_rooms(&mut self, change: &RoomChange) -> String {
+        let adapter = &change.namespace.adapter;
+        let state = adapter.view();
+        let selected = change.selected.iter().flat_map(|it| state.selected(adapter.name(), it));
+        let mut ids: BTreeSet<_> = selected.map(|socket| socket.id()).collect();
+        let numbers: Vec<_> = if let ActionTarget::Socket(number) = change.target {
+            vec![number]
+        } else {
+            let own = self.sockets.iter().filter(|(_, socket)| ids.contains(&socket.id));
+            own.map(|(number, _)| *number).collect()
+        };
+        for number in numbers {
+            let Some(row) = self.sockets.get(number).and_then(|it| state.socket(it.id)) else {
+                continue;
+            };
+            ids.insert(row.id());
+            // This node's router has reported the pending calls already, and is silent at their
+            // commit. Other routers report the commit.
+            let rooms = KnownRooms::new(adapter.rooms_as_called(row.id()));
             self.sockets.reset_rooms(number, |known| *known = rooms);
-        });
+        }
+        let leaves = ids.iter().flat_map(|id| change.left.iter().map(move |room| (*id, room)));
+        let mut undone = leaves.filter(|(id, room)| adapter.is_in_room_as_called(*id, room));
+        let mut details = String::new();
+        for (socket, room) in undone.by_ref().take(MAX_NAMED_LEAVES) {
+            let room = name_for_worker(room);
+            warn!(worker = self.hello.name, %socket, room, "a leave has failed; the socket stays in the room");
+            details += &format!("; socket {socket} stays in room {room:?}");
+        }
+        if let more @ 1.. = undone.count() {
+            details += &format!("; {more} more leaves are undone");
+        }
+        details
     }
 }

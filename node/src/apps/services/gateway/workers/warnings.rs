@@ -41,8 +41,8 @@ impl WorkerAgent {
         }
     }
 
-    pub(super) fn warn_of_action(&mut self, refused: Refused, error: ErrorKind) {
-        let problem = format!("an emit, join, leave or disconnect has failed: {error}");
+    pub(super) fn warn_of_action(&mut self, refused: Refused, error: ErrorKind, details: &str) {
+        let problem = format!("an emit, join, leave or disconnect has failed: {error}{details}");
         self.warn(refused, error.as_str(), &problem);
     }
 

@@ -45,6 +45,9 @@ impl WorkerAgent {
                 return self.outgoing.answer(*ask, true);
             }
             rooms.iter().for_each(|room| socket.rooms.handle_own_change(room, *joins));
+            if socket.awaits_list(&self.outgoing) {
+                self.sockets.reset_rooms(number, |_| {});
+            }
         }
         let adapter = &namespace.adapter;
         match action {
@@ -53,13 +56,14 @@ impl WorkerAgent {
                 if number.slot() == self.routers.own_slot() =>
             {
                 let is_visible = is_visible_before_commit(adapter, &rooms);
+                let mut change =
+                    RoomChange::new(ask, namespace.clone(), ActionTarget::Socket(number));
                 let receipt = if joins {
                     adapter.join(id, rooms.into())
                 } else {
+                    change.left = rooms[..].into();
                     adapter.leave(id, rooms.into())
                 };
-                let target = ActionTarget::Socket(number);
-                let change = RoomChange { ask, namespace, target, excess_room: None };
                 if is_visible {
                     self.track_visible_rooms(receipt.into(), change);
                 } else {
@@ -165,13 +169,17 @@ impl WorkerAgent {
                 }
             }
             SocketAction::Rooms { rooms, joins, ask } => {
-                let excess_room = if joins { self.unrecorded_room(target, &rooms) } else { None };
-                let change = if joins {
+                let mut change = RoomChange::new(ask, namespace, target);
+                change.selected = (target == ActionTarget::Selection)
+                    .then(|| Box::new(operator.target().clone()));
+                let result = if joins {
+                    change.excess_room = self.unrecorded_room(target, &rooms);
                     operator.sockets_join(rooms)
                 } else {
+                    change.left = rooms[..].into();
                     operator.sockets_leave(rooms)
                 };
-                self.track_rooms(change, RoomChange { ask, namespace, target, excess_room });
+                self.track_rooms(result, change);
                 self.pending.order.mark(Mark::BeforeDirect);
             }
             SocketAction::Disconnect { close } => {

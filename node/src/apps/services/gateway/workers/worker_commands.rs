@@ -397,7 +397,7 @@ impl WorkerAgent {
                 self.warn_of_session(socket, error)
             }
             (step @ (PendingStep::Action | PendingStep::Disconnect(..)), Err(error)) => {
-                self.warn_of_action(Refused::Frame, error);
+                self.warn_of_action(Refused::Frame, error, "");
                 if let PendingStep::Disconnect(socket, close) = step {
                     self.disconnect_at_router(socket, close);
                 }

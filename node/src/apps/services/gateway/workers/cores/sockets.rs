@@ -201,7 +201,8 @@ impl<N: AsRef<str>> Sockets<N> {
         while outgoing.has_capacity()
             && let Some(socket) = self.stale_rooms.pop_first()
         {
-            let Some(known) = self.sockets.get(&socket) else { continue };
+            let Some(known) = self.sockets.get_mut(&socket) else { continue };
+            known.listed_at = outgoing.handled() + outgoing.unhandled() as u64 + 1;
             let rooms = Json(names_for_worker(known.rooms.all())).to_string();
             outgoing.queue_frame("rooms", format_args!("{socket},{rooms}"));
         }
