@@ -77,7 +77,7 @@ impl WorkerAgent {
         namespace: Arc<UsedNamespace>,
         after: Ticket,
     ) {
-        match self.pending.order.rooms_failure(after) {
+        match self.pending.order.take_rooms_failure(after) {
             Some(error) => self.fail_ask(ask, error, ""),
             None => self.answer_after_peers(ask, namespace),
         }
@@ -94,7 +94,7 @@ impl WorkerAgent {
             Ok(()) => self.answer_after_peers(ask, change.namespace),
             Err(ErrorKind::Gone) => self.outgoing.answer(ask, false),
             Err(error) => {
-                self.pending.order.fail_rooms(error);
+                self.pending.order.fail_rooms(error, ask != 0);
                 // A removed user must not count as a member while the leave is on its way.
                 let will_leave = change.is_delayed && !change.left.is_empty();
                 let undone = if will_leave { String::new() } else { self.restore_rooms(&change) };

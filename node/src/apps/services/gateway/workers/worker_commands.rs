@@ -149,6 +149,7 @@ impl WorkerAgent {
             if *joins && !socket.namespace.adapter.admits_room_names(rooms) {
                 let problem = "a join has failed, because the name of a room is too long";
                 self.warn(Refused::Ask(*ask), ErrorKind::RoomNameTooLong.as_str(), problem);
+                self.pending.order.fail_rooms(ErrorKind::RoomNameTooLong, *ask != 0);
                 return self.outgoing.answer(*ask, false);
             }
             rooms.retain(|room| socket.namespace.adapter.may_have_members(room));

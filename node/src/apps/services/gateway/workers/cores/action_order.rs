@@ -35,6 +35,8 @@ pub(crate) struct ActionOrder {
     marked: [Ticket; Mark::BeforeDirect as usize + 1],
     /// The last join or leave that has failed, with the cause.
     failed_rooms: Option<(Ticket, ErrorKind)>,
+    /// A failure of a join or a leave that no ask has reported.
+    unreported: Option<ErrorKind>,
     /// No packet is recorded before the worker's first direct emit. Most workers have none.
     is_recording: bool,
     newest: Ticket,
@@ -83,12 +85,18 @@ impl ActionOrder {
     }
 
     /// The step that has just finished was a join or a leave, and has failed.
-    pub(crate) fn fail_rooms(&mut self, error: ErrorKind) {
+    pub(crate) fn fail_rooms(&mut self, error: ErrorKind, has_ask: bool) {
         self.failed_rooms = Some((self.finished, error));
+        if !has_ask {
+            self.unreported = Some(error);
+        }
     }
 
-    pub(crate) fn rooms_failure(&self, after: Ticket) -> Option<ErrorKind> {
-        self.failed_rooms.filter(|(failed, _)| *failed > after).map(|(_, error)| error)
+    /// The failure for a barrier: of a step behind `after`, or one since the previous barrier.
+    pub(crate) fn take_rooms_failure(&mut self, after: Ticket) -> Option<ErrorKind> {
+        let awaited =
+            self.failed_rooms.filter(|(failed, _)| *failed > after).map(|(_, error)| error);
+        self.unreported.take().or(awaited)
     }
 
     pub(crate) fn start_recording(&mut self) {
@@ -161,6 +169,20 @@ mod tests {
 
     fn recording() -> ActionOrder {
         ActionOrder { is_recording: true, ..ActionOrder::default() }
+    }
+
+    #[test]
+    fn barrier_reports_an_earlier_failure_unless_an_ask_has() {
+        for has_ask in [false, true] {
+            let mut order = ActionOrder::default();
+            order.push();
+            order.pop();
+            order.fail_rooms(ErrorKind::NoQuorum, has_ask);
+            assert_eq!(
+                [1, 1, 0].map(|after| order.take_rooms_failure(after).is_some()),
+                [!has_ask, false, true]
+            );
+        }
     }
 
     #[test]
