@@ -76,6 +76,8 @@ behaviours! {
     GrantedRoomsJoin = [0, 1, 6],
     /// Each socket without a token has a session of its own, if its worker asks for that.
     SeparateSessions = [0, 1, 6],
+    /// A worker's server-side events and their answers wait for its earlier joins and leaves.
+    ServerEventsFollowRooms = [0, 1, 6],
 }
 
 /// The release whose behaviour the application expects.

@@ -70,7 +70,7 @@ impl WorkerAgent {
         }
     }
 
-    fn reply_for_worker(&mut self, number: u64, reply: WorkerFrame) {
+    pub(super) fn reply_for_worker(&mut self, number: u64, reply: WorkerFrame) {
         self.persistently(|agent| {
             agent.pass_on(number, reply);
             agent.flush_replies();

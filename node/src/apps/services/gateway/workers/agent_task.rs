@@ -322,8 +322,16 @@ impl WorkerAgent {
     /// Runs the pending steps that are ready, and the frames that waited for them. Then queues the
     /// answers to `send` that have arrived.
     pub(super) fn finish_steps(&mut self, context: &mut Context<'_>) {
-        while let Poll::Ready((step, outcome)) = self.pending.poll_next(context) {
-            self.finish_step(step, outcome);
+        loop {
+            if let Poll::Ready((step, outcome)) = self.pending.poll_next(context) {
+                self.finish_step(step, outcome);
+            } else if !self.server_events.is_empty()
+                && let Poll::Ready(Some(frame)) = self.server_events.poll_next_unpin(context)
+            {
+                self.send_server_event(frame);
+            } else {
+                break;
+            }
             self.run_incoming();
         }
         while !self.sends.is_empty()
@@ -379,7 +387,7 @@ impl WorkerAgent {
         };
         self.incoming.is_empty()
             && self.link.may_act()
-            && self.pending.len() < MAX_PENDING_CHANGES
+            && self.open_steps() < MAX_PENDING_CHANGES
             && (self.pending.is_empty() || proposed_bytes() < MAX_PROPOSED_BYTES)
     }
 
@@ -389,10 +397,10 @@ impl WorkerAgent {
         inputs.answers.close();
         self.outgoing.discard_waiting();
         self.gateway.router().drain_worker(self.worker);
-        while !self.pending.is_empty() {
+        while self.open_steps() > 0 {
             let finished = poll_fn(|context| {
                 self.finish_steps(context);
-                if self.pending.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+                if self.open_steps() == 0 { Poll::Ready(()) } else { Poll::Pending }
             });
             tokio::select! {
                 () = finished => {}

@@ -31,7 +31,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use futures_util::stream::FuturesUnordered;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesOrdered, FuturesUnordered};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -40,6 +41,7 @@ use super::clients::WorkerId;
 use super::protocol::{
     AgentUpdate, ChannelId, FrameBatch, Hello, RouterSlot, SocketNumber, WorkerFrame,
 };
+use crate::adapter::Adapter;
 use crate::raft::Persistence;
 use awaited_acks::AwaitedAcks;
 use cores::key_lease::KeyLease;
@@ -86,6 +88,10 @@ struct WorkerAgent {
     sends: FuturesUnordered<AwaitedAcks>,
     /// The same for `emit` frames. The agent polls them while `outgoing` has capacity.
     emits: FuturesUnordered<AwaitedAcks>,
+    /// The server-side events that wait until other nodes have applied the earlier joins.
+    server_events: FuturesOrdered<BoxFuture<'static, WorkerFrame>>,
+    /// A namespace with direct delivery whose rooms have changed since the last such event.
+    changed_direct_rooms: Option<Arc<Adapter>>,
     /// Held during a move for spreading, so that the node does not give away too many workers.
     spreading_turn: Option<OwnedSemaphorePermit>,
     close_timer: Pin<Box<Sleep>>,
@@ -111,6 +117,8 @@ impl WorkerAgent {
             sockets: Sockets::new(),
             outgoing: Outgoing::default(),
             last_hint: None,
+            server_events: FuturesOrdered::new(),
+            changed_direct_rooms: None,
             is_replaced: false,
             load: WorkerLoad::default(),
             emits: FuturesUnordered::new(),
@@ -202,5 +210,9 @@ impl WorkerAgent {
     fn has_node_ended(&mut self) -> bool {
         self.outage.handle_incarnation(self.gateway.io.cluster().raft().incarnation());
         self.outage.has_node_ended()
+    }
+
+    fn open_steps(&self) -> usize {
+        self.pending.len() + self.server_events.len()
     }
 }

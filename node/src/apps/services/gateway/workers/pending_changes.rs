@@ -12,7 +12,7 @@ use super::cores::action_order::{ActionOrder, Mark, Ticket};
 use super::used_namespace::UsedNamespace;
 use crate::adapter::AnswersFuture;
 use crate::apps::services::gateway::protocol::{
-    RouterSlot, Selection, SocketNumber, WorkerCommand,
+    RouterSlot, Selection, SocketNumber, WorkerCommand, WorkerFrame,
 };
 use crate::apps::services::gateway::{Gateway, lock};
 use crate::server::{Agreed, ErrorKind};
@@ -49,6 +49,8 @@ pub(super) enum PendingStep {
     UnwatchedOutbox(SocketNumber, u64),
     /// Tells the router of this node that actions before this step have failed.
     Failure,
+    /// A `server_emit` or a `server_answer` that waits for earlier joins and leaves.
+    ServerEvent(Box<WorkerFrame>),
     /// A `fetch` with its ask. It waits so that it sees the earlier joins.
     Fetch(Selection, u64, Vec<Confirmation>),
 }

@@ -14,14 +14,19 @@ use super::cores::outgoing::answered;
 use super::pending_changes::{ActionTarget, PendingStep, RoomChange};
 use super::used_namespace::UsedNamespace;
 use super::warnings::Refused;
+use crate::adapter::EmitFlags;
 use crate::apps::services::gateway::protocol::{
-    Frames, Json, SocketAction, SocketNumber, name_for_worker,
+    Frames, Json, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, name_for_worker,
 };
+use crate::compatibility::Behaviour;
 use crate::server::{Agreed, ErrorKind};
 
 /// An answer waits this many times `cluster.lease` for other nodes. The cluster declares a silent
 /// node dead before that, even if it must elect a leader first.
 const LEASES: u32 = 3;
+
+/// The packages ask whether a worker is alive with these events, so they never wait.
+const PROBES: [&str; 2] = [r#"["$flotilla:probe""#, r#"["$flotilla:active""#];
 
 /// The warning for one failed call names this many of its leaves.
 const MAX_NAMED_LEAVES: usize = 100;
@@ -86,6 +91,9 @@ impl WorkerAgent {
     /// This node has applied the change, or the change has failed.
     pub(super) fn finish_rooms(&mut self, change: RoomChange, result: Result<(), ErrorKind>) {
         let RoomChange { ask, target, ref excess_room, .. } = change;
+        if result.is_ok() && change.namespace.adapter.is_direct(EmitFlags::default()) {
+            self.changed_direct_rooms.get_or_insert_with(|| change.namespace.adapter.clone());
+        }
         if result.is_ok() && ask == 0 && excess_room.is_none() {
             return;
         }
@@ -100,6 +108,44 @@ impl WorkerAgent {
                 let undone = if will_leave { String::new() } else { self.restore_rooms(&change) };
                 self.fail_ask(ask, error, &undone);
             }
+        }
+    }
+
+    /// Whether a server-side event or an answer with these arguments could overtake a change of
+    /// rooms, or an event that waits for one.
+    pub(super) fn must_hold_server_event(&self, args: &str) -> bool {
+        let is_behind = self.pending.order.awaits(Mark::RoomChange)
+            || self.pending.order.awaits(Mark::ServerEvent)
+            || self.changed_direct_rooms.is_some()
+            || !self.server_events.is_empty();
+        is_behind
+            && self.gateway.io.cluster().has(Behaviour::ServerEventsFollowRooms)
+            && !PROBES.iter().any(|probe| args.starts_with(probe))
+    }
+
+    /// The earlier changes have ended. A direct emit sees them only once its own node has them.
+    pub(super) fn release_server_event(&mut self, frame: WorkerFrame) {
+        let changed = self.changed_direct_rooms.take();
+        if changed.is_none() && self.server_events.is_empty() {
+            return self.send_server_event(frame);
+        }
+        let limit = self.gateway.node.lease * LEASES;
+        self.server_events.push_back(Box::pin(async move {
+            if let Some(adapter) = changed {
+                // The event leaves in any case.
+                let _ = tokio::time::timeout(limit, adapter.wait_for_peers()).await;
+            }
+            frame
+        }));
+    }
+
+    pub(super) fn send_server_event(&mut self, frame: WorkerFrame) {
+        match frame.command {
+            Some(WorkerCommand::ServerEmit { namespace, args, ask }) => {
+                self.server_emit(&namespace, &args, ask)
+            }
+            Some(WorkerCommand::Reply(number, _)) => self.reply_for_worker(number, frame),
+            _ => {}
         }
     }
 

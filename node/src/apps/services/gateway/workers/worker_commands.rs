@@ -70,7 +70,7 @@ impl WorkerAgent {
                 !self.pending.is_empty()
             }
             Some(WorkerCommand::Moved(Some(target))) => {
-                !self.pending.is_empty() || self.must_delay_move(*target)
+                self.open_steps() > 0 || self.must_delay_move(*target)
             }
             Some(WorkerCommand::Selected(
                 selection,
@@ -197,6 +197,14 @@ impl WorkerAgent {
             }
             Some(WorkerCommand::Reply(number, WorkerReply::WatchOutbox(mark))) => {
                 self.watch_outbox(SocketNumber(number), mark, frame)
+            }
+            // A `verdict` is an answer too, but no array.
+            Some(
+                WorkerCommand::ServerEmit { ref args, .. }
+                | WorkerCommand::Reply(_, WorkerReply::Answer(ref args)),
+            ) if args.starts_with('[') && self.must_hold_server_event(args) => {
+                self.pending.push(None, PendingStep::ServerEvent(Box::new(frame)));
+                self.pending.order.mark(Mark::ServerEvent);
             }
             Some(WorkerCommand::Reply(number, _)) => self.pass_on(number, frame),
             Some(WorkerCommand::Socket(number, ref action))
@@ -384,6 +392,7 @@ impl WorkerAgent {
                 self.gateway.router().handle_command(self.worker, *reply, Instant::now)
             }
             _ if self.outage.lost_action().is_some() => {}
+            (PendingStep::ServerEvent(frame), _) => self.release_server_event(*frame),
             (PendingStep::Failure, _) => self.gateway.router().handle_failure(self.worker),
             (
                 PendingStep::Action | PendingStep::Disconnect(..) | PendingStep::Session(_),

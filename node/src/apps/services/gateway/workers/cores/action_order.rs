@@ -23,6 +23,7 @@ pub(crate) enum Mark {
     /// A reply for the router of this node.
     OwnReply,
     RoomChange,
+    ServerEvent,
     /// A step that no direct emit may overtake.
     BeforeDirect,
 }
