@@ -14,13 +14,29 @@ class RawWorker {
   /** Returns the frames that answer the `connect` of a new client. */
   onConnect = (number) => [["accept", number]];
 
+  /** The worker handles no frame from the first one for which this is true. */
+  stallsAt = () => false;
+  #unhandled = [];
+
   constructor(ws) {
     this.ws = ws;
     ws.on("message", (text) => {
       const [, ...frames] = JSON.parse(text);
       this.frames.push(...frames);
-      this.send(...frames.flatMap((frame) => this.#reply(frame)), ["done", frames.length]);
+      this.#unhandled.push(...frames);
+      this.#handle();
     });
+  }
+
+  resume() {
+    this.stallsAt = () => false;
+    this.#handle();
+  }
+
+  #handle() {
+    const stall = this.#unhandled.findIndex(this.stallsAt);
+    const frames = this.#unhandled.splice(0, stall < 0 ? Infinity : stall);
+    if (frames.length > 0) this.send(...frames.flatMap((frame) => this.#reply(frame)), ["done", frames.length]);
   }
 
   #reply({ 0: kind, 1: number, 3: id, 5: stage, 11: login }) {
@@ -69,11 +85,11 @@ class RawWorker {
 export const newAsk = () => (lastAsk += 1);
 
 /** Resolves to a worker that has its `welcome`, and that ends with the test `t`. */
-export async function rawWorker(t, cluster, node, hello = {}) {
+export async function rawWorker(t, cluster, node, hello = {}, hooks = {}) {
   const ws = new WebSocket(`${node.workersUrl}/v1/workers`, { headers: { authorization: `Bearer ${cluster.key}` } });
   t.after(() => ws.terminate());
   await within("a link", once(ws, "open"));
-  const worker = new RawWorker(ws);
+  const worker = Object.assign(new RawWorker(ws), hooks);
   ws.send(JSON.stringify({ version: 1, namespaces: ["*"], ...hello }));
   [, worker.welcome] = await worker.take("welcome");
   return worker;
