@@ -121,7 +121,7 @@ describe("an agent", { concurrency: 3 }, () => {
     await stopped;
   });
 
-  test("a list of rooms that crosses a join is sent again", async (t) => {
+  test("a list of rooms that crosses a join does not undo it", async (t) => {
     const cluster = await startCluster(t, 1);
     const worker = await rawWorker(t, cluster, cluster.nodes[0]);
     const { number } = await clientOf(t, worker, cluster.nodes[0]);

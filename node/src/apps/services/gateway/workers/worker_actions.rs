@@ -45,8 +45,8 @@ impl WorkerAgent {
                 return self.outgoing.answer(*ask, true);
             }
             rooms.iter().for_each(|room| socket.rooms.handle_own_change(room, *joins));
-            if socket.awaits_list(&self.outgoing) {
-                self.sockets.reset_rooms(number, |_| {});
+            if socket.listed_at > self.outgoing.handled() {
+                self.sockets.correct_list(number, rooms, &mut self.outgoing);
             }
         }
         let adapter = &namespace.adapter;

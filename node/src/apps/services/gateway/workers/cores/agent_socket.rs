@@ -8,7 +8,6 @@ use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 
 use super::known_rooms::KnownRooms;
-use super::outgoing::Outgoing;
 use crate::adapter::EmitFlags;
 use crate::apps::services::gateway::protocol::{SocketAction, SocketNumber};
 use crate::socketio::Payload;
@@ -59,8 +58,8 @@ pub(crate) struct AgentSocket<N> {
     /// The ticket of the last ack for the socket that goes through the log.
     pub(crate) last_ack: u64,
     pub(super) phase: Phase,
-    /// The position of its last `rooms` frame among all frames of the link.
-    pub(super) listed_at: u64,
+    /// The position of its last list of rooms, or correction of one, among all frames of the link.
+    pub(crate) listed_at: u64,
     /// Actions with an ask, which cannot be answered before the socket is connected.
     deferred: Vec<SocketAction>,
     deferred_bytes: usize,
@@ -83,11 +82,6 @@ impl<N: AsRef<str>> AgentSocket<N> {
 
     pub(crate) fn phase(&self) -> Phase {
         self.phase
-    }
-
-    /// Whether a `rooms` frame is under way. It would undo a change that the worker makes now.
-    pub(crate) fn awaits_list(&self, outgoing: &Outgoing) -> bool {
-        self.listed_at > outgoing.handled()
     }
 
     pub(crate) fn may_defer(&self) -> bool {

@@ -79,7 +79,7 @@ impl LinkPhase {
         self.close_slots.is_some()
     }
 
-    /// Returns the delay of a planned close. With `awaits_client`, `drain` waits until it has ended.
+    /// Returns the delay of a planned close. With `awaits_client`, `drain` waits for its end.
     pub(crate) fn plan_close(&mut self, awaits_client: bool, now: Instant) -> Duration {
         let mut delay = Duration::ZERO;
         if let Some((next, interval)) = &mut self.close_slots {

@@ -106,7 +106,7 @@ impl Outgoing {
         }
     }
 
-    /// Takes the next router's share of a `done` for `left` frames. Call it until it returns `None`.
+    /// Takes the next router's share of a `done` for `left` frames. Repeat until `None`.
     pub(crate) fn pop_done(&mut self, left: &mut usize) -> Option<(RouterSlot, usize)> {
         while *left > 0
             && let Some((origin, count)) = self.origins.pop_front()

@@ -183,6 +183,24 @@ impl<N: AsRef<str>> Sockets<N> {
         }
     }
 
+    /// Repeats a change of the worker, because a frame that is under way may undo it.
+    pub(crate) fn correct_list(
+        &mut self,
+        number: SocketNumber,
+        rooms: &[ByteString],
+        outgoing: &mut Outgoing,
+    ) {
+        let Some(socket) = self.get_mut(number).filter(|_| outgoing.has_capacity()) else {
+            return self.reset_rooms(number, |_| {});
+        };
+        for room in rooms {
+            let name = Json(name_for_worker(room));
+            let is_member = socket.rooms.contains(room);
+            outgoing.queue_frame("room", format_args!("{number},{name},{is_member}"));
+        }
+        socket.listed_at = outgoing.handled() + outgoing.unhandled() as u64;
+    }
+
     /// Changes the rooms of a socket. The worker then gets all of them.
     pub(crate) fn reset_rooms(
         &mut self,
