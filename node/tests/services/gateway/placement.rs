@@ -146,7 +146,12 @@ async fn all_connections_of_a_key_have_one_epoch_until_it_moves() {
 
 #[tokio::test]
 async fn namespaces_of_one_connection_can_have_different_workers() {
-    let nodes = start_two(Some(Placement::Namespace)).await;
+    let nodes = start_two_with(|config| {
+        config.placement = Some(Placement::Namespace);
+        // So the first worker gets the question about the namespace.
+        config.prefer_own_workers = Some(true);
+    })
+    .await;
     let mut workers = [named(&nodes[0], "first").await, named(&nodes[1], "second").await];
     let (mut client, _) = workers[0].serve(&nodes[0]).await;
     client.ask("/other", "").await;
