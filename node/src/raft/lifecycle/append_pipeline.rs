@@ -6,12 +6,13 @@
 
 use std::sync::Arc;
 
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _};
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::sync::Semaphore;
 
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::TypeConfig;
+use crate::raft::network::append_stream::up_to_first_failure;
 use crate::raft::storage::log::read_limit::entry_len;
 
 /// How many requests and bytes may wait for the disk. Beyond that, the leader waits. The requests
@@ -43,12 +44,7 @@ pub(super) fn append_all(
             append(&consensus, request).await
         })
     });
-    stream::unfold(Some(calls.buffered(MAX_REQUESTS).boxed()), |answers| async move {
-        let mut answers = answers?;
-        let answer = answers.next().await?;
-        let rest = matches!(answer, Ok(Ok(_))).then_some(answers);
-        Some((answer, rest))
-    })
+    up_to_first_failure(calls.buffered(MAX_REQUESTS).boxed())
 }
 
 /// Resolves once the entries of `request`, and all earlier ones, are stored.

@@ -101,6 +101,19 @@ impl AppendReplies {
     }
 }
 
+/// Ends and drops `results` at an error or a refusal. When openraft stops a replication, it reads
+/// them to their end, and ignores errors.
+pub(in crate::raft) fn up_to_first_failure<T, R, E>(
+    results: impl Stream<Item = Result<Result<T, R>, E>> + Unpin,
+) -> impl Stream<Item = Result<Result<T, R>, E>> {
+    stream::unfold(Some(results), |results| async move {
+        let mut results = results?;
+        let result = results.next().await?;
+        let rest = matches!(result, Ok(Ok(_))).then_some(results);
+        Some((result, rest))
+    })
+}
+
 /// The messages for `requests`, until the stream is `abandoned`.
 fn to_wire(
     requests: Outgoing<Request>,
@@ -175,6 +188,15 @@ mod tests {
             prev_log_id: Some(LogId::new_term_index(1, 8)),
             entries: vec![Entry { log_id: LogId::new_term_index(2, 9), payload }],
             leader_commit: Some(LogId::new_term_index(1, 8)),
+        }
+    }
+
+    #[test]
+    fn results_end_at_an_error_or_a_refusal() {
+        for failure in [Err("no reply"), Ok(Err("conflict"))] {
+            let results = stream::iter([Ok(Ok(1)), failure, failure]).chain(stream::pending());
+            let read = up_to_first_failure(results).collect::<Vec<_>>().now_or_never();
+            assert_eq!(read, Some(vec![Ok(Ok(1)), failure]));
         }
     }
 

@@ -1,6 +1,6 @@
 //! The messages of consensus, and the gRPC clients that send them. `lifecycle/service.rs` answers.
 
-mod append_stream;
+pub(super) mod append_stream;
 pub(super) mod client_pool;
 pub(super) mod commit_notices;
 mod heartbeat_stream;

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tracing::{info, warn};
 
-use super::append_stream::AppendReplies;
+use super::append_stream::{AppendReplies, up_to_first_failure};
 use super::client_pool::{ClientPool, ConnectionKind, NodeClient};
 use super::commit_notices::hold_until_committed;
 use super::heartbeat_stream::HeartbeatStream;
@@ -216,7 +216,7 @@ impl RaftConnection {
             };
             Some((result, (replies, client_pool)))
         });
-        Ok(Box::pin(results))
+        Ok(Box::pin(up_to_first_failure(results.boxed())))
     }
 
     /// Logs when the node has accepted no stream of entries for a while, and when that ends.
