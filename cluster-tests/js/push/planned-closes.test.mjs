@@ -53,6 +53,18 @@ async function openLine(t, choose) {
   });
   return {
     url: `http://127.0.0.1:${server.address().port}`,
+    /** Collects what the server sends on the only connection, until `pass` writes it at once. */
+    gather() {
+      const [near, far] = streams;
+      const chunks = [];
+      const collect = (chunk) => chunks.push(chunk);
+      far.unpipe(near).on("data", collect).resume();
+      const pass = () => {
+        near.write(Buffer.concat(chunks));
+        far.off("data", collect).pipe(near);
+      };
+      return { text: () => Buffer.concat(chunks).toString("latin1"), pass };
+    },
     hold: () => (held = []),
     release() {
       held.forEach((step) => step());
@@ -147,6 +159,27 @@ test("behind an HTTP balancer, a client that asks to close first loses no event"
   const scenario = { choose: () => balancer.url, options, close: reconnect(owner) };
   await assertFate(t, scenario, { handled: 2, reason: "transport error" });
   await assertFate(t, { node: older, options, close: reconnect(older) }, { handled: 2 });
+});
+
+test("a client that closes first gets its last emit once, also if it reads late", async (t) => {
+  // The line passes on the node's bytes together: at its ping, or at the invalid packet that follows without a pong.
+  for (const isLate of [false, true]) {
+    const user = randomUUID();
+    const line = await openLine(t, () => owner.url);
+    const options = { transports: ["websocket"], query: { flotilla_close: "client" }, reconnection: false };
+    const client = await untilConnected(open(t, line.url, { token: await sign(user, Date.now() + 600_000) }, options));
+    const seen = [];
+    client.on("last", () => seen.push("last")).on("disconnect", (reason) => seen.push(reason));
+    const gathered = line.gather();
+    await ok(owner, "emit", { to: { rooms: [`user:${user}`] }, event: "last" });
+    await reconnect(owner)(user);
+    const ends = isLate ? ["9"] : ["9", "\x89\0"];
+    await until("the close", () => ends.some((end) => gathered.text().endsWith(end)));
+    gathered.pass();
+    await until("the disconnect", () => client.disconnected);
+    // An event that is not dispatched by now has not moved the offset, so a recovery would repeat it.
+    assert.deepEqual(seen, ["last", "transport error"]);
+  }
 });
 
 test("an event without a handler and one for a wrong namespace are counted", async (t) => {

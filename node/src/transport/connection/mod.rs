@@ -457,7 +457,10 @@ impl ConnectionTask {
             let packet = match frame {
                 Frame::Text(text) => encoding.parse_text(text),
                 Frame::Binary(bytes) => encoding.parse_bytes(bytes),
-                Frame::Pong => continue,
+                Frame::Pong => {
+                    websocket.awaits_pong = false;
+                    continue;
+                }
                 Frame::Ping(content) => {
                     websocket.writer.answer_ping(content);
                     if is_probe {

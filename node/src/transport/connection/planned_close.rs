@@ -13,10 +13,12 @@
 //! a revoked or expired token, ends the wait at once.
 
 use std::future::poll_fn;
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::Control;
 
 use super::end_rules::{OpenWork, closing};
 use super::{ActiveTransport, ConnectionTask, Wake};
@@ -34,6 +36,20 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Engine.IO has no packet of this type. The JavaScript client closes its WebSocket when it gets
 /// one. It ignores a close packet there.
 const INVALID_PACKET: &str = "9";
+
+/// Node.js reads at most this much at once.
+const CLIENT_READ_BYTES: usize = 64 << 10;
+
+/// An invalid packet that cannot end in the same read as the packet before it. Thousands of
+/// connections may need it at once, so they share it.
+fn long_invalid_packet() -> Arc<Encoded> {
+    static SHARED: Mutex<Weak<Encoded>> = Mutex::new(Weak::new());
+    let mut shared = SHARED.lock().expect("nothing panics while it holds the packet");
+    let encode = || Encoded::engine_text(&INVALID_PACKET.repeat(CLIENT_READ_BYTES));
+    let packet = shared.upgrade().unwrap_or_else(|| encode().into_uncompressed());
+    *shared = Arc::downgrade(&packet);
+    packet
+}
 
 /// Decides when a drain or a rebalance begins the close.
 impl ConnectionTask {
@@ -119,12 +135,35 @@ impl ConnectionTask {
         let ActiveTransport::WebSocket(websocket) = &mut self.transport else { return None };
         if self.handler.client_closes_first(NodeOnly) {
             // An HTTP proxy forwards nothing more once the node has closed its side.
-            websocket.writer.pending.push_back(Encoded::engine_text(INVALID_PACKET));
-            self.write();
-            return Some(());
+            return self.make_client_close(flush_by).await;
         }
         let finished = websocket.finish(closing(cause, websocket.needs_close_frame), flush_by);
         self.registration.phases().until_cut_off(finished).await?.then_some(())
+    }
+
+    /// Sends the invalid packet, once a pong shows that the client has read the earlier packets.
+    ///
+    /// The client closes at once, but dispatches an event a tick later. If one read had both, the
+    /// client would keep the event without its offset, and a recovery would repeat it.
+    async fn make_client_close(&mut self, pong_by: Instant) -> Option<()> {
+        let ActiveTransport::WebSocket(websocket) = &mut self.transport else { return None };
+        websocket.awaits_pong = true;
+        websocket.writer.pending.push_back(Encoded::control(Control::Ping, &[]));
+        self.write();
+        while matches!(&self.transport, ActiveTransport::WebSocket(it) if it.awaits_pong)
+            && self.handle_next_input(pong_by).await.is_some()
+        {}
+        if !self.takes_last_input() {
+            return None;
+        }
+        let ActiveTransport::WebSocket(websocket) = &mut self.transport else { return None };
+        websocket.writer.pending.push_back(if websocket.awaits_pong {
+            long_invalid_packet()
+        } else {
+            Encoded::engine_text(INVALID_PACKET)
+        });
+        self.write();
+        Some(())
     }
 
     /// Waits for the next input, and handles it. Returns `None` if the client is not served any

@@ -43,6 +43,8 @@ pub(crate) struct WebSocket {
     client: ClientSide,
     /// The result of [`needs_close_frame`] for its handshake.
     pub(crate) needs_close_frame: bool,
+    /// The node has sent a WebSocket ping, and no pong has come since.
+    pub(crate) awaits_pong: bool,
 }
 
 /// What the client gets between its last packet and the end of the stream.
@@ -94,6 +96,7 @@ impl WebSocket {
             is_finished: false,
             client: ClientSide::Open,
             needs_close_frame: false,
+            awaits_pong: false,
         }
     }
 
