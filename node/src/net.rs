@@ -19,9 +19,9 @@ mod watched_stream;
 pub use byte_stream::{BoxedIo, ByteStream};
 #[doc(hidden)]
 pub use dialer::{Dialer, InvalidAddress};
-pub(crate) use grpc_server::incoming_with_tls;
 #[doc(hidden)]
 pub use grpc_server::{Incoming, serve, tcp_incoming};
+pub(crate) use grpc_server::{WINDOW, incoming_with_tls};
 #[doc(hidden)]
 pub use http_client::send_request;
 pub(crate) use http_client::{PooledClient, send_request_through};

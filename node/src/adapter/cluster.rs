@@ -1,6 +1,7 @@
 //! Creates the adapters of this node, passes them the messages of other nodes, and reports ended
 //! sockets to the cluster.
 
+use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
@@ -9,7 +10,7 @@ use std::time::Duration;
 use foldhash::fast::FixedState;
 use futures_util::FutureExt as _;
 use hashbrown::HashMap;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{error, warn};
@@ -27,6 +28,7 @@ use super::observer::ObserverSlot;
 use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoder::Encoder;
 use super::packets::list_cache::ListCache;
+use super::peer_lags::PeerLags;
 use super::postponed_ends::PostponedEnds;
 use super::recovery::RecoveryConfig;
 use super::unconfirmed_packets::UnconfirmedPackets;
@@ -62,6 +64,9 @@ pub struct Cluster {
     broadcast_budget: InboundBudget,
     postponed_ends: Mutex<PostponedEnds>,
     unconfirmed: Mutex<UnconfirmedPackets>,
+    lags: Mutex<PeerLags>,
+    /// The number of the last marker from each peer.
+    pub(super) arrived_markers: watch::Sender<BTreeMap<NodeId, u64>>,
     encoder: Encoder,
     tasks: TaskTracker,
     pub(super) shutdown: CancellationToken,
@@ -103,6 +108,8 @@ impl Cluster {
             broadcast_budget: InboundBudget::default(),
             postponed_ends: Mutex::default(),
             unconfirmed: Mutex::default(),
+            lags: Mutex::default(),
+            arrived_markers: watch::Sender::default(),
             encoder,
             tasks,
             shutdown,
@@ -280,6 +287,7 @@ impl Cluster {
             if let Some(to) = broadcast.target.notice_receiver(&broadcast.payload) {
                 self.handle_notice(from, to, &broadcast.payload);
             }
+            self.note_if_marker(from, &broadcast);
             return self.report_no_sockets(from, &broadcast);
         };
         let reservation = self.broadcast_budget.reserve(broadcast.bytes());
@@ -352,6 +360,10 @@ impl Cluster {
 
     pub(super) fn unconfirmed(&self) -> MutexGuard<'_, UnconfirmedPackets> {
         self.unconfirmed.lock().expect("nothing panics while it holds the unconfirmed packets")
+    }
+
+    pub(super) fn lags(&self) -> MutexGuard<'_, PeerLags> {
+        self.lags.lock().expect("nothing panics while it holds the lags")
     }
 
     /// Only for [`report_ack`](Self::report_ack), which knows whether the wait has moved.

@@ -9,20 +9,23 @@
 //! handler sends after `emit(…).await` follows the packet.
 //!
 //! The task also delivers the direct packets of other nodes. Each one waits until this node has
-//! applied as much of the log as its sender had: see [`CatchUp`].
+//! applied as much of the log as its sender had: see [`CatchUp`]. On a node that lags, changes
+//! also wait for direct packets: see `namespace/direct_order.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use smallvec::{SmallVec, smallvec};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::acks::Requester;
+use super::delivery_queues::{BatchQueue, InboundBroadcast, PacketQueue};
 use super::local::room_membership::Plane;
+use super::namespace::Adapter;
 use super::namespace::fan_out::{Outgoing, OutgoingEvents};
-use super::namespace::{Adapter, InboundBroadcast};
 use super::observer::SocketChange;
 use super::packets::emit_flags::EmitFlags;
 use super::tickets::{Redeemed, RedeemedTickets, has_ticket};
@@ -40,37 +43,40 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The packets of this many batches are fetched together, at most.
 const MAX_FETCHED_BATCHES: usize = 256;
 
+struct Queues {
+    batches: BatchQueue,
+    packets: PacketQueue,
+}
+
 /// Runs until the node stops or the adapter is retired. Nothing here waits for a client, because
 /// the apply task waits for this task when `applied` is full.
 pub(super) async fn run(
     adapter: Arc<Adapter>,
-    mut applied: mpsc::Receiver<DeliveryBatch>,
-    mut inbound: mpsc::Receiver<InboundBroadcast>,
+    applied: mpsc::Receiver<DeliveryBatch>,
+    inbound: mpsc::Receiver<InboundBroadcast>,
     shutdown: CancellationToken,
 ) {
     let mut catch_up = CatchUp::default();
+    let queues =
+        &mut Queues { batches: BatchQueue::new(applied), packets: PacketQueue::new(inbound) };
     loop {
         tokio::select! {
             biased;
-            batch = applied.recv() => match batch {
+            batch = queues.batches.next() => match batch {
                 Some(batch) if has_ticket(&batch) => {
-                    let handled = handle_batches(&adapter, batch, &mut applied);
-                    shutdown.run_until_cancelled(handled).await;
+                    shutdown.run_until_cancelled(handle_batches(&adapter, batch, queues)).await;
                     // Under load, the next batch arrives during each fetch. So the direct packets
                     // that wait get their turn now, all together.
-                    let waiting = inbound.len();
-                    let broadcasts = (0..waiting).map_while(|_| inbound.try_recv().ok()).collect();
-                    catch_up.deliver(&adapter, &mut applied, broadcasts).await;
+                    queues.packets.hold_arrived();
+                    catch_up.deliver(&adapter, queues).await;
                 }
                 Some(batch) => {
-                    handle_batch(&adapter, batch, &mut RedeemedTickets::default());
+                    handle_batch(&adapter, batch, &mut RedeemedTickets::default(), queues).await;
                     continue;
                 }
                 None => return,
             },
-            Some(broadcast) = inbound.recv() => {
-                catch_up.deliver(&adapter, &mut applied, smallvec![broadcast]).await;
-            }
+            Some(()) = queues.packets.hold_any() => catch_up.deliver(&adapter, queues).await,
             () = shutdown.cancelled() => {}
         }
         // The stop may have interrupted a fetch, and no packet may follow that gap.
@@ -93,31 +99,17 @@ struct CatchUp {
 }
 
 impl CatchUp {
-    /// Delivers direct packets after the changes that their senders had, unless the node stops.
-    async fn deliver(
-        &mut self,
-        adapter: &Arc<Adapter>,
-        applied: &mut mpsc::Receiver<DeliveryBatch>,
-        broadcasts: SmallVec<[InboundBroadcast; 1]>,
-    ) {
-        let Some(index) = broadcasts.iter().map(|(_, broadcast, _)| broadcast.applied).max() else {
-            return;
-        };
-        let caught_up = self.wait_for(adapter, applied, index);
+    /// Delivers the held packets after the changes that their senders had, unless the node stops.
+    async fn deliver(&mut self, adapter: &Arc<Adapter>, queues: &mut Queues) {
+        let Some(index) = queues.packets.needed_index() else { return };
+        let caught_up = self.wait_for(adapter, queues, index);
         if adapter.cluster.shutdown.run_until_cancelled(caught_up).await.is_some() {
-            for (from, broadcast, _reservation) in broadcasts {
-                handle_broadcast(adapter, from, &broadcast);
-            }
+            queues.packets.release(index, |from, packet| handle_broadcast(adapter, from, packet));
         }
     }
 
     /// Handles committed changes up to `index`, or until it is time to give up.
-    async fn wait_for(
-        &mut self,
-        adapter: &Arc<Adapter>,
-        applied: &mut mpsc::Receiver<DeliveryBatch>,
-        index: u64,
-    ) {
+    async fn wait_for(&mut self, adapter: &Arc<Adapter>, queues: &mut Queues, index: u64) {
         let handed_over = adapter.cluster.raft.handed_over(index);
         let given_up = self.give_up(adapter, index);
         tokio::pin!(handed_over, given_up);
@@ -127,18 +119,18 @@ impl CatchUp {
                 biased;
                 () = &mut handed_over => break,
                 () = &mut given_up => break,
-                batch = applied.recv() => match batch {
-                    Some(batch) => _ = handle_batches(adapter, batch, applied).await,
+                batch = queues.batches.next() => match batch {
+                    Some(batch) => _ = handle_batches(adapter, batch, queues).await,
                     None => return,
                 },
             }
         }
         // More batches may arrive during a fetch, and the direct packet must not wait for those.
-        let mut waiting = applied.len();
+        let mut waiting = queues.batches.len();
         while waiting > 0
-            && let Ok(batch) = applied.try_recv()
+            && let Some(batch) = queues.batches.try_next()
         {
-            waiting = waiting.saturating_sub(handle_batches(adapter, batch, applied).await);
+            waiting = waiting.saturating_sub(handle_batches(adapter, batch, queues).await);
         }
     }
 
@@ -171,27 +163,31 @@ impl CatchUp {
 async fn handle_batches(
     adapter: &Arc<Adapter>,
     first: DeliveryBatch,
-    applied: &mut mpsc::Receiver<DeliveryBatch>,
+    queues: &mut Queues,
 ) -> usize {
     if !has_ticket(&first) {
-        handle_batch(adapter, first, &mut RedeemedTickets::default());
+        handle_batch(adapter, first, &mut RedeemedTickets::default(), queues).await;
         return 1;
     }
-    let waiting = std::iter::from_fn(|| applied.try_recv().ok());
+    let waiting = std::iter::from_fn(|| queues.batches.try_next());
     let batches: Vec<_> = [first].into_iter().chain(waiting).take(MAX_FETCHED_BATCHES).collect();
     let count = batches.len();
     let redeemer = adapter.redeemer();
     let redeemed = Box::pin(redeemer.redeem_tickets(redeemer.find_wanted(&batches)));
     let mut tickets = redeemed.await;
-    batches.into_iter().for_each(|batch| handle_batch(adapter, batch, &mut tickets));
+    for batch in batches {
+        handle_batch(adapter, batch, &mut tickets, queues).await;
+    }
     count
 }
 
-fn handle_batch(
+async fn handle_batch(
     adapter: &Arc<Adapter>,
     DeliveryBatch { batch, handled: _batch_guard }: DeliveryBatch,
     tickets: &mut RedeemedTickets,
+    queues: &mut Queues,
 ) {
+    let markers = adapter.cluster.raft.awaited_markers();
     for Delivery { news: event, waiter } in batch {
         match event {
             DeliveryEvent::Applied(last, Effect::Ticket(ticket, sender)) => match tickets.next() {
@@ -205,7 +201,19 @@ fn handle_batch(
                     adapter.redeemer().close_recipients(&ticket, sender.node, tickets)
                 }
             },
-            DeliveryEvent::Applied(position, effect) => handle_in_order(adapter, position, effect),
+            DeliveryEvent::Applied(position @ LogPosition { index, .. }, effect) => {
+                // The connection may have sockets in namespaces that still await direct packets.
+                if matches!(effect, Effect::Close { .. } | Effect::Disconnect { close: true, .. })
+                    && markers.has_any_up_to(index)
+                {
+                    hold_changes(adapter, queues, index, markers.wait_up_to(index).boxed()).await;
+                }
+                handle_in_order(adapter, position, effect);
+            }
+            DeliveryEvent::Marker(marker) => {
+                let arrival = adapter.cluster.wait_for_marker(&adapter.name, &marker);
+                hold_changes(adapter, queues, marker.index, arrival.boxed()).await;
+            }
             DeliveryEvent::Registered => adapter.handle_new_incarnation(),
             DeliveryEvent::Opening => {
                 adapter.reclaim_sockets();
@@ -216,6 +224,29 @@ fn handle_batch(
             waiter.resolve(Ok(outcome));
         }
     }
+}
+
+/// Delivers only the direct packets that precede the log entry `index`, until `end` resolves.
+async fn hold_changes(
+    adapter: &Adapter,
+    queues: &mut Queues,
+    index: u64,
+    mut end: BoxFuture<'_, ()>,
+) {
+    let Queues { batches, packets } = queues;
+    let deliver = |from, packet: &Broadcast| handle_broadcast(adapter, from, packet);
+    loop {
+        packets.release(index - 1, deliver);
+        tokio::select! {
+            biased;
+            () = &mut end => break,
+            () = adapter.cluster.shutdown.cancelled() => break,
+            Some(()) = batches.hold_next() => {}
+            Some(()) = packets.hold_next() => {}
+        }
+    }
+    packets.hold_arrived();
+    packets.release(index - 1, deliver);
 }
 
 fn handle_in_order(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) {

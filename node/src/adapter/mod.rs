@@ -12,20 +12,24 @@
 //! - `recovery`: gives a client that lost its connection its socket back.
 //! - `tickets`: fetches the packets that travel beside the log.
 //! - `delivery`: the task that acts on committed changes of one namespace.
+//! - `delivery_queues`: the changes and direct packets that wait for that task.
 //! - `cluster`: all adapters of this node, and what they share.
 //! - `postponed_ends`: the ends of sockets that `cluster` must propose again.
 //! - `unconfirmed_packets`: the nodes to which direct packets may still be on their way.
+//! - `peer_lags`: the nodes that get direct packets later than others.
 //! - `observer`: the hooks for the command `watch`.
 //! - `node_messages`: questions, calls and notices between nodes.
 
 mod acks;
 mod cluster;
 mod delivery;
+mod delivery_queues;
 mod local;
 mod namespace;
 mod node_messages;
 mod observer;
 mod packets;
+mod peer_lags;
 mod postponed_ends;
 mod recovery;
 mod tickets;

@@ -113,7 +113,7 @@ impl<'a> LookAhead<'a> {
 fn effects(batch: &DeliveryBatch) -> impl Iterator<Item = &Effect> {
     batch.batch.iter().filter_map(|delivery| match &delivery.news {
         DeliveryEvent::Applied(_, effect) => Some(effect),
-        DeliveryEvent::Registered | DeliveryEvent::Opening => None,
+        DeliveryEvent::Registered | DeliveryEvent::Opening | DeliveryEvent::Marker(_) => None,
     })
 }
 

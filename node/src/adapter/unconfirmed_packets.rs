@@ -27,11 +27,18 @@ pub(super) struct UnconfirmedPackets {
     slow_waits: BTreeMap<NodeId, u8>,
     /// No change waits for these nodes.
     overdue: Vec<NodeId>,
+    last_marker: u64,
 }
 
 impl UnconfirmedPackets {
     pub(super) fn is_empty(&self) -> bool {
         self.sent.is_empty()
+    }
+
+    /// Each proposal raises the applied index, so these numbers also grow across a restart.
+    pub(super) fn next_marker(&mut self, applied_index: u64) -> u64 {
+        self.last_marker = applied_index.max(self.last_marker + 1);
+        self.last_marker
     }
 
     pub(super) fn note_filter(&mut self, now: Instant) {

@@ -23,7 +23,7 @@ const SERVER_MAX_SILENCE: Duration = Duration::from_secs(5);
 
 /// The flow-control window of a stream and of its connection. With HTTP/2's default of 64 KiB, the
 /// sender of a large log entry would have to wait for the receiver twice.
-pub(super) const WINDOW: u32 = 4 << 20;
+pub(crate) const WINDOW: u32 = 4 << 20;
 
 /// How many streams may be reset by the other node before this one has accepted them. Clients that
 /// go away together end their streams together. If there are more, HTTP/2's protection against

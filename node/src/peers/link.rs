@@ -21,7 +21,7 @@ use super::peer_queue::PeerQueue;
 use super::wire::message_to_wire;
 use super::{LocalNode, Member, PeersConfig, SendError, VERSION};
 use crate::metrics;
-use crate::net::{Dialer, Progress};
+use crate::net::{Dialer, Progress, WINDOW};
 
 /// How long a peer may take to answer a hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,7 +85,15 @@ impl PeerLink {
 
     /// Whether the peer accepts messages now.
     pub(super) fn is_up(&self) -> bool {
-        self.queue.is_open()
+        self.stream().is_some()
+    }
+
+    pub(super) fn stream(&self) -> Option<u64> {
+        self.queue.reader()
+    }
+
+    pub(super) fn take_sent_bytes(&self) -> usize {
+        self.queue.take_added_bytes().min(self.queue.bytes() + WINDOW as usize)
     }
 
     pub(super) fn progress(&self) -> &Progress {

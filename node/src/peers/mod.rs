@@ -279,6 +279,16 @@ impl Peers {
         self.0.links.load().get(&node).is_some_and(|link| link.is_up())
     }
 
+    /// The number of the open stream to the peer. Messages can get lost when it changes.
+    pub(crate) fn stream_to(&self, node: NodeId) -> Option<u64> {
+        self.0.links.load().get(&node)?.stream()
+    }
+
+    /// The bytes for the peer since the last call, as far as they can still be on their way.
+    pub(crate) fn take_sent_bytes(&self, node: NodeId) -> usize {
+        self.0.links.load().get(&node).map_or(0, |link| link.take_sent_bytes())
+    }
+
     /// Whether the stream to the peer moves, but more slowly than it is filled. A message that was
     /// sent a while ago may then still arrive.
     pub(crate) fn has_backlog(&self, node: NodeId) -> bool {

@@ -26,6 +26,8 @@ pub(super) struct PeerQueue {
 struct QueuedMessages {
     messages: VecDeque<Message>,
     bytes: usize,
+    /// The size of all messages since the last `take_added_bytes`.
+    added_bytes: usize,
     /// The number of the stream that may take messages. Older streams may still run, but get none.
     reader: Option<u64>,
     streams: u64,
@@ -64,6 +66,7 @@ impl PeerQueue {
         if bytes > self.max_bytes || inner.messages.len() == self.max_messages {
             return Err(SendError::Full);
         }
+        inner.added_bytes = inner.added_bytes.saturating_add(bytes - inner.bytes);
         inner.bytes = bytes;
         inner.messages.push_back(message);
         let was_empty = inner.messages.len() == 1;
@@ -128,8 +131,12 @@ impl PeerQueue {
         Some(taken)
     }
 
-    pub(super) fn is_open(&self) -> bool {
-        self.lock().reader.is_some()
+    pub(super) fn reader(&self) -> Option<u64> {
+        self.lock().reader
+    }
+
+    pub(super) fn take_added_bytes(&self) -> usize {
+        std::mem::take(&mut self.lock().added_bytes)
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -61,6 +61,7 @@ pub(crate) use apply::packet_states::PacketState;
 pub(crate) use apply::recent_reconnects::{NewSocket, RecentReconnects, ShownToken};
 pub use base::cluster_clock::Clock;
 pub(crate) use base::cluster_clock::system_clock;
+pub(crate) use base::markers::{AwaitedMarker, AwaitedMarkers, Marker};
 pub use base::planted::{ParcelBug, PlantedBug};
 pub use base::receipt::{ProposeError, Receipt, Waiter};
 pub use lifecycle::inspect::{inspect, last_entry};
@@ -310,6 +311,10 @@ impl Raft {
     /// or were skipped by a snapshot.
     pub async fn handed_over(&self, index: u64) {
         self.shared.outputs.wait_handed_over(index).await;
+    }
+
+    pub(crate) fn awaited_markers(&self) -> &AwaitedMarkers {
+        &self.shared.outputs.awaited_markers
     }
 
     /// Whether [`handed_over`](Self::handed_over) would resolve at once.

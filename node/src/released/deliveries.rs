@@ -39,6 +39,7 @@ impl Delivery {
             }
             open::DeliveryEvent::Registered => Some(DeliveryEvent::Registered),
             open::DeliveryEvent::Opening => Some(DeliveryEvent::Opening),
+            open::DeliveryEvent::Marker(_) => None,
         };
         let Some(news) = news else {
             let (waiter, outcome) = waiter?;

@@ -5,9 +5,15 @@
 //! probe follows the packets, and the change waits for its answer. Other changes, and all changes
 //! after volatile packets, cost no round trip.
 //!
-//! The node has one proposal at a time, so all its changes share this wait. A node that is slow
-//! again and again must not delay them for ever, and is no longer waited for until it recovers.
+//! The node has one proposal at a time, so all its changes share this wait. That is right only if
+//! this node is the slow one. So from feature level 7 on, a peer that lags (`lag_checks.rs`) waits
+//! itself: a marker follows the packets, the proposal names it, and the peer's delivery task holds
+//! the changes until it arrives. If every receiver did so, a slow sender would delay them all.
+//!
+//! If this node's own waits time out, or are slow again and again, it gives the order up until the
+//! peer answers in time.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +24,31 @@ use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
 
 use super::direct_routes::names_only_sockets;
+use super::lag_checks::PROMPT;
 use crate::adapter::cluster::Cluster;
 use crate::adapter::unconfirmed_packets::{MAX_TRAVEL_TIME, SLOW_WAIT};
+use crate::limits::WarningLimit;
+use crate::peers::{Broadcast, Message};
+use crate::raft::{AwaitedMarker, Marker};
+use crate::socketio::Payload;
 use crate::state::open::Change;
 use crate::state::{Namespace, NodeId, NodeIds, State, Target};
 
 /// How soon a wait notices that its link has broken.
 const LINK_CHECK: Duration = Duration::from_millis(50);
+
+/// A marker is an empty packet to this name, which no namespace can have. `applied` is its number.
+const MARKER_NAMESPACE: &str = ",marker";
+
+static WARNINGS: WarningLimit = WarningLimit::new();
+
+/// How a sender's wait has ended.
+#[derive(PartialEq, Eq)]
+enum WaitEnd {
+    /// The packets have arrived, or are given up.
+    Over,
+    LeftToReceiver,
+}
 
 /// Where a change acts on sockets. `None` stands for all.
 struct Reach<'a> {
@@ -81,11 +105,48 @@ impl Cluster {
             if unconfirmed.is_empty() {
                 return None;
             }
-            let waits = unconfirmed
-                .into_iter()
-                .map(|(namespace, node)| cluster.clone().confirm(namespace, node, until));
-            Some(join_all(waits).map(drop).boxed())
+            Some(cluster.confirm_all(unconfirmed, until).boxed())
         }));
+    }
+
+    /// Returns the markers for the packets whose receivers must wait themselves.
+    async fn confirm_all(
+        self: Arc<Self>,
+        unconfirmed: Vec<(Namespace, NodeId)>,
+        until: Instant,
+    ) -> Vec<Marker> {
+        let waits = unconfirmed
+            .clone()
+            .into_iter()
+            .map(|(namespace, node)| self.clone().confirm(namespace, node, until));
+        let ends = join_all(waits).await;
+        let number = self.unconfirmed().next_marker(self.raft.applied_index());
+        let max_wait = until.saturating_duration_since(Instant::now());
+        let mut markers = Vec::new();
+        let mut marked = BTreeSet::new();
+        for ((namespace, to), end) in unconfirmed.into_iter().zip(ends) {
+            if end == WaitEnd::LeftToReceiver
+                && (marked.contains(&to) || self.send_marker(to, number))
+            {
+                marked.insert(to);
+                markers.push(Marker { to, namespace, number, max_wait });
+            }
+        }
+        markers
+    }
+
+    /// Returns whether the marker was queued.
+    fn send_marker(&self, to: NodeId, number: u64) -> bool {
+        let marker = Broadcast {
+            namespace: Namespace::from_static(MARKER_NAMESPACE),
+            applied: number,
+            target: Target::default(),
+            payload: Payload::default(),
+            volatile: false,
+            ack: None,
+            uncompressed: false,
+        };
+        self.peers.send(to, Message::Broadcast(marker)).is_ok()
     }
 
     fn take_unconfirmed(
@@ -120,22 +181,34 @@ impl Cluster {
         taken
     }
 
-    /// Waits until `node` has delivered what this node has sent, its link breaks, or `until`.
-    async fn confirm(self: Arc<Self>, namespace: Namespace, node: NodeId, until: Instant) {
+    /// Waits until `node` has delivered what this node has sent, its link breaks, it turns out to
+    /// lag, or `until`.
+    async fn confirm(
+        self: Arc<Self>,
+        namespace: Namespace,
+        node: NodeId,
+        until: Instant,
+    ) -> WaitEnd {
         if !self.peers.is_up(node) {
-            return;
+            return WaitEnd::Over;
+        }
+        let is_lagging = || self.lags().of(node).is_lagging();
+        if is_lagging() {
+            self.check_lag(&namespace, node);
+            return WaitEnd::LeftToReceiver;
         }
         let start = Instant::now();
         let mut answers =
             pin!(self.send_probe(namespace.clone(), &[node], 0).answers(MAX_TRAVEL_TIME));
         let is_confirmed = loop {
-            match timeout_at(until.min(Instant::now() + LINK_CHECK), &mut answers).await {
+            match timeout_at(until.min(Instant::now() + PROMPT), &mut answers).await {
                 Ok(answers) => break answers.is_complete,
-                Err(_elapsed) if !self.peers.is_up(node) => return,
+                Err(_elapsed) if !self.peers.is_up(node) => return WaitEnd::Over,
+                Err(_elapsed) if is_lagging() => return WaitEnd::LeftToReceiver,
+                Err(_elapsed) if Instant::now() < until => self.check_lag(&namespace, node),
                 // Changes that are about to expire say nothing about the node.
-                Err(_elapsed) if Instant::now() >= until && until < start + SLOW_WAIT => return,
-                Err(_elapsed) if Instant::now() >= until => break false,
-                Err(_elapsed) => {}
+                Err(_elapsed) if until < start + SLOW_WAIT => return WaitEnd::Over,
+                Err(_elapsed) => break false,
             }
         };
         // On a link that is full, the time is that of the packets, and not of the node.
@@ -148,14 +221,16 @@ impl Cluster {
             );
             self.spawn(self.clone().wait_for_recovery(namespace, node));
         }
+        WaitEnd::Over
     }
 
     async fn wait_for_recovery(self: Arc<Self>, namespace: Namespace, node: NodeId) {
         loop {
             tokio::time::sleep(SLOW_WAIT).await;
-            if !self.peers.is_up(node) {
+            if !self.peers.is_up(node) || self.lags().of(node).is_lagging() {
                 break;
             }
+            self.check_lag(&namespace, node);
             let probe = self.send_probe(namespace.clone(), &[node], self.raft.applied_index());
             if probe.answers(SLOW_WAIT).await.is_complete {
                 break;
@@ -163,6 +238,40 @@ impl Cluster {
         }
         self.unconfirmed().note_recovered(node);
         info!(peer = node, "changes wait for direct packets to the node again");
+    }
+}
+
+/// The receiver's side.
+impl Cluster {
+    /// All earlier packets of the sender must be in the queues of their namespaces.
+    pub(in crate::adapter) fn note_if_marker(&self, from: NodeId, packet: &Broadcast) {
+        if packet.namespace == MARKER_NAMESPACE {
+            self.arrived_markers.send_modify(|last| _ = last.insert(from, packet.applied));
+        }
+    }
+
+    /// Waits until the marker or a later one has arrived, its link breaks, or its deadline.
+    pub(in crate::adapter) async fn wait_for_marker(
+        &self,
+        namespace: &Namespace,
+        marker: &AwaitedMarker,
+    ) {
+        let &AwaitedMarker { from, number, deadline, .. } = marker;
+        let mut arrived = self.arrived_markers.subscribe();
+        while self.peers.is_up(from) {
+            let arrival = arrived.wait_for(|last| last.get(&from) >= Some(&number));
+            if timeout_at(deadline.min(Instant::now() + LINK_CHECK), arrival).await.is_ok() {
+                return;
+            }
+            let now = Instant::now();
+            self.lags().of(from).note_late_marker(now);
+            if now >= deadline {
+                if WARNINGS.admit(namespace) {
+                    warn!(peer = from, ?namespace, "changes overtake direct packets that are late");
+                }
+                return;
+            }
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! - `emits`: sends a packet through the log or directly, and queues the ack of a handler behind it.
 //! - `direct_routes`: chooses the nodes that get a direct packet.
 //! - `direct_order`: holds changes back until earlier direct packets have arrived.
+//! - `lag_checks`: finds out which end of a link delays direct packets.
 //! - `fan_out`: puts a packet into the outboxes of this node.
 //! - `probes`: waits until the other nodes have applied this node's changes.
 //! - `watchers`: sends the list of a room's members to a new watcher.
@@ -12,6 +13,7 @@ mod direct_order;
 mod direct_routes;
 pub(super) mod emits;
 pub(super) mod fan_out;
+mod lag_checks;
 pub(super) mod probes;
 pub(super) mod sockets;
 mod watchers;
@@ -26,12 +28,12 @@ use tokio::sync::mpsc;
 
 use super::acks::pending_packets::PendingPackets;
 use super::cluster::Cluster;
+use super::delivery_queues::InboundBroadcast;
 use super::local::Local;
 use super::local::connecting::ConnectingMap;
 use super::local::phase::Phase;
 use super::local::recipient::Recipient;
 use super::local::room_membership::Plane;
-use super::node_messages::inbound_budget::Reservation;
 use super::observer::SocketChange;
 use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoded::Encoded;
@@ -40,15 +42,11 @@ use super::packets::projection::Projection;
 use super::recovery::offsets::Stamper;
 use super::recovery::{Recovery, RecoveryConfig};
 use super::tickets::Redeemer;
-use crate::peers::Broadcast;
 use crate::raft::{Receipt, UnhandledBatches};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::open::Change;
 use crate::state::{Namespace, NodeId, SocketId, State, Target};
-
-/// A broadcast that waits for the delivery task, with its sender and its share of the budget.
-pub(super) type InboundBroadcast = (NodeId, Broadcast, Reservation);
 
 type LastRoomsListener = Box<dyn Fn(SocketId, Vec<ByteString>) + Send + Sync>;
 

@@ -80,6 +80,16 @@ impl Cluster {
         peers: &[NodeId],
         applied: u64,
     ) -> AnswersFuture {
+        self.send_padded_probe(namespace, peers, applied, 0)
+    }
+
+    pub(super) fn send_padded_probe(
+        &self,
+        namespace: Namespace,
+        peers: &[NodeId],
+        applied: u64,
+        padding_bytes: usize,
+    ) -> AnswersFuture {
         let (key, answers) = self.ack_collectors.open();
         self.ack_collectors.feed(key, |collector| collector.handle_asked(peers.iter().copied()));
         let room = ByteString::from_static(ROOM);
@@ -92,7 +102,7 @@ impl Cluster {
                 filter: None,
             },
             payload: Payload {
-                json: ByteString::from_static(r#"["probe"]"#),
+                json: format!(r#"["probe"{}]"#, " ".repeat(padding_bytes)).into(),
                 attachments: Vec::new(),
             },
             volatile: false,

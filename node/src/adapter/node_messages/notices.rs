@@ -13,7 +13,7 @@ use crate::state::open::Change;
 use crate::state::{AddressedNotice, Namespace, NodeId, Packet, Target};
 
 /// No namespace has a comma in its name. So a notice with this name waits for no delivery task.
-const NO_NAMESPACE: &str = ",";
+pub(in crate::adapter) const NO_NAMESPACE: &str = ",";
 
 impl Cluster {
     /// Sets the function that gets the notices for this node. Only the first call has an effect.

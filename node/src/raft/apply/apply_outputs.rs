@@ -17,6 +17,7 @@ use super::own_registration::RegistrationCell;
 use super::packet_states::PacketStates;
 use super::recent_reconnects::RecentReconnects;
 use crate::raft::base::failure_cause::FailureCause;
+use crate::raft::base::markers::AwaitedMarkers;
 use crate::raft::base::planted::Planted;
 use crate::raft::base::receipt::Receipt;
 use crate::state::open::{Change, Effect};
@@ -91,6 +92,7 @@ pub(crate) struct ApplyOutputs {
     /// so another number belongs to an earlier registration or process.
     boot: AtomicU64,
     pub(crate) waiters: InFlightWaiters,
+    pub(crate) awaited_markers: AwaitedMarkers,
     pub(crate) own_packets: OwnPackets,
     pub(crate) packet_states: PacketStates,
     pub(crate) registration: RegistrationCell,
@@ -115,6 +117,7 @@ impl ApplyOutputs {
             me,
             boot: AtomicU64::new(0),
             waiters: InFlightWaiters::default(),
+            awaited_markers: AwaitedMarkers::default(),
             own_packets: OwnPackets::default(),
             packet_states: PacketStates::default(),
             registration: RegistrationCell::default(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use crate::raft::base::markers::AwaitedMarker;
 use crate::raft::base::receipt::Waiter;
 use crate::state::LogPosition;
 use crate::state::open::{Effect, Outcome};
@@ -47,6 +48,8 @@ pub(crate) enum DeliveryEvent {
     /// The proposal queue is about to open. The task must first propose the changes that give this
     /// node its connected sockets back.
     Opening,
+    /// The next changes follow direct packets that may still be on their way.
+    Marker(AwaitedMarker),
 }
 
 /// Counts the batches that the delivery task of a namespace was given and is not done with.

@@ -9,9 +9,10 @@ use super::delivery_batch::{Delivery, DeliveryEvent};
 use super::own_registration::OwnRegistration;
 use super::view::SharedState;
 use crate::raft::base::failure_cause::FailureCause;
+use crate::raft::base::markers::Marker;
 use crate::raft::base::receipt::Waiter;
 use crate::state::open::{Applied, Effect, Outcome};
-use crate::state::{Incarnation, LogPosition, Namespace, Owner, State};
+use crate::state::{Incarnation, LogPosition, Namespace, NodeId, Owner, State};
 
 /// The effects of entries that are applied together.
 #[derive(Debug, Default)]
@@ -38,6 +39,21 @@ impl EffectBatch {
     /// Notes that the row of a node has changed without an effect that says so.
     pub(crate) fn note_changed_peers(&mut self) {
         self.peers_changed = true;
+    }
+
+    /// Adds the markers that the proposal at `index` names for this node. Its results must follow.
+    pub(crate) fn add_markers(
+        &mut self,
+        outputs: &ApplyOutputs,
+        index: u64,
+        proposer: NodeId,
+        markers: &[Marker],
+    ) {
+        let is_live = self.registration.live.is_some();
+        for marker in markers.iter().filter(|marker| is_live && marker.to == outputs.me) {
+            let awaited = outputs.awaited_markers.add(index, proposer, marker);
+            self.push(&marker.namespace, Delivery::of(DeliveryEvent::Marker(awaited)));
+        }
     }
 
     /// Adds the results of one change, which `proposer` proposed and which was applied at

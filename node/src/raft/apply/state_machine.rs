@@ -22,7 +22,7 @@ use crate::net::Progress;
 use crate::raft::base::types::{
     Entry, LogId, ProposalResult, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
-use crate::raft::network::wire::decode_proposal;
+use crate::raft::network::wire::{decode_proposal, decode_with_markers};
 use crate::raft::storage::log::SyncWaiter;
 use crate::raft::storage::snapshot_files::{Snapshots, decode_state};
 use crate::state::open::{Applied, Change, Proposal};
@@ -116,7 +116,8 @@ impl StateMachine {
             // A proposal that cannot be read stops the node: a newer version wrote it, or it is
             // damaged. If the node skipped it, its state would differ from that of the other nodes.
             EntryPayload::Normal(data) => {
-                let mut proposal = decode_proposal(&data.0)?;
+                let (mut proposal, markers) = decode_with_markers(&data.0)?;
+                batch.add_markers(&self.outputs, index, proposal.node, &markers);
                 let last_seq =
                     |node| self.view.read_state(|state| Some(state.node(node)?.last_seq));
                 self.outputs.planted.renumber(&mut proposal, last_seq);

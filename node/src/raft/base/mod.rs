@@ -6,6 +6,7 @@ pub(super) mod disk_times;
 mod election_pace;
 pub(super) mod failure_cause;
 pub(super) mod lag;
+pub(super) mod markers;
 pub(super) mod planted;
 pub(super) mod receipt;
 pub(super) mod runtime;

@@ -8,11 +8,13 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::queue_contents::QueuedChange;
+use crate::raft::base::markers::Marker;
 use crate::state::open::Change;
 
 /// Gets the changes of a proposal. Returns what they must wait for, which ends by the given time.
+/// The wait results in the markers that the proposal must name.
 pub(crate) type GateCheck = Box<
-    dyn Fn(&mut dyn Iterator<Item = &Change>, Instant) -> Option<BoxFuture<'static, ()>>
+    dyn Fn(&mut dyn Iterator<Item = &Change>, Instant) -> Option<BoxFuture<'static, Vec<Marker>>>
         + Send
         + Sync,
 >;
@@ -32,7 +34,7 @@ impl Gate {
         changes: &[QueuedChange],
         timeout: Duration,
         extend: impl FnOnce(Instant) -> Instant,
-    ) -> Option<BoxFuture<'static, ()>> {
+    ) -> Option<BoxFuture<'static, Vec<Marker>>> {
         let check = self.0.get()?;
         let now = Instant::now();
         let first = changes.iter().find(|queued| queued.persists_for.is_none());

@@ -23,9 +23,10 @@ use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::own_registration::OwnRegistration;
 use crate::raft::base::cluster_clock::Clock;
 use crate::raft::base::failure_cause::FailureCause;
+use crate::raft::base::markers::Marker;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::types::ProposalResult;
-use crate::raft::network::wire::encode_proposal;
+use crate::raft::network::wire::encode_with_markers;
 use crate::raft::parcels::Parcels;
 use crate::state::open::Proposal;
 use crate::state::{Incarnation, NodeId, Owner};
@@ -157,10 +158,11 @@ impl<P: Propose> ProposeTask<P> {
                     if !queued.is_empty() {
                         let extend = |deadline| self.deadlines.extend(deadline, &self.queue);
                         let timeout = self.queue.timeout();
-                        if let Some(wait) = self.queue.gate.wait(&queued, timeout, extend) {
-                            wait.await;
-                        }
-                        return self.number_changes(incarnation, queued).await;
+                        let markers = match self.queue.gate.wait(&queued, timeout, extend) {
+                            Some(wait) => wait.await,
+                            None => Vec::new(),
+                        };
+                        return self.number_changes(incarnation, queued, &markers).await;
                     }
                     if has_taken {
                         continue;
@@ -183,6 +185,7 @@ impl<P: Propose> ProposeTask<P> {
         &mut self,
         incarnation: Incarnation,
         queued: Vec<QueuedChange>,
+        markers: &[Marker],
     ) -> InFlight {
         if self.incarnation != incarnation {
             self.incarnation = incarnation;
@@ -206,7 +209,7 @@ impl<P: Propose> ProposeTask<P> {
         if let Some(parcels) = &self.parcels {
             self.outputs.own_packets.set(proposer, parcels.pack(&mut proposal).await);
         }
-        let bytes = encode_proposal(&proposal);
+        let bytes = encode_with_markers(&proposal, markers);
         InFlight { incarnation, last_seq, bytes, changes, deadline, started, persists }
     }
 

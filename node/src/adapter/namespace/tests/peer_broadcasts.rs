@@ -3,6 +3,7 @@
 use tokio::time::Instant;
 
 use super::*;
+use crate::peers::Broadcast;
 use crate::state::FeatureLevel;
 
 impl Node {

@@ -62,7 +62,7 @@ struct NodeServices {
     wait_warnings: Vec<String>,
     /// How long the oldest event has waited for the webhook, if that is too long.
     webhook_backlog_seconds: Option<u64>,
-    /// About the tables that are not replicated.
+    /// About the tables that are not replicated, and about slow peers.
     table_warnings: Vec<String>,
 }
 
@@ -132,7 +132,11 @@ impl ServiceMonitor {
             wait_warnings: self.wait_warnings(backlog.is_some()),
             gateway: self.gateway.as_deref().map(Gateway::report),
             webhook_backlog_seconds: backlog.map(|wait| wait.as_secs()),
-            table_warnings: self.table_warnings(|usage| !usage.is_replicated()),
+            table_warnings: [
+                self.table_warnings(|usage| !usage.is_replicated()),
+                self.cluster.lag_warnings(&self.node_name),
+            ]
+            .concat(),
         }
     }
 }

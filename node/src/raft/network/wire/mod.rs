@@ -16,7 +16,10 @@ pub(crate) use entry::{
     meta_to_wire, transfer_from_wire, transfer_to_wire, vote_from_wire, vote_reply_from_wire,
     vote_reply_to_wire, vote_request_from_wire, vote_request_to_wire, vote_to_wire,
 };
-pub(crate) use proposal::{decode_change, decode_proposal, encode_change, encode_proposal};
+pub(crate) use proposal::{
+    decode_change, decode_proposal, decode_with_markers, encode_change, encode_proposal,
+    encode_with_markers,
+};
 
 use crate::state::FeatureLevel;
 

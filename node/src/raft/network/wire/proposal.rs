@@ -3,6 +3,8 @@
 //! Most changes are joins and leaves. They are written and read directly, without a protobuf
 //! message in between.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use bytestring::ByteString;
 use flotilla_proto::raft as proto;
@@ -11,6 +13,7 @@ use prost::encoding::{self, WireType};
 
 use super::WireError;
 use super::change::{change_from_wire, change_to_wire, socket_id, text};
+use crate::raft::base::markers::Marker;
 use crate::state::open::{Change, Proposal};
 use crate::state::{Rooms, SocketId};
 
@@ -22,6 +25,7 @@ mod field {
     pub(super) const FIRST_SEQ: u32 = 3;
     pub(super) const STAMP_MS: u32 = 4;
     pub(super) const CHANGES: u32 = 5;
+    pub(super) const MARKERS: u32 = 6;
     pub(super) const JOIN: u32 = 6;
     pub(super) const LEAVE: u32 = 7;
     pub(super) const SOCKET: u32 = 1;
@@ -33,6 +37,10 @@ const USUAL_CHANGE_BYTES: usize = 64;
 
 /// Encodes a proposal. The result has exactly the bytes of the message `Proposal` in `raft.proto`.
 pub(crate) fn encode_proposal(proposal: &Proposal) -> Bytes {
+    encode_with_markers(proposal, &[])
+}
+
+pub(crate) fn encode_with_markers(proposal: &Proposal, markers: &[Marker]) -> Bytes {
     let mut out = Vec::with_capacity((proposal.changes.len() + 1) * USUAL_CHANGE_BYTES);
     for (number, value) in [
         (field::NODE, proposal.node),
@@ -53,6 +61,15 @@ pub(crate) fn encode_proposal(proposal: &Proposal) -> Bytes {
                 encoding::message::encode(field::CHANGES, &change_to_wire(change), &mut out);
             }
         }
+    }
+    for marker in markers {
+        let marker = proto::Marker {
+            to: marker.to,
+            namespace: marker.namespace.to_string(),
+            number: marker.number,
+            max_wait_ms: u32::try_from(marker.max_wait.as_millis()).unwrap_or(u32::MAX),
+        };
+        encoding::message::encode(field::MARKERS, &marker, &mut out);
     }
     out.into()
 }
@@ -83,6 +100,11 @@ fn encode_rooms(kind: u32, socket: &SocketId, rooms: &[ByteString], out: &mut Ve
 /// Unknown fields are skipped. An unknown change is an error: if a node skipped it, its state
 /// would differ from that of the other nodes.
 pub(crate) fn decode_proposal(bytes: &Bytes) -> Result<Proposal, WireError> {
+    decode_with_markers(bytes).map(|(proposal, _markers)| proposal)
+}
+
+pub(crate) fn decode_with_markers(bytes: &Bytes) -> Result<(Proposal, Vec<Marker>), WireError> {
+    let mut markers = Vec::new();
     let [mut node, mut incarnation, mut first_seq, mut stamp_ms] = [0; 4];
     let mut changes = Vec::with_capacity(bytes.len() / USUAL_CHANGE_BYTES + 1);
     let mut rest: &[u8] = bytes;
@@ -100,7 +122,11 @@ pub(crate) fn decode_proposal(bytes: &Bytes) -> Result<Proposal, WireError> {
                 });
                 continue;
             }
-            (field::NODE..=field::CHANGES, _) => return Err(WireError::Malformed),
+            (field::MARKERS, WireType::LengthDelimited) => {
+                markers.push(decode_marker(decode_slice(&mut rest)?)?);
+                continue;
+            }
+            (field::NODE..=field::MARKERS, _) => return Err(WireError::Malformed),
             (unknown, wire_type) => {
                 let context = encoding::DecodeContext::default();
                 encoding::skip_field(wire_type, unknown, &mut rest, context)
@@ -110,7 +136,14 @@ pub(crate) fn decode_proposal(bytes: &Bytes) -> Result<Proposal, WireError> {
         };
         *number = decode_varint(&mut rest)?;
     }
-    Ok(Proposal { node, incarnation, first_seq, stamp_ms, changes })
+    Ok((Proposal { node, incarnation, first_seq, stamp_ms, changes }, markers))
+}
+
+fn decode_marker(bytes: &[u8]) -> Result<Marker, WireError> {
+    let proto::Marker { to, namespace, number, max_wait_ms } =
+        proto::Marker::decode(bytes).map_err(|_| WireError::Malformed)?;
+    let max_wait = Duration::from_millis(max_wait_ms.into());
+    Ok(Marker { to, namespace: namespace.into(), number, max_wait })
 }
 
 #[inline]
@@ -202,7 +235,10 @@ mod tests {
             stamp_ms: 1_700_000_000_000,
             changes: every_change(),
         };
-        assert_eq!(decode_proposal(&encode_proposal(&proposal)), Ok(proposal));
+        let max_wait = Duration::from_millis(2500);
+        let markers = vec![Marker { to: 3, namespace: "/game".into(), number: 8, max_wait }];
+        let bytes = encode_with_markers(&proposal, &markers);
+        assert_eq!(decode_with_markers(&bytes), Ok((proposal, markers)));
     }
 
     #[test]
@@ -220,6 +256,7 @@ mod tests {
                 first_seq,
                 stamp_ms,
                 changes: changes.iter().map(change_to_wire).collect(),
+                markers: Vec::new(),
             };
             let proposal = Proposal { node, incarnation, first_seq, stamp_ms, changes };
             assert_eq!(encode_proposal(&proposal), message.encode_to_vec());
