@@ -7,12 +7,14 @@
 
 mod checks;
 mod client;
+mod connection;
 mod faults;
 mod firewall;
 mod forming;
 mod frames;
 mod gateway;
 mod history;
+mod lag;
 mod machine;
 mod observer;
 mod report;
@@ -25,10 +27,13 @@ mod uplinks;
 
 pub use checks::Violation;
 pub use faults::{Fault, FaultKind};
+pub use flotilla::apps::gateway::simulated::GatewayBug;
 pub use flotilla::raft::{ParcelBug, PlantedBug};
 pub use forming::{Formed, Forming};
 pub use gateway::{Served, serve_clients};
 pub use history::{Aim, Alteration, Answer, At, ClientId, Event, History, Label};
+pub use lag::{Lag, Lagged, slow_down};
+pub use machine::choose_compatibility;
 pub use report::{Answers, Report, Returns};
 pub use restarts::{Restarted, restart_all};
 pub use run::{Coverage, Outcome, Run, Scenario};

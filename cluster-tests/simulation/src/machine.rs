@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
-use flotilla::adapter::{DeliveryMode, Encoder};
+use flotilla::adapter::DeliveryMode;
+use flotilla::apps::gateway::simulated::start_backbone;
 use flotilla::backbone::Backbone;
 use flotilla::net::{BoxedIo, Dialer, Incoming};
 use flotilla::raft::config::{ClusterConfig, RaftConfig};
 use flotilla::raft::state::SessionKeys;
 use flotilla::raft::{MemoryDisk, Options, ParcelSettings, Raft, Status, Threads};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -33,6 +33,27 @@ const SNAPSHOT_INTERVAL: u64 = 250;
 
 /// Short, so that most runs in which a disk is lost see its node replaced.
 const REPLACE_VOTER_AFTER: Duration = Duration::from_secs(10);
+
+const NEWEST_COMPATIBILITY: &str = env!("CARGO_PKG_VERSION");
+
+static COMPATIBILITY: OnceLock<String> = OnceLock::new();
+
+/// Chooses the setting `compatibility` for all machines of this process: `FLOTILLA_COMPATIBILITY`,
+/// or else the newest, except for two seeds in ten. An empty string stands for no setting.
+pub fn choose_compatibility(seed: u64) {
+    let of_seed = match seed % 10 {
+        5 => "",
+        8 => "0.1.5",
+        _ => NEWEST_COMPATIBILITY,
+    };
+    let chosen = std::env::var_os("FLOTILLA_COMPATIBILITY").unwrap_or_else(|| of_seed.into());
+    COMPATIBILITY.get_or_init(|| chosen.to_string_lossy().into_owned());
+}
+
+pub(super) fn compatibility() -> Option<&'static str> {
+    let chosen = COMPATIBILITY.get().map_or(NEWEST_COMPATIBILITY, String::as_str);
+    (!chosen.is_empty()).then_some(chosen)
+}
 
 pub(super) struct Machine {
     pub(super) number: usize,
@@ -103,10 +124,9 @@ impl Machine {
     /// Starts a node without clients.
     pub(super) async fn start(&self, tasks: &TaskTracker) -> turmoil::Result<Backbone> {
         let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
-        let (options, stop) = (self.options(), CancellationToken::new());
         let incoming = incoming(listener, self.uplinks.clone());
         let backbone =
-            Backbone::start(options, incoming, Encoder::default(), tasks.clone(), stop).await?;
+            start_backbone(self.options(), incoming, tasks.clone(), compatibility()).await?;
         backbone.raft.configure_parcels(self.parcels.clone());
         *self.raft.lock().expect("nothing panics while it holds it") =
             Arc::downgrade(&backbone.raft);

@@ -26,6 +26,7 @@ const MIN_WAIT: Duration = Duration::from_millis(2);
 #[derive(Clone, Default)]
 pub(super) struct Uplinks {
     bytes_per_second: Option<u32>,
+    only_sender: Option<IpAddr>,
     usage: Arc<Mutex<Usage>>,
 }
 
@@ -38,7 +39,12 @@ struct Usage {
 
 impl Uplinks {
     pub(super) fn limited_to(bytes_per_second: u32) -> Self {
-        Self { bytes_per_second: Some(bytes_per_second), usage: Arc::default() }
+        Self { bytes_per_second: Some(bytes_per_second), ..Self::default() }
+    }
+
+    /// Limits only the link of this machine.
+    pub(super) fn only_of(self, sender: IpAddr) -> Self {
+        Self { only_sender: Some(sender), ..self }
     }
 
     /// How many bytes the limited links have carried.
@@ -49,6 +55,9 @@ impl Uplinks {
     pub(super) fn attach(&self, stream: TcpStream) -> io::Result<BoxedIo> {
         let Some(bytes_per_second) = self.bytes_per_second else { return Ok(BoxedIo::new(stream)) };
         let (sender, uplinks) = (stream.peer_addr()?.ip(), self.clone());
+        if self.only_sender.is_some_and(|only| only != sender) {
+            return Ok(BoxedIo::new(stream));
+        }
         let (turn, wait) = (Vec::new(), None);
         Ok(BoxedIo::new(LimitedStream { stream, sender, uplinks, bytes_per_second, turn, wait }))
     }

@@ -12,7 +12,7 @@ use std::thread;
 
 use clap::ValueEnum as _;
 use serde::de::DeserializeOwned;
-use simulation::{Ailment, FIREWALL_SEEDS, Formed, Restarted, Served, Violation};
+use simulation::{Ailment, FIREWALL_SEEDS, Formed, Lag, Lagged, Restarted, Served, Violation};
 
 /// Each takes a fifth of a second.
 const SEEDS: RangeInclusive<u64> = 1..=80;
@@ -111,15 +111,72 @@ fn node_lets_its_clients_go_only_if_the_others_do_better() {
 }
 
 #[test]
-fn event_has_its_emit_and_its_ack_whenever_an_outage_ends() {
-    let (mut acks, mut moves) = (0, 0);
-    for seed in seeds().take(36) {
+fn slow_node_delays_only_itself_and_keeps_the_order_of_direct_packets() {
+    for (lag, seed) in Lag::value_variants().iter().zip(seeds().cycle()) {
+        let kind = format!("--lag={}", lag.to_possible_value().unwrap().get_name());
+        let replay = format!("{kind}: replay with FLOTILLA_SIM_SEED={seed}");
+        let result: Result<Lagged, String> = simulate(&kind, seed, &[]);
+        let Lagged { sent, received, delays_ms, blamed } = result.expect(&replay);
+        assert!(sent > 0 && received.iter().copied().eq(1..=sent), "{replay}: {received:?}");
+        // These are simulated times. Only the change that finds the slow node waits at all.
+        let delayed = delays_ms.iter().filter(|ms| **ms > 50).count();
+        assert!(delays_ms.len() > 100 && delayed <= 1, "{replay}: {delays_ms:?}");
+        let is_only_far = matches!(lag, Lag::FarReceiver | Lag::FarSender);
+        assert!(blamed.iter().eq((!is_only_far).then_some("n2")), "{replay}: {blamed:?}");
+    }
+}
+
+/// The kinds of frames in the first table below a heading of the protocol's reference.
+fn documented_kinds(heading: &str) -> Vec<&'static str> {
+    let reference = include_str!("../../../docs/worker-protocol.md");
+    let lines = reference.lines().skip_while(|line| *line != heading);
+    let is_row = |line: &&str| line.starts_with('|');
+    let rows = lines.skip_while(|line| !is_row(line)).take_while(is_row);
+    let frames = rows.flat_map(|row| row.split(" | ").next().unwrap().split("`[\"").skip(1));
+    let kinds: Vec<_> = frames.map(|frame| frame.split('"').next().unwrap()).collect();
+    assert!(kinds.len() > 20, "{heading} has only {kinds:?}");
+    kinds
+}
+
+/// Frames of the node that need a transport, tokens, a broken rule, or thousands of sockets or rooms.
+const NOT_SIMULATED: [&str; 6] =
+    ["request", "upgraded", "presence", "error", "rooms", "sockets_part"];
+
+#[test]
+fn workers_keep_their_promises_with_every_kind_of_frame() {
+    let (mut acks, mut lost_links) = (0, 0);
+    let mut unsent = documented_kinds("### From the worker");
+    let mut unreceived = documented_kinds("### From the node");
+    unreceived.retain(|kind| !NOT_SIMULATED.contains(kind));
+    let is_long = env::var_os("LONG").is_some_and(|it| it == "1");
+    for seed in seeds().take(if is_long { usize::MAX } else { 14 }) {
         let served: Served = simulate("--workers", seed, &[]);
         assert!(served.violations.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {served:#?}");
         acks += served.acks;
-        moves += usize::from(served.links > 2);
+        lost_links += served.received["welcome"].saturating_sub(2 + served.received["released"]);
+        unsent.retain(|kind| !served.sent.contains_key(*kind));
+        unreceived.retain(|kind| !served.received.contains_key(*kind));
     }
-    assert!((acks > 20_000 && moves > 5) || seeds() != SEEDS, "{acks} acks, {moves} moves");
+    if seeds() == SEEDS {
+        assert!(unsent.is_empty(), "no worker has sent {unsent:?}");
+        assert!(unreceived.is_empty(), "no worker has received {unreceived:?}");
+        assert!(acks > 10_000 && lost_links > 2, "{acks} acks, {lost_links} lost links");
+    }
+}
+
+#[test]
+fn bugs_in_draining_moving_and_refusing_are_found() {
+    for (bug, symptom) in [
+        ("drain-skips-other-nodes", "when Drained"),
+        ("move-forgets-asks", "the end of an ask"),
+        ("refused-socket-stays", "waited in vain for the end of"),
+    ] {
+        let is_found = seeds().take(8).any(|seed| {
+            let served: Served = simulate("--workers", seed, &["--gateway-bug", bug]);
+            served.violations.iter().any(|violation| violation.contains(symptom))
+        });
+        assert!(is_found || seeds() != SEEDS, "{bug} was not found");
+    }
 }
 
 #[test]

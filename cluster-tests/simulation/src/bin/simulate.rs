@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use simulation::{
-    Ailment, At, FaultKind, Forming, ParcelBug, PlantedBug, Report, Run, Scenario, restart_all,
-    serve_clients, sicken,
+    Ailment, At, FaultKind, Forming, GatewayBug, Lag, ParcelBug, PlantedBug, Report, Run, Scenario,
+    choose_compatibility, restart_all, serve_clients, sicken, slow_down,
 };
 
 /// Simulates a cluster with faults, and prints the result as one line of JSON.
@@ -28,12 +28,15 @@ struct Arguments {
     /// Simulates only a rolling restart of all machines, without clients.
     #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "bug"])]
     restarts: bool,
-    /// Simulates the gateway with workers, while a machine is cut off for about a lease.
+    /// Simulates the gateway with workers, through a deployment, a restart and two outages.
     #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "restarts", "bug"])]
     workers: bool,
     /// Simulates one long fault that kills no machine, and checks which nodes let their clients go.
     #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "restarts", "workers", "bug"])]
     sick: Option<Ailment>,
+    /// Simulates direct packets to or from one slow machine.
+    #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "restarts", "workers", "sick", "bug"])]
+    lag: Option<Lag>,
     /// The links, and what happens on them.
     #[arg(long, value_enum, default_value_t, conflicts_with_all = ["forming", "restarts", "workers"])]
     scenario: Scenario,
@@ -43,6 +46,9 @@ struct Arguments {
     /// The same for parcels.
     #[arg(long)]
     parcel_bug: Option<BugOfParcels>,
+    /// The same for the gateway.
+    #[arg(long, requires = "workers")]
+    gateway_bug: Option<GatewayBug>,
     /// Injects only faults of this kind.
     #[arg(long, value_name = "KIND")]
     only: Option<FaultKind>,
@@ -96,6 +102,7 @@ impl From<BugOfParcels> for ParcelBug {
 fn main() -> io::Result<()> {
     let arguments = Arguments::parse();
     let (seed, bug) = (arguments.seed, arguments.bug.map(PlantedBug::from));
+    choose_compatibility(seed);
     if arguments.forming {
         println!("{}", serde_json::to_string(&Forming { seed, bug }.execute())?);
         return Ok(());
@@ -108,8 +115,12 @@ fn main() -> io::Result<()> {
         println!("{}", serde_json::to_string(&sicken(ailment, seed))?);
         return Ok(());
     }
+    if let Some(lag) = arguments.lag {
+        println!("{}", serde_json::to_string(&slow_down(lag, seed))?);
+        return Ok(());
+    }
     if arguments.workers {
-        println!("{}", serde_json::to_string(&serve_clients(seed))?);
+        println!("{}", serde_json::to_string(&serve_clients(seed, arguments.gateway_bug))?);
         return Ok(());
     }
     let trouble = Duration::from_secs(arguments.trouble_seconds);

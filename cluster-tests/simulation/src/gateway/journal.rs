@@ -1,12 +1,26 @@
-//! Records what the clients of workers send and get, and checks it.
+//! Records what workers and their clients send and get, and checks it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
+
+use serde_json::Value;
 
 use super::{MACHINES, Served};
 
 /// The connection that has sent an event, and the event's number there.
 type Label = (usize, usize);
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    /// There have been only planned operations.
+    #[default]
+    Calm,
+    Faults,
+    /// Talkers send no more events.
+    Quiet,
+    /// All clients have left.
+    Empty,
+}
 
 #[derive(Clone, Default)]
 pub(super) struct Journal(Arc<Mutex<Entries>>);
@@ -14,7 +28,20 @@ pub(super) struct Journal(Arc<Mutex<Entries>>);
 #[derive(Default)]
 struct Entries {
     connections: Vec<Connection>,
-    is_quiet: bool,
+    stage: Stage,
+    last_ask: u64,
+    /// The link and the kind of each ask that has not ended.
+    open_asks: BTreeMap<u64, (String, String)>,
+    /// The asks that were open during a move.
+    moved_asks: BTreeSet<u64>,
+    /// The `auth` with which a visitor can recover a socket.
+    recoverable: Option<Value>,
+    /// The ids of the sockets that a worker of another node has ended.
+    remote_disconnects: Vec<Value>,
+    /// The sizes of each host's tables.
+    leftovers: BTreeMap<String, Vec<(&'static str, usize)>>,
+    sent: BTreeMap<String, usize>,
+    received: BTreeMap<String, usize>,
     violations: Vec<String>,
 }
 
@@ -35,6 +62,136 @@ impl Journal {
         self.0.lock().expect("nothing panics while it holds the journal")
     }
 
+    pub(super) fn enter(&self, stage: Stage) {
+        self.lock().stage = stage;
+    }
+
+    pub(super) fn violate(&self, violation: String) {
+        let time = turmoil::sim_elapsed().map(|time| format!("after {time:?}: "));
+        self.lock().violations.push(time.unwrap_or_default() + &violation);
+    }
+
+    /// For a promise that a fault may break.
+    pub(super) fn violate_if_calm(&self, violation: String) {
+        if self.lock().stage == Stage::Calm {
+            self.violate(violation);
+        }
+    }
+
+    pub(super) fn has_violations(&self) -> bool {
+        !self.lock().violations.is_empty()
+    }
+
+    pub(super) fn note_remote_disconnect(&self, id: &Value) {
+        self.lock().remote_disconnects.push(id.clone());
+    }
+
+    pub(super) fn is_disconnected_remotely(&self, id: &Value) -> bool {
+        self.lock().remote_disconnects.contains(id)
+    }
+
+    pub(super) fn add_recoverable(&self, auth: Value) {
+        self.lock().recoverable = Some(auth);
+    }
+
+    pub(super) fn take_recoverable(&self) -> Option<Value> {
+        self.lock().recoverable.take()
+    }
+
+    pub(super) fn note_leftovers(
+        &self,
+        host: &str,
+        sizes: impl Fn() -> Vec<(&'static str, usize)>,
+    ) {
+        if self.lock().stage == Stage::Empty {
+            self.lock().leftovers.insert(host.to_owned(), sizes());
+        }
+    }
+
+    pub(super) fn leftovers(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        for (host, sizes) in &self.lock().leftovers {
+            let used = sizes.iter().filter(|(_, size)| *size > 0);
+            found.extend(used.map(|(table, size)| format!("{host} has {size} {table}")));
+        }
+        found
+    }
+
+    pub(super) fn result(&self) -> Served {
+        let Entries { connections, sent, received, violations, .. } = &*self.lock();
+        let links = connections.iter().flat_map(|one| &one.heard).map(|(_, link)| link);
+        Served {
+            outages_ms: Vec::new(),
+            acks: connections.iter().map(|one| one.acks.len()).sum(),
+            links: BTreeSet::from_iter(links).len(),
+            sent: sent.clone(),
+            received: received.clone(),
+            violations: violations.iter().take(10).cloned().collect(),
+        }
+    }
+}
+
+/// The frames and asks of workers.
+impl Journal {
+    pub(super) fn count_sent(&self, frames: &[Value]) {
+        for kind in frames.iter().filter_map(|frame| frame[0].as_str()) {
+            *self.lock().sent.entry(kind.to_owned()).or_default() += 1;
+        }
+    }
+
+    pub(super) fn count_received(&self, kind: &str) {
+        *self.lock().received.entry(kind.to_owned()).or_default() += 1;
+    }
+
+    pub(super) fn received(&self, kind: &str) -> usize {
+        self.lock().received.get(kind).copied().unwrap_or(0)
+    }
+
+    pub(super) fn begin_ask(&self, link: &str, kind: &str) -> u64 {
+        let Entries { last_ask, open_asks, .. } = &mut *self.lock();
+        *last_ask += 1;
+        open_asks.insert(*last_ask, (link.to_owned(), kind.to_owned()));
+        *last_ask
+    }
+
+    pub(super) fn answer_ask(&self, ask: u64) {
+        if !self.lock().open_asks.contains_key(&ask) {
+            self.violate(format!("ask {ask} got an answer after its end"));
+        }
+    }
+
+    pub(super) fn end_ask(&self, ask: u64, is_complete: bool) {
+        let was_open = self.lock().open_asks.remove(&ask).is_some();
+        // The protocol allows this when the node that a worker has left is lost.
+        let may_repeat = !was_open && !is_complete && self.lock().moved_asks.remove(&ask);
+        if !was_open && !may_repeat {
+            self.violate(format!("ask {ask} ended twice, now with {is_complete}"));
+        }
+    }
+
+    pub(super) fn note_move(&self) {
+        let Entries { open_asks, moved_asks, .. } = &mut *self.lock();
+        moved_asks.extend(open_asks.keys());
+    }
+
+    pub(super) fn end_link(&self, link: &str) {
+        self.lock().open_asks.retain(|_, (asker, _)| asker != link);
+    }
+
+    pub(super) fn last_ask(&self) -> u64 {
+        self.lock().last_ask
+    }
+
+    /// Describes the oldest open ask, up to the number `last`.
+    pub(super) fn open_ask(&self, last: u64) -> Option<String> {
+        let entries = self.lock();
+        let (ask, (link, kind)) = entries.open_asks.range(..=last).next()?;
+        Some(format!("{kind} of {link}, number {ask}"))
+    }
+}
+
+/// The events of talkers.
+impl Journal {
     pub(super) fn connect(&self, place: usize) -> usize {
         let connections = &mut self.lock().connections;
         let said_before = connections.iter().map(|other| other.said).collect();
@@ -45,7 +202,7 @@ impl Journal {
     /// The number of the connection's next event, unless the run is ending.
     pub(super) fn say(&self, own: usize) -> Option<usize> {
         let mut entries = self.lock();
-        (!entries.is_quiet).then(|| {
+        (entries.stage < Stage::Quiet).then(|| {
             entries.connections[own].said += 1;
             entries.connections[own].said - 1
         })
@@ -68,12 +225,8 @@ impl Journal {
         }
     }
 
-    pub(super) fn end(&self, own: usize) {
-        self.lock().connections[own].has_ended = true;
-    }
-
-    pub(super) fn stop_talking(&self) {
-        self.lock().is_quiet = true;
+    pub(super) fn end(&self, place: usize) {
+        self.lock().connections.iter_mut().for_each(|one| one.has_ended |= one.place == place);
     }
 
     /// How many acks the client at each place has got.
@@ -92,9 +245,8 @@ impl Journal {
         self.lock().connections.iter().all(|one| one.has_ended || one.acks.len() == one.said)
     }
 
-    pub(super) fn check(&self, has_placement: bool, served: &mut Served) {
+    pub(super) fn check_talkers(&self, has_placement: bool) {
         let Entries { connections, violations, .. } = &mut *self.lock();
-        let mut links = BTreeSet::new();
         for (own, connection) in connections.iter().enumerate() {
             let mut last_numbers = BTreeMap::new();
             for ((sender, number), _) in &connection.heard {
@@ -107,7 +259,6 @@ impl Journal {
             if has_placement && BTreeSet::from_iter(&turns).len() < turns.len() {
                 violations.push(format!("{own} heard two workers serve one key at a time"));
             }
-            links.extend(turns);
             if connection.has_ended {
                 continue;
             }
@@ -122,8 +273,5 @@ impl Journal {
             let unanswered = (0..connection.said).find(|n| !connection.acks.contains(n));
             violations.extend(unanswered.map(|n| format!("{own} stayed, and got no ack of {n}")));
         }
-        served.links = links.len();
-        served.acks = connections.iter().map(|one| one.acks.len()).sum();
-        served.violations = violations.iter().take(10).cloned().collect();
     }
 }

@@ -1,31 +1,36 @@
-//! Simulates the gateway: routers, agents and their channels, with two workers and six clients.
+//! Simulates the gateway: routers, agents and their channels, with two workers and nine clients.
 //!
-//! One machine is cut off twice, for a time from a sixth to twice the lease. The seed chooses the
-//! machine, the times, where the workers are, and whether there is placement. Clients check each
-//! ack against the emit that belongs to it.
+//! 1. A worker is deployed, and a node restarts. No client may notice more than the manual says.
+//! 2. A machine is cut off twice, for a time from a sixth to twice the lease, and sometimes in the
+//!    middle of such an operation.
+//! 3. All clients leave. Each ask must end, and nothing may remain of the sockets.
+//!
+//! The seed chooses the machines, the times, the [`Setup`], and the frames of the workers.
 
+mod application;
 mod journal;
+mod process;
 mod talker;
+mod visitor;
 mod worker;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use flotilla::apps::gateway::{Placement, simulated};
-use flotilla::net::BoxedIo;
+use flotilla::apps::gateway::simulated::GatewayBug;
 use flotilla::raft::MemoryDisk;
 use flotilla::raft::config::ClusterConfig;
 use flotilla::random::{self, Sequence};
-use flotilla::server::{Io, SessionConfig, Settings};
 use serde::{Deserialize, Serialize};
-use tokio_util::task::TaskTracker;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 use turmoil::Sim;
-use turmoil::net::TcpListener;
 
 use super::faults::simulated_network;
 use super::machine::{Machine, name};
-use journal::Journal;
+use journal::{Journal, Stage};
 
 const MACHINES: usize = 3;
 const WORKERS: [&str; 2] = ["w0", "w1"];
@@ -33,7 +38,7 @@ const WORKER_PORT: u16 = 7001;
 const TICK: Duration = Duration::from_millis(4);
 
 /// How long the cluster may take to serve all clients, and to answer their last events.
-const PATIENCE: Duration = Duration::from_secs(40);
+const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The result of a run with workers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,107 +47,188 @@ pub struct Served {
     pub acks: usize,
     /// How many links of workers have handled events.
     pub links: usize,
+    /// The frames of the workers, by kind.
+    pub sent: BTreeMap<String, usize>,
+    /// The frames for the workers, by kind.
+    pub received: BTreeMap<String, usize>,
     pub violations: Vec<String>,
 }
 
-/// Runs one seed.
-pub fn serve_clients(seed: u64) -> Served {
-    let _seeded = random::seed_thread(seed);
-    let (mut draw, journal) = (Sequence::new(seed), Journal::default());
-    let has_placement = seed.is_multiple_of(3);
-    let mut sim = simulated_network(seed, TICK);
-    for number in 0..MACHINES {
-        let disk = MemoryDisk::slow(Duration::from_millis(3));
-        let (machine, journal) = (Machine::idle(number, MACHINES, MACHINES, disk), journal.clone());
-        machine.skip_released_version();
-        let placement = has_placement.then_some(Placement::Single);
-        sim.host(name(number), move || run(machine.clone(), placement.clone(), journal.clone()));
-    }
-    for (host, first_machine) in WORKERS.into_iter().zip([0, draw.below(2) as usize]) {
-        sim.host(host, move || worker::run(host, first_machine));
-    }
-    let mut served = Served::default();
-    let stalled = make_trouble(&mut sim, &mut draw, &journal, &mut served.outages_ms).err();
-    journal.check(has_placement, &mut served);
-    served.violations.extend(stalled);
-    served
-}
-
-fn make_trouble(
-    sim: &mut Sim<'_>,
-    draw: &mut Sequence,
-    journal: &Journal,
-    outages_ms: &mut Vec<u64>,
-) -> Result<(), String> {
-    let lease_ms = ClusterConfig::default().lease.as_millis() as u64;
-    let victim = [0, 0, 1, 2][draw.below(4) as usize];
-    let mut others: Vec<String> =
-        (0..MACHINES).filter(|other| *other != victim).map(name).collect();
-    // A process that pauses is silent towards its workers, too.
-    if draw.below(2) == 0 {
-        others.extend(WORKERS.map(str::to_owned));
-    }
-    for _ in 0..2 {
-        let acks = journal.acks();
-        wait_until(sim, "all clients to be served", || journal.has_each_more_acks(&acks))?;
-        wait(sim, draw.below(1000))?;
-        // Half of all outages end close to the lease, where most can go wrong.
-        let outage_ms = match draw.below(2) {
-            0 => lease_ms * 3 / 4 + draw.below(lease_ms * 3 / 4),
-            _ => lease_ms / 6 + draw.below(lease_ms * 11 / 6),
-        };
-        outages_ms.push(outage_ms);
-        others.iter().for_each(|other| sim.hold(name(victim), &**other));
-        wait(sim, outage_ms)?;
-        others.iter().for_each(|other| sim.release(name(victim), &**other));
-        wait(sim, lease_ms)?;
-    }
-    let acks = journal.acks();
-    wait_until(sim, "all clients to be served", || journal.has_each_more_acks(&acks))?;
-    journal.stop_talking();
-    wait_until(sim, "the last acks", || journal.has_all_acks())?;
-    wait(sim, 1000)
-}
-
-fn wait(sim: &mut Sim<'_>, ms: u64) -> Result<(), String> {
-    (0..ms / TICK.as_millis() as u64)
-        .try_for_each(|_| sim.step().map(drop).map_err(|error| error.to_string()))
-}
-
-fn wait_until(sim: &mut Sim<'_>, what: &str, holds: impl Fn() -> bool) -> Result<(), String> {
-    let deadline = sim.elapsed() + PATIENCE;
-    while !holds() {
-        if sim.elapsed() > deadline {
-            return Err(format!("waited in vain for {what}"));
-        }
-        wait(sim, 100)?;
-    }
-    Ok(())
-}
-
-async fn run(
-    machine: Arc<Machine>,
-    placement: Option<Placement>,
+/// What all hosts of a run share.
+#[derive(Default)]
+struct Setup {
+    has_bug: bool,
+    has_placement: bool,
+    has_leases: bool,
+    is_seamless: bool,
+    /// Otherwise the workers find no node to move to, and hand over when their node stops.
+    workers_move: bool,
+    /// Talkers send fast, so that events are under way at each step of a handover.
+    is_busy: AtomicBool,
+    skips_middlewares: bool,
     journal: Journal,
-) -> turmoil::Result {
-    let tasks = TaskTracker::new();
-    let backbone = machine.start(&tasks).await?;
-    let settings = Settings {
-        connect_timeout: PATIENCE,
-        delivery: HashMap::new(),
-        cleanup_empty_child_namespaces: false,
-        recovery: HashMap::new(),
-        session: SessionConfig::default(),
-        allow_eio3: false,
-        event_rate: None,
-    };
-    let io = Io::new(backbone.cluster.clone(), settings);
-    let serve_worker = simulated::start(&io, ClusterConfig::default().lease, placement);
-    for place in 0..2 {
-        tasks.spawn(talker::run(io.clone(), machine.number * 2 + place, journal.clone()));
+    deployments: [Notify; WORKERS.len()],
+    node_stops: [Notify; MACHINES],
+    clients_leave: CancellationToken,
+}
+
+/// Runs one seed.
+pub fn serve_clients(seed: u64, bug: Option<GatewayBug>) -> Served {
+    let _seeded = random::seed_thread(seed);
+    GatewayBug::plant(bug);
+    let mut draw = Sequence::new(seed);
+    let setup = Arc::new(Setup {
+        has_bug: bug.is_some(),
+        has_placement: seed.is_multiple_of(3),
+        has_leases: seed.is_multiple_of(2),
+        is_seamless: !seed.is_multiple_of(4),
+        workers_move: !seed.is_multiple_of(7),
+        skips_middlewares: draw.below(2) == 0,
+        ..Setup::default()
+    });
+    let mut sim = simulated_network(seed, TICK);
+    let disk = || MemoryDisk::slow(Duration::from_millis(3));
+    let machines = std::array::from_fn(|number| Machine::idle(number, MACHINES, MACHINES, disk()));
+    for machine in machines.clone() {
+        let setup = setup.clone();
+        machine.skip_released_version();
+        sim.host(name(machine.number), move || process::run(setup.clone(), machine.clone()));
     }
-    let listener = TcpListener::bind(("0.0.0.0", WORKER_PORT)).await?;
-    loop {
-        serve_worker(BoxedIo::new(listener.accept().await?.0));
+    for (worker, first_machine) in [0, draw.below(2) as usize].into_iter().enumerate() {
+        let setup = setup.clone();
+        sim.host(WORKERS[worker], move || worker::run(setup.clone(), worker, first_machine));
+    }
+    let mut trial = Trial { sim, draw, machines, setup: &setup, outages_ms: Vec::new() };
+    if let Err(stalled) = trial.run() {
+        setup.journal.violate(stalled);
+    }
+    Served { outages_ms: trial.outages_ms, ..setup.journal.result() }
+}
+
+struct Trial<'a> {
+    sim: Sim<'static>,
+    draw: Sequence,
+    machines: [Arc<Machine>; MACHINES],
+    setup: &'a Setup,
+    outages_ms: Vec<u64>,
+}
+
+impl Trial<'_> {
+    fn run(&mut self) -> Result<(), String> {
+        let journal = &self.setup.journal;
+        self.serve_all()?;
+        self.setup.node_stops[0].notify_one();
+        self.restart(0)?;
+        self.serve_all()?;
+        self.await_asks()?;
+        let released = journal.received("released");
+        self.setup.is_busy.store(true, Ordering::Relaxed);
+        self.wait(120)?;
+        self.deploy();
+        self.wait(40)?;
+        self.setup.is_busy.store(false, Ordering::Relaxed);
+        self.wait_until("a handover", || journal.received("released") > released)?;
+        self.serve_all()?;
+
+        journal.enter(Stage::Faults);
+        let victim = self.draw.below(MACHINES as u64) as usize;
+        for _ in 0..2 {
+            self.cut_off(victim)?;
+            self.serve_all()?;
+        }
+
+        journal.enter(Stage::Quiet);
+        self.wait_until("the last acks", || journal.has_all_acks())?;
+        self.wait(1000)?;
+        journal.check_talkers(self.setup.has_placement);
+
+        journal.enter(Stage::Empty);
+        self.setup.clients_leave.cancel();
+        self.wait(500)?;
+        self.await_asks()?;
+        self.wait_until("the end of all sockets", || journal.leftovers().is_empty())
+            .map_err(|error| format!("{error}: {:?}", journal.leftovers()))
+    }
+
+    /// Waits until each talker has got a further ack, and then for a random time.
+    fn serve_all(&mut self) -> Result<(), String> {
+        let journal = &self.setup.journal;
+        let acks = journal.acks();
+        self.wait_until("all clients to be served", || journal.has_each_more_acks(&acks))?;
+        let ms = 300 + self.draw.below(600);
+        self.wait(ms)
+    }
+
+    fn await_asks(&mut self) -> Result<(), String> {
+        let journal = &self.setup.journal;
+        let last = journal.last_ask();
+        self.wait_until("the end of an ask", || journal.open_ask(last).is_none())
+            .map_err(|error| format!("{error}: {:?}", journal.open_ask(last)))
+    }
+
+    fn deploy(&mut self) {
+        self.setup.deployments[self.draw.below(WORKERS.len() as u64) as usize].notify_one();
+    }
+
+    /// Starts a new process once the machine's node has stopped.
+    fn restart(&mut self, number: usize) -> Result<(), String> {
+        let machine = self.machines[number].clone();
+        self.wait_until("a node to stop", || machine.raft().is_none())?;
+        self.sim.crash(name(number));
+        machine.disk().crash();
+        self.sim.bounce(name(number));
+        Ok(())
+    }
+
+    fn cut_off(&mut self, victim: usize) -> Result<(), String> {
+        let lease_ms = ClusterConfig::default().lease.as_millis() as u64;
+        let mut others: Vec<String> =
+            (0..MACHINES).filter(|other| *other != victim).map(name).collect();
+        // A process that pauses is silent towards its workers, too.
+        if self.draw.below(2) == 0 {
+            others.extend(WORKERS.map(str::to_owned));
+        }
+        let mut stopped = None;
+        match self.draw.below(5) {
+            0 => self.deploy(),
+            1 => stopped = Some(self.draw.below(MACHINES as u64) as usize),
+            _ => {}
+        }
+        stopped.inspect(|machine| self.setup.node_stops[*machine].notify_one());
+        let head_start_ms = self.draw.below(150);
+        self.wait(head_start_ms)?;
+        // Half of all outages end close to the lease, where most can go wrong.
+        let outage_ms = match self.draw.below(2) {
+            0 => lease_ms * 3 / 4 + self.draw.below(lease_ms * 3 / 4),
+            _ => lease_ms / 6 + self.draw.below(lease_ms * 11 / 6),
+        };
+        self.outages_ms.push(outage_ms);
+        others.iter().for_each(|other| self.sim.hold(name(victim), &**other));
+        self.wait(outage_ms)?;
+        others.iter().for_each(|other| self.sim.release(name(victim), &**other));
+        stopped.map_or(Ok(()), |machine| self.restart(machine))?;
+        self.wait(lease_ms)
+    }
+
+    /// With a planted bug, this fails at the first violation.
+    fn wait(&mut self, ms: u64) -> Result<(), String> {
+        for _ in 0..ms / TICK.as_millis() as u64 {
+            self.sim.step().map_err(|error| error.to_string())?;
+            if self.setup.has_bug && self.setup.journal.has_violations() {
+                return Err(format!("stopped after {:?}", self.sim.elapsed()));
+            }
+        }
+        Ok(())
+    }
+
+    fn wait_until(&mut self, what: &str, holds: impl Fn() -> bool) -> Result<(), String> {
+        let deadline = self.sim.elapsed() + PATIENCE;
+        while !holds() {
+            if self.sim.elapsed() > deadline {
+                return Err(format!("waited in vain for {what}"));
+            }
+            self.wait(100)?;
+        }
+        Ok(())
     }
 }

@@ -1,59 +1,242 @@
-//! Simulates a worker. It answers each event with an emit to all clients and an ack.
+//! Simulates the link of a worker: dials, moves to other nodes, and hands its clients over.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{SinkExt as _, StreamExt as _};
+use flotilla::random;
+use futures_util::future::{Fuse, LocalBoxFuture};
+use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
+use tokio::time::{Instant, interval, sleep, timeout};
+use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use turmoil::net::TcpStream;
 
-use super::{MACHINES, WORKER_PORT};
+use super::application::Application;
+use super::{MACHINES, Setup, WORKER_PORT, WORKERS};
 use crate::machine::name;
 
-/// Dials one machine after the other, whenever a link ends.
-pub(super) async fn run(worker: &str, first_machine: usize) -> turmoil::Result {
-    let mut machine = first_machine;
-    for link in 0_u64.. {
-        let mut was_welcome = false;
-        let _ended = serve(worker, &format!("{worker}.{link}"), machine, &mut was_welcome).await;
-        // At the start, the worker waits for its own machine.
-        if was_welcome || machine != first_machine {
-            machine = (machine + 1) % MACHINES;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    Ok(())
+type Stream = WebSocketStream<TcpStream>;
+
+/// A new stream, with the frames of its first message.
+type Dialed = (Stream, Vec<Value>);
+
+const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Slow middleware finishes at the next tick.
+const TICK: Duration = Duration::from_millis(60);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LinkPhase {
+    Serving,
+    Draining,
+    Drained,
+    Releasing,
+    Released,
 }
 
-async fn serve(
-    worker: &str,
-    link: &str,
-    machine: usize,
-    was_welcome: &mut bool,
-) -> turmoil::Result {
-    let stream = TcpStream::connect((name(machine), WORKER_PORT)).await?;
-    let (mut stream, _) = tokio_tungstenite::client_async("ws://node/v1/workers", stream).await?;
-    stream.send(json!({"version": 1, "name": worker}).to_string().into()).await?;
-    while let Some(message) = stream.next().await {
-        let Message::Text(text) = message? else { continue };
-        *was_welcome = true;
-        let frames = &serde_json::from_str::<Vec<Value>>(&text)?[1..];
-        let mut answer = vec![json!(0)];
-        for frame in frames {
-            let socket = &frame[1];
-            match frame[0].as_str() {
-                Some("connect") => {
-                    answer.extend([json!(["join", socket, ["all"]]), json!(["accept", socket])]);
+/// Dials one machine after the other, whenever a link ends.
+pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) -> turmoil::Result {
+    let hello = json!({
+        "version": 1, "name": WORKERS[worker], "moves": true, "admits": true, "lease": setup.has_leases,
+    });
+    let mut lost_link = Value::Null;
+    let mut links = 0;
+    loop {
+        if let Some((stream, frames)) = dial(machine, with(&hello, "replaces", &lost_link)).await {
+            let name = format!("{}.{links}", WORKERS[worker]);
+            links += 1;
+            let mut link = Link {
+                setup: &setup,
+                worker,
+                hello: &hello,
+                application: Application::new(name.clone(), setup.journal.clone()),
+                phase: LinkPhase::Serving,
+                id: Value::Null,
+                lease_end: None,
+                stream,
+                search: Fuse::terminated(),
+                next_stream: None,
+            };
+            lost_link = match link.serve(frames).await {
+                Ok(()) => Value::Null,
+                Err(error) => {
+                    setup.journal.violate_if_calm(format!("{name} lost its link: {error}"));
+                    link.id
                 }
-                Some("event") => answer.extend([
-                    json!(["emit", "/", ["all"], [], ["said", frame[2][1], link], 0, 0, 0, 0]),
-                    json!(["ack", socket, [], 0, frame[4]]),
-                ]),
-                _ => {}
+            };
+            setup.journal.end_link(&name);
+        }
+        // At the start, the worker waits for its own machine.
+        if links > 0 {
+            machine = (machine + 1) % MACHINES;
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+fn with(hello: &Value, key: &str, value: &Value) -> Value {
+    let mut hello = hello.clone();
+    if !value.is_null() {
+        hello[key] = value.clone();
+    }
+    hello
+}
+
+async fn dial(machine: usize, hello: Value) -> Option<Dialed> {
+    let open = async {
+        let stream = TcpStream::connect((name(machine), WORKER_PORT)).await.ok()?;
+        tokio_tungstenite::client_async("ws://node/v1/workers", stream).await.ok()
+    };
+    let (mut stream, _) = timeout(DIAL_TIMEOUT, open).await.ok()??;
+    stream.send(hello.to_string().into()).await.ok()?;
+    let frames = read(&mut stream).await.ok()?;
+    Some((stream, frames))
+}
+
+/// Looks for a node that takes the ticket in `hello`. Some attempts fail.
+async fn search(hello: Value) -> Option<Dialed> {
+    for machine in (0..MACHINES).filter(|_| !random::number().is_multiple_of(3)) {
+        if let Some(dialed) = dial(machine, hello.clone()).await {
+            return Some(dialed);
+        }
+    }
+    None
+}
+
+async fn read(stream: &mut Stream) -> turmoil::Result<Vec<Value>> {
+    loop {
+        if let Message::Text(text) = stream.next().await.ok_or("the node has closed")?? {
+            return Ok(serde_json::from_str::<Vec<Value>>(&text)?.split_off(1));
+        }
+    }
+}
+
+/// Reads to the end, because a stream that is dropped with unread bytes is reset.
+async fn close(stream: &mut Stream) {
+    if stream.close(None).await.is_ok() {
+        let _ = timeout(DIAL_TIMEOUT, async { while read(stream).await.is_ok() {} }).await;
+    }
+}
+
+struct Link<'a> {
+    setup: &'a Setup,
+    worker: usize,
+    hello: &'a Value,
+    application: Application,
+    phase: LinkPhase,
+    /// `link` of the last `welcome`.
+    id: Value,
+    lease_end: Option<Instant>,
+    stream: Stream,
+    search: Fuse<LocalBoxFuture<'static, Option<Dialed>>>,
+    /// During a move, the worker writes here, and still reads `stream`.
+    next_stream: Option<Stream>,
+}
+
+impl Link<'_> {
+    /// Returns `Ok` after a handover.
+    async fn serve(&mut self, first_frames: Vec<Value>) -> turmoil::Result {
+        self.handle_message(&first_frames).await?;
+        let mut ticks = interval(TICK);
+        while self.phase != LinkPhase::Released {
+            self.flush().await?;
+            let may_stop = self.may_stop();
+            tokio::select! {
+                biased;
+                frames = read(&mut self.stream) => self.handle_message(&frames?).await?,
+                found = &mut self.search => self.answer_move(found).await?,
+                () = self.setup.deployments[self.worker].notified(), if may_stop => self.drain(),
+                _ = ticks.tick() => self.handle_tick()?,
             }
         }
-        answer.push(json!(["done", frames.len()]));
-        stream.send(Value::from(answer).to_string().into()).await?;
+        close(&mut self.stream).await;
+        Ok(())
     }
-    Ok(())
+
+    fn may_stop(&self) -> bool {
+        self.phase == LinkPhase::Serving && self.next_stream.is_none()
+    }
+
+    async fn handle_message(&mut self, frames: &[Value]) -> turmoil::Result {
+        for frame in frames {
+            let kind = frame[0].as_str().ok_or("a frame has no kind")?;
+            self.setup.journal.count_received(kind);
+            match (kind, self.phase) {
+                ("welcome", _) => self.id = frame[1]["link"].clone(),
+                ("lease", _) => {
+                    let lease = frame[1].as_u64().map(Duration::from_millis);
+                    self.lease_end = lease.map(|lease| Instant::now() + lease);
+                }
+                ("move", _) if self.may_stop() && !self.setup.workers_move => {
+                    self.answer_move(None).await?
+                }
+                ("move", _) if self.may_stop() => {
+                    self.search =
+                        search(with(self.hello, "ticket", &frame[1])).boxed_local().fuse();
+                }
+                ("moved", _) => {
+                    close(&mut self.stream).await;
+                    self.stream = self.next_stream.take().ok_or("moved unasked")?;
+                }
+                ("stopping", _) if self.may_stop() => self.drain(),
+                ("drained", LinkPhase::Draining) => self.phase = LinkPhase::Drained,
+                ("released", LinkPhase::Releasing) => self.phase = LinkPhase::Released,
+                ("drained" | "released", phase)
+                | ("event" | "connect", phase @ (LinkPhase::Drained | LinkPhase::Releasing)) => {
+                    self.setup.journal.violate(format!("a worker got {frame} when {phase:?}"));
+                }
+                _ => self.application.handle(kind, frame),
+            }
+        }
+        self.application.unsent.push(json!(["done", frames.len()]));
+        Ok(())
+    }
+
+    fn handle_tick(&mut self) -> turmoil::Result {
+        if self.phase < LinkPhase::Releasing
+            && self.lease_end.is_some_and(|end| end < Instant::now())
+        {
+            return Err("the lease has ended".into());
+        }
+        self.application.finish_middleware();
+        if self.phase == LinkPhase::Drained {
+            self.phase = LinkPhase::Releasing;
+            self.application.unsent.push(json!(["release"]));
+        }
+        self.setup.journal.note_leftovers(WORKERS[self.worker], || self.application.leftovers());
+        Ok(())
+    }
+
+    fn drain(&mut self) {
+        self.phase = LinkPhase::Draining;
+        self.search = Fuse::terminated();
+        if !self.setup.is_seamless {
+            self.application.close_all();
+        }
+        self.application.unsent.push(json!(["drain"]));
+    }
+
+    async fn answer_move(&mut self, found: Option<Dialed>) -> turmoil::Result {
+        let arrival = found.as_ref().map(|(_, frames)| &frames[0][1]["arrival"]);
+        self.application.unsent.push(json!(["moved", arrival]));
+        self.flush().await?;
+        if let Some((stream, frames)) = found {
+            self.id = frames[0][1]["link"].clone();
+            self.next_stream = Some(stream);
+            self.setup.journal.note_move();
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> turmoil::Result {
+        let frames = &mut self.application.unsent;
+        if frames.is_empty() {
+            return Ok(());
+        }
+        self.setup.journal.count_sent(frames);
+        let message: Value = [json!(0)].into_iter().chain(frames.drain(..)).collect();
+        let stream = self.next_stream.as_mut().unwrap_or(&mut self.stream);
+        Ok(stream.send(message.to_string().into()).await?)
+    }
 }

@@ -22,6 +22,8 @@
 mod clients;
 mod config;
 mod placement;
+#[cfg(feature = "planted-bugs")]
+mod planted;
 mod protocol;
 mod report;
 #[cfg(feature = "planted-bugs")]
@@ -107,6 +109,9 @@ struct AgentEntry {
     report: Option<WorkerReport>,
     /// The worker's emits that waited for acks at the last tick.
     awaited_acks: usize,
+    /// The sizes of its tables at the last tick.
+    #[cfg(feature = "planted-bugs")]
+    leftovers: Vec<(&'static str, usize)>,
 }
 
 /// A link that waits for the state of the worker's old agent.

@@ -3,28 +3,79 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Gateway, GatewayConfig, NodeDetails, Placement};
-use crate::net::BoxedIo;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+pub use super::planted::GatewayBug;
+use super::{Gateway, GatewayConfig, NodeDetails, Placement, lock};
+use crate::adapter::Encoder;
+use crate::backbone::Backbone;
+use crate::compatibility::Compatibility;
+use crate::net::{BoxedIo, Incoming};
+use crate::raft::config::ClusterConfig;
+use crate::raft::{Options, StartError};
 use crate::server::Io;
 use crate::transport::Pace;
 
-/// Starts a gateway. Returns the function that takes the stream of a worker.
-pub fn start(io: &Io, lease: Duration, placement: Option<Placement>) -> impl Fn(BoxedIo) + use<> {
-    let config = GatewayConfig::default();
-    let node = NodeDetails {
-        name: "simulated".to_owned(),
-        address: config.address,
-        client_port: 0,
-        client_path: String::new(),
-        tls: None,
-        lease,
-        drain_pace: Pace { rate: None, limit: Duration::ZERO },
-        placement,
-        prefers_own_workers: None,
-        notifies_workers: false,
-        compatibility: None,
-        settings: serde_json::Value::Null,
-    };
-    let gateway = Gateway::start(io, config, node);
-    move |stream| gateway.io.cluster().spawn(Arc::clone(&gateway).serve_simulated(stream))
+/// Starts a node's backbone with the setting `compatibility`.
+pub async fn start_backbone(
+    options: Options,
+    incoming: Incoming,
+    tasks: TaskTracker,
+    compatibility: Option<&str>,
+) -> Result<Backbone, StartError> {
+    let parse = |version| Compatibility::parse(version).expect("compatibility must be a version");
+    let release = compatibility.map(parse).unwrap_or_default();
+    let stop = CancellationToken::new();
+    Backbone::start_as(release, options, incoming, Encoder::default(), tasks, stop).await
+}
+
+/// What `flotilla status` says about the direct packets of this node.
+pub fn lag_warnings(io: &Io, node_name: &str) -> Vec<String> {
+    io.cluster().lag_warnings(node_name)
+}
+
+pub struct SimulatedGateway(Arc<Gateway>);
+
+impl SimulatedGateway {
+    pub fn start(io: &Io, placement: Option<Placement>, compatibility: Option<&str>) -> Self {
+        let config = GatewayConfig::default();
+        let node = NodeDetails {
+            name: "simulated".to_owned(),
+            address: config.address,
+            client_port: 0,
+            client_path: String::new(),
+            tls: None,
+            lease: ClusterConfig::default().lease,
+            drain_pace: Pace { rate: None, limit: Duration::ZERO },
+            placement,
+            prefers_own_workers: None,
+            notifies_workers: false,
+            compatibility: compatibility.map(str::to_owned),
+            settings: serde_json::Value::Null,
+        };
+        Self(Gateway::start(io, config, node))
+    }
+
+    pub fn serve_worker(&self, stream: BoxedIo) {
+        self.0.io.cluster().spawn(self.0.clone().serve_simulated(stream));
+    }
+
+    /// The first step of a node that stops.
+    pub fn move_workers(&self) {
+        self.0.move_workers();
+    }
+
+    /// The last step, after all clients have left.
+    pub async fn finish(&self) {
+        self.0.finish().await;
+    }
+
+    /// The sizes of the tables that must become empty in a cluster without clients.
+    pub fn leftovers(&self) -> Vec<(&'static str, usize)> {
+        let mut sizes = self.0.router().leftovers();
+        sizes.push(("arrivals", lock(&self.0.arrivals).len()));
+        sizes.extend(lock(&self.0.agents).values().flat_map(|agent| agent.leftovers.clone()));
+        sizes
+    }
 }

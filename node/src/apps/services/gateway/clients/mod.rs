@@ -241,6 +241,20 @@ impl Router {
         }
     }
 
+    #[cfg(feature = "planted-bugs")]
+    pub(super) fn leftovers(&self) -> Vec<(&'static str, usize)> {
+        let of_workers = self.workers.values().map(|it| it.questions.len() + it.closing.len());
+        vec![
+            (
+                "entries for a router's sockets",
+                self.sockets.len() + self.by_id.len() + self.by_claim.len(),
+            ),
+            ("entries for connections", self.connections.len() + self.by_sid.len()),
+            ("waiting connections", self.waiting.len() + self.unplaced.len()),
+            ("questions and closes", of_workers.sum()),
+        ]
+    }
+
     pub(super) fn gauges(&self) -> NodeGauges {
         let own = self
             .workers

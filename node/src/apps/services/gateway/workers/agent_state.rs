@@ -18,6 +18,8 @@ use super::cores::open_asks::{OpenAsks, TaskAsk};
 use super::cores::outgoing::{Origins, Outgoing};
 use super::cores::router_channel::{MovedRouter, RouterChannel};
 use super::cores::routers::Routers;
+#[cfg(feature = "planted-bugs")]
+use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::{Json, RouterSlot, SocketNumber};
 
 #[derive(Serialize, Deserialize)]
@@ -89,6 +91,10 @@ impl WorkerAgent {
         self.outgoing = Outgoing::import(state.origins);
         self.asks = OpenAsks::import(state.forwarded_asks);
         self.sends = state.sends.iter().map(|it| AwaitedAcks::import(&self.gateway, it)).collect();
+        #[cfg(feature = "planted-bugs")]
+        if GatewayBug::MoveForgetsAsks.is_planted() {
+            self.sends.clear();
+        }
         self.emits = state.emits.iter().map(|it| AwaitedAcks::import(&self.gateway, it)).collect();
         if let Some(own) = state.routers.iter().find(|router| router.node == own_node) {
             self.outgoing.queue_frame("resumed", format_args!("{}", Json(&own.connections)));

@@ -89,7 +89,13 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
             return;
         }
     }
-    let entry = AgentEntry { notices: notice_sender, report: None, awaited_acks: 0 };
+    let entry = AgentEntry {
+        notices: notice_sender,
+        report: None,
+        awaited_acks: 0,
+        #[cfg(feature = "planted-bugs")]
+        leftovers: Vec::new(),
+    };
     lock(&gateway.agents).insert(agent.id, entry);
     drop(arrival);
     agent.report_load(Duration::ZERO);

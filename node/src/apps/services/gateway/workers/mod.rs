@@ -38,6 +38,8 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::Gateway;
 use super::clients::WorkerId;
+#[cfg(feature = "planted-bugs")]
+use super::planted::GatewayBug;
 use super::protocol::{
     AgentUpdate, ChannelId, FrameBatch, Hello, RouterSlot, SocketNumber, WorkerFrame,
 };
@@ -172,6 +174,10 @@ impl WorkerAgent {
             AgentUpdate::Connected(number) if self.link.may_act() => self.run_deferred(number),
             // During a move, the next agent runs the deferred actions when it has arrived.
             AgentUpdate::Connected(_) => {}
+            #[cfg(feature = "planted-bugs")]
+            AgentUpdate::Disconnected(number)
+                if GatewayBug::RefusedSocketStays.is_planted()
+                    && self.sockets.get(number).is_some_and(|it| !it.phase().is_accepted()) => {}
             AgentUpdate::Disconnected(number) => self.sockets.remove(number, &mut self.outgoing),
             AgentUpdate::Closed(_) => self.link.handle_closed(Instant::now),
             AgentUpdate::Room { socket, room, is_member } => {

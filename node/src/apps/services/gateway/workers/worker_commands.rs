@@ -13,6 +13,8 @@ use super::pending_changes::{PendingStep, StepOutcome};
 use super::warnings::{Refused, code};
 use super::worker_load::count_dropped;
 use crate::adapter::{EmitFlags, OutboxSize};
+#[cfg(feature = "planted-bugs")]
+use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::{
     Frames, Notice, NoticeContent, Selection, SocketAction, SocketNumber, UNWANTED_ACK,
     WorkerCommand, WorkerFrame, WorkerReply, push_outbox_report, slot_of,
@@ -239,6 +241,10 @@ impl WorkerAgent {
             Some(WorkerCommand::Drain) => {
                 self.list_as_draining();
                 self.pass_to_all(frame);
+                #[cfg(feature = "planted-bugs")]
+                if GatewayBug::DrainSkipsOtherNodes.is_planted() {
+                    return self.link.begin(LinkStep::Draining, [self.routers.own_slot()]);
+                }
                 self.link.begin(LinkStep::Draining, self.routers.withdraw_offers())
             }
             Some(WorkerCommand::Release) => {

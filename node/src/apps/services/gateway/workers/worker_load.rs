@@ -52,6 +52,14 @@ impl WorkerAgent {
         if let Some(entry) = lock(&self.gateway.agents).get_mut(&self.id) {
             entry.report = report;
             entry.awaited_acks = self.awaited_acks();
+            #[cfg(feature = "planted-bugs")]
+            {
+                entry.leftovers = vec![
+                    ("entries for an agent's sockets", self.sockets.leftovers()),
+                    ("connections in channels", self.routers.leftovers()),
+                    ("asks", self.asks.leftovers() + self.awaited_acks()),
+                ];
+            }
         }
     }
 }

@@ -87,6 +87,15 @@ struct MovedClaim {
 }
 
 impl ClaimOrder {
+    #[cfg(feature = "planted-bugs")]
+    pub(crate) fn leftovers(&self) -> usize {
+        self.claims.len()
+            + self.in_worker.len()
+            + self.held.len()
+            + self.just_adopted.len()
+            + self.superseded.len()
+    }
+
     pub(crate) fn export(self, phase: Phases<'_>) -> MovedClaims {
         let Self { claims, in_worker, held, just_adopted, superseded } = self;
         let claims = claims.into_iter().map(|(number, claim)| MovedClaim {

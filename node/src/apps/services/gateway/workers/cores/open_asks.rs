@@ -56,6 +56,11 @@ impl OpenAsks {
         self.forwarded.drain(..).chain(self.tasks.iter().map(|ask| (own_slot, *ask))).collect()
     }
 
+    #[cfg(feature = "planted-bugs")]
+    pub(crate) fn leftovers(&self) -> usize {
+        self.tasks.len()
+    }
+
     pub(crate) fn begin(&mut self, ask: TaskAsk) {
         self.tasks.insert(ask);
     }

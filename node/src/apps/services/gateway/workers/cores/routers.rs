@@ -32,6 +32,11 @@ impl Routers {
         new
     }
 
+    #[cfg(feature = "planted-bugs")]
+    pub(crate) fn leftovers(&self) -> usize {
+        self.iter().map(|channel| channel.connections.len()).sum()
+    }
+
     pub(crate) fn own_slot(&self) -> RouterSlot {
         self.own_slot
     }

@@ -42,6 +42,15 @@ impl<N: AsRef<str>> Sockets<N> {
         Self { sockets, served_ids, newest, claims, stale_rooms }
     }
 
+    #[cfg(feature = "planted-bugs")]
+    pub(crate) fn leftovers(&self) -> usize {
+        self.sockets.len()
+            + self.served_ids.len()
+            + self.newest.len()
+            + self.stale_rooms.len()
+            + self.claims.leftovers()
+    }
+
     pub(crate) fn get(&self, number: SocketNumber) -> Option<&AgentSocket<N>> {
         self.sockets.get(&number)
     }

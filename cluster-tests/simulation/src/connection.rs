@@ -1,0 +1,121 @@
+//! Connects a client to the server of its machine, in place of the transport.
+
+use std::collections::{HashMap, VecDeque};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla::adapter::{Outbox, RecoveryConfig};
+use flotilla::backbone::Backbone;
+use flotilla::engineio::{CloseReason, Message};
+use flotilla::random;
+use flotilla::server::{Handshake, Io, SessionConfig, Settings};
+use flotilla::transport::{Accept as _, ConnectionHandler};
+use serde_json::Value;
+use tokio::time::{Instant, sleep_until};
+
+use crate::{client, frames};
+
+pub(super) fn server(backbone: &Backbone, recovery: HashMap<String, RecoveryConfig>) -> Io {
+    let settings = Settings {
+        connect_timeout: Duration::from_secs(40),
+        delivery: HashMap::new(),
+        cleanup_empty_child_namespaces: false,
+        recovery,
+        session: SessionConfig::default(),
+        allow_eio3: false,
+        event_rate: None,
+    };
+    Io::new(backbone.cluster.clone(), settings)
+}
+
+/// A packet of any namespace, or the end of the connection.
+#[derive(Debug)]
+pub(super) enum Received {
+    Connect(Value),
+    Disconnect,
+    /// With the id of the ack, if the server wants one.
+    Event(Value, Option<usize>),
+    Ack(Value, usize),
+    Refusal(Value),
+    Closed,
+}
+
+impl Received {
+    fn parse(text: &str) -> Self {
+        let (kind, mut rest) = text.split_at(2);
+        if rest.starts_with('/') {
+            rest = rest.split_once(',').expect("a comma ends the namespace").1;
+        }
+        let (id, json) = rest.split_at(rest.find(['[', '{']).unwrap_or(0));
+        let value = || serde_json::from_str(json).expect("a payload is JSON");
+        match kind {
+            "40" => Self::Connect(value()),
+            "41" => Self::Disconnect,
+            "42" => Self::Event(value(), id.parse().ok()),
+            "43" => Self::Ack(value(), id.parse().expect("an ack has an id")),
+            "44" => Self::Refusal(value()),
+            _ => panic!("{text:?} is no packet for a simulated client"),
+        }
+    }
+}
+
+pub(super) struct Connection {
+    outbox: Arc<Outbox>,
+    handler: Box<dyn ConnectionHandler>,
+    unread: VecDeque<Received>,
+}
+
+impl Connection {
+    pub(super) fn open(io: &Io) -> Self {
+        let handshake = Handshake {
+            sid: format!("{:020}", random::number()).into(),
+            address: ([127, 0, 0, 1], 1).into(),
+            secure: false,
+            issued_ms: 0,
+            url: "/".into(),
+            headers: Box::default(),
+            extensions: http::Extensions::new(),
+        };
+        let outbox = client::outbox();
+        let handler = io.accept(Arc::new(handshake), outbox.clone());
+        Self { outbox, handler, unread: VecDeque::new() }
+    }
+
+    pub(super) fn send(&mut self, packet: &str) {
+        self.handler.handle_message(Message::Text(packet.into()));
+    }
+
+    /// `None` if nothing arrives `until` then.
+    pub(super) async fn next(&mut self, until: Instant) -> Option<Received> {
+        loop {
+            let mut pending = VecDeque::new();
+            self.outbox.take_pending(&mut pending);
+            let texts = pending.iter().flat_map(|encoded| frames::texts(encoded.frames()));
+            self.unread.extend(texts.map(Received::parse));
+            if let Some(packet) = self.unread.pop_front() {
+                return Some(packet);
+            }
+            if self.outbox.closing().is_some() {
+                return Some(Received::Closed);
+            }
+            let deadline = self.handler.deadline();
+            tokio::select! {
+                biased;
+                _ = poll_fn(|context| self.outbox.poll_pending(context)) => {
+                    self.handler.handle_wake();
+                }
+                () = sleep_until(deadline.unwrap_or(until)), if deadline.is_some() => {
+                    self.handler.handle_deadline(Instant::now());
+                }
+                () = sleep_until(until) => return None,
+            }
+        }
+    }
+
+    pub(super) fn close(mut self) {
+        let reason = self.outbox.closing().unwrap_or(CloseReason::TransportClose);
+        self.outbox.close(reason);
+        self.handler.handle_close(reason);
+    }
+}

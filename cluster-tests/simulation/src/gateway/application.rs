@@ -1,0 +1,216 @@
+//! The application of a simulated worker: answers the frames of one link, and checks them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+
+use flotilla::random;
+use serde_json::{Value, json};
+
+use super::journal::Journal;
+use super::visitor::{MISSING, SIDE};
+
+/// Flags of an emit.
+const OWN_SOCKETS: u64 = 4;
+const DIRECT: u64 = 16;
+
+const ACK_TIMEOUT_MS: u64 = 1000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SocketPhase {
+    Admitting,
+    Accepted,
+    Refused,
+    Open,
+}
+
+#[derive(Debug)]
+struct Socket {
+    /// Its frame `connect`.
+    connect: Value,
+    phase: SocketPhase,
+    /// The number of a talker's next event. `socket.data` carries it to the next worker.
+    next_event: u64,
+}
+
+pub(super) struct Application {
+    link: String,
+    journal: Journal,
+    sockets: BTreeMap<u64, Socket>,
+    connections: BTreeSet<u64>,
+    pub(super) unsent: Vec<Value>,
+}
+
+fn number(value: &Value) -> u64 {
+    value.as_u64().expect("the protocol has a number here")
+}
+
+impl Application {
+    pub(super) fn new(link: String, journal: Journal) -> Self {
+        let (sockets, connections, unsent) = Default::default();
+        Self { link, journal, sockets, connections, unsent }
+    }
+
+    pub(super) fn handle(&mut self, kind: &str, frame: &Value) {
+        let subject = frame[1].as_u64().unwrap_or(0);
+        match kind {
+            "namespace" => {
+                let refusal = (frame[2] == MISSING).then_some("missing");
+                self.unsent.push(json!(["verdict", subject, refusal]));
+            }
+            "connect" => self.handle_connect(subject, frame),
+            "connected" => match self.sockets.get_mut(&subject) {
+                Some(it) if it.phase == SocketPhase::Accepted => it.phase = SocketPhase::Open,
+                _ => self.reject(frame),
+            },
+            "event" => match self.sockets.get(&subject).map(|socket| socket.phase) {
+                Some(SocketPhase::Open) if frame[2][0] == "say" => self.repeat(subject, frame),
+                Some(SocketPhase::Open) => self.act(subject, &frame[4]),
+                _ => self.reject(frame),
+            },
+            "disconnected" => {
+                self.sockets.remove(&subject);
+                // A handler may still run.
+                let ask = self.ask("a call for an ended socket");
+                self.unsent.push(match ask % 2 {
+                    0 => json!(["join", subject, ["late"], ask]),
+                    _ => json!(["send", subject, ["question"], 0, 0, ask, 0]),
+                });
+            }
+            "resumed" => {
+                self.sockets.values_mut().for_each(|it| it.connect[7]["remote"] = true.into())
+            }
+            "closed" => _ = self.connections.remove(&subject),
+            "server_event" => self.unsent.push(json!(["server_answer", frame[3], [self.link]])),
+            "answer" => self.journal.answer_ask(subject),
+            "answered" => self.journal.end_ask(subject, frame[2] == true),
+            "sockets" => self.journal.end_ask(subject, frame[3] == true),
+            "warning" if frame[2] == "InvalidFrame" => self.reject(frame),
+            // `members` gets this, because no room has presence.
+            "warning" if frame[2] == "BadTarget" => {}
+            "warning" => self.journal.violate_if_calm(format!("{} got {frame}", self.link)),
+            _ => {}
+        }
+    }
+
+    fn reject(&self, frame: &Value) {
+        let phase = frame[1].as_u64().and_then(|it| Some(self.sockets.get(&it)?.phase));
+        self.journal.violate(format!("{} got {frame} in the phase {phase:?}", self.link));
+    }
+
+    fn ask(&self, what: &str) -> u64 {
+        self.journal.begin_ask(&self.link, what)
+    }
+
+    fn handle_connect(&mut self, socket: u64, frame: &Value) {
+        if self.sockets.contains_key(&socket) {
+            self.reject(frame);
+        }
+        let next_event = frame[9]["next"].as_u64().unwrap_or(0);
+        let phase = SocketPhase::Admitting;
+        self.sockets.insert(socket, Socket { connect: frame.clone(), phase, next_event });
+        self.connections.insert(number(&frame[2]));
+        // Talkers join, and so do banned visitors, which must get nothing from the room.
+        if frame[5] == 0 && frame[6]["banned"] != false {
+            self.unsent.push(json!(["join", socket, ["all"]]));
+        }
+        if random::number().is_multiple_of(2) {
+            self.finish_middleware();
+        }
+    }
+
+    /// Gives each socket that waits its verdict.
+    pub(super) fn finish_middleware(&mut self) {
+        let waiting = self.sockets.iter_mut().filter(|(_, it)| it.phase == SocketPhase::Admitting);
+        for (socket, Socket { connect, phase, .. }) in waiting {
+            if connect[6]["banned"] == true {
+                *phase = SocketPhase::Refused;
+                self.unsent.push(json!(["refuse", socket, {"message": "banned"}]));
+                continue;
+            }
+            *phase = if connect[5] == 0 { SocketPhase::Accepted } else { SocketPhase::Open };
+            if connect[11]["check"].is_string() {
+                self.unsent.push(json!(["admit", socket]));
+            }
+            self.unsent.push(json!(["accept", socket]));
+        }
+    }
+
+    /// Answers a talker with an emit to all talkers and an ack.
+    fn repeat(&mut self, socket: u64, event: &Value) {
+        let label = &event[2][1];
+        let next = number(&label[1]) + 1;
+        let known = self.sockets.get_mut(&socket).expect("the caller has found it");
+        let expected = std::mem::replace(&mut known.next_event, next);
+        if label[1] != expected {
+            self.journal.violate_if_calm(format!("{} got {label}, not {expected}", self.link));
+        }
+        self.unsent.extend([
+            json!(["emit", "/", ["all"], [], ["said", label, self.link], 0, 0, 0, 0]),
+            json!(["ack", socket, [], 0, event[4]]),
+            json!(["data", socket, {"next": next}]),
+        ]);
+        if next.is_multiple_of(4) {
+            let ask = self.ask("send");
+            self.unsent.push(json!(["send", socket, ["question"], 0, 0, ask, ACK_TIMEOUT_MS]));
+        }
+    }
+
+    /// Answers a visitor with a random action. The ack says what the visitor must see of it.
+    fn act(&mut self, socket: u64, ack: &Value) {
+        let connect = &self.sockets[&socket].connect;
+        let [connection, id, namespace] = [2, 3, 4].map(|at| &connect[at]);
+        let room = format!("r{}", random::number());
+        let flags = [0, 0, DIRECT, OWN_SOCKETS][random::number() as usize % 4];
+        let echo = json!(["emit", namespace, [room], [], ["echo"], 0, flags, 0, 0]);
+        let own_rooms = |kind| json!([kind, socket, [room], self.ask(kind)]);
+        let target_rooms = |kind| json!([kind, namespace, [id], [], [room], self.ask(kind)]);
+        let send = |flags| json!(["send", socket, ["echo"], 0, flags, 0]);
+        let if_tagged =
+            json!(["where", {"tag": room}, "emit", namespace, [], [], ["echo"], 0, 0, 0, 0]);
+        let tag = json!(["set_session", socket, {"tag": room}, []]);
+        let (echoes, mut frames) = match random::number() % 14 {
+            0 | 1 => (1, json!([echo, own_rooms("join"), echo, own_rooms("leave"), echo])),
+            2 | 3 => (
+                1,
+                json!([target_rooms("sockets_join"), echo, target_rooms("sockets_leave"), echo]),
+            ),
+            4 => (1, json!([if_tagged, tag, if_tagged])),
+            5 => (3, json!([send(0), send(DIRECT), send(0), ["watch_outbox", socket, 1]])),
+            6 => {
+                (0, json!([["emit", namespace, [id], [], ["question"], 0, 0, self.ask("emit"), 0]]))
+            }
+            7 => (0, json!([["fetch", namespace, [], [], self.ask("fetch")]])),
+            8 => (0, json!([["members", namespace, [room], self.ask("members")]])),
+            9 => (0, json!([["server_emit", "/", ["hello"], self.ask("server_emit")]])),
+            10 => (0, json!([["sockets_join", namespace, [], [], [], self.ask("barrier")]])),
+            11 => (0, json!([["dropped", socket, "rejected", "act", null], ["backlog", 0, 0, 0]])),
+            12 => (0, json!([["namespaces", ["/", SIDE]]])),
+            _ => (0, json!([["send", socket, ["question"], 0, 0, self.ask("send"), 0]])),
+        };
+        let closes = random::number().is_multiple_of(2);
+        let end = match random::number() % 24 {
+            0 => Some(json!(["disconnect", socket, closes])),
+            1 => Some(json!(["sockets_disconnect", namespace, [id], [], closes])),
+            2 => Some(json!(["close", connection])),
+            _ => None,
+        };
+        if end.is_some() && connect[7]["remote"] == true {
+            self.journal.note_remote_disconnect(id);
+        }
+        let ack = json!(["ack", socket, [frames, echoes, end.is_some()], 0, ack]);
+        // Visitors that are offline miss this.
+        self.unsent.push(json!(["emit", SIDE, [], [], ["news"], 0, 0, 0, 0]));
+        self.unsent.extend(take(frames.as_array_mut().expect("a list of frames")));
+        self.unsent.push(ack);
+        self.unsent.extend(end);
+    }
+
+    /// For the handover `reconnect`.
+    pub(super) fn close_all(&mut self) {
+        self.unsent.extend(self.connections.iter().map(|it| json!(["close", it, true])));
+    }
+
+    pub(super) fn leftovers(&self) -> Vec<(&'static str, usize)> {
+        vec![("sockets", self.sockets.len()), ("connections", self.connections.len())]
+    }
+}

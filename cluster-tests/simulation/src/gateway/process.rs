@@ -1,0 +1,89 @@
+//! Runs a node with a gateway, two talkers and a visitor, and stops it as a drain does.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use flotilla::adapter::RecoveryConfig;
+use flotilla::apps::gateway::Placement;
+use flotilla::apps::gateway::simulated::SimulatedGateway;
+use flotilla::net::BoxedIo;
+use flotilla::server::Io;
+use flotilla::transport::Accept as _;
+use futures_util::future::join_all;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use turmoil::net::TcpListener;
+
+use super::{Setup, WORKER_PORT, talker, visitor};
+use crate::connection::{Connection, server};
+use crate::machine::{Machine, compatibility, name};
+
+const PAUSE: Duration = Duration::from_millis(200);
+
+pub(super) async fn run(setup: Arc<Setup>, machine: Arc<Machine>) -> turmoil::Result {
+    let backbone = machine.start(&TaskTracker::new()).await?;
+    let recovery = RecoveryConfig {
+        max_age: Duration::from_secs(2),
+        max_bytes: 1 << 20,
+        skip_middlewares: setup.skips_middlewares,
+    };
+    let io = server(&backbone, HashMap::from([(visitor::SIDE.to_owned(), recovery)]));
+    let placement = setup.has_placement.then_some(Placement::Single);
+    let gateway = SimulatedGateway::start(&io, placement, compatibility());
+    let listener = TcpListener::bind(("0.0.0.0", WORKER_PORT)).await?;
+    let leave = setup.clients_leave.child_token();
+    let places = [Some(machine.number * 2), Some(machine.number * 2 + 1), None];
+    let clients = join_all(places.map(|place| run_clients(&setup, &io, place, &leave)));
+    let stop = async {
+        setup.node_stops[machine.number].notified().await;
+        backbone.raft.announce_drain().await;
+        gateway.move_workers();
+        sleep(PAUSE).await;
+        leave.cancel();
+    };
+    let mut life = Box::pin(async {
+        tokio::join!(biased; clients, stop);
+        gateway.finish().await;
+        backbone.raft.drain().await;
+    });
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut life => break,
+            accepted = listener.accept() => gateway.serve_worker(BoxedIo::new(accepted?.0)),
+            () = sleep(PAUSE) => {
+                setup.journal.note_leftovers(&name(machine.number), || gateway.leftovers());
+            }
+        }
+    }
+    *machine.raft.lock().expect("nothing panics while it holds it") = Weak::new();
+    std::future::pending().await
+}
+
+/// Runs the talkers of a place one after the other, or visitors.
+async fn run_clients(setup: &Setup, io: &Io, place: Option<usize>, leave: &CancellationToken) {
+    let journal = &setup.journal;
+    while io.ready().is_err() && !leave.is_cancelled() {
+        sleep(PAUSE).await;
+    }
+    // Otherwise the first worker would get all clients, and an outage of the other would move none.
+    sleep(4 * PAUSE).await;
+    while leave.run_until_cancelled(sleep(PAUSE)).await.is_some() {
+        if io.ready().is_err() {
+            continue;
+        }
+        let mut connection = Connection::open(io);
+        if let Some(place) = place {
+            let talk = talker::talk(&mut connection, io, place, setup);
+            if leave.run_until_cancelled(talk).await.is_some() && setup.is_seamless {
+                journal.violate_if_calm(format!("the client at place {place} was closed"));
+            }
+            journal.end(place);
+        } else {
+            leave.run_until_cancelled(visitor::visit(&mut connection, journal)).await;
+        }
+        connection.close();
+    }
+}
