@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::adapter::cluster::Cluster;
 use crate::adapter::node_messages::notices::NO_NAMESPACE;
@@ -83,25 +83,41 @@ impl Cluster {
     /// Resolves when a witness could have confirmed `bytes` three times. Without one, it never does.
     async fn outwait_witnesses(&self, node: NodeId, bytes: usize) {
         sleep(PROMPT).await;
+        let padding = bytes.clamp(1, MAX_PADDING_BYTES);
+        let scale = bytes.div_ceil(padding).max(1) as u32;
+        let start = Instant::now();
+        // A busy moment can spoil one measurement. The pauses limit the load on a narrow link.
+        loop {
+            let asked = Instant::now();
+            let has_answer = self.ask_witnesses(node, padding).await;
+            let due = start + asked.elapsed() * 3 * scale;
+            let next_round = asked + (asked.elapsed() * 4).max(SLOW_WAIT / 2);
+            if !has_answer {
+                self.lags().of(node).note_finding(Finding::AllSlow);
+            } else if due <= next_round {
+                return sleep_until(due).await;
+            }
+            sleep_until(next_round).await;
+        }
+    }
+
+    /// Waits for the first answer of another peer than `node`. Returns whether one has come in time.
+    async fn ask_witnesses(&self, node: NodeId, padding: usize) -> bool {
         let mut witnesses = self.other_nodes();
         witnesses.retain(|other| *other != node && self.peers.is_up(*other));
         witnesses.sort_by_cached_key(|other| self.lags().of(*other).is_lagging());
-        let padding = bytes.clamp(1, MAX_PADDING_BYTES);
-        let start = Instant::now();
         let ask = |witness| {
             self.send_padded_probe(Namespace::from_static(NO_NAMESPACE), &[witness], 0, padding)
-                .answers(SLOW_WAIT)
+                .answers(2 * SLOW_WAIT)
         };
         let mut probes: FuturesUnordered<_> =
             witnesses.into_iter().take(WITNESSES).map(ask).collect();
         while let Some(answers) = probes.next().await {
             if answers.is_complete {
-                let scale = bytes.div_ceil(padding).max(1) as u32;
-                return sleep(start.elapsed() * (3 * scale - 1)).await;
+                return true;
             }
         }
-        self.lags().of(node).note_finding(Finding::AllSlow);
-        std::future::pending().await
+        false
     }
 
     /// Names the nodes that delay the direct packets of this one.
