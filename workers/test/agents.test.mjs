@@ -20,12 +20,14 @@ async function clientOf(t, worker, node, namespace = "/") {
 }
 
 /** A worker at the first of two nodes, and a client at each node. */
-async function twoNodes(t, settings, hello = { name: "slow" }) {
-  const cluster = await startCluster(t, 2, settings);
-  const worker = await rawWorker(t, cluster, cluster.nodes[0], hello);
-  await untilWorkers(cluster.nodes, 1);
-  const clients = await Promise.all(cluster.nodes.map((node) => clientOf(t, worker, node)));
-  return { cluster, nodes: cluster.nodes, worker, clients };
+async function twoNodes(t, settings) {
+  const cluster = await startCluster(t, 1, settings);
+  const nodes = [await cluster.addNode(settings), cluster.nodes[0]];
+  await rarely("a ready node", async () => (await fetch(`http://${nodes[0].addresses.admin}/readyz`)).ok);
+  const worker = await rawWorker(t, cluster, nodes[0], { name: "slow" });
+  await untilWorkers(nodes, 1);
+  const clients = await Promise.all(nodes.map((node) => clientOf(t, worker, node)));
+  return { cluster, nodes, worker, clients };
 }
 
 /** What a package has in `socket.rooms` after these frames. */
@@ -136,7 +138,6 @@ describe("an agent", { concurrency: 3 }, () => {
   test("rooms and server-side events follow the log when a quorum is lost and returns", async (t) => {
     const cluster = await startCluster(t, 3, { "cluster.lease": "5s", "namespaces./direct.delivery": "direct" });
     const [node, ...others] = cluster.nodes;
-    await rarely("three voters", async () => (await node.status()).members.every(({ role }) => role !== "learner"));
     const worker = await rawWorker(t, cluster, node);
     const client = await clientOf(t, worker, node);
     const direct = await clientOf(t, worker, node, "/direct");
