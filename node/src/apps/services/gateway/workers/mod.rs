@@ -58,6 +58,10 @@ use cores::sockets::Sockets;
 use pending_changes::PendingChanges;
 use used_namespace::UsedNamespace;
 
+/// A worker that returns has not crashed, so its suspects count fewer losses. Otherwise two broken
+/// links would make its whole backlog pass one event at a time.
+const BROKEN_LINKS_PER_LOSS: u32 = 4;
+
 struct WorkerAgent {
     gateway: Arc<Gateway>,
     /// Random, so that a restarted node does not use it again. A move keeps it.
@@ -159,7 +163,8 @@ impl WorkerAgent {
         // A worker that moves sends its `done` to the next agent.
         if batch.losses > 0 && !self.link.is(LinkStep::Moving) {
             let workers = self.gateway.router().active_workers().count();
-            self.outgoing.queue_suspect(slot, batch.frames, batch.losses, workers);
+            let share = if self.hello.replaces.is_some() { BROKEN_LINKS_PER_LOSS } else { 1 };
+            self.outgoing.queue_suspect(slot, batch.frames, batch.losses.div_ceil(share), workers);
         } else {
             self.outgoing.queue(Some(slot), batch.frames);
         }
