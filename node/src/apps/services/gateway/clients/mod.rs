@@ -46,11 +46,10 @@ use crate::socketio::Payload;
 use crate::state::SocketId;
 use outbox_watches::{DrainSignal, OutboxWatches};
 use routing::{
-    ConnectPhase, ConnectionQueue, Hold, Item, NeededFrame, SocketProgress, Suspicion, WorkerQueue,
+    ConnectPhase, ConnectionQueue, Doubt, Evidence, Hold, Item, NeededFrame, SocketProgress,
+    Suspicion, WorkerQueue, WorkerWaits,
 };
-use suspects::{Doubt, Evidence};
 use unanswered::Unanswered;
-use waits::WorkerWaits;
 
 pub(super) use remote_workers::RemoteWorkers;
 pub(super) use routing::{WorkerId, WorkerQuestion};

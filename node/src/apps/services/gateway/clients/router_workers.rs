@@ -59,11 +59,13 @@ impl Router {
     /// Stops holding items for an `accept` that does not come. Otherwise their connection could
     /// never be removed.
     fn end_late_adoptions(&mut self) {
+        // The verdict of a worker that is behind is late, and not missing.
+        let workers = self.workers.iter_mut();
+        let checked: BTreeSet<_> =
+            workers.filter_map(|(id, it)| (!it.waits.take_is_behind()).then_some(*id)).collect();
         let mut late = Vec::new();
         for (number, connection) in &mut self.connections {
-            let worker = connection.queue.worker().and_then(|id| self.workers.get(&id));
-            // The verdict of a worker that is behind is late, and not missing.
-            if worker.is_some_and(|worker| !worker.waits.is_behind()) {
+            if connection.queue.worker().is_some_and(|id| checked.contains(&id)) {
                 late.extend(connection.queue.check_adoption().map(|socket| (*number, socket)));
             }
         }

@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 use super::dropped_events::refuse_event;
-use super::routing::{HandoverCause, Item, Stage};
+use super::routing::{Doubt, Evidence, HandoverCause, Item, Stage};
 use super::{RoutedSocket, Router, WorkerId};
 use crate::apps::services::gateway::FastMap;
-use crate::apps::services::gateway::protocol::{AgentCommand, ConnectionNumber, SocketNumber};
+use crate::apps::services::gateway::protocol::{AgentCommand, SocketNumber};
 
 /// Isolation cannot find a handler that ends its worker after a wait. So an event for
 /// `gateway.redeliver`, and a socket whose verdict is open, may be at this many lost workers.
@@ -29,27 +29,6 @@ const NO_WORKER_FACTOR: u32 = 5;
 
 /// An event at which this many links have broken is their cause, as when it exceeds a proxy's limit.
 const MAX_BROKEN_LINKS: u32 = 16;
-
-/// What agents have said about the end of a worker's link: see [`AgentCommand`].
-#[derive(Clone, Copy, Default)]
-pub(super) struct Evidence {
-    is_blamed: bool,
-    is_broken: bool,
-    has_survived: bool,
-}
-
-/// The loss of a worker that may have crashed.
-pub(super) struct Doubt {
-    agent: u64,
-    at: Instant,
-    patience: u32,
-    /// Its first held event is dropped after a crash.
-    blamed: Option<ConnectionNumber>,
-    /// These wait for the decision.
-    accused: BTreeSet<ConnectionNumber>,
-    /// These go to other workers at once, and count the loss as a crash until the decision.
-    others: BTreeSet<ConnectionNumber>,
-}
 
 /// The socket whose middleware, `connection` or `disconnect` handlers this item runs.
 fn socket_of(item: &Item) -> Option<SocketNumber> {

@@ -7,32 +7,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Router;
-use super::routing::Item;
+use super::routing::{Item, WorkerWaits};
 use crate::apps::services::gateway::protocol::SocketNumber;
 use crate::apps::services::gateway::worker_report::WaitReport;
-use crate::metrics::waits::{LONG_WAIT, LateAnswers, QueueAge};
-
-const LATE_DONE_SECONDS: u32 = 3;
-
-#[derive(Default)]
-pub(super) struct WorkerWaits {
-    pub(super) sent: QueueAge,
-    /// Whether the queue has been full since the last check.
-    pub(super) was_full: bool,
-    /// Paused clients keep their events, so the queue does not show how old these are.
-    full_seconds: u64,
-    answers: LateAnswers,
-}
-
-impl WorkerWaits {
-    fn is_done_late(&self) -> bool {
-        self.sent.ticks() >= LATE_DONE_SECONDS
-    }
-
-    pub(super) fn is_behind(&self) -> bool {
-        self.is_done_late() || !self.answers.wait().is_zero()
-    }
-}
+use crate::metrics::waits::{LONG_WAIT, LateAnswers};
 
 impl Router {
     /// Called once a second.

@@ -7,11 +7,14 @@ mod connection_queue;
 mod socket_progress;
 mod worker_queue;
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use bytestring::ByteString;
 use tokio::time::Instant;
 
-use crate::apps::services::gateway::protocol::{AgentUpdate, SocketNumber};
+use crate::apps::services::gateway::protocol::{AgentUpdate, ConnectionNumber, SocketNumber};
+use crate::metrics::waits::{LateAnswers, QueueAge};
 use crate::socketio::Payload;
 
 pub(super) use connection_queue::ConnectionQueue;
@@ -48,6 +51,53 @@ pub(super) struct Suspicion {
     pub(super) losses: u32,
     /// How many workers were lost while their middleware or `connection` handlers ran.
     pub(super) attempts: u8,
+}
+
+/// What agents have said about the end of a worker's link: see `AgentCommand`.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Evidence {
+    pub(super) is_blamed: bool,
+    pub(super) is_broken: bool,
+    pub(super) has_survived: bool,
+}
+
+/// The loss of a worker that may have crashed.
+pub(super) struct Doubt {
+    pub(super) agent: u64,
+    pub(super) at: Instant,
+    pub(super) patience: u32,
+    /// Its first held event is dropped after a crash.
+    pub(super) blamed: Option<ConnectionNumber>,
+    /// These wait for the decision.
+    pub(super) accused: BTreeSet<ConnectionNumber>,
+    /// These go to other workers at once, and count the loss as a crash until the decision.
+    pub(super) others: BTreeSet<ConnectionNumber>,
+}
+
+const LATE_DONE_SECONDS: u32 = 3;
+
+#[derive(Default)]
+pub(super) struct WorkerWaits {
+    pub(super) sent: QueueAge,
+    /// Whether the queue has been full since the last check.
+    pub(super) was_full: bool,
+    /// Paused clients keep their events, so the queue does not show how old these are.
+    pub(super) full_seconds: u64,
+    pub(super) answers: LateAnswers,
+    seen_done: u64,
+}
+
+impl WorkerWaits {
+    pub(super) fn is_done_late(&self) -> bool {
+        self.sent.ticks() >= LATE_DONE_SECONDS
+    }
+
+    /// Whether the worker is late, but has made progress since the last call.
+    pub(super) fn take_is_behind(&mut self) -> bool {
+        let has_progress =
+            std::mem::replace(&mut self.seen_done, self.sent.taken()) < self.sent.taken();
+        (has_progress && self.is_done_late()) || !self.answers.wait().is_zero()
+    }
 }
 
 /// The `stage` of a `connect` frame.
