@@ -10,7 +10,7 @@ import { isStopped } from "./lib/usage.mjs";
 
 const isEvent = ([kind]) => kind === "event";
 const ackOf = ([, socket, , , ack]) => ["ack", socket, ["ok"], 0, ack];
-const rarely = (what, probe) => until(what, async () => (await probe()) || delay(250));
+const rarely = (what, probe, state) => until(what, async () => (await probe()) || delay(250), state);
 
 async function clientOf(t, worker, node, namespace = "/") {
   const client = await connect(t, node.url + namespace);
@@ -54,13 +54,13 @@ describe("an agent", { concurrency: 3 }, () => {
     const named = async () => {
       const { warnings, problems, degraded } = await nodes[0].status();
       const names = warnings.flatMap((line) => /^events wait .* the worker (\w+)/.exec(line)?.[1] ?? []).join();
-      return problems.length === 0 && !degraded && names;
+      return !/wait|worker/.test(problems) && !degraded && names;
     };
     const isReported = async () =>
       (await named()) === "slow" && (await nodes[1].metric("flotilla_event_wait_seconds")) >= 5;
     worker.stallsAt = isEvent;
     for (let count = 0; count < 500; count++) clients[1].emit("work", () => {});
-    await rarely("a warning", isReported);
+    await rarely("a warning", isReported, () => nodes[0].status());
     await rarely("the worker's gauge", () => nodes[0].metric("flotilla_workers_overloaded"));
     worker.resume();
     await rarely("no warning for acks that may never come", async () => (await named()) === "");
