@@ -19,6 +19,14 @@ const CLIENTS = 30;
 /** The time between two looks at the status, the metrics and the memory. */
 export const LOOK_INTERVAL = 2000;
 
+/** No node fails in these rows. A starved machine must not cost the quorum, because that loses acks. */
+const STEADY_QUORUM = {
+  "cluster.lease": "30s",
+  "raft.propose_timeout": "30s",
+  "raft.election_timeout_min": "4s",
+  "raft.election_timeout_max": "8s",
+};
+
 /** A collapse can keep the handlers busy for ever. */
 const LONGEST_PLAY = 300_000;
 
@@ -89,6 +97,7 @@ export class Play extends Deployment {
     const backend = handlers === "webhook" && (await this.startWorker());
     this.#packages = await planProduction(this, 3, {
       "namespaces./.recovery.max_age": "2m",
+      ...(!IS_TIMED && STEADY_QUORUM),
       // The rows share one disk.
       "raft.durability": "os",
       ...(placement === "placed" && { "gateway.placement": "query:key" }),
