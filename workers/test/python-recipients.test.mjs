@@ -43,7 +43,7 @@ describe("recipients", { concurrency: 2 }, () => {
     ["threading", "0.1.5"],
   ]) {
     test(`guests in the room of a sid, with ${MODE} and "${FLOTILLA_COMPATIBILITY}"`, { concurrency: 1 }, async (t) => {
-      const cluster = await startPushCluster(t, 1);
+      const cluster = await startPushCluster(t, 1, { compatibility: undefined });
       const clients = await hostAndGuest(t, cluster, { MODE, FLOTILLA_COMPATIBILITY });
       const [host, guest] = clients;
       const isRoom = FLOTILLA_COMPATIBILITY === "0.1.5";

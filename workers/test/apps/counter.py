@@ -2,6 +2,7 @@
 
 import asyncio
 import datetime
+import inspect
 import os
 import threading
 
@@ -119,7 +120,7 @@ def log_out(socket, key):
 async def call(_socket, method, args, options):
     try:
         result = getattr(worker, method)(*args, **options)
-        return await result if asyncio.iscoroutine(result) else result
+        return await result if inspect.isawaitable(result) else result
     except (TypeError, ValueError, ConfigurationError) as error:
         return repr(error)
 
