@@ -243,6 +243,12 @@ describe("a Python worker", { concurrency: 4 }, () => {
       const env = { MODE, OPTIONS, FLOTILLA_HANDOVER: "reconnect", FLOTILLA_WORKER_DRAIN_TIMEOUT: "60000" };
       const { worker, says, link: nextLink } = await start(t, env);
       const link = await nextLink({}, connect(1), connect(2));
+      // The client of a lost worker does not wait behind a backlog.
+      link.send(...Array(200).fill(event(1, 0, "epoch")), event(1, 9, "epoch"), connect(3).with(5, 2));
+      assert.deepEqual(await link.take("close"), ["close", 3]);
+      await until("the backlog", () => ["ack", "accept"].every((kind) => framesOf(link, kind).length === 1));
+      assert.deepEqual(framesOf(link, "close"), [["close", 3]]);
+      link.frames.length = 0;
       // Runs before the scripted node responds to `drain`.
       link.ws.prependListener("message", (message) => {
         if (framesIn(message).some(([kind, number]) => kind === "close" && number === 1))

@@ -127,7 +127,7 @@ class BlockingUplink:
         """Serves until `is_stopping`. Raises `ConfigurationError` for a refusal before the first link."""
         self._native_id = threading.get_native_id()
         # The link of an earlier start may still linger.
-        while self.threads.link:
+        while self.threads.link and self.threads.link.has_handed_over:
             self.eio.sleep(POLL_SECONDS)
         while not self.is_stopping:
             self.threads.deadlocks.ticks += 1
@@ -175,6 +175,10 @@ class BlockingLink:
         if self._is_lingering and (self._eio.async_mode == "threading" or threading.get_native_id() == self._native_id):
             self.write_at_once()
         self._wake()
+
+    @property
+    def has_handed_over(self) -> bool:
+        return self._core.is_lingering
 
     @property
     def has_unsent(self) -> bool:

@@ -44,6 +44,8 @@ class DeadlockWatch:
             ticks = self.ticks
             patching.sleep(1)
             waiting = self._waiting[:1]
-            still_seconds = still_seconds + 1 if waiting and ticks == self.ticks else 0
-        frames = (*waiting, sys._current_frames().get(self._thread or 0))
+            running = sys._current_frames().get(self._thread or 0)
+            is_idle = not running or running.f_globals.get("__name__", "").startswith(("gevent.hub", "eventlet.hubs"))
+            still_seconds = still_seconds + 1 if waiting and not is_idle and ticks == self.ticks else 0
+        frames = (*waiting, running)
         log.error(DEADLOCK, SECONDS, *("".join(traceback.format_stack(frame, STACK_LINES)) for frame in frames))

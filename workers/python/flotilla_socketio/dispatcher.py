@@ -29,7 +29,7 @@ from .environ import is_origin_allowed, keys_with_underscores
 from .options import max_attachments
 from .outermost import drops_underscores
 from .settings import log
-from .socket import RunningEvent, Socket, current, current_event
+from .socket import RunningEvent, Socket, current, current_event, origin_of
 from .standby import ACTIVE_EVENT
 
 if TYPE_CHECKING:
@@ -230,6 +230,11 @@ class Dispatcher:
         server = self._server
         known = (server.handlers, server.namespace_handlers, server.namespaces)
         return server.namespaces == "*" or any(name in names for names in known)
+
+    def look_ahead(self, connect: Frame) -> None:
+        """The client of a lost worker must reconnect, and every event that it sends until then is lost."""
+        if self.reconnects and origin_of(connect) is Origin.TAKEN_OVER:
+            self.outbox.send("close", connect[2])
 
     def _add(self, socket: Socket) -> None:
         # With a kept queue, a connected socket has missed the packets of old servers while it had no worker.

@@ -67,7 +67,9 @@ def key_of(header: str) -> str:
 
 def keys_with_underscores(environ: Environ) -> dict[str, str]:
     """The keys that `environ_of` has left out. A header with hyphens wins, because a proxy may have set it."""
-    headers = {key_of(name.decode()): value.decode() for name, value in environ["asgi.scope"]["headers"] if b"_" in name}
+    headers = {
+        key_of(name.decode()): value.decode() for name, value in environ["asgi.scope"]["headers"] if b"_" in name
+    }
     return {key: value for key, value in headers.items() if key not in environ and not is_for_proxies(key)}
 
 

@@ -40,7 +40,7 @@ class Socket(Life):
         self, outbox: Outbox, frame: Frame, shared_keys: frozenset[str], siblings: list["Socket"], is_placed: bool
     ) -> None:
         """The cluster gets the `shared_keys` of the session. `siblings` has the sockets of the connection."""
-        _, number, connection_number, sid, namespace, stage, auth, connection, rooms, data, *rest = frame
+        _, number, connection_number, sid, namespace, _, auth, connection, rooms, data, *rest = frame
         self.outbox = outbox
         self.number: int = number
         self.connection_number: int = connection_number
@@ -68,12 +68,9 @@ class Socket(Life):
         self._data: Session = data or {}
         self._saved_data = to_json(self._data)
         self._keys_at_connect = self._flask_keys_at_connect = frozenset[str]()
-        # A client with a `pid` can also come in this stage because it has recovered its socket on a new connection.
         self.can_recover = isinstance(auth, dict) and "pid" in auth
         self.is_checked = bool(details_of(frame).get("check"))
-        has_reconnected = self.is_checked or (self.can_recover and self._data.get(LAST_CONNECTION) != self.eio_sid)
-        is_taken_over = Origin(stage) is Origin.RECOVERED and not has_reconnected
-        super().__init__(Origin.TAKEN_OVER if is_taken_over else Origin(stage), is_placed)
+        super().__init__(origin_of(frame), is_placed)
         # The emits of the `connect` handler, until the socket can receive them.
         self.held: list[Held] = []
         self.own_room = OwnRoom(outbox, number, namespace, sid)
@@ -211,6 +208,15 @@ class Socket(Life):
         if text != self._saved_data:
             self._saved_data = text
             self.outbox.write(Payload(f'["data",{self.number},{text}]'))
+
+
+def origin_of(connect: Frame) -> Origin:
+    """A socket comes in the same stage from another worker, and from a client that has recovered it."""
+    stage, auth, connection, _, data = connect[5:10]
+    has_reconnected = isinstance(auth, dict) and "pid" in auth and (data or {}).get(LAST_CONNECTION) != connection["id"]
+    if Origin(stage) is Origin.RECOVERED and not has_reconnected and not details_of(connect).get("check"):
+        return Origin.TAKEN_OVER
+    return Origin(stage)
 
 
 def as_json(key: str, session: Session) -> object:

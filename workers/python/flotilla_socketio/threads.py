@@ -41,6 +41,9 @@ def run_blocking(work: Coroutine[Any, Any, T]) -> T:
 
 class Link(Protocol):
     @property
+    def has_handed_over(self) -> bool: ...
+
+    @property
     def has_unsent(self) -> bool: ...
 
     def report_progress(self) -> None:

@@ -269,6 +269,9 @@ class Dispatcher:
     def close_connections(self, _waited: float) -> bool:
         return True
 
+    def look_ahead(self, connect: Frame) -> None:
+        pass
+
     def note_drained(self) -> None:
         pass
 

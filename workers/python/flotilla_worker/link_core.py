@@ -49,6 +49,9 @@ class Receiver(Protocol):
     def receive(self, frame: Frame) -> None:
         """Starts the handlers of a frame."""
 
+    def look_ahead(self, connect: Frame) -> None:
+        """Gets each frame `connect` that must wait behind a backlog."""
+
     def save_data(self) -> None:
         """Called before each message to the node, and several times a second."""
 
@@ -193,7 +196,9 @@ class LinkCore:
                 self._move = Move.NONE
             elif kind == "stopping" and self._move is not Move.SWITCHING:
                 self._steps.add(kind)
-        self._inbox.extend(frames)
+            elif kind == "connect" and len(self._inbox) > SLOW_TURN_FRAMES:
+                self._receiver.look_ahead(frame)
+            self._inbox.append(frame)
         self._added_frames += len(frames)
         return ticket
 
