@@ -136,7 +136,7 @@ test("a handler of python-socketio keeps its session when the link breaks", asyn
   const [link] = await Promise.all([node.link({}, connectFrame(0)), startServer(cluster, "aiohttp", [node])]);
   await link.take("accept");
   link.send(["connected", 1], ["event", 1, ["outlast the link"], 0, 0]);
-  await link.take("send");
+  await until("the handler", () => JSON.stringify(link.frames).includes("waiting"));
   link.ws.terminate();
   const { frames } = await node.link();
   await until("the handler's emit", () => frames.some((frame) => String(frame[4]) === "outlasted,0"));

@@ -35,6 +35,8 @@ const REPORT_INTERVAL_MS = 250;
 const ENVELOPE_BYTES = 64;
 /** The highest value of `gateway.max_message_bytes`. */
 const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
+/** The kernel takes a write of this size at once, although TLS still counts it as unsent. */
+const KERNEL_BYTES = 64 * 1024;
 const RESOLVED = Promise.resolve();
 const NO_MESSAGE = [0];
 /** Replaces a frame that must only count for `done`. */
@@ -341,8 +343,6 @@ class Link {
     this.#bytes += bytes;
     this.#frames += `,${frame}`;
     if (attachments.length > 0) for (const attachment of attachments) this.#attachments.push(attachment);
-    // A process that ends by a signal runs no listener for `exit`.
-    if (this.isLingering) this.#sendMessage();
     this.scheduleFlush();
     if (!this.#isReceiving && !this.#isReportScheduled && performance.now() >= this.#reportAt) this.#scheduleReport();
     return true;
@@ -406,8 +406,23 @@ class Link {
     this.#resolveFinished({ reason: "the worker has stopped" });
   }
 
+  /**
+   * Sends the last message of the process in one write, because with TLS a second one would wait for the event loop.
+   * @returns {boolean} false if a part of it cannot leave any more
+   */
+  flushAtExit() {
+    const waiting = this.unsentBytes;
+    this.#ws.socket.cork();
+    this.flush();
+    const isBehind = waiting > 0 && this.unsentBytes > waiting;
+    if (this.isLingering) this.#ws.close();
+    this.#ws.socket.uncork();
+    return !isBehind && this.unsentBytes < KERNEL_BYTES;
+  }
+
   /** Resolves when the written frames have left the process, or the link has ended. */
   async untilSent() {
+    this.flush();
     while (this.isOpen && this.unsentBytes > 0) await delay(2);
   }
 

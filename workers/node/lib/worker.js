@@ -37,6 +37,7 @@ const NO_ADAPTER =
   "Call io.adapter() before the server listens, or remove the variable";
 const JOB_EMITS =
   "A broadcast reaches nobody, because FLOTILLA_ROLE is job. A job emits with @flotilla/socket.io/emitter";
+const UNSENT = "This process exits before its last emits have left. Let it end without process.exit()";
 const NO_LINK =
   "This worker ends without a link to a node, so its queued emits and changes are lost. List several nodes in FLOTILLA_URL";
 const TWO_SERVERS =
@@ -189,13 +190,8 @@ class Worker {
    */
   exit(code) {
     if (code !== 0) this.dispatcher?.dropUndecided();
-    const { link } = this;
-    link?.flush();
-    if (link?.unsentBytes)
-      warnNow(
-        "unsent",
-        `This process exits before ${link.unsentBytes} bytes of its emits have left. Let it end without process.exit()`,
-      );
+    const link = this.dispatcher?.link.isLingering ? this.dispatcher.link : this.link;
+    if (link?.flushAtExit() === false) warnNow("unsent", UNSENT);
     else if (this.isStarted && !link && this.#backlog.length > 0) warnNow("lost call", NO_LINK);
     this.dispatcher?.streams.reportObservables();
   }
