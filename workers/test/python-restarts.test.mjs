@@ -15,12 +15,13 @@ test("clients notice nothing of SIGTERM and kill -9", async (t) => {
 
 async function restart(t, cluster, webServer) {
   const [first, second, third] = cluster.nodes;
-  const start = async (node) => {
-    const worker = await startServer(cluster, webServer, [node]);
+  const start = async (node, env) => {
+    const worker = await startServer(cluster, webServer, [node], env);
     t.after(() => worker.stop("SIGKILL"));
     return worker;
   };
-  const workers = await Promise.all([start(first), start(second)]);
+  // The second worker is killed. From 0.1.5 on, a join counts as a wait, so the rest of a handler could be lost.
+  const workers = await Promise.all([start(first), start(second, { FLOTILLA_COMPATIBILITY: "0.1.4" })]);
   const load = await startLoad(t, cluster.nodes);
   const [member, neighbour] = load.senders.map(({ client }) => client);
 

@@ -54,7 +54,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             self._uplink = Uplink(lambda *link: bridge.link(*link))
             self._proxy = AsyncProxy(self.eio)
             self.eio.handle_request = self._pass_on
-            bridge = self._join_cluster(Tasks(self._uplink), options)
+            bridge = self._join_cluster(Tasks(self._uplink, self._runs), options)
 
     @property
     def _is_serving(self) -> bool:

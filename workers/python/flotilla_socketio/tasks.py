@@ -9,6 +9,7 @@ from collections.abc import Callable, Hashable, Iterator
 from concurrent.futures import Future
 from typing import Any
 
+from flotilla_worker.emit_runs import EmitRuns
 from flotilla_worker.link import Uplink
 
 from .dispatcher import MAX_HELD_JOBS, MAX_HELD_SECONDS, Job
@@ -35,7 +36,8 @@ class Lane:
 class Tasks:
     """Tasks start in the order of their creation."""
 
-    def __init__(self, uplink: Uplink) -> None:
+    def __init__(self, uplink: Uplink, runs: EmitRuns) -> None:
+        self._runs = runs
         self._uplink = uplink
         self._lanes: dict[Hashable, Lane] = {}
 
@@ -70,7 +72,10 @@ class Tasks:
         return not task.done()
 
     def write_early(self) -> None:
+        began = time.monotonic()
         self._uplink.write_at_once()
+        # Otherwise the next emit could suspend because of a join.
+        self._runs.excuse(time.monotonic() - began)
 
     async def wait(self, outcome: Future[Any], seconds: float) -> None:
         task, key = own_job.get() or (None, None)

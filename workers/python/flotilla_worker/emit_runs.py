@@ -59,6 +59,10 @@ class EmitRuns:
         self.overdue_emits += 1
         return True
 
+    def excuse(self, seconds: float) -> None:
+        """The link has taken this time. A busy system often pauses a process at a write."""
+        self._overdue_at += seconds
+
     def resume(self, overdue_emits: int) -> None:
         """Continues a run after an overdue emit has suspended, so that the next slow emit is overdue, too."""
         self.note_emit()
