@@ -257,7 +257,7 @@ class Bridge:
         """Also notes that the calling handler may have changed its session before this effect."""
         caller = current.get()
         if caller and caller.phase in SERVED and self._dispatcher:
-            self._dispatcher.touch(caller)
+            self._dispatcher.touched.add(caller)
         return fate(effect, caller, target) is Fate.DROP
 
     def emit(
@@ -278,7 +278,7 @@ class Bridge:
         rooms, skip = None if to is None else room_names(to), [] if skip_sid is None else room_names(skip_sid)
         if self._drops(Effect.ASK if callback else Effect.EMIT) or rooms == [] or self.emits.is_muted:
             return
-        if rooms:
+        if rooms and not ((caller := current.get()) and caller.running_handlers):
             self._streams.note_emit(self.runner.background_task(), rooms)
         flags = DIRECT if is_direct and self._offers("direct") else 0
         packet = Packet(self.encode((event, *arguments(data))), callback, flags)
@@ -404,7 +404,7 @@ class Bridge:
             return frame_with_args(("emit", namespace, target, names), packet.args, (flags, ask, 0))
 
         frame = self._filtered(frame_except(skip), session)
-        checks = self._check_of(caller) if caller and caller.sid not in skip else None
+        checks = self._check_of(caller) if caller and caller.is_checked and caller.sid not in skip else None
         if caller and checks and (not rooms or self._reaches_early(caller, rooms, session)):
             # The socket must get its own copy after the handler's earlier emits.
             checks.release(caller.number)

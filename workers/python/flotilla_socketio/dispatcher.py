@@ -76,7 +76,8 @@ class Dispatcher:
         self._registry = bridge.registry
         self._sockets: dict[int, Socket] = {}
         self._connections: dict[int, list[Socket]] = {}
-        self._touched: set[Socket] = set()
+        # The sockets whose sessions may have changed since the last message.
+        self.touched: set[Socket] = set()
         # By the last frame `lease`.
         self._is_chosen = False
         self._has_let_go = False
@@ -188,7 +189,7 @@ class Dispatcher:
                     if socket.phase is Phase.ACCEPTED:
                         socket.phase = Phase.OPEN
                     if socket.can_recover:
-                        self._touched.add(socket)
+                        self.touched.add(socket)
                 if self._server.always_connect:
                     self._submit(socket, self._admit, socket)
             case ["disconnected", _, reason, *_]:
@@ -394,7 +395,7 @@ class Dispatcher:
             inherit(socket.context)
         current.set(socket)
         self._server.logger.info('received event "%s" from %s [%s]', event, socket.sid, socket.namespace)
-        self._touched.add(socket)
+        self.touched.add(socket)
         socket.running_handlers.append(event)
         current_event.set(running := RunningEvent())
         try:
@@ -467,19 +468,19 @@ class Dispatcher:
 
     def touch(self, socket: Socket) -> None:
         """Notes that the session may have changed."""
-        self._touched.add(socket)
+        self.touched.add(socket)
         self.outbox.wake()
 
     def share_sessions(self) -> None:
         """Called before a filter, which must see the sessions as they are now."""
-        for socket in filter(None, (*self._touched, current.get())):
+        for socket in filter(None, (*self.touched, current.get())):
             socket.share_session()
 
     def save_data(self) -> None:
         self.checks.release_overdue()
         with self._registry.lock:
-            while self._touched:
-                socket = self._touched.pop()
+            while self.touched:
+                socket = self.touched.pop()
                 try:
                     socket.save_data()
                 except (*JSON_ERRORS, RuntimeError):
@@ -504,7 +505,7 @@ class Dispatcher:
         numbers = {socket.connection_number for socket in sockets} - self._closed
         sockets = [socket for socket in sockets if socket.connection_number in numbers]
         self._closed |= numbers
-        self._touched.update(sockets)
+        self.touched.update(sockets)
         self.save_data()
         for number in numbers:
             self.outbox.send(*(("close", number, True) if self._has_planned_close else ("close", number)))
@@ -527,7 +528,7 @@ class Dispatcher:
         self._has_let_go = True
         self._bridge.emits.note_closing()
         sockets = list(self._sockets.values())
-        self._touched.update(sockets)
+        self.touched.update(sockets)
         if self.reconnects:
             self._close_all_but(set())
         elif self._is_placed:
