@@ -396,7 +396,8 @@ class Bridge:
             target, skip = [guests_of(rooms[0])], [name for name in skip if name != rooms[0]]
             if caller and caller.sid == rooms[0]:
                 rooms = target
-        if caller and self._is_too_early(caller, rooms, session):
+        is_held = caller is not None and caller.holds
+        if caller and is_held and self._is_too_early(caller, rooms, session):
             skip = [*skip, caller.sid]
 
         def frame_except(names: list[str]) -> Payload:
@@ -408,7 +409,7 @@ class Bridge:
         if caller and checks and (not rooms or self._reaches_early(caller, rooms, session)):
             # The socket must get its own copy after the handler's earlier emits.
             checks.release(caller.number)
-        if not (caller and caller.holds):
+        if not (caller and is_held):
             return self.emits.write(frame)
         wanted = dict(session or {})
         is_recipient = (

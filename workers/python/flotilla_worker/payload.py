@@ -29,7 +29,7 @@ class Payload(NamedTuple):
     @property
     def size(self) -> int:
         size = len(self.text) if self.text.isascii() else len(self.text.encode())
-        return size + sum(map(len, self.attachments))
+        return size + sum(map(len, self.attachments)) if self.attachments else size
 
 
 def placeholder(value: Binary, attachments: list[bytes]) -> object:
@@ -122,6 +122,9 @@ def plain(room: Any) -> object:
 
 def room_names(*rooms: object) -> list[str]:
     """Each argument is one room, or an iterable of rooms."""
+    # Saves about 1 µs in nearly every emit.
+    if len(rooms) == 1 and type(rooms[0]) is str and rooms[0].isascii():
+        return [rooms[0]]
     return [
         room_name(room)
         for item in rooms
