@@ -28,7 +28,7 @@ fn main() -> ExitCode {
         Some("run") => program.run(serve),
         Some("flags") => with_flags(program).report(),
         Some("express.io") => flotilla::main(configure_as_express_io),
-        Some("overload") => program.main(serve_slowly),
+        Some("overload") => flotilla::main(serve_slowly),
         Some("failing") => flotilla::main(|_io| Err::<(), _>("the database is away")),
         form => released(form == Some("released-check")).report(),
     }
@@ -75,7 +75,7 @@ fn serve_slowly(io: &Io) {
         let auth = socket.auth::<serde_json::Value>().unwrap_or_default();
         let number = |key: &str| auth[key].as_u64().unwrap_or_default();
         work(number("id"), number("ms")).await;
-        Ok::<(), flotilla::server::ConnectError>(())
+        Ok::<(), ConnectError>(())
     });
     io.of("/").on(
         "work",
