@@ -87,7 +87,7 @@ export class Play extends Deployment {
   async start() {
     if (!this.isOfficial) await this.#startNodes();
     if (hasWorkers(this.choices)) await Promise.all([this.startWorker(), this.startWorker()]);
-    if (hasWorkers(this.choices)) await untilWorkers(this.nodes, 2);
+    if (hasWorkers(this.choices) && !this.isOfficial) await this.#untilWorkersAreSpread();
     while (this.crowd.clients.length < CLIENTS) this.crowd.open(0);
     await this.#untilServed();
   }
@@ -116,6 +116,13 @@ export class Play extends Deployment {
     }
     await this.startNodes();
     await untilHealthy(this);
+  }
+
+  /** Of two workers at one node, one soon moves. The clients must not come in that moment. */
+  async #untilWorkersAreSpread() {
+    const [one, other] = this.workers;
+    await this.until("workers at two nodes", async () => (await this.nodeOf(one)) !== (await this.nodeOf(other)));
+    await untilWorkers(this.nodes, 2);
   }
 
   async startWorker() {
