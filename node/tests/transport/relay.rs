@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flotilla::config::Config;
+use flotilla::config::{Config, FullConfig};
 use flotilla::metrics;
 use flotilla::server::{Args, Data, Io, Reason, Socket};
 use futures_util::{SinkExt, StreamExt};
@@ -18,7 +18,7 @@ use tokio_tungstenite::tungstenite::error::ProtocolError::ResetWithoutClosingHan
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::common::roaming::{Answer, Roamer, receive, send};
-use crate::common::{PATIENCE, TestNode, spawn, start_with, until};
+use crate::common::{PATIENCE, TestNode, spawn, start_full, until};
 use crate::node::drain::{REFUSED, answer_late};
 
 /// The reasons of all disconnects, on all nodes.
@@ -64,20 +64,24 @@ impl Cluster {
     }
 
     async fn with(change: impl Fn(&mut Config)) -> Self {
+        Self::with_full(|config| change(&mut config.base)).await
+    }
+
+    async fn with_full(change: impl Fn(&mut FullConfig)) -> Self {
         let ends = Ends::default();
         let polls = Polls::default();
         let register = |io: &Io| {
             application(io, &ends);
             polls.count_at(io);
         };
-        let first = start_with("n1", Vec::new(), &change, register).await;
+        let first = start_full("n1", Vec::new(), &change, register).await;
         let seeds = vec![first.node.addresses().cluster.to_string()];
-        let change = |config: &mut Config| {
-            config.cluster.bootstrap_expect = 3;
+        let change = |config: &mut FullConfig| {
+            config.base.cluster.bootstrap_expect = 3;
             change(config);
         };
-        let second = start_with("n2", seeds.clone(), change, register).await;
-        let third = start_with("n3", seeds, change, register).await;
+        let second = start_full("n2", seeds.clone(), change, register).await;
+        let third = start_full("n3", seeds, change, register).await;
         let nodes = [first, second, third];
         let at = nodes.each_ref().map(|node| node.node.addresses().listen);
         let cluster = Self { nodes, at, ends, polls };
@@ -551,7 +555,8 @@ async fn websocket_that_probes_while_its_relay_stops_is_closed_by_its_owner() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relayed_client_whose_events_always_overlap_gets_an_answer_to_each() {
-    let Cluster { nodes: [owner, relay, _third], at: [a, b, c], .. } = Cluster::start().await;
+    let Cluster { nodes: [owner, relay, _third], at: [a, b, c], .. } =
+        Cluster::with_full(|config| config.compatibility = None).await;
     answer_late(owner.io());
     let client = Roamer::open(a).await;
     client.connect([b, c]).await;
