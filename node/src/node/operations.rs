@@ -34,23 +34,23 @@ impl NodeOperations {
         let row = view.node(member.node).filter(|row| row.status != NodeStatus::Down)?;
         let own = self.compatibility;
         let GroupMember { name, node, .. } = member;
-        match self.admin_view.backbone.peers.compatibility_of(*node) {
-            Some(other) => (other != own).then(|| {
-                format!(
-                    "{name} has the behaviour of {other}, but {} that of {own}; give all nodes \
-                     the same value of compatibility",
-                    self.name
-                )
-            }),
-            // Older nodes do not tell their setting, but none has the behaviour of a later release.
-            None => {
-                let version = Compatibility::parse(&row.up.version)?;
-                let default = Compatibility::default();
-                (version <= default && default < own).then(|| {
-                    format!("{name} runs {version}, which lacks the behaviour of {own}; upgrade it")
-                })
-            }
+        // Whatever its setting says, no node has the behaviour of a later release.
+        let in_effect = own.min(Compatibility::parse(env!("CARGO_PKG_VERSION"))?);
+        if let Some(version) = Compatibility::parse(&row.up.version)
+            && version.max(Compatibility::default()) < in_effect
+        {
+            return Some(format!(
+                "{name} runs {version}, which lacks the behaviour of {own}; upgrade it"
+            ));
         }
+        let other = self.admin_view.backbone.peers.compatibility_of(*node)?;
+        (other != own).then(|| {
+            format!(
+                "{name} has the behaviour of {other}, but {} that of {own}; give all nodes \
+                 the same value of compatibility",
+                self.name
+            )
+        })
     }
 }
 
