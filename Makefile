@@ -290,9 +290,9 @@ STORIES = cd cluster-tests && ../$(PROGRAMS)/stories --test-threads=2
 
 # `make test` runs these files of three large suites. They need no browser, no Redis and no release.
 DAILY_STORIES := any_node:: dead_node:: drain:: metrics:: node_loss:: partition:: quorum_loss:: recovery:: sessions::
-DAILY_WORKERS := api awaited-rooms backpressure client-events compatibility direct dropped-events emitter frameworks harmful-events \
+DAILY_WORKERS := api awaited-rooms backlog backpressure client-events compatibility direct dropped-events emitter frameworks harmful-events \
 	leases lifecycle limits link logins moving outages placement presence python python-awaited-rooms python-emitter python-links \
-	python-restarts python-socketio restarts rolling-restart standby websocket
+	python-restarts python-socketio refusals restarts rolling-restart socket-life standby stopping websocket
 DAILY_PUSH := failures guards logins publish reconnect recovery temporary-failures tokens
 # The test files of the folder $(1) with the names $(2), and all its others.
 named_files = $(2:%=$(CURDIR)/$(1)/%.test.mjs)
