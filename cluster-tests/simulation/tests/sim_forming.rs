@@ -132,8 +132,9 @@ fn documented_kinds(heading: &str) -> Vec<&'static str> {
     let lines = reference.lines().skip_while(|line| *line != heading);
     let is_row = |line: &&str| line.starts_with('|');
     let rows = lines.skip_while(|line| !is_row(line)).take_while(is_row);
-    let frames = rows.flat_map(|row| row.split(" | ").next().unwrap().split("`[\"").skip(1));
-    let kinds: Vec<_> = frames.map(|frame| frame.split('"').next().unwrap()).collect();
+    let first_cells = rows.filter_map(|row| row.split(" | ").next());
+    let frames = first_cells.flat_map(|cell| cell.split("`[\"").skip(1));
+    let kinds: Vec<_> = frames.filter_map(|frame| frame.split('"').next()).collect();
     assert!(kinds.len() > 20, "{heading} has only {kinds:?}");
     kinds
 }

@@ -18,7 +18,7 @@ pub(super) fn status(
     let lines =
         if json { response.lines().map(str::to_owned).collect() } else { describe(&status) };
     lines.iter().try_for_each(|line| print_escaped(line))?;
-    match status.cluster.problems.first().or(status.workers_awaited.first()) {
+    match status.cluster.problems.first().or_else(|| status.workers_awaited.first()) {
         Some(first) if check => Err(format!("the cluster has a problem: {first}").into()),
         _ => Ok(()),
     }

@@ -381,7 +381,7 @@ pub(super) fn recipients(to: Field<'_>) -> Result<Recipients, CallError> {
         let (names_namespace, namespace) =
             (name.is_some(), name.unwrap_or(Namespace::from_static("/")));
         let null_field =
-            within.is_null().then_some("rooms").or(session.is_null().then_some("session"));
+            if within.is_null() { Some("rooms") } else { session.is_null().then_some("session") };
         let (within, filter) = (within.optional(target_rooms)?, session.optional(filter)?);
         let (except, is_for_everyone) = (except.optional(target_rooms)?, everyone.flag()?);
         if within.is_none() && filter.is_none() && !is_for_everyone {
