@@ -65,8 +65,9 @@ class Chart(unittest.TestCase):
         blocks = [block for block in blocks if "presence" not in block]
         objects = rendered(yaml.safe_load("".join(blocks)), "--set=existingSecret=mine")
         self.assertLessEqual({"Deployment flotilla-workers", "Ingress flotilla", "PrometheusRule flotilla"}, set(objects))
+        newest = yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"]
         for owner in ("StatefulSet flotilla", "Deployment flotilla-workers"):
-            self.assertIn({"name": "FLOTILLA_COMPATIBILITY", "value": "0.1.5"}, pod(objects, owner)["containers"][0]["env"])
+            self.assertIn({"name": "FLOTILLA_COMPATIBILITY", "value": newest}, pod(objects, owner)["containers"][0]["env"])
         check_settings(self, *node(objects, OWN_SECRET))
 
     def test_values_of_the_guide_switch_presence_and_the_webhook_on(self):

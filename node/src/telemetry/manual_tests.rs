@@ -20,6 +20,7 @@ fn rows() -> BTreeMap<String, String> {
     let gauges = move || NodeGauges {
         members: members(),
         members_down: members(),
+        event_waits: vec![("workers", 0.0)],
         tables: vec![metrics::Table::SESSIONS.usage(0, 1)],
         ..Default::default()
     };

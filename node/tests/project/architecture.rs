@@ -165,14 +165,17 @@ fn imports_point_down() {
 
 #[test]
 fn cores_do_no_io() {
+    let longer_name = regex::Regex::new(r"\.await\w").unwrap();
     for core in CORES {
         assert!(!sources(core).is_empty(), "{core} does not exist");
         for (path, text) in sources(core) {
             if is_test(&path) {
                 continue;
             }
+            // A field such as `.awaited` is no `.await`.
+            let code = longer_name.replace_all(code(&text), "");
             for word in IO {
-                assert!(!code(&text).contains(word), "{} says {word}", path.display());
+                assert!(!code.contains(word), "{} says {word}", path.display());
             }
         }
     }
