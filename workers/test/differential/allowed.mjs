@@ -86,11 +86,21 @@ export const ALLOWED = {
     avoids: (call, { plan, namespace }) =>
       isServerEvent(call) && namespace === "dynamic" && plan.setup.routing === "pinned",
   },
-  /** Without the newer behaviour, another process must not emit before the barrier. */
-  awaitedRooms: {
+  /** So a program confirms a change before another process emits. With 0.1.5, it only awaits the change. */
+  confirmedRooms: {
     link: "upgrading.md#behaviour-of-015",
     quote: "an emit of another process can overtake the change",
-    avoids: (_call, { plan, follows }) => Boolean(follows) && plan.setup.compatibility === "none",
+  },
+  awaitedRooms: {
+    link: "upgrading.md#behaviour-of-016",
+    quote: "while other handlers run",
+    normalises: (key, value, { compatibility }) =>
+      key === "log" && compatibility === "0.1.5" ? value.filter(({ what }) => what !== "overlap") : value,
+  },
+  callsAfterHandover: {
+    link: "upgrading.md#behaviour-of-016",
+    quote: "These calls reach nobody",
+    avoids: (_call, { plan, isStopping }) => Boolean(isStopping) && plan.setup.compatibility !== "newest",
   },
   /** Without the newer behaviour, the interpreter changes no rooms when its handlers run again after a handover. */
   secondRun: {
@@ -117,9 +127,10 @@ export const ALLOWED = {
   pythonEmitToOwnSid: {
     link: "upgrading.md#behaviour-of-015",
     quote: "The emit reaches only that client",
-    officially(call, { plan, place, label }) {
+    officially(call, { plan, place, label, offline }) {
       const rooms = [call.options?.to?.$tuple ?? call.options?.to ?? call.options?.room].flat();
       const isOwn = plan.sockets.some((socket) => socket.label === rooms[0] && socket.place === place);
+      if (rooms[0] === offline) return call;
       // The sid of a socket that has ended is an ordinary room.
       if (rooms[0] !== label && !Object.hasOwn(plan.state, rooms[0])) return call;
       if (call.on !== "sio" || rooms.length > 1 || !isOwn || !isOldWorker(plan.setup, place)) return call;
@@ -136,10 +147,31 @@ export const ALLOWED = {
   pythonRefusedGuest: {
     link: "python.md#differences-from-python-socketio",
     quote: "the socket is a guest for a moment",
-    avoids({ on, method, args }, { plan, place }) {
+    avoids({ on, method, args }, { plan, place, isStopping, offline }) {
       if (method !== "enter_room" || args[0] === args[1]) return false;
       const [guest, host] = args.map((label) => plan.sockets.find((socket) => socket.label === label));
-      return guest.place === host?.place && (on === "emitter" || place !== host.place);
+      if (guest.place !== host?.place) return false;
+      return on === "emitter" || place !== host.place || isStopping || args.includes(offline);
+    },
+  },
+  pythonDisconnectAfterHandover: {
+    link: "python.md#differences-from-python-socketio",
+    quote: "Spares the sockets that this worker has handed over",
+    avoids: ({ method, args }, { plan, place, isStopping }) =>
+      Boolean(isStopping) &&
+      method === "disconnect" &&
+      plan.connected.some((socket) => socket.label === args[0] && socket.place === place),
+  },
+  pythonCloseOfPolling: {
+    link: "python.md#differences-from-python-socketio",
+    quote: "A polling client closes its connection",
+    normalises(key, observation) {
+      if (key !== "" || !observation?.polling) return observation;
+      const hasClosed = (label) => observation.packets[label].some(({ args }) => args[0] === "forced close");
+      const closed = observation.polling.filter(hasClosed);
+      for (const { origin, value } of observation.log)
+        if (closed.includes(origin) && value?.reason === "client disconnect") value.reason = "transport close";
+      return observation;
     },
   },
   pythonManagerRooms: {
@@ -158,7 +190,8 @@ export const ALLOWED = {
       if (caller.plan.setup.compatibility !== "none") return false;
       if (method !== "leave_room" && !(method === "disconnect" && on !== "socket")) return false;
       const socket = caller.plan.connected.find(({ label }) => label === args[0]);
-      return (on === "emitter" || socket?.place !== caller.place) && hasGuest(args[0], caller);
+      const isOwn = on !== "emitter" && socket?.place === caller.place && args[0] !== caller.offline;
+      return !isOwn && hasGuest(args[0], caller);
     },
   },
   pythonOrderInConnect: {
@@ -192,6 +225,8 @@ export const ALLOWED = {
     link: "python.md#differences-from-python-socketio",
     quote: "| `to=[]` | Reaches nobody |",
     officially(call, { plan, place }) {
+      // Flask-SocketIO drops an empty target before it calls its server.
+      if (plan.setup.handlers === "flask-gevent" && call.method === "emit") return call;
       const isOurs = call.on === "emitter" ? plan.setup.system === "moved" : isWorker(plan.setup, place);
       return isOurs && isEmptyList(call.options?.to) ? { ...call, options: { ...call.options, to: NOBODY } } : call;
     },
@@ -208,6 +243,7 @@ export const isAvoided = (call, caller) => using("avoids").some((avoids) => avoi
  */
 export function forOfficial(action, plan) {
   const rewrite = (call) => using("officially").reduce((made, change) => change(made, { ...action, plan }), call);
+  if (action.handlers) return { ...action, handlers: action.handlers.map((handler) => forOfficial(handler, plan)) };
   if (action.calls) return { ...action, calls: action.calls.map(rewrite) };
   if (!action.scripts) return action;
   const scripts = Object.entries(action.scripts).map(([name, calls]) => [name, calls.map?.(rewrite) ?? calls]);

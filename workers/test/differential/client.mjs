@@ -4,8 +4,8 @@ import { Manager } from "socket.io-client";
 import { within } from "../lib/cluster.mjs";
 
 /** @param {{ url: string, query?: object }} address */
-export const openConnection = ({ url, query }) =>
-  new Manager(url, { query, transports: ["websocket"], reconnection: false, autoConnect: false });
+export const openConnection = ({ url, query }, transport = "websocket") =>
+  new Manager(url, { query, transports: [transport], reconnection: false, autoConnect: false });
 
 export class Client {
   /** @type {{ event: string, args: unknown[] }[]} since the begin of the step */
@@ -21,7 +21,7 @@ export class Client {
     this.namespace = namespace;
     this.label = auth.label;
     this.socket = connection.socket(namespace, { auth });
-    this.socket.onAny((event, ...args) => this.#receive(event, args));
+    this.socket.onAny((event, ...args) => this.#receive(event, this.#withoutOffset(args)));
     this.socket.on("connect", () => (this.id = this.socket.id));
     this.socket.on("connect_error", ({ message, data }) => this.#receive("connect_error", [message, data]));
     this.socket.on("disconnect", (reason) => this.#receive("disconnect", [reason]));
@@ -31,11 +31,27 @@ export class Client {
     return this.socket.connected;
   }
 
+  get isPolling() {
+    return this.connection.opts.transports.includes("polling");
+  }
+
   /** Resolves also after a refusal. */
   connect() {
     const verdict = new Promise((resolve) => this.socket.once("connect", resolve).once("connect_error", resolve));
     this.socket.connect();
     return within(`the verdict on ${this.label}`, verdict);
+  }
+
+  /** Ends the connection without a word to its namespaces. */
+  closeTransport() {
+    const ended = new Promise((resolve) => this.socket.once("disconnect", resolve));
+    this.connection.engine.close();
+    return within(`the end of ${this.label}`, ended);
+  }
+
+  /** With recovery, the official client takes a string at the end of an event as the offset. */
+  #withoutOffset(args) {
+    return this.socket._pid && typeof args.at(-1) === "string" ? args.slice(0, -1) : args;
   }
 
   #receive(event, args) {

@@ -1,20 +1,24 @@
 // Turns the drawn steps of a program into actions, with the labels of the sockets that exist at each step.
 
 import { isAvoided } from "./allowed.mjs";
+import { commute } from "./overlap.mjs";
 
 /**
  * @typedef {object} Action
- * @property {"connect" | "leave" | "close" | "echo" | "handler" | "event" | "process" | "handover"} kind
+ * @property {"connect" | "leave" | "close" | "echo" | "handler" | "event" | "process" | "handover" | "overlap" | "offline" | "recover"} kind
  * @property {string} [label] of a socket, such as "#1"
  * @property {number} [place] of the process
  * @property {"main" | "dynamic"} [namespace]
  * @property {object[]} [calls]
+ * @property {Action[]} [handlers] that run at once
  */
+
+const CONFIRMATION = { on: "server", method: "confirmRooms", args: [], awaits: true };
 
 const choose = (items, pick) => items[pick % items.length];
 
 export class Plan {
-  /** @type {{ label: string, place: number, namespace: string, connection: string, isRefused: boolean }[]} */
+  /** @type {{ label: string, place: number, namespace: string, connection: string, transport: string, isRefused: boolean }[]} */
   sockets = [];
   /** The rooms and data of the connected sockets, by label, as the official system has them. */
   state = {};
@@ -33,10 +37,9 @@ export class Plan {
   /** @returns {Action[]} nothing if the step has no socket to act on, or if the manual allows several results */
   actionsOf(step) {
     if (step.kind === "connect") return [this.#connect(step)];
-    if (step.kind === "handover") {
-      this.hasHandedOver = true;
-      return [step];
-    }
+    if (step.kind === "handover") return [this.#handover(step)];
+    if (step.kind === "overlap") return this.#overlap(step);
+    if (step.kind === "recovery") return this.#recovery(step);
     if (step.kind === "process") {
       const namespace = choose(this.program.namespaces, step.namespace);
       return this.#withCalls("process", { place: step.place, namespace }, step.calls);
@@ -48,21 +51,66 @@ export class Plan {
       return this.#withCalls(step.hasAck ? "handler" : "event", { label, place, namespace }, step.calls);
     if (step.kind === "timer") return this.#withCalls("process", { label, place, namespace }, step.calls);
     if (step.kind !== "relay") return [{ kind: step.kind, label, args: step.args }];
-    // An awaited join or leave, and at once an emit of any process.
+    // A confirmed join or leave, and at once an emit of any process.
     const change = this.#withCalls("process", { label, place, namespace }, [{ ...step.change, awaits: true }]);
     if (change.length === 0) return [];
+    // See "confirmedRooms" in allowed.mjs.
+    if (this.setup.compatibility !== "0.1.5") change[0].calls.push(CONFIRMATION);
     const emitter = { place: step.place, namespace, follows: true };
     return [...change, ...this.#withCalls("process", emitter, [step.emit], change[0].calls)];
   }
 
-  #connect({ place, via, namespace: pick, sharesConnection, scripts }) {
+  #handover({ place, namespace: pick, calls }) {
+    this.hasHandedOver = true;
+    const caller = { place, namespace: choose(this.program.namespaces, pick), isStopping: true };
+    return { kind: "handover", ...caller, calls: this.#calls(caller, calls) };
+  }
+
+  /** Two clients of one process, if a process has two. */
+  #overlap({ pair, scripts }) {
+    const pairs = this.connected.flatMap((first) =>
+      this.connected.filter(({ connection }) => connection !== first.connection).map((second) => [first, second]),
+    );
+    const neighbours = pairs.filter(([first, second]) => first.place === second.place);
+    const sockets = choose(neighbours, pair) ?? choose(pairs, pair);
+    if (!sockets) return [];
+    const [first, second] = sockets.map(({ label, place, namespace }, at) => {
+      const caller = { label, place, namespace, script: "overlap" };
+      return { kind: "handler", ...caller, calls: this.#calls(caller, scripts[at]) };
+    });
+    second.calls = second.calls.filter((call) =>
+      first.calls.every((other) => commute({ ...call, label: second.label }, { ...other, label: first.label })),
+    );
+    return [{ kind: "overlap", handlers: [first, second] }];
+  }
+
+  /** A process makes calls while a client is offline. The client returns to its worker. */
+  #recovery({ socket: pick, via, place, calls }) {
+    const canRecover = ({ label, namespace, connection }) =>
+      namespace === "main" && !this.connected.some((other) => other.connection === connection && other.label !== label);
+    const socket = choose(this.connected.filter(canRecover), pick);
+    if (!socket || this.program.delivery === "direct") return [];
+    return [
+      { kind: "offline", label: socket.label },
+      ...this.#withCalls("process", { place, namespace: "main", offline: socket.label }, calls),
+      { kind: "recover", label: socket.label, place: socket.place, via },
+    ];
+  }
+
+  #connect({ place, via, namespace: pick, sharesConnection, transport, scripts }) {
     const label = `#${this.sockets.length + 1}`;
     const namespace = choose(this.program.namespaces, pick);
     // The client would reuse the object of a socket that has ended.
     const isFree = ({ connection }) =>
       !this.sockets.some((other) => other.connection === connection && other.namespace === namespace);
     const host = sharesConnection ? this.connected.find(isFree) : undefined;
-    const socket = { label, place: host?.place ?? place, namespace, connection: host?.connection ?? label };
+    const socket = {
+      label,
+      place: host?.place ?? place,
+      namespace,
+      connection: host?.connection ?? label,
+      transport: host?.transport ?? transport,
+    };
     this.sockets.push({ ...socket, isRefused: scripts.isRefused });
     const plan = (script, before) => this.#calls({ ...socket, script }, scripts[script] ?? [], before);
     const middleware = plan("middleware");
@@ -87,10 +135,20 @@ export class Plan {
     const calls = [];
     for (const call of drawn) {
       const resolved = this.#resolve(call, caller);
-      if (resolved && !isAvoided(resolved, { ...caller, plan: this, earlier: [...before, ...calls] }))
+      if (
+        resolved &&
+        !this.#mayBeDropped(resolved) &&
+        !isAvoided(resolved, { ...caller, plan: this, earlier: [...before, ...calls] })
+      )
         calls.push(resolved);
     }
     return calls;
+  }
+
+  /** A client misses a volatile packet between two polls. */
+  #mayBeDropped({ chain = [] }) {
+    const isVolatile = chain.some(([name]) => name === "volatile");
+    return isVolatile && this.connected.some(({ transport }) => transport === "polling");
   }
 
   /** Returns nothing if the call needs a socket that does not exist. */

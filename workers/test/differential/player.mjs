@@ -1,6 +1,6 @@
 // Plays the steps of one program on one system, and observes the result of each.
 
-import { PATIENCE } from "../lib/until.mjs";
+import { PATIENCE, until } from "../lib/until.mjs";
 import { Client, openConnection } from "./client.mjs";
 
 /** @import { Action } from "./plan.mjs" */
@@ -10,6 +10,7 @@ import { Client, openConnection } from "./client.mjs";
  * @property {Record<string, { event: string, args: unknown[] }[]>} packets of each client
  * @property {Record<string, object>} sockets the rooms and data of each connected socket, and its process
  * @property {string[]} sharing the sockets whose connection has had another socket
+ * @property {string[]} polling the sockets that use this transport
  * @property {{ origin: string, what: string, value: unknown }[]} log results of calls, and what handlers have seen
  */
 
@@ -48,33 +49,59 @@ export class Player {
 
   /** @type {Record<string, (action: any) => Promise<unknown> | unknown>} */
   #actions = {
-    connect: ({ label, place, via, namespace, beside, scripts }) => {
-      const connection = this.#clients.get(beside)?.connection ?? openConnection(this.#system.addressOf(place, via));
+    connect: ({ label, place, via, namespace, beside, transport, scripts }) => {
+      const connection =
+        this.#clients.get(beside)?.connection ?? openConnection(this.#system.addressOf(place, via), transport);
       const client = new Client(connection, this.#namespaces[namespace], { label, ...this.#withIds(scripts) });
       this.#clients.set(label, client);
       return client.connect();
     },
     leave: ({ label }) => this.#clients.get(label).socket.disconnect(),
-    close: ({ label }) => {
-      const { socket, connection } = this.#clients.get(label);
-      const ended = new Promise((resolve) => socket.once("disconnect", resolve));
-      connection.engine.close();
-      return ended;
-    },
+    close: ({ label }) => this.#clients.get(label).closeTransport(),
     echo: ({ label, args }) => this.#ask(label, "echo", ...mapValues(args, toBuffer)),
     handler: ({ label, calls }) => this.#ask(label, "run", this.#withIds(calls)),
     event: ({ label, calls }) => {
-      const client = this.#clients.get(label);
-      client.socket.emit("run", this.#withIds(calls));
-      // Handlers start in the order of their events.
-      return client.ask("state");
+      this.#clients.get(label).socket.emit("run", this.#withIds(calls));
+      // This client must not ask: an official server closes the connection at an event for a socket that has ended.
+      return this.#untilReports(`the handler of ${label}`, () => this.#log.some(({ what }) => what === "run"));
     },
+    overlap: ({ handlers }) => Promise.all(handlers.map(this.#actions.handler)),
     process: ({ place, namespace, label, calls }) => {
       const details = { calls, id: label, namespace: this.#namespaces[namespace] };
       return this.#system.apps[place].command("run", this.#withIds(details));
     },
-    handover: ({ place }) => this.#system.handOver(place),
+    handover: async ({ place, namespace, calls }) => {
+      const script = this.#withIds({ calls, namespace: this.#namespaces[namespace] });
+      this.#log.push(...(await this.#system.handOver(place, script)));
+    },
+    // Redis has no recovery, so the official client stays connected. A recovered client must have the same packets.
+    offline: async ({ label }) => {
+      if (this.#system.isOfficial) return;
+      const client = this.#clients.get(label);
+      await client.ask("going offline");
+      await client.closeTransport();
+      client.packets = client.packets.filter(({ event }) => event !== "disconnect");
+      const hasEnded = (reports) => !reports.some(({ sockets }) => sockets.includes(client.id));
+      await this.#untilReports(`the end of ${label} in its worker`, hasEnded);
+    },
+    recover: async ({ label, place, via }) => {
+      if (this.#system.isOfficial) return;
+      await this.#system.barrier.pass(this.#connected, false);
+      const client = this.#clients.get(label);
+      client.connection.uri = this.#system.addressOf(place, via).url;
+      client.socket.auth = { ...client.socket.auth, middleware: [], onConnect: [] };
+      await client.connect();
+      if (!client.socket.recovered) this.#log.push({ origin: label, what: "recovered", value: false });
+    },
   };
+
+  #untilReports(what, isDone) {
+    return until(what, async () => {
+      const reports = await this.#system.barrier.reports();
+      this.#log.push(...reports.flatMap(({ log }) => log));
+      return isDone(reports);
+    });
+  }
 
   async #ask(label, event, ...args) {
     const client = this.#clients.get(label);
@@ -109,7 +136,11 @@ export class Player {
     const packets = Object.fromEntries(clients.map(({ label, packets }) => [label, packets]));
     const isSharing = (client) => clients.some((other) => other !== client && other.connection === client.connection);
     const sharing = clients.filter(isSharing).map(({ label }) => label);
-    return mapValues({ packets, sockets: this.#sockets, sharing, log: this.#log }, (item) => labels.get(item) ?? item);
+    const polling = clients.filter(({ isPolling }) => isPolling).map(({ label }) => label);
+    return mapValues(
+      { packets, sockets: this.#sockets, sharing, polling, log: this.#log },
+      (item) => labels.get(item) ?? item,
+    );
   }
 
   async #isQuietRound() {

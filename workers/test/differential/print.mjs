@@ -11,13 +11,13 @@ function printCall({ on, chain = [], method, args = [], options = {}, awaits }) 
 
 const printCalls = (calls) => calls.map(printCall).join("; ");
 
-function printConnect({ label, place, via, namespace, beside, scripts }, { routing }) {
+function printConnect({ label, place, via, namespace, beside, transport, scripts }, { routing }) {
   const way = beside ? ` on the connection of ${beside}` : routing === "pinned" ? ` through node ${via}` : "";
   const lines = Object.entries(scripts)
     .filter(([, calls]) => calls.length > 0)
     .map(([name, calls]) => `\n    ${name}: ${printCalls(calls)}`);
   const verdict = scripts.isRefused ? ", and is refused" : "";
-  return `${label} connects to process ${place}${way}, in the ${namespace} namespace${verdict}${lines.join("")}`;
+  return `${label} connects to process ${place}${way}, by ${transport}, in the ${namespace} namespace${verdict}${lines.join("")}`;
 }
 
 const PRINTERS = {
@@ -29,7 +29,11 @@ const PRINTERS = {
   event: ({ label, place, calls }) => `process ${place}, in a handler of ${label} without an ack: ${printCalls(calls)}`,
   process: ({ place, namespace, label, calls, follows }) =>
     `${follows ? "  at once, " : ""}process ${place}, ${label ? `with ${label}` : namespace}: ${printCalls(calls)}`,
-  handover: ({ place }) => `the worker ${place} hands over`,
+  overlap: ({ handlers }) => handlers.map(PRINTERS.handler).join("\n    at the same time, "),
+  handover: ({ place, namespace, calls }) =>
+    `the worker ${place} hands over${calls.length > 0 ? `. Before its exit, ${namespace}: ${printCalls(calls)}` : ""}`,
+  offline: ({ label }) => `${label} goes offline`,
+  recover: ({ label, via }, { routing }) => `${label} recovers${routing === "pinned" ? ` through node ${via}` : ""}`,
 };
 
 /** @param {import("./plan.mjs").Action} action */

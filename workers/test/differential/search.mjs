@@ -11,7 +11,7 @@ const keyOf = ({ first, steps, ...rest }, length) => JSON.stringify([rest, [...f
 
 /**
  * @param {import("./setups.mjs").Setup} setup
- * @returns {Promise<{ programs: number, steps: number, verdicts: object, failure?: string }>} the counts are those before the shrinking
+ * @returns {Promise<{ programs: number, steps: number, actions: object, verdicts: object, failure?: string }>} the counts are those before the shrinking
  */
 export async function search(setup, seed, count) {
   const trial = new Trial(setup);
@@ -41,5 +41,5 @@ export async function search(setup, seed, count) {
   } finally {
     await trial.stop();
   }
-  return { ...result, verdicts: trial.verdictCounts, failure: smallest?.report };
+  return { ...result, actions: trial.actionCounts, verdicts: trial.verdictCounts, failure: smallest?.report };
 }

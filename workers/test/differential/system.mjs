@@ -1,6 +1,7 @@
 // A system has three places. Each has an official server, or a node with its worker.
 
 import { Cluster, path, until } from "../lib/cluster.mjs";
+import { COMPATIBILITY } from "../lib/compatibility.mjs";
 import { startRedis } from "../lib/redis.mjs";
 import { App } from "./app.mjs";
 import { Barrier } from "./barrier.mjs";
@@ -27,16 +28,27 @@ export class System {
     return this.#cluster.nodes[0];
   }
 
+  get isOfficial() {
+    return this.setup.system === "official";
+  }
+
+  get #compatibility() {
+    const { compatibility } = this.setup;
+    if (compatibility === "none") return undefined;
+    return compatibility === "newest" ? COMPATIBILITY : compatibility;
+  }
+
   async start() {
-    const { system, compatibility, routing } = this.setup;
+    const { system, recovery, routing } = this.setup;
     if (system !== "moved") this.#redis = await startRedis({ after: (cleanup) => this.#cleanups.push(cleanup) });
-    if (system !== "official") {
+    if (!this.isOfficial) {
       await this.#cluster.start(PLACES.length, {
         "push.address": "127.0.0.1:0",
         "push.keys": `[{ key = "${this.#cluster.key}" }]`,
         "namespaces./direct.delivery": "direct",
         "namespaces./direct-witness.delivery": "direct",
-        compatibility: compatibility === "none" ? undefined : compatibility,
+        "namespaces./.recovery.skip_middlewares": recovery === "off" ? undefined : recovery === "unchecked",
+        compatibility: this.#compatibility,
         "gateway.prefer_own_workers": true,
         "gateway.placement": routing === "pinned" ? "query:worker" : undefined,
       });
@@ -47,7 +59,7 @@ export class System {
   }
 
   #startApp(place) {
-    const { language, system, compatibility, handlers, routing } = this.setup;
+    const { language, system, handlers, routing } = this.setup;
     const env = { PLACE: place, REDIS: this.#redis?.url, HANDLERS: handlers };
     if (!isWorker(this.setup, place)) return new App().start(this.#cluster, language, undefined, env);
     const node = this.#cluster.nodes[place];
@@ -55,7 +67,7 @@ export class System {
       FLOTILLA_HANDOVER: "seamless",
       FLOTILLA_PUSH_URL: `http://${node.addresses.push}`,
       // An emitter has no link on which it could learn the setting of the nodes.
-      FLOTILLA_COMPATIBILITY: language === "python" && compatibility !== "none" ? compatibility : undefined,
+      FLOTILLA_COMPATIBILITY: language === "python" ? this.#compatibility : undefined,
     };
     return new App().start(this.#cluster, language, node, {
       ...env,
@@ -87,15 +99,25 @@ export class System {
     return { url: this.#cluster.nodes[via].url, query: { worker: `worker-${place}` } };
   }
 
-  /** Replaces a worker, as a deployment does. Official servers keep running. */
-  async handOver(place) {
-    if (!isWorker(this.setup, place)) return;
+  /**
+   * Replaces a worker, as a deployment does. Official servers keep running.
+   * @param {number} place
+   * @param {{ calls: object[], namespace: string }} script runs in the old process, between its handover and its exit
+   * @returns {Promise<object[]>} the last entries of the old process's log
+   */
+  async handOver(place, script) {
+    if (this.isOfficial) {
+      if (script.calls.length > 0) await this.apps[place].command("run", script);
+      return [];
+    }
     const old = this.apps[place];
     this.#handovers += 1;
     this.apps[place] = await this.#startApp(place);
     await this.#untilWorkersAreListed(place);
+    const log = script.calls.length > 0 ? await old.command("runAfterSignal", script) : [];
     await old.process.stop("SIGTERM");
     await this.#untilWorkersAreListed();
+    return log;
   }
 
   /** The last lines that the processes have printed. */

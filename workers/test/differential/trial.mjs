@@ -25,6 +25,8 @@ export class Trial {
   #systems = [];
   #verdicts;
   steps = 0;
+  /** @type {Record<string, number>} by kind */
+  actionCounts = {};
   verdictCounts = { recipients: 0, reached: 0, none: 0 };
 
   /** @param {import("./setups.mjs").Setup} setup */
@@ -66,11 +68,11 @@ export class Trial {
 
   async #compareStep([official, ours], actions, plan) {
     this.steps += 1;
+    for (const { kind } of actions) this.actionCounts[kind] = (this.actionCounts[kind] ?? 0) + 1;
     const rewritten = actions.map((action) => forOfficial(action, plan));
-    const newcomers = actions.filter(({ kind }) => kind === "connect").map(({ label }) => label);
     const compare = async (observations) => [
       ...differences(...observations, this.setup),
-      ...(await this.#verdicts.differences(observations[1], plan, newcomers)),
+      ...(await this.#verdicts.differences(observations[1], plan, actions)),
     ];
     this.#verdicts.beginStep();
     let observations = await both([official.play(rewritten), ours.play(actions)]);

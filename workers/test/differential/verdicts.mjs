@@ -78,13 +78,17 @@ export class Verdicts {
    * An event has one name, but may be several emits.
    * @param {Observation} observation of Flotilla
    * @param {import("./plan.mjs").Plan} plan with the state from before the step
-   * @param {string[]} newcomers the sockets that the step has opened
+   * @param {import("./plan.mjs").Action[]} actions of the step
    * @returns {Promise<string[]>} the lines that describe false verdicts
    */
-  async differences({ packets, sockets }, plan, newcomers) {
+  async differences({ packets, sockets }, plan, actions) {
     await Promise.all(this.#watches.map((watch) => watch.poll()));
     const labels = plan.sockets.filter(({ place }) => isWorker(this.#system.setup, place)).map(({ label }) => label);
-    const received = (label, name) => packets[label].filter(({ event }) => event === name).length;
+    const labelsOf = (wanted) => actions.filter(({ kind }) => kind === wanted).map(({ label }) => label);
+    const newcomers = labelsOf("connect");
+    // A replay does not make a client a recipient.
+    const received = (label, name) =>
+      labelsOf("offline").includes(label) ? 0 : packets[label].filter(({ event }) => event === name).length;
     // A client that leaves can be a recipient, and get nothing.
     const ended = labels.filter((label) => (label in plan.state || newcomers.includes(label)) && !(label in sockets));
     const found = [];

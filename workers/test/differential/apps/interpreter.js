@@ -29,6 +29,8 @@ const parent = io.of(/^\/team-\d+$/);
 /** What calls have returned and handlers have seen, since the last report. */
 const log = [];
 let runningScripts = 0;
+/** The joins and leaves that have not returned. */
+let openChanges = 0;
 
 const note = (origin, what, value) => log.push(JSON.parse(JSON.stringify({ origin, what, value })));
 
@@ -48,6 +50,7 @@ const describe = ({ id, rooms, data, handshake }) => ({ id, rooms: [...rooms], d
 
 /** The calls that are more than one method of Socket.IO, or whose result needs a conversion. */
 const METHODS = {
+  confirmRooms: () => io.confirmRooms?.(),
   setData: (socket, key, value) => void (socket.data[key] = value),
   deleteData: (socket, key) => void delete socket.data[key],
   replaceData: (socket, data) => void (socket.data = data),
@@ -80,13 +83,23 @@ function invoke({ on, chain = [], method, args = [] }, namespace, socket) {
   return METHODS[method] ? METHODS[method](target, ...decode(args, socket)) : target[method](...decode(args, socket));
 }
 
+async function resultOf({ method }, result) {
+  if (!ROOM_CHANGES.includes(method)) return result;
+  openChanges += 1;
+  try {
+    return await result;
+  } finally {
+    openChanges -= 1;
+  }
+}
+
 /** Calls without `awaits` follow each other in one tick. */
 async function run(origin, calls, namespace, socket) {
   runningScripts += 1;
   for (const call of calls) {
     try {
       const result = invoke(call, namespace, socket);
-      const value = call.awaits ? await result : undefined;
+      const value = call.awaits ? await resultOf(call, result) : undefined;
       // See "programOrder" in allowed.mjs.
       if (!FLOTILLA_URL && GO_THROUGH_REDIS.includes(call.method)) await redis.ping().then(subscribed);
       if (call.hasResult) note(origin, call.method, value);
@@ -114,6 +127,7 @@ async function admit(socket, next) {
 
 function serve(socket) {
   const { label, onConnect, onDisconnecting, onDisconnect, watchesEvents } = socket.handshake.auth;
+  let willRecover = false;
   if (watchesEvents) {
     socket.onAny((event) => event === "echo" && note(label, "onAny", event));
     socket.use(([event], next) => {
@@ -122,14 +136,20 @@ function serve(socket) {
     });
   }
   socket.on("run", async (calls, ack) => {
+    if (openChanges > 0) note("step", "overlap", "a handler has started inside a join or a leave");
     await run("step", calls, socket.nsp, socket);
     if (ack) ack("done");
     else note(label, "run", "done");
   });
   socket.on("echo", (...args) => args.pop()(...args));
   socket.on("state", (ack) => ack(describe(socket)));
+  socket.on("going offline", (ack) => {
+    willRecover = true;
+    ack();
+  });
   for (const [event, calls] of Object.entries({ disconnecting: onDisconnecting, disconnect: onDisconnect })) {
     socket.on(event, (reason) => {
+      if (willRecover) return;
       note(label, event, { reason, ...describe(socket) });
       run(label, calls, socket.nsp, socket);
     });
@@ -165,6 +185,15 @@ const COMMANDS = {
     const namespace = io.of(name);
     await subscribed();
     await run("step", calls, namespace, namespace.sockets.get(id));
+  },
+  /** The application gets the signal after the handover. No mark follows these calls, so a confirmation does. */
+  async runAfterSignal(script) {
+    const signal = once(process, "SIGTERM");
+    process.kill(process.pid, "SIGTERM");
+    await signal;
+    await COMMANDS.run(script);
+    await METHODS.confirmRooms();
+    return log;
   },
   /** Returns the namespaces that have got the mark. A mark must not create a dynamic namespace. */
   async mark({ mark, namespaces, byEmitter }) {

@@ -12,6 +12,7 @@ import {
   room,
   rooms,
   script,
+  several,
   socketId,
   values,
   weighted,
@@ -119,6 +120,8 @@ const disconnectOfSocket = weighted(
 );
 
 const emitterEmit = call("emitter", target, "emit", event);
+const ofEmitter = maybeAwaited(weighted([1, emitterEmit], [1, roomChange("emitter", target)]));
+const replicated = weighted([3, call("io", target, "emit", event)], [2, maybeAwaited(roomChange("io", target))]);
 const farewell = fc.array(weighted([2, emit], [2, socketEmit]), { maxLength: 2 });
 
 export const NODE_CALLS = {
@@ -127,10 +130,25 @@ export const NODE_CALLS = {
   emitterEmit,
   ofProcess: script(ofProcess, disconnectOfProcess),
   ofSocket: script(ofSocket, disconnectOfSocket),
-  ofEmitter: script(
-    maybeAwaited(weighted([1, emitterEmit], [1, roomChange("emitter", target)])),
-    disconnect("emitter", few),
+  ofEmitter: script(ofEmitter, disconnect("emitter", few)),
+  overlapping: weighted(
+    [3, ownRoomChange],
+    [2, emit],
+    [2, socketEmit],
+    [1, dataChange],
+    [1, maybeAwaited(roomChange("io", anyTarget))],
   ),
+  /** A worker has no sockets after its handover, so none of these calls is local. */
+  afterHandover: script(
+    weighted(
+      [5, replicated],
+      [1, call("io", withFlag(target, flag("direct")), "emit", event)],
+      [2, read("io", target, "fetchSockets")],
+    ),
+    disconnect("io", few),
+  ),
+  /** The calls that include an offline client. */
+  replayed: weighted([3, several(replicated)], [1, several(ofEmitter)]),
   emit: weighted([2, emit], [1, emitterEmit]),
   /** Socket.IO drops a volatile packet that closely follows another packet. `send` does not name its script. */
   alone: weighted(

@@ -17,9 +17,14 @@ export function programs(setup) {
     via: place,
     namespace: pick,
     sharesConnection: rarely(2),
+    transport: setup.transport === "mixed" ? fc.constantFrom("websocket", "polling") : fc.constant("websocket"),
     scripts: calls.scripts,
   });
   const inProcess = (script) => step("process", { place, namespace: pick, calls: script });
+  const overlapping = fc
+    .tuple(calls.ownRoomChange, fc.array(calls.overlapping, { maxLength: 3 }))
+    .map(([change, rest]) => [{ ...change, awaits: true }, ...rest]);
+  const lastCalls = weighted([1, fc.constant([])], [4, calls.afterHandover]);
   const anyStep = weighted(
     [30, inProcess(calls.ofProcess)],
     [24, step("handler", { socket: pick, hasAck: rarely(5).map((lacks) => !lacks), calls: calls.ofSocket })],
@@ -33,13 +38,15 @@ export function programs(setup) {
     [2, step("leave", { socket: pick })],
     [2, step("close", { socket: pick })],
     [2, step("echo", { socket: pick, args: values })],
-    [hasHandovers(setup) ? 3 : 0, step("handover", { place })],
+    [hasHandovers(setup) ? 3 : 0, step("handover", { place, namespace: pick, calls: lastCalls })],
+    [8, step("overlap", { pair: pick, scripts: fc.tuple(overlapping, overlapping) })],
+    [setup.recovery === "off" ? 0 : 16, step("recovery", { socket: pick, via: place, place, calls: calls.replayed })],
   );
   // A failure shrinks in this order, and fewer steps make each further attempt quicker.
   return fc.record({
     steps: fc.array(anyStep, { maxLength: 40, size: "max" }),
     first: fc.array(connect, { minLength: 1, maxLength: 6, size: "max" }),
-    delivery: fc.constantFrom("replicated", "direct"),
+    delivery: rarely(setup.recovery === "off" ? 2 : 4).map((isDirect) => (isDirect ? "direct" : "replicated")),
     namespaces: weighted(
       [3, fc.constant(["main"])],
       [1, fc.constant(["dynamic"])],

@@ -13,6 +13,7 @@ import {
   room,
   rooms,
   script,
+  several,
   socketId,
   value,
   values,
@@ -87,6 +88,8 @@ const query = weighted(
 const ofProcess = weighted([4, emit], [3, change], [1, query]);
 const disconnect = call("sio", "disconnect", fc.tuple(anyId));
 const byEmitter = (calls) => calls.map((drawn) => ({ ...drawn, on: "emitter" }));
+const ofEmitter = weighted([1, emitterEmit], [1, byEmitter(change)]);
+const replicated = weighted([3, call("sio", "emit", event, merged(to, skip))], [2, change]);
 
 /** A disconnect may or may not come before the answer to a callback. */
 const withoutRace = (scripts) =>
@@ -98,7 +101,12 @@ export const PYTHON_CALLS = {
   emitterEmit,
   ofProcess: withoutRace(script(ofProcess, disconnect)),
   ofSocket: withoutRace(script(weighted([6, ofProcess], [3, ownRoomChange], [2, dataChange]), disconnect)),
-  ofEmitter: script(weighted([1, emitterEmit], [1, byEmitter(change)]), byEmitter(disconnect)),
+  ofEmitter: script(ofEmitter, byEmitter(disconnect)),
+  overlapping: weighted([3, ownRoomChange], [3, emit], [1, dataChange]),
+  /** A worker has no sockets after its handover, so none of these calls is local. */
+  afterHandover: script(weighted([3, call("sio", "emit", event, merged(to, skip, direct))], [2, change]), disconnect),
+  /** The calls that include an offline client. */
+  replayed: weighted([3, several(replicated)], [1, several(ofEmitter)]),
   emit: weighted([2, emit], [1, emitterEmit]),
   /** `send` does not name its script. */
   alone: weighted([3, query], [1, call("sio", "send", fc.tuple(data), merged(to, skip))]),

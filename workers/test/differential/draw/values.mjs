@@ -51,6 +51,8 @@ export const IGNORED_EVENT = fc.constant({ $event: " to be ignored" });
 /** The id of a connected socket of the namespace. */
 export const connectedId = fc.record({ $connected: pick });
 
+export const several = (calls) => fc.array(calls, { minLength: 1, maxLength: 5 });
+
 /** The handlers of a disconnect can run in another process, so a disconnect ends a script. */
 export const script = (calls, ending) =>
   fc
