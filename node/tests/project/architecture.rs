@@ -173,7 +173,7 @@ fn cores_do_no_io() {
                 continue;
             }
             // A field such as `.awaited` is no `.await`.
-            let code = longer_name.replace_all(code(&text), "");
+            let code = longer_name.replace_all(&code(&text), "").into_owned();
             for word in IO {
                 assert!(!code.contains(word), "{} says {word}", path.display());
             }
