@@ -165,7 +165,7 @@ fn imports_point_down() {
 
 #[test]
 fn cores_do_no_io() {
-    let longer_name = regex::Regex::new(r"\.await\w").unwrap();
+    let longer_name = Regex::new(r"\.await\w").unwrap();
     for core in CORES {
         assert!(!sources(core).is_empty(), "{core} does not exist");
         for (path, text) in sources(core) {
