@@ -6,6 +6,8 @@ use cluster_tests::process::Process;
 use cluster_tests::wait;
 use serde_json::json;
 
+use crate::prepared_log::{has_zeros, write_for_two_marks};
+
 /// A node that retried a failing write in a busy loop would log thousands of lines per second.
 const MAX_LOG_LINES: usize = 500;
 
@@ -15,13 +17,15 @@ const LIMITED: &str = r#"trap "" XFSZ; ulimit -f 2048; exec "$@""#;
 
 #[tokio::test]
 async fn a_node_whose_disk_is_full_ends_with_the_reason_and_starts_again_with_room() {
-    let mut cluster = Cluster::builder(1).prepare().unwrap();
+    let mut cluster = Cluster::builder(1).durability("fsync").prepare().unwrap();
     cluster.write_config("n1");
     let mut command = ["/bin/sh", "-c", LIMITED, "sh"].map(str::to_owned).to_vec();
     command.extend(cluster.command("n1"));
     let mut node = Process::start(&command, &cluster.log("n1")).unwrap();
     wait::until("the node to be ready", async || cluster.ready("n1").await).await;
     let ann = cluster.client("n1", "/").await;
+    write_for_two_marks(&cluster, &ann).await;
+    assert!(has_zeros(&cluster));
     let text = "x".repeat(20_000);
     // Each acknowledged login is in the raft log. The limit is reached within about 100 logins.
     let mut kept = 0;
@@ -39,6 +43,7 @@ async fn a_node_whose_disk_is_full_ends_with_the_reason_and_starts_again_with_ro
     let reason = "a part of the node failed: consensus: ";
     let told = log.lines().find_map(|line| line.split_once(reason));
     assert!(told.is_some_and(|(_, why)| why.contains("too large")), "{end}");
+    assert!(!has_zeros(&cluster), "records have used all the room");
 
     cluster.start_node("n1");
     cluster.wait_ready("n1").await;

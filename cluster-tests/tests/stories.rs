@@ -23,6 +23,7 @@ mod operating;
 mod packages;
 mod partition;
 mod pauses;
+mod prepared_log;
 mod program;
 mod quorum_loss;
 mod reclaim;

@@ -1,7 +1,7 @@
 // The disk, the clock and the routes of one node.
 
 import { execFileSync } from "node:child_process";
-import { appendFileSync, readdirSync, statSync, writeFileSync } from "node:fs";
+import { closeSync, openSync, readFileSync, readdirSync, writeFileSync, writeSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { crc32 } from "node:zlib";
@@ -11,6 +11,14 @@ import { portOf } from "./network.mjs";
 const [SYNC, CLOCK, FULL, SKIP] = [0, 1, 2, 3];
 
 const [SECTOR_BYTES, HEAD_BYTES] = [512, 12];
+
+/** Zeros may follow the records in a file of the log. @param {Buffer} content */
+function endOfRecords(content) {
+  let end = "flotlog1".length;
+  while (end + HEAD_BYTES <= content.length && content.readUInt32LE(end) > 0)
+    end += HEAD_BYTES + content.readUInt32LE(end);
+  return end;
+}
 
 /** Compiles machine.c, and returns the path of the library. @param {string} directory */
 export function buildShim(directory) {
@@ -85,11 +93,14 @@ export class Machine {
         .sort()
         .at(-1),
     );
-    const written = SECTOR_BYTES - (statSync(file).size % SECTOR_BYTES);
+    const end = endOfRecords(readFileSync(file));
+    const written = SECTOR_BYTES - (end % SECTOR_BYTES);
     const record = Buffer.alloc(written + sectors * SECTOR_BYTES, "unsynced");
     record.writeUInt32LE(record.length - HEAD_BYTES, 0);
     record.writeUInt32LE(crc32(record.subarray(0, 4)), 4);
     record.writeUInt32LE(crc32(record.subarray(HEAD_BYTES)), 8);
-    appendFileSync(file, record.fill(0, written));
+    const descriptor = openSync(file, "r+");
+    writeSync(descriptor, record.fill(0, written), 0, record.length, end);
+    closeSync(descriptor);
   }
 }

@@ -34,15 +34,18 @@ pub(in crate::raft) fn check_log_mark(
     }
 }
 
-/// Moves the mark while the log grows, and a last time when the node stops.
+/// Moves the mark while the log grows, and a last time when the node stops. Once `wants_zeros`
+/// says so, makes the mark durable and lets the log write zeros ahead.
 pub(in crate::raft) async fn keep_log_mark(
     directory: PathBuf,
     node: NodeId,
     log: SyncWaiter,
+    wants_zeros: impl Fn() -> bool,
     stop: CancellationToken,
 ) {
     let file = Mark::of_log_end(&directory, node);
     let mut marked = None;
+    let mut has_zeros = false;
     let mut is_running = true;
     while is_running {
         is_running = stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some();
@@ -51,7 +54,13 @@ pub(in crate::raft) async fn keep_log_mark(
         };
         let mark = async {
             log.wait_synced().await?;
-            file.write(index).await
+            file.write(index).await?;
+            if is_running && !has_zeros && wants_zeros() {
+                file.sync().await?;
+                log.allow_zeros()?;
+                has_zeros = true;
+            }
+            Ok(())
         };
         let given_up = async {
             stop.cancelled().await;

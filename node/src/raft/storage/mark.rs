@@ -1,6 +1,7 @@
 //! A small file beside the log, with a number that the log has reached.
 //!
-//! A mark is a lower bound. It is not synced, and a mark that is missing or unreadable says nothing.
+//! A mark is a lower bound. A write is not synced, and a mark that is missing or unreadable says
+//! nothing.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -41,6 +42,16 @@ impl Mark {
             file.write_all(line.as_bytes())
         };
         tokio::task::spawn_blocking(write).await?
+    }
+
+    /// After this, a power cut leaves this number or a later one.
+    pub(super) async fn sync(&self) -> io::Result<()> {
+        let path = self.path.clone();
+        let sync = move || {
+            File::open(&path)?.sync_all()?;
+            File::open(path.with_file_name("."))?.sync_all()
+        };
+        tokio::task::spawn_blocking(sync).await?
     }
 
     /// Has the same length for all values, and ends with a checksum.

@@ -7,6 +7,7 @@
 //! - A log entry is durable before the identity says `joined`.
 //! - The entries in a snapshot that the node takes are durable before the snapshot.
 //! - An entry is durable before `log_mark` names it, and a vote before its `mark` does.
+//! - The file of `log_mark` is durable before the log has zeros ahead of its records.
 
 pub(super) mod identity;
 pub(super) mod leftovers;

@@ -35,7 +35,7 @@ use crate::raft::proposals::{ProposalQueue, ProposeTask, QueueLimits};
 use crate::raft::storage::log_mark::keep_log_mark;
 use crate::raft::storage::{MemoryDisk, Storage};
 use crate::random;
-use crate::state::State;
+use crate::state::{FeatureLevel, State};
 use start_openraft::{StartedConsensus, start_consensus};
 use start_options::{Options, RaftStartError, Threads};
 use threads::OwnThreads;
@@ -195,8 +195,14 @@ fn spawn_tasks(
         single_node.set_only_member(false);
     });
     tasks.spawn(run_until(stop.clone(), compaction.run()));
-    if let (Storage::Directory { path, .. }, Some(log)) = (&shared.storage, &shared.sync_waiter) {
-        tasks.spawn(keep_log_mark(path.clone(), shared.me, log.clone(), stop.clone()));
+    if let (Storage::Directory { path, durability }, Some(log)) =
+        (&shared.storage, &shared.sync_waiter)
+    {
+        let syncs = *durability == Durability::Fsync;
+        let level = shared.view.agreed_level().clone();
+        // Releases below this level refuse half a record that zeros follow.
+        let wants_zeros = move || syncs && level.get() >= FeatureLevel::FIFTH;
+        tasks.spawn(keep_log_mark(path.clone(), shared.me, log.clone(), wants_zeros, stop.clone()));
     }
     tasks.spawn(propose_task(shared).run(stop.clone()));
     tasks.spawn(run_until(stop.clone(), {

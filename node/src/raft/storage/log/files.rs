@@ -1,7 +1,6 @@
 //! Writes the log's files: directly, or on a thread that syncs them.
 
 use std::fs::{File, OpenOptions};
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -14,6 +13,7 @@ use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::open_file::OpenFile;
 use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::TypeConfig;
 use crate::raft::config::Durability;
@@ -75,6 +75,7 @@ pub(super) enum WriteStep {
     Write(Vec<u8>, WriteWaiter),
     Begin(u64),
     Remove(Vec<u64>),
+    AllowZeros,
 }
 
 impl WriteStep {
@@ -125,6 +126,11 @@ impl LogWriter {
         }
     }
 
+    /// Lets a writer that syncs put zeros ahead of the records.
+    pub(super) fn allow_zeros(&self) -> io::Result<()> {
+        self.send(WriteStep::AllowZeros)
+    }
+
     fn send(&self, step: WriteStep) -> io::Result<()> {
         let Self::Syncing { steps: Some(steps), queued_bytes, thread: Some(thread) } = self else {
             return Ok(());
@@ -167,6 +173,10 @@ fn run_sync_thread(mut files: LogFiles, steps: &Receiver<WriteStep>, queued_byte
                     removed.extend(numbers);
                     Ok(())
                 }
+                WriteStep::AllowZeros => {
+                    files.writes_zeros = true;
+                    Ok(())
+                }
             };
         }
         let _ = files.sync().and_then(|()| files.remove(&removed));
@@ -174,12 +184,15 @@ fn run_sync_thread(mut files: LogFiles, steps: &Receiver<WriteStep>, queued_byte
             waiter.notify(files.outcome());
         }
     }
+    // If this fails, the next start cuts them.
+    let _ = files.attempt(|files| files.file.cut_zeros());
 }
 
 /// The files of a log. The newest one is open.
 pub(super) struct LogFiles {
     directory: PathBuf,
-    file: File,
+    file: OpenFile,
+    writes_zeros: bool,
     durability: Durability,
     /// The number of the open file. Entries in older files can be read back from disk.
     open: Arc<AtomicU64>,
@@ -197,6 +210,7 @@ impl LogFiles {
         Ok(Self {
             directory: directory.to_owned(),
             file,
+            writes_zeros: false,
             durability,
             open,
             failure: None,
@@ -227,18 +241,25 @@ impl LogFiles {
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.attempt(|files| files.file.write_all(bytes))
+        self.attempt(|files| files.file.append(bytes))
     }
 
     fn sync(&mut self) -> io::Result<()> {
         let began = Instant::now();
-        self.attempt(|files| files.file.sync_data()).inspect(|()| self.times.note_sync(began))
+        let synced = self.attempt(|files| {
+            if files.writes_zeros {
+                files.file.write_zeros();
+            }
+            files.file.sync()
+        });
+        synced.inspect(|()| self.times.note_sync(began))
     }
 
     fn begin(&mut self, number: u64) -> io::Result<()> {
         self.attempt(|files| {
             if files.durability == Durability::Fsync {
-                files.file.sync_data()?;
+                files.file.cut_zeros()?;
+                files.file.sync()?;
             }
             files.file = append_to(&files.directory, number, files.durability)?;
             files.open.store(number, Ordering::Release);
@@ -258,19 +279,23 @@ impl LogFiles {
     /// Simulates a disk that is full from now on.
     #[cfg(test)]
     pub(super) fn fill(mut self) -> Self {
-        self.file = OpenOptions::new().write(true).open("/dev/full").unwrap();
+        self.file = OpenFile::new(OpenOptions::new().write(true).open("/dev/full").unwrap());
         self
     }
 }
 
 /// Opens a file to append to it. If the file is new, the caller writes its head.
-fn append_to(directory: &Path, number: u64, durability: Durability) -> io::Result<File> {
-    let file = OpenOptions::new().create(true).append(true).open(path_of(directory, number))?;
+fn append_to(directory: &Path, number: u64, durability: Durability) -> io::Result<OpenFile> {
+    let file = OpenOptions::new()
+        .create(true)
+        .write(true)
+        .truncate(false)
+        .open(path_of(directory, number))?;
     if durability == Durability::Fsync {
         // Makes the name of a new file durable.
         File::open(directory)?.sync_all()?;
     }
-    Ok(file)
+    Ok(OpenFile::new(file))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ mod disk;
 mod files;
 mod gauge;
 mod memory;
+mod open_file;
 pub(in crate::raft) mod read_limit;
 mod record;
 

@@ -62,9 +62,9 @@ impl OpenLog {
             }
             match replayed {
                 Ok(()) if self.open_bytes == bytes.len() as u64 => {}
-                Ok(()) if is_last => self.drop_tail(bytes.len())?,
+                Ok(()) if is_last => self.drop_tail(&bytes)?,
                 Ok(()) => return Err(damaged("a file of the log ends too early")),
-                Err(_) if is_last && self.is_torn(&bytes, mark) => self.drop_tail(bytes.len())?,
+                Err(_) if is_last && self.is_torn(&bytes, mark) => self.drop_tail(&bytes)?,
                 Err(error) => return Err(error),
             }
         }
@@ -91,15 +91,21 @@ impl OpenLog {
         }
     }
 
-    /// Ends the last file, which has `len` bytes, at `open_bytes`.
-    fn drop_tail(&mut self, len: usize) -> io::Result<()> {
+    /// Ends the last file, which has this content, at `open_bytes`.
+    fn drop_tail(&mut self, content: &[u8]) -> io::Result<()> {
         let file =
             File::options().write(true).open(path_of(&self.directory, self.open_number()))?;
         file.set_len(self.open_bytes)?;
         file.sync_all()?;
-        metrics::TORN_WRITES.add(1);
-        let bytes = len as u64 - self.open_bytes;
-        warn!(bytes, "dropped a half-written record at the end of the log, as a crash leaves it");
+        // Zeros alone are space that was prepared for records.
+        if let Some(last) = content[self.open_bytes as usize..].iter().rposition(|byte| *byte != 0)
+        {
+            metrics::TORN_WRITES.add(1);
+            warn!(
+                bytes = last + 1,
+                "dropped a half-written record at the end of the log, as a crash leaves it"
+            );
+        }
         if self.open_bytes == 0 {
             self.put_head();
         }

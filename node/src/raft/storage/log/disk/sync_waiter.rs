@@ -30,6 +30,13 @@ impl SyncWaiter {
         Some(log.state.committed?.index.min(log.state.last?.index))
     }
 
+    /// Lets the log write zeros ahead. Its mark must be durable, because a torn write then leaves a
+    /// hole, which only the mark tells from damage.
+    pub(crate) fn allow_zeros(&self) -> io::Result<()> {
+        let Some(log) = self.0.upgrade() else { return Ok(()) };
+        log.lock().expect("nothing panics while it holds the log").writer.allow_zeros()
+    }
+
     /// Resolves once all earlier writes are stored. Returns an error if a write failed, or if the
     /// log is closed.
     pub(crate) async fn wait_synced(&self) -> io::Result<()> {

@@ -311,6 +311,98 @@ async fn unwritten_sectors_end_the_log_unless_they_were_synced() {
     }
 }
 
+fn open_with_zeros(directory: &Path, limits: LogLimits) -> DiskLog {
+    let log = DiskLog::open_with(directory, Durability::Fsync, limits).unwrap();
+    log.sync_waiter().allow_zeros().unwrap();
+    log
+}
+
+#[tokio::test]
+async fn small_writes_go_into_zeros_and_large_ones_add_none() {
+    let directory = tempfile::tempdir().unwrap();
+    let len = || fs::metadata(path_of(directory.path(), 0)).unwrap().len();
+    let log = open_with_zeros(directory.path(), LIMITS);
+    append(&log, entries(0..1)).await;
+    let prepared = len();
+    append(&log, entries(1..50)).await;
+    assert_eq!(len(), prepared);
+    append(&log, [entry(50, 1 << 20)]).await;
+    assert_eq!(len(), log.lock().open_bytes);
+    append(&log, entries(51..52)).await;
+    let records = log.lock().open_bytes;
+    assert!(len() > records);
+    drop(log);
+    assert_eq!(len(), records);
+}
+
+#[tokio::test]
+async fn closed_files_are_the_same_with_zeros_as_without() {
+    let [with, without] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let plain = DiskLog::open_with(without.path(), Durability::Fsync, SMALL).unwrap();
+    for log in [open_with_zeros(with.path(), SMALL), plain] {
+        for index in 0..20 {
+            append(&log, [entry(index, 100)]).await;
+        }
+        log.purge(id(5)).unwrap();
+    }
+    let contents = |directory| {
+        files(directory).into_iter().map(|file| fs::read(file).unwrap()).collect::<Vec<_>>()
+    };
+    assert_eq!(contents(with.path()), contents(without.path()));
+}
+
+#[tokio::test]
+async fn power_cut_may_lose_any_sectors_of_a_write_into_zeros() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, path) = (directory.path(), path_of(directory.path(), 0));
+    let log = open_with_zeros(directory, LIMITS);
+    append(&log, entries(0..10)).await;
+    let before = fs::read(&path).unwrap();
+    append(&log, entries(10..26)).await;
+    let after = fs::read(&path).unwrap();
+    drop(log);
+    let whole = fs::read(&path).unwrap();
+    let sectors = (0..whole.len()).step_by(512).map(|at| at..at + 512);
+    let written: Vec<_> = sectors.filter(|it| before[it.clone()] != after[it.clone()]).collect();
+    assert!(written.len() >= 5);
+    for lost in 0..1u32 << written.len() {
+        let mut torn = after.clone();
+        for (_, sector) in written.iter().enumerate().filter(|(nth, _)| lost & (1 << nth) != 0) {
+            torn[sector.clone()].copy_from_slice(&before[sector.clone()]);
+        }
+        // After a sync, the same loss is damage. `check_log_mark` finds a log that is only short.
+        fs::write(&path, &torn).unwrap();
+        let last = reopen(directory, Some(25)).ok().and_then(|log| log.purged_and_last().1);
+        assert_eq!(last == Some(id(25)), lost == 0, "sectors {lost:b}");
+
+        fs::write(&path, &torn).unwrap();
+        let log = reopen(directory, Some(9)).unwrap();
+        let next = log.purged_and_last().1.unwrap().index + 1;
+        assert!(next >= 10, "sectors {lost:b}");
+        append(&log, entries(next..26)).await;
+        drop(log);
+        assert_eq!(fs::read(&path).unwrap(), whole);
+    }
+}
+
+#[tokio::test]
+async fn flipped_bit_before_the_zeros_is_found() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = path_of(directory.path(), 0);
+    let log = open_with_zeros(directory.path(), LIMITS);
+    append(&log, entries(0..10)).await;
+    let end = log.lock().open_bytes as usize;
+    let bytes = fs::read(&path).unwrap();
+    drop(log);
+    for at in end - 130..end {
+        let mut flipped = bytes.clone();
+        flipped[at] ^= 1;
+        fs::write(&path, flipped).unwrap();
+        let error = reopen(directory.path(), Some(0)).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData, "byte {at}: {error}");
+    }
+}
+
 #[tokio::test]
 async fn new_file_whose_first_sector_was_not_written_gets_a_new_head() {
     let directory = tempfile::tempdir().unwrap();
