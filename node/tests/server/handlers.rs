@@ -309,3 +309,32 @@ async fn all_handlers_of_a_server_side_event_run_and_the_first_answer_counts() {
     assert!(answers.iter().all(|answer| &*answer.json == r#"["first"]"#), "{answers:?}");
     until("the third handlers", async || (notes.lock().unwrap().len() >= 2).then_some(())).await;
 }
+
+#[tokio::test]
+async fn handlers_that_compute_let_other_clients_in_and_keep_their_order() {
+    let notes = Notes::default();
+    let theirs = notes.clone();
+    let node = start(move |io: &Io| {
+        let answer = answering(&theirs, "slow");
+        io.of("/").on("quick", answering(&theirs, "quick")).on("slow", move |ack: Ack| {
+            if !theirs.lock().unwrap().contains(&"quick") {
+                std::thread::sleep(std::time::Duration::from_millis(60));
+            }
+            answer(ack)
+        });
+    })
+    .await;
+    let mut busy = node.connect().await;
+    let mut other = node.connect().await;
+    for id in 0..100 {
+        busy.send(&format!(r#"2{id}["slow"]"#)).await;
+    }
+    for id in 0..100 {
+        busy.expect(&format!(r#"3{id}["slow"]"#)).await;
+        if id == 2 {
+            other.send(r#"20["quick"]"#).await;
+        }
+    }
+    other.expect(r#"30["quick"]"#).await;
+    assert_eq!(taken(&notes).last(), Some(&"slow"));
+}

@@ -171,6 +171,9 @@ where
 
 /// Runs the middleware in order. Returns false if the client was rejected, or has left.
 async fn run_middleware(socket: &Socket, middleware: Vec<BoxMiddleware>) -> bool {
+    // The gateway measures the middleware of workers, and can name the worker.
+    let runs_here = !middleware.is_empty() && socket.namespace_inner().recovery_checker().is_none();
+    let _timer = runs_here.then(|| socket.cluster().handler_waits.start_timer());
     for run in middleware {
         let result = AssertUnwindSafe(async { run(socket.clone()).await }).catch_unwind().await;
         let result = result.unwrap_or_else(|_panic| {

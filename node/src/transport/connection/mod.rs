@@ -22,6 +22,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -48,6 +49,9 @@ use timers::{PostConnectDelay, Timer};
 /// the limits of the outbox, and a client of revision 3 can ask for any number without reading
 /// them.
 const LONG_QUEUE: usize = 16;
+
+/// When the handlers of one read have taken this long, its other packets wait for the next turn.
+const TIME_SLICE: Duration = Duration::from_millis(50);
 
 /// One connection: its protocol core, its handler and its transport.
 ///
@@ -166,10 +170,9 @@ impl ConnectionTask {
                 Wake::Writable => self.write_frames(),
                 Wake::Received(Ok(received)) => {
                     self.handle_received(received);
-                    // Tokio's budget counts reads, but a short read can inflate to megabytes.
                     // Unlike `yield_to_ready`, this lets the thread check the other sockets.
                     if let ActiveTransport::WebSocket(websocket) = &mut self.transport
-                        && websocket.reader.has_inflated_much()
+                        && websocket.must_yield()
                     {
                         tokio::task::yield_now().await;
                     }
@@ -181,9 +184,11 @@ impl ConnectionTask {
         }
     }
 
-    /// Tells the core when the handler has paused or resumed reading.
+    /// Tells the core when the handler has paused or resumed reading. A backlog counts as a pause,
+    /// because the client's pong waits behind it.
     fn follow_input_pause(&mut self) {
-        let is_paused = self.outbox.is_input_paused();
+        let is_paused = self.outbox.is_input_paused()
+            || matches!(&self.transport, ActiveTransport::WebSocket(it) if it.is_behind());
         if is_paused != self.core.is_paused() {
             self.core.set_paused(is_paused, Instant::now());
         }
@@ -433,13 +438,23 @@ impl ConnectionTask {
         if received.is_empty() {
             return self.handle_stream_lost(None);
         }
-        self.handle_bytes(received.bytes());
+        if received.was_put_back {
+            self.handle_frames(received.bytes());
+        } else {
+            self.handle_bytes(received.bytes());
+        }
     }
 
     /// Handles the packets in `input`, which comes from a WebSocket: the transport, or one that
     /// probes. A probing WebSocket may become the transport during this call.
-    fn handle_bytes(&mut self, mut input: &mut [u8]) {
+    fn handle_bytes(&mut self, input: &mut [u8]) {
         metrics::RECEIVED_BYTES.add(input.len() as u64);
+        self.handle_frames(input);
+    }
+
+    fn handle_frames(&mut self, mut input: &mut [u8]) {
+        let began = Instant::now();
+        let mut now = began;
         while self.stage.takes_input() {
             let (websocket, is_probe) = match &mut self.transport {
                 ActiveTransport::WebSocket(websocket) => (websocket, false),
@@ -474,8 +489,8 @@ impl ConnectionTask {
             };
             metrics::PACKETS_RECEIVED.add(1);
             match packet {
-                Ok(packet) if is_probe => self.core.handle_probe_packet(&packet, Instant::now()),
-                Ok(packet) => self.core.handle_packet(packet, Instant::now()),
+                Ok(packet) if is_probe => self.core.handle_probe_packet(&packet, now),
+                Ok(packet) => self.core.handle_packet(packet, now),
                 Err(_) if is_probe => self.core.handle_probe_lost(),
                 Err(error) => {
                     metrics::PROTOCOL_ERRORS.packet.add(1);
@@ -483,6 +498,13 @@ impl ConnectionTask {
                 }
             }
             self.handle_outputs();
+            now = Instant::now();
+            if now - began >= TIME_SLICE
+                && let ActiveTransport::WebSocket(websocket) = &mut self.transport
+            {
+                websocket.put_back(input);
+                input = &mut [];
+            }
         }
     }
 

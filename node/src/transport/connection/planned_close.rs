@@ -192,9 +192,8 @@ impl ConnectionTask {
             Wake::Requests(event) => self.handle_polling_event(event),
         }
         self.handle_outputs();
-        // One read can inflate to megabytes.
         if let ActiveTransport::WebSocket(websocket) = &mut self.transport
-            && websocket.reader.has_inflated_much()
+            && websocket.must_yield()
         {
             tokio::task::yield_now().await;
         }

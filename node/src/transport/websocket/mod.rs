@@ -45,6 +45,8 @@ pub(crate) struct WebSocket {
     pub(crate) needs_close_frame: bool,
     /// The node has sent a WebSocket ping, and no pong has come since.
     pub(crate) awaits_pong: bool,
+    /// Exists from a [`put_back`](Self::put_back) until a read finds nothing.
+    backlog: Option<Box<Bytes>>,
 }
 
 /// What the client gets between its last packet and the end of the stream.
@@ -97,6 +99,7 @@ impl WebSocket {
             client: ClientSide::Open,
             needs_close_frame: false,
             awaits_pong: false,
+            backlog: None,
         }
     }
 
@@ -117,11 +120,37 @@ impl WebSocket {
         let mut scratch = Scratch::take();
         let limit = self.reader.read_limit().min(scratch.len());
         let mut buffer = ReadBuf::new(&mut scratch[..limit]);
-        // Unlike `try_read`, this notices that a short read has emptied the stream, and saves a
-        // system call at the next wait.
-        ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
+        let backlog = self.backlog.as_deref_mut().filter(|bytes| !bytes.is_empty());
+        let was_put_back = backlog.is_some();
+        if let Some(backlog) = backlog {
+            buffer.put_slice(&backlog.split_to(limit.min(backlog.len())));
+        } else {
+            // Unlike `try_read`, this notices that a short read has emptied the stream, and saves
+            // a system call at the next wait.
+            let read = Pin::new(&mut self.stream).poll_read(context, &mut buffer);
+            self.backlog.take_if(|_| read.is_pending());
+            ready!(read)?;
+        }
         let len = buffer.filled().len();
-        Poll::Ready(Ok(ReceivedBytes { scratch, len }))
+        Poll::Ready(Ok(ReceivedBytes { scratch, len, was_put_back }))
+    }
+
+    /// Keeps the rest of a read for the next one, because its handlers have taken long.
+    #[cold]
+    pub(crate) fn put_back(&mut self, rest: &[u8]) {
+        let backlog = self.backlog.get_or_insert_default();
+        **backlog = [rest, &backlog[..]].concat().into();
+    }
+
+    /// Whether the client may have sent more than its handlers could take.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.backlog.is_some()
+    }
+
+    /// Whether the thread must check its other sockets before the next read. Tokio's budget counts
+    /// reads, but a short read can inflate to megabytes, or have handlers that compute.
+    pub(crate) fn must_yield(&mut self) -> bool {
+        self.reader.has_inflated_much() || self.is_behind()
     }
 
     /// The client has sent its last bytes: a close frame, or the end of the stream.
@@ -273,6 +302,8 @@ impl WebSocket {
 pub(crate) struct ReceivedBytes {
     scratch: Scratch,
     len: usize,
+    /// An earlier read has returned these bytes already.
+    pub(crate) was_put_back: bool,
 }
 
 impl ReceivedBytes {
