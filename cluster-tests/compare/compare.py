@@ -24,7 +24,7 @@ from nodes import environment, free_port, start_nodes, wait_for_page
 
 HERE = Path(__file__).absolute().parent
 WORKERS = HERE.parent.parent / "workers"
-SCENARIOS = "idle,connect,echo,echo-200,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,own,ack,join"
+SCENARIOS = "idle,connect,login,echo,echo-200,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,own,ack,join"
 FAULTS = ("lost", "doubled", "misordered", "split", "refused", "broken")
 CORES = sorted(os.sched_getaffinity(0))
 # The loads that are a scenario of `bench` with another number of clients.
@@ -46,7 +46,8 @@ DIRECT = ["--namespace", "/relay-direct", "--direct"]
 FSYNC = "raft.durability=fsync"
 # What docs/performance.md shows: the loads of each column.
 MAIN_LOADS = "idle,connect,echo,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,join"
-WORKER_LOADS = "echo,lone,bcast-max,dm,own,ack"
+PYTHON_LOADS = "echo,bcast-max,dm"
+WORKER_LOADS = "login,echo,lone,bcast-max,dm,own,ack"
 MANUAL = {
     "3 Flotilla, replicated": MAIN_LOADS,
     "3 Flotilla, fsync": f"{MAIN_LOADS},own",
@@ -56,8 +57,8 @@ MANUAL = {
     "3 Flotilla, no gathering": "room,dm",
     "3 Flotilla, Node workers": WORKER_LOADS,
     "3 Flotilla, Node workers, direct": WORKER_LOADS,
-    "3 Python, Redis": "echo",
-    "3 Flotilla, Python workers": "echo",
+    "3 Python, Redis": PYTHON_LOADS,
+    "3 Flotilla, Python workers": PYTHON_LOADS,
 }
 
 
@@ -181,7 +182,7 @@ class Gateway(Contestant):
     def servers(self, running, options):
         key = secrets.token_hex(16)
         settings = ["apps=gateway", "gateway.address=127.0.0.1:0", f"gateway.keys={json.dumps([key])}"]
-        settings += [FSYNC, f"namespaces./.delivery={self.delivery}"]
+        settings += [FSYNC, *(f"namespaces.{name}.delivery={self.delivery}" for name in ("/", "/login"))]
         nodes = start_nodes(running, self.binary or options.flotilla, self.nodes, settings)
         env = environment() | {"WORKERS": str(self.workers), "PYTHONPATH": str(self.workers / "python")}
         pids = [node.pid for node in nodes]
@@ -257,6 +258,8 @@ def compare(contestants: list[Contestant], options: argparse.Namespace) -> None:
     for scenario in (options.scenario or SCENARIOS).split(","):
         loads = {c: MANUAL[c.name.removesuffix(" (baseline)")] if options.manual else scenario for c in contestants}
         chosen = [c for c in contestants if scenario in loads[c].split(",")]
+        # Only the application in Node.js has the namespace of this load.
+        chosen = [c for c in chosen if scenario != "login" or c.command is official]
         if not chosen and options.scenario:
             sys.exit(f"no chosen column has the load {scenario}; change --only, or leave out --manual")
         if not chosen:

@@ -33,4 +33,15 @@ io.on("connection", (socket) => {
   socket.on("dm", (id, data) => (id === socket.id ? socket : io.to(id)).emit("msg", data));
 });
 
+io.of("/login")
+  .use((socket, next) => {
+    socket.data.user = socket.id;
+    next();
+  })
+  .on("connection", async (socket) => {
+    for (const room of [`user:${socket.data.user}`, "team", "lobby"]) await socket.join(room);
+    socket.emit("welcome");
+    socket.to("team").emit("online", socket.data.user);
+  });
+
 http.listen(Number(process.argv[2]), "127.0.0.1");

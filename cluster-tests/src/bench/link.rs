@@ -181,6 +181,13 @@ impl Link {
         answered.await.unwrap_or(false)
     }
 
+    /// Waits for the event `welcome`. Call this before the link is read.
+    pub(super) fn greeting(&self) -> oneshot::Receiver<bool> {
+        let (answer, answered) = oneshot::channel();
+        self.ack.replace(Some(answer));
+        answered
+    }
+
     /// Sends a WebSocket close frame. The server then closes the stream.
     pub(super) fn close(&self) {
         const NORMAL: [u8; 2] = 1000_u16.to_be_bytes();
@@ -234,8 +241,15 @@ impl Link {
     // Parses only the needed fields of `["msg","sender:number:micros:…"]`, in this exact layout.
     fn handle_event(&self, packet: &[u8], now: u64) -> Result<(), Unexpected> {
         let data = packet.strip_prefix(self.namespace.as_bytes()).ok_or(Unexpected)?;
-        let data = data.strip_prefix(b"[\"msg\",\"").ok_or(Unexpected)?;
-        self.handle_message(data, now)
+        if let Some(message) = data.strip_prefix(b"[\"msg\",\"") {
+            self.handle_message(message, now)
+        } else if data.starts_with(b"[\"welcome\"") {
+            self.ack.take().ok_or(Unexpected)?.send(true).map_err(|_too_late| Unexpected)
+        } else if data.starts_with(b"[\"online\"") {
+            Ok(())
+        } else {
+            Err(Unexpected)
+        }
     }
 
     fn handle_message(&self, data: &[u8], now: u64) -> Result<(), Unexpected> {

@@ -32,6 +32,7 @@ pub async fn run(scenario: &str, plan: &Plan) -> io::Result<Row> {
     match scenario {
         "idle" => connections::idle(plan).await,
         "connect" => connections::connect(plan).await,
+        "login" => connections::login(plan).await,
         "echo" => requests::echo(plan).await,
         "join" => requests::join(plan).await,
         "bcast" => broadcasts::paced(plan).await,

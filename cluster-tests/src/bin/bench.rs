@@ -52,7 +52,7 @@ struct Arguments {
     #[arg(long, default_value_t = 32)]
     payload_bytes: usize,
     /// `all`, or any of: idle, connect, echo, bcast, bcast-max, burst, binary, room, rooms-max, dm,
-    /// own, ack, join.
+    /// own, ack, join. `login` needs an application of `make compare`, so `all` leaves it out.
     #[arg(long, value_delimiter = ',', default_value = "all", value_name = "NAME,…")]
     scenario: Vec<String>,
     /// Writes the figures to this file, too.

@@ -1,4 +1,4 @@
-//! Measures the cost of connections without any messages.
+//! Measures the cost of connections and of connecting.
 
 use std::cell::Cell;
 use std::io;
@@ -6,14 +6,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future;
+use tokio_util::task::TaskTracker;
 
 use super::measure;
 use crate::bench::fleet::{self, Fleet};
+use crate::bench::inbox::Inbox;
 use crate::bench::{Plan, Row, link, usage};
 use crate::wait;
 
 const IDLE_CLIENTS: usize = 5000;
 const CONNECTING: usize = 32;
+const LOGINS_PER_SECOND: u32 = 100;
 
 /// Time for the servers to clean up after the handshakes, before their memory is read.
 const SETTLE: Duration = Duration::from_secs(2);
@@ -68,4 +71,38 @@ async fn one_loop(plan: &Plan, fleet: &Fleet, place: usize, stop: &Cell<bool>) {
             Err(_counted_as_lost) => fleet.inbox.count(|counts| counts.broken += 1),
         }
     }
+}
+
+/// Clients connect to `/login`, whose handler joins rooms and greets. Then they leave.
+pub(super) async fn login(plan: &Plan) -> io::Result<Row> {
+    let fleet = Fleet::connect(plan, 0).await?;
+    measure::steady("login", plan, fleet, async |fleet, stop| {
+        let clients = TaskTracker::new();
+        let start_client = |turn| {
+            let host = fleet::host(plan, turn).to_owned();
+            let inbox = Rc::clone(&fleet.inbox);
+            inbox.count(|counts| counts.expected += 1);
+            clients.spawn_local(tokio::time::timeout(wait::PATIENCE, log_in(host, inbox)));
+        };
+        measure::paced(LOGINS_PER_SECOND, stop, start_client).await;
+        clients.close();
+        clients.wait().await;
+    })
+    .await
+}
+
+/// A client without a greeting counts as lost.
+async fn log_in(host: String, inbox: Rc<Inbox>) -> io::Result<()> {
+    let start = inbox.micros();
+    let namespace = link::packet_namespace("/login").into();
+    let (link, receiving) = link::connect(0, &host, namespace, Rc::clone(&inbox)).await?;
+    let greeting = link.greeting();
+    let leave = async {
+        if greeting.await.is_ok() {
+            inbox.delivered(inbox.micros() - start);
+        }
+        link.close();
+    };
+    tokio::join!(receiving.run(), leave);
+    Ok(())
 }
