@@ -78,6 +78,8 @@ behaviours! {
     SeparateSessions = [0, 1, 6],
     /// A worker's server-side events and their answers wait for its earlier joins and leaves.
     ServerEventsFollowRooms = [0, 1, 6],
+    /// New clients get a worker of their own node, as long as the workers stay about even.
+    OwnWorkersWhileEven = [0, 1, 6],
 }
 
 /// The release whose behaviour the application expects.

@@ -305,7 +305,7 @@ settings! {
         bounds = "`single`, `namespace`, `query:NAME` or `cookie:NAME`";
     /// Give new clients to the [workers of this node](workers.md), if it has any
     "gateway.prefer_own_workers" => prefer_own_workers: Option<bool> = None,
-        default = "`true`; with `compatibility = \"0.1.5\"`, only if a namespace has direct delivery";
+        default = "`true` with direct delivery; otherwise by [`compatibility`](upgrading.md#compatibility)";
 
     /// Address of the [HTTP API for backends](push.md)
     "push.address" => push.address,

@@ -52,7 +52,7 @@ use crate::server::{Io, ParentNamespace};
 use crate::socketio::Payload;
 use crate::state::{FeatureLevel, NodeId};
 use crate::transport::Pace;
-use clients::{RemoteWorkers, Router};
+use clients::{RemoteWorkers, Router, WorkerChoice};
 use protocol::{ChannelId, Notice, NoticeContent};
 
 pub(crate) use clients::WorkerNamespaces;
@@ -149,8 +149,12 @@ impl Gateway {
     pub(crate) fn start(io: &Io, config: GatewayConfig, node: NodeDetails) -> Arc<Self> {
         io.prefix_id_rooms();
         let config = Arc::new(config);
-        let prefers_own =
-            node.prefers_own_workers.unwrap_or_else(|| !io.cluster().has(Behaviour::EvenWorkers));
+        let choice = match node.prefers_own_workers {
+            None if io.cluster().has(Behaviour::OwnWorkersWhileEven) => WorkerChoice::OwnWhileEven,
+            None if io.cluster().has(Behaviour::EvenWorkers) => WorkerChoice::Even,
+            Some(false) => WorkerChoice::Even,
+            Some(true) | None => WorkerChoice::Own,
+        };
         let gateway = Arc::new_cyclic(|gateway: &Weak<Self>| Self {
             io: io.clone(),
             parent: clients::add_parent(io, gateway.clone()),
@@ -158,7 +162,7 @@ impl Gateway {
                 gateway.clone(),
                 config.clone(),
                 node.placement.clone(),
-                prefers_own,
+                choice,
             )),
             reloaded: ArcSwap::new(config.clone()),
             config,

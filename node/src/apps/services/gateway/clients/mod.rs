@@ -52,7 +52,7 @@ use routing::{
 use unanswered::Unanswered;
 
 pub(super) use remote_workers::RemoteWorkers;
-pub(super) use routing::{WorkerId, WorkerQuestion};
+pub(super) use routing::{WorkerChoice, WorkerId, WorkerQuestion};
 pub(super) use server_hooks::add_parent;
 pub(crate) use worker_namespaces::WorkerNamespaces;
 
@@ -77,8 +77,7 @@ pub(super) struct Router {
     sockets: FastMap<SocketNumber, RoutedSocket>,
     /// An index of the connections without a worker and without a key, the oldest first.
     waiting: BTreeSet<ConnectionNumber>,
-    /// The setting `gateway.prefer_own_workers`.
-    prefers_own: bool,
+    choice: WorkerChoice,
     placement: Option<Placement>,
     /// The connections that wait for the worker of their key.
     unplaced: BTreeSet<(u64, ConnectionNumber)>,
@@ -209,12 +208,12 @@ impl Router {
         gateway: Weak<Gateway>,
         config: Arc<GatewayConfig>,
         placement: Option<Placement>,
-        prefers_own: bool,
+        choice: WorkerChoice,
     ) -> Self {
         Self {
             gateway,
             config,
-            prefers_own,
+            choice,
             last_number: 0,
             workers: BTreeMap::new(),
             worker_available: Arc::default(),

@@ -55,6 +55,9 @@ impl Gateway {
             let unconfirmed: usize = worker.frames.since(0).map(|(_, (count, _))| count).sum();
             self.router().handle_given_up(worker.id, unconfirmed + worker.parts.frames());
         }
+        if let NoticeContent::OtherConnections(count) = notice.content {
+            self.router().set_other_connections(worker.id, count);
+        }
         if let NoticeContent::Replies { number, .. } = notice.content {
             worker.replies.insert(number, notice);
         }

@@ -114,7 +114,14 @@ impl Router {
     /// The worker for a new connection.
     pub(super) fn choose_worker(&self) -> Option<WorkerId> {
         let queues = self.workers.iter().map(|(id, worker)| (*id, &worker.queue));
-        choose_worker(queues, &self.config, self.prefers_own)
+        choose_worker(queues, &self.config, self.choice)
+    }
+
+    /// Notes how many connections a worker has from other nodes. Returns those from this one.
+    pub(crate) fn set_other_connections(&mut self, id: WorkerId, count: usize) -> usize {
+        let Some(worker) = self.workers.get_mut(&id) else { return 0 };
+        worker.queue.other_connections = Some(count);
+        worker.queue.connections.len()
     }
 
     /// The same, or else the full worker with the shortest queue.
@@ -128,7 +135,8 @@ impl Router {
     /// Gives the connections without a worker to workers, the oldest first.
     pub(super) fn assign_waiting(&mut self) {
         self.worker_available.notify_waiters();
-        while let Some(id) = self.choose_worker()
+        while !self.waiting.is_empty()
+            && let Some(id) = self.choose_worker()
             && self.takes_next_client(id)
             && let Some(number) = self.waiting.pop_first()
         {

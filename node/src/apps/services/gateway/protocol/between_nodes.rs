@@ -80,6 +80,9 @@ pub(crate) enum NoticeContent {
         ack: u64,
     },
     Heartbeat,
+    /// From an agent, from feature level 7 on: a heartbeat with the number of connections that its
+    /// worker has from all other routers.
+    OtherConnections(usize),
     /// The sender does not have this channel any more. If an agent has given the router up and
     /// still serves its worker, `received` says which frames the worker has got. Otherwise it is 0.
     Closed,

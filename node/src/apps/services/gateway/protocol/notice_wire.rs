@@ -75,6 +75,7 @@ fn content_to_wire(content: &NoticeContent) -> Content {
         }
         NoticeContent::Ack { socket, ack } => Content::Ack(proto::Ack { socket: socket.0, ack }),
         NoticeContent::Heartbeat => Content::Heartbeat(proto::Empty {}),
+        NoticeContent::OtherConnections(count) => Content::OtherConnections(count as u64),
         NoticeContent::Closed => Content::Closed(proto::Empty {}),
     }
 }
@@ -106,6 +107,7 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
             NoticeContent::Ack { socket: SocketNumber(socket), ack }
         }
         Content::Heartbeat(_) => NoticeContent::Heartbeat,
+        Content::OtherConnections(count) => NoticeContent::OtherConnections(count.try_into().ok()?),
         Content::Closed(_) => NoticeContent::Closed,
     })
 }
@@ -217,6 +219,7 @@ mod tests {
             },
             NoticeContent::Ack { socket, ack: 4 },
             NoticeContent::Heartbeat,
+            NoticeContent::OtherConnections(0),
             NoticeContent::Closed,
         ] {
             let channel = ChannelId { node: 1 << 47, agent: u64::MAX, slot: 1 };

@@ -12,7 +12,8 @@ use super::pending_changes::{Confirmation, PendingChanges, PendingStep};
 use crate::adapter::Cluster;
 use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::protocol::{ChannelLoss, Notice, NoticeContent, RouterSlot};
-use crate::state::NodeId;
+use crate::compatibility::Behaviour;
+use crate::state::{FeatureLevel, NodeId};
 
 /// Sends the replies, behind the pending changes.
 pub(super) fn flush(channel: &mut RouterChannel, cluster: &Cluster, pending: &mut PendingChanges) {
@@ -151,23 +152,52 @@ impl WorkerAgent {
                 lost.push((channel.id().slot, (node, cause)));
                 continue;
             }
-            let content = if channel.is_open() {
-                NoticeContent::Heartbeat
-            } else {
-                NoticeContent::Offer {
+            if !channel.is_open() {
+                let offer = NoticeContent::Offer {
                     incarnation: self.outage.incarnation(),
                     abilities: self.hello.abilities(),
                     namespaces: self.hello.namespaces.clone(),
                     resumes: channel.awaits_resume(),
-                }
-            };
-            notify(channel, &self.gateway, content);
+                };
+                notify(channel, &self.gateway, offer);
+            }
             let is_up = cluster.is_connected_to(node);
             let is_receiving = cluster.may_have_backlog_from(node);
             let repeats = channel.due_repeats(is_up, is_receiving, cluster.has_backlog_to(node));
             send(channel, cluster, repeats);
         }
         lost.into_iter().for_each(|(slot, loss)| self.close_channel(slot, Some(loss)));
+        self.send_heartbeats(self.count_connections());
+    }
+
+    /// In a wave of connects, the next heartbeat would tell the routers too late.
+    pub(super) fn report_changed_connections(&mut self) {
+        if self.gateway.io.cluster().has(Behaviour::OwnWorkersWhileEven)
+            && let Some(total) = self.count_connections()
+            && self.routers.is_report_due(total)
+        {
+            self.send_heartbeats(Some(total));
+        }
+    }
+
+    /// Tells this node's router of the worker's other connections, and returns the total. `None`
+    /// while some agents may not report.
+    fn count_connections(&self) -> Option<usize> {
+        let others = self.routers.connections();
+        (self.gateway.level() >= FeatureLevel::SEVENTH)
+            .then(|| others + self.gateway.router().set_other_connections(self.worker, others))
+    }
+
+    fn send_heartbeats(&mut self, connections: Option<usize>) {
+        if let Some(total) = connections {
+            for (channel, others) in self.routers.report(total) {
+                notify(channel, &self.gateway, NoticeContent::OtherConnections(others));
+            }
+        } else {
+            for channel in self.routers.iter().filter(|channel| channel.is_open()) {
+                notify(channel, &self.gateway, NoticeContent::Heartbeat);
+            }
+        }
     }
 
     /// Removes the channel to a lost router, and tells the worker that its clients there are gone.

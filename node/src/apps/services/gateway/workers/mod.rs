@@ -168,7 +168,10 @@ impl WorkerAgent {
         } else {
             self.outgoing.queue(Some(slot), batch.frames);
         }
-        batch.updates.into_iter().for_each(|update| self.handle_update(slot, update));
+        if !batch.updates.is_empty() {
+            batch.updates.into_iter().for_each(|update| self.handle_update(slot, update));
+            self.report_changed_connections();
+        }
         self.settle_claims();
     }
 

@@ -56,7 +56,7 @@ impl WorkerAgent {
             {
                 entry.leftovers = vec![
                     ("entries for an agent's sockets", self.sockets.leftovers()),
-                    ("connections in channels", self.routers.leftovers()),
+                    ("connections in channels", self.routers.connections()),
                     ("asks", self.asks.leftovers() + self.awaited_acks()),
                 ];
             }

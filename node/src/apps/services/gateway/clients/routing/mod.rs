@@ -19,7 +19,7 @@ use crate::socketio::Payload;
 
 pub(super) use connection_queue::ConnectionQueue;
 pub(super) use socket_progress::{ConnectPhase, MAX_LOST_WORKERS, NeededFrame, SocketProgress};
-pub(crate) use worker_queue::WorkerId;
+pub(crate) use worker_queue::{WorkerChoice, WorkerId};
 pub(super) use worker_queue::{WorkerQueue, choose_worker};
 
 /// How far a router has come in a move.

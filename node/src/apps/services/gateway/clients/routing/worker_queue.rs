@@ -47,6 +47,8 @@ pub(crate) struct WorkerQueue {
     pub(crate) is_leaving: bool,
     availability: Availability,
     pub(crate) connections: BTreeSet<ConnectionNumber>,
+    /// How many the worker has from other nodes. Agents report it from feature level 7 on.
+    pub(crate) other_connections: Option<usize>,
     /// The connections to resume when the queue is no longer full.
     pub(crate) paused: BTreeSet<ConnectionNumber>,
     unsent: VecDeque<QueuedItem>,
@@ -62,19 +64,41 @@ pub(crate) struct WorkerQueue {
     reports: usize,
 }
 
-/// Chooses the worker with the fewest connections of this node. With `prefers_own`, the workers of
-/// this node come first. A full worker is never chosen, so that its queue stays bounded.
+/// Which worker gets a new connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WorkerChoice {
+    /// The worker with the fewest connections of this node.
+    Even,
+    /// The same, but the workers of this node come first.
+    Own,
+    /// The emptiest worker of this node, unless it has over 10 % plus [`OWN_MARGIN`] connections
+    /// more than another one. The connections of all nodes count. Without reports, this is `Even`.
+    OwnWhileEven,
+}
+
+const OWN_MARGIN: usize = 8;
+
+/// A full worker is never chosen, so that its queue stays bounded.
 pub(crate) fn choose_worker<'a>(
-    workers: impl Iterator<Item = (WorkerId, &'a WorkerQueue)>,
+    workers: impl Iterator<Item = (WorkerId, &'a WorkerQueue)> + Clone,
     config: &GatewayConfig,
-    prefers_own: bool,
+    choice: WorkerChoice,
 ) -> Option<WorkerId> {
+    let uses_totals = choice == WorkerChoice::OwnWhileEven
+        && workers.clone().any(|(_, queue)| queue.other_connections.is_some());
+    let load = |queue: &WorkerQueue| {
+        let total = queue.connections.len() + queue.other_connections.unwrap_or(0);
+        match (uses_totals, queue.is_remote) {
+            (false, _) => queue.connections.len(),
+            (true, false) => total,
+            (true, true) => total + total / 10 + OWN_MARGIN,
+        }
+    };
     workers
         .filter(|(_, queue)| queue.takes_clients(config))
         .min_by_key(|(_, queue)| {
-            let is_second_choice = prefers_own && queue.is_remote;
-            let load = (queue.is_crowded(), queue.connections.len());
-            (queue.is_leaving, is_second_choice, load, queue.is_remote)
+            let is_second_choice = choice == WorkerChoice::Own && queue.is_remote;
+            (queue.is_leaving, is_second_choice, queue.is_crowded(), load(queue), queue.is_remote)
         })
         .map(|(id, _)| id)
 }
@@ -207,7 +231,8 @@ mod tests {
     }
 
     fn chosen(queues: &[WorkerQueue]) -> Option<u64> {
-        choose_worker((0..).map(WorkerId).zip(queues), &one_frame(), true).map(|id| id.0)
+        choose_worker((0..).map(WorkerId).zip(queues), &one_frame(), WorkerChoice::Own)
+            .map(|id| id.0)
     }
 
     #[test]
@@ -224,8 +249,28 @@ mod tests {
         queues[0].connections.insert(ConnectionNumber(1));
         for (is_leaving, expected) in [(false, 1), (true, 0)] {
             queues[1].is_leaving = is_leaving;
-            let chosen = choose_worker((0..).map(WorkerId).zip(&queues), &one_frame(), false);
+            let chosen =
+                choose_worker((0..).map(WorkerId).zip(&queues), &one_frame(), WorkerChoice::Even);
             assert_eq!(chosen, Some(WorkerId(expected)));
+        }
+    }
+
+    #[test]
+    fn own_worker_is_chosen_within_a_margin_of_the_reported_totals() {
+        let mut queues = [FIRST_SLOT, 1].map(WorkerQueue::new);
+        queues[0].connections.extend((0..8).map(ConnectionNumber));
+        for (own, remote, expected) in [
+            (None, None, 1),
+            (Some(0), None, 0),
+            (Some(1), Some(0), 1),
+            (Some(110), Some(100), 0),
+            (Some(111), Some(100), 1),
+        ] {
+            queues[0].other_connections = own;
+            queues[1].other_connections = remote;
+            let workers = (0..).map(WorkerId).zip(&queues);
+            let chosen = choose_worker(workers, &one_frame(), WorkerChoice::OwnWhileEven);
+            assert_eq!(chosen, Some(WorkerId(expected)), "{own:?} and {remote:?}");
         }
     }
 

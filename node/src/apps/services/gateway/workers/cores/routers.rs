@@ -16,6 +16,8 @@ pub(crate) struct Routers {
     last_slot: RouterSlot,
     /// The lost routers, each with the number of its notices that the worker has got.
     given_up: BTreeMap<RouterSlot, (NodeId, u64)>,
+    /// The number of the worker's connections at its last report to the routers.
+    reported: usize,
 }
 
 impl Routers {
@@ -32,9 +34,20 @@ impl Routers {
         new
     }
 
-    #[cfg(feature = "planted-bugs")]
-    pub(crate) fn leftovers(&self) -> usize {
+    /// How many connections the worker has from other nodes.
+    pub(crate) fn connections(&self) -> usize {
         self.iter().map(|channel| channel.connections.len()).sum()
+    }
+
+    /// Whether `total` differs so much from the last report that routers would choose wrongly.
+    pub(crate) fn is_report_due(&self, total: usize) -> bool {
+        total.abs_diff(self.reported) > 1 + self.reported / 32
+    }
+
+    /// Each open channel, with the number of connections that other routers add to `total`.
+    pub(crate) fn report(&mut self, total: usize) -> impl Iterator<Item = (&RouterChannel, usize)> {
+        self.reported = total;
+        self.iter().filter(|it| it.is_open()).map(move |it| (it, total - it.connections.len()))
     }
 
     pub(crate) fn own_slot(&self) -> RouterSlot {

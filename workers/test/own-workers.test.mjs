@@ -1,0 +1,48 @@
+// Which worker gets a client, and what a typical connect costs, on three nodes.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { next, open } from "./lib/clients.mjs";
+import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
+
+async function start(t, compatibility) {
+  const cluster = await startCluster(t, 3, { compatibility });
+  const workers = await Promise.all(cluster.nodes.map((node) => cluster.worker("greeter.mjs", [node])));
+  await untilWorkers(cluster.nodes, 3);
+  /** Connects a client to the node with this index, and resolves to the index of its worker. */
+  async function greet(at) {
+    const pid = await next(open(t, cluster.nodes[at].url), "welcome");
+    return workers.findIndex((worker) => worker.pid === pid);
+  }
+  return { nodes: cluster.nodes, greet };
+}
+
+test("clients get the worker of their node while the workers stay even", async (t) => {
+  const { nodes, greet } = await start(t, "0.1.6");
+  for (let turn = 0; turn < 60; turn++) assert.equal(await greet(turn % 3), turn % 3);
+  const counts = [20, 20, 20];
+  for (let turn = 0; turn < 60; turn++) counts[await greet(0)]++;
+  // A report can be two connections behind.
+  assert.ok(Math.max(...counts) <= 1.1 * Math.min(...counts) + 8 + 3, `${counts}`);
+
+  await t.test("a connect with three joins and two emits takes two log entries", async () => {
+    const index = async () => Math.max(...(await Promise.all(nodes.map((node) => node.metric("flotilla_raft_commit_index")))));
+    const entries = [];
+    // Other changes only add entries.
+    await until(
+      "a connect of two entries",
+      async () => {
+        const before = await index();
+        await greet(1);
+        entries.push((await index()) - before);
+        return entries.length >= 3 && entries.slice(-3).every((count) => count <= 2);
+      },
+      () => entries,
+    );
+  });
+});
+
+test("with 0.1.5, each node spreads its clients over all workers", async (t) => {
+  const { greet } = await start(t, "0.1.5");
+  assert.deepEqual([await greet(0), await greet(0), await greet(0)].sort(), [0, 1, 2]);
+});
