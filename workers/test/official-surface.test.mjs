@@ -8,7 +8,7 @@ import { createRequire } from "node:module";
 import { after, before, test } from "node:test";
 import { Server } from "@flotilla/socket.io";
 import { differingSettings } from "../node/lib/node-settings.js";
-import { ask, connect } from "./lib/clients.mjs";
+import { ask, connect, next } from "./lib/clients.mjs";
 import { Cluster, Process, path, until, within } from "./lib/cluster.mjs";
 import { admit, scriptedServer } from "./lib/scripted-server.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
@@ -161,36 +161,46 @@ test("an application can route requests and upgrades to io.engine itself", async
   }
 });
 
-for (const place of ["middleware", "connection"]) {
-  test(`an id from ${place} is a second name, which sockets can share`, async (t) => {
-    const space = (await serve(t, cluster)).of(`/${place}`);
-    const rename = (socket) => void (socket.id = socket.handshake.auth.user);
-    if (place === "middleware") space.use((socket, next) => next(rename(socket)));
-    else space.on("connection", rename);
-    space.on("connection", (socket) => socket.on("id", (ack) => ack(socket.id)).join("lobby"));
-    const clients = [];
-    for (const user of ["ann", "bob", "bob"]) {
-      const client = await connect(t, `${cluster.nodes[0].url}/${place}`, { auth: { user } });
-      clients.push(Object.assign(client, { got: [] }).onAny((event) => client.got.push(event)));
-      assert.equal(await ask(client, "id"), user);
-    }
-    space.to("bob").emit("new id");
-    space.local.to(clients[0].id).emit("old id");
-    space.sockets.get("ann").broadcast.emit("others");
-    space.sockets.get(clients[1].id).emit("own");
-    space.to("lobby").emit("room");
-    await until("the last emit", () => clients.every(({ got }) => got.includes("room")));
-    assert.deepEqual(
-      clients.map(({ got }) => String(got)),
-      ["old id,room", "new id,others,own,room", "new id,others,room"],
-    );
-    assert.equal(space.sockets.size, 3);
+test("an id from middleware is a second name, which sockets can share", async (t) => {
+  const space = (await serve(t, cluster)).of("/middleware");
+  const rename = (socket) => void (socket.id = socket.handshake.auth.user);
+  space.use((socket, next) => next(rename(socket)));
+  space.on("connection", (socket) => socket.on("id", (ack) => ack(socket.id)).join("lobby"));
+  const clients = [];
+  for (const user of ["ann", "bob", "bob"]) {
+    const client = await connect(t, `${cluster.nodes[0].url}/middleware`, { auth: { user } });
+    clients.push(Object.assign(client, { got: [] }).onAny((event) => client.got.push(event)));
+    assert.equal(await ask(client, "id"), user);
+  }
+  space.to("bob").emit("new id");
+  space.local.to(clients[0].id).emit("old id");
+  space.sockets.get("ann").broadcast.emit("others");
+  space.sockets.get(clients[1].id).emit("own");
+  space.to("lobby").emit("room");
+  await until("the last emit", () => clients.every(({ got }) => got.includes("room")));
+  assert.deepEqual(
+    clients.map(({ got }) => String(got)),
+    ["old id,room", "new id,others,own,room", "new id,others,room"],
+  );
+  assert.equal(space.sockets.size, 3);
 
-    space.sockets.get("bob").disconnect();
-    assert.deepEqual([...space.sockets.keys()], ["ann", "bob"]);
-    for (const client of clients) client.close();
-    const { adapter, sockets, _preConnectSockets } = space;
-    const tables = [adapter.handles, adapter.sids, adapter.rooms, sockets, _preConnectSockets];
-    await until("empty tables", () => tables.every(({ size }) => size === 0));
+  space.sockets.get("bob").disconnect();
+  assert.deepEqual([...space.sockets.keys()], ["ann", "bob"]);
+  for (const client of clients) client.close();
+  const { adapter, sockets, _preConnectSockets } = space;
+  const tables = [adapter.handles, adapter.sids, adapter.rooms, sockets, _preConnectSockets];
+  await until("empty tables", () => tables.every(({ size }) => size === 0));
+});
+
+test("an id from a connection handler does not open the room of that name", async (t) => {
+  const space = (await serve(t, cluster)).of("/games");
+  space.on("connection", (socket) => {
+    socket.join("1");
+    socket.id = "2";
+    socket.on("play", () => ["2", "1"].forEach((game) => space.to(game).emit("move", game)));
   });
-}
+  const client = await connect(t, `${cluster.nodes[0].url}/games`);
+  assert.equal(await next(client.emit("play"), "move"), "1");
+  client.close();
+  await until("empty tables", () => space.sockets.size + space.adapter.rooms.size === 0);
+});

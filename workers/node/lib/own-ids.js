@@ -1,5 +1,5 @@
-// Lets an application assign its own `socket.id`. The adapter and the cluster keep the node's id, and the new id is a
-// room of the socket. So several sockets can share it.
+// Lets an application assign its own `socket.id`. The adapter and the cluster keep the node's id, and an id from
+// middleware is a room of the socket. So several sockets can share it.
 "use strict";
 
 const { behindGate } = require("./life-cycle");
@@ -20,19 +20,17 @@ class RenamableSocket extends official.Socket {
     this.id = this.#listedId = this.#nodeId = nodeId;
   }
 
-  /** Call it after middleware and `connection` handlers. */
+  /** Call it after the middleware. As in Socket.IO, an id that is assigned later becomes no room. */
   _adoptId() {
     if (this.id === this.#listedId) return;
     warnOnce(
       "socket.id",
-      "The application assigns to socket.id. Emits to the new id work, but the client and other workers still see the node's id",
+      "Middleware assigns to socket.id. Emits to the new id work, but the client and other workers still see the node's id",
     );
-    if (this.connected) this.#unlist();
     this.#listedId = this.id;
     behindGate(() => this.join([this.#nodeId, this.id]));
     const { sockets, adapter } = this.nsp;
     if (!Object.hasOwn(sockets, "get")) findByNodeId(sockets, adapter.handles);
-    if (this.connected) this.#list();
   }
 
   /** The last socket with an id is listed under it, and the others under their nodes' ids. */

@@ -289,7 +289,6 @@ function hookNamespace(namespace) {
       for (const listener of namespace.rawListeners(event))
         handle.extendPhase(runFor(handle, () => handle.call(listener, namespace, [subject])));
     } finally {
-      if (!handle.hasEnded) handle.socket._adoptId();
       if (event === "connection") followHandlers(handle);
     }
   };
