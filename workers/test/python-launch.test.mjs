@@ -97,7 +97,9 @@ describe("a Python process", { concurrency: 4 }, () => {
       writeFileSync(join(cluster.directory, "sitecustomize.py"), TRACERS[tracer]);
       const trace = ["sh", "-c", `PYTHONPATH=${cluster.directory}:$PYTHONPATH exec "$@"`, "sh"];
       const ours = ["python", "-m", "flotilla_socketio"];
-      const code = `import ${module}, socketio, sys; print(socketio.Server.__module__, sys.traces)`;
+      // Libraries do this when they install an import hook.
+      const clear = "import sys; sys.path_importer_cache.clear()";
+      const code = `${clear}; import ${module}, socketio; print(socketio.Server.__module__, sys.traces)`;
       const app = launch(t, [...(isFirst ? [...trace, ...ours] : [...ours, ...trace]), "python", "-c", code]);
       await within("the end", app.ended);
       assert.equal(app.output, "flotilla_socketio.threaded_server 1\n");

@@ -25,6 +25,7 @@ class Installer:
     ) -> importlib.machinery.ModuleSpec | None:
         if name not in PACKAGES:
             return None
+        hide_stand_ins()
         specs = (finder.find_spec(name, path, target) for finder in sys.meta_path if finder is not self)
         spec = next(filter(None, specs), None)
         if spec and spec.loader:
@@ -64,12 +65,17 @@ def run_hidden_file() -> None:
         spec.loader.exec_module(importlib.util.module_from_spec(spec))
 
 
+def hide_stand_ins() -> None:
+    """The folder stays in `sys.path`, which `multiprocessing` gives to its children. Import hooks clear this cache."""
+    sys.path_importer_cache[HERE] = importlib.machinery.FileFinder(HERE)
+
+
 def replace_stand_in(name: str) -> None:
+    hide_stand_ins()
     del sys.modules[name]
     importlib.import_module(name)
 
 
 installer = Installer()
 sys.meta_path.insert(0, installer)
-# Imports find no further file here. It stays in `sys.path`, which `multiprocessing` gives to its children.
-sys.path_importer_cache[HERE] = importlib.machinery.FileFinder(HERE)
+hide_stand_ins()
