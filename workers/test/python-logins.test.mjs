@@ -84,7 +84,6 @@ async function keepsTokensApart(t, link, isFlask) {
       link.send(["session", red.s, { role: "owner", budget: 7 }]);
       assert.deepEqual(await update(blue), { role: "viewer", ...theme });
       await update(blue, { role: "guest" });
-      if (!hasTags) link.send(["session", green.s, { role: "guest" }]);
       assert.deepEqual(await update(green), { role: "guest", ...theme });
       assert.deepEqual(await update(red), { role: "owner", budget: 7, theme: "dark" });
     });
@@ -154,5 +153,6 @@ test("the outer login and the origin decide before always_connect, however Socke
     });
     worker.child.stdin.write("\n");
   }
+  await says(/refused a handshake at \/live\/socket.io\/ with status 401.*engine.path/);
   await says(/middleware does not run.*engine.path/);
 });

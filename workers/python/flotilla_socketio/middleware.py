@@ -22,6 +22,10 @@ NO_MIDDLEWARE = (
     "the application's HTTP middleware does not run for clients of the cluster, because the path to its ASGIApp is "
     "unknown. Set engine.path of the nodes to that path, or check clients in `connect`"
 )
+GUESSED_PATH = (
+    "the application has refused a handshake at %s with status %d. If its ASGIApp has another path, set engine.path "
+    "of the nodes to that path"
+)
 
 # During a replay, `handle_request` adds its first argument to this list, and serves nobody.
 arrivals = contextvars.ContextVar[list[Any] | None]("flotilla_arrivals", default=None)
@@ -84,6 +88,8 @@ class ASGIReplay:
             self._bridge.warn_once("middleware", NO_MIDDLEWARE)
             return None
         if isinstance(result, int):
+            if not self._path:
+                self._bridge.warn_once("guessed path", GUESSED_PATH % (path, result))
             return result
         self._path = path
         environ["asgi.scope"] = result

@@ -57,10 +57,14 @@ class Socket(Life):
         # The context variables of the connection. `Dispatcher` sets them.
         self.context = contextvars.Context()
         # Sockets of a connection with equal tags have one session in the cluster. A token has a session of its own.
-        has_token = isinstance(auth, dict) and "token" in auth
-        self._session_tag: object = details_of(frame).get("session", number if has_token else None)
+        token = auth.get("token") if isinstance(auth, dict) else None
+        values = rest[0] if rest else {}
+        self._session_tag: object = details_of(frame).get("session", token)
         sharers = [other for other in siblings if other._session_tag == self._session_tag]
-        self.shared: SessionCopy = sharers[0].shared if sharers else SessionCopy(rest[0] if rest else {})
+        if token is not None and "session" not in details_of(frame):
+            # Released nodes send no tag, and may ignore the same token in one of the namespaces.
+            sharers = [other for other in sharers if is_same(other.shared.values, values)]
+        self.shared: SessionCopy = sharers[0].shared if sharers else SessionCopy(values)
         self._shared_keys = shared_keys
         # The shared keys that this socket has set. Other keys have come from a token, a call or another namespace.
         self._own_keys: set[str] = set()
