@@ -181,7 +181,8 @@ export function createConnection(
     const missing = missingNames(socket).join();
     // Pages may show what `onError` receives, and most features still work.
     if (missing) console.warn(`flotilla: socket.io-client has no ${missing}`);
-    globalThis.addEventListener?.("online", endPauses, { signal: ended.signal });
+    // With the option `signal`, a window of jsdom would throw for the `AbortSignal` of Node.js.
+    globalThis.addEventListener?.("online", endPauses);
   }
 
   function endPauses(): void {
@@ -192,7 +193,7 @@ export function createConnection(
 
   /** With an empty string, the page says that it has no token. */
   function mayReplaceFirstToken({ code }: ClientError) {
-    const isNoJwt = options.token && sockets === 0 && !claims && token !== "";
+    const isNoJwt = options.token && !sockets && !claims && token !== "";
     return isNoJwt && (code === "NoToken" || code === "BadToken") && firstTokenRetries++ < FIRST_TOKEN_RETRIES;
   }
 
@@ -213,6 +214,7 @@ export function createConnection(
     setStatus("ended", reason);
     engine.abort();
     ended.abort();
+    globalThis.removeEventListener?.("online", endPauses);
     if (socket.active) socket.disconnect();
   }
 
@@ -301,7 +303,7 @@ export function createConnection(
         if (claims && claims.sub !== nextClaims!.sub) return end(new ClientError("OtherUser"));
         const names = claims ? lostRooms(claims, nextClaims!) : [];
         // Without the option, the nodes may make other names out of these claims, by the templates in `auth.rooms`.
-        lost = [...(lost ?? []), ...(privateRooms || names.length === 0 ? names : [ALL_ROOMS])];
+        lost = [...(lost ?? []), ...(privateRooms || !names.length ? names : [ALL_ROOMS])];
         tokenRooms = rooms;
         heldRooms = [...new Set([...heldRooms, ...rooms])];
         token = next;

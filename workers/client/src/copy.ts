@@ -6,7 +6,8 @@ export function copy(value: unknown): unknown {
   if (value instanceof ArrayBuffer) return value.slice(0);
   // This works for each typed array. The own `slice` of a `Buffer` would share the memory.
   if (ArrayBuffer.isView(value) && "length" in value) return Uint8Array.prototype.slice.call(value);
-  if (value instanceof Date) return new Date(value);
+  // A subclass can have its own format, such as one with a time zone.
+  if (value?.constructor === Date) return new Date(value as Date);
   const object = value as { toJSON?: unknown };
   const json: unknown = typeof object?.toJSON === "function" ? object.toJSON() : value;
   if ({}.toString.call(json) !== "[object Object]") return json;

@@ -157,7 +157,7 @@ export function createRoom(
     }
     if (references === 0 || reason) neededToken = connection.nextToken();
     // The user may have been invited since a refusal. Older references stay `refused` during the new attempt.
-    const oldReason = neededToken > 0 ? reason : undefined;
+    const oldReason = neededToken ? reason : undefined;
     if (oldReason) invalidate();
     references++;
     void sync();
@@ -191,8 +191,7 @@ export function createRoom(
         if (!isOpen) return;
         isOpen = false;
         for (const remove of removers) remove();
-        references--;
-        if (references === 0) publisher.drop(name);
+        if (--references === 0) publisher.drop(name);
         void sync();
       },
     };

@@ -74,7 +74,13 @@ test("a copy encodes like its original, and does not follow its changes", () => 
       return { shown: this[0] };
     }
   }
+  class ZonedDate extends Date {
+    toISOString() {
+      return "1970-01-01T08:00:00+08:00";
+    }
+  }
   const objects = [
+    new ZonedDate(0),
     { constructor: 1 },
     { toJSON: 1 },
     Object.create(null),

@@ -1,6 +1,7 @@
 // The package's rules, against a scripted node and with a fake clock.
 
 import assert from "node:assert/strict";
+import { getEventListeners } from "node:events";
 import { describe, test } from "node:test";
 import { Manager } from "socket.io-client";
 import { failureOf, scripted, tokenOf } from "./scripted.mjs";
@@ -135,8 +136,13 @@ describe("the official socket", () => {
 
   test("reconnects and fetches its token at once when the browser is online again", async (t) => {
     const window = new EventTarget();
-    globalThis.addEventListener = window.addEventListener.bind(window);
-    t.after(() => delete globalThis.addEventListener);
+    for (const name of ["addEventListener", "removeEventListener"]) {
+      globalThis[name] = (event, listener, options) => {
+        assert.ok(!options?.signal, "jsdom refuses the signals of Node.js");
+        window[name](event, listener);
+      };
+      t.after(() => delete globalThis[name]);
+    }
     let isDown = true;
     const { client, node, advance } = scripted(t, { token: () => (isDown ? assert.fail() : tokenOf({})) });
     let reconnects = 0;
@@ -150,6 +156,8 @@ describe("the official socket", () => {
       assert.deepEqual([client.status, reconnects, node.hosts.length], ["connected", 1, 2]);
     }
     assert.equal(client.socket.io.reconnectionDelayMax(), 5000);
+    client.close();
+    assert.deepEqual(getEventListeners(window, "online"), []);
   });
 
   test("may lose all its listeners", async (t) => {
