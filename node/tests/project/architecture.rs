@@ -165,7 +165,7 @@ fn imports_point_down() {
 
 #[test]
 fn cores_do_no_io() {
-    let longer_name = regex::Regex::new(r"\.await\w").unwrap();
+    let longer_name = Regex::new(r"\.await\w").unwrap();
     for core in CORES {
         assert!(!sources(core).is_empty(), "{core} does not exist");
         for (path, text) in sources(core) {
@@ -173,7 +173,7 @@ fn cores_do_no_io() {
                 continue;
             }
             // A field such as `.awaited` is no `.await`.
-            let code = longer_name.replace_all(code(&text), "");
+            let code = longer_name.replace_all(&code(&text), "").into_owned();
             for word in IO {
                 assert!(!code.contains(word), "{} says {word}", path.display());
             }
