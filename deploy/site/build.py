@@ -26,7 +26,10 @@ HTTP_API = DOCS / "http-api.md"
 RUST_API = DOCS / "rust-api.md"
 # The sections that lead to these pages in the site, with the paragraph that they get.
 POINTERS = {
-    DOCS / "push.md": ("## Calls", "The [reference of the HTTP API](http-api.md) has each field with its bounds."),
+    DOCS / "reference-backends.md": (
+        "## Calls",
+        "The [reference of the HTTP API](http-api.md) has each field with its bounds.",
+    ),
     DOCS / "server-api/README.md": (
         "## All calls",
         "**[Open rustdoc on this site](../../rustdoc/flotilla/index.html)**",

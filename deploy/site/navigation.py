@@ -1,4 +1,4 @@
-"""Derives the navigation of the site from the table in docs/README.md, and from the links between the pages."""
+"""Derives the navigation of the site from the tables in docs/README.md, and from the links between the pages."""
 
 import os
 import re
@@ -29,11 +29,13 @@ def links(page: Path, text: str | None = None) -> Iterator[tuple[Path, bool]]:
 
 
 def rows_of_index() -> Iterator[tuple[str, Path, bool]]:
-    """The links of the table, each with its group. A row whose first cell is bold starts a group."""
-    group = None
+    """The links of the tables, each with its group. A heading starts a group, and so does a bold row below it."""
+    part = group = None
     for line in INDEX.read_text(encoding="utf-8").splitlines():
-        if heading := re.match(r"\|\s*\*\*(.+?)\*\*\s*\|", line):
-            group = heading[1]
+        if line.startswith("## "):
+            part = group = line.removeprefix("## ")
+        if chapter := re.match(r"\|\s*\*\*(.+?)\*\*\s*\|", line):
+            group = f"{part}: {chapter[1]}"
         if group and line.startswith("|"):
             yield from ((group, target, has_anchor) for target, has_anchor in links(INDEX, line))
 
@@ -75,7 +77,7 @@ def groups() -> dict[str, list[Entry]]:
     if missing := sorted(str(page.relative_to(ROOT)) for page in set(DOCS.rglob("*.md")) - placed):
         raise SystemExit(
             f"not in the navigation: {', '.join(missing)}\n"
-            "Link each page from the table in docs/README.md, or from the README.md of its folder."
+            "Link each page from a table in docs/README.md, or from the README.md of its folder."
         )
     return found
 

@@ -14,7 +14,7 @@ export const ACK_TIMEOUT = 3000;
 export const MAX_QUEUED = 6;
 const [CONNECT, EVENT, ACK] = [0, 2, 3];
 
-const MANUAL = readFileSync(path("../docs/authentication.md"), "utf8");
+const MANUAL = readFileSync(path("../docs/examples/plain-pages.md"), "utf8");
 const sample = (heading) => new RegExp(`^#+ ${heading}$.*?^\`\`\`js\n(.*?)^\`\`\``, "ms").exec(MANUAL)[1];
 const PAGES = { expiring: sample("Token expiry"), renewed: `${sample("Token expiry")}${sample("Refresh a token without reconnecting")}return renew;` };
 
@@ -196,7 +196,7 @@ export class SocketTab extends Tab {
   }
 }
 
-/** The official client. With tokens, it runs the code of docs/authentication.md. */
+/** The official client. With tokens, it runs the code of docs/examples/plain-pages.md. */
 export class JavaScriptTab extends SocketTab {
   /** The members of each watched room. */
   #lists = new Map();

@@ -24,7 +24,7 @@ const NOBODY = "a room without members";
 /** @type {Record<string, Difference>} */
 export const ALLOWED = {
   roomsAreStrings: {
-    link: "node.md#differences-from-socketio",
+    link: "reference-node.md#differences-from-socketio",
     quote: 'Are strings, so `7` and `"7"` are one room',
     normalises(key, value) {
       if (key === "rooms" && Array.isArray(value)) return value.map(String);
@@ -34,7 +34,7 @@ export const ALLOWED = {
     },
   },
   ownRoom: {
-    link: "node.md#differences-from-socketio",
+    link: "reference-node.md#differences-from-socketio",
     quote: "A socket cannot leave the room of its id",
     avoids({ method, chain, args }, { plan, label, script, earlier }) {
       if (method === "leave") return args[0] === label;
@@ -65,7 +65,7 @@ export const ALLOWED = {
     },
   },
   missingNamespace: {
-    link: "node.md#differences-from-socketio",
+    link: "reference-node.md#differences-from-socketio",
     quote: "its ack fails after 5 s if a worker lacks the dynamic namespace",
     avoids: ({ method }, { plan: { setup }, namespace }) =>
       method === "serverSideEmitWithAck" &&
@@ -109,7 +109,7 @@ export const ALLOWED = {
     },
   },
   pythonOwnRoom: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "A socket cannot leave the room of its id",
     avoids: ({ method, args }) => method === "leave_room" && args[0] === args[1],
   },
@@ -127,14 +127,14 @@ export const ALLOWED = {
     },
   },
   pythonCloseOfSid: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "`close_room(sid)` raises no error",
     avoids: ({ method, args }, { plan, label }) =>
       method === "close_room" && (args[0] === label || Object.hasOwn(plan.state, args[0])),
   },
   /** python-socketio refuses the room of a sid to the other sockets of the same process. */
   pythonRefusedGuest: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "the socket is a guest for a moment",
     avoids({ on, method, args }, { plan, place }) {
       if (method !== "enter_room" || args[0] === args[1]) return false;
@@ -143,7 +143,7 @@ export const ALLOWED = {
     },
   },
   pythonManagerRooms: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "`sio.manager.rooms` has the string if the join came from another process",
     normalises(_key, entry) {
       if (entry?.what !== "own_rooms") return entry;
@@ -152,7 +152,7 @@ export const ALLOWED = {
     },
   },
   pythonRemovalOfGuests: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "For the sid of another process, they also affect its guests",
     avoids({ on, method, args }, caller) {
       if (caller.plan.setup.compatibility !== "none") return false;
@@ -162,7 +162,7 @@ export const ALLOWED = {
     },
   },
   pythonOrderInConnect: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "Other calls can overtake them",
     avoids: (call, { plan, place, script, earlier }) =>
       plan.setup.language === "python" &&
@@ -172,7 +172,7 @@ export const ALLOWED = {
       earlier.some(({ method }) => method === "emit" || method === "close_room"),
   },
   pythonCallbackOfRoom: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "Runs for each client that acknowledges",
     normalises(key, value, { system }) {
       if (key !== "log" || system !== "moved") return value;
@@ -181,7 +181,7 @@ export const ALLOWED = {
     },
   },
   pythonSkipOfEmitter: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "An emitter's `skip_sid` also skips the guests",
     avoids({ on, options }, caller) {
       if (on !== "emitter" || caller.plan.setup.system !== "moved" || !options?.skip_sid) return false;
@@ -189,7 +189,7 @@ export const ALLOWED = {
     },
   },
   pythonToEmptyList: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "| `to=[]` | Reaches nobody |",
     officially(call, { plan, place }) {
       const isOurs = call.on === "emitter" ? plan.setup.system === "moved" : isWorker(plan.setup, place);
