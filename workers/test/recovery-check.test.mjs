@@ -31,3 +31,16 @@ for (const [check, skipMiddlewares, verdict, expected] of [
     assert.equal(frames.map((frame) => (frame[0] === "send" ? `send:${frame[4]}` : frame[0])).join(" "), expected);
   });
 }
+
+test("middleware that allows one login for each user does not find the socket that it checks", async (t) => {
+  const { io, link } = await scriptedServer(t);
+  const found = new Promise((resolve) => io.use(() => resolve(io.in("ann").fetchSockets())));
+  link.send(connectFrame(1, { stage: 2, auth: { pid: "pid" }, rooms: ["ann"], check: "required" }));
+  const ask = (await link.take("fetch")).at(-1);
+  const rows = ["s1", "s2"].map((id) => ({ id, rooms: [id, "ann"], data: {}, handshake: {} }));
+  link.send(["sockets", ask, rows, true]);
+  assert.deepEqual(
+    (await found).map(({ id }) => id),
+    ["s2"],
+  );
+});

@@ -317,7 +317,9 @@ class ClusterAdapter extends Adapter {
     // An application may ask in its own shutdown code, when no node will answer any more.
     const rows =
       isStopped && !link ? undefined : await fetches.fetch(this.#target("fetch", options), options.flags?.timeout);
-    if (rows) return rows.map((row) => this.nsp.sockets.get(row.id) ?? remoteDetails(row));
+    // The cluster knows a recovered socket before its middleware has run. Socket.IO does not list it yet.
+    const admitted = rows?.filter(({ id }) => !this.handles.get(id)?.isInRecoveryCheck);
+    if (admitted) return admitted.map((row) => this.nsp.sockets.get(row.id) ?? remoteDetails(row));
     this.#worker.warnOfLostCall();
     return super.fetchSockets(options);
   }
