@@ -9,7 +9,7 @@ use crate::socketio::Payload;
 
 impl Router {
     pub(super) fn any_worker_admits(&self) -> bool {
-        self.workers.values().any(|worker| worker.abilities.admits)
+        self.workers.values().any(|worker| worker.abilities.admits && !worker.is_released)
     }
 
     /// A worker with a kept adapter does not count, because it must prevent the claim.

@@ -196,6 +196,7 @@ impl Router {
         MOVES_RELEASED.add(self.hand_over(id, HandoverCause::Released));
         if let Some(worker) = self.workers.get_mut(&id) {
             worker.is_released = true;
+            self.has_lost_worker = false;
             // The handover has dropped the queued reports, and a running handler may await one.
             for socket in worker.outbox_watches.queue_all() {
                 worker.push(None, Item::Outbox(socket));
@@ -205,7 +206,7 @@ impl Router {
     }
 
     pub(crate) fn remove_worker(&mut self, id: WorkerId, now: Instant, may_have_crashed: bool) {
-        if let Some(worker) = self.workers.get(&id) {
+        if let Some(worker) = self.workers.get(&id).filter(|worker| !worker.is_released) {
             self.has_lost_worker = !worker.has_announced_stop;
         }
         MOVES_LOST.add(if may_have_crashed {

@@ -276,6 +276,7 @@ impl WorkerAgent {
     pub(super) fn handle_tick(&mut self) {
         self.has_node_ended();
         self.check_quorum();
+        self.pending.order.handle_tick();
         self.retry_unlisting();
         self.check_channels();
     }

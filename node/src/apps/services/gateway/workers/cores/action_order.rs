@@ -28,6 +28,9 @@ pub(crate) enum Mark {
     BeforeDirect,
 }
 
+/// A later barrier is most likely that of another handler, whose changes have not failed.
+const UNREPORTED_TICKS: u32 = 6;
+
 #[derive(Default)]
 pub(crate) struct ActionOrder {
     last: Ticket,
@@ -36,8 +39,8 @@ pub(crate) struct ActionOrder {
     marked: [Ticket; Mark::BeforeDirect as usize + 1],
     /// The last join or leave that has failed, with the cause.
     failed_rooms: Option<(Ticket, ErrorKind)>,
-    /// A failure of a join or a leave that no ask has reported.
-    unreported: Option<ErrorKind>,
+    /// A failure of a join or a leave that no ask has reported, with its age in ticks.
+    unreported: Option<(ErrorKind, u32)>,
     /// No packet is recorded before the worker's first direct emit. Most workers have none.
     is_recording: bool,
     newest: Ticket,
@@ -89,7 +92,7 @@ impl ActionOrder {
     pub(crate) fn fail_rooms(&mut self, error: ErrorKind, has_ask: bool) {
         self.failed_rooms = Some((self.finished, error));
         if !has_ask {
-            self.unreported = Some(error);
+            self.unreported = Some((error, 0));
         }
     }
 
@@ -97,7 +100,12 @@ impl ActionOrder {
     pub(crate) fn take_rooms_failure(&mut self, after: Ticket) -> Option<ErrorKind> {
         let awaited =
             self.failed_rooms.filter(|(failed, _)| *failed > after).map(|(_, error)| error);
-        self.unreported.take().or(awaited)
+        self.unreported.take().map(|(error, _)| error).or(awaited)
+    }
+
+    pub(crate) fn handle_tick(&mut self) {
+        let aged = self.unreported.map(|(error, ticks)| (error, ticks + 1));
+        self.unreported = aged.filter(|(_, ticks)| *ticks < UNREPORTED_TICKS);
     }
 
     pub(crate) fn start_recording(&mut self) {
@@ -183,6 +191,16 @@ mod tests {
                 [1, 1, 0].map(|after| order.take_rooms_failure(after).is_some()),
                 [!has_ask, false, true]
             );
+        }
+    }
+
+    #[test]
+    fn barrier_reports_no_old_failure() {
+        for ticks in [UNREPORTED_TICKS - 1, UNREPORTED_TICKS] {
+            let mut order = ActionOrder::default();
+            order.fail_rooms(ErrorKind::NoQuorum, false);
+            (0..ticks).for_each(|_| order.handle_tick());
+            assert_eq!(order.take_rooms_failure(0).is_some(), ticks < UNREPORTED_TICKS);
         }
     }
 
