@@ -205,7 +205,6 @@ impl Connection {
         heartbeat.extend_once(&self.config, now);
         match packet {
             Packet::Message(message) => self.outputs.push_back(Output::Message(message)),
-            Packet::Ping(_) | Packet::Pong(_) if heartbeat.is_paused() => {}
             Packet::Ping(_) | Packet::Pong(_) => {
                 match heartbeat.handle_ping_or_pong(&packet, &self.config, now) {
                     Ok(answer) => {

@@ -85,7 +85,7 @@ impl Heartbeat {
     }
 
     /// In each revision, one side sends the pings and the other side the pongs. A client that
-    /// sends the wrong one speaks the other revision. Must not be called during a pause.
+    /// sends the wrong one speaks the other revision. A pause goes on.
     pub(super) fn handle_ping_or_pong(
         &mut self,
         packet: &Packet,
@@ -101,6 +101,10 @@ impl Heartbeat {
             (Packet::Pong(_), Self::Idle { .. } | Self::AwaitingPong { .. }) => {
                 *self = Self::start(Revision::V4, config, now);
                 Ok(None)
+            }
+            (_, Self::Paused { revision, .. } | Self::PausedAwaitingPoll { revision, .. }) => {
+                let awaits_pong = revision == Revision::V3 && matches!(packet, Packet::Ping(_));
+                Ok(awaits_pong.then(|| server_heartbeat(revision)))
             }
             _ => Err(CloseCause::WrongHeartbeat),
         }

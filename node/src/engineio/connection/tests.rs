@@ -380,6 +380,18 @@ fn paused_client_gets_heartbeats_and_times_out_only_after_the_pause() {
 }
 
 #[test]
+fn ping_of_revision_3_is_answered_during_a_pause() {
+    let (mut connection, now) = legacy(TransportKind::WebSocket);
+    connection.set_paused(true, now);
+    connection.handle_packet(Packet::Ping("".into()), now);
+    assert_eq!(
+        outputs(&mut connection),
+        [Output::Heartbeat, Output::Send(Packet::Pong("".into()))]
+    );
+    assert!(connection.is_paused());
+}
+
+#[test]
 fn first_close_cause_is_kept() {
     let (mut connection, _) = connection(TransportKind::Polling);
     assert_eq!(connection.close_cause(), None);

@@ -416,7 +416,9 @@ impl ConnectionTask {
         // A client may emit and leave at once. The next reads find its events, and then the end.
         let reads_on = is_dropped(error) && !self.outbox.is_input_paused();
         match &mut self.transport {
-            ActiveTransport::WebSocket(websocket) if reads_on => websocket.stop_writing(),
+            ActiveTransport::WebSocket(websocket) if reads_on || websocket.has_put_back() => {
+                websocket.stop_writing()
+            }
             _ => self.end_because(CloseCause::WriteFailed(error.kind())),
         }
     }

@@ -167,10 +167,13 @@ impl ConnectionTask {
     }
 
     /// Waits for the next input, and handles it. Returns `None` if the client is not served any
-    /// longer, at the latest at `until`.
-    async fn handle_next_input(&mut self, until: Instant) -> Option<()> {
+    /// longer, at the latest at `until` or when the last read before it is handled.
+    async fn handle_next_input(&mut self, mut until: Instant) -> Option<()> {
         if !self.takes_last_input() {
             return None;
+        }
+        if matches!(&self.transport, ActiveTransport::WebSocket(it) if it.has_put_back()) {
+            until = until.max(Instant::now() + CLOSE_TIMEOUT);
         }
         let phases = self.registration.phases();
         let wake = poll_fn(|context| self.poll_last_wake(context, until));

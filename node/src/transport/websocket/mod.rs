@@ -142,6 +142,10 @@ impl WebSocket {
         **backlog = [rest, &backlog[..]].concat().into();
     }
 
+    pub(crate) fn has_put_back(&self) -> bool {
+        self.backlog.as_ref().is_some_and(|bytes| !bytes.is_empty())
+    }
+
     /// Whether the client may have sent more than its handlers could take.
     pub(crate) fn is_behind(&self) -> bool {
         self.backlog.is_some()

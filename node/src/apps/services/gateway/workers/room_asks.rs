@@ -74,6 +74,7 @@ impl WorkerAgent {
         let namespace = self.gateway.use_namespace(namespace);
         let after = self.pending.order.finished();
         self.pending.push(None, PendingStep::Barrier { ask, namespace, after });
+        self.pending.order.mark(Mark::Barrier);
     }
 
     pub(super) fn finish_barrier(

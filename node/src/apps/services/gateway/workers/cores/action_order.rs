@@ -24,6 +24,7 @@ pub(crate) enum Mark {
     OwnReply,
     RoomChange,
     ServerEvent,
+    Barrier,
     /// A step that no direct emit may overtake.
     BeforeDirect,
 }
@@ -105,7 +106,8 @@ impl ActionOrder {
 
     pub(crate) fn handle_tick(&mut self) {
         let aged = self.unreported.map(|(error, ticks)| (error, ticks + 1));
-        self.unreported = aged.filter(|(_, ticks)| *ticks < UNREPORTED_TICKS);
+        self.unreported =
+            aged.filter(|(_, ticks)| *ticks < UNREPORTED_TICKS || self.awaits(Mark::Barrier));
     }
 
     pub(crate) fn start_recording(&mut self) {
@@ -192,6 +194,16 @@ mod tests {
                 [!has_ask, false, true]
             );
         }
+    }
+
+    #[test]
+    fn failure_stays_for_a_barrier_that_waits() {
+        let mut order = ActionOrder::default();
+        order.fail_rooms(ErrorKind::NoQuorum, false);
+        order.push();
+        order.mark(Mark::Barrier);
+        (0..UNREPORTED_TICKS).for_each(|_| order.handle_tick());
+        assert!(order.take_rooms_failure(0).is_some());
     }
 
     #[test]
