@@ -24,7 +24,7 @@ const NOBODY = "a room without members";
 /** @type {Record<string, Difference>} */
 export const ALLOWED = {
   roomsAreStrings: {
-    link: "node.md#differences-from-socketio",
+    link: "reference-node.md#differences-from-socketio",
     quote: 'Are strings, so `7` and `"7"` are one room',
     normalises(key, value) {
       if (key === "rooms" && Array.isArray(value)) return value.map(String);
@@ -34,7 +34,7 @@ export const ALLOWED = {
     },
   },
   ownRoom: {
-    link: "node.md#differences-from-socketio",
+    link: "reference-node.md#differences-from-socketio",
     quote: "A socket cannot leave the room of its id",
     avoids({ method, chain, args }, { plan, label, script, earlier }) {
       if (method === "leave") return args[0] === label;
@@ -65,7 +65,7 @@ export const ALLOWED = {
     },
   },
   missingNamespace: {
-    link: "node.md#differences-from-socketio",
+    link: "reference-node.md#differences-from-socketio",
     quote: "its ack fails after 5 s if a worker lacks the dynamic namespace",
     avoids: ({ method }, { plan: { setup }, namespace }) =>
       method === "serverSideEmitWithAck" &&
@@ -119,7 +119,7 @@ export const ALLOWED = {
     },
   },
   pythonOwnRoom: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "A socket cannot leave the room of its id",
     avoids: ({ method, args }) => method === "leave_room" && args[0] === args[1],
   },
@@ -138,14 +138,14 @@ export const ALLOWED = {
     },
   },
   pythonCloseOfSid: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "`close_room(sid)` raises no error",
     avoids: ({ method, args }, { plan, label }) =>
       method === "close_room" && (args[0] === label || Object.hasOwn(plan.state, args[0])),
   },
   /** python-socketio refuses the room of a sid to the other sockets of the same process. */
   pythonRefusedGuest: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "the socket is a guest for a moment",
     avoids({ on, method, args }, { plan, place, isStopping, offline }) {
       if (method !== "enter_room" || args[0] === args[1]) return false;
@@ -155,7 +155,7 @@ export const ALLOWED = {
     },
   },
   pythonDisconnectAfterHandover: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "Spares the sockets that this worker has handed over",
     avoids: ({ method, args }, { plan, place, isStopping }) =>
       Boolean(isStopping) &&
@@ -163,7 +163,7 @@ export const ALLOWED = {
       plan.connected.some((socket) => socket.label === args[0] && socket.place === place),
   },
   pythonCloseOfPolling: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "A polling client closes its connection",
     normalises(key, observation) {
       if (key !== "" || !observation?.polling) return observation;
@@ -175,7 +175,7 @@ export const ALLOWED = {
     },
   },
   pythonManagerRooms: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "`sio.manager.rooms` has the string if the join came from another process",
     normalises(_key, entry) {
       if (entry?.what !== "own_rooms") return entry;
@@ -184,7 +184,7 @@ export const ALLOWED = {
     },
   },
   pythonRemovalOfGuests: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "For the sid of another process, they also affect its guests",
     avoids({ on, method, args }, caller) {
       if (caller.plan.setup.compatibility !== "none") return false;
@@ -195,7 +195,7 @@ export const ALLOWED = {
     },
   },
   pythonOrderInConnect: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "Other calls can overtake them",
     avoids: (call, { plan, place, script, earlier }) =>
       plan.setup.language === "python" &&
@@ -205,7 +205,7 @@ export const ALLOWED = {
       earlier.some(({ method }) => method === "emit" || method === "close_room"),
   },
   pythonCallbackOfRoom: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "Runs for each client that acknowledges",
     normalises(key, value, { system }) {
       if (key !== "log" || system !== "moved") return value;
@@ -214,7 +214,7 @@ export const ALLOWED = {
     },
   },
   pythonSkipOfEmitter: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "An emitter's `skip_sid` also skips the guests",
     avoids({ on, options }, caller) {
       if (on !== "emitter" || caller.plan.setup.system !== "moved" || !options?.skip_sid) return false;
@@ -222,7 +222,7 @@ export const ALLOWED = {
     },
   },
   pythonToEmptyList: {
-    link: "python.md#differences-from-python-socketio",
+    link: "reference-python.md#differences-from-python-socketio",
     quote: "| `to=[]` | Reaches nobody |",
     officially(call, { plan, place }) {
       // Flask-SocketIO drops an empty target before it calls its server.
