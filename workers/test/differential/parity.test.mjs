@@ -9,7 +9,7 @@ import { CHOICES, choicesOf, hasHandovers, setupOf } from "./setups.mjs";
 const { SEED, SETUP, MINUTES, PROGRAMS_PER_SEED } = process.env;
 
 /** The run of CI. Each language has both systems. */
-const SHORT = { seeds: [11, 69, 401, 686, 2656], programs: 5 };
+const SHORT = { seeds: [11, 69, 401, 686, 2656], programs: 6 };
 const PROGRAMS_OF_LONG_RUN = 60;
 
 const words = (text) => text?.match(/[^\s,]+/g) ?? [];
