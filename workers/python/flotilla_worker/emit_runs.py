@@ -62,6 +62,8 @@ class EmitRuns:
     def excuse(self, seconds: float) -> None:
         """The link has taken this time. A busy system often pauses a process at a write."""
         self._overdue_at += seconds
+        # Otherwise two pauses around a write would let the client's next event overtake this handler.
+        self.overdue_emits = 0
 
     def resume(self, overdue_emits: int) -> None:
         """Continues a run after an overdue emit has suspended, so that the next slow emit is overdue, too."""
