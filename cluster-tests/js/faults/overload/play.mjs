@@ -107,6 +107,8 @@ export class Play extends Deployment {
         "webhook.url": backend.url,
         "webhook.secrets": WEBHOOK_SECRET,
         "webhook.events": "work",
+        // As the runbook advises. A blocked Node.js accepts further connections only after `webhook.timeout`.
+        ...(work === "computes" && { "webhook.max_requests": 2 }),
       }),
     });
     for (const node of handlers === "rust" ? this.nodes : []) {
