@@ -26,7 +26,8 @@ test("clients get the worker of their node while the workers stay even", async (
   assert.ok(Math.max(...counts) <= 1.1 * Math.min(...counts) + 8 + 3, `${counts}`);
 
   await t.test("a connect with three joins and two emits takes two log entries", async () => {
-    const index = async () => Math.max(...(await Promise.all(nodes.map((node) => node.metric("flotilla_raft_commit_index")))));
+    const index = async () =>
+      Math.max(...(await Promise.all(nodes.map((node) => node.metric("flotilla_raft_commit_index")))));
     const entries = [];
     // Other changes only add entries.
     await until(

@@ -34,31 +34,30 @@ pub(in crate::raft) fn check_log_mark(
     }
 }
 
-/// Moves the mark while the log grows, and a last time when the node stops. Once `wants_zeros`
-/// says so, makes the mark durable and lets the log write zeros ahead.
+/// Moves the mark while the log grows, and a last time when the node stops. A log that syncs has
+/// `wants_zeros`. Once that is true, makes the mark durable and lets the log write zeros ahead.
 pub(in crate::raft) async fn keep_log_mark(
     directory: PathBuf,
     node: NodeId,
     log: SyncWaiter,
-    wants_zeros: impl Fn() -> bool,
+    mut wants_zeros: Option<impl Fn() -> bool>,
     stop: CancellationToken,
 ) {
     let file = Mark::of_log_end(&directory, node);
     let mut marked = None;
-    let mut has_zeros = false;
     let mut is_running = true;
     while is_running {
-        is_running = stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some();
+        is_running = stop.run_until_cancelled(pause(wants_zeros.as_ref())).await.is_some();
         let Some(index) = log.last_committed().filter(|index| Some(*index) > marked) else {
             continue;
         };
         let mark = async {
             log.wait_synced().await?;
             file.write(index).await?;
-            if is_running && !has_zeros && wants_zeros() {
+            if is_running && wants_zeros.as_ref().is_some_and(|wants| wants()) {
                 file.sync().await?;
                 log.allow_zeros()?;
-                has_zeros = true;
+                wants_zeros = None;
             }
             Ok(())
         };
@@ -74,6 +73,17 @@ pub(in crate::raft) async fn keep_log_mark(
             Ok(()) => marked = Some(index),
             // A disk that fails ends consensus, which reports the error.
             failed => debug!(?failed, "could not note the end of the log"),
+        }
+    }
+}
+
+/// Waits for [`INTERVAL`], or until `ends_early` is true.
+async fn pause(ends_early: Option<&impl Fn() -> bool>) {
+    let steps = if ends_early.is_some() { 20 } else { 1 };
+    for _ in 0..steps {
+        tokio::time::sleep(INTERVAL / steps).await;
+        if ends_early.is_some_and(|ends| ends()) {
+            return;
         }
     }
 }

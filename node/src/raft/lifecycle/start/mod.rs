@@ -201,7 +201,7 @@ fn spawn_tasks(
         let syncs = *durability == Durability::Fsync;
         let level = shared.view.agreed_level().clone();
         // Releases below this level refuse half a record that zeros follow.
-        let wants_zeros = move || syncs && level.get() >= FeatureLevel::FIFTH;
+        let wants_zeros = syncs.then_some(move || level.get() >= FeatureLevel::FIFTH);
         tasks.spawn(keep_log_mark(path.clone(), shared.me, log.clone(), wants_zeros, stop.clone()));
     }
     tasks.spawn(propose_task(shared).run(stop.clone()));
