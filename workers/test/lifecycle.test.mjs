@@ -148,3 +148,22 @@ test("the link and the application's port reach a node with TLS", async (t) => {
   const io = await serve(t, cluster, { flotilla: { url, tls: { ca: readFileSync(certificate) } } });
   for (const transport of ["polling", "websocket"]) await pair(t, io, io.url, { transports: [transport] });
 });
+
+test("a socket that ends between two workers has its rooms in disconnecting", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const [node] = cluster.nodes;
+  const old = await serve(t, cluster);
+  const [client, socket] = await pair(t, old, node.url);
+  socket.join("deck");
+  await old.confirmRooms();
+  await old.close();
+  client.disconnect();
+  await node.until("the end of the socket", async () => (await node.metric("flotilla_sockets")) === 0);
+  const io = new Server({ flotilla: { url: node.workersUrl, key: cluster.key } });
+  t.after(() => io.close());
+  const rooms = new Promise((resolve) => {
+    io.on("connection", (ended) => ended.on("disconnecting", () => resolve([...ended.rooms])));
+  });
+  await io.start();
+  assert.deepEqual(await within("disconnecting", rooms), [socket.id, "deck"]);
+});

@@ -110,7 +110,7 @@ impl ItemWriter<'_> {
     fn connect(&mut self, number: SocketNumber, connection: ConnectionNumber, stage: Stage) {
         let Some(routed) = self.sockets.get_mut(&number) else { return };
         let epoch = self.connections.get(&routed.connection).and_then(|routed| routed.epoch);
-        let RoutedSocket { socket, session_revision, claimed_at, .. } = routed;
+        let RoutedSocket { socket, session_revision, claimed_at, rooms_at_end, .. } = routed;
         let (session, revision) = socket.session().text();
         *session_revision = revision;
         let (handshake, conn) = (socket.handshake_details(), socket.conn());
@@ -129,7 +129,11 @@ impl ItemWriter<'_> {
         });
         let number = number.with_slot(self.slot);
         let (id, namespace) = (socket.id().to_string(), socket.namespace_name().to_owned());
-        let rooms = if stage == Stage::Asking { Vec::new() } else { rooms(socket) };
+        let rooms = match rooms_at_end {
+            _ if stage == Stage::Asking => Vec::new(),
+            Some(last) => last.to_vec(),
+            None => rooms(socket),
+        };
         let login = if self.admits { format!(",{}", login_of(socket)) } else { String::new() };
         self.batch.frames.push(
             "connect",

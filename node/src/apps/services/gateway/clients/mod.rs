@@ -137,6 +137,8 @@ struct RoutedSocket {
     asked_at: Option<Instant>,
     /// Its rooms when the application disconnected it.
     last_rooms: Option<Box<[ByteString]>>,
+    /// Its rooms at any end, for a worker that gets the socket only afterwards.
+    rooms_at_end: Option<Box<[ByteString]>>,
 }
 
 impl RoutedSocket {
@@ -371,6 +373,7 @@ impl Router {
             suspicion: Suspicion::default(),
             asked_at: None,
             last_rooms: None,
+            rooms_at_end: None,
         };
         self.sockets.insert(number, routed);
         self.by_claim.insert(claim_key(socket), number);
@@ -571,6 +574,15 @@ impl Router {
     fn handle_last_rooms(&mut self, id: SocketId, rooms: Vec<ByteString>) {
         if let Some(socket) = self.by_id.get(&id).and_then(|number| self.sockets.get_mut(number)) {
             socket.last_rooms = Some(rooms.into());
+        }
+    }
+
+    fn handle_disconnecting(&mut self, socket: &Socket) {
+        if let Some(number) = self.number_of(socket)
+            && let Some(routed) = self.sockets.get_mut(&number)
+        {
+            let current = || Some(socket.adapter().rooms_as_called(socket.id()).into());
+            routed.rooms_at_end = routed.last_rooms.clone().or_else(current);
         }
     }
 

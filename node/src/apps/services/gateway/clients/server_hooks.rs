@@ -143,6 +143,11 @@ impl Gateway {
             ready(())
         });
         let gateway = self.clone();
+        namespace.on_disconnecting(move |socket: Socket| {
+            gateway.router().handle_disconnecting(&socket);
+            ready(())
+        });
+        let gateway = self.clone();
         namespace.on_disconnect(move |socket: Socket, Reason(reason): Reason| {
             gateway.handle_end(&socket, reason);
             ready(())
