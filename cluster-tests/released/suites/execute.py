@@ -23,10 +23,10 @@ FOREIGN = re.compile(r"FLOTILLA_.*|UPDATE_.*|SETUP|SEED|FAULTS|MINUTES|FORCE_COL
 
 
 def node_test(file: str, report: Path, tests: list[str]) -> list[str]:
-    """With `tests`, only these run, and their processes get the switch."""
+    """With `tests`, only these and their groups run, and their processes get the switch."""
     command = ["node", "--test", "--test-reporter=spec", "--test-reporter-destination=stdout"]
     command += [f"--test-reporter={HERE}/reporter.mjs", f"--test-reporter-destination={report}"]
-    command += [f"--test-name-pattern=^{re.escape(test.split(' > ')[-1])}$" for test in tests]
+    command += [f"--test-name-pattern=^{re.escape(name)}$" for test in tests for name in test.split(" > ")]
     if tests:
         command.append(f"--import={HERE}/compatibility.mjs")
     return [*command, file]

@@ -223,7 +223,7 @@ export const ALLOWED = {
   },
   pythonToEmptyList: {
     link: "reference-python.md#differences-from-python-socketio",
-    quote: "| `to=[]` | Reaches nobody |",
+    quote: "| `to=[]` | Reaches nobody.",
     officially(call, { plan, place }) {
       // Flask-SocketIO drops an empty target before it calls its server.
       if (plan.setup.handlers === "flask-gevent" && call.method === "emit") return call;
