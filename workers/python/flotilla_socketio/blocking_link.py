@@ -30,6 +30,8 @@ from .threads import Threads
 
 # A signal handler, or a thread beside greenlets, cannot wake the link. So the link also looks by itself.
 POLL_SECONDS = 0.05
+# After a slow turn, the link pauses for this share of the turn's time.
+IDLE_SHARE = 0.01
 # The timeout of the socket, after which the reader looks at the lease.
 READ_SECONDS = 0.1
 # An emit is overdue if its greenlet has kept the reader from running for so many seconds since an earlier emit.
@@ -288,11 +290,15 @@ class BlockingLink:
         while True:
             self._has_work.clear()
             is_met = condition()
+            began = time.monotonic()
             self._work()
             if is_met or time.monotonic() > deadline:
                 return
             if not self._core.has_frames and not condition():
                 self._has_work.wait(POLL_SECONDS)
+            elif (seconds := time.monotonic() - began) > POLL_SECONDS:
+                # gevent rarely looks at its sockets while greenlets are ready. A node that stops cannot wait for that.
+                self._eio.sleep(min(seconds * IDLE_SHARE, POLL_SECONDS))
 
     def _work(self) -> None:
         """One turn."""
