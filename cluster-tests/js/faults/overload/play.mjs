@@ -88,7 +88,11 @@ export class Play extends Deployment {
     if (!this.isOfficial) await this.#startNodes();
     if (hasWorkers(this.choices)) await Promise.all([this.startWorker(), this.startWorker()]);
     if (hasWorkers(this.choices) && !this.isOfficial) await this.#untilWorkersAreSpread();
-    while (this.crowd.clients.length < CLIENTS) this.crowd.open(0);
+    // The official servers get equal shares. In a wave of connects, those of workers can differ by a few clients.
+    while (this.crowd.clients.length < CLIENTS) {
+      this.crowd.open(0);
+      await this.until("a connected client", () => this.crowd.clients.at(-1).socket.connected);
+    }
     await this.#untilServed();
   }
 
