@@ -141,7 +141,8 @@ fn spoil_files(directory: &Path) -> Vec<PathBuf> {
         if path.extension().is_some_and(|name| name == "json") || bytes.len() < 1000 {
             continue;
         }
-        let middle = bytes.len() / 2;
+        // The zeros behind the records hold no data.
+        let middle = bytes.iter().rposition(|byte| *byte != 0).unwrap() / 2;
         bytes[middle - 50..middle + 50].iter_mut().for_each(|byte| *byte = !*byte);
         std::fs::write(&path, bytes).unwrap();
         spoiled.push(path);
