@@ -15,7 +15,7 @@ use crate::apps::services::gateway::protocol::{
 use crate::apps::services::gateway::{FastMap, Gateway, lock, ticks};
 use crate::fairness::yield_to_ready;
 use crate::socketio::Payload;
-use crate::state::{FeatureLevel, NodeId};
+use crate::state::{FeatureLevel, Incarnation, NodeId};
 
 /// Nodes below feature level 6 take no parts. So an item and its batch must fit into one message.
 const MAX_UNSPLIT_BYTES: usize = 31 << 20;
@@ -28,6 +28,8 @@ pub(crate) type RemoteWorkers = FastMap<ChannelId, RemoteWorker>;
 pub(crate) struct RemoteWorker {
     id: WorkerId,
     liveness: Liveness,
+    /// That of this node when the channel opened.
+    own_incarnation: Option<Incarnation>,
     /// The notices with frames, each with the number of its frames.
     frames: Unconfirmed<(usize, Payload)>,
     /// Further frames wait behind these.
@@ -54,6 +56,11 @@ impl Gateway {
         if has_ended && notice.received > 0 {
             let unconfirmed: usize = worker.frames.since(0).map(|(_, (count, _))| count).sum();
             self.router().handle_given_up(worker.id, unconfirmed + worker.parts.frames());
+        } else if has_ended
+            && worker.own_incarnation.is_some()
+            && worker.own_incarnation != self.io.cluster().raft().incarnation()
+        {
+            self.router().drop_doubtful_events(worker.id);
         }
         if let NoticeContent::OtherConnections(count) = notice.content {
             self.router().set_other_connections(worker.id, count);
@@ -125,6 +132,7 @@ impl Gateway {
         let worker = RemoteWorker {
             id,
             liveness: Liveness::of_agent(incarnation),
+            own_incarnation: self.io.cluster().raft().incarnation(),
             frames: Unconfirmed::new(),
             parts: UnsentParts::default(),
             replies: InOrder::new(),

@@ -446,6 +446,16 @@ impl Router {
         self.handle_done(id, sent.saturating_sub(unreceived), Instant::now());
     }
 
+    /// This node was declared dead, and the agent no longer knows what its worker has got. The events
+    /// of the closed sockets may have taken effect, so they get no second run, as after a kill.
+    pub(super) fn drop_doubtful_events(&mut self, id: WorkerId) {
+        let Some(worker) = self.workers.get_mut(&id) else { return };
+        let is_open = |socket| self.sockets.get(&socket).is_some_and(RoutedSocket::is_connected);
+        if let events @ 1.. = worker.queue.retain_sent_events(is_open) {
+            warn!(events, "events of closed sockets may be lost: this node was declared dead");
+        }
+    }
+
     /// Returns the socket, if its connection is assigned to this worker.
     pub(super) fn socket_of(
         &mut self,

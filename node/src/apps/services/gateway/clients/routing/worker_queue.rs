@@ -5,7 +5,9 @@ use std::mem::take;
 
 use super::Item;
 use crate::apps::services::gateway::GatewayConfig;
-use crate::apps::services::gateway::protocol::{ConnectionNumber, FIRST_SLOT, RouterSlot};
+use crate::apps::services::gateway::protocol::{
+    ConnectionNumber, FIRST_SLOT, RouterSlot, SocketNumber,
+};
 
 /// Clients fill the queue of a busy worker up to the limits. So questions may fill it to this
 /// multiple of the limits.
@@ -214,6 +216,14 @@ impl WorkerQueue {
         Some((connection, item))
     }
 
+    /// Returns the number of removed events. Only [`take_items`](Self::take_items) may follow.
+    pub(crate) fn retain_sent_events(&mut self, keeps: impl Fn(SocketNumber) -> bool) -> usize {
+        let before = self.sent.len();
+        self.sent
+            .retain(|(_, item)| !matches!(item, Item::Event { socket, .. } if !keeps(*socket)));
+        before - self.sent.len()
+    }
+
     /// Takes all items, the oldest first.
     pub(crate) fn take_items(&mut self) -> impl DoubleEndedIterator<Item = QueuedItem> {
         (self.bytes, self.sent_bytes, self.connects) = (0, 0, 0);
@@ -278,7 +288,7 @@ mod tests {
     fn item_without_a_frame_leaves_no_bytes_behind() {
         let config = GatewayConfig { max_pending_bytes: 10, ..GatewayConfig::default() };
         let mut queue = WorkerQueue::default();
-        let socket = super::super::SocketNumber(1024);
+        let socket = SocketNumber(1024);
         queue.push(None, Item::Connect(socket, super::super::Stage::Asking, 10));
         assert!(queue.is_full(&config));
         assert!(queue.pop_unsent(&config).is_some() && !queue.is_full(&config));
@@ -301,7 +311,7 @@ mod tests {
         (0..MAX_CONNECTS).for_each(|_| queue.push(None, Item::Upgraded));
         assert!(!queue.is_crowded());
         drop(queue.take_items());
-        let connected = || Item::Connected(super::super::SocketNumber(1024));
+        let connected = || Item::Connected(SocketNumber(1024));
         (0..MAX_CONNECTS).for_each(|_| queue.push(None, connected()));
         let (connection, item) = queue.pop_unsent(&config).unwrap();
         queue.push_sent(connection, item);
@@ -314,7 +324,7 @@ mod tests {
     fn reports_of_outboxes_do_not_fill_the_queue() {
         let mut queue = WorkerQueue::default();
         let config = one_frame();
-        (0..9).for_each(|_| queue.push(None, Item::Outbox(super::super::SocketNumber(1024))));
+        (0..9).for_each(|_| queue.push(None, Item::Outbox(SocketNumber(1024))));
         let (connection, item) = queue.pop_unsent(&config).unwrap();
         queue.push_sent(connection, item);
         assert!(queue.takes_clients(&config) && queue.takes_questions(&config));
