@@ -135,7 +135,7 @@ test("the outer login and the origin decide before always_connect, however Socke
   const ways = ["aiohttp prefixes", "aiohttp domain", "nested mounts", "opaque middleware", "unknown path"];
   const { node, worker, says } = await start(t, ["mounts.py", ...ways]);
   for (const way of ways) {
-    const link = await node.link({ path: "/live/socket.io/" });
+    const link = await node.link({ path: "/live/socket.io/", compatibility: "0.1.6" });
     await t.test(way, async () => {
       assert.doesNotMatch(worker.output, /middleware does not run/);
       for (const [login, expected] of [
@@ -155,4 +155,11 @@ test("the outer login and the origin decide before always_connect, however Socke
   }
   await says(/refused a handshake at \/live\/socket.io\/ with status 401.*engine.path/);
   await says(/middleware does not run.*engine.path/);
+});
+
+test("with 0.1.5, middleware refuses nobody at a path that the worker could only guess", async (t) => {
+  const { node, says } = await start(t, ["mounts.py", "opaque middleware"]);
+  const link = await node.link({ path: "/live/socket.io/", compatibility: "0.1.5" });
+  assert.equal((await enter(link, { headers: { host: "node.example" } })).verdict, "accept");
+  await says(/middleware does not run.*0\.1\.6/);
 });

@@ -31,6 +31,8 @@ BEHAVIOURS = {
     "immediate_rooms": "0.1.6",
     "separate_sessions": "0.1.6",
     "underscore_headers": "0.1.6",
+    # If the path of the `ASGIApp` is unknown, handshakes pass the HTTP middleware at the nodes' `engine.path`.
+    "middleware_at_engine_path": "0.1.6",
 }
 # Programs without the setting rely on this version, so it never changes.
 DEFAULT_VERSION = "0.1.4"
