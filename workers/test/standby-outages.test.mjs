@@ -19,6 +19,8 @@ import { scriptedNode } from "./lib/scripted.mjs";
 const OPENSSL = "req -x509 -newkey ed25519 -nodes -subj /CN=shop.example -keyout -";
 const PEM = execFileSync("openssl", OPENSSL.split(" "), { stdio: "pipe" });
 const lease = (isActive) => ["lease", 600_000, isActive, isActive ? 1 : null];
+const CONNECTION = { id: "c", protocol: 4, transport: "websocket", address: "127.0.0.1", secure: false, issued: 0 };
+const DETAILS = { ...CONNECTION, url: "/socket.io/", headers: {}, query: {}, remote: true, epoch: 1 };
 
 /** Resolves to `server` with its `url`, and with the connections that it has `accepted`. */
 async function listen(t, server, scheme = "http") {
@@ -73,6 +75,17 @@ async function startStandby(t, kind, activeUrl) {
 // The tests mostly wait, so all run at once.
 describe("a standby", { concurrency: true }, () => {
   for (const kind of ["node", "fastapi", "threads"]) {
+    test(`${kind}, is active from its first client to the next lease, also if that client leaves`, async (t) => {
+      const { link, request, checks } = await startStandby(t, kind);
+      link.send(["connect", 1, 1, "socket", "/", 1, {}, DETAILS, [], {}, {}]);
+      await link.take("accept");
+      link.send(["disconnected", 1, "transport close"], ["closed", 1, "transport close"]);
+      await link.sync();
+      assert.equal((await request("/live/socket.io/active")).status, 200);
+      link.send(lease(false));
+      await checks(503);
+    });
+
     test(`${kind}, without nodes`, { concurrency: 1 }, async (t) => {
       const [first, second] = [await listen(t, answering("first")), await listen(t, answering("second"))];
       const { worker, node, link, answerer, request, warns, checks } = await startStandby(t, kind, first.url);

@@ -81,7 +81,7 @@ test("docs/production.md leads from three empty machines to production", { skip:
   const { paste, shows } = openShell(t);
   const eventually = (commands, pattern) => {
     let last;
-    return until(commands, async () => pattern.test((last = await paste(`sleep 0.2; ${commands} || true`))), () => last, PATIENCE);
+    return until(commands, async () => pattern.exec((last = await paste(`sleep 0.2; ${commands} || true`))), () => last, PATIENCE);
   };
   const emit = (event) => paste(`push emit '{"to": {"rooms": ["user:7"]}, "event": "${event}"}' -H "Idempotency-Key: ${event}"`);
   // The client may print at any time, so its lines stay out of the output of later commands.
@@ -161,8 +161,7 @@ test("docs/production.md leads from three empty machines to production", { skip:
     /** Resolves to the machine and the process of the active worker, once the client is there. */
     async function writeSix(round) {
       const active = "for N in $N1 $N2 $N3; do ! curl -fs -o /dev/null $N:3000/socket.io/active || echo $N $(ssh -n root@$N cat /run/chat.main-pid); done";
-      await eventually(active, /^\S+ \d+\n$/);
-      const [machine, pid] = (await paste(active)).trim().split(" ");
+      const [, machine, pid] = await eventually(active, /^(\S+) (\d+)\n$/);
       await shows(RegExp(`feathers in \\S*${pid}\\b`));
       for (let id = 0; id < 6; id += 1) {
         const text = `${round}-${id}`;

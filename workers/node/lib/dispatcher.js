@@ -114,7 +114,7 @@ class Dispatcher {
   linkId;
   /** @type {string | null} */
   placement = null;
-  /** By the last frame `lease`. */
+  /** By the last frame `lease` or `connect`. */
   #isChosen = false;
   #hasLetGo = false;
   #isNodeStopping = false;
@@ -387,7 +387,10 @@ class Dispatcher {
     const connection = this.#connections.get(c) ?? new Connection(engine, this, c, details);
     this.#connections.set(c, connection);
     this.noteRunning(connection);
-    if (!this.#isChosen && this.isActive) this.worker.noteRole();
+    if (!this.#isChosen && this.isActive) {
+      this.#isChosen = true;
+      this.worker.noteRole();
+    }
     const handle = new SocketHandle(this, connection, frame);
     if (mustReconnect || (connection.readyState !== "open" && stage !== Stage.NEW)) handle.reconnect();
     else connection.connect(handle, { ...auth });

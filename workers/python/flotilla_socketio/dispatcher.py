@@ -129,6 +129,7 @@ class Dispatcher:
                     socket.connection["remote"] = socket.connection_number not in local
             case ["connect", _, connection, *_]:
                 self._bridge.nodes.namespaces.report()
+                self._is_chosen = True
                 self._bridge.emits.note_role(True)
                 keys = self._bridge.session_keys if self.has_sessions else frozenset()
                 with self._registry.lock:
