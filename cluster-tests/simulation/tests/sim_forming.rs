@@ -166,6 +166,14 @@ fn workers_keep_their_promises_with_every_kind_of_frame() {
 }
 
 #[test]
+fn a_move_keeps_no_closed_connection_and_repeats_no_event_of_a_dead_node() {
+    for seed in [18, 29] {
+        let served: Served = simulate("--workers", seed, &[]);
+        assert!(served.violations.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {served:#?}");
+    }
+}
+
+#[test]
 fn bugs_in_draining_moving_and_refusing_are_found() {
     for (bug, symptom) in [
         ("drain-skips-other-nodes", "when Drained"),

@@ -1,11 +1,12 @@
 //! The router's part in the move of a worker's link. `workers/link_moves.rs` explains the steps.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::sync::Notify;
 
 use super::routing::{Hold, Item};
-use super::{Router, WorkerId, WorkerQuestion};
+use super::{Router, Worker, WorkerId, WorkerQuestion};
 use crate::apps::services::gateway::protocol::{ConnectionNumber, Frames, RouterSlot};
 use crate::apps::services::gateway::{Gateway, lock};
 use crate::state::NodeId;
@@ -74,10 +75,12 @@ impl Router {
         self.workers.get(&id).is_some_and(|worker| !worker.queue.is_remote)
     }
 
-    pub(crate) fn connections_of(&self, id: WorkerId) -> impl Iterator<Item = ConnectionNumber> {
-        self.workers.get(&id).into_iter().flat_map(|worker| {
-            worker.queue.connections.iter().map(|number| number.with_slot(worker.queue.slot))
-        })
+    /// Omits the connections whose `closed` is sent, because the next agent would never see it.
+    pub(crate) fn connections_of(&self, id: WorkerId) -> BTreeSet<ConnectionNumber> {
+        let Some(Worker { queue, .. }) = self.workers.get(&id) else { return BTreeSet::new() };
+        let closes = queue.sent().iter().filter(|(_, item)| matches!(item, Item::Closed(_)));
+        let closed = closes.filter_map(|(number, _)| *number).collect();
+        queue.connections.difference(&closed).map(|number| number.with_slot(queue.slot)).collect()
     }
 
     /// Passes late answers of a worker's old agent on to the worker.

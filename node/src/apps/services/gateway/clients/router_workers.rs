@@ -25,6 +25,7 @@ use crate::apps::services::gateway::protocol::{
 use crate::apps::services::gateway::{Gateway, ticks};
 use crate::compatibility::Behaviour;
 use crate::engineio::ServerCause;
+use crate::metrics::DROPS_EVENT_WORKER;
 use crate::metrics::worker_metrics::{ACKS_WITHHELD, DELAY, MOVES_LOST, MOVES_RELEASED};
 use crate::server::ConnectError;
 use crate::socketio::Payload;
@@ -448,10 +449,11 @@ impl Router {
 
     /// This node was declared dead, and the agent no longer knows what its worker has got. The events
     /// of the closed sockets may have taken effect, so they get no second run, as after a kill.
-    pub(super) fn drop_doubtful_events(&mut self, id: WorkerId) {
+    pub(crate) fn drop_doubtful_events(&mut self, id: WorkerId) {
         let Some(worker) = self.workers.get_mut(&id) else { return };
         let is_open = |socket| self.sockets.get(&socket).is_some_and(RoutedSocket::is_connected);
         if let events @ 1.. = worker.queue.retain_sent_events(is_open) {
+            DROPS_EVENT_WORKER.add(events as u64);
             warn!(events, "events of closed sockets may be lost: this node was declared dead");
         }
     }

@@ -50,7 +50,7 @@ impl WorkerAgent {
             slot: self.routers.own_slot(),
             node: self.gateway.io.cluster().raft().node_id(),
             incarnation: self.outage.incarnation(),
-            connections: self.gateway.router().connections_of(self.worker).collect(),
+            connections: self.gateway.router().connections_of(self.worker),
         };
         let (sockets, claims, stale_rooms) = self.sockets.export();
         let state = AgentState {

@@ -424,7 +424,15 @@ impl WorkerAgent {
         if !may_have_crashed {
             self.report_survivor(self.id);
         }
-        self.gateway.router().remove_worker(self.worker, Instant::now(), may_have_crashed);
+        // After `moved`, the worker sends its `done` to the next agent.
+        let has_doubts = self.moves.target().is_some() && self.has_node_ended();
+        {
+            let mut router = self.gateway.router();
+            if has_doubts {
+                router.drop_doubtful_events(self.worker);
+            }
+            router.remove_worker(self.worker, Instant::now(), may_have_crashed);
+        }
         self.link.begin(LinkStep::Releasing, []);
         self.routers.forget_lost();
         self.unlist(false);
