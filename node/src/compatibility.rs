@@ -80,6 +80,8 @@ behaviours! {
     ServerEventsFollowRooms = [0, 1, 6],
     /// New clients get a worker of their own node, as long as the workers stay about even.
     OwnWorkersWhileEven = [0, 1, 6],
+    /// Open ports, sample secrets and namespace patterns change the verdict of `--check-config`.
+    AllWarningsCount = [0, 1, 6],
 }
 
 /// The release whose behaviour the application expects.

@@ -134,6 +134,19 @@ test("each secret that the manual shows causes a warning", () => {
     assert.match(checkConfig({ "session.secrets": sample }).output, /has a sample/, sample);
 });
 
+test("warnings that 0.1.5 lacks change the verdict of --check-config only with 0.1.6", () => {
+  const settings = {
+    "admin.address": "0.0.0.0:4001",
+    "auth.namespaces": "/team-*",
+    "auth.secrets": "replace-this-by-your-own-secret-0123",
+  };
+  const outputWith = (more) => checkConfig({ ...settings, ...more }).output;
+  for (const compatibility of ["", "0.1.5"])
+    assert.match(outputWith({ compatibility }), /a pattern.*a sample.*admin\.token.*the settings are right\n$/s);
+  assert.match(outputWith({ compatibility: "0.1.6" }), /see the warnings\n$/);
+  assert.match(outputWith({ "auth.secrets": URL_AS_SECRET }), /see the warnings\n$/);
+});
+
 test("a node with open doors starts, and names them", async (t) => {
   const password = "a long password of your own";
   const settings = {

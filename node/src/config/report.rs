@@ -14,6 +14,7 @@ use super::places::{Override, Places, Source};
 use super::setting_checks::SettingProblem;
 use super::table::SETTINGS;
 use super::{App, Config, ConfigError, FullConfig, setting};
+use crate::compatibility::Behaviour;
 use crate::net::Certificates;
 
 /// The warnings about the sources of the settings that were loaded last. The log starts later, and
@@ -57,6 +58,16 @@ impl SettingsReport {
     pub(crate) fn warnings_with_ports(&self) -> Vec<String> {
         let of_ports = open_ports(&self.config.base).map(|(key, it)| self.places.warning(key, it));
         self.warnings().into_iter().chain(of_ports).collect()
+    }
+
+    /// The number of these warnings that do not change the verdict of `--check-config`.
+    pub(crate) fn tolerated_warnings(&self) -> usize {
+        let config = &self.config;
+        if config.selected_release().has(Behaviour::AllWarningsCount) {
+            return 0;
+        }
+        let patterns = config.auth.warnings().filter(|(key, _)| *key == "auth.namespaces");
+        patterns.chain(config.sample_secrets()).chain(open_ports(&config.base)).count()
     }
 
     /// Returns the settings. The next node that starts logs the warnings.

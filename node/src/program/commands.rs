@@ -205,7 +205,7 @@ fn check_config(settings: &SettingsReport) -> Result<(), Failure> {
     let warnings = settings.warnings_with_ports();
     print_warnings(&warnings);
     settings.check()?;
-    let verdict = if warnings.is_empty() {
+    let verdict = if warnings.len() == settings.tolerated_warnings() {
         "the settings are right"
     } else {
         "a node would start, but see the warnings"
