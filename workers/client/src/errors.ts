@@ -3,15 +3,15 @@
 export class ClientError extends Error {
   override name = "ClientError";
   /** A code of this package, of the node or of your application. Later versions add codes. */
-  readonly code: string;
+  declare readonly code: string;
   /** After `send`: the backend may have handled the event. */
-  readonly mayHaveHappened: boolean;
+  declare readonly mayHaveHappened: boolean;
 
   /** `cause` is what the server has sent, or the exception behind this error. */
   constructor(code: string, message = code, options: { cause?: unknown; mayHaveHappened?: boolean } = {}) {
     super(message, options);
     this.code = code;
-    this.mayHaveHappened = options.mayHaveHappened ?? false;
+    this.mayHaveHappened = !!options.mayHaveHappened;
   }
 }
 

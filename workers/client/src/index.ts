@@ -8,6 +8,7 @@ import type { AnyEvents, Client, ClientOptions, Events, PrivateRoomOptions, Shap
 
 export { ClientError } from "./errors.js";
 export type {
+  CancellableSending,
   Client,
   ClientOptions,
   ClientState,
@@ -49,9 +50,9 @@ export function connect(urls: string | readonly string[], options: ClientOptions
   const rooms = new Map<string, SharedRoom>();
   const openRooms = () =>
     [...rooms].filter(([, room]) => room.isOpen()).map(([name]) => `${name}`.replace(/^presence:/, ""));
-  const connection = createConnection(addresses, options, openRooms, (change) =>
-    rooms.forEach((room) => room.onChange(change)),
-  );
+  const connection = createConnection(addresses, options, openRooms, (change) => {
+    for (const room of rooms.values()) room.onChange(change);
+  });
   const { open, close } = connection;
   const publisher = createPublisher(connection);
   const send = createQueue(connection, () => Promise.all([...rooms.values()].map((room) => room.first)));

@@ -14,7 +14,7 @@ const MAX_VALUES = 1000;
 /** The newest value of one event in one room. */
 interface Value {
   args: [room: string, event: string, data: unknown];
-  isSent?: boolean;
+  sent?: boolean;
   /** When this event began to wait for its turn. */
   since: number;
   onError(error: ClientError): void;
@@ -31,37 +31,40 @@ export function createPublisher(connection: Connection): Publisher {
   /** The values without a final ack, in the order of their turns. A newer value keeps the turn of the older one. */
   const values = new Map<string, Value>();
   let isPaused = false;
+  /** Only a pause for the rate limit must run out. Congestion can end at any time. */
+  let isLimited = false;
 
   function flush(): void {
     for (const [key, value] of values) {
-      if (isPaused) return;
-      if (value.isSent) continue;
-      if (hasBacklog(connection.socket, MAX_UNSENT_PACKETS, MAX_UNSENT_BYTES)) void pause();
-      else void send(key, value);
+      if (isLimited) return;
+      if (value.sent) continue;
+      if (hasBacklog(connection.socket, MAX_UNSENT_PACKETS, MAX_UNSENT_BYTES)) return void pause();
+      void send(key, value);
     }
   }
 
   /** The page does not know the rate. So the pause grows until the first value gets through. */
-  async function pause(): Promise<void> {
+  async function pause(isForLimit?: boolean): Promise<void> {
     const [first] = values.values();
+    if (first && isForLimit) isLimited = true;
     if (isPaused || !first) return;
     isPaused = true;
     // Even the lowest `publish.rate` allows one event in a second.
     await sleep(Math.min(Math.max((Date.now() - first.since) / 2, 40), 1000), connection.signal);
-    isPaused = false;
+    isPaused = isLimited = false;
     flush();
   }
 
   async function send(key: string, value: Value): Promise<void> {
     const { signal } = connection;
-    value.isSent = true;
+    value.sent = true;
     const { error } = await connection.request("flotilla:publish", value.args, true);
     if (signal.aborted) return;
     if (error) value.onError(error);
     if (error?.code === "RateLimited") {
       // This has no effect on a value that was replaced or dropped meanwhile.
-      value.isSent = false;
-      return pause();
+      value.sent = false;
+      return pause(true);
     }
     const newest = values.get(key);
     values.delete(key);
@@ -73,6 +76,8 @@ export function createPublisher(connection: Connection): Publisher {
 
   return {
     publish(room, event, data, onError) {
+      // A value that can leave now must not be replaced.
+      flush();
       const key = JSON.stringify([room, event]);
       const older = values.get(key);
       if (!older && values.size >= MAX_VALUES) return onError(new ClientError("QueueFull"));
@@ -84,7 +89,7 @@ export function createPublisher(connection: Connection): Publisher {
       flush();
     },
     drop(room) {
-      for (const [key, { args }] of values) if (args[0] === room) values.delete(key);
+      for (const [key, value] of values) if (value.args[0] === room) values.delete(key);
     },
   };
 }

@@ -4,7 +4,7 @@ import type { Connection } from "./connection.js";
 import { copy } from "./copy.js";
 import { badEvent, ClientError } from "./errors.js";
 import { sleep } from "./timing.js";
-import type { Sending } from "./types.js";
+import type { CancellableSending } from "./types.js";
 
 const MAX_EVENTS = 1000;
 /** The cluster remembers an idempotency key for five minutes. A later retry could take effect twice. */
@@ -13,7 +13,7 @@ const RETRY_MS = 240_000;
 /** `crypto.randomUUID` is missing on pages without HTTPS. */
 function randomId(): string {
   const bytes = crypto.getRandomValues(new Uint8Array(16));
-  return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return [...bytes].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
 /** Returns the function `send`. `firstJoins` resolves when each room has had its first attempt on this connection. */
@@ -21,13 +21,13 @@ export function createQueue(connection: Connection, firstJoins: () => Promise<un
   let last: Promise<unknown> | undefined;
   let length = 0;
 
-  return (event: string, args: unknown[]): Sending<unknown> => {
+  return (event: string, args: unknown[]): CancellableSending<unknown> => {
     const id = randomId();
     const cancelled = new AbortController();
     let attempts = 0;
     let lastFailure: ClientError | undefined;
-    const failure = ({ code, message, cause }: ClientError) =>
-      new ClientError(code, message, { cause, mayHaveHappened: !!lastFailure });
+    const failure = (error: ClientError) =>
+      new ClientError(error.code, error.message, { cause: error.cause, mayHaveHappened: !!lastFailure });
     const giveUp = (code: string) => new ClientError(code, code, { cause: lastFailure, mayHaveHappened: attempts > 0 });
 
     async function deliver(previous: typeof last): Promise<unknown> {

@@ -38,8 +38,7 @@ function roomStore<State extends object, Reference extends State & Pick<Room, "s
   room: RoomName,
   open: (room: string) => Reference,
 ) {
-  const initial: State = isNamed(room) ? joining : { ...joining, status: "left" };
-  let state = initial;
+  let state: State = isNamed(room) ? joining : { ...joining, status: "left" };
   const store = {
     current: undefined as Reference | undefined,
     read: () => state,

@@ -8,7 +8,7 @@ export function backoff(failures: number, first = 250, longest = 5000): number {
 /** Resolves early if one of the signals aborts. */
 export function sleep(ms: number, ...signals: AbortSignal[]): Promise<void> {
   return new Promise((resolve) => {
-    if (signals.some((signal) => signal.aborted)) return resolve();
+    for (const signal of signals) if (signal.aborted) return resolve();
     const timer = setTimeout(wake, ms);
     for (const signal of signals) signal.addEventListener("abort", wake);
 

@@ -99,7 +99,10 @@ export interface Client<
    * Emits an event with a random id as its last argument, after all earlier events of `send`, and retries for up to
    * four minutes. Resolves to the first argument of the ack. Rejects with a `ClientError`.
    */
-  send<Name extends keyof Emit & string>(event: Name, ...args: Arguments<Emit[Name]>): Sending<Result<Emit[Name]>>;
+  send<Name extends keyof Emit & string>(
+    event: Name,
+    ...args: Arguments<Emit[Name]>
+  ): CancellableSending<Result<Emit[Name]>>;
   /** Fetches a new token now, for example because the user's permissions have changed. */
   refresh(): void;
   /** Ends the client, and rejects the events that wait. */
@@ -109,6 +112,9 @@ export interface Client<
 export interface Sending<Value> extends Promise<Value> {
   /** The id that the backend receives. */
   readonly id: string;
+}
+
+export interface CancellableSending<Value> extends Sending<Value> {
   /** Stops the retries, lets later events go, and rejects with `Cancelled`. Does nothing to a settled promise. */
   cancel(): void;
 }
@@ -129,7 +135,7 @@ export interface Room<More extends Shapes = Shapes> extends RoomState {
   subscribe(listener: () => void): () => void;
   /**
    * Sends an event to the other sockets in the room, at most once. Drops the event unless the room is `joined`.
-   * Under the rate limit or congestion, only the newest value of each event waits.
+   * Under the rate limit or congestion, only the newest value of each event waits, and different events can swap.
    */
   publish<Name extends keyof PublishedEvents<More> & string>(
     event: Name,

@@ -57,6 +57,17 @@ test("below the limit nothing is merged, and congestion keeps the last value", a
   assert.deepEqual(passed("key"), [..."abc"]);
 });
 
+test("once a congestion has ended, nothing is merged or reordered", async (t) => {
+  const { client, room, advance, passed } = await limited(t, 1000);
+  const { writeBuffer } = client.socket.io.engine;
+  writeBuffer.length = 40;
+  room.publish("key", "a");
+  writeBuffer.length = 0;
+  for (const key of "bc") room.publish("key", key);
+  await advance(1000);
+  assert.deepEqual(passed("key"), [..."abc"]);
+});
+
 test("a value that waits is a copy", async (t) => {
   const { room, advance, passed } = await limited(t, 1);
   const point = { x: 1 };
