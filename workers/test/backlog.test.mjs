@@ -4,14 +4,15 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { WebSocketClient } from "../node/lib/websocket.js";
 import { until } from "./lib/cluster.mjs";
+import { COMPATIBILITY } from "./lib/compatibility.mjs";
 import { admit, connectFrame, scriptedServer, sync } from "./lib/scripted-server.mjs";
 
 const events = (count) => Array.from({ length: count }, (_, index) => ["event", 1, ["work"], 0, index + 1]);
 const acks = (frames) => frames.filter(([kind]) => kind === "ack").length;
 
 /** Each call of `work` takes a second, and adds to `runs` how many messages and pongs have left before it. */
-async function busyServer(t, flotilla) {
-  const server = await scriptedServer(t, { timeout_ms: 1e9 }, { flotilla });
+async function busyServer(t, flotilla, compatibility = COMPATIBILITY) {
+  const server = await scriptedServer(t, { timeout_ms: 1e9, compatibility }, { flotilla });
   const socket = await admit(server.io, server.link, 1);
   await sync(server.link);
   const runs = [];
@@ -90,4 +91,27 @@ test("the backlog of a lost link is left to the next worker", async (t) => {
   link.send(...events(5));
   await relink();
   assert.equal(runs.length, 1);
+});
+
+for (const [compatibility, expected, left] of [
+  ["0.1.5", 5, []],
+  ["0.1.6", 1, ["4"]],
+]) {
+  test(`${compatibility}: ${expected} of 5 events of the lost node's own client run before it ends`, async (t) => {
+    const { link, relink, socket, runs, work } = await busyServer(t, {}, compatibility);
+    const warnings = t.mock.method(process, "emitWarning", () => {}).mock;
+    socket.on("work", () => (work(), socket.conn.link.fail({ reason: "it was reset" })));
+    link.send(["resumed", [1]], ...events(5));
+    await relink();
+    const counts = warnings.calls.flatMap((call) => /before (\d+) events/.exec(call.arguments[0])?.[1] ?? []);
+    assert.deepEqual([runs.length, counts, socket.connected], [expected, left, false]);
+  });
+}
+
+test("the backlog of the node's own client ends with the lease", async (t) => {
+  const { link, relink, socket, runs, work } = await busyServer(t, {}, "0.1.5");
+  socket.on("work", work);
+  link.send(["resumed", [1]], ["lease", 1, true], ...events(2000));
+  await relink();
+  assert.ok(runs.length < 2000);
 });

@@ -158,3 +158,16 @@ test("the callback of an ack that the node has given up, or never got, is forgot
   await sync(link);
   assert.deepEqual([answers, socket.acks.size], [["yes"], 0]);
 });
+
+test("a socket of the previous link can leave a room once its client is back", async (t) => {
+  const { io, link, relink } = await scriptedServer(t, NEWEST, { flotilla: { handover: "seamless" } });
+  const old = await admit(io, link, 1, { rooms: ["trial"] });
+  link.ws.terminate();
+  const next = await relink();
+  await admit(io, next, 1, { stage: 2, rooms: ["trial"] });
+  old.leave("trial");
+  assert.deepEqual(
+    (await sync(next)).find(([kind]) => kind === "leave"),
+    ["leave", 1, ["trial"]],
+  );
+});

@@ -204,3 +204,13 @@ test("an id from a connection handler does not open the room of that name", asyn
   client.close();
   await until("empty tables", () => space.sockets.size + space.adapter.rooms.size === 0);
 });
+
+test("rooms work through a Proxy of a socket", async (t) => {
+  const { io, link } = await scriptedServer(t);
+  const socket = new Proxy(await admit(io, link, 1), {});
+  socket.join(["deck", "galley"]);
+  socket.leave("galley");
+  socket.to("deck").emit("hello");
+  assert.deepEqual([...socket.rooms], ["s1", "deck"]);
+  await link.take("emit");
+});

@@ -64,6 +64,21 @@ function askToMove(link) {
 
 describe("a Python worker", { concurrency: 4 }, () => {
   for (const MODE of ["worker", "asgi", "threading", "gevent"]) {
+    test(`${MODE}: the backlog of a lost node's own client runs, or 0.1.6 reports it`, async (t) => {
+      const { worker, says, link: nextLink } = await start(t, { MODE });
+      for (const [s, compatibility] of [
+        [1, "0.1.5"],
+        [2, "0.1.6"],
+      ]) {
+        const link = await nextLink({ compatibility }, connect(s, { remote: false }));
+        link.send(...Array(1000).fill(event(s, 0, "note", `ran-${s}`)));
+        link.ws.close();
+        await says(new RegExp(`disconnect s${s}`));
+        const left = () => (s === 2 ? Number(/before (\d+) events/.exec(worker.output)?.[1] ?? 0) : 0);
+        await until("all events", () => worker.output.split(`ran-${s}`).length - 1 + left() === 1000);
+      }
+    });
+
     test(MODE, { concurrency: 1 }, async (t) => {
       const { worker, dials, says, link: nextLink } = await start(t, { MODE, FLOTILLA_WORKER_DRAIN_TIMEOUT: "100" });
       const placement = { placement: "query", compatibility: "0.1.2" };

@@ -78,6 +78,10 @@ test("NestJS: a second run includes handleConnection, and an Observable delays o
   const env = { FLOTILLA_WORKER_DRAIN_TIMEOUT: "600000" };
   const { worker, link, kinds } = await start(t, "nest/streams.js", { compatibility: "0.1.5" }, env);
   assert.deepEqual(kinds(), ["send", "accept"]);
+  link.frames.length = 0;
+  link.send(connectFrame(2, { stage: 2, auth: { pid: "p2" } }));
+  await link.take("accept");
+  await link.take("send"); // A recovery has not waited for the hook.
   link.send(STREAM);
   await sync(link);
   worker.child.kill("SIGTERM");

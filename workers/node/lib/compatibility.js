@@ -17,6 +17,8 @@ const BEHAVIOURS = {
   transport_shows_backlog: "0.1.5",
   immediate_rooms: "0.1.6",
   heard_until_exit: "0.1.6",
+  backlog_ends_with_link: "0.1.6",
+  all_nest_hooks_awaited: "0.1.6",
 };
 
 /** Applies without `compatibility`. It never changes, so that an upgrade disturbs no program. */

@@ -216,6 +216,24 @@ class Dispatcher {
   }
 
   /**
+   * Selects the frames that still run after the link has failed. Each client's node gives its events to the next
+   * worker. But the node of this link may be dead, and then no other worker gets the events of its clients.
+   * @param {any[][]} backlog
+   * @param {boolean} hasLostLease
+   */
+  salvage(backlog, hasLostLease) {
+    for (const frame of backlog) if (frame[0] === "resumed") this.receive(frame);
+    const local = backlog.filter(
+      ([kind, s]) => SOCKET_FRAMES[kind] && this.handles.get(s)?.connection.details.remote === false,
+    );
+    if (!hasLostLease && !this.behaviours.has("backlog_ends_with_link")) return local;
+    const { length } = local.filter(([kind]) => kind === "event");
+    if (length > 0)
+      warn(`The link has ended before ${length} events of its node's clients ran. They are lost if that node has died`);
+    return [];
+  }
+
+  /**
    * @param {any[]} frame
    * @returns {Connection | undefined} the connection in whose order the frame must be handled
    */

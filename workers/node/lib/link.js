@@ -23,7 +23,7 @@ const { NO_LISTENER } = require("./websocket");
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, silence_ms?: number, max_message_bytes: number, max_data_bytes: number }} Limits
  * @typedef {Limits & { link?: string, arrival?: string, port: number, tls: boolean, path: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
  * @typedef {import("./websocket").Failure} Failure
- * @typedef {{ receive(frame: any[]): void, isUrgent(frame: any[]): boolean, finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
+ * @typedef {{ receive(frame: any[]): void, isUrgent(frame: any[]): boolean, salvage(backlog: any[][], hasLostLease: boolean): any[][], finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
  */
 
 const CLOSE_TIMEOUT_MS = 5000;
@@ -68,9 +68,11 @@ class Link {
   /** @type {(failure: Failure) => void} */
   #resolveClosed = () => {};
   #resolveFinished = this.#resolveClosed;
-  #lease = new Lease(() =>
-    this.#ws.fail({ reason: "it has not renewed the lease, so this worker has given up its placement keys" }),
-  );
+  #hasLostLease = false;
+  #lease = new Lease(() => {
+    this.#hasLostLease = true;
+    this.#ws.fail({ reason: "it has not renewed the lease, so this worker has given up its placement keys" });
+  });
   /** Whether the bytes that were just read have completed a message or a ping. */
   #hasCompleted = false;
   /** Counts the reads that have completed nothing. */
@@ -94,6 +96,7 @@ class Link {
   /** The slices cover this time, so writes need not read the clock. */
   #isReceiving = false;
   #slices = 0;
+  #isSliceScheduled = false;
   /** Times by `performance.now()`. */
   #sliceEndsAt = 0;
   #reportAt = 0;
@@ -133,10 +136,13 @@ class Link {
       if (ws) ws.listener = NO_LISTENER;
     }
     clearTimeout(this.#welcomeTimer);
-    this.#lease.cancel();
     const reason = this.#heartbeat?.stop() ?? failure.reason;
-    // The running slice ends first.
-    setImmediate(this.#resolveClosed, { ...failure, reason });
+    const closeAfterBacklog = () => {
+      if (this.#isSliceScheduled) return void setImmediate(closeAfterBacklog);
+      this.#lease.cancel();
+      this.#resolveClosed({ ...failure, reason });
+    };
+    setImmediate(closeAfterBacklog);
   }
 
   /**
@@ -268,6 +274,7 @@ class Link {
   #handleNext = () => {
     if (this.#handled > 0 && performance.now() > this.#sliceEndsAt) {
       this.flush();
+      this.#isSliceScheduled = true;
       return void setImmediate(() => this.#beginSlice());
     }
     if (this.#bytes > this.#maxBytes / 2) this.flush();
@@ -288,8 +295,9 @@ class Link {
   #handleInTick = () => nextTick(this.#handleNext);
 
   #beginSlice() {
-    // Without a link, no `done` can follow, and the node gives the backlog to another worker.
-    this.#inbox = this.isOpen ? this.#inbox.slice(this.#position) : [];
+    this.#isSliceScheduled = false;
+    const backlog = this.#inbox.slice(this.#position);
+    this.#inbox = this.isOpen ? backlog : this.#receiver.salvage(backlog, this.#hasLostLease);
     this.#position = 0;
     this.#slices += 1;
     this.readAt = performance.now();

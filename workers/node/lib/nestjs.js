@@ -3,6 +3,7 @@
 
 const { createRequire } = require("node:module");
 const { fileURLToPath } = require("node:url");
+const { Origin } = require("./life-cycle");
 const { handleOf } = require("./socket");
 const { warnOnce } = require("./warnings");
 
@@ -85,7 +86,10 @@ function hookController(controller) {
       const followed = (...args) => {
         const run = () => (isHook ? gateway(...args) : gateway[hook](...args));
         const handle = handleOf(args[0]);
-        return handle ? handle.extendPhase(handle.call(run, undefined, [])) : run();
+        if (!handle) return run();
+        const result = handle.call(run, undefined, []);
+        const isForHandover = hook === "handleConnection" && handle.origin !== Origin.RECOVERED;
+        if (isForHandover || handle.worker.behaviours.has("all_nest_hooks_awaited")) handle.extendPhase(result);
       };
       return subscribe.call(this, isHook ? followed : { [hook]: followed }, ...rest);
     };

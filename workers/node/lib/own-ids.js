@@ -7,7 +7,8 @@ const official = require("./official");
 const { warnOnce } = require("./warnings");
 
 class RenamableSocket extends official.Socket {
-  #nodeId;
+  /** Not private, so that room calls also work through a `Proxy` of the socket. */
+  _nodeId;
   /** @type {unknown} the id under which the namespace lists this socket */
   #listedId;
 
@@ -17,7 +18,7 @@ class RenamableSocket extends official.Socket {
    */
   constructor(nodeId, ...args) {
     super(...args);
-    this.id = this.#listedId = this.#nodeId = nodeId;
+    this.id = this.#listedId = this._nodeId = nodeId;
   }
 
   /** Call it after the middleware. As in Socket.IO, an id that is assigned later becomes no room. */
@@ -28,7 +29,7 @@ class RenamableSocket extends official.Socket {
       "Middleware assigns to socket.id. Emits to the new id work, but the client and other workers still see the node's id",
     );
     this.#listedId = this.id;
-    behindGate(() => this.join([this.#nodeId, this.id]));
+    behindGate(() => this.join([this._nodeId, this.id]));
     const { sockets, adapter } = this.nsp;
     if (!Object.hasOwn(sockets, "get")) findByNodeId(sockets, adapter.handles);
   }
@@ -40,7 +41,7 @@ class RenamableSocket extends official.Socket {
       const socket = this.adapter.handles.get(nodeId)?.socket;
       if (!socket?.connected || socket.#listedId !== this.#listedId) continue;
       const previous = sockets.get(this.#listedId);
-      if (previous) sockets.set(previous.#nodeId, previous);
+      if (previous) sockets.set(previous._nodeId, previous);
       sockets.delete(nodeId);
       sockets.set(this.#listedId, socket);
     }
@@ -49,7 +50,7 @@ class RenamableSocket extends official.Socket {
   #unlist() {
     const { sockets } = this.nsp;
     if (sockets.get(this.#listedId) === this) sockets.delete(this.#listedId);
-    sockets.delete(this.#nodeId);
+    sockets.delete(this._nodeId);
   }
 
   /**
@@ -59,7 +60,8 @@ class RenamableSocket extends official.Socket {
    */
   _withNodeId(call) {
     const { id } = this;
-    this.id = this.#nodeId;
+    if (id === this._nodeId) return call();
+    this.id = this._nodeId;
     try {
       return call();
     } finally {
@@ -69,16 +71,16 @@ class RenamableSocket extends official.Socket {
 
   _onconnect() {
     super._onconnect();
-    if (this.id === this.#nodeId) return;
-    this.nsp._preConnectSockets?.delete(this.#nodeId);
+    if (this.id === this._nodeId) return;
+    this.nsp._preConnectSockets?.delete(this._nodeId);
     this.#list();
   }
 
   _cleanup() {
-    if (this.id === this.#nodeId && this.#listedId === this.#nodeId) return super._cleanup();
+    if (this.id === this._nodeId && this.#listedId === this._nodeId) return super._cleanup();
     this.#unlist();
     this._withNodeId(() => super._cleanup());
-    this.client._remove({ id: this.#nodeId });
+    this.client._remove({ id: this._nodeId });
     this.#list();
   }
 
@@ -93,16 +95,16 @@ class RenamableSocket extends official.Socket {
   }
 
   leaveAll() {
-    this.adapter.delAll(this.#nodeId);
+    this.adapter.delAll(this._nodeId);
   }
 
   get rooms() {
-    return this.adapter.socketRooms(this.#nodeId) ?? new Set();
+    return this.adapter.socketRooms(this._nodeId) ?? new Set();
   }
 
   newBroadcastOperator() {
     const operator = super.newBroadcastOperator();
-    return this.id === this.#nodeId ? operator : operator.except(this.#nodeId);
+    return this.id === this._nodeId ? operator : operator.except(this._nodeId);
   }
 }
 

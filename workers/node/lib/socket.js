@@ -109,6 +109,8 @@ class Socket extends RenamableSocket {
     this.nsp.sockets.delete(handle.id);
     for (const kind of ["join", "leave"]) {
       this[kind] = (/** @type {unknown} */ rooms) => {
+        // The same client can be back on the next link.
+        if (kind === "leave" && this.adapter.handles.has(handle.id)) return super.leave(rooms);
         const names = roomNames([rooms].flat()).filter((name) => name !== handle.id);
         if (gate(handle.worker, "rooms", handle) === "send") handle.send(kind, names);
       };

@@ -152,7 +152,8 @@ class BaseServer:
     async def _route_disconnect(
         self, sid: str | None, namespace: str | None, is_local: bool, session: Filter | None
     ) -> None:
-        if self.bridge and is_local and session is None and not self._is_own(sid, namespace):
+        stays_local = is_local and self.bridge and self.bridge.compatibility.has("local_disconnect")
+        if stays_local and session is None and not self._is_own(sid, namespace):
             return
         if kept := self._kept(session, is_local or self._is_own(sid, namespace)):
             await kept.disconnect(sid, namespace or "/")

@@ -199,6 +199,12 @@ class BlockingLink:
             self._work()
             self._eio.start_background_task(self._linger, reader)
             self._is_lingering = True
+        except (OSError, WebSocketException):
+            self._has_ended = True
+            self._core.receive(self._take_frames())
+            for _ in self._core.salvage():
+                self._threads.run_turn()
+            raise
         finally:
             if not self._is_lingering:
                 self._end(reader)
@@ -243,6 +249,9 @@ class BlockingLink:
         self._core.liveness.note_frames(frames, time.monotonic())
         self._inbox.append(frames)
         self._wake()
+
+    def _take_frames(self) -> list[Frame]:
+        return [frame for _ in range(len(self._inbox)) for frame in self._inbox.popleft()]
 
     def _read(self) -> None:
         try:
@@ -304,8 +313,7 @@ class BlockingLink:
         """One turn."""
         if self._failure:
             raise self._failure
-        frames = [frame for _ in range(len(self._inbox)) for frame in self._inbox.popleft()]
-        if (ticket := self._core.receive(frames)) is not None:
+        if (ticket := self._core.receive(self._take_frames())) is not None:
             self._eio.start_background_task(self._dial_for_move, ticket)
         self._core.begin_turn()
         self._threads.run_turn()

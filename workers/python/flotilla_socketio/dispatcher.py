@@ -233,6 +233,10 @@ class Dispatcher:
         known = (server.handlers, server.namespace_handlers, server.namespaces)
         return server.namespaces == "*" or any(name in names for names in known)
 
+    def is_local(self, number: int) -> bool:
+        socket = self._sockets.get(number)
+        return socket is not None and not socket.connection["remote"]
+
     def look_ahead(self, connect: Frame) -> None:
         """The client of a lost worker must reconnect, and every event that it sends until then is lost."""
         if self.reconnects and origin_of(connect) is Origin.TAKEN_OVER:

@@ -26,6 +26,8 @@ BEHAVIOURS = {
     "cut_handler_closes": "0.1.5",
     "disconnect_in_surviving_worker": "0.1.5",
     "emit_suspends": "0.1.5",
+    "backlog_ends_with_link": "0.1.6",
+    "local_disconnect": "0.1.6",
     "heard_until_exit": "0.1.6",
     "hidden_auth_keys": "0.1.6",
     "immediate_rooms": "0.1.6",

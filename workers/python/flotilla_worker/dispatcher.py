@@ -269,6 +269,10 @@ class Dispatcher:
     def close_connections(self, _waited: float) -> bool:
         return True
 
+    def is_local(self, number: int) -> bool:
+        socket = self._sockets.get(number)
+        return socket is not None and not socket.connection["remote"]
+
     def look_ahead(self, connect: Frame) -> None:
         pass
 

@@ -28,6 +28,8 @@ TURN_FRAMES = 64
 SLOW_TURN_FRAMES = 8
 # After this time, the link also writes between two handlers. The node would give a silent worker up.
 REPORT_SECONDS = 0.1
+SOCKET_FRAMES = ("event", "connected", "disconnected", "room", "rooms", "session")
+LEFT_EVENTS = "the link has ended before %d events of its node's clients ran. They are lost if that node has died"
 
 
 class Node(NamedTuple):
@@ -48,6 +50,9 @@ class Receiver(Protocol):
 
     def receive(self, frame: Frame) -> None:
         """Starts the handlers of a frame."""
+
+    def is_local(self, number: int) -> bool:
+        """Whether the client of a socket is connected to the node of this link."""
 
     def look_ahead(self, connect: Frame) -> None:
         """Gets each frame `connect` that must wait behind a backlog."""
@@ -138,6 +143,7 @@ class LinkCore:
         self._has_placement = bool(node.welcome.get("placement"))
         # With placement, the memory of a released worker is stale.
         self._may_linger = Compatibility(node.welcome).has("heard_until_exit") and not self._has_placement
+        self._may_salvage = not Compatibility(node.welcome).has("backlog_ends_with_link")
         nodes.placement = node.welcome.get("placement")
         self._outbox = Outbox(node.welcome["max_message_bytes"], wake)
         self._backlog = BacklogReport(self._outbox)
@@ -221,6 +227,24 @@ class LinkCore:
     def end_turn(self) -> None:
         self._handled += len(self._turn)
         self._turn.clear()
+
+    def salvage(self) -> Iterator[None]:
+        """Yields in each turn that remains after the link has failed. The caller runs the jobs of that turn.
+
+        Each client's node gives its events to the next worker. But the node of this link may be dead, and then no
+        other worker gets the events of its clients.
+        """
+        for frame in self._inbox:
+            if frame[0] == "resumed":
+                self._pass_on(frame)
+        is_local = self._receiver.is_local
+        self._inbox = deque(frame for frame in self._inbox if frame[0] in SOCKET_FRAMES and is_local(frame[1]))
+        while self._may_salvage and self._inbox and self._clock() < self.liveness.lease_ends_at:
+            self.begin_turn()
+            yield
+            self.end_turn()
+        if count := sum(frame[0] == "event" for frame in self._inbox):
+            log.warning(LEFT_EVENTS, count)
 
     def needs_report(self) -> bool:
         """Called between two handlers that block the link. If true, the caller writes all messages and a pong."""

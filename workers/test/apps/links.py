@@ -35,6 +35,7 @@ def add_plain_handlers(on):
         raise KeyError("order")
 
     on("fail")(fail)
+    on("note")(lambda _socket, word: note(word))
     on("compute")(compute)
     on("compute later")(compute_later)
     on("large")(lambda _socket, size: "x" * size)
