@@ -90,6 +90,7 @@ function hookController(controller) {
         const result = handle.call(run, undefined, []);
         const isForHandover = hook === "handleConnection" && handle.origin !== Origin.RECOVERED;
         if (isForHandover || handle.worker.behaviours.has("all_nest_hooks_awaited")) handle.extendPhase(result);
+        return result;
       };
       return subscribe.call(this, isHook ? followed : { [hook]: followed }, ...rest);
     };
