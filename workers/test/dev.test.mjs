@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { test } from "node:test";
+import { after, test } from "node:test";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { FLOTILLA, Process, until, within } from "./lib/cluster.mjs";
 import { pair, serve } from "./lib/servers.mjs";
@@ -13,11 +13,10 @@ const ANY_PORTS = Object.fromEntries(
   ["LISTEN", "ADMIN", "GATEWAY", "PUSH"].map((section) => [`FLOTILLA_${section}__ADDRESS`, "127.0.0.1:0"]),
 );
 
-function folder(t) {
-  const cwd = mkdtempSync(join(tmpdir(), "flotilla dev "));
-  t.after(() => rmSync(cwd, { recursive: true, force: true, maxRetries: 10 }));
-  return cwd;
-}
+// Removed after all tests, because a node writes into its folder until the last hook of its test.
+const ROOT = mkdtempSync(join(tmpdir(), "flotilla dev "));
+after(() => rmSync(ROOT, { recursive: true }));
+const folder = () => mkdtempSync(join(ROOT, "test-"));
 
 async function run(cwd, args, env) {
   const command = new Process(FLOTILLA, args, { ...ANY_PORTS, ...env }, { cwd });
@@ -40,7 +39,7 @@ async function dev(t, cwd, ...flags) {
 const refusal = (t, url, auth) => connect(t, url, { auth }).then(assert.fail, (error) => error);
 
 test("a worker serves clients with and without a token, and push reaches them", async (t) => {
-  const node = await dev(t, folder(t));
+  const node = await dev(t, folder());
   const io = await serve(t, {}, { node });
   const { token } = await node.push("token", { sub: "7" });
   for (const name of ["/", "/shop"]) {
@@ -55,7 +54,7 @@ test("a worker serves clients with and without a token, and push reaches them", 
 });
 
 test("a socket without a token has no user, also beside one with a token on its connection", async (t) => {
-  const node = await dev(t, folder(t));
+  const node = await dev(t, folder());
   const io = await serve(t, {}, { node });
   const [client] = await pair(t, io, node.url, { auth: await node.push("token", { sub: "7" }) });
   const arrived = next(io.of("/shop"), "connection");
@@ -65,7 +64,7 @@ test("a socket without a token has no user, also beside one with a token on its 
 });
 
 test("a wrong token is refused, and the client, the log and token check say why", async (t) => {
-  const cwd = folder(t);
+  const cwd = folder();
   const node = await dev(t, cwd);
   await serve(t, {}, { node });
   const { token } = await node.push("token", { sub: "7" });
@@ -82,14 +81,14 @@ test("a wrong token is refused, and the client, the log and token check say why"
 });
 
 test("with --no-tokens, the application checks its own", async (t) => {
-  const node = await dev(t, folder(t), "--no-tokens");
+  const node = await dev(t, folder(), "--no-tokens");
   const io = await serve(t, {}, { node });
   const [, socket] = await pair(t, io, node.url, { auth: { token: "its own" } });
   assert.equal(socket.handshake.auth.token, "its own");
 });
 
 test("with --no-workers, clients need a token, which outlasts a restart", async (t) => {
-  const cwd = folder(t);
+  const cwd = folder();
   const first = await dev(t, cwd, "--no-workers");
   assert.equal(first.workersUrl, undefined);
   assert.equal((await first.push("members", { to: { rooms: ["user:7"] } })).total, 0);
@@ -103,7 +102,7 @@ test("with --no-workers, clients need a token, which outlasts a restart", async 
 });
 
 test("the admin UI takes the printed password, and the secrets are new in each folder and private", async (t) => {
-  const folders = [folder(t), folder(t)];
+  const folders = [folder(), folder()];
   const [node, other] = await Promise.all(folders.map((cwd) => dev(t, cwd)));
   await connect(t, `${node.url}/admin`, { auth: { username: "admin", password: node.password } });
   await refusal(t, `${node.url}/admin`, { username: "admin", password: other.password });
@@ -114,7 +113,7 @@ test("the admin UI takes the printed password, and the secrets are new in each f
 });
 
 test("a file overrides the presets, and its secrets are not printed", async (t) => {
-  const cwd = folder(t);
+  const cwd = folder();
   const secret = "a-secret-of-the-developer-0123456789";
   writeFileSync(
     join(cwd, "my.toml"),
@@ -129,22 +128,22 @@ test("a file overrides the presets, and its secrets are not printed", async (t) 
 });
 
 test("apps of the developer stay, unless they contradict --no-workers", async (t) => {
-  const cwd = folder(t);
+  const cwd = folder();
   assert.equal((await dev(t, cwd, "--no-workers", "--apps", "push")).password, undefined);
   const { code, output } = await run(cwd, ["dev", "--no-workers", "--apps", "gateway"]);
   assert.ok(code === 2 && output.includes("must have push for --no-workers"), output);
 });
 
 test("token check finds the secret beside a file that only names namespaces", async (t) => {
-  const cwd = folder(t);
+  const cwd = folder();
   writeFileSync(join(cwd, "my.toml"), 'data_dir = "."\nauth.namespaces = ["/"]');
   const { token } = await (await dev(t, cwd, "--config", "my.toml")).push("token", { sub: "7" });
   assert.equal((await run(cwd, ["token", "check", "--config", "my.toml", token])).code, 0);
   assert.equal(readFileSync(join(cwd, "secrets/.gitignore"), "utf8"), "*\n");
 });
 
-test("no port is opened beyond loopback, and no cluster is joined", async (t) => {
-  const cwd = folder(t);
+test("no port is opened beyond loopback, and no cluster is joined", async () => {
+  const cwd = folder();
   const wrong = ["listen", "admin", "gateway", "push", "cluster"].map((section) => [`${section}.address`, "0.0.0.0:0"]);
   for (const [key, value] of [...wrong, ["cluster.seeds", "127.0.0.1:1"]]) {
     const { code, output } = await run(cwd, ["dev", "--check-config", "--set", `${key}=${value}`]);
