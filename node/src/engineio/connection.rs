@@ -25,6 +25,8 @@ mod tests;
 #[derive(Debug)]
 pub struct Connection {
     state: ConnectionState,
+    /// The pings without an answer. During a pause, the pongs wait behind the client's messages.
+    owed_pongs: u8,
     transport: TransportState,
     /// If the WebSocket takes no bytes until then, the connection ends.
     stall_deadline: Option<Instant>,
@@ -111,6 +113,7 @@ impl Connection {
     ) -> Self {
         Self {
             state: ConnectionState::Open(Heartbeat::start(revision, &config, now)),
+            owed_pongs: 0,
             transport: match transport {
                 TransportKind::Polling => TransportState::Polling(PollingState::default()),
                 TransportKind::WebSocket => TransportState::WebSocket,
@@ -149,6 +152,9 @@ impl Connection {
         match heartbeat.handle_deadline(&self.config, now) {
             Ok(None) => {}
             Ok(Some(packet)) => {
+                if matches!(packet, Packet::Ping(_)) {
+                    self.owed_pongs = self.owed_pongs.saturating_add(1);
+                }
                 self.outputs.push_back(Output::Send(packet));
                 if matches!(&self.transport, TransportState::Polling(polling) if !polling.has_poll)
                 {
@@ -205,7 +211,15 @@ impl Connection {
         heartbeat.extend_once(&self.config, now);
         match packet {
             Packet::Message(message) => self.outputs.push_back(Output::Message(message)),
+            // A pong from a pause must not delay the next ping: the client counts from the last one.
+            Packet::Pong(_)
+                if self.owed_pongs > 0 && matches!(heartbeat, Heartbeat::Idle { .. }) =>
+            {
+                self.owed_pongs -= 1;
+                self.outputs.push_back(Output::Heartbeat);
+            }
             Packet::Ping(_) | Packet::Pong(_) => {
+                self.owed_pongs = self.owed_pongs.saturating_sub(1);
                 match heartbeat.handle_ping_or_pong(&packet, &self.config, now) {
                     Ok(answer) => {
                         self.outputs.push_back(Output::Heartbeat);

@@ -380,6 +380,22 @@ fn paused_client_gets_heartbeats_and_times_out_only_after_the_pause() {
 }
 
 #[test]
+fn pongs_that_waited_in_a_pause_do_not_delay_the_next_ping() {
+    let (mut connection, now) = connection(TransportKind::WebSocket);
+    connection.set_paused(true, now);
+    connection.handle_deadline(now + INTERVAL);
+    connection.handle_deadline(now + INTERVAL * 2);
+    let late = now + INTERVAL * 3 - INSTANT;
+    connection.set_paused(false, late);
+    for _ in 0..2 {
+        connection.handle_packet(Packet::Pong("".into()), late);
+        assert_eq!(connection.deadline(), Some(now + INTERVAL * 3));
+    }
+    connection.handle_packet(Packet::Pong("".into()), late);
+    assert_eq!(connection.deadline(), Some(late + INTERVAL), "a pong without a ping");
+}
+
+#[test]
 fn ping_of_revision_3_is_answered_during_a_pause() {
     let (mut connection, now) = legacy(TransportKind::WebSocket);
     connection.set_paused(true, now);
