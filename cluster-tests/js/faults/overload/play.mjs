@@ -222,7 +222,11 @@ export class Play extends Deployment {
     const look = { at: Date.now() };
     this.looks.push(look);
     if (this.isOfficial) return;
+    const before = performance.eventLoopUtilization();
     [look.status, look.series] = await Promise.all([this.running.at(-1).status(), scrape(this.nodes)]);
+    // Sending a flood can block this process until its own request has timed out. That says nothing about the node.
+    const { active, utilization } = performance.eventLoopUtilization(before);
+    if (!look.status.problems && active > LOOK_INTERVAL && utilization > 0.9) look.status = undefined;
   }
 
   /** After the load, nothing may remain of it. */
