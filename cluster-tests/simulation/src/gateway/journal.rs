@@ -2,10 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use serde_json::Value;
 
 use super::{MACHINES, Served};
+
+/// In this time, all nodes learn of a new worker.
+const OFFER_TIME: Duration = Duration::from_millis(100);
 
 /// The connection that has sent an event, and the event's number there.
 type Label = (usize, usize);
@@ -29,6 +33,8 @@ pub(super) struct Journal(Arc<Mutex<Entries>>);
 struct Entries {
     connections: Vec<Connection>,
     stage: Stage,
+    /// The workers that have a link and have not released it, with the time of their `welcome`.
+    serving: BTreeMap<usize, Duration>,
     last_ask: u64,
     /// The link and the kind of each ask that has not ended.
     open_asks: BTreeMap<u64, (String, String)>,
@@ -88,6 +94,20 @@ impl Journal {
 
     pub(super) fn is_disconnected_remotely(&self, id: &Value) -> bool {
         self.lock().remote_disconnects.contains(id)
+    }
+
+    pub(super) fn begin_service(&self, worker: usize) {
+        let now = turmoil::sim_elapsed().unwrap_or_default();
+        self.lock().serving.entry(worker).or_insert(now);
+    }
+
+    pub(super) fn end_service(&self, worker: usize) {
+        self.lock().serving.remove(&worker);
+    }
+
+    pub(super) fn has_worker(&self) -> bool {
+        let now = turmoil::sim_elapsed().unwrap_or_default();
+        self.lock().serving.values().any(|since| *since + OFFER_TIME <= now)
     }
 
     pub(super) fn add_recoverable(&self, auth: Value) {

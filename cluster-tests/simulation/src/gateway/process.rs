@@ -82,7 +82,7 @@ async fn run_clients(setup: &Setup, io: &Io, place: Option<usize>, leave: &Cance
             }
             journal.end(place);
         } else {
-            leave.run_until_cancelled(visitor::visit(&mut connection, journal)).await;
+            leave.run_until_cancelled(visitor::visit(&mut connection, setup)).await;
         }
         connection.close();
     }

@@ -7,6 +7,7 @@ use flotilla::random;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::Setup;
 use super::journal::Journal;
 use crate::connection::{Connection, Received};
 
@@ -28,7 +29,8 @@ struct Visitor<'a> {
     id: Value,
 }
 
-pub(super) async fn visit(connection: &mut Connection, journal: &Journal) {
+pub(super) async fn visit(connection: &mut Connection, setup: &Setup) {
+    let journal = &setup.journal;
     let namespace = ["/", "/", SIDE, SIDE, SIDE, SIDE, MISSING][random::number() as usize % 7];
     let earlier = (namespace == SIDE).then(|| journal.take_recoverable()).flatten();
     let mut auth = earlier.unwrap_or_else(|| json!({}));
@@ -40,7 +42,7 @@ pub(super) async fn visit(connection: &mut Connection, journal: &Journal) {
         let soon = Instant::now() + Duration::from_millis(random::number() % 60);
         visitor.connection.next(soon).await;
     } else if is_banned {
-        visitor.expect_refusal().await;
+        visitor.expect_refusal(setup.skips_middlewares && !journal.has_worker()).await;
     } else if visitor.stay().await.is_some() && visitor.auth["offset"].is_string() {
         journal.add_recoverable(visitor.auth);
     }
@@ -56,7 +58,9 @@ impl Visitor<'_> {
         received.filter(|received| !matches!(received, Received::Closed))
     }
 
-    async fn expect_refusal(&mut self) {
+    /// Without a worker, `skip_middlewares` lets a client recover before its check. See the table
+    /// of late checks in `docs/reference-workers.md`.
+    async fn expect_refusal(&mut self, is_check_late: bool) {
         let message = if self.namespace == MISSING { "Invalid namespace" } else { "banned" };
         let recovers = self.auth["pid"].is_string();
         while let Some(received) = self.next("its refusal").await {
@@ -64,6 +68,7 @@ impl Visitor<'_> {
                 Received::Refusal(error) if error["message"] == message => break,
                 // A refused recovery can look like a short connection.
                 Received::Connect(_) if recovers => {}
+                Received::Event(..) if recovers && is_check_late => {}
                 Received::Disconnect if recovers => break,
                 other => return self.journal.violate(format!("a banned client got {other:?}")),
             }

@@ -66,6 +66,7 @@ pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) ->
                 }
             };
             setup.journal.end_link(&name);
+            setup.journal.end_service(link.worker);
         }
         // At the start, the worker waits for its own machine.
         if links > 0 {
@@ -163,7 +164,10 @@ impl Link<'_> {
             let kind = frame[0].as_str().ok_or("a frame has no kind")?;
             self.setup.journal.count_received(kind);
             match (kind, self.phase) {
-                ("welcome", _) => self.id = frame[1]["link"].clone(),
+                ("welcome", _) => {
+                    self.id = frame[1]["link"].clone();
+                    self.setup.journal.begin_service(self.worker);
+                }
                 ("lease", _) => {
                     let lease = frame[1].as_u64().map(Duration::from_millis);
                     self.lease_end = lease.map(|lease| Instant::now() + lease);
@@ -203,6 +207,7 @@ impl Link<'_> {
         if self.phase == LinkPhase::Drained {
             self.phase = LinkPhase::Releasing;
             self.application.unsent.push(json!(["release"]));
+            self.setup.journal.end_service(self.worker);
         }
         self.setup.journal.note_leftovers(WORKERS[self.worker], || self.application.leftovers());
         Ok(())
