@@ -22,7 +22,7 @@ LEADER_COSTS = {"leader_sent_bytes": "bytes sent", "leader_cpu_micros": "CPU tim
 
 @dataclass
 class Comparison:
-    """Which columns of compare.py a chart shows. `servers` has the label and the colour of each column."""
+    """Which columns of compare.py a chart shows, with labels and colours. It has the loads of the first server."""
 
     title: str
     reference: str
@@ -34,8 +34,7 @@ COMPARISONS = {
         "CPU time of three servers, as a ratio to socketioxide with Redis",
         "3 socketioxide, Redis",
         {
-            "3 Flotilla, fsync": ("Rust handlers, fsync", BLUE),
-            "3 Flotilla, replicated": ("Rust handlers, os", LIGHT_BLUE),
+            "3 Flotilla, fsync": ("Rust handlers", BLUE),
             "3 Node, Redis": ("Socket.IO for Node.js, Redis", GREY),
         },
     ),
@@ -85,7 +84,7 @@ def comparison(reports: dict[str, dict[str, list[dict[str, Any]]]], shown: Compa
     """Bars begin at the ratio 1, on a logarithmic scale: half and double are equally long."""
     ratios: dict[str, dict[str, float]] = {}
     for load, columns in reports.items():
-        if load in LOADS_WITHOUT_BARS or columns.keys().isdisjoint(shown.servers):
+        if load in LOADS_WITHOUT_BARS or next(iter(shown.servers)) not in columns:
             continue
         if shown.reference not in columns:
             sys.exit(f"the load {load} was not measured with {shown.reference!r}; change --only of compare.py")

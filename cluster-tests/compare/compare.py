@@ -47,14 +47,14 @@ FSYNC = "raft.durability=fsync"
 # What docs/performance.md shows: the loads of each column.
 MAIN_LOADS = "idle,connect,echo,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,join"
 PYTHON_LOADS = "echo,bcast-max,dm"
-WORKER_LOADS = "login,echo,lone,bcast-max,dm,own,ack"
+WORKER_LOADS = "login,echo,lone,bcast-max,room,dm,own,ack"
 MANUAL = {
-    "3 Flotilla, replicated": MAIN_LOADS,
-    "3 Flotilla, fsync": f"{MAIN_LOADS},own",
+    "3 Flotilla, replicated": "dm,join",
+    "3 Flotilla, fsync": MAIN_LOADS,
     "3 socketioxide, Redis": f"{MAIN_LOADS},own",
     "3 Node, Redis": f"{MAIN_LOADS},{WORKER_LOADS}",
     "3 Flotilla, direct": "binary,room,dm,own",
-    "3 Flotilla, no gathering": "room,dm",
+    "3 Flotilla, fsync, no gathering": "dm",
     "3 Flotilla, Node workers": WORKER_LOADS,
     "3 Flotilla, Node workers, direct": WORKER_LOADS,
     "3 Python, Redis": PYTHON_LOADS,
@@ -223,7 +223,7 @@ CONTESTANTS = [
     Contestant("3 socketioxide, Redis", 3, socketioxide),
     Contestant("3 Flotilla, replicated", 3),
     Contestant("3 Flotilla, fsync", 3, settings=(FSYNC,)),
-    Contestant("3 Flotilla, no gathering", 3, settings=("raft.gather_interval=0s",)),
+    Contestant("3 Flotilla, fsync, no gathering", 3, settings=(FSYNC, "raft.gather_interval=0s")),
     Contestant("3 Node, Redis", 3, official),
     Gateway("3 Flotilla, Node workers", 3, official),
     Gateway("3 Flotilla, Node workers, direct", 3, official, "direct"),
