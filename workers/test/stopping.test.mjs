@@ -74,10 +74,16 @@ test("an exit that cuts a stream in a background task warns", async (t) => {
   assert.match(worker.output, /a stream may be cut/);
 });
 
-test("NestJS: a second run includes handleConnection, and an Observable delays only the exit", async (t) => {
+test("NestJS: with 0.1.6, a second run includes handleConnection", async (t) => {
+  const { kinds } = await start(t, "nest/streams.js", { compatibility: "0.1.6" });
+  assert.deepEqual(kinds(), ["send", "accept"]);
+});
+
+test("NestJS: with 0.1.5, events do not wait for handleConnection, and an Observable delays only the exit", async (t) => {
   const env = { FLOTILLA_WORKER_DRAIN_TIMEOUT: "600000" };
   const { worker, link, kinds } = await start(t, "nest/streams.js", { compatibility: "0.1.5" }, env);
-  assert.deepEqual(kinds(), ["send", "accept"]);
+  await worker.until("the end of the hook", () => kinds().includes("send"));
+  assert.deepEqual(kinds(), ["accept", "join", "send"]);
   link.frames.length = 0;
   link.send(connectFrame(2, { stage: 2, auth: { pid: "p2" } }));
   await link.take("accept");

@@ -3,7 +3,6 @@
 
 const { createRequire } = require("node:module");
 const { fileURLToPath } = require("node:url");
-const { Origin } = require("./life-cycle");
 const { handleOf } = require("./socket");
 const { warnOnce } = require("./warnings");
 
@@ -88,8 +87,7 @@ function hookController(controller) {
         const handle = handleOf(args[0]);
         if (!handle) return run();
         const result = handle.call(run, undefined, []);
-        const isForHandover = hook === "handleConnection" && handle.origin !== Origin.RECOVERED;
-        if (isForHandover || handle.worker.behaviours.has("all_nest_hooks_awaited")) handle.extendPhase(result);
+        if (handle.worker.behaviours.has("all_nest_hooks_awaited")) handle.extendPhase(result);
         return result;
       };
       return subscribe.call(this, isHook ? followed : { [hook]: followed }, ...rest);
