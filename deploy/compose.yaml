@@ -14,7 +14,7 @@ x-node: &node
 
 x-settings: &settings
   # The newest behaviour. The nodes pass it on to the workers.
-  FLOTILLA_COMPATIBILITY: "0.1.6"
+  FLOTILLA_COMPATIBILITY: "0.1.7"
   FLOTILLA_APPS: gateway
   FLOTILLA_CLUSTER__ADDRESS: 0.0.0.0:5001
   FLOTILLA_CLUSTER__SEEDS: n1:5001,n2:5001,n3:5001

@@ -16,7 +16,7 @@ from .namespaces import Namespaces
 from .payload import to_json
 
 # Equal to the version in pyproject.toml.
-VERSION = "0.1.6"
+VERSION = "0.1.7"
 # Seconds in which a node must answer the hello, `drain` or `release`, unless a large message is under way.
 NODE_WAIT = 10
 # Seconds in which a node must open a WebSocket. The time doubles after so many timeouts, up to `NODE_WAIT`.
