@@ -22,6 +22,8 @@ SKIP_PASSED ?=
 SUITES ?=
 # 1 lets `make test-all` leave out the parts of `make test`.
 SKIP_DAILY ?=
+# Further parts that `make test-all` leaves out.
+EXCEPT ?=
 # 2/4 runs the second quarter of the parts. 0 lifts their deadlines, as the options for long runs do.
 SHARD ?=
 DEADLINES ?= $(if $(MINUTES)$(FAULTS)$(ROWS)$(FUZZ_SECONDS),0,1)
@@ -64,6 +66,10 @@ ifdef CI
 export FLOTILLA_REQUIRE_RELEASES ?= 1
 endif
 
+# The tests talk only to their own servers, which a proxy cannot reach.
+export no_proxy := localhost,127.0.0.1,127.0.0.0/8,::1$(addprefix $(shell printf ,),$(or $(no_proxy),$(NO_PROXY)))
+export NO_PROXY := $(no_proxy)
+
 JS := cluster-tests/js
 # npm writes this file last, so its timestamp marks the end of the installation.
 JS_INSTALLED := $(JS)/node_modules/.package-lock.json
@@ -90,9 +96,11 @@ FLOTILLA := target/release/flotilla
 CLUSTER = target/$(PROFILE)/cluster --nodes $(NODES) --port $(PORT) --dir target/$@ \
 	--restart-after $(RESTART) $(if $(filter quick,$(PROFILE)),--slow-build)
 
-# The suites run the test build, which has debug assertions. They run copies, because other builds replace the programs
-# in target/debug at the same time.
+# The suites of `make test-all` run a lightly optimised build with debug assertions. They run copies, because other builds
+# replace the programs in target/debug at the same time. The suites of `make test` run the programs of `make cluster`.
 PROGRAMS := target/programs
+%-daily-test: private PROGRAMS := target/quick
+differential-test: private PROGRAMS := target/quick
 NODES_OF = $(PROGRAMS)/cluster --nodes $(NODES) --client-dir $(CLIENT_DIR) --config deploy/local.toml --flotilla $(PROGRAMS)/$(1) --dir target/$@
 TEST_CLUSTER = $(call NODES_OF,flotilla) --delivery $(DELIVERY)
 
@@ -121,7 +129,7 @@ help: ## Lists these commands.
 	@$(call help_group,\nMeasure,$(HELP_MEASURE),none)
 	@$(call help_group,\nOther,.*,$(HELP_DAILY)|$(HELP_USE)|$(HELP_TEST)|$(HELP_MEASURE))
 
-.PHONY: tools npm-packages pip-packages kubernetes
+.PHONY: tools npm-packages pip-workers pip-packages kubernetes
 setup: tools web npm-packages pip-packages kubernetes ## Installs what the tests need. Without root, prints one command for the packages of the system.
 
 RUNNER := python3 -c 'import sys; sys.version_info < (3, 11) and sys.exit("the tests need Python 3.11 or newer as python3")' && \
@@ -134,6 +142,7 @@ tools:
 
 web: $(WEB_INSTALLED)
 npm-packages: $(JS_INSTALLED) $(WORKERS_INSTALLED) $(CLIENT_BUILT)
+pip-workers: $(WORKERS_PY_INSTALLED)
 pip-packages: $(PY_INSTALLED) $(WORKERS_PY_INSTALLED) $(LAUNCHERS_INSTALLED)
 
 $(WEB_INSTALLED) $(JS_INSTALLED) $(CLIENT_INSTALLED): %/node_modules/.package-lock.json: %/package.json %/package-lock.json
@@ -165,8 +174,8 @@ debian = { [ "$$(id -u)" = 0 ] || { echo "this needs: sudo apt-get install $(1)"
 	apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1); }
 
 # Builds the node and the tools. The node embeds the browser client and the admin UI, if npm has installed them.
-BUILD = if [ -f $(WEB_INSTALLED) ]; then export FLOTILLA_CLIENT_DIR="$(CURDIR)/$(CLIENT_DIR)" FLOTILLA_ADMIN_UI_DIR="$(CURDIR)/$(ADMIN_UI_DIR)"; fi; \
-	cargo build --locked --package flotilla --package cluster-tests
+EMBED_WEB = if [ -f $(WEB_INSTALLED) ]; then export FLOTILLA_CLIENT_DIR="$(CURDIR)/$(CLIENT_DIR)" FLOTILLA_ADMIN_UI_DIR="$(CURDIR)/$(ADMIN_UI_DIR)"; fi
+BUILD = $(EMBED_WEB); cargo build --locked --package flotilla --package cluster-tests
 WEB_IF_NPM := $(if $(shell command -v npm),$(WEB_INSTALLED))
 
 build: $(WEB_IF_NPM) ## Builds the node and the tools, optimised.
@@ -196,8 +205,13 @@ audit: ## Checks the dependencies for known advisories, and fails if it cannot. 
 		target/pip-audit/bin/pip install --quiet --disable-pip-version-check 'pip-audit>=2.10,<3'; }
 	deploy/audit.py $(ONLY)
 
-# The quick build leaves out jemalloc, and all of cluster-tests but the runner.
-LOCAL_BUILD = $(BUILD) --profile $(PROFILE) $(if $(filter quick,$(PROFILE)),--no-default-features) --bin cluster
+# Runs the command $(1) of cargo on the quick build, which leaves out jemalloc. With another wrapper or other variables,
+# cargo would compile our crates again. The packages $(2) must give the dependencies the same features as the workspace.
+quick_cargo = $(EMBED_WEB); RUSTC_WORKSPACE_WRAPPER="$(CURDIR)/cluster-tests/runner/clippy.sh" \
+	cargo $(1) --locked --profile quick --no-default-features $(or $(2),--workspace --features cluster-tests/suites)
+# Only with an example or a test does cargo give the dependencies the features that the tests need.
+QUICK_BUILD = $(call quick_cargo,build) --example chat --bin cluster
+LOCAL_BUILD = $(if $(filter quick,$(PROFILE)),$(QUICK_BUILD),$(BUILD) --profile $(PROFILE) --bin cluster)
 
 # A cluster also runs without these files. The runner and the page then say what is missing.
 .PHONY: web-if-possible local-build
@@ -217,13 +231,14 @@ dev: local-build ## Starts a node for development, with workers, push, tokens an
 run: local-build ## Starts one node in the foreground, with deploy/single.toml.
 	@exec target/$(PROFILE)/flotilla --config deploy/single.toml --data-dir target/single
 
-CHECKS := format js-check python-check shell-check packages-check programs test-build
+CHECKS := format rust-check js-check python-check shell-check packages-check programs sim-build
 check: TOOLS_FOR = $(CHECKS)
 check: tools $(CHECKS) ## Format and lints; a warning is an error.
 
-# The name in the first releases.
-.PHONY: workers-check
+# Names in earlier releases.
+.PHONY: workers-check cluster-daily-test
 workers-check: js-check python-check
+cluster-daily-test: cluster-test
 
 .PHONY: types cross-types smoke workflow-lint
 types: ## Only checks the types of the Rust workspace, with its tests and examples.
@@ -254,28 +269,28 @@ RUN_PARTS = $(RUNNER) --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) 
 	$(if $(SHARD),--shard $(SHARD)) $(if $(filter 0,$(DEADLINES)),--no-deadlines)
 
 quick: ## The check before a commit. It ends by naming the further suites that the changes need; SINCE=HEAD.
-	@$(RUN_PARTS) --advise '$(SINCE)' format unit-test doc-test differential-test
+	@$(RUN_PARTS) --advise '$(SINCE)' format rust-check unit-test differential-test
 
 test: ## The daily tests; SKIP_PASSED=1 skips what has passed on this tree; PARTS="push-test sim-test" runs only these.
 	@$(RUN_PARTS) $(if $(SHARD),,--tiers=daily) $(PARTS)
 
 test-all: ## Everything that CI runs, with the same options. It also needs a browser, servers and the Git history.
-	@$(RUN_PARTS) $(if $(filter 1,$(SKIP_DAILY)),--tiers=full) $(PARTS)
+	@$(RUN_PARTS) $(if $(filter 1,$(SKIP_DAILY)),--tiers=full) $(EXCEPT:%=--except %) $(PARTS)
 
 test-long: ## The nightly job: new seeds for MINUTES=180 in all, and then the fault table and the suites of the releases.
 	@[[ "$(LONG_MINUTES)" =~ ^[1-9][0-9]*$$ ]] || { echo "MINUTES must be a whole number from 1" >&2; exit 1; }
 	@$(RUN_PARTS) --no-deadlines --tiers=long $(PARTS)
 
-# The rule of each suite in parts.toml. A single suite needs no `test-build`, because cargo builds the tests that it runs.
+# The rule of each suite in parts.toml.
 SUITE_NAMES := $(shell $(LIST_SUITES) 2> /dev/null | sed 's/:.*//')
 part_list = $(shell sed -n '/^\[parts\.$(1)\]/,/^$$/{/^$(2) = /{s/.*=//;s/[]",[]//g;p;};}' $(PART_TABLE))
 .PHONY: $(SUITE_NAMES)
 .SECONDEXPANSION:
-$(SUITE_NAMES): %: tools $$(filter-out test-build,$$(call part_list,$$*,needs)) $$(call part_list,$$*,includes)
+$(SUITE_NAMES): %: tools $$(call part_list,$$*,needs) $$(call part_list,$$*,includes)
 	$(eval commands = $(or $(shell $(RUNNER) --commands $@),false))$(commands)
 
 # For the commands in parts.toml.
-WITH_NODE = FLOTILLA_BIN=$(abspath $(PROGRAMS))/flotilla
+WITH_NODE = FLOTILLA_BIN="$(CURDIR)/$(PROGRAMS)/flotilla"
 TEST_RUNNER := node --test --test-reporter=spec --test-concurrency=1
 NODE_TEST = $(WITH_NODE) $(TEST_RUNNER) --test-timeout=900000
 # Generated tests can run for hours, and on another build.
@@ -288,15 +303,13 @@ on_dialect = $(CALM) FLOTILLA_APPS='[]' $(call NODES_OF,$(1)) --exec
 # They start without cargo, which would wait for other builds.
 STORIES = cd cluster-tests && ../$(PROGRAMS)/stories --test-threads=2
 
-# `make test` runs these files of three large suites. They need no browser, no Redis and no release.
-DAILY_STORIES := any_node:: dead_node:: drain:: metrics:: node_loss:: partition:: quorum_loss:: recovery:: sessions::
-DAILY_WORKERS := api awaited-rooms backlog backpressure client-events compatibility direct dropped-events emitter frameworks harmful-events \
-	leases lifecycle limits link logins moving outages placement presence python python-awaited-rooms python-emitter python-links \
-	python-restarts python-socketio refusals restarts rolling-restart socket-life standby stopping websocket
-DAILY_PUSH := failures guards logins publish reconnect recovery temporary-failures tokens
-# The test files of the folder $(1) with the names $(2), and all its others.
-named_files = $(2:%=$(CURDIR)/$(1)/%.test.mjs)
-other_files = $(filter-out $(named_files),$(wildcard $(CURDIR)/$(1)/*.test.mjs))
+# `make test` runs these files of three large suites. They need no browser, no Redis and no release, and put little load on a node.
+DAILY_CLIENT := rooms sessions
+DAILY_WORKERS := api python python-socketio
+DAILY_PUSH := calls recovery
+# The test files of the folder $(1) with the names $(2), and all its others. The folder is in $(3).
+named_files = $(2:%=$(1)/%.test.mjs)
+other_files = $(filter-out $(named_files),$(patsubst $(3)/%,%,$(wildcard $(3)/$(1)/*.test.mjs)))
 
 LONG_MINUTES = $(or $(MINUTES),180)
 LONG_MAKE = $(MAKE) --no-print-directory PARTS= MINUTES=
@@ -305,18 +318,32 @@ share = $$((($(LONG_MINUTES) + $(1) - 1) / $(1)))
 # Repeats the command $(2) with a new `seed` for a share of the minutes.
 with_new_seeds = while ((SECONDS < 60 * $(share))); do $(DRAW_SEED) && $(2) || exit 1; done
 
-# All targets compile with this wrapper, and select the whole workspace with the dependencies of its tests. With another
+# The builds for `make test-all` compile with this wrapper, and select the whole workspace with the dependencies of its tests. With another
 # wrapper, cargo would compile our crates again. With another selection, it would also compile dependencies again.
 CARGO := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/cluster-tests/runner/compile.sh cargo
 TEST := $(CARGO) test --locked --workspace --no-fail-fast
 
-.PHONY: libraries
-libraries: tools web
-	$(TEST) --no-run --lib
-
 # Only libraries and tests/ hold tests.
-test-build: tools ## Builds the Rust tests.
-	$(TEST) --no-run --lib --test '*'
+QUICK_TEST = $(call quick_cargo,test) --no-fail-fast --config 'target."cfg(unix)".runner="cluster-tests/runner/each_test.py"'
+UNIT_TESTS = $(QUICK_TEST) --lib --test node --test whole_process
+# The unit tests share one process, and some of them start several nodes.
+PREPARE_TESTS = $(DRAW_SEED) && export PROPTEST_RNG_SEED=$$seed && { ulimit -Sn "$$(ulimit -Hn)" 2> /dev/null || true; }
+# Without optimisation, these tests compute for many seconds. `make slow-unit-test` runs them, and all inputs of the property tests.
+SLOW_LIBRARY_TESTS := raft::tests::restarts:: raft::tests::storage::compaction:: config::values_tests:: net::tls::certificate_tests::
+SLOW_NODE_TESTS := protocols::fuzz_short:: project::import_circles:: project::public_items:: project::architecture::only_released \
+	project::manual_code:: server::compiler_messages::
+FEW_INPUTS = $(if $(ONLY),,export PROPTEST_CASES=16 &&)
+NOT_SLOW = $(addprefix --skip=,$(SLOW_LIBRARY_TESTS) $(SLOW_NODE_TESTS))
+
+.PHONY: quick-programs sim-build
+test-build: tools web ## Builds the unit tests and the tests of one node, without optimisation.
+	@$(UNIT_TESTS) --no-run
+
+quick-programs: tools web
+	@$(QUICK_BUILD) --bin flotilla
+
+sim-build: tools
+	$(TEST) --no-run --test 'sim*'
 
 # The examples that have a web page and a test suite.
 EXAMPLES := api controllers routes mixed
@@ -325,7 +352,8 @@ EXAMPLES := api controllers routes mixed
 link_programs = rm -rf $(2) && mkdir -p $(2)/examples && grep -oP '"executable":"\K[^"]+' $(1) | while read -r built; do \
 	name=$${built\#\#*/debug/}; name=$${name\#deps/}; ln "$$built" "$(2)/$${name%-????????????????}"; done
 
-programs: tools web ## Builds the programs that the suites run.
+programs: tools web ## Builds the programs that the suites of make test-all run.
+	$(if $(word 2,$(CURDIR)),$(error jemalloc does not compile in a path with a space. Move the project, or run only make test))
 	@mkdir -p target
 	$(CARGO) build --locked --workspace --bins --examples --test stories --message-format=json-render-diagnostics > $(PROGRAMS).json
 	@$(call link_programs,$(PROGRAMS).json,$(PROGRAMS))
@@ -334,14 +362,13 @@ CORES := $$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN)
 # Sets the shell's variable `seed` to SEED or to a random number, and prints it.
 DRAW_SEED = seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM + 1))) && echo "SEED=$$seed repeats the random inputs of make $@"
 
-# Most tests spend most of their time waiting, so three threads per core halve the run time.
-SIDE_BY_SIDE := --test-threads=$$((3 * $(CORES)))
+# Most tests spend most of their time waiting, so three threads per core halve the run time. All threads share the limit
+# of open files, and a test of three nodes needs up to 128.
+SIDE_BY_SIDE := --test-threads=$$(by_cores=$$((3 * $(CORES))); by_files=$$(($$(ulimit -Hn) / 128)); echo $$((by_cores < by_files ? by_cores : by_files)))
 
-# Compiles the node once, without optimisation and lints. The first run also compiles the dependencies whose features
-# differ from those of the whole workspace.
-part-test: ## The fast loop: the unit tests of one part of the node, PART=raft, or by name, ONLY=dropped_poll.
-	$(DRAW_SEED) && PROPTEST_RNG_SEED=$$seed cargo test --locked --package flotilla --lib --no-default-features --features planted-bugs \
-		-- $(SIDE_BY_SIDE) $(or $(ONLY),$(PART)::)
+NODE_ALONE := --package flotilla --package flotilla-macros --features flotilla/planted-bugs
+part-test: web-if-possible ## The fast loop: the unit tests of one part of the node, PART=raft, or by name, ONLY=dropped_poll.
+	@$(PREPARE_TESTS) && $(call quick_cargo,test,$(NODE_ALONE)) --lib -- $(SIDE_BY_SIDE) $(or $(ONLY),$(PART)::)
 
 .PHONY: released-binaries released-build
 # Builds the newest release. The tests also use each older one whose program is there.

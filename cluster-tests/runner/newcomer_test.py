@@ -108,7 +108,7 @@ class Tools(Machine):
         self.remove(*set(FAKE.split()) - {"cargo", "cc", "node", "npm", "openssl"})
         self.empty_the_parts()
         self.assertEqual(self.make("quick"), 0, self.output)
-        self.assertLessEqual({"format", "unit-test", "doc-test", "differential-test"}, self.passed())
+        self.assertLessEqual({"format", "rust-check", "unit-test", "differential-test"}, self.passed())
 
     def test_root_installs_once_and_only_the_parts_that_need_it_wait(self) -> None:
         self.remove("redis-server", "php", "lintian")
@@ -139,8 +139,19 @@ class Tiers(Machine):
     def test_daily_tests_need_no_server_no_browser_and_no_git(self) -> None:
         self.remove(*set(FAKE.split()) - {"cargo", "cc", "node", "npm", "openssl"})
         self.empty_the_parts()
-        self.assertLessEqual({"js-check", "unit-test", "sim-test", "workers-daily-test"}, self.suites_of("test"))
-        self.assertNotIn("released-binaries", self.passed())
+        self.assertLessEqual({"js-check", "rust-check", "unit-test", "workers-daily-test"}, self.suites_of("test"))
+        self.assertTrue(self.passed().isdisjoint({"released-binaries", "programs"}))
+
+    def test_root_in_ci_needs_nothing_of_the_newcomers_build(self) -> None:
+        self.empty_the_parts()
+        self.assertIn("sim-test", self.suites_of("test-all", "SKIP_DAILY=1", "EXCEPT=slow-unit-test"))
+        self.assertTrue(self.passed().isdisjoint({"test-build", "quick-programs"}))
+
+    def test_tests_reach_their_own_servers_beside_a_proxy(self) -> None:
+        self.script(self.tree / "target/quick/cluster", 'echo "without proxy: $no_proxy $NO_PROXY"')
+        built = ["--old-file=quick-programs", "--old-file=npm-packages"]
+        self.assertEqual(self.make(*built, "client-daily-test", no_proxy="intranet"), 0, self.output)
+        self.assertRegex(self.output, r"without proxy: (localhost,127\.0\.0\.1,\S+,intranet) \1\n")
 
     def test_ci_runs_each_suite_once_and_the_daily_tests_name_the_rest(self) -> None:
         self.empty_the_parts()

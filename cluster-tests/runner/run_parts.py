@@ -336,6 +336,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("parts", nargs="*", help="by default those of the tiers")
     parser.add_argument("--tiers", default="daily,full", help="daily, full or long, with commas")
+    parser.add_argument("--except", dest="excepted", action="append", default=[], help="a part to leave out")
     parser.add_argument("--commands", action="store_true", help="only prints the recipe of a part, for make")
     parser.add_argument("--table", type=Path, default=Path(__file__).with_name("parts.toml"))
     parser.add_argument("--suites", type=int, help="how many suites may run at once")
@@ -349,7 +350,7 @@ def main() -> int:
 
     table = tomllib.loads(options.table.read_text())
     parts = {name: Part(name, **fields) for name, fields in table["parts"].items()}
-    unknown = [name for name in options.parts if name not in parts]
+    unknown = [name for name in options.parts + options.excepted if name not in parts]
     tools_table = options.table.with_name("tools.toml")
     if options.tools:
         # A target that is no part, such as `setup`, needs the tools of all.
@@ -366,6 +367,7 @@ def main() -> int:
     run = Run(parts, slots, options.variant, has_deadlines=not options.no_deadlines)
     named = list(dict.fromkeys(each for name in options.parts for each in [*parts[name].includes, name]))
     wanted = named or [name for name, part in parts.items() if part.tier in options.tiers.split(",")]
+    wanted = [name for name in wanted if name not in options.excepted]
     if options.shard:
         wanted = shard(parts, wanted, *options.shard)
     waiting = run.check_tools(tools_table, run.choose(wanted, options.skip_passed and not is_ci()))

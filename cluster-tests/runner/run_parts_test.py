@@ -214,10 +214,11 @@ class Table(unittest.TestCase):
 
     def test_each_suite_of_the_makefile_is_a_part(self) -> None:
         suites = {name for name in self.rules if name.endswith(("-test", "-check"))}
-        self.assertEqual(suites - set(self.parts), {"part-test", "images-test", "upgrades-test", "workers-check"})
+        earlier_names = {"workers-check", "cluster-daily-test"}
+        self.assertEqual(suites - set(self.parts), {"part-test", "images-test", "upgrades-test"} | earlier_names)
 
     def test_parts_need_what_their_rules_need(self) -> None:
-        installers = ["web", "npm-packages", "pip-packages"]
+        installers = ["web", "npm-packages", "pip-packages", "pip-workers"]
         installer_of = {file: name for name in installers for file in self.rules[name]}
         for name in set(self.parts) - set(installers) - self.suites:
             for prerequisite in set(self.rules[name]) - {"tools", "$(MDBOOK)"}:
@@ -229,7 +230,7 @@ class Table(unittest.TestCase):
     def test_make_reads_the_suites_and_their_needs_from_the_table(self) -> None:
         rules = dict(re.findall(r"(?m)^([a-z-]+): tools(.*)", self.make("--print-data-base", "help")))
         for name in self.suites:
-            needs = [need for need in self.parts[name].get("needs", []) if need != "test-build"]
+            needs = self.parts[name].get("needs", [])
             self.assertEqual(rules[name].split(), needs + self.parts[name].get("includes", []), name)
 
     def test_help_begins_with_ten_commands_and_names_each_suite_once(self) -> None:
@@ -238,9 +239,29 @@ class Table(unittest.TestCase):
         self.assertCountEqual([name for group in groups for name in group if name in self.suites], self.suites)
 
     def test_daily_part_and_its_suite_run_each_file_once(self) -> None:
-        for name, folder in {"workers-test": "workers/test", "push-test": "cluster-tests/js/push"}.items():
+        for name, folder in {
+            "workers-test": ROOT / "workers/test",
+            "push-test": ROOT / "cluster-tests/js/push",
+        }.items():
             files = re.findall(r"\S+\.test\.mjs", self.make("--just-print", name))
-            self.assertCountEqual(map(Path, files), (ROOT / folder).glob("*.test.mjs"))
+            self.assertCountEqual([folder.parent / file for file in files], folder.glob("*.test.mjs"))
+
+    def test_cluster_and_daily_tests_share_one_build(self) -> None:
+        for target in [
+            "cluster",
+            "part-test",
+            *(name for name in self.suites if self.parts[name].get("tier") == "daily"),
+        ]:
+            for command in re.findall(r"cargo (?:build|test) .*", self.make("--just-print", target)):
+                self.assertIn("--profile quick --no-default-features", command, target)
+
+    def test_part_test_gives_the_dependencies_the_features_of_the_workspace(self) -> None:
+        def features(target: str) -> set[str]:
+            selection = re.findall(r"--no-default-features .*?--features \S+", self.make("--just-print", target))[0]
+            command = ["cargo", "tree", "--locked", "--prefix=none", "--format={p} {f}", *selection.split()]
+            return set(subprocess.check_output(command, cwd=ROOT, text=True).replace(" (*)", "").splitlines())
+
+        self.assertEqual(features("part-test") - features("test-build"), set())
 
     def test_released_commands_and_options_remain(self) -> None:
         today = self.make("--print-data-base", "help")
@@ -294,6 +315,16 @@ class Versions(unittest.TestCase):
 
     def test_workflow_uses_the_oldest_rust_and_that_of_the_lints(self) -> None:
         self.assertEqual(set(re.findall(r'(?:rust:|")(1\.\d+)', WORKFLOW.read_text())), {self.oldest, self.linted})
+
+    def test_warnings_of_the_quick_build_fail_its_check_with_one_version_only(self) -> None:
+        tools = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (tools / "rustc").write_text('#!/bin/sh\necho "rustc $VERSION.0"\n')
+        (tools / "rustc").chmod(0o755)
+        warned = "warning: `flotilla` (lib test) generated 2 warnings"
+        for version, said, code in [(self.linted, warned, 1), (self.linted, "Finished", 0), ("1.200", warned, 0)]:
+            variables = {"PATH": f"{tools}:{os.environ['PATH']}", "VERSION": version}
+            done = subprocess.run(HERE / "deny_warnings.sh", input=said, env=variables, capture_output=True, text=True)
+            self.assertEqual((done.returncode, done.stdout), (code, f"{said}\n"))
 
     def test_lints_are_errors_with_one_version_only(self) -> None:
         tools = Path(self.enterContext(tempfile.TemporaryDirectory()))

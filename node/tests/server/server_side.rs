@@ -235,7 +235,8 @@ async fn details_come_from_the_owners_and_are_partial_if_one_is_missing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn details_of_many_sockets_are_fetched_in_several_messages() {
-    const COUNT: usize = 600;
+    // More than the first question asks for. Each client takes two of the 1,024 open files.
+    const COUNT: usize = 300;
     let nodes = start_three(with_data).await;
     nodes_known(&nodes, 3).await;
     let mut clients = Vec::new();
