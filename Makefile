@@ -364,7 +364,8 @@ DRAW_SEED = seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM + 1))) && echo "SEED=$
 
 # Most tests spend most of their time waiting, so three threads per core halve the run time. All threads share the limit
 # of open files, and a test of three nodes needs up to 128.
-SIDE_BY_SIDE := --test-threads=$$(by_cores=$$((3 * $(CORES))); by_files=$$(($$(ulimit -Hn) / 128)); echo $$((by_cores < by_files ? by_cores : by_files)))
+SIDE_BY_SIDE := --test-threads=$$(by_cores=$$((3 * $(CORES))); by_files=$$(($$(ulimit -Hn | sed s/unlimited/65536/) / 128)); \
+	echo $$((by_cores < by_files ? by_cores : by_files)))
 
 NODE_ALONE := --package flotilla --package flotilla-macros --features flotilla/planted-bugs
 part-test: web-if-possible ## The fast loop: the unit tests of one part of the node, PART=raft, or by name, ONLY=dropped_poll.
