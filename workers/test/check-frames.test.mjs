@@ -57,6 +57,15 @@ async function comeBack(t, worker, node, namespace, claim, client) {
   return { client, connect, number: connect[1] };
 }
 
+/** Resolves to the `data` of each listed socket, by id. A fetch waits until all nodes have got the earlier frames. */
+async function fetchData(worker, namespace, rooms = []) {
+  const ask = newAsk();
+  worker.send(["fetch", namespace, rooms, [], ask]);
+  const [, , rows, isComplete] = await worker.take("sockets", ask);
+  assert.ok(isComplete);
+  return Object.fromEntries(rows.map(({ id, data }) => [id, data]));
+}
+
 async function expectNames(client, names) {
   await client.until(names.join(), () => client.packets.length >= names.length);
   assert.deepEqual(client.names(), names);
@@ -74,6 +83,36 @@ const CASES = {
     assert.ok(!worker.has("event", number));
     worker.send(["accept", number]);
     await worker.take("event", number);
+  },
+
+  async "an emit of the check follows the missed packets, and keeps its place"(t, worker, node, namespace, claim) {
+    const { client, connect, number } = await comeBack(t, worker, node, namespace, claim);
+    assert.equal(connect[11].holds_emits, true);
+    const greet = (name) => ["send", number, [name], 0, FROM_CHECK, 0];
+    await apply(worker, namespace, greet("first"), emit(namespace, "a"), greet("second"), emit(namespace, "b"));
+    await fetchData(worker, namespace);
+    assert.deepEqual(client.names(), []);
+    worker.send(["admit", number]);
+    await expectNames(client, ["missed", "connect", "first", "a", "second", "b"]);
+  },
+
+  async "a fetch lists a socket only behind its admit, and with its data"(t, worker, node, namespace, claim) {
+    const neighbour = await rawClient(t, node.url);
+    neighbour.send("connect", namespace, {});
+    const { sid } = (await neighbour.first("connect", namespace)).data;
+    const { connect, number } = await comeBack(t, worker, node, namespace, claim);
+    const id = connect[3];
+    // A node answers a question for one socket in another way than one for several.
+    assert.deepEqual(await fetchData(worker, namespace, [id]), {});
+    assert.deepEqual(await fetchData(worker, namespace, [id, sid]), { [sid]: {} });
+    worker.send(["data", number, { user: 7 }], ["admit", number]);
+    assert.deepEqual(await fetchData(worker, namespace, [id]), { [id]: { user: 7 } });
+  },
+
+  async "a client that leaves its check for another node keeps its data"(t, worker, node, namespace, claim, nodes) {
+    await comeBack(t, worker, node, namespace, claim);
+    const other = nodes.find((it) => it !== node);
+    assert.deepEqual((await comeBack(t, worker, other, namespace, claim)).connect[9], { kept: 1 });
   },
 
   async "a refused client gets only the emits of its check"(t, worker, node, namespace, claim) {
@@ -94,12 +133,12 @@ const CASES = {
   async "the check can await an ack"(t, worker, node, namespace, claim) {
     const { client, number } = await comeBack(t, worker, node, namespace, claim);
     const ask = newAsk();
-    worker.send(["send", number, ["password"], 0, FROM_CHECK, ask]);
-    await expectNames(client, ["connect", "password"]);
-    client.send("ack", namespace, ["swordfish"], client.packets[1].id);
+    worker.send(["send", number, ["hint"], 0, FROM_CHECK, 0], ["send", number, ["password"], 0, FROM_CHECK, ask]);
+    await expectNames(client, ["connect", "hint", "password"]);
+    client.send("ack", namespace, ["swordfish"], client.packets[2].id);
     assert.deepEqual(await worker.answered(ask), { complete: true, answers: ["swordfish"], codes: [] });
     worker.send(["admit", number]);
-    await expectNames(client, ["connect", "password", "missed"]);
+    await expectNames(client, ["connect", "hint", "password", "missed"]);
   },
 
   async "a check that fails for now leaves the socket recoverable"(t, worker, node, namespace, claim) {
@@ -131,7 +170,7 @@ test("the check of a recovered socket", async (t) => {
       for (const namespace of [OPTIONAL, REQUIRED])
         for (const node of cluster.nodes)
           await t.test(`${name}: ${namespace}, ${node === other ? "remote" : "local"}`, async (t) =>
-            run(t, worker, node, namespace, await goOffline(t, worker, node, namespace)),
+            run(t, worker, node, namespace, await goOffline(t, worker, node, namespace), cluster.nodes),
           );
 
     await t.test("a second namespace does not wait for the handlers of the first", async (t) => {

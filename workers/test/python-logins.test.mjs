@@ -19,12 +19,13 @@ async function start(t, [app, ...args], variables) {
 }
 
 /** Resolves to the worker's frames for a new socket, when one of them has a kind of `last`. */
-async function enter(link, { headers = {}, session = {}, tag, ...options }, last = ["accept", "refuse"]) {
+async function enter(link, { headers = {}, session = {}, tag, holdsEmits, ...options }, last = ["accept", "refuse"]) {
   const s = ++lastNumber;
   const frame = connectFrame(s, { stage: 0, ...options });
   frame[7].headers = headers;
   frame[10] = session;
   if (tag) frame[11] = { session: tag };
+  if (holdsEmits) frame[11].holds_emits = true;
   link.send(frame);
   const own = () => link.frames.filter(([kind, number]) => kind !== "done" && number === s);
   await until("a verdict", () => own().some(([kind]) => last.includes(kind)), own);
@@ -32,26 +33,34 @@ async function enter(link, { headers = {}, session = {}, tag, ...options }, last
 }
 
 async function checksRecoveries(t, link) {
-  for (const [does, expected] of [
-    ["admit", "admit, send 0, accept"],
-    ["refuse", "send 32, refuse"],
-    ["disconnect", "send 32, refuse"],
-    ["fail", "send 32, close, accept"],
-    ["wait", "send 32"],
+  // A node of 0.1.6 would let the greeting pass the missed packets, so the worker keeps it until the verdict.
+  for (const [does, holdsEmits, expected] of [
+    ["admit", true, "send 32, admit, accept"],
+    ["wait", true, "send 32"],
+    ["admit", false, "admit, send 0, accept"],
+    ["dawdle", false, "admit, send 0, accept"],
+    ["refuse", false, "send 32, refuse"],
+    ["disconnect", false, "send 32, refuse"],
+    ["fail", false, "send 32, close, accept"],
   ]) {
-    await t.test(`a check of a recovery that does "${does}" sends ${expected}`, async () => {
-      // A slow check passes its greeting on before the verdict, so a starved machine can need another attempt.
-      let kinds;
-      const attempt = async () => {
-        const options = { stage: 2, check: "optional", auth: { ...RECOVERY, does } };
-        const { own } = await enter(link, options, does === "wait" ? ["send"] : undefined);
-        kinds = own().flatMap(([kind, , , , flags]) => ({ send: `send ${flags}`, data: [] })[kind] ?? kind);
-        return kinds.join(", ") !== "send 32, admit, accept";
-      };
-      await until("a quick check", attempt);
+    const node = holdsEmits ? "current" : "released";
+    await t.test(`a check of a recovery that does "${does}" sends ${expected} to a ${node} node`, async () => {
+      const options = { stage: 2, check: "optional", holdsEmits, auth: { ...RECOVERY, does } };
+      const { own } = await enter(link, options, does === "wait" ? ["send"] : undefined);
+      const kinds = own().flatMap(
+        ([kind, , , , flags]) => ({ send: `send ${flags}`, data: [], join: [] })[kind] ?? kind,
+      );
       assert.equal(kinds.join(", "), expected);
     });
   }
+}
+
+async function savesDataFirst(t, link) {
+  await t.test("the data of a check precedes its admit", async () => {
+    const { own } = await enter(link, { stage: 2, check: "required", auth: { ...RECOVERY, does: "note" } });
+    const kinds = own().map(([kind]) => kind);
+    assert.deepEqual(kinds.slice(0, 2), ["data", "admit"]);
+  });
 }
 
 async function hidesAuthKeys(t, link, isHidden) {
@@ -98,6 +107,7 @@ for (const MODE of ["worker", "threading", "flask"]) {
     if (MODE !== "worker") await keepsTokensApart(t, link, MODE === "flask");
     if (MODE === "flask") return;
     await checksRecoveries(t, link);
+    if (MODE === "worker") await savesDataFirst(t, link);
     await hidesAuthKeys(t, link, true);
 
     await t.test("warns of an unnamed worker with other handlers", async () => {

@@ -44,3 +44,16 @@ test("middleware that allows one login for each user does not find the socket th
     ["s2"],
   );
 });
+
+test("the data of a check precedes its admit", async (t) => {
+  const { io, link } = await scriptedServer(t);
+  io.use((socket, next) => {
+    socket.data.user = 7;
+    next();
+  });
+  link.send(connectFrame(1, { stage: 2, auth: { pid: "pid" }, check: "required" }));
+  assert.deepEqual((await sync(link)).slice(0, 2), [
+    ["data", 1, { user: 7 }],
+    ["admit", 1],
+  ]);
+});

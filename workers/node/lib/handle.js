@@ -32,7 +32,7 @@ const wholeMilliseconds = (timeout) => (timeout >= 1 && timeout < 2 ** 31 ? Math
 const flagBits = ({ volatile, compress, direct }, features) =>
   (volatile ? 1 : 0) | (compress === false ? 2 : 0) | (direct && features?.has("direct") ? 16 : 0);
 
-/** The flag of `send` for an emit of the middleware at a recovery. The node holds all other packets until `admit`. */
+/** The flag of `send` for an emit of the middleware at a recovery. It also reaches a client that is then refused. */
 const FROM_CHECK = 32;
 
 /** @param {any[]} frame `connect` */
@@ -145,6 +145,8 @@ class SocketHandle {
   /** Lets the missed packets go. The `connection` handlers may need the client, so this comes before them. */
   admit() {
     if (!this.isInRecoveryCheck) return;
+    // From `admit` on, other workers can fetch the socket.
+    this.saveData();
     this.send("admit");
     enter(this, Phase.RESUMING);
   }

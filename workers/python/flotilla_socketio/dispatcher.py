@@ -261,7 +261,7 @@ class Dispatcher:
         self._sockets[socket.number] = socket
         self._connections.setdefault(socket.connection_number, socket.siblings).append(socket)
         if socket.is_checked:
-            self.checks.begin(socket.number)
+            self.checks.begin(socket.number, socket.login)
         self._submit(socket, self._admit, socket)
 
     def _forget(self, socket: Socket) -> None:
@@ -482,7 +482,6 @@ class Dispatcher:
             socket.share_session()
 
     def save_data(self) -> None:
-        self.checks.release_overdue()
         with self._registry.lock:
             while self.touched:
                 socket = self.touched.pop()

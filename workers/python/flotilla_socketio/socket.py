@@ -73,7 +73,8 @@ class Socket(Life):
         self._saved_data = to_json(self._data)
         self._keys_at_connect = self._flask_keys_at_connect = frozenset[str]()
         self.can_recover = isinstance(auth, dict) and "pid" in auth
-        self.is_checked = bool(details_of(frame).get("check"))
+        self.login = details_of(frame)
+        self.is_checked = bool(self.login.get("check"))
         super().__init__(origin_of(frame), is_placed)
         # The emits of the `connect` handler, until the socket can receive them.
         self.held: list[Held] = []

@@ -119,7 +119,7 @@ class Dispatcher:
                 socket.auth = visible_auth(socket.auth, self.compatibility)
                 self._sockets[number] = socket
                 if details_of(frame).get("check"):
-                    self.parts.checks.begin(number)
+                    self.parts.checks.begin(number, details_of(frame))
                 self._spawn(self._admit(socket))
             case ["namespace", question, name, *_]:
                 self.outbox.send("verdict", question, None if name in self._handlers else "Invalid namespace")
@@ -208,6 +208,9 @@ class Dispatcher:
         if socket.has_ended and not socket._life.cause:
             return self._end_socket(socket, Cause.REFUSED)
         self._sent_back.pop(socket.id, None)
+        if socket.number in self.parts.checks.open:
+            # From `admit` on, other workers can fetch the socket.
+            self.save_data()
         self.parts.checks.end(socket.number, is_admitted=True)
         self.outbox.send("accept", socket.number)
         if socket._life.phase is Phase.ADMITTING:
@@ -258,7 +261,6 @@ class Dispatcher:
                 log.exception("the handler of on_handover failed for socket %s", socket.id)
 
     def save_data(self) -> None:
-        self.parts.checks.release_overdue()
         while self._touched:
             socket = self._touched.pop()
             try:

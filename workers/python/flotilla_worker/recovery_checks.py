@@ -1,20 +1,18 @@
 """The recovered sockets of one link whose packets wait at the node, until `connect` has admitted the client."""
 
 import threading
-import time
 from typing import Any, NamedTuple
 
 from .outbox import Outbox
 from .payload import Frame, Payload, socket_frame
 
-# The flag of `send` with which a packet passes those that wait for the verdict.
+# The flag of `send` for an emit of the check. It also reaches a client that is then refused.
 BEFORE_VERDICT = 32
-# A greeting should follow the missed packets. But a handler that runs for so many seconds may wait for its client.
-GREETING_WAIT = 0.25
 
 
 class Check(NamedTuple):
-    began: float
+    # Whether the client's node holds such an emit in its place. Version 0.1.6 lets it pass the missed packets.
+    node_holds_emits: bool
     # The arguments, the flags and the ask of each emit of the handler to its own socket.
     emits: list[tuple[Payload, int, int]]
 
@@ -32,15 +30,15 @@ class RecoveryChecks:
         self._outbox = outbox
         self._lock = threading.RLock()
 
-    def begin(self, socket: int) -> None:
-        self.open[socket] = Check(time.monotonic(), [])
+    def begin(self, socket: int, login: dict[str, Any]) -> None:
+        self.open[socket] = Check(bool(login.get("holds_emits")), [])
 
     def take_emit(self, socket: int, args: Payload, flags: int, ask: int) -> bool:
         with self._lock:
             if check := self.open.get(socket):
                 self._outbox.check(socket_frame("send", socket, args, (flags | BEFORE_VERDICT, ask)))
                 check.emits.append((args, flags, ask))
-                if ask:
+                if ask or check.node_holds_emits:
                     self.release(socket, BEFORE_VERDICT)
             return check is not None
 
@@ -50,11 +48,6 @@ class RecoveryChecks:
                 for args, flags, ask in check.emits:
                     self._outbox.write(socket_frame("send", socket, args, (flags | flag, ask)))
                 check.emits.clear()
-
-    def release_overdue(self) -> None:
-        for socket, check in [*self.open.items()]:
-            if check.emits and time.monotonic() > check.began + GREETING_WAIT:
-                self.release(socket, BEFORE_VERDICT)
 
     def end(self, socket: int, is_admitted: bool) -> bool:
         """Returns whether the socket had a check."""

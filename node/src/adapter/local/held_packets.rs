@@ -20,6 +20,8 @@ pub(in crate::adapter) struct HeldPackets {
     bytes: usize,
     /// The index of the CONNECT in `packets`, unless the client has got it.
     connect_at: Option<usize>,
+    /// Those of `packets` that the check itself has emitted. They all follow the CONNECT.
+    from_check: Vec<Arc<Encoded>>,
     /// The client has got a CONNECT_ERROR, and may claim the socket again with other credentials.
     pub(in crate::adapter) may_claim_again: bool,
 }
@@ -40,6 +42,7 @@ impl PacketHold {
         for packet in std::mem::take(&mut held.packets) {
             outbox.push(packet);
         }
+        held.clear();
         self.is_released.store(true, Ordering::Release);
         outbox.nudge();
     }
@@ -65,6 +68,21 @@ impl HeldPackets {
         self.packets.push(connect);
     }
 
+    pub(in crate::adapter) fn push_from_check(&mut self, packet: Arc<Encoded>, outbox: &Outbox) {
+        if matches!(self.push(packet.clone(), outbox), Pushed::Queued) {
+            self.from_check.push(packet);
+        }
+    }
+
+    /// Lets the emits of the check pass the other held packets.
+    pub(in crate::adapter) fn send_from_check(&mut self, outbox: &Outbox) {
+        let mut passing = self.from_check.iter().peekable();
+        self.packets.retain(|packet| passing.next_if(|it| Arc::ptr_eq(it, packet)).is_none());
+        for packet in self.from_check.drain(..) {
+            outbox.push_own(packet);
+        }
+    }
+
     pub(in crate::adapter) fn has_connect(&self) -> bool {
         self.connect_at.is_some()
     }
@@ -79,6 +97,7 @@ impl HeldPackets {
     /// Frees the packets of a socket that has ended. Handlers of its connection keep the socket.
     pub(in crate::adapter) fn clear(&mut self) {
         self.packets = Vec::new();
+        self.from_check = Vec::new();
         self.connect_at = None;
     }
 }

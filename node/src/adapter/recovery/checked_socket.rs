@@ -27,8 +27,10 @@ impl Adapter {
         })
     }
 
-    /// Sends an event of the check itself, ahead of the held packets. It has no offset, because the
-    /// client must still ask for these packets if it loses the connection now.
+    /// Holds an event of the check itself in its place: behind the missed packets, and before later
+    /// ones. The events of the check pass the held packets only at a refusal, or if one wants an
+    /// ack, for which the check may wait. They have no offset, because the client must then still
+    /// ask for the held packets if it loses the connection.
     pub(crate) fn emit_from_check(
         &self,
         recipient: &Arc<Recipient>,
@@ -38,15 +40,20 @@ impl Adapter {
         if !recipient.phase().is_accepted() {
             return None;
         }
-        // A client handles events only after its CONNECT, but then takes no CONNECT_ERROR.
-        if (wants_ack || !self.requires_check())
-            && let Some(mut held) = recipient.held_packets()
-        {
-            held.send_connect(&recipient.outbox);
-        }
         let (ack_id, answers) = wants_ack.then(|| self.expect_ack_of(recipient)).unzip();
         let event = if wants_ack { event } else { self.stamper().with_null_offset(event) };
-        recipient.outbox.push_own(self.encode(Kind::Event, ack_id, &event));
+        let packet = self.encode(Kind::Event, ack_id, &event);
+        let outbox = &recipient.outbox;
+        let Some(mut held) = recipient.held_packets() else {
+            outbox.push_own(packet);
+            return answers;
+        };
+        held.push_from_check(packet, outbox);
+        if wants_ack {
+            // A client handles events only after its CONNECT, but then takes no CONNECT_ERROR.
+            held.send_connect(outbox);
+            held.send_from_check(outbox);
+        }
         answers
     }
 
@@ -85,6 +92,7 @@ impl Adapter {
             held.send_connect(&recipient.outbox);
             self.encode(Kind::Disconnect, None, &Payload::default())
         };
+        held.send_from_check(&recipient.outbox);
         recipient.outbox.push_and_nudge(refusal);
     }
 }

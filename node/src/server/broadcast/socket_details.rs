@@ -60,6 +60,7 @@ pub(crate) enum Details {
         handshake: Box<RawValue>,
         data: Box<RawValue>,
     },
+    /// The socket has ended, or a worker still checks its recovery.
     Disconnected,
     /// The node of the socket has not answered.
     Unknown,
@@ -136,7 +137,7 @@ impl DetailsReader {
         let (mut found, mut size) = (Vec::new(), self.question_sizes[&node]);
         if node == self.adapter.node_id() {
             for DetailsRow(id, handshake, data) in
-                local_details(&self.adapter.current_or_retired(), ids)
+                local_details(&self.adapter.current_or_retired(), ids, false)
             {
                 found.push((id, Details::Local(Box::new(SocketDetails { handshake, data }))));
             }
@@ -171,6 +172,9 @@ impl DetailsReader {
             match tokio::time::timeout(left, &mut answers).await.map(|mut it| it.answers.pop()) {
                 Ok(Some(answer)) => {
                     let (rows, bytes) = (answer.elements().next().unwrap_or(""), answer.json.len());
+                    if answer.elements().nth(2) == Some("true") {
+                        return NodeReply::Rows { rows: Vec::new(), bytes };
+                    }
                     // A node of a later version may answer in a format that this one cannot read.
                     return serde_json::from_str(rows)
                         .map_or(NodeReply::Silent, |rows| NodeReply::Rows { rows, bytes });
@@ -204,21 +208,24 @@ struct DetailsRow(String, HandshakeDetails, Map<String, Value>);
 struct SpanRow(u64, u32, u64, u32);
 
 /// Answers another node's question for details. If it asks for one socket, a client may want to
-/// recover it there. So its empty spans follow as a second argument, which older versions ignore.
+/// recover it there. So the answer then includes a held socket, and has two further arguments,
+/// which older versions ignore: the socket's empty spans, and whether it is held.
 pub(in crate::server) fn answer(
     adapter: Option<&Adapter>,
     sockets: &[SocketId],
 ) -> Option<Payload> {
+    let single = adapter.zip(sockets.first().filter(|_| sockets.len() == 1));
+    let single = single.and_then(|(adapter, id)| Some((adapter, adapter.local_recipient(id)?)));
+    // Read before the details, because the data of a check arrives before its verdict.
+    let is_held = single.as_ref().is_some_and(|(_, recipient)| recipient.is_held());
     // A dynamic namespace may have been removed with the last of these sockets.
-    let details = adapter.map_or_else(Vec::new, |adapter| local_details(adapter, sockets));
-    let spans = adapter.zip(sockets.first().filter(|_| sockets.len() == 1));
-    let spans =
-        spans.and_then(|(adapter, id)| Some(adapter.empty_spans(&*adapter.local_recipient(id)?)));
+    let details = adapter.map_or_else(Vec::new, |adapter| local_details(adapter, sockets, is_held));
+    let spans = single.map(|(adapter, recipient)| adapter.empty_spans(&recipient));
     let row = |EmptySpan { after, through }: &EmptySpan| {
         SpanRow(after.index, after.position, through.index, through.position)
     };
     let spans: Vec<_> = spans.iter().flatten().map(row).collect();
-    to_payload(None, &(details, spans)).ok()
+    to_payload(None, &(details, spans, is_held)).ok()
 }
 
 /// What a node knows about a socket that another node is about to claim.
@@ -250,10 +257,12 @@ pub(in crate::server) async fn ask_owner(
     OwnerAnswer::Connected { data, spans: spans.into_iter().flatten().map(span).collect() }
 }
 
-/// Returns the details of those `sockets` that are connected to this node.
-fn local_details(adapter: &Adapter, sockets: &[SocketId]) -> Vec<DetailsRow> {
+/// Returns the details of those `sockets` that are connected to this node. A held socket may be
+/// that of a banned user, and may lack the data that its check will set.
+fn local_details(adapter: &Adapter, sockets: &[SocketId], with_held: bool) -> Vec<DetailsRow> {
     let recipients = sockets.iter().filter_map(|id| adapter.local_recipient(id));
     recipients
+        .filter(|recipient| with_held || !recipient.is_held())
         .filter_map(|recipient| Socket::of(&recipient))
         .map(|socket| {
             let data = Map::clone(&socket.data());

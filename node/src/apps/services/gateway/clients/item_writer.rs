@@ -163,10 +163,12 @@ impl ItemWriter<'_> {
 /// The last element of `connect`.
 fn login_of(socket: &Socket) -> Value {
     let check = if socket.adapter().requires_check() { "required" } else { "optional" };
-    json!({
-        "check": socket.recipient().is_held().then_some(check),
-        "session": socket.session_id().to_string(),
-    })
+    let session = socket.session_id().to_string();
+    if socket.recipient().is_held() {
+        json!({ "check": check, "holds_emits": true, "session": session })
+    } else {
+        json!({ "check": null, "session": session })
+    }
 }
 
 fn write_question(frames: &mut Frames, number: u64, question: &WorkerQuestion) {

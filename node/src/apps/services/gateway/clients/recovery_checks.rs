@@ -18,6 +18,10 @@ impl Router {
         active.all(|worker| worker.abilities.admits && !worker.abilities.kept_adapter)
     }
 
+    pub(crate) fn is_in_check(&self, number: SocketNumber) -> bool {
+        self.sockets.get(&number).is_some_and(RoutedSocket::is_held)
+    }
+
     pub(super) fn handle_admit(&mut self, worker: WorkerId, number: SocketNumber) {
         if let Some(routed) = self.socket_of(worker, number) {
             routed.socket.recipient().admit();

@@ -94,6 +94,10 @@ impl WorkerAgent {
             {
                 true
             }
+            Some(WorkerCommand::Reply(number, WorkerReply::CheckEmit(_))) => {
+                slot_of(*number) == self.routers.own_slot()
+                    && self.has_logged_packet_for(SocketNumber(*number))
+            }
             _ if !self.pending.order.awaits(Mark::BeforeDirect) => false,
             Some(WorkerCommand::Socket(number, SocketAction::Emit { flags, .. })) => self
                 .sockets
@@ -173,7 +177,11 @@ impl WorkerAgent {
             Some(data @ WorkerCommand::Reply(socket, WorkerReply::Data(_)))
                 if slot_of(socket) == self.routers.own_slot() =>
             {
-                self.reply_behind_actions(data)
+                self.pass_local_data(SocketNumber(socket), data)
+            }
+            Some(WorkerCommand::Reply(number, WorkerReply::CheckEmit(_))) => {
+                self.pending.order.start_recording();
+                self.pass_on(number, frame)
             }
             Some(WorkerCommand::Socket(number, SocketAction::SetSession(ref edit)))
                 if edit.set_text().len() > self.gateway.io.max_session_bytes() =>
@@ -303,6 +311,7 @@ impl WorkerAgent {
             // lookup finds the connection's first socket, which has the same number.
             if let Some(WorkerCommand::Reply(_, reply)) = &frame.command
                 && let WorkerReply::Ack(..)
+                | WorkerReply::CheckEmit(_)
                 | WorkerReply::Close { .. }
                 | WorkerReply::WatchOutbox(_) = reply
                 && let Some(socket) = self.sockets.get(SocketNumber(number))
@@ -339,6 +348,17 @@ impl WorkerAgent {
             } else if let Some(channel) = self.routers.get(slot) {
                 channel.replies().push("done", format_args!("{done}"));
             }
+        }
+    }
+
+    /// The data of a check must not wait, because its `admit` does not, and lets fetches list the
+    /// socket.
+    fn pass_local_data(&mut self, socket: SocketNumber, data: WorkerCommand) {
+        let is_accepted = self.sockets.get(socket).is_some_and(|it| it.phase().is_accepted());
+        if !is_accepted && self.gateway.router().is_in_check(socket.without_slot()) {
+            self.gateway.router().handle_command(self.worker, data, Instant::now);
+        } else {
+            self.reply_behind_actions(data);
         }
     }
 
