@@ -13,9 +13,10 @@
 //! link, it keeps those of two more snapshots.
 //!
 //! Old messages must also leave the disk of a quiet node. So a node replaces a snapshot after
-//! [`MAX_AGE`]. Without new entries, it deletes all that precedes the snapshot instead. A log file
-//! takes up to four such rounds: two until a purge closes it, one until a snapshot covers it, and
-//! one until the next purge. The age is that of the file, so a restart does not reset it.
+//! [`MAX_AGE`]. Without new entries, it writes a second copy of the snapshot instead, and deletes
+//! all that precedes it. A log file takes up to four such rounds: two until a purge closes it, one
+//! until a snapshot covers it, and one until the next purge. The age is that of the file, so a
+//! restart does not reset it.
 
 use std::collections::VecDeque;
 use std::io;
@@ -199,10 +200,15 @@ impl Compaction {
         if now.last_applied > now.snapshot {
             let _ = self.consensus.trigger().snapshot().await;
         } else if let Some(newest) = now.snapshot.filter(|_| now.last_applied == now.snapshot) {
+            let kept = self.snapshots.keep_twice(newest.index).await;
+            if kept.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
+                // This call makes the state machine replace the damaged file from memory.
+                let _ = self.consensus.get_snapshot().await;
+            }
+            kept?;
             if now.purged < now.snapshot {
                 let _ = self.consensus.trigger().purge_log(newest.index).await;
             }
-            self.snapshots.remove_before(newest.index).await?;
         }
         Ok(())
     }

@@ -96,7 +96,9 @@ async fn write_new_cluster(directory: &Path, data: &NodeData) -> io::Result<()> 
         last_membership: StoredMembership::new(Some(last), membership),
     };
     let snapshot = Snapshot { meta, snapshot: Bytes::from(data.state.encode()) };
-    storage.open_snapshots()?.store(snapshot).await?;
+    let snapshots = storage.open_snapshots()?;
+    snapshots.store(snapshot).await?;
+    snapshots.keep_twice(last.index).await?;
     let term = data.log.vote().map_or(0, |vote| vote.leader_id.term).max(last.leader_id.term);
     storage.open_log()?.begin_after(last, Vote::new(term, me)).await?;
     storage.store_identity(&identity)

@@ -45,6 +45,10 @@ pub(super) const UNFINISHED_EXTENSION: &str = "tmp";
 /// others.
 const OWN: &str = "-own";
 
+/// The same for a second copy. Its name sorts before that of the original, so that every release
+/// takes it for the previous snapshot: it reads the copy after a damage, and removes it in turn.
+const COPY: &str = "-copy";
+
 impl Snapshots {
     pub(crate) fn open(directory: &Path) -> io::Result<Self> {
         private_directory::create(directory)?;
@@ -108,15 +112,21 @@ impl Snapshots {
         .await
     }
 
-    /// Removes the files of the snapshots that end before the entry `index`.
-    pub(crate) async fn remove_before(&self, index: u64) -> io::Result<()> {
+    /// Replaces the files of older snapshots by a second copy of the one that ends with the entry
+    /// `index`. Call this before the log purges that entry. If the snapshot is damaged, the older
+    /// files stay, and the error is of kind `InvalidData`.
+    pub(crate) async fn keep_twice(&self, index: u64) -> io::Result<()> {
         let Self::Directory(directory) = self.clone() else { return Ok(()) };
         blocking(move || {
             let first_kept = directory.join(format!("{index:020}"));
-            list(&directory)?
-                .iter()
-                .filter(|it| **it < first_kept)
-                .try_for_each(|it| remove_old(it))
+            let (older, kept): (Vec<_>, Vec<_>) =
+                list(&directory)?.into_iter().partition(|path| *path < first_kept);
+            if let [only] = &kept[..] {
+                // An operator may have removed a damaged original.
+                let is_copy = only.to_string_lossy().ends_with(&format!("{COPY}.{EXTENSION}"));
+                write(&directory, &read_file(only)?, if is_copy { "" } else { COPY })?;
+            }
+            older.iter().try_for_each(|path| remove_old(path))
         })
         .await
     }
@@ -329,6 +339,54 @@ mod tests {
         snapshots.store_own(snapshot(200)).await.unwrap();
         assert_eq!(snapshots.newest_own().unwrap(), Some(200));
         assert_eq!(snapshots.newest().await.unwrap().unwrap().meta, snapshot(200).meta);
+    }
+
+    fn damage(path: &Path) {
+        let mut bytes = fs::read(path).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(path, bytes).unwrap();
+    }
+
+    #[tokio::test]
+    async fn second_copy_takes_the_place_of_the_previous_snapshot() {
+        for origin in [OWN, ""] {
+            let directory = tempfile::tempdir().unwrap();
+            let files = || list(directory.path()).unwrap();
+            let snapshots = Snapshots::open(directory.path()).unwrap();
+            snapshots.store(snapshot(5)).await.unwrap();
+            snapshots.store_as(snapshot(20), origin).await.unwrap();
+            let original = files().remove(1);
+            for _ in 0..2 {
+                snapshots.keep_twice(20).await.unwrap();
+                assert_eq!(files()[1..], *std::slice::from_ref(&original));
+                assert_eq!(fs::read(&files()[0]).unwrap(), fs::read(&original).unwrap());
+            }
+            assert_eq!(snapshots.newest_own().unwrap(), (origin == OWN).then_some(20));
+
+            damage(&original);
+            let intact = newest_intact(directory.path(), &mut Vec::new()).unwrap().unwrap();
+            assert_eq!(intact.snapshot, "state at 20");
+            fs::remove_file(&original).unwrap();
+            snapshots.keep_twice(20).await.unwrap();
+            let copies = files();
+            assert_eq!(copies.len(), 2);
+
+            snapshots.store_own(snapshot(100)).await.unwrap();
+            assert!(!copies[0].exists() && files().len() == FILES_KEPT);
+        }
+    }
+
+    #[tokio::test]
+    async fn damaged_snapshot_is_not_copied_and_the_previous_one_stays() {
+        let directory = tempfile::tempdir().unwrap();
+        let snapshots = Snapshots::open(directory.path()).unwrap();
+        for index in [5, 20] {
+            snapshots.store_own(snapshot(index)).await.unwrap();
+        }
+        let files = list(directory.path()).unwrap();
+        damage(&files[1]);
+        assert_eq!(snapshots.keep_twice(20).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(list(directory.path()).unwrap(), files);
     }
 
     #[tokio::test]
