@@ -54,7 +54,7 @@ describe("an agent", { concurrency: 3 }, () => {
     const named = async () => {
       const { warnings, problems, degraded } = await nodes[0].status();
       const names = warnings.flatMap((line) => /^events wait .* the worker (\w+)/.exec(line)?.[1] ?? []).join();
-      return !/wait|worker/.test(problems) && !degraded && names;
+      return problems.join() === "only n1 votes: if it fails, the quorum is lost" && !degraded && names;
     };
     const isReported = async () =>
       (await named()) === "slow" && (await nodes[1].metric("flotilla_event_wait_seconds")) >= 5;

@@ -43,6 +43,16 @@ test("clients get the worker of their node while the workers stay even", async (
   });
 });
 
+test("a wave within the margin keeps the workers of its nodes, and a larger one at one node spreads", async (t) => {
+  const { greet } = await start(t, "0.1.6");
+  // Beyond nine clients for each node, a node that is ahead of the others can choose their workers.
+  const even = Array.from({ length: 27 }, (_, turn) => Math.floor(turn / 9));
+  assert.deepEqual(await Promise.all(even.map(greet)), even);
+  const counts = [9, 9, 9];
+  for (const worker of await Promise.all(Array.from({ length: 60 }, () => greet(0)))) counts[worker]++;
+  assert.ok(Math.max(...counts) <= 1.1 * Math.min(...counts) + 8 + 3, `${counts}`);
+});
+
 test("with 0.1.5, each node spreads its clients over all workers", async (t) => {
   const { greet } = await start(t, "0.1.5");
   assert.deepEqual([await greet(0), await greet(0), await greet(0)].sort(), [0, 1, 2]);

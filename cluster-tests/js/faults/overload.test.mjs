@@ -3,6 +3,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { COUNTED, TIMED } from "./overload/checks.mjs";
+import { KNOWN_FAILURES, sortFindings } from "./overload/known.mjs";
+import { OVERLOAD_ROWS } from "./overload/rows.mjs";
 
 /** One client sends 30 events, and a worker needs `ms` for each. */
 function recordOf(ms = 1000) {
@@ -14,7 +16,7 @@ function recordOf(ms = 1000) {
   return {
     choices: { handlers: "node", work: "computes", handover: "seamless" },
     jobs: [...events, { isLogin: true, ms: 0, sent: -1, acked: -1, connections, runs: [] }],
-    looks: events.map(({ acked }) => ({ at: acked, status: { problems: [], warnings: ["w1-1 is behind"] } })),
+    looks: events.map(({ acked }) => ({ at: acked, term: 1, status: { problems: [], warnings: ["w1-1 is behind"] } })),
     alerts: [{ alertname: "FlotillaWorkerOverloaded" }],
     memory: { "n1-1": { growth: 5 } },
     disruptions: [],
@@ -31,6 +33,8 @@ const reconnect = ({ choices }) => (choices.handover = "reconnect");
 const end = (process, cause, over) => (record) => record.disruptions.push({ process, cause, at: 9000, over });
 const kill = (process) => end(process, "SIGKILL", 9000);
 const silence = (count) => (record) => record.looks.slice(0, count).forEach(({ status }) => status.warnings.pop());
+const elect = ({ looks }) => (looks[20].term = 2);
+const block = (count) => (record) => record.looks.slice(-count).forEach((look) => delete look.status);
 
 const CASES = [
   ["a backlog alone", [], []],
@@ -51,6 +55,10 @@ const CASES = [
   ["a warning of an idle worker", [({ looks }) => looks[9].status.warnings.push("w2-1")], ["warnings"]],
   ["a missing alert", [({ alerts }) => alerts.pop()], ["warnings"]],
   ["a new warning that degrades", [({ looks }) => (looks[9].status.degraded = true)], ["verdict"]],
+  ["a few looks without a status", [block(15)], []],
+  ["too many looks without a status", [block(16)], ["verdict"]],
+  ["an election", [elect], ["elections"]],
+  ["an election after a stall of the machine", [elect, ({ looks }) => looks.splice(15, 4)], []],
   ["slower handlers", [(record) => Object.assign(record, recordOf(1300))], ["rate", "catchUp"]],
   ["a hung worker that is kept", [end("w2-1", "hang", 39_000)], ["hang"]],
 ];
@@ -68,3 +76,12 @@ for (const [name, changes, expected] of CASES) {
     );
   });
 }
+
+test("a known failure covers only its own finding, in its own row of the table", () => {
+  for (const { row } of KNOWN_FAILURES) assert.ok(OVERLOAD_ROWS.map(({ name }) => name).includes(row), row);
+  const findings = ["w1-1 has grown by 60 MiB", "w1-1 has grown by 160 MiB", "n1-1 has grown by 60 MiB"];
+  const { failures, known } = sortFindings("overload/node-waits-flood-kill-seamless-placed", findings);
+  assert.deepEqual(failures, findings.slice(1));
+  assert.match(known.join(), /^known failure: w1-1 has grown by 60 MiB, because/);
+  assert.deepEqual(sortFindings(OVERLOAD_ROWS[0].name, findings).failures, findings);
+});

@@ -27,16 +27,49 @@ async fn start(register: impl FnOnce(&Io)) -> TestNode {
     start_with("n1", Vec::new(), limit, register).await
 }
 
-#[tokio::test]
-async fn client_that_reads_nothing_does_not_delay_the_drain() {
-    let node = start(|io: &Io| drop(io.of("/"))).await;
-    let _client = node.connect().await;
-    // More data than the buffers of a stream can hold while the client does not read.
+/// No deadline of such a drain passes during a test.
+pub(crate) const ENDLESS_DRAIN: Duration = Duration::from_secs(3600);
+
+/// Sends each client of the node more data than the buffers of a stream can hold.
+pub(crate) async fn flood(node: &TestNode) {
     let text = "x".repeat(1 << 20);
     for _ in 0..32 {
-        node.io().emit("flood", &text).await.unwrap();
+        node.io().of("/").local().emit("flood", &text).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn client_that_reads_nothing_is_cut_off_before_the_drain_timeout() {
+    let ends = Notes::default();
+    let noting = ends.clone();
+    let node = start(move |io: &Io| {
+        io.of("/").on_disconnect(move || {
+            note(&noting, "end");
+            std::future::ready(())
+        });
+    })
+    .await;
+    let _client = node.connect().await;
+    flood(&node).await;
+    assert!(ends.lock().unwrap().is_empty(), "the flood alone must not end the socket");
     node.node.drain().await.unwrap();
+    assert_eq!(*ends.lock().unwrap(), ["end"]);
+}
+
+#[tokio::test]
+async fn client_that_reads_nothing_delays_no_other_client_in_a_drain() {
+    let limit = |config: &mut Config| config.drain_timeout = ENDLESS_DRAIN;
+    let node = start_with("n1", Vec::new(), limit, |io: &Io| drop(io.of("/"))).await;
+    let stalled = node.connect().await;
+    flood(&node).await;
+    let others = [node.connect().await, node.connect().await];
+    let drained = spawn(node.node.drain());
+    for mut client in others {
+        client.expect_closed().await;
+    }
+    drop(stalled);
+    until("the end of the drain", async || drained.is_finished().then_some(())).await;
+    drained.await.unwrap().unwrap();
 }
 
 #[tokio::test]

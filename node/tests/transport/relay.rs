@@ -19,7 +19,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::common::roaming::{Answer, Roamer, receive, send};
 use crate::common::{PATIENCE, TestNode, spawn, start_full, until};
-use crate::node::drain::{REFUSED, answer_late};
+use crate::node::drain::{ENDLESS_DRAIN, REFUSED, answer_late, flood};
 
 /// The reasons of all disconnects, on all nodes.
 type Ends = Arc<Mutex<Vec<String>>>;
@@ -580,21 +580,41 @@ async fn relayed_client_whose_events_always_overlap_gets_an_answer_to_each() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn relayed_client_that_reads_nothing_delays_no_drain() {
+async fn relayed_client_that_reads_nothing_is_cut_off_before_each_drain_timeout() {
     let cluster = Cluster::with(|config| config.drain_timeout = Duration::from_secs(20)).await;
-    let Cluster { nodes, at: [a, b, c], .. } = cluster;
-    let mut slow = Vec::new();
-    for entry in [b, c] {
-        let client = Roamer::open(a).await;
-        client.connect([b, c]).await;
-        let mut ws = Ws::upgrade(&client, entry, a).await;
-        // More data than the buffers of a stream can hold while the client does not read.
-        for _ in 0..20 {
-            ws.send(r#"42["flood",100]"#).await;
-        }
-        slow.push(ws);
-    }
-    let [owner, entry, _other] = nodes;
+    let [_, b, c] = cluster.at;
+    let _stalled = [relayed_client(&cluster, b).await, relayed_client(&cluster, c).await];
+    let Cluster { nodes: [owner, entry, _other], ends, .. } = cluster;
+    let ended = || ends.lock().unwrap().len();
+    flood(&owner).await;
+    assert_eq!(ended(), 0, "the flood alone must not end a socket");
     entry.node.drain().await.unwrap();
+    until("the end of one socket", async || (ended() == 1).then_some(())).await;
     owner.node.drain().await.unwrap();
+    assert_eq!(ended(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn relayed_client_that_reads_nothing_delays_no_other_client_in_a_drain() {
+    let cluster = Cluster::with(|config| config.drain_timeout = ENDLESS_DRAIN).await;
+    let stalled = relayed_client(&cluster, cluster.at[1]).await;
+    flood(&cluster.nodes[0]).await;
+    let mut other = relayed_client(&cluster, cluster.at[1]).await;
+    let [_owner, entry, _third] = cluster.nodes;
+    let drained = spawn(entry.node.drain());
+    assert_eq!(other.close_code().await, 1006);
+    drop((other, stalled));
+    until("the end of the drain", async || drained.is_finished().then_some(())).await;
+    drained.await.unwrap().unwrap();
+}
+
+/// A client of the first node, whose WebSocket goes through `entry`.
+async fn relayed_client(cluster: &Cluster, entry: SocketAddr) -> Ws {
+    let owner = cluster.at[0];
+    let client = Roamer::open(owner).await;
+    client.connect([entry, entry]).await;
+    let mut ws = Ws::upgrade(&client, entry, owner).await;
+    ws.send(r#"42["echo"]"#).await;
+    assert_eq!(ws.text().await, r#"42["echo"]"#);
+    ws
 }

@@ -8,7 +8,7 @@ import { hasWorkers } from "./rows.mjs";
  * @property {boolean} [isOfficial]
  * @property {import("./crowd.mjs").Job[]} jobs
  * @property {{server: string, process: string, cause: string, at: number, over: number}[]} disruptions
- * @property {{at: number, status?: object}[]} looks
+ * @property {{at: number, status?: object, term?: number}[]} looks only rows with long election timeouts note raft's term
  * @property {{[process: string]: {growth: number}}} memory in MiB
  * @property {number} began
  * @property {number} loadEnded
@@ -24,6 +24,9 @@ const WARNING_TIME = 15_000;
 
 /** For a reconnect, the move of a placement key, or the next ping. */
 const PAUSE = 5000;
+
+/** The looks are 2 s apart. After a longer gap, the whole machine may have stood still for an election timeout. */
+const STALL = 3500;
 
 /** The growth that the queues of docs/limits.md allow under these loads, in MiB. */
 const MEMORY = { webhook: 256, rust: 128, other: 48 };
@@ -150,6 +153,14 @@ export const COUNTED = {
     if (repeated.length > 0) yield `${repeated.length} events ran again, such as the job ${repeated[0].id}`;
   },
 
+  *elections({ looks, choices }) {
+    if (choices.middle === "restart") return;
+    const terms = looks.filter(({ term }) => term !== undefined);
+    const changed = terms.findIndex(({ term }) => term > terms[0].term);
+    const hasStalled = terms.slice(1, changed + 1).some(({ at }, before) => at - terms[before].at > STALL);
+    if (changed > 0 && !hasStalled) yield "the overload has caused an election";
+  },
+
   /** The application itself holds the events of handlers that wait, also on the official server. */
   *memory({ memory, choices }, official) {
     const bound = MEMORY[choices.handlers] ?? MEMORY.other;
@@ -179,7 +190,10 @@ export const TIMED = {
   },
 
   *verdict({ looks, disruptions }) {
-    const statuses = looks.flatMap(({ at, status }) => (at + PAUSE > disruptions[0]?.at ? [] : (status ?? [])));
+    const early = looks.filter(({ at }) => !(at + PAUSE > disruptions[0]?.at));
+    const statuses = early.flatMap(({ status }) => status ?? []);
+    if (2 * statuses.length < Math.max(early.length, 1))
+      yield `only ${statuses.length} of ${early.length} looks have a status, because the test's own process was blocked`;
     const isWrong = ({ problems, degraded, warnings }) =>
       problems?.length !== 0 || (degraded && !DEGRADING.test(warnings));
     const wrong = statuses.find(isWrong);

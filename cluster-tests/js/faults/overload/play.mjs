@@ -19,9 +19,12 @@ const CLIENTS = 30;
 /** The time between two looks at the status, the metrics and the memory. */
 export const LOOK_INTERVAL = 2000;
 
-/** No node fails in these rows. A starved machine must not cost the quorum, because that loses acks. */
+/**
+ * No node fails in these rows. A starved machine must not cost the quorum, because that loses acks. The lease and the
+ * elections are still shorter than the load, so a node that the load blocks fails the row.
+ */
 const STEADY_QUORUM = {
-  "cluster.lease": "30s",
+  "cluster.lease": "20s",
   "raft.propose_timeout": "30s",
   "raft.election_timeout_min": "4s",
   "raft.election_timeout_max": "8s",
@@ -224,6 +227,8 @@ export class Play extends Deployment {
     if (this.isOfficial) return;
     const before = performance.eventLoopUtilization();
     [look.status, look.series] = await Promise.all([this.running.at(-1).status(), scrape(this.nodes)]);
+    const terms = [...look.series].flatMap(([name, value]) => (name.startsWith("flotilla_raft_term{") ? value : []));
+    if (!IS_TIMED && terms.length > 0) look.term = Math.max(...terms);
     // Sending a flood can block this process until its own request has timed out. That says nothing about the node.
     const { active, utilization } = performance.eventLoopUtilization(before);
     if (!look.status.problems && active > LOOK_INTERVAL && utilization > 0.9) look.status = undefined;

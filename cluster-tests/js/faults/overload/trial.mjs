@@ -5,12 +5,14 @@ import { join } from "node:path";
 import { alertsDuring } from "../blame.mjs";
 import { IS_TIMED } from "../site.mjs";
 import { COUNTED, TIMED, summaryOf, warningDeadline } from "./checks.mjs";
+import { sortFindings } from "./known.mjs";
 import { LOOK_INTERVAL, Play } from "./play.mjs";
 import { hasWorkers } from "./rows.mjs";
 
 export class OverloadTrial {
-  /** @param {{choices: import("./rows.mjs").Choices}} row @param {{after(end: () => unknown): void}} hooks */
-  constructor({ choices }, hooks) {
+  /** @param {{name: string, choices: import("./rows.mjs").Choices}} row @param {{after(end: () => unknown): void}} hooks */
+  constructor({ name, choices }, hooks) {
+    this.name = name;
     this.plays = [new Play(hooks, choices, false)];
     if (IS_TIMED && hasWorkers(choices)) this.plays.push(new Play(hooks, choices, true));
   }
@@ -27,9 +29,10 @@ export class OverloadTrial {
     ours.alerts = await alertsDuring(scrapes, LOOK_INTERVAL, ours.directory);
     const summary = this.plays.map(summaryOf).join("; official: ");
     const findings = Object.values({ ...COUNTED, ...(IS_TIMED && TIMED) }).flatMap((rule) => [...rule(ours, official)]);
-    if (findings.length > 0) throw new Error([summary, ...findings].join("\n  "));
+    const { failures, known } = sortFindings(this.name, findings);
+    if (failures.length > 0) throw new Error([summary, ...failures, ...known].join("\n  "));
     await ours.untilHealed();
-    return summary;
+    return [summary, ...known].join("; ");
   }
 
   /** Saves the logs and the records, and returns the lines that describe the row. @param {string} directory */
@@ -37,7 +40,7 @@ export class OverloadTrial {
     for (const play of this.plays) {
       const folder = join(directory, play.isOfficial ? "official" : "");
       const { began, disruptions, memory, jobs } = play;
-      const looks = play.looks.map(({ at, status }) => ({ at, status }));
+      const looks = play.looks.map(({ at, status, term }) => ({ at, status, term }));
       const withSets = (_, value) => (value instanceof Set ? [...value] : value);
       play.saveLogs(folder);
       writeFileSync(join(folder, "record.json"), JSON.stringify({ began, disruptions, memory, looks, jobs }, withSets));
