@@ -63,6 +63,18 @@ async function savesDataFirst(t, link) {
   });
 }
 
+async function showsRecovered(t, link, isShown) {
+  await t.test(`a required check sees recovered as ${isShown}, and other handlers as true`, async () => {
+    for (const check of ["required", "optional"]) {
+      const { s } = await enter(link, { stage: 2, check, data: { clicks: 3 }, auth: { ...RECOVERY, does: "note" } });
+      link.send(["event", s, ["recovered"], 0, 1]);
+      // The handler replaces `data`. If it has taken the socket for a new one, the restored keys stay.
+      const data = isShown || check === "optional" ? { was_recovered: true } : { was_recovered: false, clicks: 3 };
+      assert.deepEqual((await link.take("ack"))[2], [data, true]);
+    }
+  });
+}
+
 async function hidesAuthKeys(t, link, isHidden) {
   await t.test(`connect ${isHidden ? "does not see" : "sees"} the keys that Flotilla adds to auth`, async () => {
     const own = { pid: "a1".repeat(20), offset: "20", flotilla: "yes" };
@@ -108,6 +120,7 @@ for (const MODE of ["worker", "threading", "flask"]) {
     if (MODE === "flask") return;
     await checksRecoveries(t, link);
     if (MODE === "worker") await savesDataFirst(t, link);
+    if (MODE === "worker") await showsRecovered(t, link, true);
     await hidesAuthKeys(t, link, true);
 
     await t.test("warns of an unnamed worker with other handlers", async () => {
@@ -120,7 +133,7 @@ for (const MODE of ["worker", "threading", "flask"]) {
     link.ws.terminate();
     link = await node.link({ ...WELCOME, compatibility: null });
     await hidesAuthKeys(t, link, false);
-    if (MODE === "worker") return;
+    if (MODE === "worker") return showsRecovered(t, link, false);
 
     await t.test("connect(sid, environ) admits a recovery and the client package", async () => {
       for (const auth of [RECOVERY, { flotilla: 1 }, { flotilla: 1, token: "token" }])

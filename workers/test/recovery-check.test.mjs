@@ -57,3 +57,36 @@ test("the data of a check precedes its admit", async (t) => {
     ["admit", 1],
   ]);
 });
+
+for (const [compatibility, check, isSkipped] of [
+  [null, "required", false],
+  ["0.1.5", "required", false],
+  ["0.1.5", "optional", true],
+  ["0.1.5", undefined, true],
+  ["0.1.6", "required", true],
+]) {
+  test(`with ${compatibility}, the check ${check} sees recovered as ${isSkipped}, and handlers as true`, async (t) => {
+    const connectionStateRecovery = { skipMiddlewares: check === "required" };
+    const { io, link } = await scriptedServer(t, { compatibility }, { connectionStateRecovery });
+    const seen = [];
+    const note = (socket, next) => {
+      seen.push(socket.recovered);
+      next?.();
+    };
+    io.use(note).use(note);
+    io.on("connection", (socket) => note(socket.on("anything", () => {})));
+    link.send(connectFrame(1, { stage: 2, check }));
+    await link.take("accept");
+    assert.deepEqual(seen, [isSkipped, isSkipped, true]);
+  });
+}
+
+test("with 0.1.5, a required check that replaces data keeps the other restored keys", async (t) => {
+  const { io, link } = await scriptedServer(t, { compatibility: "0.1.5" });
+  io.use((socket, next) => {
+    socket.data = { user: 8 };
+    next();
+  });
+  link.send(connectFrame(1, { stage: 2, auth: { pid: "pid" }, data: { user: 7, clicks: 3 }, check: "required" }));
+  assert.deepEqual((await link.take("data"))[2], { user: 8, clicks: 3 });
+});

@@ -4,7 +4,7 @@
 const { Adapter } = require("socket.io-adapter");
 const { debug } = require("./debug");
 const { flagBits, wholeMilliseconds } = require("./handle");
-const { behindGate, gate } = require("./life-cycle");
+const { behindGate, dropsLateEmit, gate } = require("./life-cycle");
 const { readMembers } = require("./members");
 const { encode, payloadBytes } = require("./payload");
 const { inParts } = require("./questions");
@@ -251,6 +251,7 @@ class ClusterAdapter extends Adapter {
   broadcast(packet, options) {
     /** @type {SocketHandle | undefined} */
     const sender = /** @type {any} */ (options.flags)?.[SENDER];
+    if (sender && dropsLateEmit(sender)) return;
     if (sender) options = { ...options, rooms: new Set([sender.id]) };
     if (packet.id === undefined && !sender?.isInRecoveryCheck) return this.emitToClients(packet, options);
     // With `connectionStateRecovery`, `socket.emit` comes here, also when it wants an ack.

@@ -19,6 +19,8 @@ const BEHAVIOURS = {
   heard_until_exit: "0.1.6",
   backlog_ends_with_link: "0.1.6",
   all_nest_hooks_awaited: "0.1.6",
+  check_sees_recovered: "0.1.6",
+  drain_ends_socket_emits: "0.1.7",
 };
 
 /** Applies without `compatibility`. It never changes, so that an upgrade disturbs no program. */

@@ -6,7 +6,7 @@ const { keepContext } = require("./async-context");
 const { debug } = require("./debug");
 const { observeException, reportDropped } = require("./dropped-events");
 const { PacketType } = require("./engine");
-const { Cause, Origin, Phase, end, enter, gate } = require("./life-cycle");
+const { Cause, Origin, Phase, dropsLateEmit, end, enter, gate } = require("./life-cycle");
 const { encode, payloadBytes } = require("./payload");
 const { PendingAcks } = require("./pending-acks");
 const { NOTES_KEY, SavedData, takeNotes } = require("./saved-data");
@@ -235,6 +235,7 @@ class SocketHandle {
     if (packet.type === PacketType.DISCONNECT) return this.disconnect(false);
     if (packet.type !== PacketType.EVENT && packet.type !== PacketType.ACK) return;
     if (gate(this.worker, packet.id === undefined ? "emit" : "ack", this) === "drop") return;
+    if (packet.type === PacketType.EVENT && this.hasEnded && dropsLateEmit(this)) return;
     const { connection, link } = this;
     // Socket.IO drops a volatile packet while it is writing the previous packet.
     if (flags.volatile && connection.writtenAt === link.step) return;

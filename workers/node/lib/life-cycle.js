@@ -3,7 +3,7 @@
 
 const { AsyncLocalStorage } = require("node:async_hooks");
 const { debug } = require("./debug");
-const { atMost } = require("./timers");
+const { atMost, performance } = require("./timers");
 const { warnNow, warnOnce } = require("./warnings");
 
 /** @import { SocketHandle } from "./handle" */
@@ -85,6 +85,26 @@ function reachesHandedOver({ link, observables, worker }, effect) {
       "A call on a socket was dropped, because the socket was handed over. To reach it, use io.to(socket.id)",
     );
   return false;
+}
+
+/**
+ * Whether an emit on a socket of a stopped worker is dropped. Its timers would double the messages of the next worker.
+ * @param {SocketHandle} handle
+ */
+function dropsLateEmit({ cause, dispatcher, link, worker }) {
+  const isHeard = cause === Cause.HANDED_OVER && link.isLingering && link === worker.link;
+  if (!isHeard || performance.now() < dispatcher.stoppedAt + worker.options.drainTimeout) return false;
+  const isDropped = worker.behaviours.has("drain_ends_socket_emits");
+  const outcome = isDropped
+    ? "Such emits are dropped"
+    : 'The client may get each message twice; compatibility = "0.1.7" drops such emits';
+  warnNow(
+    "late emit",
+    `This stopped worker still emits on a socket that it has handed over, and FLOTILLA_WORKER_DRAIN_TIMEOUT has passed. ${outcome}. ` +
+      "A stop runs no disconnect handler, so clear the socket's timers at SIGTERM, or call process.exit() after `await io.close()`. " +
+      "For an emit that must arrive, use io.to(socket.id)",
+  );
+  return isDropped;
 }
 
 /** @param {SocketHandle} handle */
@@ -210,4 +230,4 @@ function unfinishedDisconnect(id) {
   return ended && atMost(RETURN_WAIT_MS, ended);
 }
 
-module.exports = { Cause, Origin, Phase, behindGate, end, enter, gate, runFor, unfinishedDisconnect };
+module.exports = { Cause, Origin, Phase, behindGate, dropsLateEmit, end, enter, gate, runFor, unfinishedDisconnect };

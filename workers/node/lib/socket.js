@@ -78,7 +78,7 @@ class Socket extends RenamableSocket {
    */
   emit(...args) {
     const handle = Socket.findHandle(this);
-    if (!handle || (this.id === handle.id && !handle.isInRecoveryCheck)) return super.emit(...args);
+    if (!handle || (this.id === handle.id && !handle.isInRecoveryCheck && !handle.hasEnded)) return super.emit(...args);
     this.flags[SENDER] = handle;
     try {
       return super.emit(...args);
@@ -255,6 +255,22 @@ async function followHandlers(handle) {
   handle.accept();
 }
 
+/**
+ * Older middleware skips recovered sockets, to spare its database at a handover. It must not skip a required check.
+ * @param {Socket} socket
+ * @returns {() => void} shows the recovery, and restores the keys of a `data` that the middleware has replaced
+ */
+function hideRecovery(socket) {
+  const restored = socket.data;
+  socket.recovered = false;
+  return () => {
+    socket.recovered = true;
+    const { data } = socket;
+    if (!Object.isExtensible(data) || data === restored) return;
+    for (const key of Object.keys(restored)) if (!(key in data)) data[key] = restored[key];
+  };
+}
+
 /** @param {any} namespace */
 function hookNamespace(namespace) {
   const { _doConnect, run, emitReserved } = Object.getPrototypeOf(namespace);
@@ -270,9 +286,12 @@ function hookNamespace(namespace) {
   namespace.run = (socket, proceed) => {
     const handle = handleOf(socket);
     socket.recovered = handle.recovered;
+    const hidesRecovery = handle.check === "required" && !handle.worker.behaviours.has("check_sees_recovered");
+    const reveal = hidesRecovery ? hideRecovery(socket) : undefined;
     const findChanges = namespace._fns.length > 0 ? watchHandshake(socket.handshake) : undefined;
     /** @param {Error | undefined} error */
     const decide = (error) => {
+      reveal?.();
       const handshake = error ? undefined : findChanges?.();
       if (handshake) handle.addNotes({ handshake });
       if (!error && !handle.hasEnded) socket._adoptId();

@@ -27,6 +27,7 @@ BEHAVIOURS = {
     "disconnect_in_surviving_worker": "0.1.5",
     "emit_suspends": "0.1.5",
     "backlog_ends_with_link": "0.1.6",
+    "check_sees_recovered": "0.1.6",
     "local_disconnect": "0.1.6",
     "heard_until_exit": "0.1.6",
     "hidden_auth_keys": "0.1.6",
@@ -35,6 +36,7 @@ BEHAVIOURS = {
     "underscore_headers": "0.1.6",
     # If the path of the `ASGIApp` is unknown, handshakes pass the HTTP middleware at the nodes' `engine.path`.
     "middleware_at_engine_path": "0.1.6",
+    "drain_ends_socket_emits": "0.1.7",
 }
 # Programs without the setting rely on this version, so it never changes.
 DEFAULT_VERSION = "0.1.4"

@@ -120,6 +120,9 @@ class Dispatcher:
                 self._sockets[number] = socket
                 if details_of(frame).get("check"):
                     self.parts.checks.begin(number, details_of(frame))
+                # An older `connect` skips recovered sockets for handovers, and must not skip a required check.
+                if details_of(frame).get("check") == "required":
+                    socket.recovered = self.compatibility.has("check_sees_recovered")
                 self._spawn(self._admit(socket))
             case ["namespace", question, name, *_]:
                 self.outbox.send("verdict", question, None if name in self._handlers else "Invalid namespace")
@@ -199,6 +202,7 @@ class Dispatcher:
         self.events.finish(number)
 
     async def _admit(self, socket: Socket) -> None:
+        restored = socket.data
         try:
             if socket.namespace not in self._handlers:
                 raise RefusedError("Invalid namespace")
@@ -209,6 +213,10 @@ class Dispatcher:
             return self._end_socket(socket, Cause.REFUSED)
         self._sent_back.pop(socket.id, None)
         if socket.number in self.parts.checks.open:
+            if not socket.recovered and socket.data is not restored and isinstance(socket.data, dict):
+                # `connect` has taken the socket for a new one.
+                socket.data.update(restored | socket.data)
+            socket.recovered = True
             # From `admit` on, other workers can fetch the socket.
             self.save_data()
         self.parts.checks.end(socket.number, is_admitted=True)
@@ -279,7 +287,7 @@ class Dispatcher:
         pass
 
     def note_drained(self) -> None:
-        pass
+        self.parts.late_emits.note_drain(self.compatibility)
 
     def awaits_rooms(self) -> bool:
         return False

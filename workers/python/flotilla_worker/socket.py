@@ -8,6 +8,7 @@ from typing import Any
 from .confirmations import Confirmation, Confirmations
 from .drains import OLD_NODE_PAUSE, Drains
 from .guests import OwnRoom
+from .late_emits import LateEmits
 from .life import GONE, Effect, Fate, Life, Origin, Phase, fate
 from .outbox import Outbox
 from .payload import DIRECT, Frame, encode_args, encode_frame, room_names, socket_frame, to_json
@@ -25,6 +26,7 @@ class LinkParts:
         """`note_emit` gets the target of each emit."""
         self.drains = Drains(outbox, log)
         self.checks = RecoveryChecks(outbox)
+        self.late_emits = LateEmits(outbox)
         self.note_emit = note_emit
         # `DIRECT`, or 0 at an old node.
         self.direct_flag = 0
@@ -80,7 +82,7 @@ class Socket:
 
     def emit(self, event: str, *args: object, direct: bool = False) -> None:
         """With `direct`, the packet skips the log. It arrives sooner, but recovery does not replay it."""
-        if fate(Effect.EMIT) is Fate.DROP:
+        if fate(Effect.EMIT) is Fate.DROP or (self._life.cause and self._link.late_emits.drops(self._life)):
             return
         flags = self._link.direct_flag if direct else 0
         payload = encode_args((event, *args))

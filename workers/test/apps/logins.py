@@ -29,7 +29,9 @@ if MODE == "worker":
                 socket.save_data()
                 await asyncio.sleep(0.1)
             case "note":
-                socket.data["user"] = 7
+                socket.data = {"was_recovered": socket.recovered}
+
+    worker.on("recovered")(lambda socket: (socket.data, socket.recovered))
 
     asyncio.run(worker.run())
 elif MODE == "flask":
