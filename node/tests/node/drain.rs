@@ -30,6 +30,14 @@ async fn start(register: impl FnOnce(&Io)) -> TestNode {
 /// No deadline of such a drain passes during a test.
 pub(crate) const ENDLESS_DRAIN: Duration = Duration::from_secs(3600);
 
+/// Only the drain ends a client that reads nothing, because no ping is due during a test.
+pub(crate) fn without_pings(drain_timeout: Duration) -> impl Fn(&mut Config) {
+    move |config: &mut Config| {
+        config.drain_timeout = drain_timeout;
+        config.engine.ping_interval = Duration::from_secs(3600);
+    }
+}
+
 /// Sends each client of the node more data than the buffers of a stream can hold.
 pub(crate) async fn flood(node: &TestNode) {
     let text = "x".repeat(1 << 20);
@@ -42,7 +50,7 @@ pub(crate) async fn flood(node: &TestNode) {
 async fn client_that_reads_nothing_is_cut_off_before_the_drain_timeout() {
     let ends = Notes::default();
     let noting = ends.clone();
-    let node = start(move |io: &Io| {
+    let node = start_with("n1", Vec::new(), without_pings(DRAIN_TIMEOUT), move |io: &Io| {
         io.of("/").on_disconnect(move || {
             note(&noting, "end");
             std::future::ready(())
@@ -58,7 +66,7 @@ async fn client_that_reads_nothing_is_cut_off_before_the_drain_timeout() {
 
 #[tokio::test]
 async fn client_that_reads_nothing_delays_no_other_client_in_a_drain() {
-    let limit = |config: &mut Config| config.drain_timeout = ENDLESS_DRAIN;
+    let limit = without_pings(ENDLESS_DRAIN);
     let node = start_with("n1", Vec::new(), limit, |io: &Io| drop(io.of("/"))).await;
     let stalled = node.connect().await;
     flood(&node).await;

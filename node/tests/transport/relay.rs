@@ -19,7 +19,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::common::roaming::{Answer, Roamer, receive, send};
 use crate::common::{PATIENCE, TestNode, spawn, start_full, until};
-use crate::node::drain::{ENDLESS_DRAIN, REFUSED, answer_late, flood};
+use crate::node::drain::{ENDLESS_DRAIN, REFUSED, answer_late, flood, without_pings};
 
 /// The reasons of all disconnects, on all nodes.
 type Ends = Arc<Mutex<Vec<String>>>;
@@ -581,7 +581,7 @@ async fn relayed_client_whose_events_always_overlap_gets_an_answer_to_each() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relayed_client_that_reads_nothing_is_cut_off_before_each_drain_timeout() {
-    let cluster = Cluster::with(|config| config.drain_timeout = Duration::from_secs(20)).await;
+    let cluster = Cluster::with(without_pings(Duration::from_secs(20))).await;
     let [_, b, c] = cluster.at;
     let _stalled = [relayed_client(&cluster, b).await, relayed_client(&cluster, c).await];
     let Cluster { nodes: [owner, entry, _other], ends, .. } = cluster;
@@ -596,7 +596,7 @@ async fn relayed_client_that_reads_nothing_is_cut_off_before_each_drain_timeout(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relayed_client_that_reads_nothing_delays_no_other_client_in_a_drain() {
-    let cluster = Cluster::with(|config| config.drain_timeout = ENDLESS_DRAIN).await;
+    let cluster = Cluster::with(without_pings(ENDLESS_DRAIN)).await;
     let stalled = relayed_client(&cluster, cluster.at[1]).await;
     flood(&cluster.nodes[0]).await;
     let mut other = relayed_client(&cluster, cluster.at[1]).await;
