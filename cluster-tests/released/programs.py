@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Builds the programs of each release against the current crate: its examples, its tests, its docs, and api.rs.
+"""Builds api.rs and the programs of each release against the current crate: its examples, its tests and its docs.
 
 programs.py build             needs `make programs`
 programs.py run [FILTER...]   runs the code in the docs, and the tests of the examples or those that match
@@ -38,10 +38,9 @@ def unpack(commit: str) -> None:
     subprocess.run(["tar", "-xC", folder], input=archive, check=True)
 
 
-def write_library(commit: str, package: Path) -> None:
+def write_library(package: Path) -> None:
     """As modules of one library, the examples are checked without the cost of a program for each."""
-    lines = [f'#[path = "{HERE / commit}/api.rs"] mod api;']
-    lines += [f'#[path = "{path}"] mod example_{path.stem};' for path in sorted(package.glob("examples/*.rs"))]
+    lines = [f'#[path = "{path}"] mod example_{path.stem};' for path in sorted(package.glob("examples/*.rs"))]
     (package / "examples.rs").write_text("\n".join(lines))
 
 
@@ -100,16 +99,22 @@ def runs_examples(commit: str) -> bool:
     return commit in (first, last) or os.environ.get("LONG") == "1"
 
 
+def api_compiles() -> bool:
+    """This needs no Git history."""
+    output = ["--crate-type=lib", "--emit=metadata", f"--out-dir={ROOT}/target/released"]
+    return subprocess.run(["rustc", *FLAGS, *output, HERE / "api.rs"], cwd=ROOT).returncode == 0
+
+
 def build(commit: str) -> bool:
     package = package_of(commit)
     stamp = package / "built"
-    inputs = [HERE / commit / "api.rs", *HERE.glob("programs.*")]
+    inputs = [*HERE.glob("programs.*")]
     inputs += [Path(flag.split("=", 2)[2]) for flag in FLAGS if flag.startswith("--extern=")]
     state = "\n".join(f"{path} {path.stat().st_mtime_ns}" for path in inputs) + f"\n{runs_examples(commit)}"
     if stamp.exists() and stamp.read_text() == state:
         return True
     unpack(commit)
-    write_library(commit, package)
+    write_library(package)
     write_docs(commit, package)
     if not (package / "tests/main.rs").exists():
         join_tests(package / "tests")
@@ -144,6 +149,8 @@ def main() -> int:
     step, threads = {"build": (build, os.cpu_count()), "run": (run, 1)}[sys.argv[1]]
     with ThreadPoolExecutor(threads) as pool:
         failed = [commit for commit, passed in zip(commits, pool.map(step, commits), strict=True) if not passed]
+    if step is build and not api_compiles():
+        failed.append("api.rs")
     for commit in failed:
         print(f"the programs of {commit} fail")
     return 1 if failed else 0

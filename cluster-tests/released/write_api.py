@@ -1,8 +1,8 @@
-"""Prints `api.rs`: a program that names every public path of a release, and lists all fields and variants.
+"""Extends `api.rs`: a program that names every public path of each release, and lists all fields and variants.
 
-    write_api.py flotilla.json [--open]
+    write_api.py flotilla.json
 
-The input is rustdoc's JSON; README.md has the command. With --open, the program allows further fields and variants.
+The input is rustdoc's JSON; README.md has the command. Only lines that no earlier release has are added.
 """
 
 import json
@@ -14,7 +14,7 @@ from typing import Any
 Item = dict[str, Any]
 
 CRATE = json.loads(Path(sys.argv[1]).read_text())
-IS_OPEN = "--open" in sys.argv
+API = Path(__file__).with_name("api.rs")
 # Only the code that the macros of the same version generate names these.
 MACRO_MODULES = ("glue", "api_macro", "controller_macro")
 
@@ -48,7 +48,7 @@ def paths(module: Item, prefix: str) -> Iterator[tuple[str, Item | None]]:
 
 
 def is_open(of: Item) -> bool:
-    return IS_OPEN or "non_exhaustive" in of["attrs"]
+    return "non_exhaustive" in of["attrs"]
 
 
 def pattern(path: str, of: Item) -> str:
@@ -86,15 +86,22 @@ def checks(path: str, of: Item) -> Iterator[str]:
         yield f"const _: () = {{ use {path} as T; fn check(value: T) {{ {body} }} }};"
 
 
-def main() -> None:
-    print("// Written by write_api.py. It must compile with every later version: do not edit it.")
+def statements() -> Iterator[str]:
     seen: set[int] = set()
     for path, target in sorted(paths(item(CRATE["root"]), "flotilla"), key=lambda found: found[0]):
-        print(f"use {path} as _;")
+        yield f"use {path} as _;"
         if target and target["id"] not in seen:
             seen.add(target["id"])
-            for line in checks(path, target):
-                print(line)
+            yield from checks(path, target)
+
+
+def main() -> None:
+    lines = API.read_text().splitlines()
+    heading = f"// {CRATE['crate_version']}"
+    if heading in lines:
+        sys.exit(f"{API} already has the release {CRATE['crate_version']}")
+    new = [line for line in statements() if line not in lines]
+    API.write_text("\n".join([*lines, "", heading, *new, ""]))
 
 
 main()

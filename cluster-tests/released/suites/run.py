@@ -100,7 +100,7 @@ def parse_options() -> argparse.Namespace:
 def main() -> int:
     started, options = time.monotonic(), parse_options()
     table = tomllib.loads((HERE / "suites.toml").read_text())
-    if missing := {path.parent.name for path in HERE.parent.glob("*/api.rs")} - set(table["releases"].values()):
+    if missing := {path.parent.name for path in HERE.parent.glob("*/state.json")} - set(table["releases"].values()):
         raise PlanError(f"add the release {' '.join(missing)} to suites.toml")
     # Releases share files and entries of expected-failures.toml, so the plan needs the whole history.
     if reason := next(filter(None, map(lacks_sources, table["releases"])), None):

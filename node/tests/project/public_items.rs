@@ -20,7 +20,7 @@ const FEATURE: &str = "feature = \"planted-bugs\"";
 
 type Names = BTreeSet<String>;
 
-/// What the files `api.rs` of the releases name.
+/// What `api.rs` of the releases names.
 struct Released {
     /// The last part of each path.
     items: Names,
@@ -37,8 +37,7 @@ fn captures(pattern: &Regex, text: &str) -> Names {
 impl Released {
     fn read() -> Self {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cluster-tests/released");
-        let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path().join("api.rs"));
-        let text: String = files.filter_map(|file| fs::read_to_string(file).ok()).collect();
+        let text = fs::read_to_string(folder.join("api.rs")).unwrap();
         let [item, word, arms, variant, field] =
             [r"(\w+) as _;", r"(\w+)", r"match value \{(.*?)=>", r"T::(\w+)", r"(\w+): _"]
                 .map(|pattern| Regex::new(pattern).unwrap());
