@@ -240,11 +240,17 @@ class Rollouts(unittest.TestCase):
             self.assertEqual(self.kubelet.secrets(), secrets)
 
     def test_release_of_0_1_5_keeps_its_compatibility(self):
-        chart = released_chart("0.1.5", self.enterContext(tempfile.TemporaryDirectory()))
-        self.upgrade({"settings": {"compatibility": "0.1.5"}}, chart=chart)
+        self.upgrade_with_compatibility_of("0.1.5")
+
+    def test_release_of_0_1_6_keeps_its_compatibility(self):
+        self.upgrade_with_compatibility_of("0.1.6")
+
+    def upgrade_with_compatibility_of(self, version):
+        chart = released_chart(version, self.enterContext(tempfile.TemporaryDirectory()))
+        self.upgrade({"settings": {"compatibility": version}}, chart=chart)
         secrets = self.kubelet.secrets()
         self.upgrade({}, "--reuse-values")
-        self.assertEqual(self.variable("COMPATIBILITY"), "0.1.5")
+        self.assertEqual(self.variable("COMPATIBILITY"), version)
         self.assertEqual(self.kubelet.secrets(), secrets)
 
     def test_subchart_of_0_1_2_is_not_renamed(self):

@@ -73,7 +73,8 @@ const node = await startNode([
 await until("the first event of presence", () => requests > 0);
 
 async function call(/** @type {string} */ name, /** @type {object} */ body, headers = {}) {
-  const response = await fetch(`http://${node.push}/v1/${name}`, { method: "POST", headers, body: JSON.stringify(body) });
+  const marked = JSON.stringify(body, (_key, value) => (typeof value === "bigint" ? `bigint ${value}` : value));
+  const response = await fetch(`http://${node.push}/v1/${name}`, { method: "POST", headers, body: marked.replace(/"bigint (\d+)"/g, "$1") });
   if (!response.ok) throw new Error(await response.text());
   return response.json();
 }
@@ -112,6 +113,14 @@ async function grantByCalls(/** @type {string[]} */ ...names) {
   await call("reconnect", { to: targets[1] });
 }
 
+/** The filter has an id that JavaScript would round. It must not select the user with the next lower id. */
+async function emitToLargeId(/** @type {string[]} */ ...names) {
+  await Promise.all(names.map(logIn));
+  const ids = [2n ** 53n, 2n ** 53n + 1n];
+  for (const [at, user] of names.entries()) await call("set_session", { to: { namespace, session: { user } }, set: { account: ids[at] } });
+  await call("emit", { to: { namespace, everyone: true, session: { account: ids[1] } }, event: "invoice" });
+}
+
 const [ann, bob, cat, dan] = await Promise.all(["ann", "bob", "cat", "dan"].map(logIn));
 // Cat is away, and Dan has left a room that is named after his socket.
 cat.io.engine.close();
@@ -119,6 +128,7 @@ await bob.emitWithAck("join", dan.id);
 dan.disconnect();
 await changeRights("eve", "fay", "gus");
 await grantByCalls("kim", "lee");
+await emitToLargeId("oda", "pam");
 // So many rooms that the cluster forgets the first ones.
 for (let number = 0; number < 70; number++) {
   await bob.emitWithAck("join", `room ${number}`);
@@ -139,6 +149,7 @@ await until("the next snapshot", async () => {
 // The first round is in the snapshots, and this one in the log after them.
 await changeRights("hal", "ivy", "joe");
 await grantByCalls("max", "ned");
+await emitToLargeId("rex", "sue");
 // `inspect` leaves out the last entry, because no later one records its commit.
 await bob.emitWithAck("increment", "count");
 await node.kill();

@@ -17,6 +17,7 @@ pub const V0_1_2: Release = Release { commit: "b0d1682f", level: 3 };
 pub const V0_1_3: Release = Release { commit: "2e9e23e7", level: 4 };
 pub const V0_1_4: Release = Release { commit: "18187299", level: 5 };
 pub const V0_1_5: Release = Release { commit: "489b8fb5", level: 6 };
+pub const V0_1_6: Release = Release { commit: "b7ceb755", level: 7 };
 
 impl Release {
     /// The folder with what the release has written.

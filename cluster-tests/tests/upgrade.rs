@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
-use cluster_tests::released::{Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5};
+use cluster_tests::released::{Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6};
 use cluster_tests::{traffic, wait};
 use flotilla::raft::state::FeatureLevel;
 use serde_json::{Value, json};
@@ -123,6 +123,12 @@ async fn cluster_of_0_1_4_is_upgraded_and_rolled_back_under_load_and_loses_nothi
 }
 
 #[tokio::test]
+async fn cluster_of_0_1_5_is_upgraded_with_its_compatibility_and_loses_nothing() {
+    LocalSet::new().run_until(story_with(V0_1_5, Route::Direct, "0.1.5")).await;
+}
+
+#[tokio::test]
+#[ignore = "`make upgrades-test` runs it"]
 async fn cluster_of_0_1_5_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing() {
     LocalSet::new().run_until(story_with(V0_1_5, Route::WithRollback, "0.1.5")).await;
 }
@@ -131,6 +137,17 @@ async fn cluster_of_0_1_5_is_upgraded_and_rolled_back_with_its_compatibility_and
 #[ignore = "`make upgrades-test` runs it"]
 async fn cluster_of_0_1_5_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
     LocalSet::new().run_until(story(V0_1_5, Route::WithRollback)).await;
+}
+
+#[tokio::test]
+async fn cluster_of_0_1_6_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing() {
+    LocalSet::new().run_until(story_with(V0_1_6, Route::WithRollback, "0.1.6")).await;
+}
+
+#[tokio::test]
+#[ignore = "`make upgrades-test` runs it"]
+async fn cluster_of_0_1_6_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_6, Route::WithRollback)).await;
 }
 
 /// A rollback more than doubles the restarts. So `make test-all` rolls back only to the oldest and
@@ -188,8 +205,14 @@ async fn cluster_of_0_1_4_is_upgraded_with_parcels_in_use_and_loses_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "`make upgrades-test` runs it"]
 async fn cluster_of_0_1_5_is_upgraded_with_parcels_in_use_and_loses_nothing() {
     LocalSet::new().run_until(story_with_parcels(V0_1_5)).await;
+}
+
+#[tokio::test]
+async fn cluster_of_0_1_6_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+    LocalSet::new().run_until(story_with_parcels(V0_1_6)).await;
 }
 
 async fn story_with_parcels(release: Release) {
@@ -342,6 +365,11 @@ async fn data_of_0_1_4_opens_whole() {
 #[tokio::test]
 async fn data_of_0_1_5_opens_whole() {
     data_opens_whole(V0_1_5).await;
+}
+
+#[tokio::test]
+async fn data_of_0_1_6_opens_whole() {
+    data_opens_whole(V0_1_6).await;
 }
 
 async fn data_opens_whole(release: Release) {

@@ -9,10 +9,6 @@ import { workerEnvironment } from "../lib/manual-configs.mjs";
 import { KEY } from "../push/push.mjs";
 import { MAX_AGE, hasWorkers, settingsOf } from "./setups.mjs";
 
-/** The feature levels of the last release, and of this version. */
-const LAST_LEVEL = 6;
-const CURRENT_LEVEL = 7;
-
 /** After this time, the operator interrupts a rebalance. The nodes then need a moment to notice. */
 const REBALANCE_TIME = 14_000;
 const REBALANCE_END = 4000;
@@ -150,7 +146,12 @@ export class Site extends Deployment {
 
   /** Waits until all nodes are ready and vote, and all workers are linked. */
   async untilWhole() {
-    for (const node of this.nodes) await this.untilReady(node, this.setup.releasedNodes ? LAST_LEVEL : CURRENT_LEVEL);
+    const levels = [];
+    for (const node of this.nodes) {
+      await this.untilReady(node);
+      levels.push(await node.metric("flotilla_known_feature_level"));
+    }
+    for (const node of this.nodes) await this.untilReady(node, Math.min(...levels));
     for (const worker of this.workers) await this.nodeOf(worker);
   }
 

@@ -149,11 +149,11 @@ describe("the package on nodes", { concurrency: true }, () => {
   before(async () => (browser = await launch()));
   after(() => browser?.close());
 
-  for (const release of [undefined, "0.1.3", ...(IS_TIMED || process.env.LONG ? ["0.1.4", "0.1.5"] : [])]) {
+  for (const release of [undefined, "0.1.3", ...(IS_TIMED || process.env.LONG ? ["0.1.4", "0.1.5", "0.1.6"] : [])]) {
     test(`of ${release ?? "this version"}`, { concurrency: true }, async (t) => {
       const program = release ? releasedProgram(t, release) : FLOTILLA;
       if (!program) return;
-      const isCurrent = !release || release === "0.1.5";
+      const isCurrent = !["0.1.3", "0.1.4"].includes(release);
       const settings = isCurrent ? { ...PUBLISH, ...(release && { compatibility: release }) } : {};
       const site = await startSite(t, browser, program, settings);
       const run = ([name, body]) => t.test(name, { timeout: 300_000 }, (t) => body(t, site, isCurrent));

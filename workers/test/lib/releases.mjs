@@ -13,6 +13,7 @@ export const RELEASES = {
   "0.1.3": "2e9e23e7",
   "0.1.4": "18187299",
   "0.1.5": "489b8fb5",
+  "0.1.6": "b7ceb755",
 };
 
 export const NEWEST_RELEASE = Object.keys(RELEASES).at(-1);
