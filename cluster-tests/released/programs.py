@@ -75,7 +75,8 @@ def passes(commit: str, program: str, *arguments: str) -> bool:
         "CARGO_BIN_EXE_flotilla": str(ROOT / "target/programs/flotilla"),
         "CARGO_MANIFEST_DIR": str(package),
         "CARGO_PKG_NAME": "released",
-        "CARGO_PKG_VERSION": "0.0.0",
+        # The tests of a release take it as their `compatibility`.
+        "CARGO_PKG_VERSION": next(version for version in RELEASES if RELEASES[version] == commit),
     }
     command = [program, *(FLAGS if program in ("rustc", "rustdoc") else []), *arguments]
     done = subprocess.run(command, cwd=package, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
