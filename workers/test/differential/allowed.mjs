@@ -100,7 +100,8 @@ export const ALLOWED = {
   callsAfterHandover: {
     link: "upgrading.md#behaviour-of-016",
     quote: "These calls reach nobody",
-    avoids: (_call, { plan, isStopping }) => Boolean(isStopping) && plan.setup.compatibility !== "newest",
+    avoids: (_call, { plan, isStopping }) =>
+      Boolean(isStopping) && ["none", "0.1.5"].includes(plan.setup.compatibility),
   },
   /** Without the newer behaviour, the interpreter changes no rooms when its handlers run again after a handover. */
   secondRun: {

@@ -21,7 +21,7 @@ export class Client {
     this.namespace = namespace;
     this.label = auth.label;
     this.socket = connection.socket(namespace, { auth });
-    this.socket.onAny((event, ...args) => this.#receive(event, this.#withoutOffset(args)));
+    this.socket.onAny((event, ...args) => this.#receive(event, this.#withoutOffset(event, args)));
     this.socket.on("connect", () => (this.id = this.socket.id));
     this.socket.on("connect_error", ({ message, data }) => this.#receive("connect_error", [message, data]));
     this.socket.on("disconnect", (reason) => this.#receive("disconnect", [reason]));
@@ -49,9 +49,10 @@ export class Client {
     return within(`the end of ${this.label}`, ended);
   }
 
-  /** With recovery, the official client takes a string at the end of an event as the offset. */
-  #withoutOffset(args) {
-    return this.socket._pid && typeof args.at(-1) === "string" ? args.slice(0, -1) : args;
+  /** With recovery, the official client takes a string at the end of an event as the offset. A check may send `null`. */
+  #withoutOffset(event, args) {
+    const isOffset = typeof args.at(-1) === "string" || (args.at(-1) === null && event.endsWith(" of the check"));
+    return this.socket._pid && isOffset ? args.slice(0, -1) : args;
   }
 
   #receive(event, args) {

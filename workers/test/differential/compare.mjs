@@ -47,12 +47,13 @@ function facts(observation, setup) {
 /**
  * @param {Observation} official
  * @param {Observation} ours
+ * @param {string[]} names of the two systems
  * @returns {string[]} the lines that describe the differences
  */
-export function differences(official, ours, setup) {
+export function differences(official, ours, setup, [first, second]) {
   const expected = facts(official, setup);
   const actual = facts(ours, setup);
   return Object.keys(expected)
     .filter((name) => !isDeepStrictEqual(expected[name], actual[name]))
-    .flatMap((name) => [`${name}:`, `  official: ${text(expected[name])}`, `  Flotilla: ${text(actual[name])}`]);
+    .flatMap((name) => [`${name}:`, `  ${first}: ${text(expected[name])}`, `  ${second}: ${text(actual[name])}`]);
 }

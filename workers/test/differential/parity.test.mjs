@@ -1,15 +1,25 @@
-// Drawn programs have the same results on workers as on official servers with Redis. See README.md.
+// Drawn programs have the same results on workers as on official servers with Redis, and as on the last release. See README.md.
 
 import assert from "node:assert/strict";
 import { randomInt } from "node:crypto";
 import { test } from "node:test";
+import { NEWEST_RELEASE, RELEASES, hasSources, releasedProgram } from "../lib/releases.mjs";
 import { search } from "./search.mjs";
 import { CHOICES, choicesOf, hasHandovers, setupOf } from "./setups.mjs";
 
-const { SEED, SETUP, MINUTES, PROGRAMS_PER_SEED } = process.env;
+const { SEED, SETUP, MINUTES, PROGRAMS_PER_SEED, AGAINST, TESTED } = process.env;
 
 /** The run of CI. Each language has both systems. */
 const SHORT = { seeds: [11, 69, 401, 686, 2656], programs: 6 };
+/** What CI compares with the last release. Each language has both values of `compatibility`, and both kinds of recovery. */
+const SHORT_WITH_RELEASE = [
+  [11, "language=node system=moved compatibility=none recovery=checked"],
+  [69, "language=node system=moved compatibility=newest recovery=unchecked"],
+  [401, "language=python system=moved compatibility=none recovery=unchecked"],
+  [686, "language=python system=moved compatibility=newest recovery=checked"],
+];
+const SHORT_PROGRAMS_WITH_RELEASE = 2;
+const hasEnoughChecks = (actions) => actions["recover with a check"] >= 5;
 const PROGRAMS_OF_LONG_RUN = 60;
 
 const words = (text) => text?.match(/[^\s,]+/g) ?? [];
@@ -32,10 +42,40 @@ test("the fixed seeds have each value of each choice", () => {
     assert.deepEqual(new Set(setups.flatMap((setup) => setup[name] ?? [])), new Set(values));
 });
 
-test("drawn programs have the results that they have on official servers", async (t) => {
+/** Runs the programs of a seed on a release and on ours: with the release's `compatibility`, and with none. */
+async function compareWithRelease(t, seed, wanted, count, isEnough) {
+  const release = AGAINST || NEWEST_RELEASE;
+  const drawn = setupOf(seed, wanted);
+  const isFixed = wanted.some((choice) => choice.startsWith("compatibility="));
+  for (const compatibility of isFixed ? [drawn.compatibility] : ["newest", "none"]) {
+    const choices = choicesOf({ ...drawn, compatibility });
+    await t.test(`seed ${seed} on ${release}: ${choices}`, async (t) => {
+      for (const version of [release, TESTED].filter(Boolean))
+        if (!releasedProgram(t, version) || !hasSources(t, version)) return;
+      const setup = { ...drawn, compatibility: compatibility === "newest" ? release : compatibility };
+      const { programs, steps, actions, failure } = await search(
+        setup,
+        seed,
+        count,
+        { release, tested: TESTED },
+        isEnough,
+      );
+      t.diagnostic(`${programs} programs, ${steps} steps, actions: ${JSON.stringify(actions)}`);
+      const options = `SEED=${seed} SETUP="${choices}" AGAINST=${release}${TESTED ? ` TESTED=${TESTED}` : ""}`;
+      if (failure) assert.fail(`${failure}\nRepeat it: make parity-test ${options}`);
+      if (isEnough) assert.ok(isEnough(actions), "this seed has too few checks, so choose another");
+    });
+  }
+}
+
+test("drawn programs have the results that they have on official servers, and on the last release", async (t) => {
+  const references = ["official", ...Object.keys(RELEASES)];
+  assert.ok(!AGAINST || references.includes(AGAINST), `AGAINST must be one of ${references.join(", ")}`);
   const usual = SEED || MINUTES ? PROGRAMS_OF_LONG_RUN : SHORT.programs;
   const count = PROGRAMS_PER_SEED ? number("PROGRAMS_PER_SEED", PROGRAMS_PER_SEED) : usual;
   for (const seed of chosenSeeds()) {
+    if ((SEED || MINUTES) && AGAINST !== "official") await compareWithRelease(t, seed, words(SETUP), count);
+    if (AGAINST && AGAINST !== "official") continue;
     const setup = setupOf(seed, words(SETUP));
     await t.test(`seed ${seed}: ${choicesOf(setup)}`, async (t) => {
       const { programs, steps, actions, verdicts, failure } = await search(setup, seed, count);
@@ -49,5 +89,10 @@ test("drawn programs have the results that they have on official servers", async
       for (const [kind, isNeeded] of Object.entries(needs))
         assert.ok(actions[kind] || !isNeeded, `this seed has no action "${kind}", so choose another`);
     });
+  }
+  if (SEED || MINUTES || AGAINST === "official") return;
+  for (const [seed, choices] of SHORT_WITH_RELEASE) {
+    if (SETUP || PROGRAMS_PER_SEED) await compareWithRelease(t, seed, [...words(choices), ...words(SETUP)], count);
+    else await compareWithRelease(t, seed, words(choices), SHORT_PROGRAMS_WITH_RELEASE, hasEnoughChecks);
   }
 });

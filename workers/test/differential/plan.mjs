@@ -11,6 +11,7 @@ import { commute } from "./overlap.mjs";
  * @property {"main" | "dynamic"} [namespace]
  * @property {object[]} [calls]
  * @property {Action[]} [handlers] that run at once
+ * @property {{ calls: object[], ban?: string, ms: number, meanwhile: Action }} [check] of a connect or a recovery
  */
 
 const CONFIRMATION = { on: "server", method: "confirmRooms", args: [], awaits: true };
@@ -85,7 +86,7 @@ export class Plan {
   }
 
   /** A process makes calls while a client is offline. The client returns to its worker. */
-  #recovery({ socket: pick, via, place, calls }) {
+  #recovery({ socket: pick, via, place, calls, check }) {
     const canRecover = ({ label, namespace, connection }) =>
       namespace === "main" && !this.connected.some((other) => other.connection === connection && other.label !== label);
     const socket = choose(this.connected.filter(canRecover), pick);
@@ -93,11 +94,20 @@ export class Plan {
     return [
       { kind: "offline", label: socket.label },
       ...this.#withCalls("process", { place, namespace: "main", offline: socket.label }, calls),
-      { kind: "recover", label: socket.label, place: socket.place, via },
+      { kind: "recover", label: socket.label, place: socket.place, via, check: this.#check(check, socket) },
     ];
   }
 
-  #connect({ place, via, namespace: pick, sharesConnection, transport, scripts }) {
+  /** Without `script`, the check's emits count as the step's, so their order with the missed packets is compared. */
+  #check(check, { label, place, namespace }, script) {
+    if (!check) return undefined;
+    const caller = { place: check.meanwhile.place, namespace };
+    const calls = this.#calls({ ...caller, label, script: "meanwhile" }, check.meanwhile.calls);
+    const own = this.#calls({ label, place, namespace, script }, check.calls);
+    return { ...check, calls: own, meanwhile: { kind: "process", ...caller, calls } };
+  }
+
+  #connect({ place, via, namespace: pick, sharesConnection, transport, scripts, check: drawnCheck }) {
     const label = `#${this.sockets.length + 1}`;
     const namespace = choose(this.program.namespaces, pick);
     // The client would reuse the object of a socket that has ended.
@@ -113,6 +123,7 @@ export class Plan {
     };
     this.sockets.push({ ...socket, isRefused: scripts.isRefused });
     const plan = (script, before) => this.#calls({ ...socket, script }, scripts[script] ?? [], before);
+    const check = this.#check(drawnCheck, socket, "check");
     const middleware = plan("middleware");
     const planned = {
       ...scripts,
@@ -122,7 +133,7 @@ export class Plan {
       onDisconnect: plan("onDisconnect"),
       repeatsRoomChanges: this.setup.compatibility !== "none",
     };
-    return { kind: "connect", ...socket, via, beside: host?.label, scripts: planned };
+    return { kind: "connect", ...socket, via, beside: host?.label, scripts: planned, check };
   }
 
   #withCalls(kind, caller, drawn, before) {

@@ -1,5 +1,6 @@
 // Plays the steps of one program on one system, and observes the result of each.
 
+import { setTimeout as delay } from "node:timers/promises";
 import { PATIENCE, until } from "../lib/until.mjs";
 import { Client, openConnection } from "./client.mjs";
 
@@ -19,6 +20,7 @@ const mapValues = (value, convert) => JSON.parse(JSON.stringify(value), (_key, i
 const toBuffer = (value) => (value?.$bytes === undefined ? value : Buffer.from(value.$bytes, "hex"));
 
 let lastProgram = 0;
+let lastCheck = 0;
 
 export class Player {
   #system;
@@ -49,12 +51,12 @@ export class Player {
 
   /** @type {Record<string, (action: any) => Promise<unknown> | unknown>} */
   #actions = {
-    connect: ({ label, place, via, namespace, beside, transport, scripts }) => {
+    connect: ({ label, place, via, namespace, beside, transport, scripts, check }) => {
       const connection =
         this.#clients.get(beside)?.connection ?? openConnection(this.#system.addressOf(place, via), transport);
       const client = new Client(connection, this.#namespaces[namespace], { label, ...this.#withIds(scripts) });
       this.#clients.set(label, client);
-      return client.connect();
+      return this.#connect(client, place, check);
     },
     leave: ({ label }) => this.#clients.get(label).socket.disconnect(),
     close: ({ label }) => this.#clients.get(label).closeTransport(),
@@ -84,16 +86,33 @@ export class Player {
       const hasEnded = (reports) => !reports.some(({ sockets }) => sockets.includes(client.id));
       await this.#untilReports(`the end of ${label} in its worker`, hasEnded);
     },
-    recover: async ({ label, place, via }) => {
+    recover: async ({ label, place, via, check }) => {
       if (this.#system.isOfficial) return;
       await this.#system.barrier.pass(this.#connected, false);
       const client = this.#clients.get(label);
       client.connection.uri = this.#system.addressOf(place, via).url;
       client.socket.auth = { ...client.socket.auth, middleware: [], onConnect: [] };
-      await client.connect();
+      await this.#connect(client, place, check);
       if (!client.socket.recovered) this.#log.push({ origin: label, what: "recovered", value: false });
     },
   };
+
+  /** A check makes its calls, and then waits until the calls of `meanwhile` have had their effects. */
+  async #connect(client, place, check) {
+    const number = check && ++lastCheck;
+    client.socket.auth = { ...client.socket.auth, check: number };
+    if (!check) return client.connect();
+    const app = this.#system.apps[place];
+    const others = this.#connected;
+    await app.command("prepareCheck", { number, calls: check.calls, ban: check.ban });
+    const accompany = async () => {
+      await until(`the check of ${client.label}`, () => app.command("isCheckWaiting", { number }));
+      await this.#actions.process(check.meanwhile);
+      await Promise.all([this.#system.barrier.pass(others, false), delay(check.ms)]);
+      await app.command("finishCheck", { number });
+    };
+    await Promise.all([client.connect(), accompany()]);
+  }
 
   #untilReports(what, isDone) {
     return until(what, async () => {

@@ -36,5 +36,12 @@ const PRINTERS = {
   recover: ({ label, via }, { routing }) => `${label} recovers${routing === "pinned" ? ` through node ${via}` : ""}`,
 };
 
+function printCheck({ calls, ban, ms, meanwhile }) {
+  const parts = [calls.length > 0 && printCalls(calls), `waits ${ms} ms`, ban && `refuses ${ban}`].filter(Boolean);
+  const during = meanwhile.calls.length > 0 ? `\n    during the check, ${PRINTERS.process(meanwhile)}` : "";
+  return `\n    check: ${parts.join("; ")}${during}`;
+}
+
 /** @param {import("./plan.mjs").Action} action */
-export const printAction = (action, setup) => PRINTERS[action.kind](action, setup);
+export const printAction = (action, setup) =>
+  PRINTERS[action.kind](action, setup) + (action.check ? printCheck(action.check) : "");

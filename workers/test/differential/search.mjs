@@ -1,6 +1,7 @@
 // Looks for a program that fails, and shrinks it.
 
 import fc from "fast-check";
+import { programsWithChecks } from "./draw/checks.mjs";
 import { programs } from "./draw/programs.mjs";
 import { Trial } from "./trial.mjs";
 
@@ -11,16 +12,19 @@ const keyOf = ({ first, steps, ...rest }, length) => JSON.stringify([rest, [...f
 
 /**
  * @param {import("./setups.mjs").Setup} setup
+ * @param {import("./trial.mjs").Versions} [versions]
+ * @param {(actions: Record<string, number>) => boolean} [isEnough] until it holds, up to ten times as many programs run
  * @returns {Promise<{ programs: number, steps: number, actions: object, verdicts: object, failure?: string }>} the counts are those before the shrinking
  */
-export async function search(setup, seed, count) {
-  const trial = new Trial(setup);
+export async function search(setup, seed, count, versions = {}, isEnough = () => true) {
+  const trial = new Trial(setup, versions);
   const result = { programs: 0, steps: 0 };
   const passed = new Set();
   let smallest;
   let deadline = Infinity;
 
   async function passes(program) {
+    if (!smallest && result.programs >= count && isEnough(trial.actionCounts)) return true;
     // A program ends at its first difference, so the steps behind that do not matter.
     if (smallest && keyOf(program, smallest.steps) === smallest.key) return false;
     if (Date.now() > deadline || passed.has(keyOf(program, smallest?.steps))) return true;
@@ -35,8 +39,9 @@ export async function search(setup, seed, count) {
 
   try {
     await trial.start();
-    const property = fc.asyncProperty(programs(setup), passes);
-    const { failed, errorInstance } = await fc.check(property, { seed, numRuns: count, unbiased: true });
+    const property = fc.asyncProperty((versions.release ? programsWithChecks : programs)(setup), passes);
+    const numRuns = isEnough({}) ? count : 10 * count;
+    const { failed, errorInstance } = await fc.check(property, { seed, numRuns, unbiased: true });
     if (failed && !smallest) throw errorInstance;
   } finally {
     await trial.stop();

@@ -3,6 +3,7 @@
 import { Cluster, path, until } from "../lib/cluster.mjs";
 import { COMPATIBILITY } from "../lib/compatibility.mjs";
 import { startRedis } from "../lib/redis.mjs";
+import { programOf, unpackRelease } from "../lib/releases.mjs";
 import { App } from "./app.mjs";
 import { Barrier } from "./barrier.mjs";
 import { PLACES, isWorker } from "./setups.mjs";
@@ -18,10 +19,18 @@ export class System {
   #cleanups = [];
   #redis;
   #handovers = 0;
+  #packages = PACKAGES;
 
-  /** @param {import("./setups.mjs").Setup} setup where `system` can also be "official" */
-  constructor(setup) {
+  /**
+   * @param {import("./setups.mjs").Setup} setup where `system` can also be "official"
+   * @param {string} [release] whose program and packages run in place of today's
+   */
+  constructor(setup, release) {
     this.setup = setup;
+    this.name = release ?? (this.isOfficial ? "official" : "Flotilla");
+    if (!release) return;
+    this.#cluster.programs = PLACES.map(() => programOf(release));
+    this.#packages = unpackRelease(release, this.#cluster.directory);
   }
 
   get firstNode() {
@@ -74,9 +83,9 @@ export class System {
       ...(system === "moved" ? moved : { FLOTILLA_ADAPTER: "keep" }),
       FLOTILLA_PUSH_KEY: this.#cluster.key,
       FLOTILLA_WORKER_NAME: routing === "pinned" ? `worker-${place}` : `worker-${place}-${this.#handovers}`,
-      PACKAGES,
-      NODE_OPTIONS: `--require "${PACKAGES}/node/register.js"`,
-      PYTHONPATH: `${PACKAGES}/python`,
+      PACKAGES: this.#packages,
+      NODE_OPTIONS: `--require "${this.#packages}/node/register.js"`,
+      PYTHONPATH: `${this.#packages}/python`,
     });
   }
 

@@ -1,7 +1,8 @@
-// Runs programs on the official system and on ours, step by step, until the first difference.
+// Runs programs on the official system or on a release, and on ours, step by step, until the first difference.
 
 import { forOfficial } from "./allowed.mjs";
 import { differences } from "./compare.mjs";
+import { corrected, forRelease, isAvoidedStep } from "./corrected.mjs";
 import { Plan } from "./plan.mjs";
 import { Player } from "./player.mjs";
 import { printAction } from "./print.mjs";
@@ -9,19 +10,25 @@ import { System } from "./system.mjs";
 import { Verdicts } from "./verdicts.mjs";
 import { isWorker } from "./setups.mjs";
 
+/**
+ * @typedef {object} Versions
+ * @property {string} [release] takes the place of the official system
+ * @property {string} [tested] a release that takes the place of today's version
+ */
+
 /** Like `Promise.all`, but nothing still runs after a failure. */
 async function both(promises) {
   const results = await Promise.allSettled(promises);
   const failed = results.findIndex(({ status }) => status === "rejected");
   if (failed < 0) return results.map(({ value }) => value);
   const { reason } = results[failed];
-  throw new Error(`${failed === 0 ? "the official system" : "Flotilla"} has failed: ${reason.stack}`, {
+  throw new Error(`${failed === 0 ? "the reference" : "the tested system"} has failed: ${reason.stack}`, {
     cause: reason,
   });
 }
 
 export class Trial {
-  /** @type {System[]} the official one, and ours */
+  /** @type {System[]} the reference, and ours */
   #systems = [];
   #verdicts;
   steps = 0;
@@ -29,15 +36,24 @@ export class Trial {
   actionCounts = {};
   verdictCounts = { recipients: 0, reached: 0, none: 0 };
 
-  /** @param {import("./setups.mjs").Setup} setup */
-  constructor(setup) {
+  /** The actions of the last step, and the observations of both systems. */
+  lastStep;
+
+  /**
+   * @param {import("./setups.mjs").Setup} setup
+   * @param {Versions} versions
+   */
+  constructor(setup, { release, tested }) {
     this.setup = setup;
+    this.release = release;
+    this.tested = tested;
   }
 
   async start() {
-    this.#systems = [new System({ ...this.setup, system: "official" }), new System(this.setup)];
+    const reference = this.release ? this.setup : { ...this.setup, system: "official" };
+    this.#systems = [new System(reference, this.release), new System(this.setup, this.tested)];
     await both(this.#systems.map((system) => system.start()));
-    this.#verdicts = new Verdicts(this.#systems[1], this.verdictCounts);
+    if (!this.release) this.#verdicts = new Verdicts(this.#systems[1], this.verdictCounts);
   }
 
   /** @returns {Promise<{ report: string, steps: number } | undefined>} a failure, and the number of steps up to it */
@@ -49,10 +65,11 @@ export class Trial {
     let steps = 0;
     let found = [];
     try {
-      await this.#verdicts.beginProgram();
+      await this.#verdicts?.beginProgram();
       for (const step of [...program.first, ...program.steps].slice(0, maxSteps)) {
         steps += 1;
         const actions = plan.actionsOf(step);
+        if (isAvoidedStep(actions, this.release, this.setup)) continue;
         lines.push(...actions.map((action) => `  ${printAction(action, this.setup)}`));
         if (actions.length > 0) found = await this.#compareStep(players, actions, plan);
         if (found.length > 0) break;
@@ -68,13 +85,17 @@ export class Trial {
 
   async #compareStep([official, ours], actions, plan) {
     this.steps += 1;
-    for (const { kind } of actions) this.actionCounts[kind] = (this.actionCounts[kind] ?? 0) + 1;
-    const rewritten = actions.map((action) => forOfficial(action, plan));
-    const compare = async (observations) => [
-      ...differences(...observations, this.setup),
-      ...(await this.#verdicts.differences(observations[1], plan, actions)),
+    for (const kind of actions.map(({ kind, check }) => (check ? `${kind} with a check` : kind)))
+      this.actionCounts[kind] = (this.actionCounts[kind] ?? 0) + 1;
+    const rewritten = actions.map((action) =>
+      this.release ? forRelease(action, this.release, this.setup) : forOfficial(action, plan),
+    );
+    const names = this.#systems.map(({ name }) => name);
+    const compare = async ([expected, actual]) => [
+      ...differences(corrected(expected, actions, this.release), actual, this.setup, names),
+      ...((await this.#verdicts?.differences(actual, plan, actions)) ?? []),
     ];
-    this.#verdicts.beginStep();
+    this.#verdicts?.beginStep();
     let observations = await both([official.play(rewritten), ours.play(actions)]);
     let found = await compare(observations);
     // A difference counts only if it outlasts a further barrier.
@@ -82,7 +103,9 @@ export class Trial {
       observations = await both([official.settle(), ours.settle()]);
       found = await compare(observations);
     }
+    this.lastStep = { actions, observations };
     plan.state = observations[0].sockets;
+    if (!this.#verdicts) return found;
     const first = plan.connected.find(({ place }) => isWorker(this.setup, place));
     if (first && !this.#verdicts.hasSocket) await this.#verdicts.watchSocket(first.label, ours.idOf(first.label));
     return found;

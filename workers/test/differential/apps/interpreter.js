@@ -31,6 +31,8 @@ const log = [];
 let runningScripts = 0;
 /** The joins and leaves that have not returned. */
 let openChanges = 0;
+/** By the number in `auth.check`. A worker does not know those of its predecessor, and so does not repeat them. */
+const checks = new Map();
 
 const note = (origin, what, value) => log.push(JSON.parse(JSON.stringify({ origin, what, value })));
 
@@ -118,9 +120,20 @@ function runAtConnect(socket, calls) {
   return run(label, socket.recovered ? repeated : calls, socket.nsp, socket);
 }
 
+async function passesCheck(socket) {
+  const { label, check: number } = socket.handshake.auth;
+  const check = checks.get(number);
+  if (!check) return true;
+  await run(label, check.calls, socket.nsp, socket);
+  check.isWaiting = true;
+  await check.finished;
+  return !check.ban || (check.ban === "unless recovered" && socket.recovered);
+}
+
 async function admit(socket, next) {
   const { label, middleware, isRefused } = socket.handshake.auth;
   await subscribed();
+  if (!(await passesCheck(socket))) return next(new Error("banned"));
   await runAtConnect(socket, middleware);
   next(isRefused ? Object.assign(new Error("refused"), { data: { label } }) : undefined);
 }
@@ -186,6 +199,12 @@ const COMMANDS = {
     await subscribed();
     await run("step", calls, namespace, namespace.sockets.get(id));
   },
+  prepareCheck(check) {
+    check.finished = new Promise((resolve) => (check.finish = resolve));
+    checks.set(check.number, check);
+  },
+  isCheckWaiting: ({ number }) => checks.get(number).isWaiting,
+  finishCheck: ({ number }) => checks.get(number).finish(),
   /** The application gets the signal after the handover. No mark follows these calls, so a confirmation does. */
   async runAfterSignal(script) {
     const signal = once(process, "SIGTERM");

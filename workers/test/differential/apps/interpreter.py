@@ -65,6 +65,8 @@ running_scripts: set[object] = set()
 # The scripts that are inside a join or a leave.
 changing_scripts: set[object] = set()
 will_recover: set[str] = set()
+# By the number in `auth["check"]`. A worker does not know those of its predecessor, and so does not repeat them.
+checks: dict[int, dict[str, Any]] = {}
 awaits_signal = False
 
 
@@ -185,6 +187,14 @@ async def connect(namespace: str, sid: str, environ: dict[str, Any], auth: dict[
     if namespace in WITNESSES:
         return
     scripts[sid] = auth
+    if check := checks.get(auth.get("check", 0)):
+        await run(auth["label"], check["calls"], namespace, sid)
+        check["isWaiting"] = True
+        while "isFinished" not in check:
+            await result_of(sio.sleep(0.005))
+        if "ban" in check:
+            del scripts[sid]
+            raise socketio.exceptions.ConnectionRefusedError("banned")
     if auth["isRefused"]:
         await run(auth["label"], auth["middleware"], namespace, sid)
         del scripts[sid]
@@ -291,6 +301,14 @@ async def obey(command: str, details: dict[str, Any]) -> object:
             return await start()
         case "run":
             return await run("step", details["calls"], details["namespace"], details.get("id"))
+        case "prepareCheck":
+            checks[details["number"]] = details
+            return None
+        case "isCheckWaiting":
+            return "isWaiting" in checks[details["number"]]
+        case "finishCheck":
+            checks[details["number"]]["isFinished"] = True
+            return None
         case "runAfterSignal":
             return await run_after_signal(**details)
         case "mark":
