@@ -70,6 +70,7 @@ pub use log_config::{LogConfig, LogFormat};
 pub use options::{AdminOptions, ListenOptions};
 pub use report::SettingsReport;
 pub(crate) use report::log_warnings;
+pub(crate) use sources::Reader;
 pub use table::FullConfig;
 
 /// The settings that version 0.1.1 has. They are the field `base` of a [`FullConfig`], which has

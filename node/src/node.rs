@@ -164,6 +164,9 @@ impl Node {
         let ends_empty = full.selected_release().has(Behaviour::EmptySessionsEndFirst)
             && !config.session.required;
         io.limit_sessions(full.max_session_total_bytes, ends_empty);
+        if let Some(recovery) = full.recovery {
+            io.recover_all_namespaces(recovery);
+        }
         if let Some(rules) = full.publish_rules() {
             io.let_clients_publish(rules);
         }

@@ -105,6 +105,27 @@ test(`a node accepts the printed settings, SEED=${SEED}`, (t) => {
   });
 });
 
+test("a worker prints the key for all namespaces if its node knows it, and never takes a check away", () => {
+  const printed = (option, namespaces, settings) =>
+    differingSettings({ connectionStateRecovery: option }, namespaces, settings);
+  const [checked, own] = [{ max_age: 120_000, skip_middlewares: false }, 'namespaces."/".recovery'];
+  const off = { recovery: false, recovery_exceptions: [] };
+  assert.equal(printed({}, ["/", "*"], {}), '[namespaces."/"]\nrecovery = {}');
+  assert.equal(printed({ skipMiddlewares: true }, ["/", "*"], off), "[recovery]");
+  assert.equal(printed({ skipMiddlewares: true }, ["/", "*"], { ...off, recovery: checked }), "");
+  assert.equal(printed({}, ["/"], { ...off, recovery_exceptions: ["/"] }), "", "direct delivery");
+  const named = { ...off, [own]: checked, recovery_exceptions: ["/"] };
+  assert.equal(printed({}, ["/"], named), "");
+  assert.equal(printed({ maxDisconnectionDuration: 5 }, ["*"], named), '[recovery]\nmax_age = "5ms"');
+  assert.match(printed({ maxDisconnectionDuration: 5, skipMiddlewares: true }, ["/"], named), /middlewares = false/);
+});
+
+test("a printed table resets the keys in which only the node differs from the default", () => {
+  const settings = { "engine.cors": { origin: "*", credentials: true } };
+  const printed = differingSettings({ cors: { origin: "https://a.test" } }, [], settings);
+  assert.match(printed, /^cors = \{ credentials = false, origin = .*a\.test/m);
+});
+
 test(`the printed settings allow no origin and no credentials that the option refuses, SEED=${SEED}`, () => {
   const allowsNoMore = fc.property(corsOptions, oneOf(...PAGES), (given, page) => {
     const headers = {};

@@ -9,7 +9,7 @@ import { Deployment } from "../lib/deployment.mjs";
 
 export async function planSite(t, settings) {
   const site = new Deployment(t);
-  await site.planNodes(3, { ...PATIENT, "raft.durability": "os", "namespaces./.recovery.max_age": "5m", ...settings });
+  await site.planNodes(3, { ...PATIENT, "raft.durability": "os", "recovery.max_age": "5m", ...settings });
   return site;
 }
 

@@ -31,6 +31,9 @@ export const hasLogins = ({ tokens, production }) => Boolean(tokens) && !product
 /** Whether the nodes pass events between clients. @param {Setup} setup */
 export const hasPublish = ({ production }) => !production;
 
+/** The main namespace has a table of its own. The other has the one for all namespaces, unless a node does not know that. */
+const recoveryKey = ({ namespace, releasedNodes }) => (namespace === "/" || releasedNodes ? `namespaces.${namespace}.recovery` : "recovery");
+
 /** `max_age` of the recovery. It exceeds the longest fault together with the clients' longest delay. */
 export const MAX_AGE = 25_000;
 
@@ -71,7 +74,7 @@ export const CHOICES = {
     fits: ({ releasedNodes }, version) => !releasedNodes || version !== NEWEST_COMPATIBILITY,
   },
   namespace: { values: ["/", "/recoverable"] },
-  recovery: { values: SWITCH, settings: (_, { namespace }) => ({ [`namespaces.${namespace}.recovery.max_age`]: `${MAX_AGE}ms` }) },
+  recovery: { values: SWITCH, settings: (_, setup) => ({ [`${recoveryKey(setup)}.max_age`]: `${MAX_AGE}ms` }) },
   transports: { values: ["websocket", "polling", "upgrading", "mixed"] },
   retries: { values: SWITCH },
   pythonClients: { values: SWITCH },

@@ -30,7 +30,7 @@ use super::packets::encoder::Encoder;
 use super::packets::list_cache::ListCache;
 use super::peer_lags::PeerLags;
 use super::postponed_ends::PostponedEnds;
-use super::recovery::RecoveryConfig;
+use super::recovery::{RecoveryConfig, WindowLimit};
 use super::unconfirmed_packets::UnconfirmedPackets;
 use crate::compatibility::{Behaviour, Compatibility};
 use crate::errors::ErrorKind;
@@ -130,6 +130,16 @@ impl Cluster {
         name: &Namespace,
         mode: DeliveryMode,
         recovery: Option<RecoveryConfig>,
+    ) -> Arc<Adapter> {
+        self.adapter_with_window(name, mode, recovery.map(|config| (config, WindowLimit::Own)))
+    }
+
+    /// The same, for a window that may share its limit.
+    pub(crate) fn adapter_with_window(
+        self: &Arc<Self>,
+        name: &Namespace,
+        mode: DeliveryMode,
+        recovery: Option<(RecoveryConfig, WindowLimit)>,
     ) -> Arc<Adapter> {
         let mut adapters =
             self.adapters.write().expect("nothing panics while it holds the adapters");

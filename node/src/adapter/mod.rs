@@ -64,6 +64,7 @@ pub use packets::outbox::{Outbox, OutboxLimits, OutboxPolicy, OutboxSize, Pushed
 pub(crate) use packets::packet_charge::TotalCharge;
 pub use packets::projection::{Part, Projector};
 pub use recovery::RecoveryConfig;
+pub(crate) use recovery::WindowLimit;
 pub use recovery::claim::Claim;
 
 // The names of version 0.1.0.

@@ -36,8 +36,12 @@ pub(crate) struct DevFlags {
 
 impl SettingsReport {
     /// Like [`read`](Self::read), with the presets. Creates the secrets at the first call.
-    pub(crate) fn read_for_dev(args: &Args, flags: DevFlags) -> Result<Self, ConfigError> {
-        let own = Self::read(args)?;
+    pub(crate) fn read_for_dev(
+        args: &Args,
+        files: &[PathBuf],
+        flags: DevFlags,
+    ) -> Result<Self, ConfigError> {
+        let own = Self::read_files(args, files, Reader::Node)?;
         let lacks = |key: &str| !own.given.contains(key);
         if flags.no_workers && !lacks("apps") && !own.config.has_push_app {
             let problem = "must have push for --no-workers; remove one of the two".to_owned();
@@ -81,7 +85,7 @@ impl SettingsReport {
             source: Source::Flag,
         });
         let mut settings =
-            merge_with(args, variables::of_process()?, presets.collect(), Reader::Node)?;
+            merge_with(args, files, variables::of_process()?, presets.collect(), Reader::Node)?;
         let config = &mut settings.config;
         if flags.no_tokens {
             config.auth = AuthConfig::default();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::presence_checks::check_presence;
 use super::publish_checks::check_publish;
-use super::setting_checks::{SettingProblem, require};
+use super::setting_checks::{SettingProblem, check_recovery_limits, require};
 use super::table::{FullConfig, SETTINGS};
 use super::{App, Config, ConfigError};
 use crate::auth::MayJoin;
@@ -84,6 +84,8 @@ impl FullConfig {
     pub(super) fn find_invalid_setting(&self) -> Result<(), SettingProblem> {
         let Self { base, push, auth, .. } = self;
         check_development(self)?;
+        // First, because namespaces inherit these values.
+        self.recovery.iter().try_for_each(|it| check_recovery_limits("recovery", it))?;
         base.find_invalid_setting()?;
         for (section, checked) in [("push", push.check()), ("auth", auth.check())] {
             checked.or_else(|error| {

@@ -34,6 +34,7 @@ pub(super) fn all_keys() -> Vec<String> {
     on.base.engine.cookie = Some(CookieConfig::default());
     on.base.engine.cors = Some(CorsConfig::default());
     let recovery = Some(RecoveryConfig::default());
+    on.recovery = recovery;
     on.base.namespaces.insert("/".to_owned(), NamespaceConfig { recovery, ..Default::default() });
     let mut keys = Vec::new();
     for Row { path, .. } in [off, on].iter().flat_map(rows) {

@@ -25,7 +25,7 @@ const TABLES: &[(&str, &str)] = &[
     ("engine.path", "Engine.IO: transports and heartbeats"),
     ("socketio.connect_timeout", "Socket.IO"),
     ("session.sources", "Sessions"),
-    ("namespaces", "Namespaces"),
+    ("recovery", "Namespaces"),
     ("log.filter", "Logging"),
     ("admin_ui.username", "Admin UI"),
     ("gateway.address", "Gateway for workers"),

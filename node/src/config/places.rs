@@ -12,7 +12,8 @@ use super::{ConfigError, error_texts};
 /// A later source overrides an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Source {
-    File,
+    /// With the index among the files.
+    File(usize),
     Environment,
     Flag,
 }
@@ -26,17 +27,23 @@ pub(super) struct Override {
 }
 
 pub(super) struct Places {
-    file: Option<SettingsFile>,
+    files: Vec<SettingsFile>,
     overrides: BTreeMap<String, Override>,
 }
 
 impl Places {
-    pub(super) fn new(file: Option<SettingsFile>) -> Self {
-        Self { file, overrides: BTreeMap::new() }
+    pub(super) fn new(files: Vec<SettingsFile>) -> Self {
+        Self { files, overrides: BTreeMap::new() }
     }
 
     pub(super) fn add(&mut self, set: Override) {
         self.overrides.insert(set.key.clone(), set);
+    }
+
+    /// Gives `key` the place of the key from which it has its value.
+    pub(super) fn inherit(&mut self, key: String, from: &str) {
+        let text = self.text_of(from).unwrap_or_default().to_owned();
+        self.add(Override { key, text, place: self.of(from), source: self.source_of(from) });
     }
 
     /// The text that was given for exactly this key, unless it stands in the settings file.
@@ -52,7 +59,8 @@ impl Places {
 
     /// The source of a key that is set.
     pub(super) fn source_of(&self, key: &str) -> Source {
-        self.override_of(key).map_or(Source::File, |set| set.source)
+        let file = || self.files.iter().rposition(|file| file.sets(key)).unwrap_or_default();
+        self.override_of(key).map_or_else(|| Source::File(file()), |set| set.source)
     }
 
     /// Returns where a key was set. If its whole section was set, returns where that was done.
@@ -60,7 +68,10 @@ impl Places {
         if let Some(set) = self.override_of(key) {
             return set.place.clone();
         }
-        if let Some(place) = self.file.as_ref().and_then(|file| file.place_of(key)) {
+        // An inline table has a line even for the keys that it lacks.
+        let files = self.files.iter().rev();
+        let mut files = files.clone().filter(|file| file.sets(key)).chain(files);
+        if let Some(place) = files.find_map(|file| file.place_of(key)) {
             return place;
         }
         let section = format!("{key}.");

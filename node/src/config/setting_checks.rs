@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use super::ConfigError;
-use super::{AdminToken, App, Config, NamespaceConfig};
+use super::{AdminToken, App, Config, NamespaceConfig, RecoveryConfig};
 use crate::adapter::DeliveryMode;
 use crate::limits::RateLimits;
 use crate::net::{ClientTls, FileError, NodeTls};
@@ -54,6 +54,17 @@ pub(super) fn require(holds: bool, key: &str, problem: &str) -> Result<(), Setti
 fn require_wait(wait: Duration, key: &str) -> Result<(), SettingProblem> {
     require(!wait.is_zero(), key, "must be more than zero")?;
     require(wait <= LONGEST_WAIT, key, "must not exceed a day")
+}
+
+pub(super) fn check_recovery_limits(
+    key: &str,
+    recovery: &RecoveryConfig,
+) -> Result<(), SettingProblem> {
+    require(!recovery.max_age.is_zero(), key, "max_age must be more than zero")?;
+    let is_age = recovery.max_age <= LONGEST_RECOVERY;
+    require(is_age, key, "max_age must be at most a year")?;
+    let has_room = recovery.max_bytes > KEPT_PACKET_BYTES;
+    require(has_room, key, "max_bytes must be more than 320, for one packet to fit")
 }
 
 impl Config {
@@ -126,11 +137,7 @@ impl Config {
         let is_replicated = namespace.delivery == DeliveryMode::Replicated;
         let key = format!("{key}.recovery");
         require(is_replicated, &key, "needs delivery = \"replicated\"")?;
-        require(!recovery.max_age.is_zero(), &key, "max_age must be more than zero")?;
-        let is_age = recovery.max_age <= LONGEST_RECOVERY;
-        require(is_age, &key, "max_age must be at most a year")?;
-        let has_room = recovery.max_bytes > KEPT_PACKET_BYTES;
-        require(has_room, &key, "max_bytes must be more than 320, for one packet to fit")
+        check_recovery_limits(&key, recovery)
     }
 
     fn check_rates(&self) -> Result<(), SettingProblem> {

@@ -5,24 +5,29 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use figment::providers::{Format, Toml};
-use figment::value::Dict;
+use figment::value::{Dict, Value};
 use regex::{Captures, Regex};
 
-use super::ConfigError;
+use super::{ConfigError, setting};
 
-/// A settings file, whose text is valid TOML.
+/// A settings file or a part of one, whose text is valid TOML.
 pub(super) struct SettingsFile {
     path: PathBuf,
     text: String,
+    keys: Dict,
 }
 
 impl SettingsFile {
-    pub(super) fn read(path: &Path) -> Result<Self, ConfigError> {
+    /// A block that was pasted at the end of a file may repeat a table, or begin with a whole key
+    /// such as `engine.path`. In TOML, the first is an error, and the second a key of the table
+    /// above. Here, each begins a new part, which counts like a later file.
+    pub(super) fn read(path: &Path) -> Result<Vec<Self>, ConfigError> {
         let bytes = fs::read(path)
             .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
-        let text = parse(&bytes)
+        let parts = parse(&bytes)
             .map_err(|problem| ConfigError::Syntax { path: path.to_owned(), problem })?;
-        Ok(Self { path: path.to_owned(), text })
+        let file = |(text, keys)| Self { path: path.to_owned(), text, keys };
+        Ok(parts.into_iter().map(file).collect())
     }
 
     pub(super) fn text(&self) -> &str {
@@ -31,8 +36,12 @@ impl SettingsFile {
 
     /// A template or a ConfigMap that came out empty would start a node with the defaults.
     pub(super) fn warning(&self) -> Option<String> {
-        let is_empty = Toml::from_str::<Dict>(&self.text).is_ok_and(|keys| keys.is_empty());
+        let is_empty = self.keys.is_empty();
         is_empty.then(|| format!("{}: the settings file sets nothing", self.path.display()))
+    }
+
+    pub(super) fn sets(&self, key: &str) -> bool {
+        has_key(&self.keys, key)
     }
 
     /// Returns the file and the line that sets a key, as in `node.toml:7`. For a section, this is
@@ -44,21 +53,79 @@ impl SettingsFile {
     }
 }
 
-/// Returns the text of a file, or the line and what is wrong with it, as in `2: invalid string`.
-fn parse(bytes: &[u8]) -> Result<String, String> {
-    let text = lowercase_booleans(decode(bytes)?);
-    let parsed: Result<Dict, _> = Toml::from_str(&text);
-    let Err(error) = parsed else { return Ok(text) };
-    // An error at the end of the file belongs to its last line.
-    let at = error.span().map_or(0, |span| span.start).min(text.len().saturating_sub(1));
-    let line = line_at(text.as_bytes(), at);
-    let message = error.message().lines().collect::<Vec<_>>().join(", ");
+/// The name of a namespace may contain dots, so the key is not split at them.
+fn has_key(table: &Dict, key: &str) -> bool {
+    table.iter().any(|(name, value)| {
+        let inner = key.strip_prefix(name.as_str()).and_then(|rest| rest.strip_prefix('.'));
+        match (inner, value) {
+            (None, _) => name == key,
+            (Some(inner), Value::Dict(_, table)) => has_key(table, inner),
+            (Some(_), _) => true,
+        }
+    })
+}
+
+/// Returns the parts of a file, or the line and what is wrong with it, as in `2: invalid string`.
+/// A later part begins with empty lines, so that its lines have their numbers in the file.
+fn parse(bytes: &[u8]) -> Result<Vec<(String, Dict)>, String> {
+    let mut text = lowercase_booleans(decode(bytes)?);
+    let mut parts = Vec::new();
+    loop {
+        let (keys, end) = match keys_before_whole_key(&text) {
+            Some(part) => part,
+            None => match Toml::from_str(&text) {
+                Ok(keys) => return Ok(parts.into_iter().chain([(text, keys)]).collect()),
+                Err(error) => {
+                    // An error at the end of the file belongs to its last line.
+                    let at = error.span().map_or(0, |span| span.start);
+                    let line = line_at(text.as_bytes(), at.min(text.len().saturating_sub(1)));
+                    keys_before_table(&text, line)
+                        .ok_or_else(|| syntax_problem(&text, line, error.message()))?
+                }
+            },
+        };
+        let rest = "\n".repeat(line_at(text.as_bytes(), end) - 1) + &text[end..];
+        text.truncate(end);
+        parts.push((std::mem::replace(&mut text, rest), keys));
+    }
+}
+
+/// Each line without its indentation, with the offset at which the line begins.
+fn lines_with_offsets(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let starts = std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1));
+    starts.zip(text.lines().map(str::trim_start))
+}
+
+/// Returns the keys before the first line in a table that names a section and a key of it, and
+/// the offset of that line. No table has a key with the name of such a section.
+fn keys_before_whole_key(text: &str) -> Option<(Dict, usize)> {
+    let is_whole_key = |line: &str| {
+        let Some((section, rest)) = line.split_once('.') else { return false };
+        let name = rest.split(['.', ' ', '=']).next().unwrap_or_default();
+        setting::names_below(&format!("{section}.")).contains(&name)
+    };
+    let mut in_tables = lines_with_offsets(text).skip_while(|(_, line)| !line.starts_with('['));
+    let (end, _) = in_tables.find(|(_, line)| is_whole_key(line))?;
+    Some((Toml::from_str(&text[..end]).ok()?, end))
+}
+
+/// Returns the keys before the table that contains `line`, if there are any, and the offset of
+/// that table's header.
+fn keys_before_table(text: &str, line: usize) -> Option<(Dict, usize)> {
+    let headers = lines_with_offsets(text).take(line).filter(|(_, line)| line.starts_with('['));
+    let (end, _) = headers.last()?;
+    let keys: Dict = Toml::from_str(&text[..end]).ok()?;
+    (!keys.is_empty()).then_some((keys, end))
+}
+
+fn syntax_problem(text: &str, line: usize, message: &str) -> String {
+    let message = message.lines().collect::<Vec<_>>().join(", ");
     // The line itself is not shown, because it may contain a secret.
-    Err(match advice(text.lines().nth(line - 1).unwrap_or_default()) {
+    match advice(text.lines().nth(line - 1).unwrap_or_default()) {
         Some(advice) if message.is_empty() => format!("{line}: {advice}"),
         Some(advice) => format!("{line}: {message}; {advice}"),
         None => format!("{line}: {message}"),
-    })
+    }
 }
 
 /// Returns the text of a file, or the line and what is wrong with its encoding.
@@ -155,6 +222,10 @@ mod tests {
     use super::*;
 
     const TEXT: &str = "# Müller\napps = [\"relay\"]\n";
+
+    fn parse(bytes: &[u8]) -> Result<String, String> {
+        super::parse(bytes).map(|mut parts| parts.remove(0).0)
+    }
 
     fn refused(bytes: &[u8]) -> String {
         parse(bytes).unwrap_err()

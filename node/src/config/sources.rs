@@ -1,11 +1,12 @@
-//! Merges the sources of settings: the file, the environment and flags.
+//! Merges the sources of settings: the files, the environment and flags.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use figment::Figment;
 use figment::error::Kind;
 use figment::providers::{Format, Toml};
-use figment::value::Value;
+use figment::value::{Dict, Value};
 
 use super::places::{Override, Places, Source};
 use super::report::SettingsReport;
@@ -22,7 +23,7 @@ type Read = dyn Fn(&mut FullConfig, &Value) -> ReadResult<()>;
 
 /// Who reads the settings.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Reader {
+pub(crate) enum Reader {
     Node,
     /// A command that sends requests to a node. It may run on another machine, or for a user who
     /// cannot read the files of the node.
@@ -59,41 +60,59 @@ impl FullConfig {
 impl SettingsReport {
     /// Reads the settings of this process. They still need a [`check`](Self::check).
     pub fn read(args: &Args) -> Result<Self, ConfigError> {
-        asked_command::note(args);
-        merge(args, variables::of_process()?, Reader::Node)
+        Self::read_files(args, args.config.as_slice(), Reader::Node)
     }
 
     /// Like [`read`](Self::read), but a secret whose file cannot be read is only a warning.
     pub fn read_for_command(args: &Args) -> Result<Self, ConfigError> {
-        merge(args, variables::of_process()?, Reader::Command)
+        Self::read_files(args, args.config.as_slice(), Reader::Command)
+    }
+
+    /// Reads `files` in place of `args.config`, which has room for only one.
+    pub(crate) fn read_files(
+        args: &Args,
+        files: &[PathBuf],
+        reader: Reader,
+    ) -> Result<Self, ConfigError> {
+        if reader == Reader::Node {
+            asked_command::note(args);
+        }
+        merge_with(args, files, variables::of_process()?, Vec::new(), reader)
     }
 }
 
-/// Merges the sources. Refuses values of a wrong type, but does not check whether the settings can
-/// work.
+#[cfg(test)]
 pub(super) fn merge(
     args: &Args,
     environment: impl IntoIterator<Item = (String, String)>,
     reader: Reader,
 ) -> Result<SettingsReport, ConfigError> {
-    merge_with(args, environment, Vec::new(), reader)
+    merge_with(args, args.config.as_slice(), environment, Vec::new(), reader)
 }
 
-/// Like [`merge`], with `presets` as the last source.
+/// Merges the sources, with `presets` as the last one. Refuses values of a wrong type, but does not
+/// check whether the settings can work.
 pub(super) fn merge_with(
     args: &Args,
+    paths: &[PathBuf],
     environment: impl IntoIterator<Item = (String, String)>,
     presets: Vec<Override>,
     reader: Reader,
 ) -> Result<SettingsReport, ConfigError> {
     let mut warnings = Vec::new();
-    let file = args.config.as_deref().map(SettingsFile::read).transpose()?;
-    let mut figment = Figment::new();
-    if let Some(file) = &file {
-        figment = figment.merge(Toml::string(file.text()));
-        warnings.extend(file.warning());
+    let mut files = Vec::new();
+    for path in paths {
+        files.extend(SettingsFile::read(path)?);
     }
-    let mut places = Places::new(file);
+    let mut figment = Figment::new();
+    for file in &files {
+        figment = figment.merge(Toml::string(file.text()));
+    }
+    // Beside other files, an empty one is a place for later additions.
+    if files.iter().all(|file| file.warning().is_some()) {
+        warnings.extend(files.iter().filter_map(SettingsFile::warning));
+    }
+    let mut places = Places::new(files);
     let variables = variables::read(environment, &mut warnings);
     for set in variables.into_iter().chain(from_flags(args)?).chain(presets) {
         figment = figment.merge((set.key.as_str(), spelling::value_of(&set.key, &set.text)));
@@ -116,6 +135,12 @@ pub(super) fn merge_with(
     }
     addresses::complete(&mut settings).map_err(|problem| places.error(problem))?;
 
+    // Alone first, so that an error names the key in `[recovery]`, and not an inherited one.
+    if let Some(recovery) = settings.find_ref("recovery") {
+        convert(Value::from(Dict::from([("recovery".to_owned(), recovery.clone())])), &places)?;
+    }
+    inherit_recovery(&mut settings, &mut places);
+
     let mut given = BTreeSet::new();
     collect_keys("", &settings, &mut given);
     refuse_unknown_keys("", &settings).map_err(|problem| places.error(problem))?;
@@ -129,6 +154,24 @@ pub(super) fn merge_with(
         outbox.max_packets = OutboxLimits::default_max_packets(outbox.max_bytes);
     }
     Ok(SettingsReport { config, places, given, source_warnings: warnings })
+}
+
+/// Gives the recovery of each namespace the keys of `[recovery]` that it omits.
+fn inherit_recovery(settings: &mut Value, places: &mut Places) {
+    let Some(Value::Dict(_, shared)) = settings.find_ref("recovery").cloned() else { return };
+    let Some(Value::Dict(_, namespaces)) = spelling::find(settings, ["namespaces"]) else { return };
+    for (name, namespace) in namespaces {
+        let Some(Value::Dict(_, own)) = spelling::find(namespace, ["recovery"]) else { continue };
+        for (key, value) in &shared {
+            if !own.contains_key(key) {
+                own.insert(key.clone(), value.clone());
+                places.inherit(
+                    format!("namespaces.{name}.recovery.{key}"),
+                    &format!("recovery.{key}"),
+                );
+            }
+        }
+    }
 }
 
 /// Looks at the sections. A table that is one setting, such as `engine.cors`, checks its own keys.

@@ -9,7 +9,8 @@ use super::full_config::Reread;
 use super::setting::{Setting, settings};
 use super::values::{ReadResult, SettingValue, assign, assign_texts, listed_texts};
 use super::{
-    App, AuthConfig, CompressionConfig, Config, Placement, PresenceNotify, PushConfig, TrustProxy,
+    App, AuthConfig, CompressionConfig, Config, Placement, PresenceNotify, PushConfig,
+    RecoveryConfig, TrustProxy,
 };
 use crate::raft::DEFAULT_PARCEL_BYTES;
 use crate::server::{DEFAULT_TOTAL_BYTES, Secret};
@@ -253,9 +254,12 @@ settings! {
     /// Attribute `Max-Age`. Without it the browser deletes the cookie when it closes
     "session.cookie.max_age" => base.session.cookie.max_age, bounds = "from `1s`";
 
+    /// [Connection state recovery](recovery.md) for all namespaces with replicated delivery: a
+    /// table, or `true` for its defaults
+    "recovery" => recovery: Option<RecoveryConfig> = None, bounds = "needs feature level 8";
     /// A table for each namespace, such as `[namespaces."/chat"]`. Its `delivery` is the [order of
-    /// delivery](guarantees.md): `replicated` by default, or `direct`. Its `recovery` switches
-    /// [connection state recovery](recovery.md) on
+    /// delivery](guarantees.md): `replicated` by default, or `direct`. Its `recovery` is for
+    /// [this namespace alone](recovery.md#single-namespaces)
     "namespaces" => base.namespaces, bounds = "`recovery` needs `replicated`";
 
     /// What to [log](runbook.md#logs), as a filter of the Rust crate `tracing`
@@ -273,6 +277,10 @@ settings! {
     "admin_ui.readonly" => base.admin_ui.readonly;
     /// Directory of the page: `ui/dist` of the npm package `@socket.io/admin-ui`
     "admin_ui.dir" => base.admin_ui.dir, default = "the page in the program";
+    /// `true` adds the application `admin` to `apps`, and keeps the others
+    "admin_ui.enabled" => has_push_app, // A field of the same type: `apps` has the value.
+        read = Some(read_admin_ui_switch),
+        listed = |config| config.base.apps.contains(&App::Admin).into();
 
     /// For the application `gateway`: address for [workers](workers.md#nodes-for-workers)
     "gateway.address" => base.gateway.address,
@@ -439,6 +447,13 @@ fn read_apps(config: &mut FullConfig, given: &figment::value::Value) -> ReadResu
             Name::Gateway => apps.push(App::Gateway),
             Name::Push => config.has_push_app = true,
         }
+    }
+    Ok(())
+}
+
+fn read_admin_ui_switch(config: &mut FullConfig, given: &figment::value::Value) -> ReadResult<()> {
+    if bool::read(given)? && !config.base.apps.contains(&App::Admin) {
+        config.base.apps.push(App::Admin);
     }
     Ok(())
 }

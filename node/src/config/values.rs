@@ -118,9 +118,15 @@ secret!(Secret => |secret| !secret.as_bytes().is_empty());
 switched!(CompressionConfig, CookieConfig, CorsConfig);
 listed!(Option<ListenTls> => |tls| fields!(tls.clone().unwrap_or_default() => certificate key));
 listed!(Option<ClusterTls> => |tls| fields!(tls.clone().unwrap_or_default() => ca certificate key));
-listed!(RecoveryConfig => |recovery| fields!(recovery => max_age max_bytes skip_middlewares));
+listed!(Option<RecoveryConfig> => |recovery| recovery.map_or(json!(false), recovery_fields); {
+    fn read(given: &Given) -> ReadResult<Self> {
+        Ok(switch(given)?)
+    }
+});
 listed!(BTreeMap<String, NamespaceConfig> => |namespaces| Value::from_iter(
-    namespaces.iter().map(|(name, namespace)| (name, fields!(namespace => delivery recovery)))
+    namespaces.iter().map(|(name, NamespaceConfig { delivery, recovery })| {
+        (name, json!({"delivery": delivery.listed(), "recovery": recovery.map(recovery_fields)}))
+    })
 ));
 listed!(App => |app| words(app, '-'));
 listed!(AdminUiMode, DeliveryMode, Durability, LogFormat, OutboxPolicy, ParserChoice,
@@ -153,6 +159,10 @@ impl<T: SettingValue> SettingValue for Vec<T> {
     fn listed(&self) -> Value {
         self.iter().map(T::listed).collect()
     }
+}
+
+fn recovery_fields(recovery: RecoveryConfig) -> Value {
+    fields!(recovery => max_age max_bytes skip_middlewares)
 }
 
 /// Writes the variant `DropVolatile` as `drop_volatile`.

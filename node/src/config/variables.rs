@@ -8,9 +8,17 @@ use super::{Args, ConfigError, listing, setting};
 
 const PREFIX: &str = "FLOTILLA_";
 
-/// Variables of workers, emitters and the build that look like settings.
-const OF_OTHER_PROGRAMS: [&str; 7] =
-    ["CLIENT_DIR", "PUSH_KEY", "PUSH_TIMEOUT", "PUSH_URL", "SESSION_KEYS", "TLS_CA", "URL"];
+/// Variables of workers, emitters, applications and the build that look like settings.
+const OF_OTHER_PROGRAMS: [&str; 8] = [
+    "CLIENT_DIR",
+    "ENABLED",
+    "PUSH_KEY",
+    "PUSH_TIMEOUT",
+    "PUSH_URL",
+    "SESSION_KEYS",
+    "TLS_CA",
+    "URL",
+];
 
 /// Returns the environment variables of this process. Fails if one sets a key but is not text.
 pub(super) fn of_process() -> Result<Vec<(String, String)>, ConfigError> {

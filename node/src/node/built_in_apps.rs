@@ -14,7 +14,7 @@ use crate::apps::presence::{self, PresenceNotify, PresenceSettings};
 use crate::apps::webhook::Webhook;
 use crate::apps::{admin_ui, api, conformance, push, relay};
 use crate::auth::Tokens;
-use crate::config::{App, CompressionConfig, Config, FullConfig, ParserChoice};
+use crate::config::{App, Config, FullConfig, ParserChoice, RecoveryConfig};
 use crate::net::ClientTls;
 use crate::server::Io;
 use crate::transport::{Accept, Pace, Pages};
@@ -147,7 +147,7 @@ pub(super) fn start_gateway(
     addresses: &Addresses,
     tls: Option<ClientTls>,
 ) -> Arc<Gateway> {
-    let FullConfig { base: config, placement, websocket_compression, presence_notify, .. } = full;
+    let FullConfig { base: config, placement, presence_notify, .. } = full;
     let has_direct_namespace =
         config.namespaces.values().any(|namespace| namespace.delivery == DeliveryMode::Direct);
     let details = NodeDetails {
@@ -165,7 +165,7 @@ pub(super) fn start_gateway(
             .or_else(|| has_direct_namespace.then_some(true)),
         notifies_workers: *presence_notify == Some(PresenceNotify::Application),
         compatibility: full.expected_version().map(str::to_owned),
-        settings: settings_for_workers(config, *websocket_compression),
+        settings: settings_for_workers(full),
     };
     let gateway = Gateway::start(io, config.gateway.clone(), details);
     io.cluster().spawn(gateway.clone().accept_workers(port.listener));
@@ -173,10 +173,8 @@ pub(super) fn start_gateway(
 }
 
 /// The settings that Socket.IO has as options of its server. Durations are in milliseconds.
-fn settings_for_workers(
-    config: &Config,
-    websocket_compression: Option<CompressionConfig>,
-) -> Value {
+fn settings_for_workers(full: &FullConfig) -> Value {
+    let FullConfig { base: config, websocket_compression, .. } = full;
     let Config { engine, socketio, .. } = config;
     let millis = |duration: Duration| duration.as_millis() as u64;
     let with_max_age = |mut table: Value, max_age: Option<Duration>| {
@@ -208,10 +206,17 @@ fn settings_for_workers(
         },
         "socketio.serve_client": socketio.serve_client,
     });
+    let table = |it: RecoveryConfig| json!({"max_age": millis(it.max_age), "skip_middlewares": it.skip_middlewares});
+    let mut exceptions = Vec::new();
     for (name, namespace) in &config.namespaces {
         if let Some(recovery) = namespace.recovery {
-            settings[format!("namespaces.{}.recovery", json!(name))] = json!({"max_age": millis(recovery.max_age), "skip_middlewares": recovery.skip_middlewares});
+            settings[format!("namespaces.{}.recovery", json!(name))] = table(recovery);
+        }
+        if namespace.recovery.is_some() || namespace.delivery == DeliveryMode::Direct {
+            exceptions.push(name);
         }
     }
+    settings["recovery"] = or_off(full.recovery.map(table));
+    settings["recovery_exceptions"] = json!(exceptions);
     settings
 }

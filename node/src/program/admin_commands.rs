@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::error::Error;
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,10 +19,16 @@ use tokio::runtime::Builder;
 use tokio::time::timeout;
 
 use super::terminal::{Failure, print_warnings};
-use crate::config::{AdminToken, Args, AskedNode, FullConfig, SettingsReport};
+use crate::config::{AdminToken, Args, AskedNode, FullConfig, Reader, SettingsReport};
 
-/// The program's own changes of the settings, which may set the admin port or its token.
-pub(super) type Configure<'a> = &'a dyn Fn(&mut FullConfig);
+/// The sources that may set the admin port or its token.
+#[derive(Clone, Copy)]
+pub(super) struct Configure<'a> {
+    /// Each `--config`. The closed `AskedNode` has only the first.
+    pub(super) files: &'a [PathBuf],
+    /// The program's own changes of the settings.
+    pub(super) change: &'a dyn Fn(&mut FullConfig),
+}
 
 /// How long to wait for an answer. The cluster may take 10 s to remove a member.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -73,8 +80,9 @@ pub(super) struct AdminClient {
 impl AdminClient {
     /// For a command that any node can carry out.
     pub(super) fn new(node: &AskedNode, configure: Configure<'_>) -> Result<Self, Failure> {
-        let args = Args { config: node.config.clone(), ..Args::default() };
-        let settings = SettingsReport::read_for_command(&args)?.changed_by(configure);
+        let settings =
+            SettingsReport::read_files(&Args::default(), configure.files, Reader::Command)?;
+        let settings = settings.changed_by(configure.change);
         let mut token_warnings = settings.warnings();
         token_warnings.retain(|warning| warning.contains("admin.token"));
         let config = settings.into_config().base;

@@ -1,7 +1,7 @@
 //! Defines the command line of a program, and carries out its commands.
 
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand};
 use tokio::runtime::Builder;
@@ -12,7 +12,9 @@ use super::{
     drain_command, explain_command, manual, push_command, rebalance_command, status_command,
     token_command, watch_command,
 };
-use crate::config::{Args, AskedNode, Command, ConfigError, DevFlags, SettingsReport};
+use crate::config::{
+    Args, AskedNode, Command, ConfigError, DevFlags, FullConfig, Reader, SettingsReport,
+};
 use crate::raft;
 
 // The commands that the closed enum `Command` lacks. A doc comment would become the program's help
@@ -94,9 +96,29 @@ pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> cla
         .mut_subcommand("drain", |drain| {
             drain.arg(switch("wait", "Wait until the node has stopped"))
         });
-    ORDER.iter().enumerate().fold(program, |program, (place, name)| {
+    ORDER.iter().enumerate().fold(with_many_files(program), |program, (place, name)| {
         program.mut_subcommand(name, |command| command.display_order(place))
     })
+}
+
+/// Lets each `--config` be repeated. The closed structs of the flags get only its first value.
+fn with_many_files(command: clap::Command) -> clap::Command {
+    let repeated = |flag: Arg| match flag.get_help().filter(|_| flag.get_id() == "config") {
+        Some(help) => {
+            let help = format!("{help}; may be repeated, and later files win key by key");
+            flag.help(help).action(ArgAction::Append)
+        }
+        None => flag,
+    };
+    command.mut_args(repeated).mut_subcommands(with_many_files)
+}
+
+/// The values of `--config`, of the program or of its command.
+fn settings_files(matches: &ArgMatches) -> Vec<PathBuf> {
+    match matches.subcommand() {
+        Some((_, flags)) => settings_files(flags),
+        None => matches.try_get_many("config").into_iter().flatten().flatten().cloned().collect(),
+    }
 }
 
 /// The flags of a node: those of the command `dev`, or else those of the program.
@@ -116,24 +138,26 @@ pub(super) fn settings_reader(
 ) -> Result<impl Fn() -> Result<SettingsReport, ConfigError> + use<>, clap::Error> {
     let args = Args::from_arg_matches(node_flags(matches))?;
     let dev = matches.subcommand_matches("dev").map(DevFlags::from_arg_matches).transpose()?;
+    let files = settings_files(matches);
     Ok(move || match dev {
-        Some(dev) => SettingsReport::read_for_dev(&args, dev),
-        None => SettingsReport::read(&args),
+        Some(dev) => SettingsReport::read_for_dev(&args, &files, dev),
+        None => SettingsReport::read_files(&args, &files, Reader::Node),
     })
 }
 
 pub(super) fn run(
     command_line: clap::Command,
     matches: &ArgMatches,
-    configure: Configure<'_>,
+    change: &dyn Fn(&mut FullConfig),
 ) -> Result<(), Failure> {
+    let files = &settings_files(matches);
+    let configure = Configure { files, change };
     let read = |flags| -> Result<_, Failure> {
-        Ok(SettingsReport::read(&Args::from_arg_matches(flags)?)?.changed_by(configure))
+        let args = Args::from_arg_matches(flags)?;
+        Ok(SettingsReport::read_files(&args, files, Reader::Node)?.changed_by(change))
     };
     match matches.subcommand() {
-        None | Some(("dev", _)) => {
-            check_config(&settings_reader(matches)?()?.changed_by(configure))
-        }
+        None | Some(("dev", _)) => check_config(&settings_reader(matches)?()?.changed_by(change)),
         Some((name, flags)) if ProgramCommand::has_subcommand(name) => {
             match ProgramCommand::from_arg_matches(matches)? {
                 ProgramCommand::Dev(_) => unreachable!("the first arm has this command"),
@@ -148,7 +172,8 @@ pub(super) fn run(
                     if settings.has_only_secret_of_dev() {
                         let args = Args::from_arg_matches(flags)?;
                         let dev = DevFlags::default();
-                        settings = SettingsReport::read_for_dev(&args, dev)?.changed_by(configure);
+                        settings =
+                            SettingsReport::read_for_dev(&args, files, dev)?.changed_by(change);
                     }
                     token_command::run(command, settings)
                 }

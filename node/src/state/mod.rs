@@ -99,6 +99,7 @@ use once_keys::OnceKeys;
 use presence::Presence;
 use recovery::departures::Departures;
 use recovery::packets::RecoveryWindow;
+use recovery::shared_windows::SharedWindows;
 use recovery::value_rooms::WindowKeys;
 use revocations::Revocations;
 use sessions::SessionTable;
@@ -126,6 +127,7 @@ pub struct State {
     sessions: SessionTable,
     windows: Windows,
     window_keys: WindowKeys,
+    shared_windows: SharedWindows,
     departures: Departures,
     once_keys: OnceKeys,
     revocations: Revocations,

@@ -95,8 +95,44 @@ function assignment(name, value) {
 }
 
 /**
- * @param {Table} options of Socket.IO
+ * Settings combine key by key. So a key that the option omits needs its default, if the node has another value.
+ * @param {string} name
+ * @param {any} wanted
+ * @param {any} actual
+ * @returns {unknown}
+ */
+function withResetKeys(name, wanted, actual) {
+  const isTable = (/** @type {unknown} */ value) => typeof value === "object" && value !== null;
+  if (!TABLES[name] || !isTable(wanted) || !isTable(actual)) return wanted;
+  const resets = Object.entries(TABLES[name]).filter(
+    ([key, value]) => !isDeepStrictEqual(normalized("", actual[key] ?? value), normalized("", value)),
+  );
+  return { ...Object.fromEntries(resets), ...Object.fromEntries(givenEntries(wanted)) };
+}
+
+/**
+ * The keys of the settings that decide on the recovery of these namespaces.
  * @param {string[]} namespaces
+ * @param {Table} settings
+ * @returns {Set<string>}
+ */
+function recoveryKeys(namespaces, settings) {
+  const keys = new Set();
+  // No client can enter a namespace with a comma in its name.
+  for (const namespace of namespaces.filter((name) => !name.includes(","))) {
+    const own = `namespaces.${JSON.stringify(namespace)}.recovery`;
+    if (settings.recovery === undefined) {
+      if (namespace !== "*") keys.add(own);
+    } else if (!settings.recovery_exceptions.includes(namespace)) keys.add("recovery");
+    // Otherwise the namespace has direct delivery.
+    else if (settings[own]) keys.add(own);
+  }
+  return keys;
+}
+
+/**
+ * @param {Table} options of Socket.IO
+ * @param {string[]} namespaces with "*" if there are dynamic ones
  * @param {Table} settings of the node. A missing key counts as its default
  * @returns {string} TOML, or "" if the node agrees with all options
  */
@@ -105,12 +141,15 @@ function differingSettings(options, namespaces, settings) {
   const sections = new Map();
   /** @type {(key: string, convert: (remark: import("./option-values").Remark) => unknown, fallback: unknown) => void} */
   const compare = (key, convert, fallback) => {
-    const [section, name] = key.split(/\.(?=\w+$)/);
+    const [section, name = section] = key.split(/\.(?=\w+$)/);
     const add = (/** @type {string} */ line) => void sections.set(section, [...(sections.get(section) ?? []), line]);
     const wanted = convert((remark) => add(`# ${name} ${remark.replace(/\p{C}/gu, "?")}`));
-    if (wanted === undefined) return;
-    if (!isDeepStrictEqual(normalized(name, wanted), normalized(name, settings[key] ?? fallback)))
-      add(assignment(name, wanted));
+    const actual = settings[key] ?? fallback;
+    if (wanted === undefined || isDeepStrictEqual(normalized(name, wanted), normalized(name, actual))) return;
+    const printed = /** @type {any} */ (withResetKeys(name, wanted, actual));
+    if (key !== section) return add(assignment(name, printed));
+    const lines = givenEntries(printed).map(([inner, value]) => assignment(inner, value));
+    sections.set(section, lines);
   };
   for (const [option, value] of givenEntries(options)) {
     if (!Object.hasOwn(SETTINGS, option)) continue;
@@ -126,10 +165,12 @@ function differingSettings(options, namespaces, settings) {
     compare("gateway.worker_timeout", () => wanted, undefined);
   }
   const recovery = options.connectionStateRecovery;
-  for (const namespace of recovery ? namespaces : []) {
-    // No client can enter a namespace with a comma in its name.
-    if (!namespace.includes(","))
-      compare(`namespaces.${JSON.stringify(namespace)}.recovery`, () => values.recovery(recovery), false);
+  for (const key of recovery ? recoveryKeys(namespaces, settings) : []) {
+    const wanted = values.recovery(recovery);
+    // No printed block may switch the middleware off. `true` is the default, so it needs no line.
+    if (settings[key]?.skip_middlewares === false) wanted.skip_middlewares = false;
+    else if (wanted.skip_middlewares) wanted.skip_middlewares = undefined;
+    compare(key, () => wanted, false);
   }
   return Array.from(sections, ([section, lines]) => [`[${section}]`, ...lines].join("\n")).join("\n\n");
 }

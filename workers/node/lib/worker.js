@@ -323,7 +323,8 @@ class Worker {
     const { keepsAdapter } = this.options;
     if (keepsAdapter && this.givenOptions.connectionStateRecovery)
       warnOnce("recovery", "connectionStateRecovery has no effect for moved clients while FLOTILLA_ADAPTER is keep");
-    const namespaces = keepsAdapter ? [] : [...this.server._nsps.keys()];
+    const { _nsps, parentNsps } = this.server;
+    const namespaces = keepsAdapter ? [] : [..._nsps.keys(), ...(parentNsps.size > 0 ? ["*"] : [])];
     warnOfIgnoredOptions(this.givenOptions);
     const toml = differingSettings(this.givenOptions, namespaces, {
       ...settings,

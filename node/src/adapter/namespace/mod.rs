@@ -40,7 +40,7 @@ use super::packets::encoded::Encoded;
 use super::packets::encoder::Encoder;
 use super::packets::projection::Projection;
 use super::recovery::offsets::Stamper;
-use super::recovery::{Recovery, RecoveryConfig};
+use super::recovery::{Recovery, RecoveryConfig, WindowLimit};
 use super::tickets::Redeemer;
 use crate::raft::{Receipt, UnhandledBatches};
 use crate::socketio::Payload;
@@ -103,7 +103,7 @@ impl Adapter {
         cluster: Arc<Cluster>,
         name: Namespace,
         mode: DeliveryMode,
-        recovery: Option<RecoveryConfig>,
+        recovery: Option<(RecoveryConfig, WindowLimit)>,
         inbound: mpsc::Sender<InboundBroadcast>,
         unhandled: UnhandledBatches,
     ) -> Arc<Self> {
@@ -114,7 +114,7 @@ impl Adapter {
             mode,
             local,
             connecting: Mutex::default(),
-            recovery: recovery.map(Recovery::new),
+            recovery: recovery.map(|(config, limit)| Recovery::new(config, limit)),
             next_ack_id: AtomicU64::new(0),
             pending_packets: PendingPackets::default(),
             sockets_with_listeners: AtomicUsize::new(0),
@@ -151,11 +151,17 @@ impl Adapter {
         self.recovery.as_ref().map(|recovery| &recovery.config)
     }
 
+    /// `None` without recovery.
+    pub(crate) fn window_limit(&self) -> Option<WindowLimit> {
+        self.recovery.as_ref().map(|recovery| recovery.limit)
+    }
+
     /// This adapter, or the one that replaced it after it was [retired](Cluster::retire).
     /// Creates the replacement if there is none, for calls that need a delivery task.
     pub fn current_or_create(self: &Arc<Self>) -> Arc<Self> {
         if self.is_retired.load(Ordering::Acquire) {
-            self.cluster.recoverable_adapter(&self.name, self.mode, self.recovery().copied())
+            let recovery = self.recovery.as_ref().map(|it| (it.config, it.limit));
+            self.cluster.adapter_with_window(&self.name, self.mode, recovery)
         } else {
             self.clone()
         }

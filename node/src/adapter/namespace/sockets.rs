@@ -56,8 +56,8 @@ use crate::adapter::local::socket_rules::{
 use crate::adapter::observer::SocketChange;
 use crate::adapter::packets::emit_flags::DeliveryMode;
 use crate::adapter::packets::encoded::Encoded;
-use crate::adapter::recovery::Recovery;
 use crate::adapter::recovery::claim::pid_text;
+use crate::adapter::recovery::{Recovery, WindowLimit};
 use crate::engineio::{Revision, ServerCause};
 use crate::errors::ErrorKind;
 use crate::limits::WarningLimit;
@@ -67,8 +67,8 @@ use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::open::{Change, Outcome};
 use crate::state::{
-    CloseMotive, Login, NO_CLAIM, RoomAction, Rooms, SessionId, SessionValue, SocketId, SocketUp,
-    State, Target,
+    CloseMotive, FeatureLevel, Login, NO_CLAIM, RoomAction, Rooms, SessionId, SessionValue,
+    SocketId, SocketUp, State, Target,
 };
 
 /// The session of a new socket.
@@ -120,6 +120,12 @@ impl Adapter {
                 || self.cluster.raft.read_state(|state| state.session_row(session.id).is_some())
         };
         let accept = accept_time(self.accepts_early(), !rooms.is_empty(), has_session);
+        if self.window_limit() == Some(WindowLimit::Shared)
+            && self.cluster.raft.feature_level() < FeatureLevel::EIGHTH
+        {
+            // Older nodes cannot bound the windows of dynamic namespaces.
+            recipient.set_recoverable(false);
+        }
         self.propose_window_keys();
         let connecting = Connecting::new(recipient, session.id);
         let up = self.socket_up(&connecting, session.id, session.keep, rooms, binding);
@@ -149,15 +155,20 @@ impl Adapter {
         rooms: Rooms,
         binding: Option<PidBinding>,
     ) -> Change {
-        Change::SocketUp(Box::new(SocketUp {
+        let recovery = self.recovery_of(&socket.recipient);
+        let up = Box::new(SocketUp {
             socket: socket.recipient.id,
             pid: stored_pid(socket.pid, binding),
             namespace: self.name.clone(),
             session,
             keep_session_ms: keep.map_or(0, |keep| keep.as_millis() as u64),
             rooms,
-            recovery: self.recovery_of(&socket.recipient).map(Recovery::terms),
-        }))
+            recovery: recovery.map(Recovery::terms),
+        });
+        match recovery.map(|recovery| recovery.limit) {
+            Some(WindowLimit::Shared) => Change::SharedSocketUp(up),
+            Some(WindowLimit::Own) | None => Change::SocketUp(up),
+        }
     }
 
     /// Proposes the change that makes the delivery task connect a socket.

@@ -26,6 +26,7 @@
 //! | offset: the log position up to which a client has received all packets | `offsets.rs` | |
 //! | part: one of the packets that a projector makes of a packet | `part_marks.rs` | |
 //! | window, stays | | `packets.rs`, `window_packet.rs`, `socket_history.rs` |
+//! | shared limit of the windows | `WindowLimit` | `shared_windows.rs` |
 //! | detach | `recover_socket.rs` | `mod.rs` |
 //! | claim | `claim.rs`, `recover_socket.rs` | |
 //! | backlog, replay | `recover_socket.rs`, `replay_cache.rs` | `claim_backlog.rs`, `missed_packets.rs` |
@@ -80,9 +81,19 @@ impl Default for RecoveryConfig {
     }
 }
 
+/// What the `max_bytes` of a namespace limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WindowLimit {
+    /// The window of this namespace.
+    Own,
+    /// The windows of all namespaces that have their recovery from the setting `[recovery]`.
+    Shared,
+}
+
 /// The recovery of one namespace on this node.
 pub(super) struct Recovery {
     pub(super) config: RecoveryConfig,
+    pub(super) limit: WindowLimit,
     /// The log position up to which the delivery task has delivered. The delivery task holds the
     /// lock while it handles a change. A thread that adds an offset to a direct packet holds the
     /// lock until the packet is queued, so that the offset is still correct then.
@@ -96,11 +107,11 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    pub(super) fn new(config: RecoveryConfig) -> Self {
+    pub(super) fn new(config: RecoveryConfig, limit: WindowLimit) -> Self {
         let replays = Arc::new(ReplayCache::new(config.max_bytes));
         let is_retry_scheduled = AtomicBool::new(false);
         let (delivered, last_inexact) = Default::default();
-        Self { config, delivered, last_inexact, is_retry_scheduled, replays }
+        Self { config, limit, delivered, last_inexact, is_retry_scheduled, replays }
     }
 
     pub(super) fn progress(&self, position: LogPosition) -> Progress {

@@ -352,3 +352,102 @@ fn help_names_every_section() {
         assert!(help.contains(&format!("[{section}")), "[{section}] is not in\n{help}");
     }
 }
+
+/// Reads the files `1.toml`, `2.toml` and so on. Errors and places lack the directory.
+fn merged(texts: &[&str]) -> Result<(FullConfig, String), String> {
+    let dir = tempfile::tempdir().unwrap();
+    let prefix = format!("{}/", dir.path().display());
+    fs::write(dir.path().join("secret"), "f".repeat(32)).unwrap();
+    let write = |(text, number): (&&str, usize)| {
+        let path = dir.path().join(format!("{number}.toml"));
+        fs::write(&path, text.replace("DIR/", &prefix)).unwrap();
+        path
+    };
+    let paths: Vec<_> = texts.iter().zip(1..).map(write).collect();
+    let report = merge_with(&Args::default(), &paths, [], Vec::new(), Reader::Node)
+        .and_then(|report| report.check().map(|()| report))
+        .map_err(|error| error.to_string().replace(&prefix, ""))?;
+    let listing = report.to_string().replace(&prefix, "");
+    Ok((report.config, listing))
+}
+
+fn place<'l>(listing: &'l str, key: &str) -> &'l str {
+    let line = listing.lines().find(|line| line.starts_with(&format!("{key} = "))).unwrap();
+    line.rsplit_once("# ").unwrap().1
+}
+
+#[test]
+fn later_files_win_key_by_key() {
+    let first = "[engine]\npath = '/a'\nping_interval = '1s'\ncors = { credentials = true }";
+    let second = "[engine]\npath = '/b'\ncors = { origin = 'https://b.test' }";
+    let (config, listing) = merged(&[first, "", second]).unwrap();
+    let engine = config.base.engine;
+    assert_eq!((&*engine.path, engine.ping_interval), ("/b", Duration::from_secs(1)));
+    assert!(engine.cors.unwrap().credentials);
+    for (key, expected) in [
+        ("engine.path", "3.toml:2"),
+        ("engine.ping_interval", "1.toml:3"),
+        ("engine.cors.credentials", "1.toml:4"),
+        ("engine.cors.origin", "3.toml:3"),
+    ] {
+        assert_eq!(place(&listing, key), expected);
+    }
+    let error = merged(&["\n[engine]\npaht = '/a'", second]).unwrap_err();
+    assert!(error.starts_with("1.toml:3: engine.paht: unknown key"), "{error}");
+}
+
+#[test]
+fn repeated_table_counts_like_a_later_file() {
+    let text = "[engine]\npath = '/a'\nallow_eio3 = true\n[namespaces.'/'.recovery]\nmax_age = '1s'\n\
+                [engine]\npath = '/b'\n[namespaces.'/']\nrecovery = { max_bytes = 999 }";
+    let (config, listing) = merged(&[text]).unwrap();
+    assert_eq!((&*config.base.engine.path, config.base.engine.allow_eio3), ("/b", true));
+    let recovery = config.base.namespaces["/"].recovery.unwrap();
+    assert_eq!((recovery.max_age.as_secs(), recovery.max_bytes), (1, 999));
+    assert_eq!(place(&listing, "engine.path"), "1.toml:7");
+    let error = merged(&[&format!("{text}\n[log]\nformat = 'json'\nformat = 'text'")]).unwrap_err();
+    assert!(error.starts_with("1.toml:12: duplicate key"), "{error}");
+}
+
+#[test]
+fn whole_key_below_a_table_counts_like_a_later_file() {
+    let text =
+        "engine.path = '/a'\n[session]\ncookie.name = 'c'\nengine.path = '/b'\nlog.format = 'json'";
+    let (config, listing) = merged(&[text]).unwrap();
+    assert_eq!((&*config.base.engine.path, &*config.base.session.cookie.name), ("/b", "c"));
+    assert_eq!(place(&listing, "log.format"), "1.toml:5");
+}
+
+#[test]
+fn secret_and_its_file_may_stand_in_different_files() {
+    let given = format!("[cluster]\nsecret = '{}'", "g".repeat(32));
+    let named = "[cluster]\nsecret_file = 'DIR/secret'";
+    let secret = |texts: &[&str]| merged(texts).unwrap().0.base.cluster.secret;
+    assert_eq!(secret(&[&given, named]), secret(&[named]));
+    assert_eq!(secret(&[named, &given]), secret(&[&given]));
+}
+
+#[test]
+fn namespace_inherits_the_recovery_keys_that_it_omits() {
+    let own =
+        "[namespaces.'/a.b'.recovery]\nmax_age = '5s'\n[namespaces.'/d']\ndelivery = 'direct'";
+    let shared = "[recovery]\nmax_age = '1m'\nmax_bytes = '1 MiB'\nskip_middlewares = false";
+    let (config, listing) = merged(&[own, shared]).unwrap();
+    let inherited = config.base.namespaces["/a.b"].recovery.unwrap();
+    let max_age = Duration::from_secs(5);
+    assert_eq!(inherited, crate::config::RecoveryConfig { max_age, ..config.recovery.unwrap() });
+    assert_eq!((inherited.max_bytes, inherited.skip_middlewares), (1 << 20, false));
+    assert_eq!(config.base.namespaces["/d"].recovery, None);
+    assert_eq!(place(&listing, "namespaces.\"/a.b\".recovery.max_bytes"), "2.toml:3");
+
+    assert_eq!(merged(&["[recovery]"]).unwrap().0.recovery, Some(Default::default()));
+    assert_eq!(merged(&[shared, "recovery = false"]).unwrap().0.recovery, None);
+    for (wrong, start) in [
+        ("max_bytes = 1", "2.toml:1: recovery: max_bytes must be more"),
+        ("max_aeg = '1s'", "2.toml:2: recovery.max_aeg: unknown key"),
+        ("max_bytes = 'much'", "2.toml:2: recovery.max_bytes: "),
+    ] {
+        let error = merged(&[own, &format!("[recovery]\n{wrong}")]).unwrap_err();
+        assert!(error.starts_with(start), "{error}");
+    }
+}

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tracing::error;
 
 use super::dynamic::{InvalidPattern, ParentNamespace};
-use crate::adapter::{DeliveryMode, RecoveryConfig};
+use crate::adapter::{DeliveryMode, RecoveryConfig, WindowLimit};
 use crate::server::base::parent_rule::{NoWorker, Rule};
 use crate::server::objects::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
 use crate::server::objects::server_object::{Io, NewNamespace};
@@ -57,7 +57,8 @@ impl Io {
     /// reconnects after a short interruption gets its socket back, on any node, with the packets
     /// that it missed.
     ///
-    /// All nodes must use the same `recovery`. The settings of the node take precedence.
+    /// All nodes must use the same `recovery`. The node's settings for this namespace take
+    /// precedence. Of `[recovery]`, only `skip_middlewares = false` applies.
     pub fn of_recoverable(&self, name: &str, recovery: RecoveryConfig) -> NamespaceHandle {
         self.open(name, DeliveryMode::Replicated, Some(recovery))
     }
@@ -146,15 +147,15 @@ impl Io {
         parent: Option<Arc<ParentInner>>,
         take: impl FnOnce(&Arc<NamespaceInner>) -> R,
     ) -> R {
-        let recovery = self.0.settings.recovery.get(name).copied().or(recovery);
         let mode = self.0.settings.delivery.get(name).copied().unwrap_or(mode);
+        let recovery = self.recovery_of(name, mode, recovery);
         let mut namespaces =
             self.0.namespaces.write().expect("nothing panics while it holds the namespaces");
         if let Some(inner) = namespaces.get(name) {
             return take(inner);
         }
         let name = ByteString::from(name.to_owned());
-        let adapter = self.cluster().recoverable_adapter(&name, mode, recovery);
+        let adapter = self.cluster().adapter_with_window(&name, mode, recovery);
         let inner = Arc::new(NamespaceInner::new(adapter, parent));
         if let Some(parent) = &inner.parent {
             parent.add_child(&inner);
@@ -164,6 +165,30 @@ impl Io {
         drop(namespaces);
         self.announce_namespace(&inner);
         taken
+    }
+
+    /// Gives recovery to all later namespaces that have replicated delivery.
+    pub(crate) fn recover_all_namespaces(&self, recovery: RecoveryConfig) {
+        self.0.shared_recovery.get_or_init(|| recovery);
+    }
+
+    /// The recovery of a new namespace. `asked` is that of the application.
+    fn recovery_of(
+        &self,
+        name: &str,
+        mode: DeliveryMode,
+        asked: Option<RecoveryConfig>,
+    ) -> Option<(RecoveryConfig, WindowLimit)> {
+        let shared = self.0.shared_recovery.get().copied();
+        let asked = asked.map(|mut asked| {
+            asked.skip_middlewares &= shared.is_none_or(|shared| shared.skip_middlewares);
+            asked
+        });
+        match self.0.settings.recovery.get(name).copied().or(asked) {
+            Some(own) => Some((own, WindowLimit::Own)),
+            None if mode == DeliveryMode::Replicated => Some((shared?, WindowLimit::Shared)),
+            None => None,
+        }
     }
 
     /// Runs the hooks for a new namespace. Clients that connect to the namespace wait until the
@@ -229,10 +254,10 @@ impl Io {
     /// socket. The caller must hold the lock of the namespaces.
     fn guard_namespace(&self, namespace: &Arc<NamespaceInner>) -> Option<NamespaceGuard> {
         let (settings, parent) = (&self.0.settings, namespace.parent.as_ref()?);
-        // With recovery, a namespace knows how far it has delivered. The settings name only a few.
+        // With recovery, a namespace knows how far it has delivered. Few have a window of their own.
         let is_removable = settings.cleanup_empty_child_namespaces
             || (parent.has_stateless_children.load(Ordering::Relaxed)
-                && namespace.adapter.recovery().is_none());
+                && namespace.adapter.window_limit() != Some(WindowLimit::Own));
         is_removable.then(|| {
             namespace.guarded_sockets.fetch_add(1, Ordering::AcqRel);
             NamespaceGuard { io: self.clone(), namespace: namespace.clone() }

@@ -9,7 +9,7 @@ use bytestring::ByteString;
 
 use super::handler_call::BoxMiddleware;
 use super::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
-use crate::adapter::{Cluster, DeliveryMode};
+use crate::adapter::{Cluster, DeliveryMode, RecoveryConfig};
 use crate::auth::{Credentials, Tokens};
 use crate::limits::Rate;
 use crate::server::base::connect_gate::ConnectGate;
@@ -48,6 +48,8 @@ pub(in crate::server) struct IoInner {
     /// Set before the first client connects, if `auth.namespaces` is set.
     tokens: OnceLock<Arc<Tokens>>,
     publish_rules: OnceLock<PublishRules>,
+    /// The setting `[recovery]`. Set before the first namespace exists.
+    pub(in crate::server) shared_recovery: OnceLock<RecoveryConfig>,
     /// See `broadcast/room_names.rs`.
     prefixes_id_rooms: AtomicBool,
     pub(in crate::server) engine: Arc<Engine>,
@@ -80,6 +82,7 @@ impl Io {
             settings,
             tokens: OnceLock::new(),
             publish_rules: OnceLock::new(),
+            shared_recovery: OnceLock::new(),
             prefixes_id_rooms: AtomicBool::new(false),
             engine: Arc::default(),
             transport: OnceLock::new(),

@@ -87,7 +87,7 @@ impl State {
             return;
         }
         match change {
-            Change::SocketUp(up) => {
+            Change::SocketUp(up) | Change::SharedSocketUp(up) => {
                 self.drop_if_ended(&up.socket.to_bits());
                 self.drop_ended_of_session(&up.session.to_bits());
             }

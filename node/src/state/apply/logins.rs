@@ -33,12 +33,13 @@ impl State {
             return Outcome::Revoked;
         }
         let id = socket.to_bits();
-        let is_new = matches!(changes.first(), Some(Change::SocketUp(_)));
+        let is_new =
+            matches!(changes.first(), Some(Change::SocketUp(_) | Change::SharedSocketUp(_)));
         let is_claim = matches!(changes.first(), Some(Change::SocketClaim(_)));
         let event =
             if is_claim { RightsEvent::Claim(&rights) } else { RightsEvent::Token(&rights) };
         match changes.first() {
-            Some(Change::SocketUp(_)) => {}
+            _ if is_new => {}
             Some(Change::SocketClaim(claim)) => {
                 let unknown = SocketRights::default();
                 let decision = self.rights_at_claim(claim).unwrap_or(&unknown).decide(event);

@@ -129,7 +129,8 @@ impl State {
             Change::NodeDown { node, incarnation } => {
                 self.node_down(context, Owner { node, incarnation }, effects)
             }
-            Change::SocketUp(up) => self.socket_up(context, *up, effects),
+            Change::SocketUp(up) => self.socket_up(context, *up, false, effects),
+            Change::SharedSocketUp(up) => self.socket_up(context, *up, true, effects),
             Change::SocketGone { socket, claim } => {
                 if self.owns(context, &socket.to_bits()) {
                     self.note_sent_disconnect(&socket.to_bits());

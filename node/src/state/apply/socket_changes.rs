@@ -24,6 +24,7 @@ impl State {
         &mut self,
         context: ChangeContext,
         up: SocketUp,
+        shares_window: bool,
         effects: &mut Effects,
     ) -> Outcome {
         let (id, session_bits) = (up.socket.to_bits(), up.session.to_bits());
@@ -32,7 +33,7 @@ impl State {
             return Outcome::SocketExists;
         }
         self.sockets.join(&id, &up.rooms);
-        self.keep_socket(context, &up);
+        self.keep_socket(context, &up, shares_window);
         let SocketUp { socket, namespace, session, keep_session_ms, rooms, .. } = up;
         self.sessions.enter(session_bits, id, context.stamp_ms);
         if keep_session_ms > 0 {

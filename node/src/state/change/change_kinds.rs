@@ -73,6 +73,7 @@ change_kinds! {
     PresenceStep: "presence_step", FOURTH;
     PresenceTold: "presence_told", FOURTH;
     ReleaseBuckets: "release_buckets", SIXTH;
+    SharedSocketUp: "shared_socket_up", EIGHTH;
 }
 
 impl Change {
@@ -89,6 +90,11 @@ impl Change {
         match self {
             Self::ReconnectMatching { mode, .. } if *mode != ReconnectMode::RequireGiven => {
                 FeatureLevel::SIXTH
+            }
+            Self::Login(login)
+                if matches!(login.changes.first(), Some(Self::SharedSocketUp(_))) =>
+            {
+                FeatureLevel::EIGHTH
             }
             Self::Login(login) if login.login.is_some() => FeatureLevel::SIXTH,
             Self::Revoke(revoke) if revoke.login.is_some() => FeatureLevel::SIXTH,

@@ -60,8 +60,11 @@ impl FeatureLevel {
     /// Adds snapshots of format 10. `docs/formats.md` lists its fields and messages.
     pub(crate) const SEVENTH: Self = Self(7);
 
+    /// Adds snapshots of format 11, and `SharedSocketUp`: recovery windows can share one limit.
+    pub(crate) const EIGHTH: Self = Self(8);
+
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::SEVENTH;
+    pub const LATEST: Self = Self::EIGHTH;
 
     /// The level with this number. A version without feature levels sends 0, which means level 1.
     pub const fn from_number(number: u32) -> Self {

@@ -218,6 +218,9 @@ pub(crate) enum Change {
     PresenceTold {
         end: u64,
     },
+    /// A [`SocketUp`](Self::SocketUp) in a namespace whose recovery window shares its `max_bytes`
+    /// with those of other namespaces.
+    SharedSocketUp(Box<SocketUp>),
 }
 
 /// Longer lists of rooms are not repeated as the target, or the change could become too large.

@@ -23,6 +23,7 @@ pub(super) mod disconnects;
 pub(super) mod exclusions;
 pub(super) mod missed_packets;
 pub(super) mod packets;
+pub(super) mod shared_windows;
 pub(super) mod socket_history;
 pub(super) mod socket_rights;
 pub(super) mod value_rooms;
@@ -40,7 +41,8 @@ use super::change::log_position::{EmptySpan, LogPosition};
 use super::change::login::{RightHash, right_to_room, rights_to_value};
 use super::change::session_value::SessionValue;
 use super::change::{
-    Change, ChangeContext, ClaimKey, NO_CLAIM, Namespace, Owner, Packet, Rooms, SocketUp,
+    Change, ChangeContext, ClaimKey, NO_CLAIM, Namespace, Owner, Packet, RecoveryTerms, Rooms,
+    SocketUp,
 };
 use super::sessions::row::SessionRow;
 use super::sockets::SocketRow;
@@ -63,9 +65,17 @@ pub struct WindowStats {
 /// A window that covers too little time, and the `max_bytes` that it needs at its present load.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ShortWindow {
+    /// `*` for the windows that share a limit.
     pub(crate) namespace: Namespace,
     pub(crate) covered_ms: u64,
     pub(crate) needed_bytes: u64,
+}
+
+/// A window whose `max_bytes` lets it cover less than its `max_age`.
+struct FullWindow<'a> {
+    namespace: &'a str,
+    covered_ms: u64,
+    terms: RecoveryTerms,
 }
 
 impl State {
@@ -84,13 +94,31 @@ impl State {
     /// The size of the kept `socket.data` and its limit, in the window that is nearest to it.
     pub(crate) fn fullest_detached_data(&self) -> (u64, u64) {
         let sizes = self.windows.values().map(|it| (it.data_bytes(), it.terms.max_bytes));
+        let shared = &self.shared_windows;
+        let sizes = sizes.chain(shared.largest().map(|_| (shared.data_bytes(), shared.max_bytes)));
         let per_mille = |(used, limit): &(u64, u64)| used.saturating_mul(1000).checked_div(*limit);
         sizes.max_by_key(per_mille).unwrap_or_default()
     }
 
     /// The lowest share of its `max_age` that a window covers, from 0 to 1.
     pub(crate) fn window_coverage(&self, now_ms: u64) -> f64 {
-        self.windows.values().map(|window| window.coverage(now_ms)).fold(1.0, f64::min)
+        let share = |full: FullWindow<'_>| full.covered_ms as f64 / full.terms.max_age_ms as f64;
+        self.full_windows(now_ms).map(share).fold(1.0, f64::min)
+    }
+
+    /// The windows that lose packets before `max_age`. The largest one stands for all that share
+    /// a limit.
+    fn full_windows(&self, now_ms: u64) -> impl Iterator<Item = FullWindow<'_>> {
+        let own = self.windows.iter().filter(|(_, window)| !window.is_shared);
+        let own = own.map(|(name, it)| (&**name, it, it.bytes(), it.terms.max_bytes));
+        let shared = &self.shared_windows;
+        let largest = shared.largest().and_then(|namespace| self.windows.get(namespace));
+        let largest = largest.map(|window| ("*", window, shared.packet_bytes(), shared.max_bytes));
+        own.chain(largest).filter_map(move |(namespace, window, used_bytes, max_bytes)| {
+            let covered_ms = window.covered_ms(now_ms, used_bytes, max_bytes)?;
+            let terms = RecoveryTerms { max_bytes, ..window.terms };
+            Some(FullWindow { namespace, covered_ms, terms })
+        })
     }
 
     /// Changes for the leader to propose. They remove packets and detached sockets that are older
@@ -117,13 +145,13 @@ impl State {
 
     /// The windows whose `max_bytes` lets them cover less than `needed_ms`.
     pub(crate) fn short_windows(&self, now_ms: u64, needed_ms: u64) -> Vec<ShortWindow> {
-        let short = self.windows.iter().filter_map(|(namespace, window)| {
-            let (covered_ms, terms) = (window.covered_ms(now_ms)?, window.terms);
+        let short = self.full_windows(now_ms).filter_map(|full| {
+            let FullWindow { namespace, covered_ms, terms } = full;
             let needed_ms = needed_ms.min(terms.max_age_ms);
             // A quarter more, because clients also need a moment to connect.
             let bytes = (terms.max_bytes / 4).saturating_mul(5 * needed_ms) / covered_ms.max(1);
             (covered_ms < needed_ms).then(|| ShortWindow {
-                namespace: namespace.clone(),
+                namespace: namespace.into(),
                 covered_ms,
                 needed_bytes: bytes.div_ceil(1 << 20).saturating_mul(1 << 20),
             })
@@ -132,7 +160,7 @@ impl State {
     }
 
     /// Starts to keep packets for a new socket, if it is recoverable.
-    pub(super) fn keep_socket(&mut self, context: ChangeContext, up: &SocketUp) {
+    pub(super) fn keep_socket(&mut self, context: ChangeContext, up: &SocketUp, is_shared: bool) {
         let Some(terms) = up.recovery else { return };
         let id = up.socket.to_bits();
         let mut history = SocketHistory { start: context.position, ..SocketHistory::default() };
@@ -152,7 +180,27 @@ impl State {
         let window = self.windows.get_mut(&namespace).expect("a missing key was inserted above");
         let window = Arc::make_mut(window);
         window.terms = terms;
+        window.is_shared = is_shared;
         window.enter(id, history);
+        self.measure_window(&namespace);
+        if is_shared {
+            self.shared_windows.max_bytes = terms.max_bytes;
+            self.shrink_shared_windows();
+        }
+    }
+
+    /// Must follow each change of the packets or the kept data of a window, and its removal.
+    pub(super) fn measure_window(&mut self, namespace: &Namespace) {
+        self.shared_windows.measure(namespace, self.windows.get(namespace).map(Arc::as_ref));
+    }
+
+    fn shrink_shared_windows(&mut self) {
+        while let Some(namespace) = self.shared_windows.next_to_shrink() {
+            let window = self.windows.get_mut(&namespace).expect("only windows have a size");
+            let sockets = &self.sockets;
+            Arc::make_mut(window).evict(|room| sockets.room(&namespace, room).is_some());
+            self.measure_window(&namespace);
+        }
     }
 
     /// The change that gives the windows the keys of this node's `session.index`, if they lack one.
@@ -239,6 +287,10 @@ impl State {
         let sockets = &self.sockets;
         let has_members = |room: &str| sockets.room(&packet.namespace, room).is_some();
         Arc::make_mut(window).push(context.position, context.stamp_ms, packet, has_members);
+        if window.is_shared {
+            self.measure_window(&packet.namespace);
+            self.shrink_shared_windows();
+        }
     }
 
     /// Packets have passed beside the log, so no client can recover from an earlier position. A
@@ -247,6 +299,7 @@ impl State {
         let Some(window) = self.windows.get_mut(namespace) else { return };
         let sockets = &self.sockets;
         Arc::make_mut(window).evict_up_to(position, |room| sockets.room(namespace, room).is_some());
+        self.measure_window(namespace);
     }
 
     /// For each of the rooms, its shared name if the socket is in it. Empty if the socket is not
@@ -388,6 +441,7 @@ impl State {
         if self.windows.get(namespace).is_some_and(|window| window.is_unused()) {
             self.windows.remove(namespace);
         }
+        self.measure_window(namespace);
     }
 
     pub(super) fn history(&self, id: &SocketBits) -> Option<&Arc<SocketHistory>> {
@@ -413,9 +467,7 @@ impl State {
         for room in row.rooms.iter() {
             window.forget_room(room, has_members);
         }
-        if window.is_unused() {
-            self.windows.remove(&row.scope.namespace);
-        }
+        self.forget_unused_window(&row.scope.namespace);
         Some(row)
     }
 
@@ -425,9 +477,12 @@ impl State {
         let node = self.sockets.get(id).map_or(0, |row| row.scope.owner.node);
         self.sockets.change_owner(id, Owner::NOBODY);
         let Some(row) = self.sockets.get(id) else { return };
-        if let Some(window) = window_of(&mut self.windows, row, id) {
-            window.detach(id, stamp_ms, node, data);
-        }
+        let Some(window) = window_of(&mut self.windows, row, id) else { return };
+        let shared = &mut self.shared_windows;
+        let free_bytes = shared.max_bytes.saturating_sub(shared.data_bytes());
+        let data = data.filter(|data| !window.is_shared || data.len() as u64 <= free_bytes);
+        window.detach(id, stamp_ms, node, data);
+        shared.measure(&row.scope.namespace, Some(window));
     }
 }
 

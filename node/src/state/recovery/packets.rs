@@ -30,6 +30,8 @@ use crate::state::change::{ClaimKey, NodeId, Packet, RecoveryTerms, Rooms};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::state) struct RecoveryWindow {
     pub(in crate::state) terms: RecoveryTerms,
+    /// Whether it also counts for the limit of `SharedWindows`. The newest socket decides.
+    pub(in crate::state) is_shared: bool,
     packets: Vector<Arc<KeptPacket>>,
     /// The number of the first packet in `packets`. The others follow without a gap.
     first: u64,
@@ -91,20 +93,14 @@ impl RecoveryWindow {
         self.bytes
     }
 
-    /// The share of `max_age` that the packets cover.
-    pub(super) fn coverage(&self, now_ms: u64) -> f64 {
-        self.covered_ms(now_ms).map_or(1.0, |ms| ms as f64 / self.terms.max_age_ms as f64)
-    }
-
     /// The time that the packets cover, if `max_bytes` has evicted packets early. The state does
-    /// not record why it evicted a packet, so this assumes it of a window that is nearly full.
-    pub(super) fn covered_ms(&self, now_ms: u64) -> Option<u64> {
+    /// not record why it evicted a packet, so this assumes it if `used_bytes` is near `max_bytes`.
+    pub(super) fn covered_ms(&self, now_ms: u64, used_bytes: u64, max_bytes: u64) -> Option<u64> {
         let (oldest, newest) = self.packets.front().zip(self.packets.back())?;
-        let RecoveryTerms { max_age_ms, max_bytes } = self.terms;
         let margin = oldest.bytes().max(newest.bytes()).max(max_bytes / 16);
-        let is_full = self.first > 0 && self.bytes + margin > max_bytes;
+        let is_full = self.first > 0 && used_bytes + margin > max_bytes;
         let age_ms = now_ms.saturating_sub(oldest.stamp_ms);
-        (is_full && age_ms < max_age_ms).then_some(age_ms)
+        (is_full && age_ms < self.terms.max_age_ms).then_some(age_ms)
     }
 
     pub(in crate::state) fn sockets(
@@ -333,7 +329,7 @@ impl RecoveryWindow {
         self.all.evicted.note(position, None);
     }
 
-    fn evict(&mut self, has_members: impl Fn(&str) -> bool) {
+    pub(super) fn evict(&mut self, has_members: impl Fn(&str) -> bool) {
         let Some(packet) = self.packets.pop_front() else { return };
         let number = self.first;
         self.first += 1;

@@ -72,7 +72,10 @@ impl State {
         }
         let evictions = [decode_evicted(window.all)?, decode_evicted(window.filtered)?];
         restored.restore_general_evictions(evictions);
-        self.windows.insert(window.namespace.into(), Arc::new(restored));
+        restored.is_shared = window.is_shared;
+        let namespace = window.namespace.into();
+        self.shared_windows.measure(&namespace, Some(&restored));
+        self.windows.insert(namespace, Arc::new(restored));
         Ok(())
     }
 }
@@ -97,6 +100,7 @@ pub(super) fn encode_window(namespace: &str, window: &RecoveryWindow) -> [proto:
     };
     let tail = proto::Window {
         disconnects: window.disconnects.iter().map(encode_disconnect).collect(),
+        is_shared: window.is_shared,
         ..proto::Window::default()
     };
     [head, middle, tail]

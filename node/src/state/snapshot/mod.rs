@@ -32,7 +32,7 @@ use fields::{SESSIONS, SOCKETS, WINDOWS, decode_without, for_each_row};
 /// The format that a node writes at each feature level, so that every member can read it. A new
 /// level does not compile without its entry. The number grows when older versions would misread a
 /// snapshot.
-const FORMAT_OF_LEVEL: [u32; FeatureLevel::LATEST.number() as usize] = [4, 5, 6, 7, 8, 9, 10];
+const FORMAT_OF_LEVEL: [u32; FeatureLevel::LATEST.number() as usize] = [4, 5, 6, 7, 8, 9, 10, 11];
 
 /// The newest format that this version reads.
 const FORMAT: u32 = FORMAT_OF_LEVEL[FORMAT_OF_LEVEL.len() - 1];
@@ -84,6 +84,7 @@ impl State {
         };
         let tail = proto::Snapshot {
             window_keys: self.encode_window_keys(),
+            shared_window_bytes: self.shared_windows.max_bytes,
             presence: presence::encode_presence(&self.presence),
             ..revocations::encode(&self.revocations, self.encode_level_three())
         };
@@ -136,6 +137,7 @@ impl State {
         let stored = snapshot.presence.unwrap_or_default();
         state.presence = presence::decode_presence(stored).map_err(DecodeError::Invalid)?;
         state.restore_window_keys(snapshot.window_keys);
+        state.shared_windows.max_bytes = snapshot.shared_window_bytes;
         for_each_row(&bytes, WINDOWS, |window| state.restore_window(&window))?;
         state.restore_departures(snapshot.departures.unwrap_or_default())?;
         Ok(state)

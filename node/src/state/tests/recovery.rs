@@ -5,6 +5,7 @@ mod disconnects;
 mod excluded_rooms;
 mod filters;
 mod reclaim;
+mod shared_windows;
 mod socket_rooms;
 
 use std::collections::BTreeMap;
@@ -616,7 +617,12 @@ impl History {
                 if self.log.state.socket(socket(n)).is_none()
                     && !self.model.disconnected.contains_key(&n)
                 {
-                    self.propose(1 + u64::from(n) % 3, up(n, terms, &rooms));
+                    let mut change = up(n, terms, &rooms);
+                    // The window changes between its own limit and the shared one.
+                    if self.log.state.feature_level() >= FeatureLevel::EIGHTH && n > 1 {
+                        change = shared_windows::shared(change);
+                    }
+                    self.propose(1 + u64::from(n) % 3, change);
                     let mut joined = rooms;
                     joined.sort_unstable();
                     joined.dedup();
@@ -791,7 +797,7 @@ proptest! {
     fn recovered_socket_gets_exactly_its_missed_packets(
         steps in prop::collection::vec(a_step(), 1..150),
         packets in 2..20_u64,
-        level in prop_oneof![model::a_level(), Just(FeatureLevel::FOURTH)],
+        level in prop_oneof![model::a_level(), Just(FeatureLevel::FOURTH), Just(FeatureLevel::EIGHTH)],
     ) {
         let max_bytes = packets * (KEPT_PACKET_BYTES + 8);
         let mut history = History::new(level);

@@ -143,6 +143,22 @@ pub(crate) struct NodeDetails {
     pub(crate) settings: Value,
 }
 
+impl NodeDetails {
+    /// Workers up to 0.1.6 do not know the key `recovery`, and look for one for each namespace.
+    fn settings_for(&self, namespaces: &[String]) -> Value {
+        let mut settings = self.settings.clone();
+        let (recovery, exceptions) =
+            (&self.settings["recovery"], &self.settings["recovery_exceptions"]);
+        if let (true, Some(exceptions)) = (recovery.is_object(), exceptions.as_array()) {
+            let names = namespaces.iter().map(String::as_str).filter(|name| *name != "*");
+            for name in names.chain(["/"]).map(Value::from).filter(|it| !exceptions.contains(it)) {
+                settings[format!("namespaces.{name}.recovery")] = recovery.clone();
+            }
+        }
+        settings
+    }
+}
+
 impl Gateway {
     /// Serves `/` and all namespaces that nobody has registered. The caller must run
     /// [`accept_workers`](Self::accept_workers).

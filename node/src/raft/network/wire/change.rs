@@ -28,18 +28,8 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
         Change::NodeDown { node, incarnation } => {
             Kind::NodeDown(proto::NodeDown { node: *node, incarnation: *incarnation })
         }
-        Change::SocketUp(up) => Kind::SocketUp(proto::SocketUp {
-            socket: id_to_wire(up.socket.as_str()),
-            pid: id_to_wire(up.pid.as_str()),
-            namespace: text_to_wire(&up.namespace),
-            session: id_to_wire(up.session.as_str()),
-            rooms: texts_to_wire(&up.rooms),
-            keep_session_ms: up.keep_session_ms,
-            recovery: up.recovery.map(|terms| proto::RecoveryTerms {
-                max_age_ms: terms.max_age_ms,
-                max_bytes: terms.max_bytes,
-            }),
-        }),
+        Change::SocketUp(up) => Kind::SocketUp(socket_up_to_wire(up)),
+        Change::SharedSocketUp(up) => Kind::SharedSocketUp(socket_up_to_wire(up)),
         Change::SocketGone { socket, claim } => Kind::SocketGone(proto::SocketGone {
             socket: id_to_wire(socket.as_str()),
             claim: *claim,
@@ -207,18 +197,8 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
         })),
         Kind::NodeDraining(proto::NodeDraining {}) => Change::NodeDraining,
         Kind::NodeDown(down) => Change::NodeDown { node: down.node, incarnation: down.incarnation },
-        Kind::SocketUp(up) => Change::SocketUp(Box::new(SocketUp {
-            socket: socket_id(&up.socket)?,
-            pid: pid(&up.pid)?,
-            namespace: text(up.namespace)?,
-            session: session_id(&up.session)?,
-            rooms: texts(up.rooms)?,
-            keep_session_ms: up.keep_session_ms,
-            recovery: up.recovery.map(|terms| RecoveryTerms {
-                max_age_ms: terms.max_age_ms,
-                max_bytes: terms.max_bytes,
-            }),
-        })),
+        Kind::SocketUp(up) => Change::SocketUp(socket_up_from_wire(up)?),
+        Kind::SharedSocketUp(up) => Change::SharedSocketUp(socket_up_from_wire(up)?),
         Kind::SocketGone(gone) => {
             Change::SocketGone { socket: socket_id(&gone.socket)?, claim: gone.claim }
         }
@@ -397,6 +377,36 @@ fn worker_from_wire(worker: proto::WorkerChange) -> Result<Change, WireError> {
         Step::Gone(proto::WorkerGone { may_return }) => WorkerStep::Gone { may_return },
     };
     Ok(Change::Worker { agent: worker.agent, step })
+}
+
+fn socket_up_to_wire(up: &SocketUp) -> proto::SocketUp {
+    proto::SocketUp {
+        socket: id_to_wire(up.socket.as_str()),
+        pid: id_to_wire(up.pid.as_str()),
+        namespace: text_to_wire(&up.namespace),
+        session: id_to_wire(up.session.as_str()),
+        rooms: texts_to_wire(&up.rooms),
+        keep_session_ms: up.keep_session_ms,
+        recovery: up.recovery.map(|terms| proto::RecoveryTerms {
+            max_age_ms: terms.max_age_ms,
+            max_bytes: terms.max_bytes,
+        }),
+    }
+}
+
+fn socket_up_from_wire(up: proto::SocketUp) -> Result<Box<SocketUp>, WireError> {
+    Ok(Box::new(SocketUp {
+        socket: socket_id(&up.socket)?,
+        pid: pid(&up.pid)?,
+        namespace: text(up.namespace)?,
+        session: session_id(&up.session)?,
+        rooms: texts(up.rooms)?,
+        keep_session_ms: up.keep_session_ms,
+        recovery: up.recovery.map(|terms| RecoveryTerms {
+            max_age_ms: terms.max_age_ms,
+            max_bytes: terms.max_bytes,
+        }),
+    }))
 }
 
 fn socket_rooms_to_wire(socket: SocketId, rooms: &[ByteString]) -> proto::SocketRooms {
@@ -593,6 +603,15 @@ pub(super) mod tests {
                 keep_session_ms: 6,
                 rooms: rooms.clone(),
                 recovery: Some(RecoveryTerms { max_age_ms: 1, max_bytes: 2 }),
+            })),
+            Change::SharedSocketUp(Box::new(SocketUp {
+                socket,
+                pid: Pid::random(),
+                namespace: namespace.clone(),
+                session,
+                keep_session_ms: 0,
+                rooms: rooms.clone(),
+                recovery: Some(RecoveryTerms { max_age_ms: 3, max_bytes: 4 }),
             })),
             Change::SocketGone { socket, claim: 0 },
             Change::Join { socket, rooms: rooms.clone() },

@@ -47,7 +47,7 @@ fn variable_bytes(change: &Change) -> usize {
         | Change::PlaceBucket(_) => 0,
         Change::NodeUp(up) => text(&up.name) + text(&up.address) + text(&up.version),
         Change::SocketDetached { data, .. } => data.as_ref().map_or(0, text),
-        Change::SocketUp(up) => {
+        Change::SocketUp(up) | Change::SharedSocketUp(up) => {
             text(&up.namespace) + texts(&up.rooms) + up.recovery.map_or(0, |_| TERMS_BYTES)
         }
         Change::SocketClaim(claim) => text(&claim.namespace),
@@ -130,7 +130,7 @@ mod tests {
             Change::NodeUp(up) => {
                 (up.name, up.address, up.version) = (text.clone(), text.clone(), text)
             }
-            Change::SocketUp(up) => {
+            Change::SocketUp(up) | Change::SharedSocketUp(up) => {
                 (up.namespace, up.rooms, up.keep_session_ms) = (text, to.rooms, u64::MAX);
                 up.recovery = Some(RecoveryTerms { max_age_ms: u64::MAX, max_bytes: u64::MAX });
             }

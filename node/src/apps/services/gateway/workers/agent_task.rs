@@ -65,7 +65,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     let mut state = None;
     let mut arrival = None;
     if let Some(ticket) = &hello.ticket {
-        match gateway.receive_worker(ticket, &mut stream).await {
+        match gateway.receive_worker(ticket, &hello.namespaces, &mut stream).await {
             Ok((received, listed)) => {
                 state = Some(received);
                 arrival = Some(listed);
@@ -137,7 +137,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
 
 impl Gateway {
     /// The content of `welcome` for the worker of this agent.
-    pub(super) fn welcome(&self, agent: u64) -> Value {
+    pub(super) fn welcome(&self, agent: u64, namespaces: &[String]) -> Value {
         let Self { config, node, .. } = self;
         let mut features = vec![
             "sessions",
@@ -169,7 +169,7 @@ impl Gateway {
             "compatibility": node.compatibility,
             "presence": node.notifies_workers,
             "placement": node.placement.as_ref().map(Placement::kind),
-            "settings": node.settings,
+            "settings": node.settings_for(namespaces),
         });
         if self.io.cluster().has(Behaviour::SilentNodeIsLeft) {
             welcome["silence_ms"] = ((node.lease + SILENCE_MARGIN).as_millis() as u64).into();
@@ -195,7 +195,7 @@ impl WorkerAgent {
             let resumed = self.gateway.resume_own_worker(self.id, self.routers.own_slot());
             resumed.ok_or(StreamEnd::MoveFailed)?
         } else {
-            let welcome = self.gateway.welcome(self.id);
+            let welcome = self.gateway.welcome(self.id, &self.hello.namespaces);
             self.outgoing.queue_frame("welcome", format_args!("{welcome}"));
             self.gateway.router().add_worker(self.id, FIRST_SLOT, self.hello.abilities())
         };

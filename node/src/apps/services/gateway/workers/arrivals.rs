@@ -31,6 +31,7 @@ impl Gateway {
     pub(super) async fn receive_worker(
         &self,
         ticket: &str,
+        namespaces: &[String],
         stream: &mut WorkerStream,
     ) -> Result<(AgentState, ListedArrival<'_>), StreamEnd> {
         let ticket: MoveTicket = ticket.parse().map_err(|_| StreamEnd::UnknownTicket)?;
@@ -50,7 +51,7 @@ impl Gateway {
         }
         let listed = ListedArrival { gateway: self, id };
         self.wait_for_workers_until(Instant::now() + TICK * ANSWER_TICKS);
-        let mut welcome = self.welcome(ticket.agent);
+        let mut welcome = self.welcome(ticket.agent, namespaces);
         let token = ArrivalToken { node: self.io.cluster().raft().node_id(), id };
         welcome["arrival"] = token.to_string().into();
         let welcome = Frames::one("welcome", format_args!("{welcome}"));

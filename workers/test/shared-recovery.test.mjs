@@ -1,0 +1,95 @@
+// The setting `[recovery]`, which gives recovery to all namespaces.
+
+import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { next } from "./lib/clients.mjs";
+import { startCluster } from "./lib/cluster.mjs";
+import { NEWEST_RELEASE, hasSources, unpackRelease } from "./lib/releases.mjs";
+import { pair, serve } from "./lib/servers.mjs";
+
+const RECOVERY = { "recovery.skip_middlewares": false };
+
+/** Cuts the connection, runs `meanwhile`, and connects again at `node`. Resolves to the events that then arrive. */
+async function interrupt([client, socket], node, meanwhile) {
+  const heard = [];
+  client.on("news", (value) => heard.push(value));
+  const ended = next(socket, "disconnect");
+  client.io.engine.close();
+  await ended;
+  await meanwhile();
+  client.io.uri = node.url;
+  await next(client.connect(), "connect");
+  return heard;
+}
+
+test("a dynamic namespace recovers at another node and checks the client, and a direct one does not", async (t) => {
+  const cluster = await startCluster(t, 3, { ...RECOVERY, "namespaces./team-0.delivery": "direct" });
+  const io = await serve(t, cluster, { connectionStateRecovery: {} });
+  const checked = [];
+  const teams = io.of(/^\/team-\d+$/).use((socket, proceed) => (checked.push(socket.nsp.name), proceed()));
+  for (const [name, expected] of [
+    ["/team-7", [1]],
+    ["/team-0", []],
+  ]) {
+    const ends = await pair(t, teams, cluster.nodes[0].url + name);
+    const emit = async () => (io.of(name).emit("news", 1), await io.of(name).fetchSockets());
+    const heard = await interrupt(ends, cluster.nodes[1], emit);
+    assert.deepEqual([ends[0].recovered, heard], [expected.length > 0, expected]);
+  }
+  assert.deepEqual(checked, ["/team-7", "/team-7", "/team-0", "/team-0"]);
+});
+
+test("a busy namespace leaves the packets of a quiet one, within one limit", async (t) => {
+  const cluster = await startCluster(t, 1, { ...RECOVERY, "recovery.max_bytes": 20_000 });
+  const [node] = cluster.nodes;
+  const io = await serve(t, cluster);
+  const teams = io.of(/^\/team-\d+$/);
+  const quiet = await pair(t, teams, `${node.url}/team-0`);
+  const heard = await interrupt(quiet, node, async () => {
+    io.of("/team-0").emit("news", 1);
+    for (const name of ["/team-1", "/team-2", "/team-3"]) {
+      const [client] = await pair(t, teams, node.url + name);
+      for (let count = 0; count < 30; count++) io.of(name).emit("noise", "n".repeat(500));
+      io.of(name).emit("end");
+      await next(client, "end");
+    }
+    const bytes = await node.metric("flotilla_recovery_window_bytes");
+    assert.ok(bytes > 15_000 && bytes <= 20_000, `${bytes} bytes`);
+  });
+  assert.deepEqual([quiet[0].recovered, heard], [true, [1]]);
+});
+
+test("a node removes the empty namespaces that clients make up, and their sockets still recover", async (t) => {
+  const cluster = await startCluster(t, 1, { ...RECOVERY, "socketio.cleanup_empty_child_namespaces": true });
+  const [node] = cluster.nodes;
+  const io = await serve(t, cluster, { cleanupEmptyChildNamespaces: true });
+  const ends = await pair(t, io.of(/^\/team-\d+$/), `${node.url}/team-1`);
+  const emit = async () => (io.of("/team-1").emit("news", 1), await io.of("/team-1").fetchSockets());
+  assert.deepEqual(await interrupt(ends, node, emit), [1]);
+});
+
+test("below feature level 8, only a namespace with a table of its own recovers", async (t) => {
+  const own = { "namespaces./own.recovery.max_age": "1m", "cluster.max_feature_level": 7 };
+  const cluster = await startCluster(t, 1, { ...RECOVERY, ...own });
+  const [node] = cluster.nodes;
+  const io = await serve(t, cluster);
+  for (const name of ["/", "/own"]) {
+    const ends = await pair(t, io.of(name), node.url + name);
+    await interrupt(ends, node, () => {});
+    assert.equal(ends[0].recovered, name === "/own");
+  }
+});
+
+test("a released worker sees that its namespaces have recovery", async (t) => {
+  if (!hasSources(t, NEWEST_RELEASE)) return;
+  const cluster = await startCluster(t, 1, { "recovery.max_age": "2m" });
+  const released = unpackRelease(NEWEST_RELEASE, cluster.directory);
+  const code = `const io = new (require("@flotilla/socket.io").Server)(0, { connectionStateRecovery: {}, pingInterval: 7 });
+    io.of("/chat");`;
+  writeFileSync(join(released, "app.cjs"), code);
+  const worker = cluster.spawn(join(released, "app.cjs"));
+  await worker.until("printed settings", () => /ping_interval = "7ms"\n/.test(worker.output));
+  assert.doesNotMatch(worker.output, /recovery/);
+});
