@@ -213,6 +213,28 @@ fn each_form_of_program_runs_for_development_and_takes_workers_unless_it_has_han
 }
 
 #[test]
+fn each_form_of_program_runs_as_a_cluster_for_development() {
+    for (form, has_workers) in [("flags", true), ("chat", false)] {
+        let ports = "push.address = '127.0.0.1:0'\ngateway.address = '127.0.0.1:0'";
+        let program = Program::new(form, ports);
+        fs::write(program.path("more.toml"), "data_dir = 'data'").unwrap();
+        let files = ["--config", "node.toml", "--config", "more.toml"];
+        let mut command = program.command(&[&["dev", "--nodes", "3"][..], &files].concat());
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let printed = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+        let _cluster = Running::new(child);
+        let variable = printed.into_iter().find(|line| line.starts_with("export ")).unwrap();
+        assert_eq!(variable.starts_with("export FLOTILLA_URL="), has_workers, "{form}");
+        assert!(program.gives_token_for("any"), "{form}");
+        let admin = program.address("admin").to_string();
+        let status = ["status", "--json", "--admin", &admin];
+        let status = output_of(&mut program.command(&[&status[..], &files].concat()));
+        let status: Value = serde_json::from_slice(&status.stdout).unwrap();
+        assert_eq!(status["members"].as_array().unwrap().len(), 3, "{form}");
+    }
+}
+
+#[test]
 fn settings_of_express_io_minify_the_client_and_limit_the_log() {
     let program = Program::new("express.io", "socketio.client_dir = '.'");
     fs::write(program.path("socket.io.js"), "// Socket.IO v4.8.4 in full").unwrap();

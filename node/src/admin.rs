@@ -29,6 +29,7 @@ use tracing::{debug, info};
 
 use crate::apps::diagnostics::{Diagnostics, ServiceMonitor, ServiceStatus};
 use crate::apps::rebalance::Rebalancer;
+use crate::compatibility::Compatibility;
 use crate::net::{Admission, GuardedAcceptor, http_server};
 use crate::telemetry::Exporter;
 use crate::transport::skip_proxy_header;
@@ -75,6 +76,7 @@ pub struct Admin {
     rebalancer: Option<Arc<Rebalancer>>,
     monitor: Option<Arc<ServiceMonitor>>,
     token: Option<AdminToken>,
+    compatibility: Option<Compatibility>,
 }
 
 /// How many connections may be open. One more closes the oldest, because anybody may connect. Those
@@ -112,6 +114,7 @@ impl Admin {
             rebalancer: None,
             monitor: None,
             token: None,
+            compatibility: None,
         }
     }
 
@@ -124,6 +127,12 @@ impl Admin {
     /// Also serves `/explain` and `/watch`.
     pub(crate) fn with_diagnostics(mut self, diagnostics: Diagnostics) -> Self {
         self.diagnostics = Some(diagnostics);
+        self
+    }
+
+    /// The value in effect, for `/status`.
+    pub(crate) fn with_compatibility(mut self, compatibility: Compatibility) -> Self {
+        self.compatibility = Some(compatibility);
         self
     }
 
@@ -338,6 +347,8 @@ impl Admin {
             workers_unknown: services.workers_unknown,
             workers_optional: services.workers_optional,
             workers_awaited: services.workers_awaited,
+            compatibility: self.compatibility.map(|it| it.to_string()),
+            newer_compatibility: self.compatibility.and_then(|it| Some(it.newer()?.to_string())),
         };
         json_response(serde_json::to_string_pretty(&report).expect("a report is plain values"))
     }

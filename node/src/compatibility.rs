@@ -103,8 +103,35 @@ impl Compatibility {
         numbers.try_into().ok().map(Self)
     }
 
+    fn newest() -> Self {
+        Self::parse(env!("CARGO_PKG_VERSION")).expect("the version has three numbers")
+    }
+
+    /// Whatever its setting says, no node has the behaviour of a later release.
+    pub(crate) fn in_effect(self) -> Self {
+        self.min(Self::newest())
+    }
+
+    /// The newest value that this version knows, unless it is this one.
+    pub(crate) fn newer(self) -> Option<Self> {
+        Some(Self::newest()).filter(|newest| *newest > self)
+    }
+
+    /// For people: the value, and whether a newer one exists.
+    pub(crate) fn describe(self) -> String {
+        describe(self, self.newer())
+    }
+
     pub(crate) fn has(self, behaviour: Behaviour) -> bool {
         self >= behaviour.since()
+    }
+}
+
+/// Like [`Compatibility::describe`], for the values of another node.
+pub(crate) fn describe(value: impl fmt::Display, newer: Option<impl fmt::Display>) -> String {
+    match newer {
+        Some(newer) => format!("{value}. A newer value exists: {newer}"),
+        None => format!("{value}, the newest value"),
     }
 }
 

@@ -48,12 +48,14 @@ use crate::transport::Transport;
 use admin_view::AdminView;
 use health::Health;
 use operations::NodeOperations;
-use ports::{Port, Ports, warn_of_open_admin_port, warn_of_plain_links};
+use ports::{Ports, warn_of_open_admin_port, warn_of_plain_links};
 use reload::Reloadable;
 
 pub use crate::transport::EngineLayer;
 pub use drain::DrainError;
+pub(crate) use greeting::Greeting;
 pub use ports::Addresses;
+pub(crate) use ports::Port;
 pub use run::{Drained, RunError, Signals};
 pub use start_error::StartError;
 
@@ -287,6 +289,15 @@ impl Node {
         self.addresses.write(&self.config.base.data_dir, optional)?;
         let Addresses { name, listen, admin, cluster, .. } = &self.addresses;
         info!(%name, %listen, %admin, %cluster, "node is up");
+        let compatibility = self.config.selected_release().in_effect();
+        match compatibility.newer() {
+            None => info!(%compatibility, "node has the newest behaviour"),
+            Some(newest) => info!(
+                %compatibility,
+                %newest,
+                "node has the behaviour of an older release; a newer value of compatibility exists"
+            ),
+        }
         Ok(())
     }
 
@@ -374,6 +385,7 @@ impl Node {
             has_client_port,
             max_session_bytes: self.config.max_session_total_bytes,
             max_idempotency_keys: self.config.push.max_keys,
+            compatibility: self.config.selected_release().in_effect(),
         };
         let (measured, ready, healthy) =
             (admin_view.clone(), admin_view.clone(), admin_view.clone());
@@ -388,6 +400,7 @@ impl Node {
         let monitor =
             ServiceMonitor::start(self.io.cluster(), name, self.gateway.clone(), events, tables);
         let admin = admin.with_monitor(monitor);
+        let admin = admin.with_compatibility(self.config.selected_release().in_effect());
         let has_admin_ui = self.config.base.apps.contains(&App::Admin);
         let is_dev = self.config.development.is_some();
         let admin = admin.with_diagnostics(Diagnostics::new(&self.io, has_admin_ui, is_dev));

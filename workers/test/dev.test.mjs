@@ -1,7 +1,9 @@
 // The command `flotilla dev`, used by what it prints.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
@@ -28,12 +30,19 @@ async function dev(t, cwd, ...flags) {
   t.after(() => node.stop("SIGKILL"));
   await node.until("the greeting", () => /^export FLOTILLA_PUSH_URL=.*\n/m.test(node.output));
   const printed = (pattern) => pattern.exec(node.output)?.[1];
+  const pushUrl = printed(/^export FLOTILLA_PUSH_URL=(.*)/m);
   const push = async (call, body) => {
     const request = { method: "POST", body: JSON.stringify(body) };
-    return (await fetch(`${printed(/^export FLOTILLA_PUSH_URL=(.*)/m)}/v1/${call}`, request)).json();
+    return (await fetch(`${pushUrl}/v1/${call}`, request)).json();
   };
   const workersUrl = printed(/^export FLOTILLA_URL=(.*)/m);
-  return Object.assign(node, { url: printed(/Clients +(\S+)/), password: printed(/password (\w+)/), workersUrl, push });
+  return Object.assign(node, {
+    url: printed(/Clients +(\S+)/),
+    password: printed(/password (\w+)/),
+    workersUrl,
+    pushUrl,
+    push,
+  });
 }
 
 const refusal = (t, url, auth) => connect(t, url, { auth }).then(assert.fail, (error) => error);
@@ -151,4 +160,85 @@ test("no port is opened beyond loopback, and no cluster is joined", async () => 
   }
   const { code, output } = await run(cwd, ["dev"], { FLOTILLA_ADMIN__ADDRESS: "0.0.0.0:0" });
   assert.ok(code === 2 && output.includes("FLOTILLA_ADMIN__ADDRESS"), output);
+});
+
+/** The newest pid that the command has printed for each node. */
+const pidsOf = ({ output }) =>
+  Object.fromEntries([...output.matchAll(/(n\d)[ a-z]*: kill -9 (\d+)/g)].map(([, name, pid]) => [name, Number(pid)]));
+
+/** A process whose parent has died may stay a zombie, in a container without an init. */
+function isRunning(pid) {
+  try {
+    return !/\) Z /.test(readFileSync(`/proc/${pid}/stat`, "utf8"));
+  } catch {
+    return false;
+  }
+}
+
+test("with --nodes, clients miss no emit when a node is killed, and that node starts again", async (t) => {
+  const cwd = folder();
+  writeFileSync(join(cwd, "a.toml"), '[recovery]\nskip_middlewares = false\n[raft]\ndurability = "os"');
+  writeFileSync(join(cwd, "b.toml"), 'compatibility = "0.1.6"');
+  const cluster = await dev(t, cwd, "--nodes", "3", "--config", "a.toml", "--config", "b.toml");
+  assert.match(cluster.output, /compatibility 0.1.6. A newer value exists/);
+  const { admin } = JSON.parse(readFileSync(join(cwd, ".flotilla/addresses.json"), "utf8"));
+  const status = async () => JSON.parse((await run(cwd, ["status", "--json", "--admin", admin])).output);
+  const io = await serve(t, {}, { node: cluster });
+  const heard = [];
+  for (let count = 0; count < 3; count++) {
+    const client = await connect(t, cluster.url, { transports: ["websocket"], reconnection: true });
+    const numbers = [];
+    heard.push(numbers);
+    client.on("number", (number) => numbers.push(number));
+  }
+  await until("a client at each node", async () => (await status()).members.every(({ sockets }) => sockets === 1));
+
+  const before = pidsOf(cluster);
+  process.kill(before.n1, "SIGKILL");
+  let sent = 0;
+  const emit = async () => {
+    const request = { method: "POST", headers: { "idempotency-key": `number-${sent}` } };
+    const body = JSON.stringify({ to: {}, event: "number", args: [sent] });
+    const response = await fetch(`${cluster.pushUrl}/v1/emit`, { ...request, body }).catch(() => {});
+    await response?.text();
+    if (response?.ok) sent++;
+  };
+  await cluster.until("the restart", () => emit().then(() => pidsOf(cluster).n1 !== before.n1));
+  await until("all emits", () => heard.every((numbers) => numbers.length >= sent));
+  assert.ok(sent > 0);
+  for (const numbers of heard) assert.deepEqual(numbers, [...Array(sent).keys()]);
+  await until("all sockets at the worker", () => io.of("/").sockets.size === 3);
+  await until("a healthy cluster", async () => (await status()).problems.length === 0);
+
+  const pids = Object.values(pidsOf(cluster));
+  assert.equal(await cluster.stop("SIGINT"), 0, cluster.output);
+  assert.deepEqual(pids.filter(isRunning), []);
+});
+
+test("the nodes end with a killed command, and its folder then serves another number of nodes", async (t) => {
+  const cwd = folder();
+  const first = await dev(t, cwd, "--nodes", "2", "--no-workers");
+  const beside = await run(cwd, ["dev", "--nodes", "3"]);
+  assert.ok(beside.code === 1 && beside.output.includes("another cluster uses"), beside.output);
+  const pids = Object.values(pidsOf(first));
+  assert.equal(pids.filter(isRunning).length, 2);
+  await first.stop("SIGKILL");
+  await until("the end of the nodes", () => !pids.some(isRunning));
+  const second = await dev(t, cwd, "--nodes", "1", "--no-workers");
+  await connect(t, second.url, { auth: await second.push("token", { sub: "7" }) });
+});
+
+test("--nodes names a wrong count, a port in use, and a node that cannot start", async (t) => {
+  const server = createServer().listen(0, "127.0.0.1");
+  t.after(() => server.close());
+  await once(server, "listening");
+  const cwd = folder();
+  for (const [flags, expected, cause] of [
+    [["10.0.0.1,10.0.0.2"], 2, /must be a number from 1 to 9/],
+    [["3", "--listen", `127.0.0.1:${server.address().port}`], 1, /cannot listen on .*listen.address/],
+    [["3", "--set", "socketio.client_dir=."], 1, /n\d \| .*client bundle[^]*n\d has ended .* before it was ready/],
+  ]) {
+    const { code, output } = await run(cwd, ["dev", "--nodes", ...flags]);
+    assert.ok(code === expected && cause.test(output), output);
+  }
 });

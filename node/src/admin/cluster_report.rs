@@ -21,6 +21,10 @@ pub(crate) struct StatusReport {
     pub(crate) workers_optional: bool,
     /// The warnings that would be problems without `workers_optional`. They fail `--check`.
     pub(crate) workers_awaited: Vec<String>,
+    /// The value that is in effect at this node. Nodes before 0.1.7 do not say it.
+    pub(crate) compatibility: Option<String>,
+    /// The newest value that this node knows, unless it is in effect.
+    pub(crate) newer_compatibility: Option<String>,
 }
 
 /// The cluster as one node sees it. A node without a quorum may see old members and states.

@@ -7,7 +7,8 @@ use clap::{Parser, Subcommand};
 
 use super::error_texts;
 
-const EXAMPLES: &str = "\
+const EXAMPLES: &str = concat!(
+    "\
 Settings have four sources; a later one overrides an earlier one:
   1. defaults
   2. the files, key by key: TOML, with sections [node] [listen] [admin] [cluster] [raft]
@@ -19,7 +20,12 @@ A secret can be read from a file: cluster.secret_file sets cluster.secret.
 
 Examples:
   A node for development, with workers, push, tokens and the admin UI:
-    flotilla dev
+    flotilla dev --set compatibility=",
+    env!("CARGO_PKG_VERSION"),
+    "
+
+  Three such nodes behind the same ports, to try a failure:
+    flotilla dev --config settings.toml --nodes 3
 
   A single node with the demo page:
     flotilla --apps relay
@@ -34,7 +40,8 @@ Examples:
   The events of a user, live:
     flotilla watch --user 7
 
-Exit codes: 0 success, 1 failure, 2 an invalid setting or flag.";
+Exit codes: 0 success, 1 failure, 2 an invalid setting or flag."
+);
 
 /// A clustered Socket.IO server: clients connect to any node, and rooms, sessions and broadcasts
 /// span all of them.

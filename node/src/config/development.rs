@@ -4,12 +4,13 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::full_config::Development;
 use super::places::{Override, Source};
 use super::setting_checks::SettingProblem;
 use super::sources::{Reader, merge_with};
-use super::{Args, AuthConfig, ConfigError, SettingsReport, variables};
+use super::{Args, AuthConfig, ConfigError, DevMember, SettingsReport, variables};
 use crate::random;
 
 const DATA_DIR: &str = ".flotilla";
@@ -22,8 +23,14 @@ const PLACE: &str = "the command dev";
 const LOG_FILTER: &str =
     "info,openraft=error,flotilla::disconnects=debug,flotilla::transport::http::answer=debug";
 
+/// The id of the flag `--nodes`.
+pub(crate) const NODES_ID: &str = "flotilla::nodes";
+
+/// The flag with which `dev --nodes` starts each of its nodes.
+pub(crate) const MEMBER_FLAG: &str = "flotilla-member";
+
 // A doc comment would become the command's help text.
-#[derive(Clone, Copy, Debug, Default, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct DevFlags {
     /// Serve the clients without workers, for a backend that only pushes. Each needs a token
     #[arg(id = "flotilla::no_workers", long = "no-workers")]
@@ -32,6 +39,29 @@ pub(crate) struct DevFlags {
     /// Check no tokens, for an application that has its own in auth.token
     #[arg(id = "flotilla::no_tokens", long = "no-tokens", conflicts_with = "flotilla::no_workers")]
     no_tokens: bool,
+
+    /// Run this many nodes behind the same ports, to try a failure. A killed node starts again
+    #[arg(id = NODES_ID, long = "nodes", value_name = "COUNT", value_parser = node_count)]
+    nodes: Option<usize>,
+
+    #[arg(id = "flotilla::member", long = MEMBER_FLAG, hide = true, value_parser = member)]
+    member: Option<Arc<DevMember>>,
+}
+
+impl DevFlags {
+    /// `None` if this process is a node itself.
+    pub(crate) fn nodes_to_start(&self) -> Option<usize> {
+        self.nodes.filter(|_| self.member.is_none())
+    }
+}
+
+fn node_count(text: &str) -> Result<usize, &'static str> {
+    let count = text.parse().ok().filter(|count| (1..=9).contains(count));
+    count.ok_or("must be a number from 1 to 9. A cluster of 3 survives the failure of one node")
+}
+
+fn member(json: &str) -> Result<Arc<DevMember>, serde_json::Error> {
+    serde_json::from_str(json).map(Arc::new)
 }
 
 impl SettingsReport {
@@ -39,7 +69,7 @@ impl SettingsReport {
     pub(crate) fn read_for_dev(
         args: &Args,
         files: &[PathBuf],
-        flags: DevFlags,
+        flags: &DevFlags,
     ) -> Result<Self, ConfigError> {
         let own = Self::read_files(args, files, Reader::Node)?;
         let lacks = |key: &str| !own.given.contains(key);
@@ -61,6 +91,7 @@ impl SettingsReport {
             shows_password: lacks("admin_ui.password"),
             has_preset_apps: lacks("apps"),
             has_preset_namespaces: has_tokens && lacks("auth.namespaces"),
+            member: flags.member.clone(),
         };
         let apps = if flags.no_workers { "push,admin" } else { "gateway,admin" };
         let presets = [

@@ -10,7 +10,7 @@ use super::presence_checks::check_presence;
 use super::publish_checks::check_publish;
 use super::setting_checks::{SettingProblem, check_recovery_limits, require};
 use super::table::{FullConfig, SETTINGS};
-use super::{App, Config, ConfigError};
+use super::{App, Config, ConfigError, DevMember};
 use crate::auth::MayJoin;
 use crate::limits::Rate;
 use crate::server::PublishRules;
@@ -42,6 +42,8 @@ pub(crate) struct Development {
     /// Whether no source has set `apps`. The gateway then gives way to the program's own handlers.
     pub(crate) has_preset_apps: bool,
     pub(crate) has_preset_namespaces: bool,
+    /// Set in each node of `dev --nodes`.
+    pub(crate) member: Option<Arc<DevMember>>,
 }
 
 impl From<Arc<Config>> for FullConfig {
@@ -138,6 +140,11 @@ fn check_development(config: &FullConfig) -> Result<(), SettingProblem> {
     for (key, address) in addresses {
         require(address.is_some_and(|it| it.ip().to_canonical().is_loopback()), key, problem)?;
     }
-    let problem = "must be empty, because a node for development joins no cluster";
-    require(base.cluster.seeds.is_empty(), "cluster.seeds", problem)
+    let problem = "must be empty, because a node for development joins no cluster; \
+                   dev --nodes 3 runs one on this machine";
+    require(
+        base.cluster.seeds.is_empty() || config.dev_member().is_some(),
+        "cluster.seeds",
+        problem,
+    )
 }

@@ -10,6 +10,7 @@ use crate::apps::gateway::Gateway;
 use crate::apps::push::ClientEvents;
 use crate::auth::{KeysStatus, Tokens};
 use crate::backbone::Backbone;
+use crate::compatibility::Compatibility;
 use crate::limits;
 use crate::metrics::waits::long_seconds;
 use crate::metrics::{NodeGauges, TableUsage};
@@ -41,11 +42,18 @@ pub(super) struct AdminView {
     pub(super) max_session_bytes: u64,
     /// `push.max_keys`.
     pub(super) max_idempotency_keys: u32,
+    /// The value in effect.
+    pub(super) compatibility: Compatibility,
 }
 
 impl AdminView {
     pub(super) fn exporter(self) -> Exporter {
-        Exporter::of_node(move || self.gauges())
+        // Labels are static. These are a few bytes, once for each node.
+        let version: &str = self.compatibility.to_string().leak();
+        Exporter::of_node(move || NodeGauges {
+            compatibility: vec![(version, 1.0)],
+            ..self.gauges()
+        })
     }
 
     fn gauges(&self) -> NodeGauges {
@@ -83,6 +91,7 @@ impl AdminView {
             raft_applied_index: stats.applied_index,
             feature_level: stats.feature_level.into(),
             known_feature_level: stats.known_feature_level.into(),
+            compatibility_outdated: self.compatibility.newer().is_some(),
             clock_difference_seconds: stats.clock_difference_ms.unsigned_abs() / 1000,
             namesakes: stats.namesakes as u64,
             peers_up: peers.up() as u64,

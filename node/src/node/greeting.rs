@@ -1,16 +1,25 @@
 //! Tells the developer who has started the command `dev` how to use the node.
 
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 
 use super::Node;
-use crate::config::{App, Development};
+use crate::config::{App, FullConfig};
 use crate::raft::Status;
 
 impl Node {
-    /// Prints the greeting once the node serves clients.
+    /// Prints the greeting once the node serves clients. `dev --nodes` prints one for all its nodes.
     pub(super) fn greet_developer(&self) {
-        let Some(development) = &self.config.development else { return };
-        let greeting = self.greeting(development);
+        if self.config.development.is_none() || self.config.dev_member().is_some() {
+            return;
+        }
+        let greeting = Greeting {
+            clients: self.addresses.listen,
+            gateway: self.gateway_address(),
+            push: self.push_address,
+            nodes: Vec::new(),
+        };
+        let greeting = greeting.text(&self.config);
         let mut status = self.backbone.raft.status();
         self.tasks.spawn(self.stop_tasks.clone().run_until_cancelled_owned(async move {
             if status.wait_for(|status| *status == Status::Ready).await.is_ok() {
@@ -19,11 +28,23 @@ impl Node {
             }
         }));
     }
+}
 
-    fn greeting(&self, development: &Development) -> String {
-        let (config, base) = (&self.config, &self.config.base);
+/// What the greeting says beyond the settings.
+pub(crate) struct Greeting {
+    pub(crate) clients: SocketAddr,
+    pub(crate) gateway: Option<SocketAddr>,
+    pub(crate) push: Option<SocketAddr>,
+    /// The lines about the nodes of `dev --nodes`.
+    pub(crate) nodes: Vec<String>,
+}
+
+impl Greeting {
+    pub(crate) fn text(self, config: &FullConfig) -> String {
+        let development = config.development.as_ref().expect("only the command dev greets");
+        let base = &config.base;
         let secure = if base.encryption().is_ok_and(|(_, tls)| tls.is_some()) { "s" } else { "" };
-        let url = format!("http{secure}://{}", self.addresses.listen);
+        let url = format!("http{secure}://{}", self.clients);
         let mut rows = vec![("Clients", url.clone())];
         if base.apps.contains(&App::Admin) {
             let password = String::from_utf8_lossy(base.admin_ui.password.as_bytes());
@@ -41,15 +62,19 @@ impl Node {
             rows.push(("", format!("HS256, with the secret in {}", file.display())));
         }
         let mut variables = String::new();
-        if let Some(address) = self.gateway_address() {
+        if let Some(address) = self.gateway {
             let advice = "clients wait for one. If your backend only pushes, add --no-workers";
             rows.push(("Workers", advice.to_owned()));
             variables += &format!("export FLOTILLA_URL=ws{secure}://{address}\n");
         }
-        if let Some(address) = self.push_address {
+        if let Some(address) = self.push {
             variables += &format!("export FLOTILLA_PUSH_URL=http{secure}://{address}\n");
         }
-        let rows: String = rows.iter().map(|(name, text)| format!("  {name:10}{text}\n")).collect();
+        let compatibility = config.selected_release().in_effect();
+        rows.push(("Behaviour", format!("compatibility {}", compatibility.describe())));
+        let names = std::iter::once("Nodes").chain(std::iter::repeat(""));
+        rows.extend(names.zip(self.nodes));
+        let rows: String = rows.iter().map(|(name, text)| format!("  {name:11}{text}\n")).collect();
         format!(
             "\nFlotilla is ready for development. Ctrl-C stops it.\n\n{rows}\n\
              Copy this into the terminal of your application:\n\n{variables}"

@@ -34,10 +34,8 @@ impl NodeOperations {
         let row = view.node(member.node).filter(|row| row.status != NodeStatus::Down)?;
         let own = self.compatibility;
         let GroupMember { name, node, .. } = member;
-        // Whatever its setting says, no node has the behaviour of a later release.
-        let in_effect = own.min(Compatibility::parse(env!("CARGO_PKG_VERSION"))?);
         if let Some(version) = Compatibility::parse(&row.up.version)
-            && version.max(Compatibility::default()) < in_effect
+            && version.max(Compatibility::default()) < own.in_effect()
         {
             return Some(format!(
                 "{name} runs {version}, which lacks the behaviour of {own}; upgrade it"

@@ -12,15 +12,15 @@ use crate::config::{App, Config};
 use crate::net;
 
 /// A bound port.
-pub(super) struct Port {
-    pub(super) listener: TcpListener,
+pub(crate) struct Port {
+    pub(crate) listener: TcpListener,
     /// Has the port number that the system chose, if the setting has port 0.
-    pub(super) address: SocketAddr,
+    pub(crate) address: SocketAddr,
 }
 
 impl Port {
     /// Binds `address`. An error names `setting`.
-    pub(super) fn bind(setting: &'static str, address: SocketAddr) -> Result<Self, StartError> {
+    pub(crate) fn bind(setting: &'static str, address: SocketAddr) -> Result<Self, StartError> {
         let bind = || {
             let listener = net::listen(address)?;
             Ok(Self { address: listener.local_addr()?, listener })
@@ -85,7 +85,7 @@ pub struct Addresses {
 
 impl Addresses {
     /// Writes `addresses.json` atomically, because other programs wait for the file.
-    pub(super) fn write(
+    pub(crate) fn write(
         &self,
         data_dir: &Path,
         optional: [(&str, Option<SocketAddr>); 2],

@@ -212,7 +212,7 @@ fn reachable(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-async fn exchange(
+pub(super) async fn exchange(
     stream: TcpStream,
     request: Request<Full<Bytes>>,
 ) -> Result<(StatusCode, String), Box<dyn Error>> {

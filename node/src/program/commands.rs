@@ -9,11 +9,11 @@ use tokio::runtime::Builder;
 use super::admin_commands::{self, Configure};
 use super::terminal::{Failure, print_warnings, program_name, random_digits};
 use super::{
-    drain_command, explain_command, manual, push_command, rebalance_command, status_command,
-    token_command, watch_command,
+    dev_cluster, drain_command, explain_command, manual, push_command, rebalance_command,
+    status_command, token_command, watch_command,
 };
 use crate::config::{
-    Args, AskedNode, Command, ConfigError, DevFlags, FullConfig, Reader, SettingsReport,
+    Args, AskedNode, Command, ConfigError, DevFlags, FullConfig, NODES_ID, Reader, SettingsReport,
 };
 use crate::raft;
 
@@ -86,6 +86,9 @@ pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> cla
         .display_name(program_name())
         .mut_subcommand("dev", |dev| {
             let help = "Where the node keeps its data and secrets [default: .flotilla]";
+            // A program may have had its own `--nodes` before this command had one.
+            let is_taken = flags.iter().any(|flag| flag.get_long() == Some("nodes"));
+            let dev = dev.mut_arg(NODES_ID, |it| if is_taken { it.long("dev-nodes") } else { it });
             dev.args(flags.clone()).mut_arg("data_dir", |flag| flag.help(help))
         })
         .mut_subcommand("settings", with_settings)
@@ -129,7 +132,12 @@ pub(super) fn node_flags(matches: &ArgMatches) -> &ArgMatches {
 /// Whether the command line asks for something else than a node.
 pub(super) fn is_asked(matches: &ArgMatches) -> bool {
     let flags = node_flags(matches);
-    flags.subcommand().is_some() || flags.get_flag("check_config")
+    flags.subcommand().is_some() || flags.get_flag("check_config") || dev_nodes(matches).is_some()
+}
+
+/// The value of `dev --nodes`, unless this process is one of these nodes.
+fn dev_nodes(matches: &ArgMatches) -> Option<usize> {
+    DevFlags::from_arg_matches(matches.subcommand_matches("dev")?).ok()?.nodes_to_start()
 }
 
 /// Returns a function that reads the settings of the node that the command line describes.
@@ -139,7 +147,7 @@ pub(super) fn settings_reader(
     let args = Args::from_arg_matches(node_flags(matches))?;
     let dev = matches.subcommand_matches("dev").map(DevFlags::from_arg_matches).transpose()?;
     let files = settings_files(matches);
-    Ok(move || match dev {
+    Ok(move || match &dev {
         Some(dev) => SettingsReport::read_for_dev(&args, &files, dev),
         None => SettingsReport::read_files(&args, &files, Reader::Node),
     })
@@ -157,7 +165,13 @@ pub(super) fn run(
         Ok(SettingsReport::read_files(&args, files, Reader::Node)?.changed_by(change))
     };
     match matches.subcommand() {
-        None | Some(("dev", _)) => check_config(&settings_reader(matches)?()?.changed_by(change)),
+        None | Some(("dev", _)) => {
+            let settings = settings_reader(matches)?()?.changed_by(change);
+            match dev_nodes(matches).filter(|_| !node_flags(matches).get_flag("check_config")) {
+                Some(count) => dev_cluster::run(settings, count),
+                None => check_config(&settings),
+            }
+        }
         Some((name, flags)) if ProgramCommand::has_subcommand(name) => {
             match ProgramCommand::from_arg_matches(matches)? {
                 ProgramCommand::Dev(_) => unreachable!("the first arm has this command"),
@@ -173,7 +187,7 @@ pub(super) fn run(
                         let args = Args::from_arg_matches(flags)?;
                         let dev = DevFlags::default();
                         settings =
-                            SettingsReport::read_for_dev(&args, files, dev)?.changed_by(change);
+                            SettingsReport::read_for_dev(&args, files, &dev)?.changed_by(change);
                     }
                     token_command::run(command, settings)
                 }

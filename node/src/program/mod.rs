@@ -2,6 +2,7 @@
 
 mod admin_commands;
 mod commands;
+mod dev_cluster;
 mod drain_command;
 mod explain_command;
 mod manual;
@@ -183,11 +184,17 @@ impl Program {
     /// Reads the settings, and prepares the process for a node.
     fn prepare(self, matches: &ArgMatches) -> Result<FullConfig, Failure> {
         let read = commands::settings_reader(matches)?;
-        let read = move || -> Result<_, ConfigError> { Ok(read()?.changed_by(&*self.configure)) };
+        let read = move || -> Result<_, ConfigError> {
+            let settings = read()?.changed_by(&*self.configure);
+            Ok(settings.changed_by(FullConfig::take_addresses_of_dev_member))
+        };
         let settings = read()?;
         // A warning may name the cause of the error, and no log will start.
         settings.check().inspect_err(|_| print_warnings(&settings.warnings()))?;
         let mut config = settings.into_config();
+        if config.dev_member().is_some() {
+            dev_cluster::exit_with_parent();
+        }
         let (push_keys, gateway_keys) =
             (config.push.keys.clone(), config.base.gateway.keys.clone());
         config.reread = Some(Reread(Arc::new(move |started| {

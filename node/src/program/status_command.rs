@@ -4,6 +4,7 @@ use super::admin_commands::{AdminClient, Configure};
 use super::terminal::{Failure, print_escaped};
 use crate::admin::{ClusterReport, MemberReport, StatusReport};
 use crate::apps::diagnostics::WorkerStatus;
+use crate::compatibility;
 use crate::config::AskedNode;
 
 /// With `check`, a problem of the cluster is a failure of the command.
@@ -38,6 +39,10 @@ fn describe(status: &StatusReport) -> Vec<String> {
         lines.extend(workers_unknown.iter().map(|why| format!("(more may exist: {why})")));
     }
     lines.push(String::new());
+    if let Some(value) = &status.compatibility {
+        let newer = status.newer_compatibility.as_ref();
+        lines.push(format!("Compatibility: {}", compatibility::describe(value, newer)));
+    }
     lines.push(format!("{node} has {clients} clients. Feature level: {feature_level}"));
     if problems.is_empty() {
         // Scripts wait for "All is well", so a warning about a setting does not change it.

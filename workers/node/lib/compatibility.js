@@ -31,12 +31,21 @@ const DEFAULT_VERSION = "0.1.4";
 /**
  * The worker's own variable outranks the setting of its node.
  * @param {{ compatibility?: string | null }} [welcome] nothing before the first link
- * @returns {ReadonlySet<Behaviour>} the behaviours that apply
+ * @returns {string}
  */
-function selectBehaviours(welcome) {
+function selectVersion(welcome) {
   const version = process.env.FLOTILLA_COMPATIBILITY?.trim() || welcome?.compatibility || DEFAULT_VERSION;
   if (!/^\d+\.\d+\.\d+$/.test(version))
     throw new Error(`FLOTILLA_COMPATIBILITY is "${version}". Set it to a version such as 0.1.2`);
+  return version;
+}
+
+/**
+ * @param {Parameters<typeof selectVersion>[0]} [welcome]
+ * @returns {ReadonlySet<Behaviour>} the behaviours that apply
+ */
+function selectBehaviours(welcome) {
+  const version = selectVersion(welcome);
   const names = /** @type {Behaviour[]} */ (Object.keys(BEHAVIOURS));
   return new Set(names.filter((name) => isAtLeast(version, BEHAVIOURS[name])));
 }
@@ -51,4 +60,4 @@ function isAtLeast(version, minimum) {
   return (differences.find((difference) => difference !== 0) ?? 0) >= 0;
 }
 
-module.exports = { selectBehaviours };
+module.exports = { DEFAULT_VERSION, isAtLeast, selectBehaviours, selectVersion };

@@ -9,6 +9,7 @@ const { Dialer, NOT_NEEDED, urlsAfter } = require("./dialer");
 const { Dispatcher } = require("./dispatcher");
 const { Engine } = require("./engine");
 const { Fetches } = require("./fetches");
+const { reportFirstLink, warnOfOlderNode } = require("./first-link");
 const { frameBytes } = require("./link");
 const { differingSettings, warnOfIgnoredOptions } = require("./node-settings");
 const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
@@ -286,6 +287,8 @@ class Worker {
    * @param {import("./link").Welcome} welcome
    */
   adoptNode(url, welcome) {
+    if (!this.#clientAddress) reportFirstLink(url, welcome);
+    warnOfOlderNode(welcome);
     const { port, tls, path } = welcome;
     const node = new URL(this.options.clientUrl || `${tls ? "https" : "http"}://${url.hostname}:${port}`);
     this.#clientAddress = { node, path: path.replace(/\/$/, "") };

@@ -13,6 +13,7 @@ from flotilla_worker.drains import OLD_NODE_PAUSE
 from flotilla_worker.guests import guests_of
 from flotilla_worker.life import CONNECTING, GONE, LOST, SERVED, Cause, Effect, Fate, Phase, fate
 from flotilla_worker.link_core import Node
+from flotilla_worker.link_reports import LinkReports
 from flotilla_worker.members import Members
 from flotilla_worker.namespaces import Namespaces
 from flotilla_worker.other_applications import OtherApplications
@@ -103,6 +104,7 @@ class Bridge:
         self.others = OtherApplications(lambda: events_of(server), log)
         # By the last link.
         self.compatibility = Compatibility()
+        self._link_reports = LinkReports(log)
         self.reconnects = reconnects_at_handover()
         self.session_keys = session_keys()
         self.registry = Registry(server)
@@ -180,7 +182,7 @@ class Bridge:
         with self.registry.lock:
             dispatcher = self._dispatcher = Dispatcher(self, outbox, node.welcome)
             self.emits.note_link(node.welcome, outbox)
-        log.info("linked to the node %s", node.welcome["node"])
+        self._link_reports.note_link(node)
         return dispatcher
 
     def note_node(self, node: Node, outbox: Outbox) -> None:

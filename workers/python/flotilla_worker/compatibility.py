@@ -47,7 +47,8 @@ class Compatibility:
 
     def __init__(self, welcome: Mapping[str, Any] | None = None) -> None:
         version = os.environ.get("FLOTILLA_COMPATIBILITY", "").strip() or (welcome or {}).get("compatibility")
-        selected = numbers(version or DEFAULT_VERSION)
+        self.version: str = version or DEFAULT_VERSION
+        selected = numbers(self.version)
         self._applies = {name: numbers(since) <= selected for name, since in BEHAVIOURS.items()}
 
     def has(self, behaviour: str) -> bool:

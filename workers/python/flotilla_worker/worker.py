@@ -13,6 +13,7 @@ from .fetches import Fetches, Rows
 from .life import Effect, Fate, fate
 from .link import Uplink
 from .link_core import Node
+from .link_reports import LinkReports
 from .members import Members, RoomMember, member_rooms, wait_with_asyncio
 from .namespaces import Namespaces
 from .outbox import Outbox
@@ -32,6 +33,7 @@ class Worker:
     """`url` has the `gateway.address` of nodes, with commas between them. Defaults: FLOTILLA_URL and FLOTILLA_KEY."""
 
     def __init__(self, url: str | None = None, key: str | None = None) -> None:
+        self._link_reports = LinkReports(log)
         self.linked = asyncio.Event()
         self._url, self._key = url, key
         self._handlers: dict[str, dict[str, Handler]] = {"/": {}}
@@ -262,6 +264,7 @@ class Worker:
         self._emits.note_link(welcome, outbox)
         self._dispatcher = dispatcher
         self._namespaces.note_link(welcome, outbox)
+        self._link_reports.note_link(node)
         self.linked.set()
         return dispatcher
 

@@ -1,0 +1,144 @@
+//! The command `dev --nodes`: several nodes on this machine, behind the ports of one.
+//!
+//! This process runs no node. It starts its own program once for each node (`node_process.rs`), so
+//! that a kill is a real crash, and passes connections on to the nodes (`balancer.rs`).
+
+mod balancer;
+mod node_process;
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write as _};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::Path;
+
+use futures_util::future::{join_all, try_join_all};
+use serde_json::Value;
+use tokio::runtime::Builder;
+
+use super::terminal::{Failure, print_warnings};
+use crate::config::{App, DevMember, FullConfig, NODES_DIR, SettingsReport};
+use crate::limits::raise_open_files;
+use crate::node::{Addresses, Greeting, Port, Signals, StartError};
+use balancer::{Spread, forward};
+use node_process::{NodeProcess, RESTART_DELAY};
+
+pub(super) use node_process::exit_with_parent;
+
+/// Runs until Ctrl-C or SIGTERM, or until a node fails at its first start.
+pub(super) fn run(settings: SettingsReport, count: usize) -> Result<(), Failure> {
+    // The nodes log the warnings, unless they cannot start.
+    settings.check().inspect_err(|_| print_warnings(&settings.warnings()))?;
+    raise_open_files();
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(serve(&settings.into_config(), count))
+}
+
+async fn serve(config: &FullConfig, count: usize) -> Result<(), Failure> {
+    let base = &config.base;
+    let mut signals = Signals::new()?;
+    let clients = Port::bind("listen.address", base.listen.address)?;
+    let admin = Port::bind("admin.address", base.admin.address)?;
+    let workers = base.apps.contains(&App::Gateway).then_some(base.gateway.address);
+    let workers = workers.map(|address| Port::bind("gateway.address", address)).transpose()?;
+    let push = config.push.address.map(|it| Port::bind("push.address", it)).transpose()?;
+    let dir = base.data_dir.join(NODES_DIR);
+    let members = plan_members(count, clients.address.port())?;
+    let _lock = lock_and_empty(&dir, &members)?;
+    let nodes = members.into_iter().map(NodeProcess::new).collect::<io::Result<Vec<_>>>()?;
+
+    let front = async {
+        join_all(nodes.iter().map(NodeProcess::ready)).await;
+        // The handlers of a Rust program take the place of workers.
+        let workers = workers.filter(|_| has_gateway(&dir.join(&nodes[0].member.name)));
+        let [gateway, push_address] = [&workers, &push].map(|it| it.as_ref().map(|it| it.address));
+        let addresses = Addresses {
+            name: base.node.name.clone(),
+            listen: clients.address,
+            admin: admin.address,
+            cluster: nodes[0].member.cluster,
+            pid: std::process::id(),
+        };
+        addresses.write(&base.data_dir, [("gateway", gateway), ("push", push_address)])?;
+        let greeting =
+            Greeting { clients: clients.address, gateway, push: push_address, nodes: rows(&nodes) };
+        // The cluster is of use without a reader, too.
+        let _ = writeln!(io::stdout(), "{}", greeting.text(config));
+        tokio::join!(
+            forward(Some(clients), &nodes, |node| node.listen, Spread::InTurn),
+            forward(workers, &nodes, |node| node.gateway, Spread::InTurn),
+            forward(push, &nodes, |node| node.push, Spread::InTurn),
+            forward(Some(admin), &nodes, |node| node.admin, Spread::First),
+        );
+        Ok::<_, Failure>(())
+    };
+    let result = tokio::select! {
+        // Ctrl-C reaches the nodes too, and their end is then no failure.
+        biased;
+        () = signals.received() => Ok(()),
+        failed = try_join_all(nodes.iter().map(NodeProcess::keep_running)) => failed.map(drop),
+        failed = front => failed,
+    };
+    join_all(nodes.iter().map(NodeProcess::kill)).await;
+    result
+}
+
+/// Each run has a new cluster, because the number of nodes and their ports may differ.
+fn lock_and_empty(dir: &Path, members: &[DevMember]) -> Result<File, Failure> {
+    let failed = |source| StartError::Write { path: dir.to_owned(), source };
+    fs::create_dir_all(dir).map_err(failed)?;
+    let lock = File::create(dir.join("lock")).map_err(failed)?;
+    match lock.try_lock() {
+        Ok(()) => {}
+        Err(TryLockError::Error(error)) => return Err(failed(error).into()),
+        Err(TryLockError::WouldBlock) => {
+            let dir = dir.display();
+            return Err(format!("another cluster uses {dir}; stop it, or set --data-dir").into());
+        }
+    }
+    for member in members {
+        match fs::remove_dir_all(dir.join(&member.name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed.map_err(failed)?,
+        }
+    }
+    Ok(lock)
+}
+
+/// A program with its own HTTP server does not report its port, so none may be left to the system.
+fn plan_members(count: usize, client_port: u16) -> io::Result<Vec<DevMember>> {
+    // All stay bound until the end, so that no port is chosen twice.
+    let mut taken = Vec::new();
+    let mut free_address = || -> io::Result<SocketAddr> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let address = listener.local_addr();
+        taken.push(listener);
+        address
+    };
+    let seeds = (0..count).map(|_| free_address()).collect::<io::Result<Vec<_>>>()?;
+    let member = |(cluster, number): (&SocketAddr, usize)| {
+        Ok(DevMember {
+            name: format!("n{number}"),
+            listen: free_address()?,
+            admin: free_address()?,
+            gateway: free_address()?,
+            push: free_address()?,
+            cluster: *cluster,
+            seeds: seeds.clone(),
+            client_port,
+        })
+    };
+    seeds.iter().zip(1..).map(member).collect()
+}
+
+fn has_gateway(data_dir: &Path) -> bool {
+    let json = fs::read(data_dir.join("addresses.json")).unwrap_or_default();
+    serde_json::from_slice::<Value>(&json).is_ok_and(|it| it.get("gateway").is_some())
+}
+
+/// The rows of the greeting that say what to kill.
+fn rows(nodes: &[NodeProcess]) -> Vec<String> {
+    let seconds = RESTART_DELAY.as_secs();
+    let advice = format!("kill one to try a failure. It starts again after {seconds} s");
+    let kills = nodes.iter().map(|node| format!("{}: {}", node.member.name, node.kill_command()));
+    std::iter::once(advice).chain(kills).collect()
+}

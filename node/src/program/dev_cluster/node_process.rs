@@ -1,0 +1,173 @@
+//! Runs one node of `dev --nodes` as a process, and starts it again when it has ended.
+
+use std::cell::Cell;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use http::{Request, header};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
+use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::config::{DevMember, MEMBER_FLAG};
+use crate::program::admin_commands::exchange;
+use crate::program::terminal::Failure;
+
+/// Longer than the default of `cluster.lease`, so that the others declare the node dead.
+pub(super) const RESTART_DELAY: Duration = Duration::from_secs(5);
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A node that does not answer in this time gets no new connections.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the last output of a node may take. A process that it has started may keep the pipe.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Ends this process when its standard input ends. That is a pipe from the process that has started
+/// the node, and every system closes it when that process ends, in whatever way.
+pub(in crate::program) fn exit_with_parent() {
+    std::thread::spawn(|| {
+        // An error means the same as the end.
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        std::process::exit(0);
+    });
+}
+
+pub(super) struct NodeProcess {
+    pub(super) member: DevMember,
+    /// Read once, because Linux changes the answer when a build replaces the file.
+    program: PathBuf,
+    child: Mutex<Option<Child>>,
+    pid: Cell<u32>,
+    is_ready: watch::Sender<bool>,
+    was_ready: Cell<bool>,
+}
+
+impl NodeProcess {
+    pub(super) fn new(member: DevMember) -> io::Result<Self> {
+        Ok(Self {
+            member,
+            program: std::env::current_exe()?,
+            child: Mutex::default(),
+            pid: Cell::default(),
+            is_ready: watch::Sender::default(),
+            was_ready: Cell::default(),
+        })
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        *self.is_ready.borrow()
+    }
+
+    pub(super) async fn ready(&self) {
+        // The sender lives as long as `self`, so this does not fail.
+        let _ = self.is_ready.subscribe().wait_for(|is_ready| *is_ready).await;
+    }
+
+    pub(super) fn kill_command(&self) -> String {
+        let command = if cfg!(windows) { "taskkill /F /PID" } else { "kill -9" };
+        format!("{command} {}", self.pid.get())
+    }
+
+    /// Fails if the node ends before it was ever ready.
+    pub(super) async fn keep_running(&self) -> Result<(), Failure> {
+        let name = &self.member.name;
+        loop {
+            let end = match self.run_once().await {
+                Ok(status) => format!("{name} has ended ({status})"),
+                Err(error) => format!("{name} cannot run ({}: {error})", self.program.display()),
+            };
+            self.is_ready.send_replace(false);
+            if !self.was_ready.get() {
+                return Err(format!("{end} before it was ready").into());
+            }
+            announce(&format!("{end}. It starts again in {} s", RESTART_DELAY.as_secs()));
+            sleep(RESTART_DELAY).await;
+        }
+    }
+
+    /// The data of the node is of no further use, so it needs no drain.
+    pub(super) async fn kill(&self) {
+        if let Some(child) = &mut *self.child.lock().await {
+            // It may have ended already.
+            let _ = child.kill().await;
+        }
+    }
+
+    async fn run_once(&self) -> io::Result<std::process::ExitStatus> {
+        // The first argument is `dev`. The program's own flags may end with a list.
+        let mut arguments: Vec<_> = std::env::args_os().skip(1).collect();
+        let member = serde_json::to_string(&self.member).expect("addresses are plain values");
+        arguments.insert(1, format!("--{MEMBER_FLAG}={member}").into());
+        let mut command = Command::new(&self.program);
+        command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut slot = self.child.lock().await;
+        let child = slot.insert(command.spawn()?);
+        self.pid.set(child.id().unwrap_or_default());
+        // `wait` would close the pipe, at which the node exits.
+        let _stdin = child.stdin.take();
+        let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+        let mut output = std::pin::pin!(async {
+            tokio::join!(
+                self.copy_lines(stdout, io::stdout()),
+                self.copy_lines(stderr, io::stderr())
+            )
+        });
+        tokio::select! {
+            status = child.wait() => {
+                let _ = timeout(OUTPUT_TIMEOUT, output).await;
+                status
+            }
+            _ = &mut output => child.wait().await,
+            () = self.follow_readiness() => unreachable!("it loops for ever"),
+        }
+    }
+
+    /// Puts the node's name before each line.
+    async fn copy_lines(&self, from: Option<impl AsyncRead + Unpin>, mut to: impl Write) {
+        let mut lines = BufReader::new(from.expect("the process has pipes")).split(b'\n');
+        while let Ok(Some(line)) = lines.next_segment().await {
+            // The cluster is of use without a reader, too.
+            let _ = to.write_all(&[self.member.name.as_bytes(), b" | ", &line, b"\n"].concat());
+        }
+    }
+
+    async fn follow_readiness(&self) {
+        let mut is_restart = self.was_ready.get();
+        loop {
+            let is_ready =
+                timeout(PROBE_TIMEOUT, self.probe()).await.is_ok_and(|it| it == Some(true));
+            self.is_ready.send_replace(is_ready);
+            if is_ready {
+                self.was_ready.set(true);
+                if std::mem::take(&mut is_restart) {
+                    announce(&format!(
+                        "{} is ready again: {}",
+                        self.member.name,
+                        self.kill_command()
+                    ));
+                }
+            }
+            sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    async fn probe(&self) -> Option<bool> {
+        let address = self.member.admin;
+        let request = Request::get("/readyz").header(header::HOST, address.to_string());
+        let request = request.header(header::CONNECTION, "close").body(Default::default()).ok()?;
+        let (status, _) = exchange(TcpStream::connect(address).await.ok()?, request).await.ok()?;
+        Some(status.is_success())
+    }
+}
+
+/// Prints a line that stands out from the logs of the nodes.
+fn announce(line: &str) {
+    // The cluster is of use without a reader, too.
+    let _ = writeln!(io::stdout(), "\n{line}\n");
+}

@@ -1,0 +1,38 @@
+"""Tells the user that the worker has reached a node, and which `compatibility` applies."""
+
+import contextlib
+import logging
+import sys
+from urllib.parse import urlsplit
+
+from .compatibility import DEFAULT_VERSION, Compatibility, numbers
+from .link_core import Node
+
+
+class LinkReports:
+    def __init__(self, log: logging.Logger) -> None:
+        self._log = log
+        self._was_linked = False
+        self._has_warned = False
+
+    def note_link(self, node: Node) -> None:
+        name, own = node.welcome["node"], Compatibility(node.welcome).version
+        address = urlsplit(node.url).netloc.rpartition("@")[2]
+        line = f"linked to the node {name} at {address}, with compatibility {own}"
+        if self._was_linked or self._log.hasHandlers():
+            self._log.info("%s", line)
+        elif sys.stderr:
+            # Without a handler, logging shows only warnings.
+            with contextlib.suppress(OSError, ValueError):
+                sys.stderr.write(f"Flotilla: {line}\n")
+        self._was_linked = True
+        of_node = node.welcome.get("compatibility") or DEFAULT_VERSION
+        if numbers(own) > numbers(of_node) and not self._has_warned:
+            self._has_warned = True
+            self._log.warning(
+                'FLOTILLA_COMPATIBILITY is %s, but the node %s behaves like %s. Set compatibility = "%s" on all nodes',
+                own,
+                name,
+                of_node,
+                own,
+            )
