@@ -184,6 +184,7 @@ test("with --nodes, clients miss no emit when a node is killed, and that node st
   const { admin } = JSON.parse(readFileSync(join(cwd, ".flotilla/addresses.json"), "utf8"));
   const status = async () => JSON.parse((await run(cwd, ["status", "--json", "--admin", admin])).output);
   const io = await serve(t, {}, { node: cluster });
+  io.use((socket, proceed) => (socket.join("numbers"), proceed()));
   const heard = [];
   for (let count = 0; count < 3; count++) {
     const client = await connect(t, cluster.url, { transports: ["websocket"], reconnection: true });
@@ -198,9 +199,10 @@ test("with --nodes, clients miss no emit when a node is killed, and that node st
   let sent = 0;
   const emit = async () => {
     const request = { method: "POST", headers: { "idempotency-key": `number-${sent}` } };
-    const body = JSON.stringify({ to: {}, event: "number", args: [sent] });
+    const body = JSON.stringify({ to: { rooms: ["numbers"] }, event: "number", args: [sent] });
     const response = await fetch(`${cluster.pushUrl}/v1/emit`, { ...request, body }).catch(() => {});
-    await response?.text();
+    const text = await response?.text().catch(() => {});
+    assert.notEqual(response?.status, 400, text);
     if (response?.ok) sent++;
   };
   await cluster.until("the restart", () => emit().then(() => pidsOf(cluster).n1 !== before.n1));

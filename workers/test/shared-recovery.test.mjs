@@ -36,7 +36,7 @@ test("a dynamic namespace recovers at another node and checks the client, and a 
     const ends = await pair(t, teams, cluster.nodes[0].url + name);
     const emit = async () => (io.of(name).emit("news", 1), await io.of(name).fetchSockets());
     const heard = await interrupt(ends, cluster.nodes[1], emit);
-    assert.deepEqual([ends[0].recovered, heard], [expected.length > 0, expected]);
+    assert.deepEqual([ends[0].recovered === true, heard], [expected.length > 0, expected]);
   }
   assert.deepEqual(checked, ["/team-7", "/team-7", "/team-0", "/team-0"]);
 });
@@ -61,7 +61,7 @@ test("a busy namespace leaves the packets of a quiet one, within one limit", asy
   assert.deepEqual([quiet[0].recovered, heard], [true, [1]]);
 });
 
-test("a node removes the empty namespaces that clients make up, and their sockets still recover", async (t) => {
+test("a socket recovers although node and worker have removed its empty namespace", async (t) => {
   const cluster = await startCluster(t, 1, { ...RECOVERY, "socketio.cleanup_empty_child_namespaces": true });
   const [node] = cluster.nodes;
   const io = await serve(t, cluster, { cleanupEmptyChildNamespaces: true });
@@ -78,7 +78,7 @@ test("below feature level 8, only a namespace with a table of its own recovers",
   for (const name of ["/", "/own"]) {
     const ends = await pair(t, io.of(name), node.url + name);
     await interrupt(ends, node, () => {});
-    assert.equal(ends[0].recovered, name === "/own");
+    assert.equal(ends[0].recovered === true, name === "/own");
   }
 });
 

@@ -25,7 +25,7 @@ for (const [setting, inEffect] of [
     const programs = [
       ["compatibility.py", "flotilla_worker"],
       ["compatibility.py", "flotilla_socketio"],
-      ["plain.js", ""],
+      ["counter.js", ""],
     ];
     for (const [app, PACKAGE] of programs) {
       const worker = cluster.spawn(path(`test/apps/${app}`), [node], { PACKAGE, FLOTILLA_COMPATIBILITY: NEWEST });

@@ -153,7 +153,7 @@ pub(super) fn start_gateway(
     let details = NodeDetails {
         name: addresses.name.clone(),
         address: port.address,
-        client_port: full.dev_member().map_or(addresses.listen.port(), |it| it.client_port),
+        client_port: full.dev_member().map_or_else(|| addresses.listen.port(), |it| it.client_port),
         client_path: config.engine.path.clone(),
         tls,
         lease: config.cluster.lease,
