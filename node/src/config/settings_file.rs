@@ -219,8 +219,6 @@ fn unquoted(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
     const TEXT: &str = "# Müller\napps = [\"relay\"]\n";
 
     fn parse(bytes: &[u8]) -> Result<String, String> {
