@@ -48,6 +48,17 @@ impl FullConfig {
         Ok(SettingsReport::read_for_command(args)?.config)
     }
 
+    /// Reads one file, without the environment. It may be only a part of a node's settings, so
+    /// this checks only the section `engine`.
+    pub(crate) fn of_file(path: &std::path::Path) -> Result<Self, ConfigError> {
+        let read = merge_with(&Args::default(), &[path.into()], [], Vec::new(), Reader::Command)?;
+        read.config.base.engine.check().map_err(|invalid| {
+            let key = format!("engine.{}", invalid.key);
+            read.places.error(SettingProblem { key, problem: invalid.reason.to_owned() })
+        })?;
+        Ok(read.config)
+    }
+
     #[cfg(test)]
     pub(super) fn from_sources(
         args: &Args,

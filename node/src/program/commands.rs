@@ -7,6 +7,7 @@ use clap::{Arg, ArgAction, ArgMatches, CommandFactory as _, FromArgMatches as _,
 use tokio::runtime::Builder;
 
 use super::admin_commands::{self, Configure};
+use super::init::{InitFlags, init};
 use super::terminal::{Failure, print_warnings, program_name, random_digits};
 use super::{
     dev_cluster, drain_command, explain_command, manual, push_command, rebalance_command,
@@ -21,6 +22,8 @@ use crate::raft;
 // text.
 #[derive(Subcommand)]
 enum ProgramCommand {
+    /// Write the settings of a new application. With --nodes, also the files for its cluster
+    Init(InitFlags),
     /// Run a node for development on this machine, with workers, push, tokens and the admin UI
     Dev(DevFlags),
     /// Stop a running node, and remove it from its cluster permanently
@@ -50,7 +53,8 @@ enum ProgramCommand {
 }
 
 /// The order of the commands in the help: everyday ones first, those for disasters last.
-const ORDER: [&str; 17] = [
+const ORDER: [&str; 18] = [
+    "init",
     "dev",
     "status",
     "watch",
@@ -175,6 +179,7 @@ pub(super) fn run(
         Some((name, flags)) if ProgramCommand::has_subcommand(name) => {
             match ProgramCommand::from_arg_matches(matches)? {
                 ProgramCommand::Dev(_) => unreachable!("the first arm has this command"),
+                ProgramCommand::Init(flags) => init(flags),
                 ProgramCommand::Leave { node } => admin_commands::leave(&node, configure),
                 ProgramCommand::Rebalance(flags) => rebalance_command::rebalance(flags, configure),
                 ProgramCommand::Push(call) => push_command::push(call),

@@ -5,6 +5,7 @@ mod commands;
 mod dev_cluster;
 mod drain_command;
 mod explain_command;
+mod init;
 mod manual;
 mod push_command;
 mod rebalance_command;

@@ -3,6 +3,7 @@
 mod disconnect_logs;
 pub(crate) mod drain;
 mod encryption;
+mod init;
 mod limits;
 mod logger;
 mod open_files;

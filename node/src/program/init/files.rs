@@ -1,0 +1,195 @@
+//! Fills the templates of `init`. A placeholder in a template is a name between two `@`.
+
+use std::fs;
+
+use regex::{Captures, Regex};
+
+use super::Backend;
+use super::folder::Folder;
+use super::machines::{Machines, Nodes};
+use crate::config::{FullConfig, Placement};
+use crate::program::terminal::{Failure, random_digits};
+
+pub(super) const SETTINGS: &str = "settings.toml";
+pub(super) const SECRETS: &str = "secrets.env";
+pub(super) const TOKEN_SECRET: &str = "FLOTILLA_AUTH__SECRETS";
+const WORKER_KEYS: &str = "FLOTILLA_GATEWAY__KEYS";
+const PUSH_KEYS: &str = "FLOTILLA_PUSH__KEYS";
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct SettingsChoices {
+    pub(super) has_recovery: bool,
+    pub(super) has_shared_state: bool,
+    pub(super) has_tokens: bool,
+}
+
+impl SettingsChoices {
+    pub(super) const DEFAULT: Self =
+        Self { has_recovery: true, has_shared_state: false, has_tokens: false };
+}
+
+pub(super) fn settings(compatibility: &str, choices: SettingsChoices) -> String {
+    let quoted = serde_json::Value::from(compatibility).to_string();
+    let mut text = fill(include_str!("templates/settings.toml"), &[("COMPATIBILITY", &quoted)]);
+    let blocks = [
+        (choices.has_recovery, include_str!("templates/recovery.toml")),
+        (choices.has_shared_state, include_str!("templates/shared-state.toml")),
+        (choices.has_tokens, include_str!("templates/tokens.toml")),
+    ];
+    text.extend(blocks.into_iter().filter_map(|(is_chosen, block)| is_chosen.then_some(block)));
+    text
+}
+
+/// Writes the files for production.
+pub(super) fn write_cluster(
+    folder: &mut Folder,
+    backend: Backend,
+    Machines { nodes, domain }: &Machines,
+    settings: &FullConfig,
+) -> Result<(), Failure> {
+    // The user adds the key of the certificate, and an application that may contain secrets.
+    folder.make_private("")?;
+    folder.write(".gitignore", include_str!("templates/gitignore"))?;
+    write_secrets(folder, backend, settings)?;
+    folder.write("cluster.toml", &cluster_settings(backend, nodes))?;
+    folder.write("flotilla.conf", &node_unit(backend))?;
+    if backend.has_workers() {
+        folder.write("flotilla-app.service", &app_unit(backend, nodes, settings))?;
+        folder.explain("app", fs::create_dir_all(folder.path("app")))?;
+    }
+    folder.write("haproxy.cfg", &balancer(backend, nodes, &settings.base.engine.path))?;
+    let targets = nodes.list_at(4001, ", ", |it| format!("\"{it}\""));
+    let prometheus = fill(include_str!("templates/prometheus.yml"), &[("TARGETS", &targets)]);
+    folder.write("prometheus.yml", &prometheus)?;
+    let name = serde_json::to_value(backend)?;
+    let values = [
+        ("BACKEND", name.as_str().unwrap_or_default()),
+        ("DOMAIN", domain),
+        ("NODES", &nodes.list(" ", |it| format!("'{it}'"))),
+    ];
+    folder.write("install", &fill(include_str!("templates/install"), &values))
+}
+
+/// A node refuses a secret for tokens if it checks none.
+pub(super) fn needs_token_secret(settings: &FullConfig) -> bool {
+    settings.auth.is_on() && settings.auth.jwks.is_none() && settings.auth.secrets.is_empty()
+}
+
+fn write_secrets(
+    folder: &mut Folder,
+    backend: Backend,
+    settings: &FullConfig,
+) -> Result<(), Failure> {
+    let mut names =
+        vec!["FLOTILLA_CLUSTER__SECRET", "FLOTILLA_ADMIN__TOKEN", WORKER_KEYS, PUSH_KEYS];
+    names.extend(needs_token_secret(settings).then_some(TOKEN_SECRET));
+    let lines: Vec<_> = names.iter().map(|name| format!("{name}={}", random_digits())).collect();
+    let text = fill(include_str!("templates/secrets.env"), &[("SECRETS", &lines.join("\n"))]);
+    folder.write_secret(SECRETS, &text)?;
+    if !backend.has_workers() {
+        return Ok(());
+    }
+    let first_key = |name| -> Result<String, Failure> {
+        let keys = secret(folder, name)?.unwrap_or_default();
+        Ok(keys.split(',').next().unwrap_or_default().to_owned())
+    };
+    let (worker_key, push_key) = (first_key(WORKER_KEYS)?, first_key(PUSH_KEYS)?);
+    let values = [("WORKER_KEY", &*worker_key), ("PUSH_KEY", &*push_key)];
+    folder.write_secret("app.env", &fill(include_str!("templates/app.env"), &values))
+}
+
+/// The value of a variable in the file of secrets.
+pub(super) fn secret(folder: &Folder, name: &str) -> Result<Option<String>, Failure> {
+    let bytes = folder.read(SECRETS)?.unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    let value = text.lines().rev().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+    Ok(value.map(|value| value.trim().trim_matches(['"', '\'']).to_owned()))
+}
+
+fn cluster_settings(backend: Backend, nodes: &Nodes) -> String {
+    let apps = match backend {
+        Backend::Node | Backend::Python => "\"gateway\"",
+        Backend::Http => "\"push\"",
+        Backend::Rust => "",
+    };
+    let values = [
+        ("APPS", apps),
+        ("SEEDS", &nodes.list_at(5001, ", ", |it| format!("\"{it}\""))),
+        ("VOTERS", &nodes.voters().to_string()),
+        ("ADDRESSES", &nodes.list(", ", |it| format!("\"{it}\""))),
+    ];
+    fill(include_str!("templates/cluster.toml"), &values)
+}
+
+fn node_unit(backend: Backend) -> String {
+    let (program, directory) = match backend {
+        Backend::Rust => ("/opt/flotilla/current/program", "/opt/flotilla/current/app"),
+        _ => ("/usr/bin/flotilla", "/"),
+    };
+    fill(include_str!("templates/flotilla.conf"), &[("PROGRAM", program), ("DIRECTORY", directory)])
+}
+
+fn app_unit(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
+    let mut variables = vec![if backend == Backend::Python {
+        "PYTHONUNBUFFERED=1 PATH=/opt/flotilla/current/venv/bin:/usr/local/bin:/usr/bin:/bin"
+    } else {
+        "NODE_ENV=production"
+    }];
+    variables.extend(standby_variable(settings));
+    let values = [
+        ("VARIABLES", &*variables.join(" ")),
+        ("WORKER_URLS", &nodes.list_at(6001, ",", |it| format!("ws://{it}"))),
+        ("PUSH_URLS", &nodes.list_at(7001, ",", |it| format!("http://{it}"))),
+    ];
+    fill(include_str!("templates/flotilla-app.service"), &values)
+}
+
+/// Keeps the timers of a standby from sending its empty state to the clients.
+pub(super) fn standby_variable(settings: &FullConfig) -> Option<&'static str> {
+    (settings.placement == Some(Placement::Single)).then_some("FLOTILLA_STANDBY_EMITS=local")
+}
+
+fn balancer(backend: Backend, nodes: &Nodes, engine_path: &str) -> String {
+    let servers = |port, check| {
+        let line = |it: std::net::SocketAddr| {
+            format!("  server {} {it} check port {check} inter 1s", it.ip())
+        };
+        nodes.list_at(port, "\n", line)
+    };
+    let (default_backend, pages) = if backend.has_workers() {
+        ("pages", format!("\nbackend pages\n{}\n", servers(3000, 3000)))
+    } else {
+        ("nodes", String::new())
+    };
+    let path = engine_path.trim_end_matches('/');
+    let values = [
+        ("ANY", if nodes.are_ipv6() { "[::]" } else { "" }),
+        // HAProxy has the quotes of the shell.
+        ("PATH", &shell_word(path)),
+        ("PATH_PREFIX", &shell_word(&format!("{path}/"))),
+        ("DEFAULT_BACKEND", default_backend),
+        ("NODE_SERVERS", &servers(3001, 4001)),
+        ("PAGES", &pages),
+        ("PUSH_SERVERS", &servers(7001, 4001)),
+    ];
+    fill(include_str!("templates/haproxy.cfg"), &values)
+}
+
+/// Quotes a text if a shell would not read it as one literal word.
+pub(super) fn shell_word(text: &str) -> String {
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
+/// Replaces in one pass, so that a placeholder inside a value stays text.
+fn fill(template: &str, values: &[(&str, &str)]) -> String {
+    let placeholder = Regex::new("@([A-Z_]+)@").expect("the pattern is valid");
+    let value = |found: &Captures<'_>| {
+        let pair = values.iter().find(|(name, _)| *name == &found[1]);
+        pair.expect("each placeholder of a template has a value").1
+    };
+    placeholder.replace_all(template, value).into_owned()
+}

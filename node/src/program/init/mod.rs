@@ -1,0 +1,137 @@
+//! The command `init`, which writes the settings of an application, and the files for its cluster.
+
+mod files;
+mod folder;
+mod machines;
+mod summary;
+
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+
+use clap::error::ErrorKind;
+use serde::{Deserialize, Serialize};
+
+use super::terminal::Failure;
+use crate::config::{FullConfig, Placement};
+use files::{SETTINGS, SettingsChoices};
+use folder::Folder;
+use machines::{Machines, Nodes};
+
+// A doc comment would become the command's help text.
+#[derive(clap::Args)]
+pub(super) struct InitFlags {
+    /// What handles the clients [default: node, or the value of the last run]
+    #[arg(long, value_enum)]
+    backend: Option<Backend>,
+
+    /// Leave recovery out, for clients that refuse an extra argument, or beside a Redis adapter
+    #[arg(long)]
+    no_recovery: bool,
+
+    /// Give all clients to one worker, for an application that keeps shared state in memory
+    #[arg(long)]
+    shared_state: bool,
+
+    /// The folder to write
+    #[arg(long, value_name = "DIR", default_value = "flotilla")]
+    dir: PathBuf,
+
+    /// The private IP addresses of at least three machines, comma-separated
+    #[arg(long, value_name = "ADDRESSES", help_heading = "For production")]
+    nodes: Option<Nodes>,
+
+    /// The DNS name to which clients connect, such as chat.example.com
+    #[arg(long, value_name = "NAME", value_parser = machines::parse_domain)]
+    #[arg(help_heading = "For production")]
+    domain: Option<String>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum Backend {
+    /// Workers in Node.js
+    #[default]
+    Node,
+    /// Workers in Python
+    Python,
+    /// A backend that uses only the HTTP API. Each client needs a token
+    Http,
+    /// A Rust program that contains the node
+    Rust,
+}
+
+impl Backend {
+    fn has_workers(self) -> bool {
+        matches!(self, Self::Node | Self::Python)
+    }
+}
+
+pub(super) fn init(flags: InitFlags) -> Result<(), Failure> {
+    let mut folder = Folder::open(&flags.dir)?;
+    let backend = flags.backend.unwrap_or(folder.record.backend);
+    if flags.shared_state && !backend.has_workers() {
+        return Err(usage("--shared-state is for workers in Node.js or Python; leave it out"));
+    }
+    let machines = choose_machines(&flags, folder.record.machines.as_ref())?;
+    let mut settings = write_settings(&mut folder, &flags, backend)?;
+    folder.record.backend = backend;
+    folder.record.compatibility = settings.compatibility.take().filter(|it| !it.is_empty());
+    folder.record.machines.clone_from(&machines);
+    let written = machines
+        .as_ref()
+        .map_or(Ok(()), |it| files::write_cluster(&mut folder, backend, it, &settings));
+    // Also after a failure, because the next run would take the written files for edited ones.
+    folder.save_record()?;
+    written?;
+    Ok(write!(io::stdout(), "{}", summary::describe(&folder, &settings))?)
+}
+
+/// A flag that is left out keeps the value of the last run.
+fn choose_machines(
+    flags: &InitFlags,
+    last: Option<&Machines>,
+) -> Result<Option<Machines>, Failure> {
+    let nodes = flags.nodes.clone().or_else(|| last.map(|it| it.nodes.clone()));
+    let domain = flags.domain.clone().or_else(|| last.map(|it| it.domain.clone()));
+    match (nodes, domain) {
+        (None, None) => Ok(None),
+        (Some(_), None) => Err(usage("--nodes needs --domain, the name to which clients connect")),
+        (None, Some(_)) => Err(usage("--domain needs --nodes, the addresses of the machines")),
+        (Some(nodes), Some(_)) if last.is_none() && nodes.could_form_two_clusters() => {
+            Err(usage("so many new nodes could form two clusters; start with up to nine"))
+        }
+        (Some(nodes), Some(domain)) => Ok(Some(Machines { nodes, domain })),
+    }
+}
+
+/// Returns the settings that the file has afterwards. The file belongs to the user, so only a flag
+/// that contradicts it is a reason to write it again.
+fn write_settings(
+    folder: &mut Folder,
+    flags: &InitFlags,
+    backend: Backend,
+) -> Result<FullConfig, Failure> {
+    let path = folder.path(SETTINGS);
+    let old = path.exists().then(|| FullConfig::of_file(&path)).transpose()?;
+    let found = old.as_ref().map_or(SettingsChoices::DEFAULT, |old| SettingsChoices {
+        has_recovery: old.recovery.is_some(),
+        has_shared_state: old.placement == Some(Placement::Single),
+        has_tokens: old.auth.is_on(),
+    });
+    let was_http = folder.record.backend == Backend::Http;
+    let wanted = SettingsChoices {
+        has_recovery: found.has_recovery && !flags.no_recovery,
+        has_shared_state: (found.has_shared_state || flags.shared_state) && backend.has_workers(),
+        has_tokens: backend == Backend::Http || (found.has_tokens && !was_http),
+    };
+    if old.is_none() || wanted != found {
+        let kept = old.and_then(|old| old.compatibility).or(folder.record.compatibility.clone());
+        let compatibility = kept.as_deref().unwrap_or(env!("CARGO_PKG_VERSION"));
+        folder.write(SETTINGS, &files::settings(compatibility, wanted))?;
+    }
+    Ok(FullConfig::of_file(&path)?)
+}
+
+fn usage(problem: &str) -> Failure {
+    clap::Error::raw(ErrorKind::ValueValidation, format!("{problem}\n")).into()
+}

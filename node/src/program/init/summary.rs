@@ -1,0 +1,163 @@
+//! Tells the user what `init` has written, what is missing, and what to run next.
+
+use std::fs;
+
+use super::Backend;
+use super::files::{self, SECRETS, SETTINGS, TOKEN_SECRET, shell_word};
+use super::folder::Folder;
+use super::machines::Machines;
+use crate::config::FullConfig;
+use crate::program::terminal::program_name;
+
+const RECOVERY: &str = "\
+Recovery is on, so a client that reconnects misses no event. It adds an argument to each event, which
+some clients outside JavaScript mind, and it does not work beside a kept Redis adapter.
+To leave it out, add --no-recovery.";
+
+const SHARED_STATE: &str = "\
+Workers share no memory. If your clients share state in variables, add --shared-state.";
+
+/// Returns paragraphs.
+pub(super) fn describe(folder: &Folder, settings: &FullConfig) -> String {
+    let backend = folder.record.backend;
+    let dir = folder.dir.display();
+    let mut parts = vec![if folder.written.is_empty() {
+        format!("Changed no file in {dir}.")
+    } else {
+        format!("Wrote into {dir}: {}", folder.written.join(", "))
+    }];
+    for name in folder.record.files.keys() {
+        if folder.path(&format!("{name}.new")).exists() {
+            parts.push(format!(
+                "Kept {name}, because you have edited it. Take over the changes from {name}.new, \
+                 and delete that file."
+            ));
+        }
+    }
+    if folder.record.compatibility.is_none() {
+        let version = env!("CARGO_PKG_VERSION");
+        parts.push(format!(
+            "{SETTINGS} has no compatibility, so nodes behave like 0.1.4. For a new application, \
+             make this its first line: compatibility = \"{version}\""
+        ));
+    }
+    parts.extend(settings.recovery.is_some().then(|| RECOVERY.to_owned()));
+    let may_lack_placement = backend.has_workers() && settings.placement.is_none();
+    parts.extend(may_lack_placement.then(|| SHARED_STATE.to_owned()));
+    parts.push(development(folder, settings));
+    match &folder.record.machines {
+        Some(machines) => parts.extend(production(folder, machines, settings)),
+        None => parts.push("For production, add --nodes and --domain.".to_owned()),
+    }
+    parts.join("\n\n") + "\n"
+}
+
+fn development(folder: &Folder, settings: &FullConfig) -> String {
+    let backend = folder.record.backend;
+    let program = match backend {
+        Backend::Rust => "cargo run --".to_owned(),
+        _ if std::env::var("npm_command").is_ok_and(|it| it == "exec") => "npx flotilla".to_owned(),
+        _ => program_name(),
+    };
+    let flag = match backend {
+        Backend::Http => " --no-workers",
+        _ if settings.auth.is_on() => "",
+        _ => " --no-tokens",
+    };
+    let file = shell_word(&folder.path(SETTINGS).to_string_lossy());
+    let mut text = format!(
+        "For development, this starts three nodes:\n  {program} dev --config {file} --nodes 3{flag}"
+    );
+    if let Some(variable) = files::standby_variable(settings) {
+        text += &format!("\nGive your application the variable {variable}.");
+    }
+    text
+}
+
+fn production(folder: &Folder, machines: &Machines, settings: &FullConfig) -> Vec<String> {
+    let Machines { nodes, domain } = machines;
+    let backend = folder.record.backend;
+    let dir = folder.dir.display();
+    let mut parts = Vec::new();
+    if folder.written.iter().any(|name| name == SECRETS) {
+        parts.push(format!(
+            "The secrets in {SECRETS} are new. Git ignores them, so keep a copy in a safe place. \
+             A cluster\nthat runs already needs its own, which are in /etc/flotilla.env there."
+        ));
+    }
+    let missing = missing_files(folder, domain, settings);
+    if !missing.is_empty() {
+        let row = |(name, what): &(&str, String)| format!("\n  {name:22}{what}");
+        let rows: String = missing.iter().map(row).collect();
+        parts.push(format!("For production, {dir} still lacks:{rows}"));
+    }
+    let addresses = nodes.list(" ", |it| it.to_string());
+    let app_port = if backend.has_workers() { "3000, " } else { "" };
+    let worker_port = if backend.has_workers() { "6001, " } else { "" };
+    parts.push(format!(
+        "Point {domain} at all machines. Let the firewall open only these TCP ports:\n  \
+         443 to everybody\n  \
+         8443 (HTTP API) to your backends\n  \
+         22 (SSH) and 9090 (alerts) to you\n  \
+         {app_port}3001, 4001, 5001, {worker_port}7001 to the machines themselves: {addresses}"
+    ));
+    parts.push(format!(
+        "This installs all machines. Later, it restarts them one at a time:\n  \
+         for N in {addresses}; do {} || break; done",
+        install_command(folder, nodes.are_ipv6())
+    ));
+    parts
+}
+
+fn install_command(folder: &Folder, is_ipv6: bool) -> String {
+    let host = if is_ipv6 { "\"root@[$N]:\"" } else { "root@$N:" };
+    // `scp` gives the copy the last name of the path, so the path must end with one.
+    let dir = match folder.dir.file_name() {
+        Some(_) => folder.dir.components().collect(),
+        None => folder.dir.canonicalize().unwrap_or_else(|_| folder.dir.clone()),
+    };
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    // The shell of the machine reads this word once more.
+    let script = shell_word(&shell_word(&format!("{name}/install")));
+    format!("scp -r {} {host} && ssh root@$N {script}", shell_word(&dir.to_string_lossy()))
+}
+
+/// Returns the name and the description of each.
+fn missing_files(
+    folder: &Folder,
+    domain: &str,
+    settings: &FullConfig,
+) -> Vec<(&'static str, String)> {
+    let names_in = |name: &str| -> Vec<String> {
+        let entries = fs::read_dir(folder.path(name)).into_iter().flatten().flatten();
+        entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+    };
+    let certificate = format!("the certificate of {domain}, followed by its issuers");
+    let mut files = vec![("fullchain.pem", &*certificate), ("privkey.pem", "its private key")];
+    files.extend_from_slice(match folder.record.backend {
+        Backend::Node => &[
+            ("app/", "your application, with @flotilla/socket.io in its package.json"),
+            ("start", "its command, such as: exec node -r @flotilla/socket.io/register app.js"),
+        ],
+        Backend::Python => &[
+            ("app/", "your application"),
+            ("app/requirements.txt", "its packages, with flotilla_worker"),
+            (
+                "start",
+                "its command, such as: exec python -m flotilla_socketio uvicorn main:app \
+                 --host 0.0.0.0 --port 3000",
+            ),
+        ],
+        Backend::Http => &[],
+        Backend::Rust => &[("program", "your program, built for the machines")],
+    });
+    files.retain(|(name, _)| !folder.path(name).is_file() && names_in(name).is_empty());
+    if !names_in("").iter().any(|name| name.starts_with("flotilla_") && name.ends_with(".deb")) {
+        files.insert(0, ("flotilla_*.deb", "Flotilla's package for Debian"));
+    }
+    let lacks_secret = files::secret(folder, TOKEN_SECRET).is_ok_and(|it| it.is_none());
+    if files::needs_token_secret(settings) && lacks_secret {
+        files.push((TOKEN_SECRET, " in secrets.env, with a value from `flotilla secret`"));
+    }
+    files.into_iter().map(|(name, what)| (name, what.to_owned())).collect()
+}

@@ -1,0 +1,239 @@
+//! Tests the files that the command `init` writes. `cluster-tests/js/packages` installs them.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Command, Output};
+
+use tempfile::TempDir;
+
+const CLUSTER: [&str; 2] = ["--nodes=10.0.0.1,10.0.0.2,10.0.0.3", "--domain=chat.example.com"];
+
+struct Project(TempDir);
+
+impl Project {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn flotilla(&self) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_flotilla"));
+        command.env_clear().current_dir(self.0.path());
+        command
+    }
+
+    fn init(&self, flags: &[&str]) -> String {
+        // A variable of the user's shell is no setting of the application.
+        let mut command = self.flotilla();
+        command.env("FLOTILLA_ENGINE__PATH", "/of-the-shell").arg("init").args(flags);
+        stdout(command.output().unwrap())
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.0.path().join("flotilla").join(name)).unwrap()
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.0.path().join("flotilla").join(name), text).unwrap();
+    }
+
+    fn files(&self) -> BTreeMap<String, String> {
+        let entries = fs::read_dir(self.0.path().join("flotilla")).unwrap().map(Result::unwrap);
+        let files = entries.filter(|entry| entry.path().is_file());
+        let names = files.map(|file| file.file_name().into_string().unwrap());
+        names.map(|name| (name.clone(), self.read(&name))).collect()
+    }
+
+    /// The settings of a node in production. Fails if they cannot work, or cause a warning.
+    fn node_settings(&self) -> String {
+        let secrets = self.read("secrets.env");
+        let secrets = secrets.lines().filter(|line| !line.starts_with('#'));
+        let mut command = self.flotilla();
+        command.envs(secrets.map(|line| line.split_once('=').unwrap()));
+        command.args(["settings", "-c", "flotilla/cluster.toml", "-c", "flotilla/settings.toml"]);
+        let output = command.args(["--cluster-address", "10.0.0.1:5001"]).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+        stdout(output)
+    }
+}
+
+fn stdout(output: Output) -> String {
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[track_caller]
+fn assert_has(text: &str, part: &str) {
+    assert!(text.contains(part), "{part:?} is not in:\n{text}");
+}
+
+#[test]
+fn printed_command_for_development_accepts_the_settings() {
+    for (flags, ending) in [
+        (&[][..], "--no-tokens"),
+        (&["--backend=python", "--shared-state"], "--no-tokens"),
+        (&["--backend=http"], "--no-workers"),
+    ] {
+        let project = Project::new();
+        let printed = project.init(flags);
+        assert_has(&printed, "adds an argument to each event");
+        assert_has(&printed, "Redis adapter");
+        let command = printed.lines().find_map(|line| line.strip_prefix("  flotilla ")).unwrap();
+        assert!(command.ends_with(ending), "{command}");
+        let checked = project.flotilla().args(command.split(' ')).arg("--check-config").output();
+        assert_eq!(stdout(checked.unwrap()), "the settings are right\n");
+        assert_eq!(Vec::from_iter(project.files().into_keys()), ["init.json", "settings.toml"]);
+    }
+}
+
+#[test]
+fn each_backend_gets_recovery_and_this_compatibility_and_only_http_gets_tokens() {
+    for (backend, apps, namespaces) in [
+        ("node", "[\"gateway\"]", "[]"),
+        ("python", "[\"gateway\"]", "[]"),
+        ("http", "[\"push\"]", "[\"*\"]"),
+        ("rust", "[]", "[]"),
+    ] {
+        let project = Project::new();
+        project.init(&["--backend", backend]);
+        project.init(&CLUSTER);
+        let settings = project.node_settings();
+        assert_has(&settings, concat!("compatibility = \"", env!("CARGO_PKG_VERSION"), "\""));
+        assert_has(&settings, "\nrecovery.skip_middlewares = false");
+        assert_has(&settings, &format!("apps = {apps} "));
+        assert_has(&settings, &format!("auth.namespaces = {namespaces} "));
+    }
+}
+
+#[test]
+fn flags_leave_recovery_out_and_choose_one_active_worker_also_in_a_later_run() {
+    let project = Project::new();
+    project.init(&CLUSTER);
+    project.init(&["--no-recovery"]);
+    project.init(&["--shared-state"]);
+    let settings = project.node_settings();
+    assert_has(&settings, "\nrecovery = false");
+    assert_has(&settings, "gateway.placement = \"single\"");
+    assert_has(&project.read("flotilla-app.service"), "FLOTILLA_STANDBY_EMITS=local");
+}
+
+#[test]
+fn secrets_are_private_and_ignored_by_git() {
+    let project = Project::new();
+    project.init(&CLUSTER);
+    project.write("privkey.pem", "a key");
+    let mode = |name| fs::metadata(project.0.path().join(name)).unwrap().permissions().mode();
+    let modes = ["flotilla", "flotilla/secrets.env", "flotilla/app.env"].map(|it| mode(it) & 0o77);
+    assert_eq!(modes, [0; 3]);
+    let git = |args: &[&str]| {
+        stdout(Command::new("git").args(args).current_dir(project.0.path()).output().unwrap())
+    };
+    git(&["init"]);
+    let tracked = git(&["ls-files", "--others", "--exclude-standard"]);
+    assert_has(&tracked, "flotilla/settings.toml");
+    assert!(!tracked.contains(".pem"), "{tracked}");
+    let secrets = project.read("secrets.env");
+    let secrets: Vec<_> = secrets.lines().skip(1).filter_map(|it| it.split('=').nth(1)).collect();
+    assert_eq!(secrets.len(), 4);
+    for name in tracked.lines() {
+        let text = fs::read_to_string(project.0.path().join(name)).unwrap();
+        assert!(!secrets.iter().any(|secret| text.contains(secret)), "{name}");
+    }
+}
+
+#[test]
+fn later_run_keeps_secrets_edits_and_compatibility_and_updates_the_rest() {
+    let project = Project::new();
+    project.init(&CLUSTER);
+    let settings = project.read("settings.toml").replace(env!("CARGO_PKG_VERSION"), "0.1.5");
+    project.write("settings.toml", &settings);
+    project.write("haproxy.cfg", &(project.read("haproxy.cfg") + "# mine\n"));
+    let before = project.files();
+    assert_has(&project.init(&CLUSTER), "Changed no file");
+    let mut after = project.files();
+    after.insert("init.json".to_owned(), before["init.json"].clone());
+    assert_eq!(after, before);
+
+    let printed = project.init(&["--nodes=10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4", "--no-recovery"]);
+    for name in ["settings.toml", "haproxy.cfg", "secrets.env", "app.env"] {
+        assert_eq!(project.read(name), before[name]);
+    }
+    for name in ["cluster.toml", "prometheus.yml", "install", "haproxy.cfg.new"] {
+        assert_has(&project.read(name), "10.0.0.4");
+    }
+    assert_has(&printed, "from haproxy.cfg.new");
+    assert_has(&project.read("settings.toml.new"), "compatibility = \"0.1.5\"");
+
+    fs::remove_file(project.0.path().join("flotilla/settings.toml")).unwrap();
+    project.init(&[]);
+    assert_has(&project.read("settings.toml"), "compatibility = \"0.1.5\"");
+}
+
+#[test]
+fn lists_only_what_is_missing() {
+    let project = Project::new();
+    let names = ["flotilla_*.deb", "fullchain.pem", "privkey.pem", "app/", "start"];
+    let printed = project.init(&CLUSTER);
+    for name in names {
+        assert_has(&printed, &format!("\n  {name} "));
+    }
+    assert_has(&printed, "443 to everybody");
+    for name in ["flotilla_1_amd64.deb", "fullchain.pem", "privkey.pem", "app/app.js", "start"] {
+        project.write(name, "added");
+    }
+    assert!(!project.init(&[]).contains("still lacks"));
+    assert_has(&project.init(&["--backend=http"]), "FLOTILLA_AUTH__SECRETS in secrets.env");
+}
+
+#[test]
+fn engine_path_and_addresses_of_ipv6_stay_text() {
+    let project = Project::new();
+    project.init(&[]);
+    let engine = "[engine]\npath = \"/it's/$HOME/@PAGES@/\"\n";
+    project.write("settings.toml", &(project.read("settings.toml") + engine));
+    project.init(&["--nodes=FD00:0::1, fd00::2,fd00::3", "--domain=no"]);
+    assert_has(&project.read("haproxy.cfg"), r"path_beg '/it'\''s/$HOME/@PAGES@/'");
+    assert_has(&project.read("haproxy.cfg"), " [fd00::1]:3001 ");
+    assert_has(&project.read("prometheus.yml"), "[\"[fd00::1]:4001\", ");
+    assert_has(&project.read("install"), "nodes=('fd00::1' 'fd00::2' 'fd00::3')");
+    assert_has(&project.read("flotilla-app.service"), "=ws://[fd00::1]:6001,");
+    assert_has(&project.node_settings(), "[\"[fd00::1]:5001\", ");
+}
+
+#[test]
+fn bad_flags_name_the_fix_and_write_nothing() {
+    let ten: Vec<_> = (1..=10).map(|last| format!("10.0.0.{last}")).collect();
+    let ten = format!("--nodes={}", ten.join(","));
+    let [nodes, domain] = CLUSTER;
+    for (flags, message) in [
+        (["--nodes=3", domain], "not their number"),
+        (["--nodes=10.0.0.1,10.0.0.2", domain], "three machines"),
+        (["--nodes=10.0.0.1,10.0.0.2,::ffff:10.0.0.1", domain], "appears twice"),
+        (["--nodes=10.0.0.1,10.0.0.2,fd00::3", domain], "all IPv4 or all IPv6"),
+        (["--nodes=10.0.0.1,10.0.0.2,0.0.0.0", domain], "cannot connect"),
+        (["--nodes=10.0.0.1:5001,10.0.0.2,10.0.0.3", domain], "no ports"),
+        (["--nodes=10.0.0.1,$(id),10.0.0.3", domain], "no IP address"),
+        ([&ten, domain], "two clusters"),
+        ([nodes, "--domain=https://chat.example.com"], "without https://"),
+        ([nodes, "--domain=a'b\nc"], "a DNS name"),
+        ([nodes, "--domain="], "a DNS name"),
+        ([nodes, "--no-recovery"], "needs --domain"),
+        ([domain, "--no-recovery"], "needs --nodes"),
+        (["--backend=http", "--shared-state"], "is for workers"),
+    ] {
+        let project = Project::new();
+        let output = project.flotilla().arg("init").args(flags).output().unwrap();
+        assert_eq!(output.status.code(), Some(2), "{flags:?}");
+        assert_has(&String::from_utf8_lossy(&output.stderr), message);
+        assert_eq!(fs::read_dir(project.0.path()).unwrap().count(), 0, "{flags:?}");
+    }
+}
+
+#[test]
+fn program_with_the_name_of_the_folder_is_left_alone() {
+    let project = Project::new();
+    fs::write(project.0.path().join("flotilla"), "the program").unwrap();
+    let output = project.flotilla().arg("init").output().unwrap();
+    assert_has(&String::from_utf8_lossy(&output.stderr), "--dir");
+    assert_has(&project.init(&["--dir=my cluster"]), "--config 'my cluster/settings.toml' ");
+}
