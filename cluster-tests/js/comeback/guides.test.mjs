@@ -104,10 +104,10 @@ describe("with recovery and both clients, through a node's restart and a deploym
     });
   }
 
-  test("the application of production.md welcomes each connection", async (t) => {
+  test("the application of a hand-written set-up welcomes each connection", async (t) => {
     const site = await planSite(t, TOKENS);
     site.useProductionConfig();
-    const [, code] = /app\.js <<'END'\n(.*?)^END/ms.exec(read("production.md"));
+    const code = `require("socket.io")(3000).on("connection", (socket) => socket.emit("welcome", socket.session?.user));`;
     const deploy = await startWorker(site, "js", code, workerEnvironment());
     const { sockets } = openClients(site, () => tokenFor(site.nodes[1], { sub: "7" }));
     let count = 0;

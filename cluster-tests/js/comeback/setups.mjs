@@ -84,7 +84,7 @@ export const CHOICES = {
   balancer: { values: [false, "tcp", "http"] },
 };
 
-/** docs/production.md as choices. The round takes the files of the nodes and of HAProxy from that page, and the variables of the workers. */
+/** A hand-written set-up for production, as choices. Its files and the variables of its workers come from manual-configs.mjs. */
 export const PRODUCTION = {
   production: true,
   handlers: "node",

@@ -1,4 +1,4 @@
-// The deployment of a row: the production guide on one machine, with a route for each direction.
+// The deployment of a row: a set-up for production on one machine, with a route for each direction.
 
 import { path } from "../../../workers/test/lib/cluster.mjs";
 import { NEWEST_RELEASE, programOf, unpackRelease } from "../../../workers/test/lib/releases.mjs";

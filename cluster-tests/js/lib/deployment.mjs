@@ -114,7 +114,7 @@ export class Deployment {
     }
   }
 
-  /** Puts the file and the secrets of docs/production.md below the nodes' settings. */
+  /** Puts the file and the secrets of a hand-written set-up for production below the nodes' settings. */
   useProductionConfig() {
     // No setting could remove this line.
     const config = this.write("flotilla.toml", nodeConfig().replace(/^compatibility.*/m, ""));

@@ -1,13 +1,14 @@
-// Takes the configurations of nodes and balancers from the manual, and gives them the ports of a test.
+// Takes the configurations of nodes and balancers from the manual and from `flotilla init`, and gives them the ports of a test.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readFileSync } from "node:fs";
-import { path } from "../../../workers/test/lib/cluster.mjs";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { FLOTILLA, path } from "../../../workers/test/lib/cluster.mjs";
 
 export const { HAPROXY = "/usr/sbin/haproxy", NGINX = "/usr/sbin/nginx" } = process.env;
 
-const PRODUCTION = readFileSync(path("../docs/production.md"), "utf8");
 const BALANCER = readFileSync(path("../docs/balancer.md"), "utf8");
 
 function find(text, pattern) {
@@ -21,17 +22,15 @@ function codeBlocks(heading) {
   return [...section.matchAll(/^```\w*\n(.*?)^```/gms)].map(([, code]) => code);
 }
 
-/** `flotilla.toml` of the production guide. The caller must override the names and the addresses. */
-export function nodeConfig() {
-  const file = find(PRODUCTION, /^cat > etc\/flotilla.toml <<END\n(.*?)^END/ms);
-  return file.replace(/THIS_MACHINE|\$N\d|0\.0\.0\.0/g, "127.0.0.1");
-}
+/** The file of a hand-written set-up for production. The caller must override the names and the addresses. */
+export const nodeConfig = () => readFileSync(new URL("hand-written.toml", import.meta.url), "utf8");
 
-/** The variables of the application's service in the production guide, without the nodes' addresses. */
-export function workerEnvironment() {
-  const variables = find(PRODUCTION, /^((?:Environment=.*\n)+)/m).matchAll(/([A-Z_]+)=(\S+)/g);
-  return Object.fromEntries([...variables].map((found) => found.slice(1)).filter(([name]) => name !== "FLOTILLA_URL"));
-}
+/** The variables of that set-up's workers, without the nodes' addresses. */
+export const workerEnvironment = () => ({
+  NODE_ENV: "production",
+  FLOTILLA_APPLICATION: "chat",
+  FLOTILLA_COMPATIBILITY: find(nodeConfig(), /^compatibility = "(.*)"/m),
+});
 
 /** Repeats each line for the first server once for each node, and removes the lines for the other servers. */
 function withServers(config, nodes) {
@@ -49,11 +48,13 @@ function withServers(config, nodes) {
   return result;
 }
 
-/** Without TLS, the change of the user, the application's pages and the HTTP API. */
+/** The file of `flotilla init`, without TLS, the change of the user, the application's pages and the HTTP API. */
 function productionHaproxy() {
-  const script = find(PRODUCTION, /^(servers\(\).*?^END)$/ms).replace("cat > etc/haproxy/haproxy.cfg", "cat");
-  const env = { PATH: process.env.PATH, N1: "10.0.0.1", N2: "10.0.0.2", N3: "10.0.0.3" };
-  return execFileSync("sh", ["-c", script], { env, encoding: "utf8" })
+  const cwd = mkdtempSync(join(tmpdir(), "flotilla-init-"));
+  execFileSync(FLOTILLA, ["init", "--nodes=10.0.0.1,10.0.0.2,10.0.0.3", "--domain=chat.example.com"], { cwd });
+  const config = readFileSync(join(cwd, "flotilla/haproxy.cfg"), "utf8");
+  rmSync(cwd, { recursive: true });
+  return config
     .replace(/^(backend pages|listen push)\n( .*\n)*/gm, "")
     .replace(/^ +(user|group|default_backend) .*\n/gm, "");
 }

@@ -29,7 +29,8 @@ install_system() {
     [ -e /usr/bin/node ] || touch /usr/bin/node
     mount --bind "$2" /usr/bin/node
     cp "$MACHINES"/bin/* /usr/local/bin/
-    rm -rf /etc/flotilla.* /var/lib/flotilla /var/lib/prometheus/metrics2/*
+    ln -sf "$(readlink -f "$MACHINES/npm")" /usr/local/bin/npm
+    rm -rf /etc/flotilla* /opt/flotilla /var/lib/flotilla /var/lib/prometheus/metrics2/*
     mount -t tmpfs run /run
     mount -t tmpfs tmp /tmp
 }

@@ -1,200 +1,321 @@
-// Pastes the commands of docs/production.md into a shell, unchanged, with three network namespaces as the machines.
-//
-// Real: the .deb and dpkg, the npm package, HAProxy, Prometheus, curl, the official client.
-// Not real: systemd, ssh, scp and apt-get. The scripts in stand-ins/ take their places, and say what they leave out.
+// Pastes the commands of docs/production.md into a shell, unchanged, with the applications of node.md and python.md.
 
 import assert from "node:assert/strict";
-import { execFileSync, spawn, spawnSync } from "node:child_process";
-import { once } from "node:events";
-import { chmodSync, cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { test } from "node:test";
-import { fileURLToPath } from "node:url";
-import { until } from "../lib/until.mjs";
+import { readFileSync } from "node:fs";
+import { describe, test } from "node:test";
+import { obstacle, openShell, path } from "./computer.mjs";
 
-const path = (name) => fileURLToPath(new URL(name, import.meta.url));
-const PAGE = readFileSync(path("../../../docs/production.md"), "utf8");
-const BLOCKS = [...PAGE.matchAll(/^```sh\n(.*?)^```/gms)].map(([, text]) => text);
-const RUNBOOK = readFileSync(path("../../../docs/runbook.md"), "utf8");
-// For one block. Installing packages and restarting three machines take a while on a busy machine.
-const PATIENCE = 180_000;
-const UNSHARE = ["--pid", "--fork", "--mount-proc", "--kill-child"];
+const page = (name) => readFileSync(path(`../../../docs/${name}.md`), "utf8");
+const blocks = (name, language) =>
+  [...page(name).matchAll(RegExp(`^\`\`\`${language}\n(.*?)^\`\`\``, "gms"))].map(([, text]) => text);
+const [INIT, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, PUSH, DEPLOY, ADD_RUST] = blocks("production", "sh");
+const THREE_ALIVE = /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m;
+const CLIENT = `require('${path("../node_modules/socket.io-client")}')`;
+// With the default timeouts, six nodes on a busy machine can fail to keep a leader.
+const CALM = `FLOTILLA_RAFT__HEARTBEAT_INTERVAL=200ms
+FLOTILLA_RAFT__ELECTION_TIMEOUT_MIN=1500ms
+FLOTILLA_RAFT__ELECTION_TIMEOUT_MAX=3s
+FLOTILLA_CLUSTER__LEASE=6s`;
 
-function obstacle() {
-  if (process.getuid() !== 0) return "only root can make the namespaces";
-  const probe = spawnSync("unshare", [...UNSHARE, "--net", "true"], { encoding: "utf8" });
-  if (probe.status !== 0) return `this machine allows no namespaces: ${probe.stderr ?? probe.error}`;
-  const missing = ["haproxy", "prometheus"].find((name) => !existsSync(`/lib/systemd/system/${name}.service`));
-  return missing ? `it needs Debian's package ${missing}` : false;
+const onAll = (command) => `for N in 10.0.0.1 10.0.0.2 10.0.0.3; do ${command}; done`;
+const status = async ({ paste }) => JSON.parse(await paste("ssh root@10.0.0.1 flotilla status --json"));
+
+/** Runs a loop of the guide, which hides the failure of `install`. */
+async function runLoop({ paste }, loop, lastLines = ["is ready", "is ready", "is ready"]) {
+  const output = await paste(`{ ${loop} } 2>&1`);
+  assert.deepEqual(output.match(/(?<=^install: 10\.0\.0\.\d )is (ready|set up)/gm), lastLines, output);
 }
 
-/** Opens the shell on the user's computer, in a folder with all that the page asks for. */
-function openShell(t) {
-  const directory = mkdtempSync(join(tmpdir(), "flotilla-production-"));
-  chmodSync(directory, 0o755);
-  const cwd = join(directory, "folder");
-  cpSync(process.env.FLOTILLA_DIST, cwd, { recursive: true });
-  const certificate = "req -x509 -newkey rsa:2048 -nodes -keyout privkey.pem -out fullchain.pem -subj /CN=chat.example.com";
-  execFileSync("openssl", [...certificate.split(" "), "-addext", "subjectAltName=DNS:chat.example.com"], { cwd, stdio: "pipe" });
-  const trusted = join(directory, "trusted.pem");
-  const authorities = [join(cwd, "fullchain.pem"), process.env.NODE_EXTRA_CA_CERTS].filter((file) => file && existsSync(file));
-  writeFileSync(trusted, authorities.map((file) => readFileSync(file, "utf8")).join("\n"));
-  const env = {
-    ...process.env,
-    NODE_EXTRA_CA_CERTS: trusted,
-    CURL_CA_BUNDLE: trusted,
-    no_proxy: `chat.example.com,10.0.0.1,10.0.0.2,10.0.0.3,${process.env.no_proxy ?? ""}`,
-    npm_config_cache: join(directory, "npm"),
-    npm_config_audit: "false",
-  };
-
-  const child = spawn("unshare", [...UNSHARE, path("machines.sh"), directory], { cwd, env });
-  const closed = once(child, "close");
-  t.after(async () => {
-    child.kill("SIGKILL");
-    await closed;
-    rmSync(directory, { recursive: true });
-  });
-  let [stdout, screen] = ["", ""];
-  child.stdout.setEncoding("utf8").on("data", (text) => ((stdout += text), (screen += text)));
-  child.stderr.setEncoding("utf8").on("data", (text) => (screen += text));
-  // If the shell has ended, `waitFor` fails with its output.
-  child.stdin.on("error", () => {});
-
-  async function waitFor(what, probe) {
-    await until(what, () => probe() || child.exitCode !== null, () => screen.slice(-400), PATIENCE);
-    assert.equal(child.exitCode, null, screen.slice(-2000));
-  }
-  /** Resolves to the standard output of the commands. The first one that fails ends the shell. */
-  async function paste(commands) {
-    stdout = "";
-    child.stdin.write(`${commands}\n[ $? = 0 ]; echo "<done>"\n`);
-    await waitFor(commands, () => stdout.includes("<done>\n"));
-    return stdout.split("<done>")[0];
-  }
-  const shows = (pattern) => waitFor(pattern, () => pattern.test(screen));
-  return { paste, shows };
+async function installFirst(shell) {
+  await shell.paste(`echo '${CALM}' >> flotilla/secrets.env`);
+  await runLoop(shell, INSTALL, ["is set up", "is set up", "is ready"]);
+  await shell.eventually(STATUS.trim(), /WORKER.*\n(\S+ +10\.0\.0\.\d +alive .*\n){3}/);
+  assert.equal(await shell.paste(PUSH), "{}");
 }
 
-test("docs/production.md leads from three empty machines to production", { skip: obstacle() }, async (t) => {
-  const { paste, shows } = openShell(t);
-  const eventually = (commands, pattern) => {
-    let last;
-    return until(commands, async () => pattern.exec((last = await paste(`sleep 0.2; ${commands} || true`))), () => last, PATIENCE);
-  };
-  const emit = (event) => paste(`push emit '{"to": {"rooms": ["user:7"]}, "event": "${event}"}' -H "Idempotency-Key: ${event}"`);
-  // The client may print at any time, so its lines stay out of the output of later commands.
-  const startClient = (commands) => paste(`{\n${commands}} >&2`);
-  const [connect, pay, change, rust] = BLOCKS.slice(-4);
+/** Starts an official client, whose lines stay out of the output of later commands. */
+const startClient = ({ paste }, options, listeners) =>
+  paste(`node - >&2 <<'END' &\n${CLIENT}('https://chat.example.com', ${JSON.stringify(options)}).${listeners}\nEND`);
 
-  for (const block of BLOCKS.slice(0, -4)) await paste(block);
-  await eventually("ssh -n root@$N1 flotilla status", /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m);
-  await startClient(connect);
-  await shows(/welcome 7 10\.0\.0\.100\n/);
-  await paste(pay);
-  await shows(/paid \S*81/);
-  await eventually("curl -sS https://$DOMAIN/", /^your pages\n$/);
+/** `change` edits the application, and copies it as step 2 does. */
+async function assertNoGaps(t, shell, change) {
+  const { paste, eventually } = shell;
+  await paste(`KEY=$KEY node ${path("numbered-clients.mjs")} >&2 &`);
+  const report = async () => JSON.parse((await eventually("curl -s 127.0.0.1:9000", /^\{.*/))[0]);
+  const pids = (unit) => paste(onAll(`ssh root@$N cat /run/${unit}.main-pid`)).then((text) => text.trim().split("\n"));
+  const survive = (name, operation) =>
+    t.test(`clients have no gap through ${name}`, async () => {
+      const before = await report();
+      await operation();
+      const { gaps, connects } = await report();
+      assert.deepEqual(gaps, []);
+      assert.ok(connects > before.connects, "no client had to reconnect");
+    });
 
-  await t.test("each port refuses a caller without its key", async () => {
-    const status = (request) => paste(`curl -s -o /dev/null -w '%{http_code}' ${request}`);
-    assert.equal(await status(`https://$DOMAIN:8443/v1/token -d '{"sub": "7"}'`), "401");
-    assert.equal(await status("-X POST $N1:4001/drain"), "401");
-    const upgrade = "-H 'Connection: upgrade' -H 'Upgrade: websocket' -H 'Sec-WebSocket-Version: 13'";
-    assert.equal(await status(`$N1:6001/v1/workers ${upgrade} -H 'Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA=='`), "401");
-    const client = "require('./opt/chat/node_modules/socket.io-client')('https://$DOMAIN')";
-    const refusal = "(error) => (console.log(error.data?.code), process.exit())";
-    assert.equal(await paste(`node -e "${client}.on('connect_error', ${refusal}).on('connect', process.exit)"`), "NoToken\n");
+  await survive("a deployment", async () => {
+    const nodes = await pids("flotilla");
+    await paste(`rm flotilla/app/old-page.html\n${change}`);
+    await runLoop(shell, DEPLOY);
+    assert.deepEqual(await pids("flotilla"), nodes);
+    const files = await paste(
+      onAll("ssh root@$N 'cd /opt/flotilla/current/app; grep -ls second-version *.*; find . -name old-page.html'"),
+    );
+    assert.match(files, /^((app\.js|main\.py)\n){3}$/);
   });
-
-  await t.test("only root reads the secrets, systemd accepts the units, and the node warns of no setting", async () => {
-    const modes = await paste("ssh -n root@$N2 stat -c %U:%a /etc/flotilla.env /etc/chat.env /etc/haproxy/site.pem /etc");
-    assert.equal(modes, "root:600\nroot:600\nroot:600\nroot:755\n");
-    const verify = "! command -v systemd-analyze > /dev/null || systemd-analyze verify flotilla.service chat.service 2>&1";
-    assert.doesNotMatch(await paste(`ssh -n root@$N2 '${verify}'`), /flotilla|chat/);
-    assert.doesNotMatch(await paste("ssh -n root@$N2 cat /run/flotilla.log"), /WARN.*(relay|encrypt|admin\.token|FLOTILLA_)/);
+  await survive("a rolling restart", async () => {
+    const nodes = await pids("flotilla");
+    await runLoop(shell, INSTALL);
+    assert.equal(new Set([...nodes, ...(await pids("flotilla"))]).size, 6);
   });
-
-  await t.test("a reload does not end the node", async () => {
-    assert.match(await paste("ssh -n root@$N2 'systemctl reload flotilla && flotilla status'"), /10\.0\.0\.2 +\w+ +alive/);
+  await survive("kill -9 of a node", async () => {
+    const [{ name }] = (await status(shell)).members.sort((one, other) => other.sockets - one.sockets);
+    await paste(`ssh root@${name} 'kill -9 $(cat /run/flotilla.main-pid)'`);
+    await report();
+    await paste(`ssh root@${name} systemctl start flotilla`);
+    await eventually(STATUS.trim(), THREE_ALIVE);
   });
+  await paste("kill $!");
+}
 
-  await t.test("a change reaches all machines, and the client comes back", async () => {
-    await paste("sed -i s/welcome/changed/ opt/chat/app.js");
-    await paste(change);
-    await shows(/changed 7 /);
-    assert.equal(await paste("for N in $N1 $N2 $N3; do ssh -n root@$N grep -c changed /opt/chat/app.js; done"), "1\n1\n1\n");
-  });
+/** Edits a copy of the folder on the first machine, and expects that `install` fails there, and changes nothing. */
+async function assertRefused({ paste }, edit, message, options = "") {
+  const files = "/etc/flotilla* /etc/haproxy /etc/systemd/system/flotilla* /run/*.main-pid";
+  const state = `ssh root@10.0.0.1 'find ${files} -type f -exec cksum {} + 2>&1; readlink /opt/flotilla/current; true'`;
+  const before = await paste(state);
+  const output = await paste(`scp -r flotilla root@10.0.0.1:
+    ssh root@10.0.0.1 bash 2>&1 <<'END' || echo "exit $?"\ncd flotilla && ${edit} && ./install ${options}\nEND`);
+  assert.match(output, message);
+  assert.match(output, /exit 1\n$/);
+  assert.equal(await paste(state), before);
+}
 
-  await t.test("the runbook brings back a node with damaged data, whose directory is a link", async () => {
-    const onSecond = (commands) => paste(`ssh root@$N2 bash -e <<'END'\n${commands}\nEND`);
-    await onSecond("test -L /var/lib/flotilla; systemctl stop flotilla");
-    assert.ok(JSON.parse(await onSecond(/flotilla inspect .*/.exec(RUNBOOK)[0])).index > 0);
-    await onSecond("for file in /var/lib/flotilla/log/*.wal; do echo damage | dd of=$file bs=1 seek=200 conv=notrunc; done; systemctl start flotilla");
-    await eventually("ssh -n root@$N2 tail /run/flotilla.log", /is damaged/);
-    await onSecond(/^## Replace damaged data$.*?^```sh\n(.*?)^```/ms.exec(RUNBOOK)[1]);
-    await paste("ready $N2");
-    await eventually("ssh -n root@$N1 flotilla status", /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m);
-  });
+describe(
+  "docs/production.md leads from three empty machines to production",
+  { skip: obstacle(), concurrency: 2 },
+  () => {
+    test("for Node.js", { concurrency: 1 }, async (t) => {
+      const shell = openShell(t);
+      const { paste, eventually, shows, write } = shell;
+      write("app.js", blocks("node", "js")[0]);
+      // The machines reach no registry, so they get the computer's cache.
+      const npmInstall = (packages) =>
+        paste(`npm install ${packages}\n${onAll("scp -r npm-cache root@$N:")}
+        ${onAll("printf 'cache=/tmp/npm-cache\\noffline=true\\n' | ssh root@$N 'cat > .npmrc'")}`);
+      await paste("npm init --yes; rm flotilla-node-*.tgz; flotilla init");
+      await npmInstall("socket.io@4.8 ./flotilla-socket.io-*.tgz");
+      await paste(INIT + ADD_NODE_APP + "touch flotilla/app/old-page.html");
 
-  await t.test("a lost machine raises an alert, and the others serve", async () => {
-    const alerts = "curl -s $N1:9090/api/v1/alerts";
-    await eventually(alerts, /^(?!.*FlotillaNodeDown).*"alerts":/);
-    await paste("kill $!; ip link set cable3 down");
-    await eventually(alerts, /"alertname":"FlotillaNodeDown","instance":"10\.0\.0\.3:4001"/);
-    await eventually("ssh -n root@$N1 flotilla status", /10\.0\.0\.3 +\w+ +down/);
-    await startClient(connect.replace("onAny(console.log)", "onAny((event) => console.log('second', event))"));
-    await shows(/second changed/);
-    await emit("survived");
-    await shows(/second survived/);
-  });
+      await t.test("install takes over no machine that was set up by hand, and no other machine", async () => {
+        await paste("ssh root@10.0.0.1 'echo FLOTILLA_CLUSTER__SECRET=mine > /etc/flotilla.env'");
+        await assertRefused(shell, "true", /flotilla\.toml.*FLOTILLA_CLUSTER__SECRET in.*--force/s);
+        await paste("ssh root@10.0.0.1 rm /etc/flotilla.env");
+        await assertRefused(shell, "sed -i /^nodes=/s/10.0.0.1/10.0.0.9/ install", /exactly one of the addresses/);
+      });
 
-  await t.test("with single, the sockets of Feathers see all REST writes, also after a restart and a kill -9", async () => {
-    await paste(`kill $!; ip link set cable3 up; cp ${path("../../../workers/test/apps/feathers/app.mjs")} opt/chat/`);
-    await eventually("ssh -n root@$N1 flotilla status", /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m);
-    await paste("(cd opt/chat && npm install @feathersjs/feathers@5.0.50 @feathersjs/socketio@5.0.50)");
-    await paste(`echo 'Object.assign(process.env, { HOST: "::", PORT: 3000 }); import("./app.mjs");' > opt/chat/app.js`);
-    await paste(`echo 'gateway.placement = "single"' >> etc/flotilla.toml`);
-    await paste(change);
-    const listeners = "on('connect', function () { this.emit('create', 'logins', {}, (_, { pid }) => console.log('feathers in', pid)) })";
-    await startClient(connect.replace("onAny(console.log)", `${listeners}.onAny((event, { text }) => console.log('saw', text))`));
-    /** Resolves to the machine and the process of the active worker, once the client is there. */
-    async function writeSix(round) {
-      const active = "for N in $N1 $N2 $N3; do ! curl -fs -o /dev/null $N:3000/socket.io/active || echo $N $(ssh -n root@$N cat /run/chat.main-pid); done";
-      const [, machine, pid] = await eventually(active, /^(\S+) (\d+)\n$/);
-      await shows(RegExp(`feathers in \\S*${pid}\\b`));
-      for (let id = 0; id < 6; id += 1) {
-        const text = `${round}-${id}`;
-        assert.deepEqual(JSON.parse(await paste(`curl -fsS https://$DOMAIN/messages -d '{"text": "${text}"}'`)), { text, id });
-        await shows(RegExp(`saw ${text}`));
-      }
-      return [machine, pid];
-    }
-    await writeSix("first");
-    await paste("for N in $N1 $N2 $N3; do ssh -n root@$N systemctl restart chat && curl -s --retry 60 --retry-delay 1 --retry-connrefused $N:3000/messages; done");
-    const [machine, pid] = await writeSix("restarted");
-    await paste(`ssh -n root@${machine} kill -9 ${pid}`);
-    await writeSix("killed");
-    await paste("sed -i /^gateway.placement/d etc/flotilla.toml");
-  });
+      await installFirst(shell);
+      await assertNoGaps(t, shell, `echo '// second-version' >> app.js\n${ADD_NODE_APP}`);
 
-  await t.test("a Rust program takes the place of the node, with the same tokens and push", async () => {
-    await paste(`kill $!; ip link set cable3 up; strip -o chat ${path("../../../target/programs/examples/chat")}`);
-    await eventually("ssh -n root@$N1 flotilla status", /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m);
-    await paste(rust);
-    await paste(change);
-    await paste("ssh -n root@$N2 'set -a; . /etc/flotilla.env; /opt/chat/chat --config /etc/flotilla.toml --check-config'");
-    assert.match(await paste("ssh -n root@$N2 'systemctl reload flotilla && /opt/chat/chat status'"), /10\.0\.0\.2 +\w+ +alive/);
-    assert.equal(await paste("ssh -n root@$N2 'cat /proc/$(cat /run/flotilla.main-pid)/comm'"), "chat\n");
-    const listeners = "on('connect', () => console.log('third is in')).onAny((event) => console.log('third', event))";
-    await startClient(connect.replace("onAny(console.log)", listeners));
-    await shows(/third is in/);
-    await emit("rusty");
-    await shows(/third rusty/);
-  });
+      await t.test("each port refuses a caller without its key", async () => {
+        const code = (request) => paste(`curl -s -o /dev/null -w '%{http_code}' ${request}`);
+        assert.equal(await code("https://chat.example.com:8443/v1/emit -d {}"), "401");
+        assert.equal(await code("-X POST 10.0.0.1:4001/drain"), "401");
+        const upgrade = "-H 'Connection: upgrade' -H 'Upgrade: websocket' -H 'Sec-WebSocket-Version: 13'";
+        assert.equal(
+          await code(`10.0.0.1:6001/v1/workers ${upgrade} -H 'Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA=='`),
+          "401",
+        );
+      });
 
-  await t.test("purging the package keeps the data", async () => {
-    const left = await paste("ssh -n root@$N3 'dpkg --purge --no-triggers flotilla > /dev/null; ls -d /etc/flotilla* /usr/*/flotilla* /var/lib/flotilla/addresses.json 2> /dev/null; true'");
-    assert.equal(left, "/etc/flotilla.env\n/var/lib/flotilla/addresses.json\n");
-  });
-});
+      await t.test(
+        "only root reads the secrets, systemd accepts the units, and the node warns of no setting",
+        async () => {
+          const modes = await paste(
+            "ssh root@10.0.0.2 stat -c %U:%a /etc/flotilla.env /etc/flotilla/app.env /etc/haproxy/site.pem flotilla",
+          );
+          assert.equal(modes, "root:600\nroot:600\nroot:600\nroot:700\n");
+          const verify =
+            "! command -v systemd-analyze > /dev/null || systemd-analyze verify flotilla.service flotilla-app.service 2>&1";
+          assert.doesNotMatch(await paste(`ssh root@10.0.0.2 '${verify}'`), /flotilla/);
+          assert.doesNotMatch(
+            await paste("ssh root@10.0.0.2 cat /run/flotilla.log"),
+            /WARN.*(relay|encrypt|admin\.token|FLOTILLA_)/,
+          );
+        },
+      );
+
+      await t.test("a reload does not end the node", async () => {
+        assert.match(
+          await paste("ssh root@10.0.0.2 'systemctl reload flotilla && flotilla status'"),
+          /10\.0\.0\.2 +\w+ +alive/,
+        );
+      });
+
+      await t.test(
+        "install replaces nothing if a file is wrong, or would give the machine another identity",
+        async () => {
+          await assertRefused(
+            shell,
+            "printf '[engine]\\nping_intervall = 1\\n' >> settings.toml",
+            /ping_intervall: unknown key/,
+          );
+          await assertRefused(shell, "openssl genrsa -out privkey.pem 2048", /HAProxy refuses/);
+          await assertRefused(shell, "rm start", /lacks start/);
+          await assertRefused(shell, "sed -i s/^FLOTILLA_KEY=/\\&0/ app.env", /FLOTILLA_KEY in app\.env/, "--app-only");
+          const others = "sed -i s/TOKEN=/TOKEN=0/ secrets.env && sed -i s,/var/lib/flotilla,/srv/data, cluster.toml";
+          await assertRefused(
+            shell,
+            others,
+            /data_dir, from .* to '\/srv\/data'.*FLOTILLA_ADMIN__TOKEN in secrets\.env/s,
+          );
+        },
+      );
+
+      await t.test("the loop stops at a machine whose application does not start", async () => {
+        await paste("echo 'exec node app.js' > flotilla/start");
+        const output = await paste(`{ ${DEPLOY.replace("--app-only", "--app-only --wait 3")} } 2>&1`);
+        assert.match(output, /application is no worker/);
+        assert.deepEqual(output.match(/restarting .*/g), ["restarting the application on 10.0.0.1"]);
+        await paste(`${ADD_NODE_APP}scp -r flotilla root@10.0.0.1:; ssh root@10.0.0.1 flotilla/install --app-only`);
+      });
+
+      await t.test("the runbook brings back a node with damaged data, whose directory is a link", async () => {
+        const runbook = page("runbook");
+        const onSecond = (commands) => paste(`ssh root@10.0.0.2 bash -e <<'END'\n${commands}\nEND`);
+        await onSecond("test -L /var/lib/flotilla; systemctl stop flotilla");
+        assert.ok(JSON.parse(await onSecond(/flotilla inspect .*/.exec(runbook)[0])).index > 0);
+        await onSecond(
+          "for file in /var/lib/flotilla/log/*.wal; do echo damage | dd of=$file bs=1 seek=200 conv=notrunc; done; systemctl start flotilla",
+        );
+        await eventually("ssh root@10.0.0.2 tail /run/flotilla.log", /is damaged/);
+        await onSecond(/^## Replace damaged data$.*?^```sh\n(.*?)^```/ms.exec(runbook)[1]);
+        await eventually("curl -s -o /dev/null -w '%{http_code}' 10.0.0.2:4001/readyz", /200/);
+        await eventually(STATUS.trim(), THREE_ALIVE);
+      });
+
+      await t.test("a lost machine raises an alert, the others serve, and install keeps their quorum", async () => {
+        const alerts = "curl -s 10.0.0.1:9090/api/v1/alerts";
+        await eventually(alerts, /^(?!.*FlotillaNodeDown).*"alerts":/);
+        await paste("ip link set cable3 down");
+        await eventually(alerts, /"alertname":"FlotillaNodeDown","instance":"10\.0\.0\.3:4001"/);
+        await eventually(STATUS.trim(), /10\.0\.0\.3 +\w+ +down/);
+        await startClient(
+          shell,
+          {},
+          "on('connect', function () { this.emit('say', 'survived') }).on('said', console.log)",
+        );
+        await shows(/^survived/m);
+        await eventually("curl -s -o /dev/null -w '%{http_code}' 10.0.0.1:4001/readyz", /200/);
+        await assertRefused(shell, "true", /no quorum without 10\.0\.0\.1/, "--force --wait 1");
+        await paste("kill $!; ip link set cable3 up");
+        await eventually(STATUS.trim(), THREE_ALIVE);
+      });
+
+      await t.test(
+        "with --shared-state, the sockets of Feathers see all REST writes, also after a restart and a kill -9",
+        async () => {
+          await npmInstall("@feathersjs/feathers@5.0.50 @feathersjs/socketio@5.0.50");
+          write("app.js", 'import("./app.mjs");');
+          await paste(
+            `cp ${path("../../../workers/test/apps/feathers/app.mjs")} flotilla/app/; echo HOST=:: >> flotilla/app.env`,
+          );
+          await paste(`flotilla init --shared-state\n${ADD_NODE_APP}`);
+          await runLoop(shell, INSTALL);
+          const login =
+            "on('connect', function () { this.emit('create', 'logins', {}, (_, { pid }) => console.log('feathers in', pid)) })";
+          await startClient(shell, {}, `${login}.onAny((event, { text }) => console.log('saw', text))`);
+          /** Resolves to the machine and the process of the active worker, once the client is there. */
+          async function writeSix(round) {
+            const active = onAll(
+              "! curl -fs -o /dev/null $N:3000/socket.io/active || echo $N $(ssh root@$N cat /run/flotilla-app.main-pid)",
+            );
+            const [, machine, pid] = await eventually(active, /^(\S+) (\d+)\n$/);
+            await shows(RegExp(`feathers in \\S*${pid}\\b`));
+            for (let id = 0; id < 6; id += 1) {
+              const text = `${round}-${id}`;
+              const response = await paste(`curl -fsS https://chat.example.com/messages -d '{"text": "${text}"}'`);
+              assert.deepEqual(JSON.parse(response), { text, id });
+              await shows(RegExp(`saw ${text}`));
+            }
+            return [machine, pid];
+          }
+          await writeSix("first");
+          await runLoop(shell, DEPLOY);
+          const [machine, pid] = await writeSix("restarted");
+          await paste(`ssh root@${machine} kill -9 ${pid}`);
+          await writeSix("killed");
+        },
+      );
+    });
+
+    test("for Python, and then for other backends", { concurrency: 1 }, async (t) => {
+      const shell = openShell(t);
+      const { paste, shows, write } = shell;
+      write("main.py", blocks("python", "python")[0]);
+      write("requirements.txt", "uvicorn");
+      // The machines reach no index, so they get the wheels from the computer.
+      const versions = path("../../../workers/requirements.txt");
+      const pip = "nsenter --target 1 --net /usr/bin/python3 -m pip";
+      write("pip.conf", "[global]\nno-index = true\nfind-links = /tmp/wheels\n");
+      await paste(`grep -oE '^[a-zA-Z0-9_-]+==\\S+' ${versions} > versions.txt
+      ${pip} download --quiet --dest wheels --constraint versions.txt uvicorn "$(echo ./flotilla_worker-*.whl)[socketio]"
+      ${onAll("scp -r wheels root@$N:; ssh root@$N 'cat > /etc/pip.conf' < pip.conf")}`);
+      await paste(INIT + ADD_PYTHON_APP + "touch flotilla/app/old-page.html");
+      await installFirst(shell);
+      await assertNoGaps(t, shell, `echo '# second-version' >> main.py\n${ADD_PYTHON_APP}`);
+
+      await t.test("a Rust program takes the place of the node and of the workers", async () => {
+        // No balancer has to notice the next restarts.
+        await paste("sed -i '1i drain_delay = \"0s\"' flotilla/settings.toml");
+        await paste(
+          `mkdir -p target/release; strip -o target/release/chat ${path("../../../target/programs/examples/chat")}`,
+        );
+        await paste(ADD_RUST);
+        await runLoop(shell, INSTALL);
+        const running =
+          "cat /proc/$(cat /run/flotilla.main-pid)/comm; systemctl is-active flotilla-app || echo no worker";
+        assert.equal(await paste(`ssh root@10.0.0.2 '${running}'`), "program\nno worker\n");
+        const enter =
+          "socket('/chat', { auth: { name: 'Ann' } }).emit('enter', 'hall', (entered) => console.log('entered', entered))";
+        await startClient(shell, {}, `io.${enter}`);
+        await shows(/entered \S*true/);
+        await paste("kill $!");
+      });
+
+      await t.test("with only the HTTP API, a client needs a token, and HAProxy follows engine.path", async () => {
+        const enginePath = "/it's/$HOME&";
+        await paste(`flotilla init --backend http; mv flotilla/settings.toml{.new,}
+        echo "FLOTILLA_AUTH__SECRETS=$(flotilla secret)" >> flotilla/secrets.env
+        sed -i '1i drain_delay = "0s"' flotilla/settings.toml
+        sed -i '/default_backend/d' flotilla/haproxy.cfg
+        cat >> flotilla/settings.toml <<'END'\n[engine]\npath = "${enginePath}"\nEND`);
+        await runLoop(shell, INSTALL);
+        const call = (name, body) =>
+          `curl -fs https://chat.example.com:8443/v1/${name} -H "Authorization: Bearer $KEY" -d '${body}'`;
+        const { token } = JSON.parse((await shell.eventually(call("token", '{"sub": "7"}'), /^\{.*/))[0]);
+        await startClient(
+          shell,
+          { path: enginePath },
+          "on('connect_error', ({ data }) => console.log('refused', data?.code))",
+        );
+        await shows(/refused NoToken/);
+        await startClient(
+          shell,
+          { path: enginePath, auth: { token } },
+          "on('connect', () => console.log('admitted')).onAny(console.log)",
+        );
+        await shows(/^admitted/m);
+        await shell.eventually(call("emit", '{"to": {"rooms": ["user:7"]}, "event": "paid"}'), /^\{/);
+        await shows(/^paid/m);
+      });
+
+      await t.test("purging the package keeps the data", async () => {
+        const purge =
+          "dpkg --purge --no-triggers flotilla > /dev/null; ls -d /etc/flotilla.* /usr/*/flotilla* /var/lib/flotilla/addresses.json 2> /dev/null; true";
+        assert.equal(
+          await paste(`ssh root@10.0.0.3 '${purge}'`),
+          "/etc/flotilla.env\n/var/lib/flotilla/addresses.json\n",
+        );
+      });
+    });
+  },
+);

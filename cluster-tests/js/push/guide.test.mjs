@@ -21,10 +21,11 @@ describe("the guide to push", () => {
     const cwd = mkdtempSync(join(tmpdir(), "flotilla-guide-"));
     const file = (name, text) => (writeFileSync(join(cwd, name), text), join(cwd, name));
     const ports = ["listen", "admin", "push"].flatMap((port) => ["--set", `${port}.address=127.0.0.1:0`]);
-    const [, ...dev] = blocks("sh")[0].trim().split(" ");
+    const [init, dev] = blocks("sh")[0].trim().split("\n").map((line) => line.split(" ").slice(1));
+    await promisify(execFile)(FLOTILLA, init, { cwd });
     const node = new Process(FLOTILLA, [...dev, "--data-dir", join(cwd, ".flotilla"), ...ports], {
       FLOTILLA_SOCKETIO__CLIENT_DIR: path("../node/web/node_modules/socket.io-client/dist"),
-    });
+    }, { cwd });
     t.after(() => node.stop("SIGKILL").then(() => rmSync(cwd, { recursive: true })));
     await node.until("the message that it is ready", () => node.output.includes("ready for development"));
     const { listen, push } = JSON.parse(readFileSync(join(cwd, ".flotilla/addresses.json"), "utf8"));
