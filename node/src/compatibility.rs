@@ -82,6 +82,8 @@ behaviours! {
     OwnWorkersWhileEven = [0, 1, 6],
     /// Open ports, sample secrets and namespace patterns change the verdict of `--check-config`.
     AllWarningsCount = [0, 1, 6],
+    /// A worker's volatile packet follows its earlier packets through the log, or is dropped.
+    VolatileKeepsOrder = [0, 1, 7],
 }
 
 /// The release whose behaviour the application expects.

@@ -188,7 +188,18 @@ async fn handle_batch(
     queues: &mut Queues,
 ) {
     let markers = adapter.cluster.raft.awaited_markers();
+    queues.packets.hold_arrived();
+    let mut last_index = 0;
     for Delivery { news: event, waiter } in batch {
+        // No packet waits for a volatile one. But it must not overtake one that is here already.
+        if let DeliveryEvent::Applied(LogPosition { index, .. }, effect) = &event
+            && let Effect::Packet(_, sender) | Effect::Ticket(_, sender) = effect
+            && std::mem::replace(&mut last_index, *index) < *index
+        {
+            let deliver = |from, packet: &Broadcast| handle_broadcast(adapter, from, packet);
+            queues.packets.release(index - 1, deliver);
+            queues.packets.note_logged(sender.node, *index);
+        }
         match event {
             DeliveryEvent::Applied(last, Effect::Ticket(ticket, sender)) => match tickets.next() {
                 Redeemed::Packets(packets) => {
@@ -252,6 +263,9 @@ async fn hold_changes(
 fn handle_in_order(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) {
     let delivery_lock = adapter.delivery_lock();
     let delivered = adapter.recovery.as_ref().map(|recovery| recovery.advance_delivered(position));
+    // A packet without a position takes that lock itself, for its offset.
+    let is_volatile = matches!(&effect, Effect::Packet(packet, _) if packet.target.is_volatile());
+    let delivered = delivered.filter(|_| !is_volatile);
     let events = handle_effect(adapter, position, effect);
     drop((delivered, delivery_lock));
     events.notify();
@@ -304,16 +318,16 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
             {
                 adapter.expect_acks(&packet.target, key);
             }
-            let flags = EmitFlags { uncompressed: packet.uncompressed, ..EmitFlags::default() };
+            let flags = EmitFlags::of_packet(&packet);
             let events = adapter.deliver(Outgoing {
-                position: Some(position),
+                position: (!flags.volatile).then_some(position),
                 target: &packet.target,
                 payload: &packet.payload,
                 plane: Plane::Replicated,
                 flags,
                 requester,
             });
-            if let Some(recovery) = &adapter.recovery {
+            if let Some(recovery) = adapter.recovery.as_ref().filter(|_| !flags.volatile) {
                 recovery.note_target(&packet.target, position);
             }
             return events;

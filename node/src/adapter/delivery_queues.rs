@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use tokio::sync::mpsc;
 
 use super::node_messages::inbound_budget::Reservation;
+use crate::metrics::DROPS_VOLATILE;
 use crate::peers::Broadcast;
 use crate::raft::open::DeliveryBatch;
 use crate::state::NodeId;
@@ -49,11 +50,13 @@ pub(super) struct PacketQueue {
     /// The packets that wait for the log, by sender. They keep their share of the budget.
     held: BTreeMap<NodeId, VecDeque<(Broadcast, Reservation)>>,
     receiver: mpsc::Receiver<InboundBroadcast>,
+    /// For each sender, the index of the last log entry with a packet of it that was delivered.
+    last_logged: BTreeMap<NodeId, u64>,
 }
 
 impl PacketQueue {
     pub(super) fn new(receiver: mpsc::Receiver<InboundBroadcast>) -> Self {
-        Self { held: BTreeMap::new(), receiver }
+        Self { held: BTreeMap::new(), receiver, last_logged: BTreeMap::new() }
     }
 
     fn hold(&mut self, (from, packet, reservation): InboundBroadcast) {
@@ -85,11 +88,21 @@ impl PacketQueue {
         self.held.values().flatten().map(|(packet, _)| packet.applied).max()
     }
 
+    pub(super) fn note_logged(&mut self, sender: NodeId, index: u64) {
+        self.last_logged.insert(sender, index);
+    }
+
     /// Passes on the held packets of each sender, up to one that follows an entry after `index`.
+    /// Drops a packet with a [marked target](crate::state::Target::is_volatile) that the log has overtaken.
     pub(super) fn release(&mut self, index: u64, mut deliver: impl FnMut(NodeId, &Broadcast)) {
         self.held.retain(|from, packets| {
             while let Some((packet, _)) = packets.front().filter(|(it, _)| it.applied <= index) {
-                deliver(*from, packet);
+                if packet.target.is_volatile() && self.last_logged.get(from) > Some(&packet.applied)
+                {
+                    DROPS_VOLATILE.add(1);
+                } else {
+                    deliver(*from, packet);
+                }
                 packets.pop_front();
             }
             !packets.is_empty()

@@ -26,7 +26,8 @@ declare_counters! {
     /// `event_refused` (by a limit, a drain or the protocol), `event_unhandled` (no handler takes
     /// it), `event_worker` (dropped by a worker, or on the way to it).
     "flotilla_drops_total" by reason {
-        /// Volatile packets that the client could not take at once, or whose peer was unreachable.
+        /// Volatile packets that the client could not take at once, whose peer was unreachable, or
+        /// that could not keep their order.
         pub static DROPS_VOLATILE = "volatile";
         /// Volatile packets that did not fit into the client's outbox.
         pub static DROPS_OUTBOX_FULL = "outbox_full";

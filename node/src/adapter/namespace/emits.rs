@@ -264,7 +264,7 @@ impl Adapter {
             target: &packet.target,
             payload: &packet.payload,
             plane: Plane::Replicated,
-            flags: EmitFlags { uncompressed: packet.uncompressed, ..EmitFlags::default() },
+            flags: EmitFlags::of_packet(packet),
             requester,
         });
         drop(delivery_lock);

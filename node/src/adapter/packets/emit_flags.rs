@@ -1,5 +1,7 @@
 //! How a packet travels: the mode of its namespace, and the flags of its emit.
 
+use crate::state::Packet;
+
 /// How packets of a namespace travel, unless the flags of an emit say otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -23,4 +25,12 @@ pub struct EmitFlags {
     pub local: bool,
     /// A WebSocket gets this packet uncompressed, and it is no reason to compress an HTTP response.
     pub uncompressed: bool,
+}
+
+impl EmitFlags {
+    /// The flags with which a packet from the log is delivered.
+    pub(in crate::adapter) fn of_packet(packet: &Packet) -> Self {
+        let volatile = packet.target.is_volatile();
+        Self { volatile, uncompressed: packet.uncompressed, ..Self::default() }
+    }
 }

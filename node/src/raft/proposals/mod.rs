@@ -166,6 +166,11 @@ impl ProposalQueue {
         self.queue.is_idle_and_accepts(change)
     }
 
+    /// Whether this node has applied all its changes.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.queue.is_idle()
+    }
+
     /// The number of queued changes, and their size in bytes.
     pub fn queued(&self) -> (usize, usize) {
         self.queue.size()

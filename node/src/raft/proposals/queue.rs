@@ -245,6 +245,11 @@ impl ChangeQueue {
             && max_change_wire_bytes(change) <= self.limits.max_change_bytes()
     }
 
+    pub(super) fn is_idle(&self) -> bool {
+        let queue = self.lock();
+        queue.is_empty() && *self.idle.borrow()
+    }
+
     /// The number of queued changes, and their size in bytes.
     pub(super) fn size(&self) -> (usize, usize) {
         self.lock().size()

@@ -71,6 +71,12 @@ impl Operator {
         self
     }
 
+    /// See [`Target::mark_volatile`].
+    pub(crate) fn mark_volatile(mut self) -> Self {
+        self.target.mark_volatile();
+        self
+    }
+
     pub(crate) fn with_target(self, target: Target) -> Self {
         Self { target, ..self }
     }

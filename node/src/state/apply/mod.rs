@@ -178,7 +178,9 @@ impl State {
             ),
             Change::SessionDestroy { session } => self.session_destroy(context, session, effects),
             Change::Packet(_) | Change::Notice(_) => {
-                if let Change::Packet(packet) = &change {
+                if let Change::Packet(packet) = &change
+                    && !(packet.target.is_volatile() && self.feature_level >= FeatureLevel::EIGHTH)
+                {
                     self.keep_packet(context, packet);
                 }
                 if let Some(effect) = Effect::of_message(change, context.owner) {

@@ -61,6 +61,7 @@ impl FeatureLevel {
     pub(crate) const SEVENTH: Self = Self(7);
 
     /// Adds snapshots of format 11, and `SharedSocketUp`: recovery windows can share one limit.
+    /// A packet in the log can be volatile (`Target::is_volatile`). Recovery does not keep it.
     pub(crate) const EIGHTH: Self = Self(8);
 
     /// The highest level that this version supports.

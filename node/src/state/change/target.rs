@@ -27,6 +27,10 @@ const BY_ID: &str = "flotilla:by-id";
 /// [one worker](Target::worker).
 const OF_WORKER: &str = "flotilla:of-worker:";
 
+/// As the last element of `except`, this name marks a
+/// [volatile packet that keeps its order](Target::is_volatile).
+const VOLATILE: &str = "flotilla:volatile";
+
 /// With a socket's id after it, this names the room of the other sockets that have joined that id.
 pub(crate) const GUESTS_PREFIX: &str = "flotilla:room:";
 
@@ -64,15 +68,29 @@ impl Target {
         u64::from_str_radix(self.except.first()?.strip_prefix(OF_WORKER)?, 16).ok()
     }
 
-    /// Leaves out the members of these rooms. Ignores the reserved names that mark a target as
-    /// [by id](Self::by_id) or for [one worker](Self::worker), because clients may choose the names.
+    /// Must be the last change of the target. Needs feature level 8, because older nodes would keep
+    /// the packet for recovery.
+    pub(crate) fn mark_volatile(&mut self) {
+        self.except.push(ByteString::from_static(VOLATILE));
+    }
+
+    /// Whether this is the target of a volatile packet that keeps its order. In the log, it is not
+    /// kept for recovery. As a direct packet, it precedes all packets of its node that this node
+    /// had not applied.
+    pub(crate) fn is_volatile(&self) -> bool {
+        self.except.last().is_some_and(|last| last == VOLATILE)
+    }
+
+    /// Leaves out the members of these rooms. Ignores the reserved names that mark a target, such
+    /// as [by id](Self::by_id), because clients may choose the names.
     pub(crate) fn exclude(&mut self, rooms: impl IntoIterator<Item = ByteString>) {
-        self.except.extend(rooms.into_iter().filter(|room| !is_marker(room)));
+        self.except.extend(rooms.into_iter().filter(|room| !is_marker(room) && room != VOLATILE));
     }
 
     /// The rooms whose members the target leaves out.
     pub(crate) fn excluded_rooms(&self) -> &[ByteString] {
-        &self.except[usize::from(self.except.first().is_some_and(|first| is_marker(first)))..]
+        let start = usize::from(self.except.first().is_some_and(|first| is_marker(first)));
+        &self.except[start..self.except.len() - usize::from(self.is_volatile())]
     }
 
     /// Whether a recovery window can tell for certain who missed a packet with this target, after
@@ -254,6 +272,17 @@ mod tests {
             filter: Some(SessionFilter::try_from(filter).unwrap()),
         };
         assert!((4000..4100).contains(&target.bytes()), "{}", target.bytes());
+    }
+
+    #[test]
+    fn mark_of_a_volatile_packet_is_no_room() {
+        for mut target in [Target::default(), Target::by_id(smallvec!["id".into()])] {
+            target.exclude(["muted".into(), VOLATILE.into()]);
+            assert!(!target.is_volatile());
+            target.mark_volatile();
+            assert!(target.is_volatile());
+            assert_eq!(target.excluded_rooms(), ["muted"]);
+        }
     }
 
     #[test]

@@ -75,6 +75,45 @@ async fn broadcasts_share_one_timeout_and_wait_again_once_the_log_continues() {
     node.assert_broadcast_waits_for_a_join().await;
 }
 
+#[tokio::test]
+async fn marked_packet_is_dropped_once_a_later_packet_of_its_sender_is_delivered() {
+    let node = Node::start(1).await;
+    let (adapter, socket) = (&node.adapter, node.connect().await);
+    let before = adapter.view().index();
+    let logged = adapter.packet(Target::default(), event("logged"), EmitFlags::default(), None);
+    adapter.propose_packet(logged).await.unwrap();
+    take(&socket);
+    let (sender, after) = (adapter.node_id(), adapter.view().index());
+    for (from, applied, is_marked, name) in [
+        (sender, before, true, "overtaken"),
+        (sender, before, false, "unmarked"),
+        (sender + 1, before, true, "of another node"),
+        (sender, after, true, "later"),
+    ] {
+        let mut target = Target::default();
+        if is_marked {
+            target.mark_volatile();
+        }
+        let broadcast = Broadcast {
+            namespace: "/".into(),
+            applied,
+            target,
+            payload: event(name),
+            volatile: false,
+            ack: None,
+            uncompressed: false,
+        };
+        adapter.cluster.handle_broadcast(from, broadcast);
+    }
+    let mut received = Vec::new();
+    until("three packets", || {
+        received.extend(take(&socket));
+        received.len() >= 3
+    })
+    .await;
+    assert!(!received.concat().contains("overtaken"), "{received:?}");
+}
+
 /// A payload of which three fit into a budget, and four do not.
 fn quarter_of_the_budget() -> Payload {
     Payload { attachments: vec![vec![0; 65 << 20].into()], ..event("large") }

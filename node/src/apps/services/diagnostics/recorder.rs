@@ -377,8 +377,9 @@ impl Observer for Recorder {
         if (watches.is_empty() && !self.logs_unheard) || self.is_hidden(namespace) {
             return None;
         }
-        let is_replayed =
-            replicated.is_some_and(|it| it.ack.is_none()) && target.worker().is_none();
+        let is_replayed = replicated.is_some_and(|it| it.ack.is_none())
+            && target.worker().is_none()
+            && !target.is_volatile();
         let is_projected =
             self.io.namespace(namespace).is_some_and(|it| it.adapter.is_projected(target));
         let position = replicated.map(|it| self.io.cluster().raft().request_packet_state(it));

@@ -26,6 +26,9 @@ pub(super) struct Emit {
     pub(super) position: Option<PacketState>,
 }
 
+const EACH_NODE_DECIDES: &str =
+    "each node decides on a direct or volatile emit; see its deliver and drop lines";
+
 /// What is certain about an emit.
 #[derive(Default)]
 struct Verdict {
@@ -52,6 +55,7 @@ impl Emit {
             EmitOutcome::Failed(reason) => return json!({"error": reason}),
             _ if self.is_projected => Verdict::none("a projector chooses the recipients"),
             EmitOutcome::Direct(direct) => direct_verdict(direct, state, subject),
+            EmitOutcome::Committed if self.target.is_volatile() => Verdict::none(EACH_NODE_DECIDES),
             EmitOutcome::Committed if exact.is_none() => Verdict::none("too many changes at once"),
             EmitOutcome::Committed => Verdict {
                 recipients: Some(explanation.recipients),
@@ -125,8 +129,7 @@ fn direct_verdict(direct: &DirectEmit, state: &State, subject: Option<&Subject>)
             && (!peers.is_empty() || local.iter().any(|id| state.socket(*id).is_none()));
         (!may_be_new && !sockets.iter().any(is_at_peer)).then_some(false)
     });
-    let doubt = "each node decides on a direct or volatile emit; see its deliver and drop lines";
-    Verdict { recipients: is_certain.then_some(local.len()), reached, doubt }
+    Verdict { recipients: is_certain.then_some(local.len()), reached, doubt: EACH_NODE_DECIDES }
 }
 
 /// Why the subject, or else every socket, does not match. `None` if it matches.

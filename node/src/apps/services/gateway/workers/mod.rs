@@ -55,6 +55,7 @@ use cores::outgoing::Outgoing;
 use cores::overload::WorkerLoad;
 use cores::routers::Routers;
 use cores::sockets::Sockets;
+use cores::volatile_order::VolatileOrder;
 use pending_changes::PendingChanges;
 use used_namespace::UsedNamespace;
 
@@ -85,6 +86,7 @@ struct WorkerAgent {
     /// The frames of the worker's last message that are not carried out yet.
     incoming: VecDeque<WorkerFrame>,
     pending: PendingChanges,
+    volatile: VolatileOrder,
     /// The tasks in `asks.rs` send their frames for the worker through clones of this.
     answers: mpsc::Sender<TaskAnswer>,
     /// Held during a fetch of many sockets, so that only one of them takes memory.
@@ -130,6 +132,7 @@ impl WorkerAgent {
             emits: FuturesUnordered::new(),
             incoming: VecDeque::new(),
             pending: PendingChanges::default(),
+            volatile: VolatileOrder::default(),
             answers,
             large_fetch: Arc::default(),
             sends: FuturesUnordered::new(),

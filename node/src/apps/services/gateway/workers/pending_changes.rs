@@ -25,6 +25,8 @@ pub(super) enum PendingStep {
     /// An emit or a disconnect. If it fails, the worker gets a warning, except
     /// for [`ErrorKind::Gone`].
     Action,
+    /// A volatile emit in the log. If it fails, it only counts as dropped.
+    Volatile,
     /// An action that joins or leaves rooms.
     Rooms(RoomChange),
     /// An ask that waits for the earlier changes. Those with a ticket above `after` were pending.

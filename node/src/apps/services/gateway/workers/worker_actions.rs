@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use bytestring::ByteString;
 use tokio::time::Instant;
 
@@ -16,6 +17,7 @@ use crate::apps::services::gateway::protocol::{
     Selection, SocketAction, SocketNumber, name_for_worker,
 };
 use crate::compatibility::Behaviour;
+use crate::metrics::DROPS_VOLATILE;
 use crate::server::{Agreed, IntoRooms as _, Operator};
 use crate::state::{
     FeatureLevel, GUESTS_PREFIX, Namespace, SessionEdit, SessionFilter, SocketId, Target,
@@ -137,16 +139,36 @@ impl WorkerAgent {
 
     fn act(
         &mut self,
-        operator: Operator,
+        mut operator: Operator,
         namespace: Arc<UsedNamespace>,
         action: SocketAction,
         target: ActionTarget,
     ) {
         match action {
-            SocketAction::Emit { event, flags, ask, timeout, .. } => {
-                if flags.direct {
+            SocketAction::Emit { event, mut flags, ask, timeout, .. } => {
+                let may_log_volatile = self.may_log_volatile(&namespace.adapter, flags);
+                if flags.direct || may_log_volatile {
                     self.pending.order.start_recording();
                 }
+                let logs_volatile =
+                    may_log_volatile && self.would_overtake(&namespace.adapter, &operator, target);
+                if logs_volatile {
+                    if !self.volatile.admits(&self.pending.order, Instant::now()) {
+                        DROPS_VOLATILE.add(1);
+                        return self.outgoing.answer(ask, false);
+                    }
+                    flags.volatile = false;
+                    operator = operator.mark_volatile();
+                } else if may_log_volatile
+                    && ask == 0
+                    && namespace.adapter.cluster().raft().proposals().is_idle()
+                {
+                    // Other nodes can then tell whether a later packet has overtaken this one.
+                    operator = operator.mark_volatile();
+                }
+                let volatile_bytes = logs_volatile.then(|| {
+                    event.json.len() + event.attachments.iter().map(Bytes::len).sum::<usize>()
+                });
                 if namespace.adapter.is_direct(flags) {
                     self.flush_replies();
                 } else {
@@ -156,7 +178,10 @@ impl WorkerAgent {
                 }
                 let operator = with_flags(operator, flags);
                 let name = namespace.adapter.name().clone();
-                if ask == 0 {
+                if ask == 0 && logs_volatile {
+                    let emit = operator.emit_payload(event);
+                    self.pending.push_action(emit, PendingStep::Volatile, Some(&name));
+                } else if ask == 0 {
                     self.track_action(
                         operator.emit_payload(event),
                         PendingStep::Action,
@@ -166,6 +191,9 @@ impl WorkerAgent {
                     let (emit, answers) = operator.emit_payload_with_ack(event).into_parts();
                     let open = Box::new(OpenAsk { ask, answers, timeout, namespace, target });
                     self.track_action(emit, PendingStep::Ask(open), Some(&name));
+                }
+                if let Some(bytes) = volatile_bytes {
+                    self.volatile.note_logged(&self.pending.order, bytes, Instant::now());
                 }
             }
             SocketAction::Rooms { rooms, joins, ask } => {
@@ -194,6 +222,19 @@ impl WorkerAgent {
             // No frame sets the sessions of a selection.
             SocketAction::SetSession(_) => {}
         }
+    }
+
+    /// Whether a direct packet could overtake pending changes that concern its recipients. Once the
+    /// agent has stopped waiting for a quorum, these have failed.
+    fn would_overtake(&self, adapter: &Adapter, operator: &Operator, target: ActionTarget) -> bool {
+        let has_logged_packet = || match target {
+            ActionTarget::Socket(number) => self.has_logged_packet_for(number),
+            ActionTarget::Selection => {
+                self.has_logged_packet_in(adapter.name(), &operator.target().rooms)
+            }
+        };
+        self.outage.waits_for_quorum()
+            && (self.pending.order.awaits(Mark::BeforeDirect) || has_logged_packet())
     }
 
     pub(super) fn track_action(

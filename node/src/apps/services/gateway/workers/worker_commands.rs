@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytestring::ByteString;
 use tokio::time::Instant;
 
 use super::WorkerAgent;
@@ -12,15 +13,15 @@ use super::cores::link_phase::LinkStep;
 use super::pending_changes::{PendingStep, StepOutcome};
 use super::warnings::{Refused, code};
 use super::worker_load::count_dropped;
-use crate::adapter::{EmitFlags, OutboxSize};
+use crate::adapter::{Adapter, EmitFlags, OutboxSize};
 #[cfg(feature = "planted-bugs")]
 use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::{
-    Frames, Notice, NoticeContent, Selection, SocketAction, SocketNumber, UNWANTED_ACK,
-    WorkerCommand, WorkerFrame, WorkerReply, push_outbox_report, slot_of,
+    Frames, Notice, NoticeContent, SocketAction, SocketNumber, UNWANTED_ACK, WorkerCommand,
+    WorkerFrame, WorkerReply, push_outbox_report, slot_of,
 };
 use crate::compatibility::Behaviour;
-use crate::metrics::CLIENT_LIMITS;
+use crate::metrics::{CLIENT_LIMITS, DROPS_VOLATILE};
 use crate::server::ErrorKind;
 use crate::socketio::Payload;
 use crate::state::{FeatureLevel, MANY_SOCKETS, SocketId, State, Target};
@@ -90,7 +91,8 @@ impl WorkerAgent {
                 true
             }
             Some(WorkerCommand::Selected(selection, SocketAction::Emit { flags, .. }))
-                if flags.direct && self.has_logged_packet_in(selection) =>
+                if flags.direct
+                    && self.has_logged_packet_in(&selection.namespace, &selection.rooms) =>
             {
                 true
             }
@@ -102,15 +104,26 @@ impl WorkerAgent {
             Some(WorkerCommand::Socket(number, SocketAction::Emit { flags, .. })) => self
                 .sockets
                 .get(*number)
-                .is_some_and(|socket| socket.namespace.adapter.is_direct(*flags)),
-            Some(WorkerCommand::Selected(selection, SocketAction::Emit { flags, .. })) => {
-                self.gateway.use_namespace(&selection.namespace).adapter.is_direct(*flags)
-            }
+                .is_some_and(|socket| self.waits_as_direct(&socket.namespace.adapter, *flags)),
+            Some(WorkerCommand::Selected(selection, SocketAction::Emit { flags, .. })) => self
+                .waits_as_direct(&self.gateway.use_namespace(&selection.namespace).adapter, *flags),
             _ => false,
         }
     }
 
-    fn has_logged_packet_for(&self, number: SocketNumber) -> bool {
+    fn waits_as_direct(&self, adapter: &Adapter, flags: EmitFlags) -> bool {
+        adapter.is_direct(flags) && !self.may_log_volatile(adapter, flags)
+    }
+
+    /// Whether this is a volatile emit that never waits: see `cores/volatile_order.rs`.
+    pub(super) fn may_log_volatile(&self, adapter: &Adapter, flags: EmitFlags) -> bool {
+        flags.volatile
+            && !adapter.is_direct(EmitFlags { volatile: false, ..flags })
+            && adapter.cluster().has(Behaviour::VolatileKeepsOrder)
+            && self.gateway.level() >= FeatureLevel::EIGHTH
+    }
+
+    pub(super) fn has_logged_packet_for(&self, number: SocketNumber) -> bool {
         let Some(socket) = self.sockets.get(number) else { return false };
         let raft = self.gateway.io.cluster().raft();
         // The agent knows of pending joins, and the state of those that others have made.
@@ -119,11 +132,10 @@ impl WorkerAgent {
                 || raft.read_state(|state| self.is_recipient(state, socket.id)))
     }
 
-    fn has_logged_packet_in(&self, selection: &Selection) -> bool {
+    pub(super) fn has_logged_packet_in(&self, namespace: &str, rooms: &[ByteString]) -> bool {
         if !self.pending.order.has_packets() {
             return false;
         }
-        let Selection { namespace, rooms, .. } = selection;
         // A pending join of a socket of this node is not in the state yet.
         if rooms.is_empty()
             || self.pending.order.awaits(Mark::RoomChange)
@@ -424,8 +436,9 @@ impl WorkerAgent {
                 PendingStep::Action | PendingStep::Disconnect(..) | PendingStep::Session(_),
                 Ok(()) | Err(ErrorKind::Gone),
             )
-            | (PendingStep::Ack { .. }, Ok(()))
+            | (PendingStep::Ack { .. } | PendingStep::Volatile, Ok(()))
             | (PendingStep::OwnReply(_), _) => {}
+            (PendingStep::Volatile, Err(_)) => DROPS_VOLATILE.add(1),
             (PendingStep::Session(socket), Err(error)) => {
                 if matches!(error, ErrorKind::SessionTooLarge | ErrorKind::SessionsFull) {
                     CLIENT_LIMITS.large_sessions.add(1);

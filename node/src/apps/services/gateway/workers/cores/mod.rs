@@ -15,3 +15,4 @@ pub(super) mod overload;
 pub(super) mod router_channel;
 pub(super) mod routers;
 pub(super) mod sockets;
+pub(super) mod volatile_order;
