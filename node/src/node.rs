@@ -196,7 +196,9 @@ impl Node {
         transport.expect_proxy_protocol(full.proxy_protocol.clone());
         io.set_transport(&transport);
         let gateway = ports.workers.filter(|_| takes_workers).map(|port| {
-            built_in_apps::start_gateway(&io, &full, port, &addresses, client_tls.clone())
+            let secret = full.base.gateway.proxy_secret();
+            transport.expect_worker_proxies(secret.clone());
+            built_in_apps::start_gateway(&io, &full, port, &addresses, client_tls.clone(), secret)
         });
 
         built_in_apps::start_presence(&io, &full, webhook, gateway.clone());

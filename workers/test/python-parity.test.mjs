@@ -110,6 +110,16 @@ for (const [webServer, options] of [
       }
     });
 
+    await t.test("the application's port leaves the forwarding headers as they are", async (t) => {
+      const keys = ["HTTP_X_FORWARDED_FOR", "HTTP_X_FORWARDED_PROTO", "HTTP_FLOTILLA_PROXY"];
+      const look = async (t, url, options) => ask(await connect(t, url, options), "headers", keys);
+      const balanced = { "x-forwarded-for": "203.0.113.9, 10.0.0.1", "x-forwarded-proto": "https" };
+      for (const transports of [["websocket"], ["polling"]]) {
+        for (const extraHeaders of [balanced, { "flotilla-original-x-forwarded-for": "forged" }])
+          await compare(t, look, ownPort, { transports, extraHeaders });
+      }
+    });
+
     await t.test("equal values are one room", async (t) => {
       const names = (await compare(t, seenInEqualRooms)).map(([name]) => name);
       assert.deepEqual(names, [...Array(7).fill("inside"), "end"]);

@@ -146,6 +146,7 @@ pub(super) fn start_gateway(
     port: Port,
     addresses: &Addresses,
     tls: Option<ClientTls>,
+    proxy_secret: String,
 ) -> Arc<Gateway> {
     let FullConfig { base: config, placement, presence_notify, .. } = full;
     let has_direct_namespace =
@@ -155,6 +156,7 @@ pub(super) fn start_gateway(
         address: port.address,
         client_port: full.dev_member().map_or_else(|| addresses.listen.port(), |it| it.client_port),
         client_path: config.engine.path.clone(),
+        proxy_secret,
         tls,
         lease: config.cluster.lease,
         drain_pace: Pace { rate: config.drain_rate, limit: config.drain_timeout / 2 },

@@ -88,6 +88,8 @@ pub struct Transport {
     websocket_compression: OnceLock<CompressionConfig>,
     /// Set by [`expect_proxy_protocol`](Self::expect_proxy_protocol).
     proxy_protocol: OnceLock<TrustProxy>,
+    /// Set by [`expect_worker_proxies`](Self::expect_worker_proxies).
+    proxy_secret: OnceLock<String>,
     /// For the first bytes of a stream.
     new_streams: StreamPacer,
     /// For the first request after a handshake of TLS.
@@ -126,6 +128,7 @@ impl Transport {
             connection_rates: OnceLock::new(),
             websocket_compression: OnceLock::new(),
             proxy_protocol: OnceLock::new(),
+            proxy_secret: OnceLock::new(),
             new_streams: StreamPacer::new(),
             secured_streams: StreamPacer::new(),
             tasks,
@@ -148,6 +151,12 @@ impl Transport {
     /// effect.
     pub(crate) fn expect_proxy_protocol(&self, proxies: TrustProxy) {
         let _ = self.proxy_protocol.set(proxies);
+    }
+
+    /// Sets the secret by which the proxies of workers prove who they are: see
+    /// `http/worker_proxy.rs`. Only the first call has an effect.
+    pub(crate) fn expect_worker_proxies(&self, secret: String) {
+        let _ = self.proxy_secret.set(secret);
     }
 
     /// Limits how many connections clients may open in a second. Only the first call with a limit

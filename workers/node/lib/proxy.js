@@ -9,12 +9,15 @@ const { setTimeout } = require("./timers");
 /** @import { Duplex } from "node:stream" */
 /** @import { AttachOptions, ServerOptions } from "engine.io" */
 
-/** @typedef {{ node: URL, path: string }} ClientAddress where a node serves clients. `path` has no slash at its end */
-/** @typedef {{ server: URL, path: string }} Target */
+/** @typedef {{ node: URL, path: string, secret?: string }} ClientAddress where a node serves clients. `path` has no slash at its end */
+/** @typedef {{ server: URL, path: string, secret?: string }} Target */
 /** @typedef {(request: any, response: any, next: (error?: unknown) => void) => void} Middleware */
 
 /** These describe one HTTP/1 connection, and HTTP/2 forbids them. */
 const CONNECTION_HEADERS = ["connection", "keep-alive", "transfer-encoding"];
+
+const FORWARDING_HEADERS = ["x-forwarded-for", "x-forwarded-proto"];
+const ORIGINAL_PREFIX = "flotilla-original-";
 
 /** How long the last packets may take to pass through when the server closes. */
 const CLOSE_GRACE_MS = 250;
@@ -38,6 +41,21 @@ function forwardedHeaders({ headers, socket }) {
     ...Object.fromEntries(Object.entries(headers).filter(([name]) => !name.startsWith(":"))),
     "x-forwarded-for": [headers["x-forwarded-for"], socket.remoteAddress].filter(Boolean).join(", "),
   };
+}
+
+/**
+ * Lets the node give handlers the forwarding headers as they have arrived here.
+ * @param {http.ClientRequest} upstream
+ * @param {http.IncomingMessage} request
+ * @param {string} secret of the node, which proves that no client has written these headers
+ */
+function addOriginalHeaders(upstream, { headers }, secret) {
+  upstream.setHeader("flotilla-proxy", secret);
+  for (const name of FORWARDING_HEADERS) {
+    const value = headers[name];
+    if (value === undefined) upstream.removeHeader(ORIGINAL_PREFIX + name);
+    else upstream.setHeader(ORIGINAL_PREFIX + name, value);
+  }
 }
 
 /**
@@ -255,7 +273,8 @@ class ClientProxy {
     this.#track(client);
     const address = await this.#worker.clientAddress();
     if (!address || !this.#open.has(client)) return undefined;
-    const upstream = this.#repeat(request, { server: address.node, path: `${address.path}/${rest}` }, client);
+    const target = { server: address.node, path: `${address.path}/${rest}`, secret: address.secret };
+    const upstream = this.#repeat(request, target, client);
     return upstream?.on("error", () => client.destroy());
   }
 
@@ -265,7 +284,7 @@ class ClientProxy {
    * @param {Duplex | http.ServerResponse} client
    * @param {http.RequestOptions} [more]
    */
-  #repeat(request, { server, path }, client, more) {
+  #repeat(request, { server, path, secret }, client, more) {
     const options = { ...this.#worker.options.tls, method: request.method, path, timeout: 0, ...more };
     try {
       const upstream = (server.protocol === "https:" ? https : http).request(server, options);
@@ -274,6 +293,7 @@ class ClientProxy {
       client.on("close", () => upstream.destroy());
       // Set afterwards, because TLS would compare the certificate with the client's `Host`.
       for (const [name, value] of Object.entries(forwardedHeaders(request))) upstream.setHeader(name, value);
+      if (secret) addOriginalHeaders(upstream, request, secret);
       return upstream;
     } catch {
       // The HTTP client of Node.js refuses some characters that its server accepts.

@@ -291,7 +291,8 @@ class Worker {
     warnOfOlderNode(welcome);
     const { port, tls, path } = welcome;
     const node = new URL(this.options.clientUrl || `${tls ? "https" : "http"}://${url.hostname}:${port}`);
-    this.#clientAddress = { node, path: path.replace(/\/$/, "") };
+    const secret = this.behaviours.has("original_forwarding_headers") ? welcome.proxy_secret : undefined;
+    this.#clientAddress = { node, path: path.replace(/\/$/, ""), secret };
     this.#compareSettings(url, welcome);
     this.engine.isFailureFinal = !this.behaviours.has("retry_after_middleware_failure");
     this.backlogReports.restart();

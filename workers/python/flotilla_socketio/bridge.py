@@ -199,7 +199,7 @@ class Bridge:
             self.compatibility = Compatibility(welcome)
             self.registry.mirrors_guests = self.compatibility.has("sid_is_a_room")
             self.standby.note_link(welcome, node.local_host)
-            self.client_port = ClientPort.of(node.url, welcome)
+            self.client_port = ClientPort.of(node.url, welcome, self.compatibility)
             self.node_path = f"{self.client_port.path}/"
             self.confirmations.note_link(welcome, outbox)
         self.presence.note_link(welcome)

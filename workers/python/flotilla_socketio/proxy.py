@@ -13,6 +13,7 @@ from websockets.datastructures import Headers as WebSocketHeaders
 from websockets.exceptions import WebSocketException
 from websockets.frames import CloseCode
 
+from flotilla_worker.compatibility import Compatibility
 from flotilla_worker.settings import NODE_WAIT
 
 from .active_port import Address, address_in
@@ -23,6 +24,8 @@ from .settings import log
 Headers = list[tuple[str, str]]
 # The proxy sets these headers itself.
 OWN_HEADERS = ("connection", "keep-alive", "upgrade", "te", "transfer-encoding", "expect", "content-length")
+FORWARDING_HEADERS = ("x-forwarded-for", "x-forwarded-proto")
+ORIGINAL_PREFIX = "flotilla-original-"
 RESPONSE_HEADERS = ("content-type", "content-encoding", "set-cookie", "cache-control", "etag", "retry-after", "vary")
 CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 # How websockets encodes a header depends on its version.
@@ -60,13 +63,16 @@ class ClientPort(NamedTuple):
     port: int
     is_secure: bool
     path: str
+    # With this proof, the node gives handlers the forwarding headers as they have arrived here.
+    secret: str | None
 
     @classmethod
-    def of(cls, link_url: str, welcome: dict[str, Any]) -> "ClientPort":
+    def of(cls, link_url: str, welcome: dict[str, Any], compatibility: Compatibility) -> "ClientPort":
         path = welcome["path"].rstrip("/")
+        secret = welcome.get("proxy_secret") if compatibility.has("original_forwarding_headers") else None
         if address := client_url():
-            return cls(*address, path)
-        return cls(urlsplit(link_url).hostname or "", welcome["port"], welcome["tls"], path)
+            return cls(*address, path, secret)
+        return cls(urlsplit(link_url).hostname or "", welcome["port"], welcome["tls"], path, secret)
 
     def target(self, environ: Environ) -> str:
         """The application may serve clients at another path than the nodes."""
@@ -82,7 +88,7 @@ class ClientPort(NamedTuple):
 
     def request(self, environ: Environ, address: str, body: bytes) -> bytes:
         """With HTTP/1.0, the node answers without chunks and then closes."""
-        headers = [*forwarded_headers(environ, address), ("content-length", str(len(body)))]
+        headers = [*forwarded_headers(environ, address, self.secret), ("content-length", str(len(body)))]
         lines = [f"{environ['REQUEST_METHOD']} {self.target(environ)} HTTP/1.0", *map(": ".join, headers), "", ""]
         return "\r\n".join(lines).encode("latin-1", "replace") + body
 
@@ -113,11 +119,15 @@ def as_sent(text: str, environ: Environ) -> str:
     return as_latin1(text) if environ.get("wsgi.async") and "tornado.handler" not in environ else text
 
 
-def forwarded_headers(environ: Environ, address: str) -> Headers:
+def forwarded_headers(environ: Environ, address: str, secret: str | None) -> Headers:
     headers = {key[5:].lower().replace("_", "-"): value for key, value in environ.items() if key.startswith("HTTP_")}
     headers |= environ.get(UNDERSCORE_HEADERS, {})
     if environ.get("CONTENT_TYPE"):
         headers["content-type"] = environ["CONTENT_TYPE"]
+    if secret:
+        headers = {name: value for name, value in headers.items() if not name.startswith(ORIGINAL_PREFIX)}
+        headers |= {ORIGINAL_PREFIX + name: headers[name] for name in FORWARDING_HEADERS if name in headers}
+        headers["flotilla-proxy"] = secret
     headers.setdefault("x-forwarded-proto", environ["wsgi.url_scheme"])
     headers["x-forwarded-for"] = ", ".join(filter(None, [headers.get("x-forwarded-for"), address]))
     return [
@@ -129,8 +139,8 @@ def forwarded_headers(environ: Environ, address: str) -> Headers:
     ]
 
 
-def websocket_headers(environ: Environ, address: str) -> Headers:
-    headers = forwarded_headers(environ, address)
+def websocket_headers(environ: Environ, address: str, secret: str | None) -> Headers:
+    headers = forwarded_headers(environ, address, secret)
     raw = [(name, value.encode("latin-1", "replace")) for name, value in headers if name != "host"]
     return [(name, value.decode(HEADER_ENCODING, "replace")) for name, value in raw]
 
@@ -216,7 +226,7 @@ class AsyncProxy:
                 node.websocket_url(environ),
                 host=node.host,
                 port=node.port,
-                additional_headers=websocket_headers(environ, peer_address(environ)),
+                additional_headers=websocket_headers(environ, peer_address(environ), node.secret),
                 user_agent_header=None,
                 compression=None,
                 max_size=None,
@@ -312,7 +322,7 @@ class BlockingProxy:
     def _dial(self, node: ClientPort, environ: Environ) -> BlockingWebSocket:
         with dialling(node):
             stream = open_stream(self._eio.async_mode, node.host, node.port, node.is_secure)
-        headers = websocket_headers(environ, environ.get("REMOTE_ADDR", ""))
+        headers = websocket_headers(environ, environ.get("REMOTE_ADDR", ""), node.secret)
         return BlockingWebSocket(self._eio, stream, node.websocket_url(environ), dict(headers))
 
     def _relay(self, upstream: BlockingWebSocket, environ: Environ, start_response: Callable[..., object]) -> Any:

@@ -10,3 +10,4 @@ pub(super) mod proxy_protocol;
 mod routes;
 pub(super) mod stream;
 pub(super) mod stream_pacer;
+mod worker_proxy;

@@ -17,6 +17,7 @@ use tracing::{debug, error};
 use super::answer::{RefusedRequest, RequestInfo, add_headers};
 use super::body::RequestBody;
 use super::cookie::{header_text, set_cookie};
+use super::worker_proxy::restore_headers;
 use crate::adapter::{Deflate, Encoded, Outbox};
 use crate::engineio::{Encoding, RequestError, Sid, TransportKind, TrustProxy, open_packet};
 use crate::limits::ExceededRate;
@@ -386,8 +387,10 @@ impl Transport {
         }
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let headers = request.headers().iter();
-        let headers = headers
-            .map(|(name, value)| (name.as_str().into(), header_text(value.as_bytes()).into()));
+        let mut headers = headers
+            .map(|(name, value)| (name.as_str().into(), header_text(value.as_bytes()).into()))
+            .collect();
+        restore_headers(&mut headers, self.proxy_secret.get().map(String::as_str));
         let forwarded_proto = texts(request.headers(), "x-forwarded-proto");
         let is_stream_secure = extensions.remove::<Secure>().is_some();
         let trust = &self.config.trust_proxy;
@@ -398,7 +401,7 @@ impl Transport {
             secure: trust.is_secure(peer.ip(), scheme, is_stream_secure),
             issued_ms: since_epoch.as_millis() as u64,
             url: request.uri().to_string().into(),
-            headers: headers.collect(),
+            headers: headers.into(),
             extensions,
         }
     }

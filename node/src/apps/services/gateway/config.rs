@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
 
 use crate::apps::services::keys;
@@ -90,6 +92,18 @@ impl GatewayConfig {
         }
         let fits = |bytes| bytes <= LARGEST_MESSAGE_BYTES;
         require(fits(self.max_message_bytes), "max_message_bytes", "must be at most 16 MiB")
+    }
+
+    /// Creates the secret with which the proxies of workers pass clients to this node. Nodes with
+    /// the same keys get the same one, because `FLOTILLA_CLIENT_URL` may lead to any node.
+    pub(crate) fn proxy_secret(&self) -> String {
+        let hashes = self.keys.iter().filter_map(|key| keys::read(key.as_bytes()).ok());
+        let seed = hashes.min().unwrap_or_else(|| {
+            let mut bytes = [0; 32];
+            crate::random::fill(&mut bytes);
+            bytes
+        });
+        URL_SAFE_NO_PAD.encode(keys::hash(&[&b"proxy of a worker"[..], &seed].concat()))
     }
 
     fn check_keys(&self) -> Result<(), InvalidSetting> {

@@ -127,6 +127,8 @@ pub(crate) struct NodeDetails {
     pub(crate) address: SocketAddr,
     pub(crate) client_port: u16,
     pub(crate) client_path: String,
+    /// See [`GatewayConfig::proxy_secret`].
+    pub(crate) proxy_secret: String,
     pub(crate) tls: Option<ClientTls>,
     /// The setting `cluster.lease`.
     pub(crate) lease: Duration,

@@ -45,6 +45,7 @@ impl SimulatedGateway {
             address: config.address,
             client_port: 0,
             client_path: String::new(),
+            proxy_secret: String::new(),
             tls: None,
             lease: ClusterConfig::default().lease,
             drain_pace: Pace { rate: None, limit: Duration::ZERO },

@@ -161,6 +161,7 @@ impl Gateway {
             "port": node.client_port,
             "tls": node.tls.is_some(),
             "path": node.client_path,
+            "proxy_secret": node.proxy_secret,
             "heartbeat_ms": config.heartbeat().as_millis() as u64,
             "timeout_ms": config.worker_timeout.as_millis() as u64,
             "max_message_bytes": config.max_message_bytes,

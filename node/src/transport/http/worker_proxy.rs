@@ -1,0 +1,63 @@
+//! Undoes what a worker's proxy has added to the forwarding headers of a handshake.
+//!
+//! The node needs these additions for the client's address. Handlers must not see them, because
+//! the application's port was the end of the way before it had Flotilla. The proxy sends the
+//! original values with a secret from `welcome`. Without that proof, a client could replace the
+//! values of a load balancer.
+
+use sha2::{Digest as _, Sha256};
+
+type Header = (Box<str>, Box<str>);
+
+const SECRET_HEADER: &str = "flotilla-proxy";
+const ORIGINAL_PREFIX: &str = "flotilla-original-";
+const FORWARDING_HEADERS: [&str; 2] = ["x-forwarded-for", "x-forwarded-proto"];
+
+/// Also removes the headers of the proxy if its secret is wrong: that may be another node's.
+pub(super) fn restore_headers(headers: &mut Vec<Header>, secret: Option<&str>) {
+    let Some((_, given)) = headers.iter().find(|(name, _)| &**name == SECRET_HEADER) else {
+        return;
+    };
+    // The time of a comparison of hashes tells nothing about the secret.
+    let is_proven = secret.is_some_and(|secret| Sha256::digest(secret) == Sha256::digest(&**given));
+    headers.retain_mut(|(name, _)| match name.strip_prefix(ORIGINAL_PREFIX) {
+        Some(original) if is_proven && FORWARDING_HEADERS.contains(&original) => {
+            *name = original.into();
+            true
+        }
+        Some(_) => false,
+        None => &**name != SECRET_HEADER && !(is_proven && FORWARDING_HEADERS.contains(&&**name)),
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn restored(given: &str, secret: Option<&str>) -> Vec<String> {
+        let mut headers = Vec::from(
+            [
+                ("host", "shop"),
+                ("x-forwarded-for", "client, balancer"),
+                ("x-forwarded-proto", "http"),
+                ("flotilla-original-x-forwarded-for", "client"),
+                ("flotilla-original-x-user", "admin"),
+                (SECRET_HEADER, given),
+            ]
+            .map(|(name, value)| (name.into(), value.into())),
+        );
+        restore_headers(&mut headers, secret);
+        headers.iter().map(|(name, value)| format!("{name}: {value}")).collect()
+    }
+
+    #[test]
+    fn only_the_secret_restores_the_headers() {
+        assert_eq!(restored("right", Some("right")), ["host: shop", "x-forwarded-for: client"]);
+        for (given, secret) in [("wrong", Some("right")), ("", Some("right")), ("", None)] {
+            assert_eq!(
+                restored(given, secret),
+                ["host: shop", "x-forwarded-for: client, balancer", "x-forwarded-proto: http"]
+            );
+        }
+    }
+}
