@@ -1,7 +1,11 @@
 // Handlers and middleware see the handshake that they see on the official server.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
 import { test } from "node:test";
+import { Server } from "@flotilla/socket.io";
+import { next } from "./lib/clients.mjs";
 import { startCluster } from "./lib/cluster.mjs";
 import { connected, serve } from "./lib/servers.mjs";
 
@@ -47,4 +51,54 @@ test("with 0.1.6, handlers see what the application's port adds to the forwardin
     "x-forwarded-for": "203.0.113.9, 127.0.0.1",
     "x-forwarded-proto": "http",
   });
+});
+
+/** The values that do not depend on the ports. */
+function fieldsOf(request) {
+  const { socket, rawHeaders } = request;
+  const isPlain = ([name, value]) => !name.startsWith("_") && (value === null || typeof value !== "object");
+  const own = Object.entries(request).filter(isPlain);
+  return {
+    ...Object.fromEntries(own.filter(([name, value]) => name !== "url" && typeof value !== "function")),
+    // These belong to the parser of HTTP.
+    parser: undefined,
+    complete: undefined,
+    joinDuplicateHeaders: undefined,
+    res: request.res ?? undefined,
+    query: Object.keys(request._query).sort(),
+    rawNames: rawHeaders.flatMap((text, index) => (index % 2 === 0 ? text.toLowerCase() : [])).sort(),
+    raw: rawHeaders[rawHeaders.indexOf("x-user") + 1],
+    distinct: request.headersDistinct["x-user"],
+    trailers: [request.trailers, request.rawTrailers],
+    aliases: [request.connection === socket, request.client === socket],
+    remote: [socket.remoteAddress, socket.remoteFamily, socket.remotePort > 0],
+    peer: { ...socket._peername, port: socket._peername.port === socket.remotePort },
+    local: [socket.localAddress, socket.localFamily, socket.localPort === socket.server.address().port],
+    address: { ...socket.address(), port: socket.address().port === socket.localPort },
+    state: [socket.destroyed, Boolean(socket.encrypted)],
+    chained: socket.setNoDelay(true).setKeepAlive(true).setTimeout(0) === socket,
+  };
+}
+
+test("the request has the fields of the official server's, and the client's port", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const checked = [];
+  const allowRequest = (request, decide) => decide(null, checked.push(request.socket.remotePort) > 0);
+  const io = await serve(t, cluster, { allowRequest });
+  const http = createServer().listen(0, "127.0.0.1");
+  const official = new Server(http, { flotilla: false });
+  t.after(() => official.close());
+  await once(http, "listening");
+  for (const transport of ["polling", "websocket"]) {
+    const options = { transports: [transport], extraHeaders: { "x-user": "ann" } };
+    let expected;
+    official.engine.once("connection", ({ request }) => (expected = fieldsOf(request)));
+    await connected(t, official, `http://127.0.0.1:${http.address().port}`, options);
+    const [client, { request }] = await connected(t, io, cluster.nodes[0].url, options);
+    assert.deepEqual(fieldsOf(request), expected);
+    if (transport === "polling") continue;
+    const { localPort } = client.io.engine.transport.ws._socket;
+    assert.deepEqual([request.socket.remotePort, checked.at(-1)], [localPort, localPort]);
+    await Promise.all([next(client, "disconnect"), request.socket.destroy()]);
+  }
 });

@@ -120,6 +120,12 @@ for (const [webServer, options] of [
       }
     });
 
+    await t.test("environ has the client's port", async (t) => {
+      const client = await connect(t, cluster.nodes[0].url, { transports: ["websocket"] });
+      const { localPort } = client.io.engine.transport.ws._socket;
+      assert.deepEqual(await ask(client, "headers", ["REMOTE_PORT"]), [String(localPort)]);
+    });
+
     await t.test("equal values are one room", async (t) => {
       const names = (await compare(t, seenInEqualRooms)).map(([name]) => name);
       assert.deepEqual(names, [...Array(7).fill("inside"), "end"]);

@@ -176,6 +176,11 @@ class Dispatcher {
     return this.worker.behaviours;
   }
 
+  /** @returns {import("./request").LocalEnd} */
+  get localEnd() {
+    return { server: this.worker.server.httpServer, address: this.link.localAddress };
+  }
+
   /** With the placement "single". A connection can come before the lease that says so. */
   get isActive() {
     return !this.#hasLetGo && (this.#isChosen || this.#connections.size > 0);
@@ -334,7 +339,7 @@ class Dispatcher {
       this.worker.standby.workersChanged(count);
     },
     request: ([, q, details]) => {
-      this.worker.engine.checkHandshake(details, (message, isAllowed) => {
+      this.worker.engine.checkHandshake(details, this.localEnd, (message, isAllowed) => {
         this.link.send("verdict", q, isAllowed ? null : String(message ?? "Forbidden"));
       });
     },

@@ -3,17 +3,19 @@
 
 const { createHash, randomBytes } = require("node:crypto");
 const { EventEmitter } = require("node:events");
-const { IncomingMessage, ServerResponse } = require("node:http");
+const { ServerResponse } = require("node:http");
 const cors = require("cors");
 const { Backpressure } = require("./backpressure");
 const { HeldFrames } = require("./held-frames");
 const { end, unfinishedDisconnect } = require("./life-cycle");
+const { createRequest } = require("./request");
 const { ConstantTransport, Transport } = require("./transport");
 const { warnOfIgnored, warnOfSilentEvent, warnOnce } = require("./warnings");
 
+/** @import { IncomingMessage } from "node:http" */
 /** @import { SocketHandle } from "./handle" */
+/** @import { RequestDetails } from "./request" */
 /**
- * @typedef {{ url: string, method?: string, headers: Record<string, string>, address: string, secure?: boolean, query?: object }} RequestDetails
  * @typedef {RequestDetails & { id: string, protocol: number, transport: string, issued: number, remote: boolean, epoch?: number | null }} ConnectionDetails
  * @typedef {(request: IncomingMessage, response: ServerResponse, next: (error?: unknown) => void) => void} Middleware
  * @typedef {{ type: number, nsp?: string, id?: number, data?: any }} Packet
@@ -49,21 +51,6 @@ const identityParser = {
     }
   },
 };
-
-/** @param {RequestDetails} details */
-function createRequest({ url, method = "GET", headers, address, secure, query }) {
-  /** @type {any} */
-  const socket = Object.assign(new EventEmitter(), { remoteAddress: address, encrypted: secure });
-  const _query = query ?? Object.fromEntries(new URLSearchParams(url.replace(/^[^?]*/, "")));
-  return Object.assign(new IncomingMessage(socket), {
-    url,
-    method,
-    headers,
-    _query,
-    httpVersion: "1.1",
-    complete: true,
-  });
-}
 
 /**
  * Recognises a client that tries again with the same credentials.
@@ -163,10 +150,11 @@ class Engine extends EventEmitter {
    * Only a refused handshake gives a client both a `connect_error` and a retry, as on npm's server. So the middlewares
    * also run here, but only for a client for which they have failed: they may use up a ticket.
    * @param {RequestDetails} details
+   * @param {import("./request").LocalEnd} local
    * @param {(message: string | null | undefined, isAllowed: boolean) => void} decide
    */
-  async checkHandshake(details, decide) {
-    const request = createRequest(details);
+  async checkHandshake(details, local, decide) {
+    const request = createRequest(details, local);
     const hasFailed = this.#failedClients.size > 0 && this.#failedClients.delete(clientKey(details));
     const outcome = await (hasFailed ? this.admit(request, details) : this.#runMiddlewares(this.#originCheck, request));
     if (outcome !== "admitted") decide("Bad request", false);
@@ -264,7 +252,7 @@ class Connection extends EventEmitter {
     this.remoteAddress = details.address;
     /** @type {Transport | ConstantTransport} */
     this.transport = this.#createTransport(details.transport);
-    this.request = createRequest(details);
+    this.request = createRequest(details, { ...dispatcher.localEnd, close: () => this.close() });
     engine.clients[this.id] = this;
     engine.clientsCount += 1;
     this.#admission = engine.admit(this.request, details);

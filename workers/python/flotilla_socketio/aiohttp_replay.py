@@ -41,8 +41,8 @@ class Connection:
     ssl_context = sockname = length = None
     buffer_size = output_size = 0
 
-    def __init__(self, address: str) -> None:
-        self.peername = (address, 0)
+    def __init__(self, peername: tuple[str, int]) -> None:
+        self.peername = peername
 
     @property
     def transport(self) -> "Connection":
@@ -66,7 +66,7 @@ def request_of(environ: Environ, path: str) -> web.Request:
     headers = CIMultiDictProxy(CIMultiDict((name.decode(), value.decode()) for name, value in raw))
     url = f"{path}?{environ['QUERY_STRING']}"
     message = http.RawRequestMessage("GET", url, http.HttpVersion11, headers, raw, False, None, False, False, URL(url))
-    connection: Any = Connection(environ["REMOTE_ADDR"])
+    connection: Any = Connection(environ["asgi.scope"]["client"])
     task: Any = asyncio.current_task()
     scheme = environ["wsgi.url_scheme"]
     return web.Request(message, streams.EMPTY_PAYLOAD, connection, connection, task, task.get_loop(), scheme=scheme)

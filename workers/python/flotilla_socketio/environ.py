@@ -22,6 +22,8 @@ def environ_of(connection: dict[str, Any], is_asyncio: bool) -> Environ:
     headers = {name: v if isinstance(v, str) else ", ".join(v) for name, v in connection["headers"].items()}
     scheme = "https" if connection["secure"] else "http"
     is_websocket = "upgrade" in headers
+    # Older nodes send no port.
+    port = connection.get("port", 0)
     scope = {
         "type": "websocket" if is_websocket else "http",
         "asgi": {"version": "3.0"},
@@ -33,7 +35,7 @@ def environ_of(connection: dict[str, Any], is_asyncio: bool) -> Environ:
         "raw_path": url.path.encode(),
         "query_string": url.query.encode(),
         "headers": [(name.encode(), value.encode()) for name, value in headers.items()],
-        "client": (connection["address"], 0),
+        "client": (connection["address"], port),
         "server": None,
     }
     return {
@@ -43,8 +45,9 @@ def environ_of(connection: dict[str, Any], is_asyncio: bool) -> Environ:
         "PATH_INFO": unquote(url.path) if is_asyncio else unquote(as_latin1(url.path), "latin-1"),
         "QUERY_STRING": text(url.query),
         "RAW_URI": text(connection["url"]),
+        "REQUEST_URI": text(connection["url"]),
         "REMOTE_ADDR": connection["address"],
-        "REMOTE_PORT": "0",
+        "REMOTE_PORT": str(port),
         "SERVER_NAME": "flotilla",
         "SERVER_PORT": "0",
         "SERVER_PROTOCOL": "HTTP/1.1",

@@ -119,6 +119,7 @@ impl ItemWriter<'_> {
             "protocol": conn.protocol(),
             "transport": conn.transport().as_str(),
             "address": handshake.address,
+            "port": socket.handshake().address.port(),
             "secure": handshake.secure,
             "issued": handshake.issued,
             "url": handshake.url,

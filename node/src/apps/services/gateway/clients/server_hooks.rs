@@ -70,9 +70,16 @@ pub(crate) fn add_parent(io: &Io, gateway: Weak<Gateway>) -> ParentNamespace {
 }
 
 fn request_question(handshake: &Handshake) -> WorkerQuestion {
-    let HandshakeDetails { url, headers, address, .. } =
+    let HandshakeDetails { url, headers, address, secure, .. } =
         HandshakeDetails::new(handshake, Value::Null);
-    let request = json!({"url": url, "method": "GET", "headers": headers, "address": address});
+    let request = json!({
+        "url": url,
+        "method": "GET",
+        "headers": headers,
+        "address": address,
+        "port": handshake.address.port(),
+        "secure": secure,
+    });
     WorkerQuestion::Request(request.to_string().into())
 }
 
