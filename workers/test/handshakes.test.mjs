@@ -4,10 +4,12 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { test } from "node:test";
+import { promisify } from "node:util";
 import { Server } from "@flotilla/socket.io";
+import session from "express-session";
 import { next } from "./lib/clients.mjs";
-import { startCluster } from "./lib/cluster.mjs";
-import { connected, serve } from "./lib/servers.mjs";
+import { startCluster, until } from "./lib/cluster.mjs";
+import { connected, nextWarning, serve } from "./lib/servers.mjs";
 
 const BALANCED = { "x-forwarded-for": "203.0.113.9", "x-forwarded-proto": "https" };
 
@@ -25,7 +27,11 @@ test("forwarding headers", async (t) => {
       const io = await serve(t, cluster, { allowRequest, flotilla: { clientUrl } });
       for (const transports of [["websocket"], ["polling"]]) {
         for (const expected of [BALANCED, {}]) {
-          const extraHeaders = { ...expected, "flotilla-proxy": "guess", "flotilla-original-x-forwarded-for": "forged" };
+          const extraHeaders = {
+            ...expected,
+            "flotilla-proxy": "guess",
+            "flotilla-original-x-forwarded-for": "forged",
+          };
           const [client, { handshake }] = await connected(t, io, io.url, { transports, extraHeaders });
           assert.deepEqual([proxyHeaders(handshake.headers), checked.at(-1)], [expected, expected]);
           assert.equal(handshake.address, expected["x-forwarded-for"] ?? "127.0.0.1");
@@ -101,4 +107,66 @@ test("the request has the fields of the official server's, and the client's port
     assert.deepEqual([request.socket.remotePort, checked.at(-1)], [localPort, localPort]);
     await Promise.all([next(client, "disconnect"), request.socket.destroy()]);
   }
+});
+
+/** Returns the statuses of the responses that have ended. */
+function useSession(io, store) {
+  const statuses = [];
+  io.engine.use((_request, response, next) => {
+    response.on("finish", () => statuses.push(response.statusCode));
+    next();
+  });
+  io.engine.use(session({ secret: "a secret of the test", resave: false, saveUninitialized: true, store }));
+  return statuses;
+}
+
+const countSessions = (store) => promisify(store.length).call(store);
+
+test("the end of a handshake's response", async (t) => {
+  const cluster = await startCluster(t, 1, { compatibility: "0.1.7" });
+  const [{ url }] = cluster.nodes;
+
+  await t.test("saves a guest's session once, and not again at a handover", async (t) => {
+    const store = new session.MemoryStore();
+    const first = await serve(t, cluster);
+    const statuses = useSession(first, store);
+    const [[client, { request }]] = await Promise.all([
+      connected(t, first, url),
+      nextWarning(t, /Cookies are not sent/),
+    ]);
+    await promisify(request.session.reload).call(request.session);
+    const second = await serve(t, cluster);
+    const later = useSession(second, store);
+    await first.close();
+    await until("the handover", () => second.sockets.sockets.has(client.id));
+    assert.deepEqual([statuses, later, await countSessions(store)], [[200], [], 1]);
+  });
+
+  await t.test("comes with a refusal, too", async (t) => {
+    const io = await serve(t, cluster);
+    const statuses = useSession(io);
+    io.engine.use((_request, response) => response.writeHead(403).end());
+    await assert.rejects(connected(t, io, url), /Bad request/);
+    assert.deepEqual(statuses, [403]);
+  });
+
+  for (const [fault, set, warning] of [
+    ["never answers", () => {}, /has not ended its response after 2000 ms/],
+    ["fails", (_id, _session, done) => done(new Error("the store is down")), /the store is down/],
+  ]) {
+    await t.test(`admits the client with a warning if the store ${fault}`, async (t) => {
+      const io = await serve(t, cluster);
+      useSession(io, Object.assign(new session.MemoryStore(), { set }));
+      await Promise.all([connected(t, io, url), nextWarning(t, warning)]);
+    });
+  }
+});
+
+test("with 0.1.6, the response of a handshake does not end", async (t) => {
+  const cluster = await startCluster(t, 1, { compatibility: "0.1.6" });
+  const io = await serve(t, cluster);
+  const store = new session.MemoryStore();
+  const statuses = useSession(io, store);
+  await connected(t, io, cluster.nodes[0].url);
+  assert.deepEqual([statuses, await countSessions(store)], [[], 0]);
 });

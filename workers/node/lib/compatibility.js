@@ -22,6 +22,7 @@ const BEHAVIOURS = {
   check_sees_recovered: "0.1.6",
   drain_ends_socket_emits: "0.1.7",
   original_forwarding_headers: "0.1.7",
+  handshake_response_ends: "0.1.7",
 };
 
 /** Applies without `compatibility`. It never changes, so that an upgrade disturbs no program. */

@@ -407,7 +407,8 @@ class Dispatcher {
     const reconnects = options.handover === "reconnect";
     // Without a verdict, a new connection waits for the release, and then goes to the next worker.
     if (reconnects && this.stoppedAt !== 0 && !this.#connections.has(c)) return;
-    const connection = this.#connections.get(c) ?? new Connection(engine, this, c, details);
+    const isNew = stage === Stage.NEW || originOf(frame) === Origin.RECOVERED;
+    const connection = this.#connections.get(c) ?? new Connection(engine, this, c, details, isNew);
     this.#connections.set(c, connection);
     this.noteRunning(connection);
     if (!this.#isChosen && this.isActive) {

@@ -3,16 +3,16 @@
 
 const { createHash, randomBytes } = require("node:crypto");
 const { EventEmitter } = require("node:events");
-const { ServerResponse } = require("node:http");
 const cors = require("cors");
 const { Backpressure } = require("./backpressure");
 const { HeldFrames } = require("./held-frames");
 const { end, unfinishedDisconnect } = require("./life-cycle");
 const { createRequest } = require("./request");
+const { HandshakeResponse, warnOfFailedEnd } = require("./response");
 const { ConstantTransport, Transport } = require("./transport");
 const { warnOfIgnored, warnOfSilentEvent, warnOnce } = require("./warnings");
 
-/** @import { IncomingMessage } from "node:http" */
+/** @import { IncomingMessage, ServerResponse } from "node:http" */
 /** @import { SocketHandle } from "./handle" */
 /** @import { RequestDetails } from "./request" */
 /**
@@ -166,10 +166,12 @@ class Engine extends EventEmitter {
    * Checks the origin again, because a worker of another version may have allowed the handshake.
    * @param {IncomingMessage} request
    * @param {RequestDetails} details
+   * @param {boolean} [endsResponse] true for one run of each handshake
    */
-  async admit(request, details) {
+  async admit(request, details, endsResponse) {
     const middlewares = [...this.#originCheck, ...this.middlewares];
-    const outcome = middlewares.length === 0 ? "admitted" : await this.#runMiddlewares(middlewares, request);
+    const outcome =
+      middlewares.length === 0 ? "admitted" : await this.#runMiddlewares(middlewares, request, endsResponse);
     if (outcome !== "failed") return outcome;
     if (this.isFailureFinal) return "refused";
     const [first] = this.#failedClients.add(clientKey(details));
@@ -184,17 +186,24 @@ class Engine extends EventEmitter {
    * @param {IncomingMessage} request
    * @returns {Promise<"admitted" | "refused" | "failed">}
    */
-  #runMiddlewares(middlewares, request) {
+  #runMiddlewares(middlewares, request, endsResponse = false) {
     if (middlewares.length === 0) return Promise.resolve("admitted");
     return new Promise((resolve) => {
-      const response = new ServerResponse(request);
-      Object.assign(response, { end: () => resolve(canPass(response.statusCode) ? "failed" : "refused") });
+      const handshake = new HandshakeResponse(request, endsResponse);
+      const { response } = handshake;
       const remaining = [...middlewares];
+      let isEnding = false;
+      handshake.ended.then(() => isEnding || resolve(canPass(response.statusCode) ? "failed" : "refused"));
       /** @param {unknown} [error] */
       const next = (error) => {
+        // express-session reports a failed save in this way.
+        if (isEnding) return void (error && warnOfFailedEnd(error));
         const middleware = remaining.shift();
-        if (error || !middleware) resolve(error ? "failed" : "admitted");
-        else middleware(request, response, next);
+        if (!error && middleware) return middleware(request, response, next);
+        // A middleware can refuse the client, and call `next` nevertheless.
+        if (handshake.hasEnded) return;
+        isEnding = true;
+        handshake.end(error ? 400 : 200).then(() => resolve(error ? "failed" : "admitted"));
       };
       Object.assign(request, { res: response });
       next();
@@ -238,8 +247,9 @@ class Connection extends EventEmitter {
    * @param {import("./dispatcher").Dispatcher} dispatcher
    * @param {number} number
    * @param {ConnectionDetails} details
+   * @param {boolean} isNew false if another worker has had the connection
    */
-  constructor(engine, dispatcher, number, details) {
+  constructor(engine, dispatcher, number, details, isNew) {
     super();
     this.on("newListener", this.#noteListener);
     this.server = engine;
@@ -255,7 +265,8 @@ class Connection extends EventEmitter {
     this.request = createRequest(details, { ...dispatcher.localEnd, close: () => this.close() });
     engine.clients[this.id] = this;
     engine.clientsCount += 1;
-    this.#admission = engine.admit(this.request, details);
+    const endsResponse = isNew && dispatcher.behaviours.has("handshake_response_ends");
+    this.#admission = engine.admit(this.request, details, endsResponse);
   }
 
   /**

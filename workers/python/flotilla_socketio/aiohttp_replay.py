@@ -10,7 +10,7 @@ from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
 from .environ import Environ
-from .middleware import Replay, arrival_of
+from .middleware import NO_COOKIES, Replay, arrival_of
 from .patching import wrap
 
 # The outer application of each sub-application by its id, because old versions cannot hash an application.
@@ -72,7 +72,7 @@ def request_of(environ: Environ, path: str) -> web.Request:
     return web.Request(message, streams.EMPTY_PAYLOAD, connection, connection, task, task.get_loop(), scheme=scheme)
 
 
-def aiohttp_replay(app: web.Application, resource: Any) -> Replay:
+def aiohttp_replay(app: web.Application, resource: Any, warn: Callable[[str], None]) -> Replay:
     """`resource` is the route of Socket.IO. Its path gets the prefixes of the outer applications after `attach`."""
     watch_mounts()
 
@@ -92,6 +92,8 @@ def aiohttp_replay(app: web.Application, resource: Any) -> Replay:
 
         if (arrived := await arrival_of(handle())) is None:
             return responses[0].status
+        if any(response.cookies or "set-cookie" in response.headers for response in responses):
+            warn(NO_COOKIES)
         environ["aiohttp.request"] = arrived
         return None
 

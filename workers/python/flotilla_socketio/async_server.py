@@ -127,7 +127,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
 
             path = f"/{socketio_path.strip('/')}/"
             resource = next(resource for resource in app.router.resources() if resource.canonical == path)
-            self.bridge.replay = aiohttp_replay(app, resource)
+            self.bridge.replay = aiohttp_replay(app, resource, self._warn_once)
             app.middlewares.insert(0, fronts.aiohttp_front(self.bridge.standby, resource))
             app.on_shutdown.insert(0, lambda _app: self.shutdown())
         elif self.bridge and self.async_mode == "sanic":

@@ -26,6 +26,10 @@ GUESSED_PATH = (
     "the application has refused a handshake at %s with status %d. If its ASGIApp has another path, set engine.path "
     "of the nodes to that path"
 )
+NO_COOKIES = (
+    "the application's HTTP middleware has set a cookie for a handshake. Cookies are not sent, because the nodes "
+    "answer the handshake. Set the cookie in an HTTP request before the client connects"
+)
 
 # During a replay, `handle_request` adds its first argument to this list, and serves nobody.
 arrivals = contextvars.ContextVar[list[Any] | None]("flotilla_arrivals", default=None)
@@ -122,6 +126,8 @@ class ASGIReplay:
 
         async def send(message: Message) -> None:
             statuses.append(message.get("status", 403))
+            if any(name.lower() == b"set-cookie" for name, _ in message.get("headers", ())):
+                self._bridge.warn_once("cookies", NO_COOKIES)
             if message["type"] != "http.response.start" and not message.get("more_body"):
                 is_answered.set()
 

@@ -1,0 +1,46 @@
+// Common set-ups of Python applications work as with python-socketio.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { connect } from "./lib/clients.mjs";
+import { startCluster } from "./lib/cluster.mjs";
+import { launch } from "./lib/launch.mjs";
+
+const ASGI_WITH_COOKIE = `
+import fastapi, flotilla_socketio as socketio, uvicorn
+sio, app = socketio.AsyncServer(async_mode="asgi"), fastapi.FastAPI()
+sio.on("say", print)
+app.mount("/", socketio.ASGIApp(sio))
+@app.middleware("http")
+async def welcome(request, call_next):
+    response = await call_next(request)
+    response.set_cookie("guest", "1")
+    print("the response has ended")
+    return response
+uvicorn.run(app, port=0)`;
+
+const AIOHTTP_WITH_COOKIE = `
+import flotilla_socketio as socketio
+from aiohttp import web
+@web.middleware
+async def welcome(request, handler):
+    response = await handler(request)
+    response.set_cookie("guest", "1")
+    print("the response has ended")
+    return response
+sio, app = socketio.AsyncServer(async_mode="aiohttp"), web.Application(middlewares=[welcome])
+sio.on("say", print)
+sio.attach(app)
+web.run_app(app, host="127.0.0.1", port=0)`;
+
+for (const [name, program] of Object.entries({ ASGI: ASGI_WITH_COOKIE, aiohttp: AIOHTTP_WITH_COOKIE })) {
+  test(`middleware of ${name} runs to its end, and its cookies cause one warning`, async (t) => {
+    const cluster = await startCluster(t, 1);
+    const app = launch(t, ["python", "-c", program], {}, cluster);
+    await app.says(/becomes a worker/);
+    for (let client = 0; client < 2; client++) await connect(t, cluster.nodes[0].url, { transports: ["polling"] });
+    await app.says(/(the response has ended[^]*){2}/);
+    await app.says(/Cookies are not sent/);
+    assert.equal(app.output.match(/Cookies are not sent/g).length, 1);
+  });
+}
