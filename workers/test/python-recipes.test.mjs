@@ -1,9 +1,11 @@
 // Common set-ups of Python applications work as with python-socketio.
 
 import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { test } from "node:test";
 import { connect } from "./lib/clients.mjs";
-import { startCluster } from "./lib/cluster.mjs";
+import { path, startCluster, within } from "./lib/cluster.mjs";
 import { launch } from "./lib/launch.mjs";
 
 const ASGI_WITH_COOKIE = `
@@ -44,3 +46,32 @@ for (const [name, program] of Object.entries({ ASGI: ASGI_WITH_COOKIE, aiohttp: 
     assert.equal(app.output.match(/Cookies are not sent/g).length, 1);
   });
 }
+
+const FLASK = `
+import flask
+from flotilla_socketio.flask import SocketIO
+app = flask.Flask(__name__)
+sio = SocketIO(app, async_mode="threading")
+sio.on_event("say", print)
+if __name__ == "__main__":
+    sio.run(app, port=0, use_reloader=True, allow_unsafe_werkzeug=True)`;
+
+test("a refused worker ends its reloader with one error, and other processes keep their exit code", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const file = join(cluster.directory, "shop.py");
+  writeFileSync(file, FLASK);
+  const refused = { FLOTILLA_KEY: "a-key-that-no-node-has", PYTHONPATH: `${path("python")}:${cluster.directory}` };
+  const start = (code) => ["python", "-c", `import shop, sys, time; ${code}; shop.sio.server.start(); time.sleep(600)`];
+  const asDjango = start(`sys.modules["django.utils.autoreload"] = sys`);
+  for (const [command, env, code] of [
+    [["python", file], {}, 1],
+    [asDjango, { RUN_MAIN: "true" }, 1],
+    [asDjango, {}, 3],
+    [start("pass"), { RUN_MAIN: "true" }, 3],
+    ["gunicorn --no-control-socket --threads 2 -b 127.0.0.1:0 shop:app", { WERKZEUG_RUN_MAIN: "true" }, 3],
+  ]) {
+    const app = launch(t, command, { ...refused, ...env }, cluster);
+    assert.equal(await within("the end", app.ended, () => app.output), code, app.output);
+    assert.equal(app.output.match(/refused the key/g).length, 1, app.output);
+  }
+});

@@ -13,6 +13,8 @@ from .settings import log
 
 # uvicorn and gunicorn do not start a process again that has ended with this code.
 STARTUP_FAILURE = 3
+# These reloaders do the opposite. By the module of each: the variable that marks its child.
+RELOADERS = {"django.utils.autoreload": "RUN_MAIN", "werkzeug": "WERKZEUG_RUN_MAIN", "bottle": "BOTTLE_CHILD"}
 TWO_SERVERS = (
     "This process has two Socket.IO servers with different handlers, and a cluster runs one application. Run the other "
     "in a process of its own, or create it with the class of python-socketio"
@@ -28,7 +30,14 @@ def fail(error: ConfigurationError) -> NoReturn:
         logging.shutdown()
         sys.stdout.flush()
     finally:
-        os._exit(STARTUP_FAILURE)
+        os._exit(1 if is_child_of_reloader() else STARTUP_FAILURE)
+
+
+def is_child_of_reloader() -> bool:
+    """The workers of a web server can inherit such a variable."""
+    if is_supervised() or "gunicorn.arbiter" in sys.modules:
+        return False
+    return any(module in sys.modules and os.environ.get(name) == "true" for module, name in RELOADERS.items())
 
 
 def handlers_of(server: Any) -> frozenset[tuple[str, str, str]]:
