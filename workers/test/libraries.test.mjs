@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { test } from "node:test";
 import { build } from "esbuild";
-import { ask, connect } from "./lib/clients.mjs";
-import { path, startCluster, within } from "./lib/cluster.mjs";
+import { ask, connect, next } from "./lib/clients.mjs";
+import { path, startCluster, untilWorkers, within } from "./lib/cluster.mjs";
 import { launch } from "./lib/launch.mjs";
 
 const [REGISTER, TRACING] = [path("node/register.js"), path("test/apps/traced/tracing.js")];
@@ -68,6 +68,30 @@ test("a child of @socket.io/sticky takes the clients of the nodes and of the pri
   for (const url of [cluster.nodes[0].url, await app.url()])
     for (const transports of [["websocket"], ["polling"]])
       assert.equal(await ask(await connect(t, url, { transports }), "echo", 7), 7);
+});
+
+test("a child of @socket.io/sticky hands over and exits at worker.disconnect()", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const app = launch(t, ["node", "--require", REGISTER, "sticky.js"], {}, cluster);
+  const clients = [await connect(t, cluster.nodes[0].url), await connect(t, await app.url())];
+  await Promise.all([...clients.map((client) => next(client, "disconnect")), app.child.kill("SIGUSR2")]);
+  await app.says(/the child has ended with 0/);
+  await untilWorkers(cluster.nodes, 0);
+});
+
+test("another child process goes on when its parent disconnects", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const child = `
+    const io = require("socket.io")(0);
+    io.on("connection", (socket) => socket.on("connected", (ack) => ack(process.connected)));
+    io.start().then(() => process.send("ready"));
+    process.on("disconnect", () => console.log("alone"));`;
+  const parent = `
+    const args = ["--require", ${JSON.stringify(REGISTER)}, "--eval", ${JSON.stringify(child)}];
+    const child = require("node:child_process").spawn(process.execPath, args, { stdio: [0, 1, 2, "ipc"] });
+    child.on("message", () => child.disconnect());`;
+  await launch(t, ["node", "--eval", parent], {}, cluster).says(/^alone$/m);
+  assert.equal(await ask(await connect(t, cluster.nodes[0].url), "connected"), false);
 });
 
 test("a job that loads the Redis emitter gets a warning, unless the adapter is kept", async (t) => {

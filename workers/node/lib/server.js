@@ -147,8 +147,20 @@ class Server extends official.Server {
     if (httpServer.listening) start();
     // With @socket.io/sticky, only the primary process listens. This listener is the only trace of `setupWorker(io)`.
     worker.engine.on("newListener", (event, listener) => {
-      if (event === "connection" && String(listener).includes("sticky:connection"))
-        setImmediate(() => worker.isStopped || this.#startByItself("it has called setupWorker() of @socket.io/sticky"));
+      if (event === "connection" && String(listener).includes("sticky:connection")) this.#followPrimary(worker);
+    });
+  }
+
+  /**
+   * A child of @socket.io/sticky has no port that `worker.disconnect()` could close, and its link would keep it alive.
+   * @param {Worker} worker
+   */
+  #followPrimary(worker) {
+    const retire = () => worker.stop().then(() => worker.proxy.close());
+    process.once("disconnect", retire);
+    setImmediate(() => {
+      if (process.connected === false) retire();
+      else if (!worker.isStopped) this.#startByItself("it has called setupWorker() of @socket.io/sticky");
     });
   }
 

@@ -8,7 +8,9 @@ const http = require("node:http").createServer();
 if (cluster.isPrimary) {
   setupMaster(http);
   cluster.setupPrimary({ serialization: "advanced" });
-  cluster.fork().once("message", () => http.listen(0, "127.0.0.1"));
+  const child = cluster.fork().once("message", () => http.listen(0, "127.0.0.1"));
+  child.on("exit", (code) => console.log(`the child has ended with ${code}`));
+  process.on("SIGUSR2", () => child.disconnect());
 } else {
   const io = require("socket.io")(http);
   setupWorker(io);
