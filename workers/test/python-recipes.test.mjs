@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { connect } from "./lib/clients.mjs";
+import { ask, connect } from "./lib/clients.mjs";
 import { path, startCluster, within } from "./lib/cluster.mjs";
 import { launch } from "./lib/launch.mjs";
 
@@ -75,3 +75,33 @@ test("a refused worker ends its reloader with one error, and other processes kee
     assert.equal(app.output.match(/refused the key/g).length, 1, app.output);
   }
 });
+
+const THREAD_LOCAL = `
+import itertools, sys
+if sys.argv[1] == "gevent":
+    from gevent import monkey
+    monkey.patch_all()
+import threading, time, flotilla_socketio
+sio, local, order = flotilla_socketio.Server(async_mode=sys.argv[1]), threading.local(), itertools.count()
+@sio.event
+def connect(sid, environ):
+    local.is_used = True
+@sio.event
+def look(sid):
+    was_used, local.is_used = hasattr(local, "is_used"), True
+    return [next(order), was_used]
+sio.start()
+time.sleep(600)`;
+
+for (const mode of ["threading", "gevent"]) {
+  test(`with ${mode}, the events of a burst start in order, each with empty thread-local state`, async (t) => {
+    const cluster = await startCluster(t, 1, { compatibility: "0.1.7" });
+    await launch(t, ["python", "-c", THREAD_LOCAL, mode], {}, cluster).says(/becomes a worker/);
+    const client = await connect(t, cluster.nodes[0].url);
+    const numbers = [...Array(300).keys()];
+    assert.deepEqual(
+      await Promise.all(numbers.map(() => ask(client, "look"))),
+      numbers.map((number) => [number, false]),
+    );
+  });
+}

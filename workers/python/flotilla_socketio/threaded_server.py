@@ -42,13 +42,16 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         # A signal handler can call `start` while its thread is in there.
         self._starting = threading.RLock()
         if not self._open_emitter(client_manager) and has_cluster():
-            threads = Threads(self.eio)
+            threads = Threads(self.eio, self._needs_new_threads)
             self._proxy = BlockingProxy(self.eio)
             self._uplink = BlockingUplink(self.eio, threads, self._join_cluster(threads, options).link)
 
     @property
     def _is_serving(self) -> bool:
         return self.bridge is not None and self.bridge.is_serving
+
+    def _needs_new_threads(self) -> bool:
+        return self.bridge is not None and self.bridge.compatibility.has("thread_for_each_event")
 
     def start(self) -> None:
         """Begins to take clients, without waiting for a node. A process that accepts connections calls it by itself."""

@@ -118,12 +118,13 @@ own_lane = ContextVar[tuple[Lane, object] | None]("flotilla_lane", default=None)
 class Threads:
     """`submit` and `run_turn` are for the thread of the link."""
 
-    def __init__(self, eio: Any) -> None:
+    def __init__(self, eio: Any, needs_new_threads: Callable[[], bool]) -> None:
         self.running = 0
         self.submitted_jobs = 0
         self.link: Link | None = None
         self.deadlocks = DeadlockWatch()
         self._eio = eio
+        self._needs_new_threads = needs_new_threads
         self._has_greenlets = eio.async_mode != "threading"
         # The jobs that are in no lane yet.
         self._submitted = deque[Submitted]()
@@ -306,13 +307,13 @@ class Threads:
             self.running += len(new)
             is_active = bool(self._active)
         for lane in new:
-            while not self._start(lane):
+            while not self._start(lane, lane.thread):
                 time.sleep(1)
         return is_active
 
-    def _start(self, lane: Lane) -> bool:
+    def _start(self, lane: Lane, thread: object) -> bool:
         try:
-            self._eio.start_background_task(self._run, lane, lane.thread)
+            self._eio.start_background_task(self._run, lane, thread)
         except RuntimeError as error:
             log.error("no thread for a handler, with %d running: %s", self.running, error)
             return False
@@ -349,11 +350,30 @@ class Threads:
             except BaseException:
                 # `sys.exit` and the timeouts of gevent end only their handler.
                 log.exception("a handler has ended its thread")
+            if self._needs_new_threads() and self._pass_on(lane, thread):
+                return
 
-    def _take(self, lane: Lane, thread: object) -> Submitted | None:
+    def _pass_on(self, lane: Lane, thread: object) -> bool:
+        """Lets a new thread take the place of this one, so that the lane's next job finds no thread-local state.
+
+        Returns false if the process gets no further thread.
+        """
+        self._note_progress()
+        with self._lock:
+            if lane.thread is not thread or not lane.jobs:
+                self._leave(lane, thread)
+                return True
+            # A turn must not take the end of this thread for a wait.
+            lane.progress = None
+        return self._start(lane, thread)
+
+    def _note_progress(self) -> None:
         if self._has_greenlets and self.link:
             self.deadlocks.ticks += 1
             self.link.report_progress()
+
+    def _take(self, lane: Lane, thread: object) -> Submitted | None:
+        self._note_progress()
         with self._lock:
             if lane.thread is thread and lane.jobs:
                 taken = lane.jobs.popleft()
@@ -363,8 +383,11 @@ class Threads:
                 # After an exclusive job that has waited, no turn waits for the lane. Its next job must be watched.
                 self._active[lane] = None
                 return taken
-            if lane.thread is thread:
-                lane.progress = None
-                self._remove(lane)
-            self.running -= 1
+            self._leave(lane, thread)
             return None
+
+    def _leave(self, lane: Lane, thread: object) -> None:
+        if lane.thread is thread:
+            lane.progress = None
+            self._remove(lane)
+        self.running -= 1
