@@ -273,7 +273,7 @@ class ClusterAdapter extends Adapter {
     if (link?.isHandling === false && dispatcher?.runningHandlers === 0 && dispatcher.streams.observables === 0)
       dispatcher.streams.noteEmit(target, link.step);
     // Socket.IO drops a volatile packet while it is writing the previous packet.
-    const isBusy = step === undefined || (step === this.#lastStep && target === this.#lastTarget);
+    const isBusy = link ? step === this.#lastStep && target === this.#lastTarget : !this.#worker.jobCalls.isSending;
     if (options.flags?.volatile && isBusy) return;
     this.#lastTarget = target;
     this.#lastStep = step ?? -1;

@@ -23,6 +23,7 @@ const BEHAVIOURS = {
   drain_ends_socket_emits: "0.1.7",
   original_forwarding_headers: "0.1.7",
   handshake_response_ends: "0.1.7",
+  job_uses_push: "0.1.7",
 };
 
 /** Applies without `compatibility`. It never changes, so that an upgrade disturbs no program. */

@@ -37,6 +37,10 @@ class Fetches {
     this.#worker = worker;
   }
 
+  get size() {
+    return this.#open.size;
+  }
+
   /**
    * @param {string} target a frame `fetch` up to the end of its target
    * @param {number} [timeoutMs] of the application, for all attempts together
@@ -56,6 +60,7 @@ class Fetches {
         }, timeoutMs).unref();
       }
       this.#open.add(call);
+      this.#worker.jobCalls.noteWaiting();
       this.#ticks ??= setInterval(() => this.#tick(), RETRY_INTERVAL_MS).unref();
       this.#ask(target, [call]);
     });

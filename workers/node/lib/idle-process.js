@@ -17,7 +17,8 @@ const NOT_CHOSEN =
   "keeps each of its Socket.IO servers out of the cluster";
 const NOT_STARTED =
   "A Socket.IO server takes no clients of the cluster so far, because it has no HTTP server that listens. " +
-  "Call io.start() when its handlers are ready. A job that only emits needs @flotilla/socket.io/emitter instead";
+  "Call io.start() when its handlers are ready. " +
+  "A job that only emits needs FLOTILLA_PUSH_URL and FLOTILLA_COMPATIBILITY=0.1.7, or @flotilla/socket.io/emitter";
 
 /** @type {string | undefined} */
 let reason;

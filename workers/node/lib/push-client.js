@@ -92,6 +92,7 @@ class PushClient {
   /** @type {number | undefined} since when no node has given a final answer */
   #failingSince;
   #failures = 0;
+  #closing = new AbortController();
 
   /** @param {import("../emitter").EmitterOptions} options */
   constructor(options) {
@@ -121,6 +122,11 @@ class PushClient {
     this.#turn = randomInt(this.#nodes.length);
   }
 
+  /** From now on, each call fails at once, unless it may have happened already. */
+  close() {
+    this.#closing.abort();
+  }
+
   /**
    * @param {string} name
    * @param {string} body
@@ -136,7 +142,9 @@ class PushClient {
     };
     let mayHaveHappened = false;
     for (let attempt = 1; ; attempt++) {
-      const error = await this.#attempt(name, headers, body);
+      const signal = mayHaveHappened ? undefined : this.#closing.signal;
+      if (signal?.aborted) return new PushError("The client is closed", { code: "Unreachable", happened: "no" });
+      const error = await this.#attempt(name, headers, body, signal);
       mayHaveHappened ||= error?.happened === "unknown";
       if (error && mayHaveHappened) error.happened = "unknown";
       const { status = 503, code } = error ?? { status: 200 };
@@ -154,7 +162,8 @@ class PushClient {
         warn(`${error.message}. Trying again for up to ${this.#timeout} ms`);
       if (attempt % this.#nodes.length !== 0) continue;
       const pause = Math.min(50 * 2 ** (attempt / this.#nodes.length), MAX_PAUSE_MS);
-      await delay(Math.min(Math.max(error.retryAfterMs, randomInt(pause / 2, pause)), timeLeft));
+      const wait = Math.min(Math.max(error.retryAfterMs, randomInt(pause / 2, pause)), timeLeft);
+      await Promise.allSettled([delay(wait, undefined, { signal })]);
     }
   }
 
@@ -162,8 +171,9 @@ class PushClient {
    * @param {string} name
    * @param {http.OutgoingHttpHeaders} headers
    * @param {string} body
+   * @param {AbortSignal} [signal] ends the attempt, unless the request may have left
    */
-  async #attempt(name, headers, body) {
+  async #attempt(name, headers, body, signal) {
     const { base, agent } = this.#nodes[this.#turn % this.#nodes.length];
     const isSecure = base.protocol === "https:";
     const request = (isSecure ? https : http).request(new URL(name, base), { method: "POST", headers, agent });
@@ -174,6 +184,8 @@ class PushClient {
       if (request.reusedSocket) wasConnected = true;
       else socket.once(isSecure ? "secureConnect" : "connect", () => (wasConnected = true));
     });
+    const giveUp = () => wasConnected || request.reusedSocket || request.destroy(new Error("the client is closed"));
+    signal?.addEventListener("abort", giveUp);
     try {
       return await errorOf(
         base,
@@ -187,6 +199,7 @@ class PushClient {
       });
     } finally {
       clearTimeout(timer);
+      signal?.removeEventListener("abort", giveUp);
     }
   }
 }

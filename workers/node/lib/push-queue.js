@@ -73,10 +73,15 @@ class PushQueue {
   #directNamespaces = new Set();
   #upgradingUntil = 0;
   #client;
+  #reportsExit;
 
-  /** @param {import("./push-client").PushClient} client */
-  constructor(client) {
+  /**
+   * @param {import("./push-client").PushClient} client
+   * @param {boolean} reportsExit whether an exit before the last outcome is an error of the process
+   */
+  constructor(client, reportsExit = true) {
     this.#client = client;
+    this.#reportsExit = reportsExit;
   }
 
   /**
@@ -103,7 +108,7 @@ class PushQueue {
       this.#waiting.push({ name, namespace, isVolatile, body, bytes, calledAt: performance.now(), settle });
     });
     this.#waitingBytes += bytes;
-    openCalls += 1;
+    if (this.#reportsExit) openCalls += 1;
     if (!this.#isSending) queueMicrotask(() => this.#sendAll());
     this.#isSending = true;
     return (this.#lastOutcome = outcome);
@@ -121,6 +126,12 @@ class PushQueue {
           )
         : resolve(),
     );
+  }
+
+  /** Fails the calls behind the present request. */
+  cancelWaiting() {
+    const error = Object.assign(new Error("An earlier request has no answer"), { happened: "no" });
+    this.#finish(this.#waiting.splice(0), error);
   }
 
   async #sendAll() {
@@ -186,7 +197,7 @@ class PushQueue {
    * @param {Error & { happened: string }} [error]
    */
   #finish(calls, error) {
-    openCalls -= calls.length;
+    if (this.#reportsExit) openCalls -= calls.length;
     for (const { bytes } of calls) this.#waitingBytes -= bytes;
     const unnoticed = calls.filter((call) => !call.settle(error)).length;
     if (!error || unnoticed === 0) return;

@@ -10,6 +10,7 @@ const { Dispatcher } = require("./dispatcher");
 const { Engine } = require("./engine");
 const { Fetches } = require("./fetches");
 const { reportFirstLink, warnOfOlderNode } = require("./first-link");
+const { JobCalls } = require("./job-calls");
 const { frameBytes } = require("./link");
 const { differingSettings, warnOfIgnoredOptions } = require("./node-settings");
 const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
@@ -84,6 +85,8 @@ class Worker {
   backlogReports = new BacklogReports();
   /** @type {Fetches} */
   fetches = new Fetches(this);
+  /** @type {JobCalls} */
+  jobCalls = new JobCalls(this);
   /** @type {RoomChanges} */
   roomChanges = new RoomChanges(this);
   /** @type {ServerEvents} */
@@ -118,6 +121,7 @@ class Worker {
   /** @type {[string, readonly Buffer[]][]} */
   #backlog = [];
   #backlogBytes = 0;
+  #keptFrames = 0;
   #events = new EventEmitter().setMaxListeners(0);
 
   /** @param {import("./options").Options} options */
@@ -135,6 +139,11 @@ class Worker {
     const dispatcher = this.dispatcher;
     if (dispatcher?.link.isLingering && !this.behaviours.has("heard_until_exit")) return undefined;
     return dispatcher?.link.isOpen && dispatcher.state !== "dialling" ? dispatcher.link : undefined;
+  }
+
+  /** How many calls wait for a link. */
+  get queuedCalls() {
+    return this.#backlog.length + this.fetches.size;
   }
 
   /** With the placement "single": whether this worker is the active one. */
@@ -175,7 +184,7 @@ class Worker {
   async stop() {
     this.isStopped = true;
     this.#run?.stop.abort();
-    await Promise.allSettled([this.#run?.ended, this.dispatcher?.handOver()]);
+    await Promise.allSettled([this.#run?.ended, this.dispatcher?.handOver(), this.jobCalls.flush()]);
     this.#endCalls();
   }
 
@@ -194,6 +203,7 @@ class Worker {
     const link = this.dispatcher?.link.isLingering ? this.dispatcher.link : this.link;
     if (link?.flushAtExit() === false) warnNow("unsent", UNSENT);
     else if (this.isStarted && !link && this.#backlog.length > 0) warnNow("lost call", NO_LINK);
+    else if (this.isStarted) this.standbyEmits.noteStop(this.#backlog.length);
     this.dispatcher?.streams.reportObservables();
   }
 
@@ -211,6 +221,8 @@ class Worker {
   /** @param {AbortSignal} signal */
   async #keepLinked(signal) {
     const { urls, keepsAdapter } = this.options;
+    const lastAnswer = this.jobCalls.noteStart();
+    if (lastAnswer) await lastAnswer;
     for (let waited = 0; keepsAdapter && !this.oldAdapter && !signal.aborted; waited += 50) {
       if (waited >= ADAPTER_WAIT_MS) throw new Error(NO_ADAPTER);
       await delay(50);
@@ -363,6 +375,7 @@ class Worker {
     if (link) return link.write(frame, attachments);
     if (role() === "job") {
       warnOnce("job", JOB_EMITS);
+      this.jobCalls.noteDropped();
       return false;
     }
     return this.#store(frame, attachments);
@@ -375,7 +388,21 @@ class Worker {
   writeEffect(decision, frame, attachments = NO_ATTACHMENTS) {
     this.standbyEmits.noteEmit();
     if (decision === "hold") this.#store(frame, attachments);
-    else this.write(frame, attachments);
+    else if (this.link) this.write(frame, attachments);
+    else if (!this.jobCalls.send([frame, attachments], () => this.#keep(frame, attachments)))
+      this.write(frame, attachments);
+  }
+
+  /**
+   * Takes back a call that has not reached the HTTP API. It is older than the calls since the start.
+   * @param {string} frame
+   * @param {readonly Buffer[]} attachments
+   */
+  #keep(frame, attachments) {
+    if (this.link) return void this.write(frame, attachments);
+    if (this.#backlogBytes > MAX_BACKLOG_BYTES) return void this.#store(frame, attachments);
+    this.#backlog.splice(this.#keptFrames++, 0, [frame, attachments]);
+    this.#backlogBytes += frameBytes(frame, attachments);
   }
 
   /**
@@ -385,8 +412,10 @@ class Worker {
   #store(frame, attachments) {
     // Only another `start` would send the frame.
     if (this.isStopped && !this.link) this.warnOfLostCall();
+    else this.jobCalls.noteWaiting();
     if (this.#backlogBytes > MAX_BACKLOG_BYTES) {
       this.backlogReports.dropped += 1;
+      this.jobCalls.noteDropped();
       return false;
     }
     this.#backlog.push([frame, attachments]);
