@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { join } from "node:path";
 import { test } from "node:test";
 import { ask, connect, next, open } from "./lib/clients.mjs";
@@ -76,4 +77,11 @@ test("a client of the Python application recovers the event that it has missed",
   socket.connect();
   await until("the recovery", () => lines.length === 4);
   assert.deepEqual(lines.map((line) => line.split(":")[0]).sort(), ["first", "missed", "new socket", "recovered"]);
+});
+
+test("the emitter for a build needs its variable only at the first use", () => {
+  const blocks = readFileSync(path("../docs/node.md"), "utf8").split("```js\n");
+  const [code] = blocks.find((block) => block.includes("getEmitter")).split("```");
+  const load = new Function("require", `${code} return getEmitter;`);
+  assert.throws(load(createRequire(import.meta.url)), /Set FLOTILLA_PUSH_URL/);
 });
