@@ -21,6 +21,8 @@ const hasGuest = (sid, { plan, earlier }) =>
   Object.values(plan.state).some(({ id, rooms }) => id !== sid && rooms.includes(sid));
 const NOBODY = "a room without members";
 
+export const isDroppable = (event) => typeof event === "string" && event.endsWith(" or nothing");
+
 /** @type {Record<string, Difference>} */
 export const ALLOWED = {
   roomsAreStrings: {
@@ -107,6 +109,13 @@ export const ALLOWED = {
   secondRun: {
     link: "upgrading.md#behaviour-of-015",
     quote: "The second run restores rooms",
+  },
+  /** Official servers send all of these emits. `withoutDropped` in compare.mjs lets ours omit some, but not move them. */
+  volatileEmits: {
+    link: "reference-cluster.md#volatile-emits-of-workers",
+    quote: "The node drops the packet instead",
+    officially: (call) =>
+      isDroppable(call.args?.[0]) ? { ...call, chain: call.chain.filter(([name]) => name !== "volatile") } : call,
   },
   emitterToEmptyList: {
     link: "node.md#emit-from-another-process",

@@ -35,6 +35,11 @@ export class App {
     return this;
   }
 
+  /** Resolves to the URL of the application's own port. A worker opens it only now. */
+  async listen() {
+    return (this.url ??= await this.command("listen"));
+  }
+
   command(command, details = {}) {
     const number = ++this.#lastNumber;
     this.#control.write(`${JSON.stringify({ number, command, details })}\n`);

@@ -4,8 +4,8 @@ import { Manager } from "socket.io-client";
 import { within } from "../lib/cluster.mjs";
 
 /** @param {{ url: string, query?: object }} address */
-export const openConnection = ({ url, query }, transport = "websocket") =>
-  new Manager(url, { query, transports: [transport], reconnection: false, autoConnect: false });
+export const openConnection = ({ url, query }, transport = "websocket", extraHeaders = undefined) =>
+  new Manager(url, { query, extraHeaders, transports: [transport], reconnection: false, autoConnect: false });
 
 export class Client {
   /** @type {{ event: string, args: unknown[] }[]} since the begin of the step */

@@ -1,7 +1,7 @@
 // Compares two observations, without the orders that also differ between two runs with Redis.
 
 import { isDeepStrictEqual } from "node:util";
-import { normalised } from "./allowed.mjs";
+import { isDroppable, normalised } from "./allowed.mjs";
 
 /** @import { Observation } from "./player.mjs" */
 
@@ -31,6 +31,19 @@ function withoutChance(key, value) {
   return SET_KEYS.includes(key) && Array.isArray(value) ? sortedBy(value, text) : value;
 }
 
+/**
+ * @param {Observation} official
+ * @param {Observation} ours
+ */
+function withoutDropped(official, ours) {
+  const hasArrived = (label, name) => ours.packets[label]?.some(({ event }) => event === name);
+  const packets = Object.entries(official.packets).map(([label, received]) => [
+    label,
+    received.filter(({ event }) => !isDroppable(event) || hasArrived(label, event)),
+  ]);
+  return { ...official, packets: Object.fromEntries(packets) };
+}
+
 /** @param {Observation} observation */
 function facts(observation, setup) {
   const { packets, sockets, log } = JSON.parse(JSON.stringify(normalised(observation, setup)), withoutChance);
@@ -51,7 +64,7 @@ function facts(observation, setup) {
  * @returns {string[]} the lines that describe the differences
  */
 export function differences(official, ours, setup, [first, second]) {
-  const expected = facts(official, setup);
+  const expected = facts(withoutDropped(official, ours), setup);
   const actual = facts(ours, setup);
   return Object.keys(expected)
     .filter((name) => !isDeepStrictEqual(expected[name], actual[name]))

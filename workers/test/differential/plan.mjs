@@ -1,11 +1,11 @@
 // Turns the drawn steps of a program into actions, with the labels of the sockets that exist at each step.
 
-import { isAvoided } from "./allowed.mjs";
+import { isAvoided, isDroppable } from "./allowed.mjs";
 import { commute } from "./overlap.mjs";
 
 /**
  * @typedef {object} Action
- * @property {"connect" | "leave" | "close" | "echo" | "handler" | "event" | "process" | "handover" | "overlap" | "offline" | "recover"} kind
+ * @property {"connect" | "leave" | "close" | "echo" | "handler" | "event" | "process" | "handover" | "overlap" | "offline" | "recover" | "visit"} kind
  * @property {string} [label] of a socket, such as "#1"
  * @property {number} [place] of the process
  * @property {"main" | "dynamic"} [namespace]
@@ -41,6 +41,7 @@ export class Plan {
     if (step.kind === "handover") return [this.#handover(step)];
     if (step.kind === "overlap") return this.#overlap(step);
     if (step.kind === "recovery") return this.#recovery(step);
+    if (step.kind === "visit") return [step];
     if (step.kind === "process") {
       const namespace = choose(this.program.namespaces, step.namespace);
       return this.#withCalls("process", { place: step.place, namespace }, step.calls);
@@ -156,8 +157,9 @@ export class Plan {
     return calls;
   }
 
-  /** A client misses a volatile packet between two polls. */
-  #mayBeDropped({ chain = [] }) {
+  /** A client misses a volatile packet between two polls. The comparison allows that only for some events. */
+  #mayBeDropped({ chain = [], args }) {
+    if (isDroppable(args?.[0])) return false;
     const isVolatile = chain.some(([name]) => name === "volatile");
     return isVolatile && this.connected.some(({ transport }) => transport === "polling");
   }

@@ -58,6 +58,15 @@ export class Player {
       this.#clients.set(label, client);
       return this.#connect(client, place, check);
     },
+    // A client of the application's own port, in a namespace without scripts.
+    visit: async ({ place, transport, headers }) => {
+      const url = await this.#system.apps[place].listen();
+      const connection = openConnection({ ...this.#system.addressOf(place), url }, transport, headers);
+      const visitor = new Client(connection, "/witness", { label: "the visitor" });
+      await visitor.connect();
+      this.#log.push({ origin: "step", what: "headers", value: await visitor.ask("proxy headers") });
+      visitor.socket.disconnect();
+    },
     leave: ({ label }) => this.#clients.get(label).socket.disconnect(),
     close: ({ label }) => this.#clients.get(label).closeTransport(),
     echo: ({ label, args }) => this.#ask(label, "echo", ...mapValues(args, toBuffer)),
@@ -136,7 +145,7 @@ export class Player {
     this.#log = [];
     for (const client of this.#clients.values()) client.packets = [];
     for (const action of actions) await this.#actions[action.kind](action);
-    if (actions.some(({ calls }) => calls?.some(({ on }) => on === "emitter")))
+    if (actions.some(({ calls }) => calls?.some(({ on }) => on === "emitter" || on === "job")))
       await this.#system.barrier.pass(this.#connected, true);
     return this.settle();
   }

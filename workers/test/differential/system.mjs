@@ -76,6 +76,7 @@ export class System {
       FLOTILLA_HANDOVER: "seamless",
       FLOTILLA_PUSH_URL: `http://${node.addresses.push}`,
       // An emitter has no link on which it could learn the setting of the nodes.
+      JOB_COMPATIBILITY: this.#compatibility,
       FLOTILLA_COMPATIBILITY: language === "python" ? this.#compatibility : undefined,
     };
     return new App().start(this.#cluster, language, node, {

@@ -7,7 +7,7 @@ const { connect } = require("node:net");
 const { createInterface } = require("node:readline");
 const { Server } = require("socket.io");
 
-const { CONTROL_PORT, REDIS, PLACE, PACKAGES, FLOTILLA_URL } = process.env;
+const { CONTROL_PORT, REDIS, PLACE, PACKAGES, FLOTILLA_URL, JOB_COMPATIBILITY } = process.env;
 const WITNESSES = ["/witness", "/direct-witness"];
 const ACK_TIMEOUT_MS = 20_000;
 const ROOM_CHANGES = ["join", "leave", "socketsJoin", "socketsLeave"];
@@ -17,10 +17,8 @@ const http = createServer();
 const io = new Server(http);
 const redis = REDIS && new (require("ioredis"))(REDIS);
 const subscriber = redis?.duplicate().setMaxListeners(0);
-if (redis) {
-  const { createAdapter } = require("@socket.io/redis-adapter");
-  io.adapter(createAdapter(redis.setMaxListeners(0), subscriber, { requestsTimeout: ACK_TIMEOUT_MS }));
-}
+const { createAdapter } = redis ? require("@socket.io/redis-adapter") : {};
+if (redis) io.adapter(createAdapter(redis.setMaxListeners(0), subscriber, { requestsTimeout: ACK_TIMEOUT_MS }));
 const emitter = redis
   ? new (require("@socket.io/redis-emitter").Emitter)(redis)
   : new (require(`${PACKAGES}/node/emitter.js`).Emitter)();
@@ -76,7 +74,7 @@ const METHODS = {
 };
 
 function invoke({ on, chain = [], method, args = [] }, namespace, socket) {
-  let target = on === "emitter" ? emitter.of(namespace.name) : { io: namespace, socket, parent }[on];
+  let target = on === "emitter" ? emitter.of(namespace.name) : { io: namespace, job: namespace, socket, parent }[on];
   for (const [name, ...values] of decode(chain, socket)) {
     // Official servers lack this flag, and so do sockets and namespaces without `compatibility`.
     if (name === "direct") target = target.direct ?? target;
@@ -111,6 +109,19 @@ async function run(origin, calls, namespace, socket) {
   }
   if (calls.some(({ on }) => on === "emitter")) await (redis ? redis.ping() : emitter.flush());
   runningScripts -= 1;
+}
+
+/** Makes the calls through a further server, which never starts. */
+async function runAsJob(calls, name) {
+  // Only the variable can tell such a server the compatibility. The worker gets it from its node.
+  if (JOB_COMPATIBILITY) process.env.FLOTILLA_COMPATIBILITY = JOB_COMPATIBILITY;
+  const ownSubscriber = redis?.duplicate();
+  const job = new Server(redis ? { adapter: createAdapter(redis, ownSubscriber) } : {});
+  delete process.env.FLOTILLA_COMPATIBILITY;
+  const namespace = job.of(name);
+  await ownSubscriber?.ping();
+  await run("step", calls, namespace);
+  await (redis ? Promise.all([redis.ping(), ownSubscriber.quit()]) : job.close());
 }
 
 /** See "secondRun" in allowed.mjs. */
@@ -184,17 +195,24 @@ function report(ack) {
 for (const namespace of [io.of("/"), io.of("/direct"), parent]) namespace.use(admit).on("connection", serve);
 for (const name of ["/", "/direct"]) listenToServers(io.of(name));
 for (const name of WITNESSES) io.of(name).on("connection", (socket) => socket.on("report", report));
+io.of("/witness").on("connection", (socket) => {
+  const headers = Object.entries(socket.handshake.headers).filter(([name]) => /forwarded|flotilla/.test(name));
+  socket.on("proxy headers", (ack) => ack(Object.fromEntries(headers)));
+});
 io.on("new_namespace", listenToServers);
 
 const COMMANDS = {
   async start() {
-    if (FLOTILLA_URL) return io.start();
+    return FLOTILLA_URL ? io.start() : COMMANDS.listen();
+  },
+  async listen() {
     await Promise.all([subscribed(), once(http.listen(0, "127.0.0.1"), "listening")]);
     return `http://127.0.0.1:${http.address().port}`;
   },
   serverCount: () => io.of("/").adapter.serverCount(),
   namespaces: () => [...io._nsps.keys()],
   async run({ calls, namespace: name, id }) {
+    if (calls[0]?.on === "job") return runAsJob(calls, name);
     const namespace = io.of(name);
     await subscribed();
     await run("step", calls, namespace, namespace.sockets.get(id));

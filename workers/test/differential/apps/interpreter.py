@@ -252,9 +252,13 @@ async def report(_namespace: str, _sid: str) -> object:
     return {"log": [log.pop(0) for _ in range(len(log))], "isBusy": is_busy, "sockets": sockets}
 
 
-async def start() -> str | None:
-    if IS_WORKER:
-        return await result_of(sio.start())
+@on("proxy headers")
+async def proxy_headers(namespace: str, sid: str) -> object:
+    headers = {key: value for key, value in sio.get_environ(sid, namespace).items() if key.startswith("HTTP_")}
+    return {key: value for key, value in headers.items() if "FORWARDED" in key or "FLOTILLA" in key}
+
+
+async def listen() -> str:
     if IS_FLASK:
         from gevent.pywsgi import WSGIServer
 
@@ -298,7 +302,9 @@ async def run_after_signal(calls: list[Call], namespace: str) -> object:
 async def obey(command: str, details: dict[str, Any]) -> object:
     match command:
         case "start":
-            return await start()
+            return await result_of(sio.start()) if IS_WORKER else await listen()
+        case "listen":
+            return await listen()
         case "run":
             return await run("step", details["calls"], details["namespace"], details.get("id"))
         case "prepareCheck":

@@ -4,6 +4,7 @@ import fc from "fast-check";
 import { PLACES, hasHandovers } from "../setups.mjs";
 import { NODE_CALLS } from "./node-calls.mjs";
 import { PYTHON_CALLS } from "./python-calls.mjs";
+import { recipes } from "./recipes.mjs";
 import { pick, rarely, values, weighted } from "./values.mjs";
 
 const place = fc.constantFrom(...PLACES);
@@ -43,7 +44,7 @@ export function programs(setup) {
     [setup.recovery === "off" ? 0 : 16, step("recovery", { socket: pick, via: place, place, calls: calls.replayed })],
   );
   // A failure shrinks in this order, and fewer steps make each further attempt quicker.
-  return fc.record({
+  const program = fc.record({
     steps: fc.array(anyStep, { maxLength: 40, size: "max" }),
     first: fc.array(connect, { minLength: 1, maxLength: 6, size: "max" }),
     delivery: rarely(setup.recovery === "off" ? 2 : 4).map((isDirect) => (isDirect ? "direct" : "replicated")),
@@ -52,5 +53,8 @@ export function programs(setup) {
       [1, fc.constant(["dynamic"])],
       [2, fc.constant(["main", "dynamic"])],
     ),
+    // These are drawn and run last, so that the other steps of a seed do not depend on them.
+    lastSteps: recipes(setup),
   });
+  return program.map(({ steps, lastSteps, ...rest }) => ({ steps: [...steps, ...lastSteps], ...rest }));
 }
