@@ -81,12 +81,14 @@ for (const [compatibility, check, isSkipped] of [
   });
 }
 
-test("with 0.1.5, a required check that replaces data keeps the other restored keys", async (t) => {
-  const { io, link } = await scriptedServer(t, { compatibility: "0.1.5" });
-  io.use((socket, next) => {
-    socket.data = { user: 8 };
-    next();
+for (const asks of [true, false]) {
+  test(`with 0.1.5, a required check that replaces data ${asks ? "of a new socket keeps" : "drops"} the restored keys`, async (t) => {
+    const { io, link } = await scriptedServer(t, { compatibility: "0.1.5" });
+    io.use((socket, next) => {
+      if (!asks || !socket.recovered) socket.data = { user: 8 };
+      next();
+    });
+    link.send(connectFrame(1, { stage: 2, auth: { pid: "pid" }, data: { user: 7, clicks: 3 }, check: "required" }));
+    assert.deepEqual((await link.take("data"))[2], asks ? { user: 8, clicks: 3 } : { user: 8 });
   });
-  link.send(connectFrame(1, { stage: 2, auth: { pid: "pid" }, data: { user: 7, clicks: 3 }, check: "required" }));
-  assert.deepEqual((await link.take("data"))[2], { user: 8, clicks: 3 });
-});
+}

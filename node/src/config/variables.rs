@@ -63,8 +63,9 @@ fn place_of(variable: &str) -> String {
 /// The key that an environment variable sets, if it sets one.
 fn key_of(variable: &str) -> Option<String> {
     let key = variable.strip_prefix(PREFIX)?.to_ascii_lowercase().replace("__", ".");
-    // Like a section, `namespaces` has a variable for each of its keys.
-    let counts = key.contains('.') || (setting::find(&key).is_some() && key != "namespaces");
+    // Like sections, these tables have a variable for each of their keys.
+    let is_table = matches!(&*key, "namespaces" | "recovery");
+    let counts = key.contains('.') || (setting::find(&key).is_some() && !is_table);
     counts.then_some(key)
 }
 

@@ -70,12 +70,13 @@ function createRequest(details, local) {
   /** @type {any} */
   const request = new IncomingMessage(/** @type {any} */ (new RequestSocket(details, local)));
   const rawHeaders = Object.entries(headers).flat();
-  // This also gives `headersDistinct` its values.
-  request._addHeaderLines(rawHeaders, rawHeaders.length);
+  // This also gives `headersDistinct` its values. Bun lacks the method.
+  request._addHeaderLines?.(rawHeaders, rawHeaders.length);
   return Object.assign(/** @type {IncomingMessage} */ (request), {
     url,
     method,
     headers,
+    rawHeaders,
     _query: query ?? Object.fromEntries(new URLSearchParams(url.replace(/^[^?]*/, ""))),
     httpVersion: "1.1",
     httpVersionMajor: 1,

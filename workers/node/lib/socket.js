@@ -258,15 +258,24 @@ async function followHandlers(handle) {
 /**
  * Older middleware skips recovered sockets, to spare its database at a handover. It must not skip a required check.
  * @param {Socket} socket
- * @returns {() => void} shows the recovery, and restores the keys of a `data` that the middleware has replaced
+ * @param {boolean} skipsMiddlewares the option of Socket.IO, with which middleware expects no recovered socket
+ * @returns {() => void} shows the recovery. Middleware that has taken the socket for a new one may have replaced `data`,
+ *   so its other keys return
  */
-function hideRecovery(socket) {
+function hideRecovery(socket, skipsMiddlewares) {
   const restored = socket.data;
-  socket.recovered = false;
+  let isTakenForNew = skipsMiddlewares;
+  Object.defineProperty(socket, "recovered", {
+    get() {
+      isTakenForNew = true;
+      return false;
+    },
+    set() {},
+  });
   return () => {
-    socket.recovered = true;
+    Object.defineProperty(socket, "recovered", { value: true, writable: true });
     const { data } = socket;
-    if (!Object.isExtensible(data) || data === restored) return;
+    if (!isTakenForNew || !Object.isExtensible(data) || data === restored) return;
     for (const key of Object.keys(restored)) if (!(key in data)) data[key] = restored[key];
   };
 }
@@ -287,7 +296,8 @@ function hookNamespace(namespace) {
     const handle = handleOf(socket);
     socket.recovered = handle.recovered;
     const hidesRecovery = handle.check === "required" && !handle.worker.behaviours.has("check_sees_recovered");
-    const reveal = hidesRecovery ? hideRecovery(socket) : undefined;
+    const skipsMiddlewares = Boolean(namespace.server._opts.connectionStateRecovery?.skipMiddlewares);
+    const reveal = hidesRecovery ? hideRecovery(socket, skipsMiddlewares) : undefined;
     const findChanges = namespace._fns.length > 0 ? watchHandshake(socket.handshake) : undefined;
     /** @param {Error | undefined} error */
     const decide = (error) => {

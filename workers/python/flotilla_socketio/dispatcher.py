@@ -313,6 +313,9 @@ class Dispatcher:
             socket.phase = Phase.ACCEPTED if socket.phase is Phase.ADMITTING else Phase.OPEN
             socket.share_session()
             self.touch(socket)
+            if socket.number in self.checks.open:
+                # From `admit` on, other workers can fetch the socket.
+                self.save_data()
             self.checks.end(socket.number, is_admitted=True)
             if needs_verdict:
                 socket.send("accept")

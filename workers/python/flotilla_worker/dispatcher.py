@@ -213,8 +213,7 @@ class Dispatcher:
             return self._end_socket(socket, Cause.REFUSED)
         self._sent_back.pop(socket.id, None)
         if socket.number in self.parts.checks.open:
-            if not socket.recovered and socket.data is not restored and isinstance(socket.data, dict):
-                # `connect` has taken the socket for a new one.
+            if socket._is_taken_for_new and socket.data is not restored and isinstance(socket.data, dict):
                 socket.data.update(restored | socket.data)
             socket.recovered = True
             # From `admit` on, other workers can fetch the socket.

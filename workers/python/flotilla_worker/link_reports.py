@@ -16,7 +16,7 @@ class LinkReports:
         self._has_warned = False
 
     def note_link(self, node: Node) -> None:
-        name, own = node.welcome["node"], Compatibility(node.welcome).version
+        name, own = node.welcome.get("node"), Compatibility(node.welcome).version
         address = urlsplit(node.url).netloc.rpartition("@")[2]
         line = f"linked to the node {name} at {address}, with compatibility {own}"
         if self._was_linked or self._log.hasHandlers():

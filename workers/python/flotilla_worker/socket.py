@@ -52,7 +52,8 @@ class Socket:
         _, number, connection_number, sid, namespace, stage, auth, connection, rooms, data, *rest = frame
         self.id: str = sid
         self.namespace: str = namespace
-        self.recovered: bool = Origin(stage) is Origin.RECOVERED
+        self._recovered = Origin(stage) is Origin.RECOVERED
+        self._is_taken_for_new = False
         self.auth: dict[str, Any] = auth or {}
         self.connection: dict[str, Any] = connection
         # Grows with each move of this client's placement key. A database can refuse late writes by it.
@@ -79,6 +80,15 @@ class Socket:
     @property
     def has_ended(self) -> bool:
         return self._life.phase in GONE
+
+    @property
+    def recovered(self) -> bool:
+        self._is_taken_for_new |= not self._recovered
+        return self._recovered
+
+    @recovered.setter
+    def recovered(self, value: bool) -> None:
+        self._recovered = value
 
     def emit(self, event: str, *args: object, direct: bool = False) -> None:
         """With `direct`, the packet skips the log. It arrives sooner, but recovery does not replay it."""

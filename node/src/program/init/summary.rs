@@ -30,7 +30,7 @@ pub(super) fn describe(folder: &Folder, settings: &FullConfig) -> String {
         if folder.path(&format!("{name}.new")).exists() {
             parts.push(format!(
                 "Kept {name}, because you have edited it. Take over the changes from {name}.new, \
-                 and delete that file."
+                 delete that file, and run init again."
             ));
         }
     }
@@ -84,6 +84,9 @@ fn production(folder: &Folder, machines: &Machines, settings: &FullConfig) -> Ve
             "The secrets in {SECRETS} are new. Git ignores them, so keep a copy in a safe place. \
              A cluster\nthat runs already needs its own, which are in /etc/flotilla.env there."
         ));
+    }
+    if !settings.auth.is_on() && files::secret(folder, TOKEN_SECRET).is_ok_and(|it| it.is_some()) {
+        parts.push(format!("Tokens are off, so remove {TOKEN_SECRET} from {SECRETS}."));
     }
     let missing = missing_files(folder, domain, settings);
     if !missing.is_empty() {
