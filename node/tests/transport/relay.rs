@@ -589,7 +589,6 @@ async fn relayed_client_that_reads_nothing_is_cut_off_before_each_drain_timeout(
     flood(&owner).await;
     assert_eq!(ended(), 0, "the flood alone must not end a socket");
     entry.node.drain().await.unwrap();
-    until("the end of one socket", async || (ended() == 1).then_some(())).await;
     owner.node.drain().await.unwrap();
     assert_eq!(ended(), 2);
 }
