@@ -102,7 +102,8 @@ function assignment(name, value) {
  * @returns {unknown}
  */
 function withResetKeys(name, wanted, actual) {
-  const isTable = (/** @type {unknown} */ value) => typeof value === "object" && value !== null;
+  /** @type {(value: unknown) => boolean} */
+  const isTable = (value) => typeof value === "object" && value !== null;
   if (!TABLES[name] || !isTable(wanted) || !isTable(actual)) return wanted;
   const resets = Object.entries(TABLES[name]).filter(
     ([key, value]) => !isDeepStrictEqual(normalized("", actual[key] ?? value), normalized("", value)),
