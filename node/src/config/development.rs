@@ -2,6 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +11,9 @@ use super::full_config::Development;
 use super::places::{Override, Source};
 use super::setting_checks::SettingProblem;
 use super::sources::{Reader, merge_with};
-use super::{Args, AuthConfig, ConfigError, DevMember, SettingsReport, variables};
+use super::{
+    Args, AuthConfig, ConfigError, DevMember, FullConfig, NODES_DIR, SettingsReport, variables,
+};
 use crate::random;
 
 const DATA_DIR: &str = ".flotilla";
@@ -134,6 +137,28 @@ impl SettingsReport {
     fn dev_dir(&self) -> PathBuf {
         let is_given = self.given.contains("data_dir");
         if is_given { self.config.base.data_dir.clone() } else { DATA_DIR.into() }
+    }
+}
+
+impl FullConfig {
+    pub(crate) fn dev_member(&self) -> Option<&DevMember> {
+        self.development.as_ref()?.member.as_deref()
+    }
+
+    /// Must come after the program's own changes: their addresses are those in front of all nodes.
+    pub(crate) fn take_addresses_of_dev_member(&mut self) {
+        let Some(member) = self.dev_member().cloned() else { return };
+        let base = &mut self.base;
+        base.data_dir = base.data_dir.join(NODES_DIR).join(&member.name);
+        base.node.name = member.name;
+        base.listen.address = member.listen;
+        base.admin.address = member.admin;
+        base.gateway.address = member.gateway;
+        base.cluster.address = member.cluster.to_string();
+        base.cluster.advertise = None;
+        base.cluster.seeds = member.seeds.iter().map(SocketAddr::to_string).collect();
+        base.cluster.bootstrap_expect = member.seeds.len();
+        self.push.address = self.push.address.map(|_| member.push);
     }
 }
 
