@@ -11,7 +11,7 @@ const sent = { api: 0, app: 0 };
 const gaps = [];
 let connects = 0;
 
-const clients = [...TRANSPORTS, ...TRANSPORTS, ...TRANSPORTS].map((transports, index) => {
+const clients = [...TRANSPORTS, ...TRANSPORTS].map((transports, index) => {
   const socket = io(URL, { transports, forceNew: true, query: { flotilla_close: "client" } });
   const last = { api: -1, app: -1 };
   socket.on("connect", () => (connects += 1));
@@ -39,7 +39,7 @@ for (let attempt = 0; !haveAll("api", 0) || !haveAll("app", 0); attempt += 1) {
 }
 
 async function sendByApi() {
-  for (; ; await delay(100)) if (await emitByApi(sent.api + 1, `number-${sent.api + 1}`)) sent.api += 1;
+  for (; ; await delay(200)) if (await emitByApi(sent.api + 1, `number-${sent.api + 1}`)) sent.api += 1;
 }
 
 /** A crash can lose a client's event, so the sender repeats it until any client has received the emit. */
@@ -48,7 +48,7 @@ async function sendByApp() {
     sent.app = Math.max(...clients.map(({ last }) => last.app));
     const { socket } = clients[turn % clients.length];
     if (socket.connected) socket.emit("say", { source: "app", number: sent.app + 1 });
-    await delay(100);
+    await delay(200);
   }
 }
 

@@ -125,7 +125,8 @@ fn write_settings(
         has_tokens: backend == Backend::Http || (found.has_tokens && !was_http),
     };
     if old.is_none() || wanted != found {
-        let kept = old.and_then(|old| old.compatibility).or(folder.record.compatibility.clone());
+        let recorded = folder.record.compatibility.clone();
+        let kept = old.and_then(|old| old.compatibility).or(recorded);
         let compatibility = kept.as_deref().unwrap_or(env!("CARGO_PKG_VERSION"));
         folder.write(SETTINGS, &files::settings(compatibility, wanted))?;
     }

@@ -54,11 +54,7 @@ pub(super) fn describe(folder: &Folder, settings: &FullConfig) -> String {
 
 fn development(folder: &Folder, settings: &FullConfig) -> String {
     let backend = folder.record.backend;
-    let program = match backend {
-        Backend::Rust => "cargo run --".to_owned(),
-        _ if std::env::var("npm_command").is_ok_and(|it| it == "exec") => "npx flotilla".to_owned(),
-        _ => program_name(),
-    };
+    let program = if backend == Backend::Rust { "cargo run --".to_owned() } else { program_name() };
     let flag = match backend {
         Backend::Http => " --no-workers",
         _ if settings.auth.is_on() => "",
@@ -68,6 +64,9 @@ fn development(folder: &Folder, settings: &FullConfig) -> String {
     let mut text = format!(
         "For development, this starts three nodes:\n  {program} dev --config {file} --nodes 3{flag}"
     );
+    if backend == Backend::Node {
+        text += "\nIf you installed Flotilla with npm, put npx before it.";
+    }
     if let Some(variable) = files::standby_variable(settings) {
         text += &format!("\nGive your application the variable {variable}.");
     }
