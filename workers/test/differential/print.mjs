@@ -22,7 +22,8 @@ function printConnect({ label, place, via, namespace, beside, transport, scripts
 
 const PRINTERS = {
   connect: printConnect,
-  visit: ({ place, transport, headers }) => `a client visits the port of process ${place}, by ${transport}, with ${list([headers])}`,
+  visit: ({ place, transport, headers }) =>
+    `a client visits the port of process ${place}, by ${transport}, with ${list([headers])}`,
   leave: ({ label }) => `${label} disconnects`,
   close: ({ label }) => `${label} closes its transport`,
   echo: ({ label, args }) => `${label} asks for an echo of ${list(args)}`,

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     fn restored(given: &str, secret: Option<&str>) -> Vec<String> {
-        let mut headers = Vec::from(
+        let mut headers: Vec<Header> = Vec::from(
             [
                 ("host", "shop"),
                 ("x-forwarded-for", "client, balancer"),

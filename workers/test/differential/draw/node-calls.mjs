@@ -127,7 +127,12 @@ const farewell = fc.array(weighted([2, emit], [2, socketEmit]), { maxLength: 2 }
 /** See "volatileEmits" in allowed.mjs. */
 const droppable = values.map((args) => [{ $event: " or nothing" }, ...args]);
 const volatileEmit = call("io", withFlag(anyTarget, flag("volatile")), "emit", droppable);
-const volatileOfSocket = call("socket", withFlag(weighted([1, NOTHING], [1, broadcast]), flag("volatile")), "emit", droppable);
+const volatileOfSocket = call(
+  "socket",
+  withFlag(weighted([1, NOTHING], [1, broadcast]), flag("volatile")),
+  "emit",
+  droppable,
+);
 const mixed = (...calls) => fc.array(weighted(...calls.map((drawn) => [1, drawn])), { minLength: 2, maxLength: 6 });
 
 export const NODE_CALLS = {
@@ -137,7 +142,10 @@ export const NODE_CALLS = {
   ofProcess: script(ofProcess, disconnectOfProcess),
   ofSocket: script(ofSocket, disconnectOfSocket),
   ofEmitter: script(ofEmitter, disconnect("emitter", few)),
-  ofJob: script(weighted([2, call("job", target, "emit", event)], [1, roomChange("job", target)]), disconnect("job", few)),
+  ofJob: script(
+    weighted([2, call("job", target, "emit", event)], [1, roomChange("job", target)]),
+    disconnect("job", few),
+  ),
   amongVolatile: mixed(emit, volatileEmit),
   amongVolatileOfSocket: mixed(emit, volatileEmit, socketEmit, volatileOfSocket, ownRoomChange),
   overlapping: weighted(

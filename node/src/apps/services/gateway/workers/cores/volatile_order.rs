@@ -16,8 +16,9 @@ use super::action_order::{ActionOrder, Mark, Ticket};
 const MAX_PACKETS: usize = 2048;
 const MAX_BYTES: usize = 2 << 20;
 
-/// When a volatile packet has waited this long for its commit, further ones are dropped.
-const MAX_WAIT: Duration = Duration::from_secs(1);
+/// When a volatile packet has waited this long for its commit, further ones are dropped. A
+/// shorter time would drop packets whenever a busy cluster has a backlog.
+const MAX_WAIT: Duration = Duration::from_secs(5);
 
 /// In a dense stream, each packet follows the previous one into the log. This long after the
 /// worker's last other action, packets are dropped for one commit. The stream is then direct again.
