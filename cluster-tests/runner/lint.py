@@ -52,6 +52,11 @@ def is_test(name: str) -> bool:
     return any(fnmatch(name, pattern) for pattern in TESTS)
 
 
+def cache_options(tool: str) -> list[str]:
+    """With these, ESLint and Prettier skip a file that has passed with the same content and settings."""
+    return ["--cache", "--cache-strategy", "content", "--cache-location", f"target/lint-cache/{tool}.json"]
+
+
 class Linter:
     def __init__(self, files: list[str], fixes: bool) -> None:
         self.files = files
@@ -73,8 +78,10 @@ class Linter:
 
     def lint_js(self) -> None:
         eslint = ["--config", "workers/eslint.config.mjs", "--max-warnings", "0", *(["--fix"] if self.fixes else [])]
+        eslint += cache_options("eslint")
         self.run([NPM_TOOLS / "eslint", *eslint], self.select("eslint", *JAVASCRIPT, *TYPESCRIPT), folder=".")
         prettier = ["--config", "workers/package.json", "--log-level", "warn", "--write" if self.fixes else "--check"]
+        prettier += cache_options("prettier")
         self.run([NPM_TOOLS / "prettier", *prettier], self.select("prettier", *JAVASCRIPT, *TYPESCRIPT), folder=".")
 
     def lint_python(self) -> None:
