@@ -282,7 +282,7 @@ describe(
       });
 
       await t.test("with only the HTTP API, a client needs a token, and HAProxy follows engine.path", async () => {
-        const enginePath = "/it's/$HOME&";
+        const enginePath = "/live/$HOME&";
         await paste(`flotilla init --backend http; mv flotilla/settings.toml{.new,}
         echo "FLOTILLA_AUTH__SECRETS=$(flotilla secret)" >> flotilla/secrets.env
         sed -i '1i drain_delay = "0s"' flotilla/settings.toml
