@@ -21,8 +21,9 @@ test("jobs reach clients through the HTTP API", async (t) => {
   async function eventsOf(t, code, more) {
     const ends = [ann, bob].map((client) => next(client, "end"));
     const [status, output] = await runJob(t, code, { ...env, ...more });
-    // A job that lasts for 5 s says that it is no worker.
-    assert.deepEqual([status, output.replace(/^this process has FLOTILLA_URL, but .*\n/m, "")], [0, ""]);
+    // A job that lasts for 5 s says that it is no worker, and a worker names its first link.
+    const notes = /^(this process has FLOTILLA_URL, but|Flotilla: linked to the node) .*\n/gm;
+    assert.deepEqual([status, output.replace(notes, "")], [0, ""]);
     await Promise.all(ends);
     return records.map((events) => events.splice(0).slice(0, -1));
   }

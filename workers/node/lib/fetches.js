@@ -60,7 +60,7 @@ class Fetches {
         }, timeoutMs).unref();
       }
       this.#open.add(call);
-      this.#worker.jobCalls.noteWaiting();
+      if (!this.#worker.isStarted) this.#worker.jobCalls.noteWaiting();
       this.#ticks ??= setInterval(() => this.#tick(), RETRY_INTERVAL_MS).unref();
       this.#ask(target, [call]);
     });

@@ -16,10 +16,11 @@ class LinkReports:
         self._has_warned = False
 
     def note_link(self, node: Node) -> None:
-        name, own = node.welcome.get("node"), Compatibility(node.welcome).version
+        compatibility = Compatibility(node.welcome)
+        name, own = node.welcome.get("node"), compatibility.version
         address = urlsplit(node.url).netloc.rpartition("@")[2]
         line = f"linked to the node {name} at {address}, with compatibility {own}"
-        if self._was_linked or self._log.hasHandlers():
+        if self._was_linked or self._log.hasHandlers() or not compatibility.has("first_link_printed"):
             self._log.info("%s", line)
         elif sys.stderr:
             # Without a handler, logging shows only warnings.
