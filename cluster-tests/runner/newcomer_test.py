@@ -20,7 +20,7 @@ COPIED = [
     "cluster-tests/released/binary.sh",
     "cluster-tests/released/suites/suites.toml",
 ]
-REAL = "bash sh env make nice sed mkdir dirname flock"
+REAL = "bash sh env make sed mkdir dirname flock"
 FAKE = """cargo cc c++ node npm chromium haproxy nginx redis-server openssl pkg-config prometheus promtool php go git
     curl jq ip lintian shellcheck"""
 # What these tests do not run. With --old-file, make takes them as done.
@@ -37,6 +37,8 @@ class Machine(unittest.TestCase):
             copy.parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(path, copy)
         self.script(self.bin / "id", "echo 1000")
+        # Beside other suites, a part with a low priority would wait for minutes.
+        self.script(self.bin / "nice", 'shift 2; exec "$@"')
         self.script(self.bin / "python3", f'exec "{sys.executable}" "$@"')
         for name in [*FAKE.split(), "apt-get"]:
             self.script(self.bin / name, f'echo "ran {name} $*"')
