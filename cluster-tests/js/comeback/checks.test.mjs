@@ -149,18 +149,19 @@ const CASES = {
 const eventsOf = (history) => [event("step", { isLast: true }), open("ann"), history].flat(Infinity).map((one, at) => ({ at, ...one }));
 
 const ALL = CHOICES.compatibility.values;
+const FROM_0_1_5 = ALL.slice(ALL.indexOf("0.1.5"));
 
 /** Histories, and the values of `compatibility` with which each breaks a rule. */
 const VERSIONED = [
-  ["lost", "reconnect withholds a note of an added room", [false, "0.1.5", "0.1.6"], [order("join", "guests"), emit(1, "guests"), order("reconnect"), reconnect("ann"), emit(2), got([2])]],
+  ["lost", "reconnect withholds a note of an added room", [false, ...FROM_0_1_5], [order("join", "guests"), emit(1, "guests"), order("reconnect"), reconnect("ann"), emit(2), got([2])]],
   ["lost", "reconnect withholds a note of a token's room", ALL, [emit(1), order("reconnect"), reconnect("ann"), emit(2), got([2])]],
   ["lost", "a note is missing before reconnect", ALL, [order("join", "guests"), emit(1, "guests"), emit(2), got([2]), order("reconnect")]],
-  ["forbidden", "a socket outlives reconnect", ["0.1.5", "0.1.6"], [order("reconnect"), reconnect("ann"), emit(1), got([1])]],
-  ["forbidden", "an offline socket outlives reconnect", ["0.1.5", "0.1.6"], [event("disconnect"), order("reconnect"), connect("ann"), emit(1), got([1])]],
+  ["forbidden", "a socket outlives reconnect", FROM_0_1_5, [order("reconnect"), reconnect("ann"), emit(1), got([1])]],
+  ["forbidden", "an offline socket outlives reconnect", FROM_0_1_5, [event("disconnect"), order("reconnect"), connect("ann"), emit(1), got([1])]],
   ["unrecovered", "reconnect ends a socket that loses no room", [false, "0.1.2", "0.1.3"], [order("reconnect"), reconnect("new")]],
   ["unrecovered", "reconnect ends a socket that loses a room", ["0.1.2", "0.1.3"], [order("join", "guests"), order("reconnect"), reconnect("new")]],
-  ["refused", "a page gets 503 while a node fails", [false, "0.1.2", "0.1.5", "0.1.6"], [trouble("node"), call("page", { port: "w1" }, { error: "503" })]],
-  ["misplaced", "a standby makes the page", [false, "0.1.3", "0.1.5", "0.1.6"], [calm, ask("echo", {}, { worker: "a" }), call("page", { port: "w1" }, { worker: "b" })]],
+  ["refused", "a page gets 503 while a node fails", [false, "0.1.2", ...FROM_0_1_5], [trouble("node"), call("page", { port: "w1" }, { error: "503" })]],
+  ["misplaced", "a standby makes the page", [false, "0.1.3", ...FROM_0_1_5], [calm, ask("echo", {}, { worker: "a" }), call("page", { port: "w1" }, { worker: "b" })]],
 ];
 
 for (const [rule, name, versions, history] of VERSIONED) {

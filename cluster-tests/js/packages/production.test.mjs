@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { describe, test } from "node:test";
+import { isDeepStrictEqual } from "node:util";
 import { obstacle, openShell, path } from "./computer.mjs";
 
 const page = (name) => readFileSync(path(`../../../docs/${name}.md`), "utf8");
@@ -23,7 +24,9 @@ const status = async ({ paste }) => JSON.parse(await paste("ssh root@10.0.0.1 fl
 /** Runs a loop of the guide, which hides the failure of `install`. */
 async function runLoop({ paste }, loop, lastLines = ["is ready", "is ready", "is ready"]) {
   const output = await paste(`{ ${loop} } 2>&1`);
-  assert.deepEqual(output.match(/(?<=^install: 10\.0\.0\.\d )is (ready|set up)/gm), lastLines, output);
+  const found = output.match(/(?<=^install: 10\.0\.0\.\d )is (ready|set up)/gm);
+  const logs = onAll("ssh root@$N 'tail -n 25 /run/flotilla*.log; flotilla status' 2>&1 || true");
+  assert.deepEqual(found, lastLines, isDeepStrictEqual(found, lastLines) ? undefined : output + (await paste(logs)));
 }
 
 async function installFirst(shell) {
