@@ -148,7 +148,7 @@ class Dispatcher {
     this.worker = worker;
     this.url = url;
     this.questions = worker.questions;
-    const { name, application, keepsAdapter } = worker.options;
+    const { name, application, keepsAdapter, handover } = worker.options;
     const allow_request = worker.engine.checksHandshakes;
     const namespaces = (this.#namespaces = namespacesOf(worker.server));
     const abilities = {
@@ -158,6 +158,7 @@ class Dispatcher {
       sockets_parts: true,
       moves: true,
       kept_adapter: keepsAdapter,
+      reconnects: handover === "reconnect",
     };
     this.#hello = {
       version: 1,

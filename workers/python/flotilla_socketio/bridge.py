@@ -106,6 +106,7 @@ class Bridge:
         self.compatibility = Compatibility()
         self._link_reports = LinkReports(log)
         self.reconnects = reconnects_at_handover()
+        self.nodes.extras["reconnects"] = self.reconnects
         self.session_keys = session_keys()
         self.registry = Registry(server)
         # Each connection begins with a copy.
