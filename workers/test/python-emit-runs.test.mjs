@@ -1,35 +1,40 @@
-// The second overdue emit of a run lets the client's next event pass. A busy machine alone must not cause that.
+// An emit can suspend its asyncio handler. The client's next event must overtake only a stream.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { test } from "node:test";
-import { path } from "./lib/cluster.mjs";
+import { Cluster, path } from "./lib/cluster.mjs";
+import { connectFrame } from "./lib/scripted-server.mjs";
+import { scriptedNode } from "./lib/scripted.mjs";
 
-const SCRIPT = `
-import asyncio, logging, sys
-from unittest.mock import patch
-from flotilla_worker import emit_runs
-from flotilla_worker.emit_runs import EmitRuns, ThreadUsage
-
-async def main():
-    runs = EmitRuns(logging.getLogger())
-    runs.note_loop()
-    usages = [ThreadUsage(), ThreadUsage(*map(float, sys.argv[1:]))]
-    with patch("time.monotonic", side_effect=[0, 1]), patch.object(emit_runs, "thread_usage", side_effect=usages):
-        runs.resume(1)
-        print(runs.note_emit(), runs.overdue_emits)
-
-asyncio.run(main())`;
-
-for (const [cause, { cpu = 0, waits = 0, preemptions = 1 }, expected] of [
-  ["a preemption", {}, "False 1"],
-  ["a blocking call", { waits: 1 }, "True 2"],
-  ["computing", { cpu: 0.01 }, "True 2"],
-  ["an unknown cause", { preemptions: 0 }, "True 2"],
-]) {
-  test(`after ${cause}, a further late emit is overdue: ${expected}`, () => {
-    const options = { env: { PYTHONPATH: path("python") }, encoding: "utf8" };
-    const words = ["-B", "-c", SCRIPT, ...[cpu, waits, preemptions].map(String)];
-    assert.equal(execFileSync(path(".venv/bin/python"), words, options).trim(), expected);
-  });
+/** Resolves to a function that sends `emits` and `stop` together, and returns the result of `emits`. */
+async function start(t, compatibility) {
+  const cluster = new Cluster();
+  const node = await scriptedNode(t);
+  t.after(() => cluster.stop());
+  cluster.spawn(path("test/apps/paused_emits.py"), [node]);
+  const link = await node.link({ compatibility, max_message_bytes: 1_000_000 }, connectFrame(1));
+  await link.take("accept");
+  return async (count, causes) => {
+    link.send(["event", 1, ["emits", count, causes], 0, 1], ["event", 1, ["stop"], 0, 2]);
+    const acks = [await link.take("ack"), await link.take("ack")];
+    return acks.find((ack) => ack[4] === 1)[2][0];
+  };
 }
+
+test("with 0.1.7", async (t) => {
+  const emitsBeforeStop = await start(t, "0.1.7");
+  for (const causes of [["late"], ["full"], ["late", "full"], ["late", "join"]]) {
+    await t.test(`no event overtakes a handler with four emits: ${causes}`, async () => {
+      assert.equal(await emitsBeforeStop(4, causes), 4);
+    });
+    await t.test(`a later event stops a stream: ${causes}`, async () => {
+      assert.ok((await emitsBeforeStop(10, causes)) < 10);
+    });
+  }
+});
+
+test("with 0.1.6, a later event stops a slow stream at its second pause, and at a full outbox", async (t) => {
+  const emitsBeforeStop = await start(t, "0.1.6");
+  assert.equal(await emitsBeforeStop(10, ["late"]), 2);
+  assert.equal(await emitsBeforeStop(10, ["full"]), 0);
+});

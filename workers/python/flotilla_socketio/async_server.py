@@ -54,7 +54,8 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             self._uplink = Uplink(lambda *link: bridge.link(*link))
             self._proxy = AsyncProxy(self.eio)
             self.eio.handle_request = self._pass_on
-            bridge = self._join_cluster(Tasks(self._uplink, self._runs), options)
+            self._job_runner = Tasks(self._uplink, self._runs)
+            bridge = self._join_cluster(self._job_runner, options)
 
     @property
     def _is_serving(self) -> bool:
@@ -108,6 +109,10 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             await self._uplink.serve(bridge.nodes)
         except ConfigurationError as error:
             process.fail(error)
+        except Exception:
+            # Nothing awaits this task before the shutdown, so asyncio would not report the error.
+            log.exception("this process takes no more clients, because its link has failed unexpectedly")
+            raise
         finally:
             bridge.note_stop()
             launch.note_stop()
@@ -187,7 +192,15 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             await super().emit(event, data, to=sids, namespace=namespace, callback=callback)
 
     async def _pace(self, bridge: Bridge) -> None:
-        # A loop that only emits must let the link run.
+        """A loop that only emits must let the link run."""
+        is_serving = bridge.is_linked and not bridge.has_ended
+        if is_serving and self._runs.note_emit():
+            await self._suspend(bridge)
+        if not is_serving or bridge.is_full:
+            with self._job_runner.pausing(bridge.compatibility, is_overdue=False):
+                await self._wait_for_link(bridge)
+
+    async def _wait_for_link(self, bridge: Bridge) -> None:
         if not bridge.is_linked:
             await asyncio.sleep(0)
         elif bridge.has_ended:
@@ -196,8 +209,6 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             await asyncio.sleep(0)
             while self._uplink.has_unsent and time.monotonic() < deadline:  # noqa: ASYNC110
                 await asyncio.sleep(EMIT_PAUSE)
-        elif self._runs.note_emit():
-            await self._suspend(bridge)
         while bridge.is_full:  # noqa: ASYNC110
             await asyncio.sleep(EMIT_PAUSE)
 
@@ -205,9 +216,11 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         if not bridge.compatibility.has("emit_suspends"):
             return self._runs.warn(SUSPEND_ADVICE)
         overdue_emits = self._runs.overdue_emits
-        # A pause of the process can make one emit of any handler overdue. That must not reorder its client's events.
-        wait = bridge.runner.wait if overdue_emits == 1 else bridge.runner.wait_alone
-        await wait(Future(), EMIT_PAUSE)
+        with self._job_runner.pausing(bridge.compatibility, is_overdue=True):
+            await self._job_runner.wait_alone(Future(), EMIT_PAUSE)
+            if bridge.compatibility.has("emits_keep_order"):
+                # A full outbox must not cost this emit a second pause.
+                await self._wait_for_link(bridge)
         self._runs.resume(overdue_emits)
 
     async def drain(self, sid: str, namespace: str | None = None, *, timeout: float | None = None) -> bool:  # noqa: ASYNC109

@@ -37,6 +37,7 @@ BEHAVIOURS = {
     # If the path of the `ASGIApp` is unknown, handshakes pass the HTTP middleware at the nodes' `engine.path`.
     "middleware_at_engine_path": "0.1.6",
     "drain_ends_socket_emits": "0.1.7",
+    "emits_keep_order": "0.1.7",
     "first_link_printed": "0.1.7",
     "original_forwarding_headers": "0.1.7",
     "thread_for_each_event": "0.1.7",

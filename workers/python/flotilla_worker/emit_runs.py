@@ -5,13 +5,8 @@ The link runs in the same event loop. So these emits stay in the worker, and the
 
 import asyncio
 import logging
-import sys
 import threading
 import time
-from typing import NamedTuple
-
-if sys.platform == "linux":
-    import resource
 
 # An emit is overdue if the task has blocked the loop for so many seconds since an earlier emit.
 OVERDUE_SECONDS = 0.01
@@ -22,23 +17,6 @@ BLOCKED = (
     "a handler keeps emitting without a suspension, as over a synchronous iterator. Its emits and all other clients "
     "wait until it ends. %s"
 )
-
-
-class ThreadUsage(NamedTuple):
-    cpu_seconds: float = 0.0
-    waits: int = 0
-    preemptions: int = 0
-
-    def was_only_preempted_since(self, earlier: "ThreadUsage") -> bool:
-        has_worked = self.waits > earlier.waits or self.cpu_seconds - earlier.cpu_seconds >= OVERDUE_SECONDS / 2
-        return self.preemptions > earlier.preemptions and not has_worked
-
-
-def thread_usage() -> ThreadUsage:
-    if sys.platform != "linux":
-        return ThreadUsage()
-    usage = resource.getrusage(resource.RUSAGE_THREAD)
-    return ThreadUsage(time.thread_time(), usage.ru_nvcsw, usage.ru_nivcsw)
 
 
 class EmitRuns:
@@ -53,7 +31,6 @@ class EmitRuns:
         self._task: object = None
         self._began = 0.0
         self._overdue_at = 0.0
-        self._usage_when_overdue = ThreadUsage()
         self._has_warned = False
 
     def note_loop(self) -> None:
@@ -79,11 +56,6 @@ class EmitRuns:
         if now < self._overdue_at:
             return False
         self._overdue_at = now + OVERDUE_SECONDS
-        usage = thread_usage()
-        # On a busy machine, a short handler would otherwise suspend, and the client's next event would overtake it.
-        if self.overdue_emits and usage.was_only_preempted_since(self._usage_when_overdue):
-            return False
-        self._usage_when_overdue = usage
         self.overdue_emits += 1
         return True
 
@@ -97,7 +69,6 @@ class EmitRuns:
         """Continues a run after an overdue emit has suspended, so that the next slow emit is overdue, too."""
         self.note_emit()
         self.overdue_emits = overdue_emits
-        self._usage_when_overdue = thread_usage()
 
     def warn(self, advice: str) -> None:
         """Called for an overdue emit that cannot suspend."""
