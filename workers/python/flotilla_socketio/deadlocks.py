@@ -1,13 +1,13 @@
 """Logs a deadlock of greenlets: one waits for a join under a lock, and another blocks their thread on that lock."""
 
 import contextlib
-import sys
 import traceback
 from collections.abc import Iterator
 from types import FrameType
 
 from . import patching
 from .settings import log
+from .stacks import stacks_by_thread
 
 SECONDS = 5
 STACK_LINES = 12
@@ -44,7 +44,8 @@ class DeadlockWatch:
             ticks = self.ticks
             patching.sleep(1)
             waiting = self._waiting[:1]
-            running = sys._current_frames().get(self._thread or 0)
+            stack = stacks_by_thread().get(self._thread or 0) if waiting else None
+            running = stack[0] if stack else None
             is_idle = not running or running.f_globals.get("__name__", "").startswith(("gevent.hub", "eventlet.hubs"))
             still_seconds = still_seconds + 1 if waiting and not is_idle and ticks == self.ticks else 0
         frames = (*waiting, running)

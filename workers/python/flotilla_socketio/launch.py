@@ -150,17 +150,9 @@ class Launch:
         explain_at, seen = time.monotonic() + PATIENCE, set[object]()
         while not self._is_done:
             patching.sleep(LATE_INTERVAL if explain_at == float("inf") else EARLY_INTERVAL)
-            # A module can open a port of its own before it has registered its handlers.
-            if process.servers and not web_servers.is_importing():
-                for listener in listeners.polled_listeners():
-                    # A server that a request has created can get its handlers later.
-                    if (
-                        listener.address not in self._others
-                        and (state := (listener, process.has_handlers())) not in seen
-                    ):
-                        seen.add(state)
-                        self._choose(listener, web_servers.of_process())
-                if explain_at == float("inf") and self._is_forced():
+            if process.servers:
+                self._look_at_native_ports(seen)
+                if explain_at == float("inf") and self._is_forced() and not web_servers.is_importing():
                     self._reason, explain_at = "FLOTILLA_ROLE is worker", time.monotonic() + PATIENCE
             if process.servers and self._reason:
                 self._start_from_outside()
@@ -172,6 +164,19 @@ class Launch:
         for server in process.servers:
             if server.bridge.is_started and not server.has_run and server.async_mode != "threading":
                 log.warning("%s", NO_GREENLETS.format(server.async_mode))
+
+    def _look_at_native_ports(self, seen: set[object]) -> None:
+        """Inspects other threads only for a port that no hook has reported."""
+        for listener in listeners.polled_listeners():
+            # A server that a request has created can get its handlers later.
+            state = (listener, process.has_handlers())
+            if listener == self._listener or listener.address in self._others or state in seen:
+                continue
+            # A module can open a port of its own before it has registered its handlers.
+            if web_servers.is_importing():
+                return
+            seen.add(state)
+            self._choose(listener, web_servers.of_process())
 
     def _is_forced(self) -> bool:
         """A script with neither handlers nor a port is still loading, and would admit clients without a login."""

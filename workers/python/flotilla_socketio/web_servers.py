@@ -19,6 +19,7 @@ import engineio  # type: ignore[import-untyped]
 from flotilla_worker.compatibility import Compatibility
 
 from . import process
+from .stacks import all_frames, callers
 
 # Clients connect to the nodes, so an application need not serve Socket.IO's path. Under the first group of web
 # servers, handlers are enough. Under the second, the application must also use the Socket.IO server.
@@ -59,14 +60,16 @@ def of_caller(owner: object) -> str | None:
 
 def of_process() -> str | None:
     """Names a web server that waits in native code, where no hook sees it."""
-    frames = [frame for top in sys._current_frames().values() for frame in callers(top)]
     for name in ("uwsgi", "mod_wsgi", "meinheld", "pyruvate"):  # These have no frames.
         if name in sys.modules and (
             not needs_path() or process.has_handlers() or any(map(serves_path, gc.get_objects()))
         ):
             return name
+    # `gc.get_objects` comes last: its references make a `tuple(iterator)` fail that another thread is running.
+    if known := known_among(all_frames()):
+        return known
     found = (item for item in gc.get_objects() if type(item).__module__ in IN_ANY_LOOP and holds_path([item], False))
-    return known_among(frames) or next((type(item).__module__ for item in found), None)
+    return next((type(item).__module__ for item in found), None)
 
 
 def known_among(frames: list[FrameType]) -> str | None:
@@ -82,14 +85,7 @@ def known_among(frames: list[FrameType]) -> str | None:
 
 def is_importing() -> bool:
     """Whether any thread is in the middle of a module, apart from the main script."""
-    frames = (frame for top in sys._current_frames().values() for frame in callers(top))
-    return any(frame.f_code.co_name == "<module>" and module_of(frame) != "__main__" for frame in frames)
-
-
-def callers(frame: FrameType | None) -> Iterator[FrameType]:
-    while frame:
-        yield frame
-        frame = frame.f_back
+    return any(frame.f_code.co_name == "<module>" and module_of(frame) != "__main__" for frame in all_frames())
 
 
 def module_of(frame: FrameType) -> str:
