@@ -4,10 +4,11 @@
 const { inspect } = require("node:util");
 const { version } = require("../package.json");
 const { selectBehaviours } = require("./compatibility");
+const { Connect } = require("./connect-frame");
 const { CutHandlers } = require("./cut-handlers");
 const { reportDropped } = require("./dropped-events");
 const { Connection } = require("./engine");
-const { SocketHandle, Stage, originOf } = require("./handle");
+const { SocketHandle } = require("./handle");
 const { Cause, Origin, Phase, end } = require("./life-cycle");
 const { Link } = require("./link");
 const { findArrival } = require("./move");
@@ -201,13 +202,24 @@ class Dispatcher {
   /** @param {any[]} frame */
   receive(frame) {
     if (this.objection) return;
+    if (frame[0] === "connect") return this.#receiveConnect(new Connect(frame));
     const connection = this.#connectionOf(frame);
     if (!connection?.heldFrames?.isHolding) return this.#handle(frame, connection);
-    if (frame[0] === "connect") this.#heldSockets.set(frame[1], connection);
     connection.heldFrames.add(() => {
-      if (frame[0] === "connect") this.#heldSockets.delete(frame[1]);
       this.link.step += 1;
       this.#handle(frame, connection);
+    });
+  }
+
+  /** @param {Connect} connect */
+  #receiveConnect(connect) {
+    const connection = this.#connections.get(connect.connectionNumber);
+    if (!connection?.heldFrames?.isHolding) return this.#connect(connect);
+    this.#heldSockets.set(connect.number, connection);
+    connection.heldFrames.add(() => {
+      this.#heldSockets.delete(connect.number);
+      this.link.step += 1;
+      this.#connect(connect);
     });
   }
 
@@ -217,7 +229,7 @@ class Dispatcher {
    */
   isUrgent(frame) {
     const [kind, , args] = frame;
-    if (kind === "connect") return this.#mustReconnect(frame);
+    if (kind === "connect") return this.#mustReconnect(new Connect(frame));
     return kind === "move" || kind === "stopping" || (kind === "server_event" && args[0] === ACTIVE_EVENT);
   }
 
@@ -243,8 +255,7 @@ class Dispatcher {
    * @param {any[]} frame
    * @returns {Connection | undefined} the connection in whose order the frame must be handled
    */
-  #connectionOf([kind, number, c]) {
-    if (kind === "connect") return this.#connections.get(c);
+  #connectionOf([kind, number]) {
     if (kind === "closed" || kind === "upgraded") return this.#connections.get(number);
     if (!SOCKET_FRAMES[kind]) return undefined;
     const handle = this.handles.get(number);
@@ -345,7 +356,6 @@ class Dispatcher {
       });
     },
     namespace: (frame) => this.#checkNamespace(frame),
-    connect: (frame) => this.#connect(frame),
     upgraded: ([, c, transport]) => this.#connections.get(c)?.upgrade(transport),
     closed: ([, c, reason]) => this.#endConnection(c, reason),
     answer: ([, ask, args]) => this.questions.answer(ask, args),
@@ -392,23 +402,24 @@ class Dispatcher {
 
   /**
    * With a kept adapter, a connected socket has missed the packets of old servers while it had no worker.
-   * @param {any[]} frame
+   * @param {Connect} connect
    */
-  #mustReconnect(frame) {
+  #mustReconnect({ origin, recovered }) {
     const { handover, keepsAdapter } = this.worker.options;
-    if (handover !== "reconnect" || frame[5] === Stage.NEW) return false;
-    return frame[5] === Stage.RECOVERED ? originOf(frame) !== Origin.RECOVERED : keepsAdapter;
+    if (handover !== "reconnect" || origin === Origin.NEW) return false;
+    return recovered ? origin !== Origin.RECOVERED : keepsAdapter;
   }
 
-  /** @param {any[]} frame */
-  #connect(frame) {
-    const [, , c, , , stage, auth, details] = frame;
-    const mustReconnect = this.#mustReconnect(frame);
+  /** @param {Connect} connect */
+  #connect(connect) {
+    const { connectionNumber: c, connection: details, origin, auth } = connect;
+    this.noteRunning(this.#connections.get(c));
+    const mustReconnect = this.#mustReconnect(connect);
     const { engine, options } = this.worker;
     const reconnects = options.handover === "reconnect";
     // Without a verdict, a new connection waits for the release, and then goes to the next worker.
     if (reconnects && this.stoppedAt !== 0 && !this.#connections.has(c)) return;
-    const isNew = stage === Stage.NEW || originOf(frame) === Origin.RECOVERED;
+    const isNew = origin === Origin.NEW || origin === Origin.RECOVERED;
     const connection = this.#connections.get(c) ?? new Connection(engine, this, c, details, isNew);
     this.#connections.set(c, connection);
     this.noteRunning(connection);
@@ -416,8 +427,8 @@ class Dispatcher {
       this.#isChosen = true;
       this.worker.noteRole();
     }
-    const handle = new SocketHandle(this, connection, frame);
-    if (mustReconnect || (connection.readyState !== "open" && stage !== Stage.NEW)) handle.reconnect();
+    const handle = new SocketHandle(this, connection, connect);
+    if (mustReconnect || (connection.readyState !== "open" && origin !== Origin.NEW)) handle.reconnect();
     else connection.connect(handle, { ...auth });
   }
 

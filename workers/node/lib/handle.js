@@ -9,13 +9,10 @@ const { PacketType } = require("./engine");
 const { Cause, Origin, Phase, dropsLateEmit, end, enter, gate } = require("./life-cycle");
 const { encode, payloadBytes } = require("./payload");
 const { PendingAcks } = require("./pending-acks");
-const { NOTES_KEY, SavedData, takeNotes } = require("./saved-data");
+const { SavedData, takeNotes } = require("./saved-data");
 const { SessionCopy } = require("./session-copy");
 const { applyChanges } = require("./session-values");
 const { atMost } = require("./timers");
-
-/** The stages of the frame `connect`. */
-const Stage = { NEW: 0, CONNECTED: 1, RECOVERED: 2 };
 
 /** @typedef {{ volatile?: boolean, compress?: boolean, direct?: boolean, timeout?: number }} Flags */
 
@@ -34,15 +31,6 @@ const flagBits = ({ volatile, compress, direct }, features) =>
 
 /** The flag of `send` for an emit of the middleware at a recovery. It also reaches a client that is then refused. */
 const FROM_CHECK = 32;
-
-/** @param {any[]} frame `connect` */
-function originOf([, , , , , stage, auth, connection, , data, , more]) {
-  if (stage !== Stage.RECOVERED) return stage === Stage.NEW ? Origin.NEW : Origin.UNSERVED;
-  // The node uses one stage for a recovery and for a handover.
-  const notes = data?.[NOTES_KEY];
-  if (more?.check || (auth?.pid && notes?.connection !== connection.id)) return Origin.RECOVERED;
-  return notes?.isConnecting ? Origin.UNSERVED : Origin.TAKEN_OVER;
-}
 
 class SocketHandle {
   /** @type {any} the application's socket, whose private methods have no types */
@@ -75,13 +63,12 @@ class SocketHandle {
   /**
    * @param {import("./dispatcher").Dispatcher} dispatcher
    * @param {import("./engine").Connection} connection
-   * @param {any[]} frame `connect`
+   * @param {import("./connect-frame").Connect} connect
    */
-  constructor(dispatcher, connection, frame) {
-    const [, number, , id, namespace, stage, auth, , rooms, data, session, more] = frame;
-    /** @type {"optional" | "required" | null | undefined} set if the node waits for `admit` at a recovery */
-    this.check = more?.check;
-    this.origin = originOf(frame);
+  constructor(dispatcher, connection, connect) {
+    const { number, id, namespace, auth, rooms, data, session } = connect;
+    this.check = connect.check;
+    this.origin = connect.origin;
     this.phase = this.origin === Origin.NEW || this.check ? Phase.ADMITTING : Phase.RESUMING;
     this.dispatcher = dispatcher;
     this.worker = dispatcher.worker;
@@ -90,9 +77,9 @@ class SocketHandle {
     this.number = number;
     this.id = id;
     this.namespace = namespace;
-    this.recovered = stage === Stage.RECOVERED;
+    this.recovered = connect.recovered;
     this.initialRooms = rooms;
-    this.session = new SessionCopy(session ?? {});
+    this.session = new SessionCopy(session);
     this.#data = data ?? {};
     const notes = takeNotes(data);
     this.#savedData = new SavedData(this.#data, dispatcher.maxDataBytes);
@@ -423,4 +410,4 @@ class SocketHandle {
   }
 }
 
-module.exports = { SocketHandle, Stage, flagBits, originOf, wholeMilliseconds };
+module.exports = { SocketHandle, flagBits, wholeMilliseconds };

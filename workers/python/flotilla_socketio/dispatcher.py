@@ -10,6 +10,7 @@ from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: 
 
 from flotilla_worker.auth import is_for_application, visible_auth
 from flotilla_worker.codec import arguments, decode
+from flotilla_worker.connect_frame import Connect
 from flotilla_worker.drains import Drains
 from flotilla_worker.failures import advice, is_temporary_status, should_retry
 from flotilla_worker.life import CONNECTING, HANDOVER, LOST, SERVED, Cause, Origin, Phase
@@ -127,13 +128,12 @@ class Dispatcher:
                 local = set(connections)
                 for socket in [*self._sockets.values()]:
                     socket.connection["remote"] = socket.connection_number not in local
-            case ["connect", _, connection, *_]:
+            case ["connect", *_]:
                 self._bridge.nodes.namespaces.report()
                 self._is_chosen = True
                 self._bridge.emits.note_role(True)
-                keys = self._bridge.session_keys if self.has_sessions else frozenset()
                 with self._registry.lock:
-                    self._add(Socket(self.outbox, frame, keys, self._connections.get(connection, []), self._is_placed))
+                    self._add(Connect.read(frame))
             case ["lease", _, is_active, *_]:
                 self._is_chosen = is_active is True
                 self._bridge.emits.note_role(self._is_chosen)
@@ -188,7 +188,7 @@ class Dispatcher:
                 with self._registry.lock:
                     socket.release_held()
                     if socket.phase is Phase.ACCEPTED:
-                        socket.phase = Phase.OPEN
+                        socket.open()
                     if socket.can_recover:
                         self.touched.add(socket)
                 if self._server.always_connect:
@@ -237,12 +237,15 @@ class Dispatcher:
         socket = self._sockets.get(number)
         return socket is not None and not socket.connection["remote"]
 
-    def look_ahead(self, connect: Frame) -> None:
+    def look_ahead(self, frame: Frame) -> None:
         """The client of a lost worker must reconnect, and every event that it sends until then is lost."""
-        if self.reconnects and origin_of(connect) is Origin.TAKEN_OVER:
-            self.outbox.send("close", connect[2])
+        if self.reconnects and origin_of(connect := Connect.read(frame)) is Origin.TAKEN_OVER:
+            self.outbox.send("close", connect.connection_number)
 
-    def _add(self, socket: Socket) -> None:
+    def _add(self, connect: Connect) -> None:
+        keys = self._bridge.session_keys if self.has_sessions else frozenset()
+        siblings = self._connections.get(connect.connection_number, [])
+        socket = Socket(self.outbox, connect, keys, siblings, self._is_placed)
         # With a kept queue, a connected socket has missed the packets of old servers while it had no worker.
         has_gap = self._bridge.kept and socket.origin is Origin.UNSERVED
         if has_gap or (socket.origin is Origin.TAKEN_OVER and self.reconnects):
@@ -261,7 +264,7 @@ class Dispatcher:
         self._sockets[socket.number] = socket
         self._connections.setdefault(socket.connection_number, socket.siblings).append(socket)
         if socket.is_checked:
-            self.checks.begin(socket.number, socket.login)
+            self.checks.begin(socket.number, connect.holds_emits)
         self._submit(socket, self._admit, socket)
 
     def _forget(self, socket: Socket) -> None:
@@ -302,15 +305,15 @@ class Dispatcher:
             if socket.cause in (Cause.REFUSED, *LOST):
                 # The next worker runs `connect` again, so nothing of this run is sent.
                 socket.held.clear()
-                socket.phase = Phase.OPEN if socket.last_handler and not refusal else Phase.ENDED
+                socket.note_late_verdict(is_admitted=not refusal)
                 return self._registry.remove(socket) if refusal else None
             if refusal:
                 self.refuse(socket, refusal, should_return)
-                socket.phase = Phase.ENDED
+                socket.finish()
                 return
             needs_verdict = not socket.has_verdict
             socket.restore_sessions()
-            socket.phase = Phase.ACCEPTED if socket.phase is Phase.ADMITTING else Phase.OPEN
+            socket.admit()
             socket.share_session()
             self.touch(socket)
             if socket.number in self.checks.open:
@@ -349,7 +352,7 @@ class Dispatcher:
             if self._server.always_connect:
                 self.checks.end(socket.number, is_admitted=True)
                 if socket.phase is Phase.ADMITTING:
-                    socket.phase = Phase.RESUMING
+                    socket.accept_early()
                     socket.send("accept")
                     return False
             self._registry.add(socket)
@@ -438,11 +441,11 @@ class Dispatcher:
                 return False
             is_connecting = socket.phase in CONNECTING
             if is_connecting and cause in LOST and self._registry.get(socket.sid, socket.namespace) is not socket:
-                socket.phase = Phase.ENDED  # Its `connect` handler has not begun.
+                socket.finish()  # Its `connect` handler has not begun.
             elif socket.last_handler or (not is_connecting and self.awaits_rooms()):
                 return True
             elif not is_connecting:
-                socket.phase = Phase.ENDED
+                socket.finish()
             self._registry.remove(socket)
             return False
 
@@ -453,11 +456,8 @@ class Dispatcher:
     async def run_last_handler(self, socket: Socket, reason: str) -> None:
         """Does so once. The socket keeps its rooms and its session until the handler ends."""
         with self._registry.lock:
-            if socket.phase in CONNECTING:
-                socket.phase = Phase.ENDED  # With `always_connect`, `connect` still waited for the frame `connected`.
-            if socket.phase not in SERVED:
+            if not socket.begin_ending():
                 return
-            socket.phase = Phase.ENDING
             socket.release_held()
         token = current.set(socket)
         try:

@@ -6,11 +6,11 @@ import json
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from flotilla_worker.connect_frame import Connect
 from flotilla_worker.guests import OwnRoom
 from flotilla_worker.life import SERVED, Effect, Fate, Life, Origin, Phase, fate
 from flotilla_worker.outbox import Outbox
-from flotilla_worker.payload import Frame, Payload, to_json
-from flotilla_worker.recovery_checks import details_of
+from flotilla_worker.payload import Payload, to_json
 from flotilla_worker.session import ABSENT, SessionCopy, is_same
 
 from .environ import Environ
@@ -37,19 +37,18 @@ class Held(NamedTuple):
 
 class Socket(Life):
     def __init__(
-        self, outbox: Outbox, frame: Frame, shared_keys: frozenset[str], siblings: list["Socket"], is_placed: bool
+        self, outbox: Outbox, connect: Connect, shared_keys: frozenset[str], siblings: list["Socket"], is_placed: bool
     ) -> None:
         """The cluster gets the `shared_keys` of the session. `siblings` has the sockets of the connection."""
-        _, number, connection_number, sid, namespace, _, auth, connection, rooms, data, *rest = frame
         self.outbox = outbox
-        self.number: int = number
-        self.connection_number: int = connection_number
-        self.sid: str = sid
-        self.namespace: str = namespace
-        self.auth: Any = auth
-        self.connection: dict[str, Any] = connection
-        self.eio_sid: str = connection["id"]
-        self.first_rooms: list[str] = rooms
+        self.number: int = connect.number
+        self.connection_number: int = connect.connection_number
+        self.sid: str = connect.sid
+        self.namespace: str = connect.namespace
+        self.auth: Any = connect.auth
+        self.connection: dict[str, Any] = connect.connection
+        self.eio_sid: str = connect.connection["id"]
+        self.first_rooms: list[str] = connect.rooms
         # The application's own object for each name of a room: `7` for "7".
         self.rooms: dict[str, object] = {}
         self.environ: Environ = {}
@@ -57,11 +56,11 @@ class Socket(Life):
         # The context variables of the connection. `Dispatcher` sets them.
         self.context = contextvars.Context()
         # Sockets of a connection with equal tags have one session in the cluster. A token has a session of its own.
-        token = auth.get("token") if isinstance(auth, dict) else None
-        values = rest[0] if rest else {}
-        self._session_tag: object = details_of(frame).get("session", token)
+        token = self.auth.get("token") if isinstance(self.auth, dict) else None
+        values = connect.session
+        self._session_tag: object = connect.session_tag if connect.has_session_tag else token
         sharers = [other for other in siblings if other._session_tag == self._session_tag]
-        if token is not None and "session" not in details_of(frame):
+        if token is not None and not connect.has_session_tag:
             # Released nodes send no tag, and may ignore the same token in one of the namespaces.
             sharers = [other for other in sharers if is_same(other.shared.values, values)]
         self.shared: SessionCopy = sharers[0].shared if sharers else SessionCopy(values)
@@ -69,16 +68,15 @@ class Socket(Life):
         # The shared keys that this socket has set. Other keys have come from a token, a call or another namespace.
         self._own_keys: set[str] = set()
         self.session: Session = copy.deepcopy(self.shared.values)
-        self._data: Session = data or {}
+        self._data: Session = connect.data
         self._saved_data = to_json(self._data)
         self._keys_at_connect = self._flask_keys_at_connect = frozenset[str]()
-        self.can_recover = isinstance(auth, dict) and "pid" in auth
-        self.login = details_of(frame)
-        self.is_checked = bool(self.login.get("check"))
-        super().__init__(origin_of(frame), is_placed)
+        self.can_recover = can_recover(connect)
+        self.is_checked = bool(connect.check)
+        super().__init__(origin_of(connect), is_placed)
         # The emits of the `connect` handler, until the socket can receive them.
         self.held: list[Held] = []
-        self.own_room = OwnRoom(outbox, number, namespace, sid)
+        self.own_room = OwnRoom(outbox, connect.number, connect.namespace, connect.sid)
         # One item for each running handler of an event. Threads can share a list, but not a counter.
         self.running_handlers: list[str] = []
 
@@ -215,13 +213,17 @@ class Socket(Life):
             self.outbox.write(Payload(f'["data",{self.number},{text}]'))
 
 
-def origin_of(connect: Frame) -> Origin:
+def can_recover(connect: Connect) -> bool:
+    return isinstance(connect.auth, dict) and "pid" in connect.auth
+
+
+def origin_of(connect: Connect) -> Origin:
     """A socket comes in the same stage from another worker, and from a client that has recovered it."""
-    stage, auth, connection, _, data = connect[5:10]
-    has_reconnected = isinstance(auth, dict) and "pid" in auth and (data or {}).get(LAST_CONNECTION) != connection["id"]
-    if Origin(stage) is Origin.RECOVERED and not has_reconnected and not details_of(connect).get("check"):
+    origin = Origin(connect.stage)
+    has_reconnected = can_recover(connect) and connect.data.get(LAST_CONNECTION) != connect.connection["id"]
+    if origin is Origin.RECOVERED and not has_reconnected and not connect.check:
         return Origin.TAKEN_OVER
-    return Origin(stage)
+    return origin
 
 
 def as_json(key: str, session: Session) -> object:

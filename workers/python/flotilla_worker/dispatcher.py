@@ -7,6 +7,7 @@ from typing import Any
 from .auth import visible_auth
 from .compatibility import Compatibility
 from .confirmations import Confirmations
+from .connect_frame import Connect
 from .failures import advice, should_retry
 from .life import HANDOVER, Cause, Origin, Phase
 from .link_core import Node
@@ -17,7 +18,6 @@ from .outbox import Outbox
 from .payload import JSON_ERRORS, Frame, encode_args, socket_frame
 from .presence import Batch, Presence
 from .questions import Questions
-from .recovery_checks import details_of
 from .refusals import NodeWarning, send_refusal
 from .session import has_sessions
 from .settings import log
@@ -112,18 +112,8 @@ class Dispatcher:
                 self._others.receive(frame, self.outbox)
             case ["server_event", *_]:
                 self._others.receive(frame, self.outbox)
-            case ["connect", number, *_]:
-                self._emits.note_role(True)
-                confirmations = self._confirmations if self.compatibility.has("awaited_rooms") else None
-                socket = Socket(self.outbox, self.questions, frame, self.has_sessions, confirmations, self.parts)
-                socket.auth = visible_auth(socket.auth, self.compatibility)
-                self._sockets[number] = socket
-                if details_of(frame).get("check"):
-                    self.parts.checks.begin(number, details_of(frame))
-                # An older `connect` skips recovered sockets for handovers, and must not skip a required check.
-                if details_of(frame).get("check") == "required":
-                    socket.recovered = self.compatibility.has("check_sees_recovered")
-                self._spawn(self._admit(socket))
+            case ["connect", *_]:
+                self._add(Connect.read(frame))
             case ["namespace", question, name, *_]:
                 self.outbox.send("verdict", question, None if name in self._handlers else "Invalid namespace")
             case ["presence", question, events, *_]:
@@ -148,6 +138,19 @@ class Dispatcher:
                 for socket in refusal.unset_sessions(self._sockets):
                     socket.session_copy.forget_writes()
 
+    def _add(self, connect: Connect) -> None:
+        self._emits.note_role(True)
+        confirmations = self._confirmations if self.compatibility.has("awaited_rooms") else None
+        socket = Socket(self.outbox, self.questions, connect, self.has_sessions, confirmations, self.parts)
+        socket.auth = visible_auth(socket.auth, self.compatibility)
+        self._sockets[connect.number] = socket
+        if connect.check:
+            self.parts.checks.begin(connect.number, connect.holds_emits)
+        # An older `connect` skips recovered sockets for handovers, and must not skip a required check.
+        if connect.check == "required":
+            socket.recovered = self.compatibility.has("check_sees_recovered")
+        self._spawn(self._admit(socket))
+
     def _receive_for(self, socket: Socket, frame: Frame) -> None:
         match frame:
             case ["event", _, [event, *args], _, ack, *_]:
@@ -161,7 +164,7 @@ class Dispatcher:
                 else:
                     self.events.drop(socket.number, NO_LISTENER, event)
             case ["connected", *_]:
-                socket._life.phase = Phase.OPEN
+                socket._life.open()
                 self._spawn(self._handle(socket, "connection", []))
             case ["disconnected", _, reason, *_]:
                 self._end_socket(socket, Cause.DISCONNECTED, reason)
@@ -220,10 +223,9 @@ class Dispatcher:
             self.save_data()
         self.parts.checks.end(socket.number, is_admitted=True)
         self.outbox.send("accept", socket.number)
-        if socket._life.phase is Phase.ADMITTING:
-            socket._life.phase = Phase.ACCEPTED
-        elif socket._life.phase is Phase.RESUMING:
-            socket._life.phase = Phase.OPEN
+        is_resuming = socket._life.phase is Phase.RESUMING
+        socket._life.admit()
+        if is_resuming:
             await self._handle(socket, "connection", [])
 
     def _turn_away(self, socket: Socket, error: Exception) -> None:
@@ -253,9 +255,11 @@ class Dispatcher:
         if life.end(cause, self.compatibility, is_stopping):
             self._sockets.pop(socket.number, None)
             self.parts.drains.note_end_of_socket(socket.number)
-            life.phase = Phase.ENDING if socket.connected and life.last_handler else Phase.ENDED
-            if life.phase is Phase.ENDING:
+            if socket.connected and life.last_handler:
+                life.begin_ending()
                 self._spawn(self._run_last_handler(socket, reason))
+            else:
+                life.finish()
 
     async def _run_last_handler(self, socket: Socket, reason: str) -> None:
         with socket._life.ending():
@@ -282,7 +286,7 @@ class Dispatcher:
         socket = self._sockets.get(number)
         return socket is not None and not socket.connection["remote"]
 
-    def look_ahead(self, connect: Frame) -> None:
+    def look_ahead(self, frame: Frame) -> None:
         pass
 
     def note_drained(self) -> None:

@@ -49,9 +49,46 @@ class Life:
         self.origin = origin
         # With placement, `disconnect` runs at every handover, because the application's copy of a document is stale.
         self.is_placed = is_placed
-        self.phase = Phase.ADMITTING if origin is Origin.NEW else Phase.RESUMING
+        self._phase = Phase.ADMITTING if origin is Origin.NEW else Phase.RESUMING
         self.cause: Cause | None = None
         self.last_handler: str | None = None
+
+    @property
+    def phase(self) -> Phase:
+        return self._phase
+
+    def admit(self) -> None:
+        """The `connect` handler has let the client in."""
+        if self._phase is Phase.ADMITTING:
+            self._phase = Phase.ACCEPTED
+        elif self._phase is Phase.RESUMING:
+            self._phase = Phase.OPEN
+
+    def accept_early(self) -> None:
+        """With `always_connect`, a new socket gets its verdict before its `connect` handler runs."""
+        self._phase = Phase.RESUMING
+
+    def open(self) -> None:
+        """The node has connected a new socket."""
+        self._phase = Phase.OPEN
+
+    def note_late_verdict(self, is_admitted: bool) -> None:
+        """`connect` has returned for a socket that this worker has given up. Only its last handler may follow."""
+        self._phase = Phase.OPEN if is_admitted and self.last_handler else Phase.ENDED
+
+    def begin_ending(self) -> bool:
+        """Returns whether the caller must run the last handler now, inside `ending`. That is true at most once."""
+        if self._phase in CONNECTING:
+            # With `always_connect`, `connect` still waited for the frame `connected`.
+            self.finish()
+        if self._phase not in SERVED:
+            return False
+        self._phase = Phase.ENDING
+        return True
+
+    def finish(self) -> None:
+        """No further handler starts for this socket."""
+        self._phase = Phase.ENDED
 
     def end(self, cause: Cause, compatibility: Compatibility, is_stopping: bool = False, has_hook: bool = True) -> bool:
         """Chooses the last handler. The phase stays until the earlier handlers have had their turn.
@@ -61,7 +98,7 @@ class Life:
         if self.cause and cause is not Cause.REFUSED:
             return False
         self.cause = cause
-        is_given_up = cause in LOST if self.phase in CONNECTING else cause is Cause.HANDED_OVER and not self.is_placed
+        is_given_up = cause in LOST if self._phase in CONNECTING else cause is Cause.HANDED_OVER and not self.is_placed
         if cause is Cause.REFUSED or (is_given_up and is_stopping):
             self.last_handler = None
         elif not is_given_up or compatibility.has("disconnect_in_surviving_worker"):
@@ -77,41 +114,49 @@ class Life:
             with dropping_effects(self.cause is Cause.HANDED_OVER and not self.is_placed):
                 yield
         finally:
-            self.phase = Phase.ENDED
+            self.finish()
 
     @property
     def holds(self) -> bool:
         """Whether python-socketio's emits wait for the frame `connected`."""
-        return self.phase in NOT_CONNECTED and not (self.cause and not self.last_handler)
+        return self._phase in NOT_CONNECTED and not (self.cause and not self.last_handler)
 
 
 def fate(effect: Effect, caller: Life | None = None, target: Life | None = None) -> Fate:
     """`caller` is the socket whose handler causes the effect. `flotilla_worker` names none, and holds nothing."""
-    is_dropped = drops_effects()
+    is_muted = drops_effects()
+    is_caller_open = not caller or (caller.phase is Phase.OPEN and not caller.cause)
     # Nearly all effects end here.
-    if not (
-        is_dropped or (caller and (caller.cause or caller.phase is not Phase.OPEN)) or (target and target is not caller)
-    ):
+    if is_caller_open and not is_muted and (not target or target is caller):
         return Fate.SEND
-    if target and effect is Effect.SHARE:
-        is_second_run = target.origin is Origin.TAKEN_OVER and target.phase is Phase.RESUMING
-        is_dropped = is_second_run or target.phase is Phase.ENDED or target.cause in (Cause.REFUSED, *LOST)
-    elif target and effect is Effect.SESSION:
-        # A muted handler may change its own copy, but not the socket that has come back with the next link.
-        is_dropped &= target.cause not in LOST
-    elif target and effect is Effect.LEAVE and target.phase in GONE:
-        # It could overtake the socket's end, and its user would leave the members without a grace period.
-        is_dropped = True
-    elif target and target.phase is Phase.ENDED and effect is Effect.DISCONNECT:
-        # The link can outlast a handover, which the client must not notice.
-        is_dropped |= target.cause is Cause.HANDED_OVER
-    elif caller and caller.phase in CONNECTING:
-        # The first worker has greeted the client. The second run of `connect` may only turn it away.
-        is_dropped |= caller.origin is Origin.TAKEN_OVER and not (effect is Effect.DISCONNECT and target is caller)
-    elif caller and caller.is_placed:
-        is_dropped |= caller.cause is Cause.HANDED_OVER and caller.phase is not Phase.ENDED
     # A handler that waits for an answer would never end without it.
-    if is_dropped and effect is not Effect.ASK:
+    if effect is not Effect.ASK and is_dropped(effect, caller, target, is_muted):
         return Fate.DROP
     is_early = (caller and caller.holds) or (target and target.holds)
     return Fate.HOLD if is_early and effect in (Effect.EMIT, Effect.ASK) else Fate.SEND
+
+
+def is_dropped(effect: Effect, caller: Life | None, target: Life | None, is_muted: bool) -> bool:
+    """`is_muted` is true in the last handler of a socket whose client lives on, and in that handler's tasks."""
+    if target and effect is Effect.SHARE:
+        # The cluster's session can be newer than the copy of a second run, or of a socket that has left.
+        is_second_run = target.origin is Origin.TAKEN_OVER and target.phase is Phase.RESUMING
+        return is_second_run or target.phase is Phase.ENDED or target.cause in (Cause.REFUSED, *LOST)
+    if target and effect is Effect.SESSION:
+        # A muted handler may change its own copy, but not the socket that has come back with the next link.
+        return is_muted and target.cause not in LOST
+    if is_muted:
+        return True
+    if target and effect is Effect.LEAVE and target.phase in GONE:
+        # The leave could overtake the socket's end, and its user would leave the members without a grace period.
+        return True
+    if target and effect is Effect.DISCONNECT and target.phase is Phase.ENDED:
+        # The link can outlast a handover, which the client must not notice.
+        return target.cause is Cause.HANDED_OVER
+    if caller and caller.phase in CONNECTING:
+        # The first worker has greeted the client. The second run of `connect` may only turn it away.
+        return caller.origin is Origin.TAKEN_OVER and not (effect is Effect.DISCONNECT and target is caller)
+    if caller and caller.is_placed:
+        # With placement, `disconnect` runs at a handover, although the client is still connected.
+        return caller.cause is Cause.HANDED_OVER and caller.phase is not Phase.ENDED
+    return False

@@ -54,7 +54,7 @@ class Receiver(Protocol):
     def is_local(self, number: int) -> bool:
         """Whether the client of a socket is connected to the node of this link."""
 
-    def look_ahead(self, connect: Frame) -> None:
+    def look_ahead(self, frame: Frame) -> None:
         """Gets each frame `connect` that must wait behind a backlog."""
 
     def save_data(self) -> None:

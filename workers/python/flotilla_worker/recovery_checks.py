@@ -1,10 +1,10 @@
 """The recovered sockets of one link whose packets wait at the node, until `connect` has admitted the client."""
 
 import threading
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from .outbox import Outbox
-from .payload import Frame, Payload, socket_frame
+from .payload import Payload, socket_frame
 
 # The flag of `send` for an emit of the check. It also reaches a client that is then refused.
 BEFORE_VERDICT = 32
@@ -17,11 +17,6 @@ class Check(NamedTuple):
     emits: list[tuple[Payload, int, int]]
 
 
-def details_of(connect: Frame) -> dict[str, Any]:
-    """Released nodes send none."""
-    return connect[11] if len(connect) > 11 else {}
-
-
 class RecoveryChecks:
     """Any thread may call it. Each call does nothing for a socket without a check."""
 
@@ -30,8 +25,8 @@ class RecoveryChecks:
         self._outbox = outbox
         self._lock = threading.RLock()
 
-    def begin(self, socket: int, login: dict[str, Any]) -> None:
-        self.open[socket] = Check(bool(login.get("holds_emits")), [])
+    def begin(self, socket: int, node_holds_emits: bool) -> None:
+        self.open[socket] = Check(node_holds_emits, [])
 
     def take_emit(self, socket: int, args: Payload, flags: int, ask: int) -> bool:
         with self._lock:

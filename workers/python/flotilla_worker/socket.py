@@ -6,12 +6,13 @@ from types import MappingProxyType
 from typing import Any
 
 from .confirmations import Confirmation, Confirmations
+from .connect_frame import Connect
 from .drains import OLD_NODE_PAUSE, Drains
 from .guests import OwnRoom
 from .late_emits import LateEmits
 from .life import GONE, Effect, Fate, Life, Origin, Phase, fate
 from .outbox import Outbox
-from .payload import DIRECT, Frame, encode_args, encode_frame, room_names, socket_frame, to_json
+from .payload import DIRECT, encode_args, encode_frame, room_names, socket_frame, to_json
 from .questions import Questions
 from .recovery_checks import RecoveryChecks
 from .refusals import ClusterError
@@ -44,34 +45,33 @@ class Socket:
         self,
         outbox: Outbox,
         questions: Questions,
-        frame: Frame,
+        connect: Connect,
         has_sessions: bool,
         confirmations: Confirmations | None = None,
         link: LinkParts | None = None,
     ) -> None:
-        _, number, connection_number, sid, namespace, stage, auth, connection, rooms, data, *rest = frame
-        self.id: str = sid
-        self.namespace: str = namespace
-        self._recovered = Origin(stage) is Origin.RECOVERED
+        self.id: str = connect.sid
+        self.namespace: str = connect.namespace
+        self._recovered = Origin(connect.stage) is Origin.RECOVERED
         self._is_taken_for_new = False
-        self.auth: dict[str, Any] = auth or {}
-        self.connection: dict[str, Any] = connection
+        self.auth: dict[str, Any] = connect.auth or {}
+        self.connection: dict[str, Any] = connect.connection
         # Grows with each move of this client's placement key. A database can refuse late writes by it.
-        self.epoch: int | None = connection.get("epoch")
-        self.rooms: set[str] = {sid, *rooms}
-        self.own_room = OwnRoom(outbox, number, namespace, sid)
-        self.own_room.note(sid in rooms)
-        self.data: dict[str, Any] = data or {}
-        self.number: int = number
-        self.connection_number: int = connection_number
-        self.session_copy = SessionCopy(rest[0] if rest else {})
+        self.epoch: int | None = connect.connection.get("epoch")
+        self.rooms: set[str] = {connect.sid, *connect.rooms}
+        self.own_room = OwnRoom(outbox, connect.number, connect.namespace, connect.sid)
+        self.own_room.note(connect.sid in connect.rooms)
+        self.data: dict[str, Any] = connect.data
+        self.number: int = connect.number
+        self.connection_number: int = connect.connection_number
+        self.session_copy = SessionCopy(connect.session)
         self._has_sessions = has_sessions
         self._outbox = outbox
         self._questions = questions
         self._confirmations = confirmations
         self._link = link or LinkParts(outbox, lambda _target: None)
         self._saved_data = to_json(self.data)
-        self._life = Life(Origin(stage), self._link.is_placed)
+        self._life = Life(Origin(connect.stage), self._link.is_placed)
 
     @property
     def connected(self) -> bool:
@@ -184,7 +184,7 @@ class Socket:
             return
         # After a `disconnect`, the client would get its missed packets at the next attempt.
         if self._link.checks.end(self.number, is_admitted=False):
-            self._life.phase = Phase.ENDED
+            self._life.finish()
             self._outbox.send("refuse", self.number, {"message": "Connection rejected by server"})
             if close:
                 self._outbox.send("close", self.connection_number)

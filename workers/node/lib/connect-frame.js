@@ -1,0 +1,44 @@
+// Decodes the frame `connect` into named fields.
+"use strict";
+
+const { Origin } = require("./life-cycle");
+const { NOTES_KEY } = require("./saved-data");
+
+const Stage = { NEW: 0, CONNECTED: 1, RECOVERED: 2 };
+
+class Connect {
+  /** @param {any[]} frame older nodes do not send the fields after `data` */
+  constructor([, number, connectionNumber, id, namespace, stage, auth, connection, rooms, data, session, details]) {
+    /** @type {number} */
+    this.number = number;
+    /** @type {number} */
+    this.connectionNumber = connectionNumber;
+    /** @type {string} */
+    this.id = id;
+    /** @type {string} */
+    this.namespace = namespace;
+    /** @type {Record<string, unknown> | null} */
+    this.auth = auth;
+    /** @type {import("./engine").ConnectionDetails} */
+    this.connection = connection;
+    /** @type {string[]} */
+    this.rooms = rooms;
+    this.data = data;
+    this.session = session ?? {};
+    /** @type {"optional" | "required" | null | undefined} set if the node waits for `admit` at a recovery */
+    this.check = details?.check;
+    /** The node uses one stage for a recovery and for a handover. */
+    this.recovered = stage === Stage.RECOVERED;
+    this.origin = this.#originAt(stage);
+  }
+
+  /** @param {number} stage */
+  #originAt(stage) {
+    if (stage !== Stage.RECOVERED) return stage === Stage.NEW ? Origin.NEW : Origin.UNSERVED;
+    const notes = this.data?.[NOTES_KEY];
+    if (this.check || (this.auth?.pid && notes?.connection !== this.connection.id)) return Origin.RECOVERED;
+    return notes?.isConnecting ? Origin.UNSERVED : Origin.TAKEN_OVER;
+  }
+}
+
+module.exports = { Connect };
