@@ -8,7 +8,6 @@
 //! This file tells it what happens to clients: connects, events, changes of rooms, and ends.
 //! `router_workers.rs` has its methods for workers. The other files call it for the gateway.
 
-mod bucket_uses;
 mod dropped_events;
 mod item_writer;
 mod moving_workers;
@@ -46,8 +45,8 @@ use crate::socketio::Payload;
 use crate::state::SocketId;
 use outbox_watches::{DrainSignal, OutboxWatches};
 use routing::{
-    ConnectPhase, ConnectionQueue, Doubt, Evidence, Hold, Item, NeededFrame, SocketProgress,
-    Suspicion, WorkerQueue, WorkerWaits,
+    BucketCounts, ConnectPhase, ConnectionQueue, Doubts, Evidence, Hold, Item, NeededFrame,
+    PresenceChoice, SocketProgress, Suspicion, WaitingConnections, WorkerQueue, WorkerWaits,
 };
 use unanswered::Unanswered;
 
@@ -75,13 +74,10 @@ pub(super) struct Router {
     /// An entry stays until a worker has handled its end. So does an entry of `sockets`.
     connections: FastMap<ConnectionNumber, RoutedConnection>,
     sockets: FastMap<SocketNumber, RoutedSocket>,
-    /// An index of the connections without a worker and without a key, the oldest first.
-    waiting: BTreeSet<ConnectionNumber>,
+    waiting: WaitingConnections,
     choice: WorkerChoice,
     placement: Option<Placement>,
-    /// The connections that wait for the worker of their key.
-    unplaced: BTreeSet<(u64, ConnectionNumber)>,
-    bucket_counts: bucket_uses::BucketCounts,
+    bucket_counts: BucketCounts,
     /// Wakes the task in `placing.rs`.
     placement_due: Arc<Notify>,
     /// With placement by namespace, a client has a connection here for each of its keys.
@@ -90,13 +86,10 @@ pub(super) struct Router {
     has_failures: bool,
     /// The time of the last check of waits, which serves as a coarse clock.
     checked_at: Instant,
-    /// The lost workers that may still return. Each expires within half a minute.
-    doubts: Vec<Doubt>,
+    doubts: Doubts,
     /// Whether the worker that was removed last had not announced its stop.
     pub(super) has_lost_worker: bool,
-    /// The worker that has confirmed the last batch of presence events.
-    presence_worker: Option<WorkerId>,
-    last_asked_for_presence: Option<WorkerId>,
+    presence: PresenceChoice,
     namespaces: WorkerNamespaces,
     /// The newest socket with each id.
     by_id: FastMap<SocketId, SocketNumber>,
@@ -221,17 +214,15 @@ impl Router {
             worker_available: Arc::default(),
             connections: FastMap::default(),
             sockets: FastMap::default(),
-            waiting: BTreeSet::new(),
+            waiting: WaitingConnections::default(),
             placement,
-            unplaced: BTreeSet::new(),
-            bucket_counts: bucket_uses::BucketCounts::default(),
+            bucket_counts: BucketCounts::default(),
             placement_due: Arc::default(),
             has_failures: false,
             checked_at: Instant::now(),
-            doubts: Vec::new(),
+            doubts: Doubts::default(),
             has_lost_worker: false,
-            presence_worker: None,
-            last_asked_for_presence: None,
+            presence: PresenceChoice::default(),
             namespaces: WorkerNamespaces::default(),
             by_sid: FastMap::default(),
             by_id: FastMap::default(),
@@ -250,7 +241,7 @@ impl Router {
                 self.sockets.len() + self.by_id.len() + self.by_claim.len(),
             ),
             ("entries for connections", self.connections.len() + self.by_sid.len()),
-            ("waiting connections", self.waiting.len() + self.unplaced.len()),
+            ("waiting connections", self.waiting.len()),
             ("questions and closes", of_workers.sum()),
         ]
     }
@@ -268,7 +259,7 @@ impl Router {
             remote_workers: (self.worker_count() - own) as u64,
             worker_sockets: self.sockets.len() as u64,
             worker_pending_frames: pending.sum::<usize>() as u64,
-            worker_waiting_connections: (self.waiting.len() + self.unplaced.len()) as u64,
+            worker_waiting_connections: self.waiting.len() as u64,
             worker_paused_connections: paused.count() as u64,
             ..NodeGauges::default()
         }
@@ -334,10 +325,7 @@ impl Router {
     fn remove_connection(&mut self, number: ConnectionNumber) {
         let Some(connection) = self.connections.remove(&number) else { return };
         self.bucket_counts.remove(connection.key);
-        match connection.key {
-            Some(key) => self.unplaced.remove(&(key, number)),
-            None => self.waiting.remove(&number),
-        };
+        self.waiting.remove(connection.key, number);
         if let Some(worker) =
             connection.queue.worker().and_then(|worker| self.workers.get_mut(&worker))
         {

@@ -8,7 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tracing::warn;
 
-use super::bucket_uses::{BucketUses, UseReport};
+use super::routing::{BucketUses, KeyStep, UseReport};
 use crate::apps::services::gateway::{Gateway, Placement, ticks};
 use crate::compatibility::Behaviour;
 use crate::limits::WarningLimit;
@@ -127,31 +127,23 @@ impl Gateway {
 
     /// Returns the buckets to ask for, and whether connections still wait.
     fn place_known_keys(&self, uses: &BucketUses) -> (Vec<u16>, bool) {
-        let mut keys: Vec<u64> = self.router().unplaced.iter().map(|(key, _)| *key).collect();
-        keys.dedup();
+        let keys = self.router().waiting.keys();
         if !keys.is_empty() && self.level() < FeatureLevel::THIRD && WARNINGS.admit("level") {
             warn!("clients wait, because gateway.placement needs feature level 3 on all nodes");
         }
-        let (places, takes_buckets): (Vec<_>, _) = self.io.cluster().raft().read_state(|state| {
+        let steps: Vec<_> = self.io.cluster().raft().read_state(|state| {
             let reports_uses = self.reports_uses(state);
-            let place_of = |key: &u64| {
-                let place = state.place_of(*key)?;
-                let may_be_freed = reports_uses
-                    && place.epoch.is_some()
-                    && !uses.is_protected(state, bucket_of(*key));
-                Some((place, may_be_freed))
-            };
-            (keys.iter().map(place_of).collect(), state.takes_buckets())
+            keys.iter().map(|key| uses.step_for(state, *key, reports_uses)).collect()
         });
         let mut router = self.router();
         let mut wanted = Vec::new();
-        for (key, place) in keys.into_iter().zip(places) {
-            match place {
-                Some((place, false)) => router.place(key, place),
-                None if !takes_buckets => {}
-                Some((_, true)) | None => wanted.push(bucket_of(key)),
+        for (key, step) in keys.into_iter().zip(steps) {
+            match step {
+                KeyStep::Assign(place) => router.place(key, place),
+                KeyStep::AskForBucket => wanted.push(bucket_of(key)),
+                KeyStep::AwaitWorker => {}
             }
         }
-        (wanted, !router.unplaced.is_empty())
+        (wanted, router.waiting.has_keys())
     }
 }

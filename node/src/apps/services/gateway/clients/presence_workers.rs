@@ -23,7 +23,7 @@ impl Gateway {
         let lost = |_| Failure::new("connection", "its worker has left, or is overloaded");
         match serde_json::from_str::<Option<String>>(&answer.await.map_err(lost)?) {
             Ok(None) => {
-                self.router().presence_worker = Some(worker);
+                self.router().presence.confirm(worker);
                 Ok(())
             }
             Ok(Some(error)) => Err(Failure::new("error", shorten(&error))),
@@ -33,22 +33,13 @@ impl Gateway {
 }
 
 impl Router {
-    /// Chooses the worker that has confirmed the last batch. After a failure it chooses the next
-    /// one, so that a broken worker does not block the queue. `agent` allows only its worker.
+    /// `agent` allows only its worker.
     fn take_presence_worker(&mut self, agent: Option<u64>) -> Option<WorkerId> {
-        let able = || {
-            let workers = self.workers.iter();
-            let workers = workers.filter(move |(_, it)| agent.is_none_or(|only| it.agent == only));
-            workers.filter(|(_, worker)| {
-                worker.abilities.takes_presence && !worker.queue.is_draining()
-            })
-        };
-        let chosen = able()
-            .find(|(id, _)| Some(**id) == self.presence_worker)
-            .or_else(|| able().find(|(id, _)| Some(**id) > self.last_asked_for_presence))
-            .or_else(|| able().next())
-            .map(|(id, _)| *id);
-        (self.presence_worker, self.last_asked_for_presence) = (None, chosen);
-        chosen
+        let able = self.workers.iter().filter(|(_, worker)| {
+            agent.is_none_or(|only| worker.agent == only)
+                && worker.abilities.takes_presence
+                && !worker.queue.is_draining()
+        });
+        self.presence.choose(&able.map(|(id, _)| *id).collect::<Vec<_>>())
     }
 }

@@ -136,11 +136,11 @@ impl Router {
     /// Gives the connections without a worker to workers, the oldest first.
     pub(super) fn assign_waiting(&mut self) {
         self.worker_available.notify_waiters();
-        while !self.waiting.is_empty()
+        while let Some(number) = self.waiting.oldest(None)
             && let Some(id) = self.choose_worker()
             && self.takes_next_client(id)
-            && let Some(number) = self.waiting.pop_first()
         {
+            self.waiting.remove(None, number);
             self.assign(number, id);
         }
     }
@@ -163,11 +163,10 @@ impl Router {
 
     /// Lists a connection without a worker. The caller must then call `assign_waiting`.
     pub(super) fn let_wait(&mut self, number: ConnectionNumber) {
-        if let Some(key) = self.connections.get(&number).and_then(|connection| connection.key) {
-            self.unplaced.insert((key, number));
+        let key = self.connections.get(&number).and_then(|connection| connection.key);
+        self.waiting.insert(key, number);
+        if key.is_some() {
             self.placement_due.notify_one();
-        } else {
-            self.waiting.insert(number);
         }
     }
 
@@ -620,11 +619,10 @@ impl Router {
         let Some((&id, _)) = self.workers.iter().find(|(_, worker)| worker.agent == agent) else {
             return;
         };
-        let with_key = (key, ConnectionNumber(0))..=(key, ConnectionNumber(u64::MAX));
         while self.takes_next_client(id)
-            && let Some(&(_, number)) = self.unplaced.range(with_key.clone()).next()
+            && let Some(number) = self.waiting.oldest(Some(key))
         {
-            self.unplaced.remove(&(key, number));
+            self.waiting.remove(Some(key), number);
             if let Some(connection) = self.connections.get_mut(&number) {
                 connection.epoch = epoch;
             }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 use super::dropped_events::refuse_event;
-use super::routing::{Doubt, Evidence, HandoverCause, Item, Stage};
+use super::routing::{Doubt, HandoverCause, Item, Stage};
 use super::{RoutedSocket, Router, WorkerId};
 use crate::apps::services::gateway::FastMap;
 use crate::apps::services::gateway::protocol::{AgentCommand, SocketNumber};
@@ -20,15 +20,6 @@ use crate::apps::services::gateway::protocol::{AgentCommand, SocketNumber};
 /// Isolation cannot find a handler that ends its worker after a wait. So an event for
 /// `gateway.redeliver`, and a socket whose verdict is open, may be at this many lost workers.
 pub(super) const MAX_ATTEMPTS: u8 = 3;
-
-/// A worker has this many checks to return. Packages dial at least once a second.
-const RETURN_CHECKS: u32 = 5;
-
-/// It has this many times as long while no worker is linked, because the way may still be broken.
-const NO_WORKER_FACTOR: u32 = 5;
-
-/// An event at which this many links have broken is their cause, as when it exceeds a proxy's limit.
-const MAX_BROKEN_LINKS: u32 = 16;
 
 /// The socket whose middleware, `connection` or `disconnect` handlers this item runs.
 fn socket_of(item: &Item) -> Option<SocketNumber> {
@@ -60,8 +51,7 @@ impl Router {
                 // The new link can be known before the end of the old one.
                 let old = self.workers.values_mut().filter(|worker| worker.agent == agent);
                 old.for_each(|worker| worker.evidence.has_survived = true);
-                if let Some(index) = self.doubts.iter().position(|doubt| doubt.agent == agent) {
-                    let doubt = self.doubts.remove(index);
+                if let Some(doubt) = self.doubts.take_survivor(agent) {
                     self.decide(doubt, false);
                 }
             }
@@ -72,11 +62,12 @@ impl Router {
     /// Hands over the connections of a worker whose link has ended. Returns their number.
     pub(super) fn hand_over_suspects(&mut self, id: WorkerId, at: Instant) -> u64 {
         let Some(worker) = self.workers.get(&id) else { return 0 };
-        let Evidence { is_blamed, mut is_broken, has_survived } = worker.evidence;
+        let oldest = worker.queue.sent().front();
+        let losses = oldest.map_or(0, |(_, item)| losses_of(item, &self.sockets));
+        let has_crashed = worker.evidence.has_crashed(losses);
         let agent = worker.agent;
         let mut blamed = None;
-        if let Some((connection, oldest)) = worker.queue.sent().front().filter(|_| is_blamed) {
-            is_broken &= losses_of(oldest, &self.sockets) < MAX_BROKEN_LINKS;
+        if let Some((connection, oldest)) = oldest.filter(|_| worker.evidence.is_blamed) {
             blamed = connection.filter(|_| matches!(oldest, Item::Event { losses: 1.., .. }));
             if let Some(routed) = socket_of(oldest).and_then(|it| self.sockets.get_mut(&it)) {
                 routed.suspicion.attempts = MAX_ATTEMPTS;
@@ -91,23 +82,21 @@ impl Router {
                 .map(|it| it.suspicion.attempts.max(it.unanswered.most_crashes() + 1));
             blamed == Some(number) || attempts.any(|count| count >= MAX_ATTEMPTS)
         });
-        let patience = RETURN_CHECKS * NO_WORKER_FACTOR;
-        let doubt = Doubt { agent, at, patience, blamed, accused, others };
+        let doubt = Doubt { agent, at, blamed, accused, others };
         self.reassign(&doubt.others, HandoverCause::Lost { at, has_crashed: true });
-        if !is_broken || has_survived || connections.is_empty() {
-            self.decide(doubt, !is_broken);
-        } else {
-            self.doubts.push(doubt);
+        if let Some(has_crashed) = has_crashed {
+            self.decide(doubt, has_crashed);
+        } else if !connections.is_empty() {
+            self.doubts.add(doubt);
         }
         connections.len() as u64
     }
 
     /// Called once a second. A worker that has not returned in time has crashed.
     pub(super) fn check_doubts(&mut self) {
-        let step = if self.active_workers().next().is_some() { NO_WORKER_FACTOR } else { 1 };
-        for mut doubt in std::mem::take(&mut self.doubts) {
-            doubt.patience = doubt.patience.saturating_sub(step);
-            if doubt.patience == 0 { self.decide(doubt, true) } else { self.doubts.push(doubt) }
+        let has_workers = self.active_workers().next().is_some();
+        for doubt in self.doubts.take_crashed(has_workers) {
+            self.decide(doubt, true);
         }
     }
 

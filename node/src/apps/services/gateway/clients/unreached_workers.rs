@@ -81,10 +81,9 @@ impl Gateway {
 impl Router {
     /// The open connections without a worker, with their placement keys.
     pub(crate) fn waiting_clients(&self) -> impl Iterator<Item = (ConnectionNumber, Option<u64>)> {
-        let numbers = self.waiting.iter().chain(self.unplaced.iter().map(|(_, number)| number));
-        numbers.filter_map(|number| {
-            let connection = self.connections.get(number)?;
-            (!connection.queue.is_closed_without_worker()).then_some((*number, connection.key))
+        self.waiting.iter().filter_map(|(key, number)| {
+            let connection = self.connections.get(&number)?;
+            (!connection.queue.is_closed_without_worker()).then_some((number, key))
         })
     }
 }

@@ -3,24 +3,31 @@
 //! An [`Item`] first waits in the [`ConnectionQueue`] of its client, and then in a [`WorkerQueue`]
 //! until the worker has handled it. [`SocketProgress`] decides how a worker learns of a socket.
 
+mod bucket_uses;
+mod choice;
 mod connection_queue;
+mod doubts;
 mod socket_progress;
+mod waiting;
 mod worker_queue;
-
-use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use bytestring::ByteString;
 use tokio::time::Instant;
 
-use crate::apps::services::gateway::protocol::{AgentUpdate, ConnectionNumber, SocketNumber};
+use crate::apps::services::gateway::protocol::{AgentUpdate, SocketNumber};
 use crate::metrics::waits::{LateAnswers, QueueAge};
 use crate::socketio::Payload;
 
+pub(super) use bucket_uses::{BucketCounts, BucketUses, KeyStep, UseReport};
+pub(crate) use choice::WorkerChoice;
+pub(super) use choice::{PresenceChoice, choose_worker};
 pub(super) use connection_queue::ConnectionQueue;
+pub(super) use doubts::{Doubt, Doubts, Evidence};
 pub(super) use socket_progress::{ConnectPhase, MAX_LOST_WORKERS, NeededFrame, SocketProgress};
-pub(crate) use worker_queue::{WorkerChoice, WorkerId};
-pub(super) use worker_queue::{WorkerQueue, choose_worker};
+pub(super) use waiting::WaitingConnections;
+pub(crate) use worker_queue::WorkerId;
+pub(super) use worker_queue::WorkerQueue;
 
 /// How far a router has come in a move.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -51,27 +58,6 @@ pub(super) struct Suspicion {
     pub(super) losses: u32,
     /// How many workers were lost while their middleware or `connection` handlers ran.
     pub(super) attempts: u8,
-}
-
-/// What agents have said about the end of a worker's link: see `AgentCommand`.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Evidence {
-    pub(super) is_blamed: bool,
-    pub(super) is_broken: bool,
-    pub(super) has_survived: bool,
-}
-
-/// The loss of a worker that may have crashed.
-pub(super) struct Doubt {
-    pub(super) agent: u64,
-    pub(super) at: Instant,
-    pub(super) patience: u32,
-    /// Its first held event is dropped after a crash.
-    pub(super) blamed: Option<ConnectionNumber>,
-    /// These wait for the decision.
-    pub(super) accused: BTreeSet<ConnectionNumber>,
-    /// These go to other workers at once, and count the loss as a crash until the decision.
-    pub(super) others: BTreeSet<ConnectionNumber>,
 }
 
 const LATE_DONE_SECONDS: u32 = 3;

@@ -1,4 +1,4 @@
-//! The connections and unhandled items of a worker, and the choice of a worker for a connection.
+//! The connections and unhandled items of a worker.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
@@ -64,45 +64,6 @@ pub(crate) struct WorkerQueue {
     /// How many are reports of outboxes. One broadcast can cause thousands, and they must not pause
     /// clients. At most one for each watched socket is unsent.
     reports: usize,
-}
-
-/// Which worker gets a new connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WorkerChoice {
-    /// The worker with the fewest connections of this node.
-    Even,
-    /// The same, but the workers of this node come first.
-    Own,
-    /// The emptiest worker of this node, unless it has over 10 % plus [`OWN_MARGIN`] connections
-    /// more than another one. The connections of all nodes count. Without reports, this is `Even`.
-    OwnWhileEven,
-}
-
-const OWN_MARGIN: usize = 8;
-
-/// A full worker is never chosen, so that its queue stays bounded.
-pub(crate) fn choose_worker<'a>(
-    workers: impl Iterator<Item = (WorkerId, &'a WorkerQueue)> + Clone,
-    config: &GatewayConfig,
-    choice: WorkerChoice,
-) -> Option<WorkerId> {
-    let uses_totals = choice == WorkerChoice::OwnWhileEven
-        && workers.clone().any(|(_, queue)| queue.other_connections.is_some());
-    let load = |queue: &WorkerQueue| {
-        let total = queue.connections.len() + queue.other_connections.unwrap_or(0);
-        match (uses_totals, queue.is_remote) {
-            (false, _) => queue.connections.len(),
-            (true, false) => total,
-            (true, true) => total + total / 10 + OWN_MARGIN,
-        }
-    };
-    workers
-        .filter(|(_, queue)| queue.takes_clients(config))
-        .min_by_key(|(_, queue)| {
-            let is_second_choice = choice == WorkerChoice::Own && queue.is_remote;
-            (queue.is_leaving, is_second_choice, queue.is_crowded(), load(queue), queue.is_remote)
-        })
-        .map(|(id, _)| id)
 }
 
 impl WorkerQueue {
@@ -240,50 +201,6 @@ mod tests {
         GatewayConfig { max_pending_frames: 1, ..GatewayConfig::default() }
     }
 
-    fn chosen(queues: &[WorkerQueue]) -> Option<u64> {
-        choose_worker((0..).map(WorkerId).zip(queues), &one_frame(), WorkerChoice::Own)
-            .map(|id| id.0)
-    }
-
-    #[test]
-    fn local_worker_with_the_fewest_connections_is_chosen() {
-        let mut queues = [1, FIRST_SLOT, FIRST_SLOT].map(WorkerQueue::new);
-        queues[1].connections.extend([1, 2].map(ConnectionNumber));
-        queues[2].connections.insert(ConnectionNumber(3));
-        assert_eq!(chosen(&queues), Some(2));
-    }
-
-    #[test]
-    fn without_a_preference_the_emptiest_worker_is_chosen_unless_it_leaves() {
-        let mut queues = [FIRST_SLOT, 1].map(WorkerQueue::new);
-        queues[0].connections.insert(ConnectionNumber(1));
-        for (is_leaving, expected) in [(false, 1), (true, 0)] {
-            queues[1].is_leaving = is_leaving;
-            let chosen =
-                choose_worker((0..).map(WorkerId).zip(&queues), &one_frame(), WorkerChoice::Even);
-            assert_eq!(chosen, Some(WorkerId(expected)));
-        }
-    }
-
-    #[test]
-    fn own_worker_is_chosen_within_a_margin_of_the_reported_totals() {
-        let mut queues = [FIRST_SLOT, 1].map(WorkerQueue::new);
-        queues[0].connections.extend((0..8).map(ConnectionNumber));
-        for (own, remote, expected) in [
-            (None, None, 1),
-            (Some(0), None, 0),
-            (Some(1), Some(0), 1),
-            (Some(110), Some(100), 0),
-            (Some(111), Some(100), 1),
-        ] {
-            queues[0].other_connections = own;
-            queues[1].other_connections = remote;
-            let workers = (0..).map(WorkerId).zip(&queues);
-            let chosen = choose_worker(workers, &one_frame(), WorkerChoice::OwnWhileEven);
-            assert_eq!(chosen, Some(WorkerId(expected)), "{own:?} and {remote:?}");
-        }
-    }
-
     #[test]
     fn item_without_a_frame_leaves_no_bytes_behind() {
         let config = GatewayConfig { max_pending_bytes: 10, ..GatewayConfig::default() };
@@ -292,17 +209,6 @@ mod tests {
         queue.push(None, Item::Connect(socket, super::super::Stage::Asking, 10));
         assert!(queue.is_full(&config));
         assert!(queue.pop_unsent(&config).is_some() && !queue.is_full(&config));
-    }
-
-    #[test]
-    fn full_draining_and_unreachable_workers_are_not_chosen() {
-        let mut queues = [FIRST_SLOT, 1, 1].map(WorkerQueue::new);
-        queues[0].push(None, Item::Upgraded);
-        queues[1].start_draining();
-        queues[2].set_reachable(false);
-        assert_eq!(chosen(&queues), None);
-        assert_eq!(queues.each_mut().map(|queue| queue.set_reachable(true)), [false, false, true]);
-        assert_eq!(chosen(&queues), Some(2));
     }
 
     #[test]

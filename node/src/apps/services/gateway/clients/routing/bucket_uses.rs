@@ -8,23 +8,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use imbl::OrdSet;
 use imbl::ordset::DiffItem;
 
-use crate::state::{NodeId, State, bucket_of};
+use crate::state::{KeyPlace, NodeId, State, bucket_of};
 
 /// One report names up to this many buckets of each kind, so that no log entry takes long.
 const REPORTED_AT_ONCE: usize = 2000;
 
 /// For each bucket that has got its first connection or lost its last one, whether it has any now.
-pub(super) type BucketChanges = BTreeMap<u16, bool>;
+pub(crate) type BucketChanges = BTreeMap<u16, bool>;
 
 /// How many connections of this node have a placement key in each bucket.
 #[derive(Default)]
-pub(super) struct BucketCounts {
+pub(crate) struct BucketCounts {
     counts: BTreeMap<u16, u32>,
     changes: BucketChanges,
 }
 
 impl BucketCounts {
-    pub(super) fn add(&mut self, key: Option<u64>) {
+    pub(crate) fn add(&mut self, key: Option<u64>) {
         let Some(bucket) = key.map(bucket_of) else { return };
         let count = self.counts.entry(bucket).or_default();
         *count += 1;
@@ -33,7 +33,7 @@ impl BucketCounts {
         }
     }
 
-    pub(super) fn remove(&mut self, key: Option<u64>) {
+    pub(crate) fn remove(&mut self, key: Option<u64>) {
         let Some(bucket) = key.map(bucket_of) else { return };
         if let Entry::Occupied(mut count) = self.counts.entry(bucket) {
             *count.get_mut() -= 1;
@@ -45,16 +45,16 @@ impl BucketCounts {
     }
 
     /// Takes constant time, because the caller holds the router's lock.
-    pub(super) fn take_changes(&mut self) -> BucketChanges {
+    pub(crate) fn take_changes(&mut self) -> BucketChanges {
         std::mem::take(&mut self.changes)
     }
 }
 
 /// The changes for buckets that this node has proposed, and that its state may not show yet.
-pub(super) struct BucketUses {
+pub(crate) struct BucketUses {
     node: NodeId,
     /// The buckets with an unfinished or recent `PlaceBucket`.
-    pub(super) asked: BTreeSet<u16>,
+    pub(crate) asked: BTreeSet<u16>,
     /// The buckets whose last change was a release. The state may still list this node as a user.
     released: BTreeSet<u16>,
     /// The buckets that had connections at the last report.
@@ -67,14 +67,21 @@ pub(super) struct BucketUses {
 
 /// The differences between the connections of a node and its uses in the state.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct UseReport {
+pub(crate) struct UseReport {
     /// These buckets have connections from before feature level 6, or from an earlier incarnation.
-    pub(super) unlisted: Vec<u16>,
-    pub(super) unused: Vec<u16>,
+    pub(crate) unlisted: Vec<u16>,
+    pub(crate) unused: Vec<u16>,
+}
+
+/// The next step for the connections that wait with one key.
+pub(crate) enum KeyStep {
+    Assign(KeyPlace),
+    AskForBucket,
+    AwaitWorker,
 }
 
 impl BucketUses {
-    pub(super) fn new(node: NodeId) -> Self {
+    pub(crate) fn new(node: NodeId) -> Self {
         Self {
             node,
             asked: BTreeSet::new(),
@@ -85,20 +92,30 @@ impl BucketUses {
         }
     }
 
+    pub(crate) fn step_for(&self, state: &State, key: u64, reports_uses: bool) -> KeyStep {
+        let may_be_freed = || reports_uses && !self.is_protected(state, bucket_of(key));
+        match state.place_of(key) {
+            Some(place) if place.epoch.is_some() && may_be_freed() => KeyStep::AskForBucket,
+            Some(place) => KeyStep::Assign(place),
+            None if state.takes_buckets() => KeyStep::AskForBucket,
+            None => KeyStep::AwaitWorker,
+        }
+    }
+
     /// Whether the cluster cannot free the bucket before this node's next release.
-    pub(super) fn is_protected(&self, state: &State, bucket: u16) -> bool {
+    fn is_protected(&self, state: &State, bucket: u16) -> bool {
         !self.released.contains(&bucket)
             && state.buckets_used_by(self.node).is_some_and(|used| used.contains(&bucket))
     }
 
     /// A `PlaceBucket` was applied. The log has it after all earlier releases of this node.
-    pub(super) fn confirm(&mut self, bucket: u16) {
+    pub(crate) fn confirm(&mut self, bucket: u16) {
         self.released.remove(&bucket);
     }
 
     /// `changes` are those since the last report. The caller must propose the changes for the
     /// report. A difference is reported again until the state agrees.
-    pub(super) fn report(&mut self, state: &State, changes: BucketChanges) -> UseReport {
+    pub(crate) fn report(&mut self, state: &State, changes: BucketChanges) -> UseReport {
         self.note_connections(changes);
         self.note_uses(state);
         let Self { asked, released, connected, listed, unsettled, .. } = self;
@@ -179,6 +196,16 @@ mod tests {
 
     fn opened(keys: &[u64]) -> BucketChanges {
         keys.iter().map(|key| (bucket_of(*key), true)).collect()
+    }
+
+    #[test]
+    fn key_is_assigned_only_while_the_cluster_cannot_free_its_bucket() {
+        let uses = BucketUses::new(NODE);
+        let step = |key| uses.step_for(&state(), key, true);
+        assert!(matches!([2, WORKER_NAME].map(step), [KeyStep::Assign(_), KeyStep::Assign(_)]));
+        assert!(matches!([1, 4].map(step), [KeyStep::AskForBucket, KeyStep::AskForBucket]));
+        assert!(matches!(uses.step_for(&state(), 1, false), KeyStep::Assign(_)));
+        assert!(matches!(uses.step_for(&State::default(), 1, true), KeyStep::AwaitWorker));
     }
 
     #[test]
