@@ -3,6 +3,7 @@
 
 const { inspect } = require("node:util");
 const { version } = require("../package.json");
+const { Adoptions } = require("./adoptions");
 const { selectBehaviours } = require("./compatibility");
 const { Connect } = require("./connect-frame");
 const { CutHandlers } = require("./cut-handlers");
@@ -149,6 +150,7 @@ class Dispatcher {
     this.worker = worker;
     this.url = url;
     this.questions = worker.questions;
+    this.adoptions = new Adoptions(worker);
     const { name, application, keepsAdapter, handover } = worker.options;
     const allow_request = worker.engine.checksHandshakes;
     const namespaces = (this.#namespaces = namespacesOf(worker.server));
@@ -203,6 +205,7 @@ class Dispatcher {
   receive(frame) {
     if (this.objection) return;
     if (frame[0] === "connect") return this.#receiveConnect(new Connect(frame));
+    if (frame[0] === "event") this.adoptions.holdFrames(this.handles.get(frame[1]));
     const connection = this.#connectionOf(frame);
     if (!connection?.heldFrames?.isHolding) return this.#handle(frame, connection);
     connection.heldFrames.add(() => {
@@ -220,6 +223,7 @@ class Dispatcher {
       this.#heldSockets.delete(connect.number);
       this.link.step += 1;
       this.#connect(connect);
+      if (connection.heldFrames?.size) this.adoptions.holdFrames(this.handles.get(connect.number));
     });
   }
 
@@ -428,6 +432,7 @@ class Dispatcher {
       this.worker.noteRole();
     }
     const handle = new SocketHandle(this, connection, connect);
+    if (!isNew) this.adoptions.begin(handle);
     if (mustReconnect || (connection.readyState !== "open" && origin !== Origin.NEW)) handle.reconnect();
     else connection.connect(handle, { ...auth });
   }
@@ -557,6 +562,7 @@ class Dispatcher {
       timeLeft -= performance.now() - drainedAt;
       await this.#until(isIdle, Math.min(RELEASE_WAIT_MS, drainTimeout));
     }
+    this.adoptions.stopHolding();
     for (const handle of this.handles.values()) handle.saveData();
     if (this.placement && this.link.isOpen) {
       // Applications save a document when its last client has gone. The next worker must not load it before that.
@@ -637,7 +643,10 @@ class Dispatcher {
     this.worker.standby.unlinked();
     // No other worker gets the held events, and the code after an `await` may add a listener for the end.
     const isHolding = () => [...this.#connections.values()].some(({ heldFrames }) => heldFrames?.isHolding);
-    while (isHolding()) await new Promise((resolve) => setImmediate(resolve));
+    while (isHolding()) {
+      this.adoptions.stopHolding();
+      await new Promise((resolve) => setImmediate(resolve));
+    }
     const isSeamless = this.worker.options.handover === "seamless";
     this.#endConnections(({ details }) => isSeamless && (this.state === "released" || details.remote));
   }

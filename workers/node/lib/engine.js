@@ -295,6 +295,11 @@ class Connection extends EventEmitter {
     (this.heldFrames ??= new HeldFrames()).holdUntil(change);
   }
 
+  /** @param {Promise<void>} verdict */
+  holdForLogin(verdict) {
+    (this.heldFrames ??= new HeldFrames()).holdForLogin(verdict);
+  }
+
   /**
    * Receives the only packet that Socket.IO writes without a socket: the refusal of an unknown namespace.
    * @param {Packet} packet

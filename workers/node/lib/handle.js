@@ -141,6 +141,7 @@ class SocketHandle {
   accept() {
     if (this.hasVerdict) return;
     this.send("accept");
+    this.dispatcher.adoptions.end(this);
     if (this.origin === Origin.NEW) enter(this, Phase.ACCEPTED);
     else this.open();
   }
@@ -154,6 +155,7 @@ class SocketHandle {
 
   /** @param {{ message?: string, data?: unknown }} error */
   refuse({ message = "", data }) {
+    this.dispatcher.adoptions.noteLogin(this);
     // The credentials are as old as the connection. After a refusal, the client would never present new ones.
     const wasConnected = this.origin === Origin.UNSERVED || this.origin === Origin.TAKEN_OVER;
     if (wasConnected && !this.hasVerdict) this.reconnect();
@@ -183,6 +185,7 @@ class SocketHandle {
   /** Called at `connection`. The note lets the next worker tell a handover from a recovery. */
   noteServed() {
     this.wasServed = true;
+    this.dispatcher.adoptions.noteLogin(this);
     this.connection.backpressure?.watch(this);
     if (this.#canRecover) this.addNotes({ connection: this.connection.id });
   }
@@ -401,6 +404,7 @@ class SocketHandle {
 
   /** A step of `end`. */
   unregister() {
+    this.dispatcher.adoptions.end(this);
     this.dispatcher.handles.delete(this.number);
     this.dispatcher.dataUsers.delete(this);
     this.connection.handles.delete(this);

@@ -230,6 +230,7 @@ function createSocket(namespace, client, auth) {
   if (typeof epoch === "number") Object.assign(socket, { epoch });
   Object.assign(socket.handshake, { issued, time: String(new Date(issued)) });
   handle.socket = socket;
+  handle.dispatcher.adoptions.replaceTimeout(handle);
   namespace.adapter.register(handle);
   return socket;
 }
