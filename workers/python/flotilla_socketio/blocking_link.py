@@ -235,6 +235,9 @@ class BlockingLink:
         self._drop_arrivals()
         self._reading.stream.socket.close()
         self._writing.stream.socket.close()
+        while self._core.delays_next_link:
+            self._eio.sleep(POLL_SECONDS)
+            self._threads.run_turn()
 
     def _interrupt(self) -> None:
         """Ends a read or a write that waits for a node."""

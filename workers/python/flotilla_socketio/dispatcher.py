@@ -546,6 +546,9 @@ class Dispatcher:
     def note_release(self) -> None:
         self._bridge.emits.note_release()
 
+    def has_queued_ends(self) -> bool:
+        return any(socket.cause is Cause.LINK_LOST and socket.phase in SERVED for socket in [*self._sockets.values()])
+
     def is_passing_on(self) -> bool:
         return bool(self._bridge.standby.open_requests)
 

@@ -38,6 +38,7 @@ BEHAVIOURS = {
     "middleware_at_engine_path": "0.1.6",
     "drain_ends_socket_emits": "0.1.7",
     "emits_keep_order": "0.1.7",
+    "ends_come_first": "0.1.7",
     "first_link_printed": "0.1.7",
     "original_forwarding_headers": "0.1.7",
     "thread_for_each_event": "0.1.7",

@@ -306,6 +306,9 @@ class Dispatcher:
     def note_release(self) -> None:
         self._emits.note_release()
 
+    def has_queued_ends(self) -> bool:
+        return False
+
     def is_passing_on(self) -> bool:
         return False
 

@@ -248,6 +248,8 @@ class Uplink:
                 failure = errors.exceptions[0]
             if failure:
                 await asyncio.sleep(nodes.failed(failure))
+            while self._link and self._link.core.delays_next_link:  # noqa: ASYNC110
+                await asyncio.sleep(HANDOVER_INTERVAL)
         self._has_stopped = True
         if self._exit:
             raise self._exit

@@ -22,6 +22,8 @@ from .settings import NODE_WAIT, Nodes, drain_seconds, has_reports, log
 RELEASE_WAIT = 0.5
 # Seconds for which a stopping worker stays for the HTTP requests that it passes on to the active one.
 PASS_ON_WAIT = 2
+# Seconds for which the next link waits for the `disconnect` handlers of a lost link to begin.
+ENDS_WAIT = 1
 # A *turn* starts the handlers of at most so many frames. The link reads pings and leases between two turns.
 TURN_FRAMES = 64
 # The same after handlers have kept the link from running for `REPORT_SECONDS`.
@@ -77,6 +79,9 @@ class Receiver(Protocol):
 
     def note_release(self) -> None:
         """Called before the frame `release`, after which other workers can have the placement keys."""
+
+    def has_queued_ends(self) -> bool:
+        """Whether a socket that has ended with the link waits for the turn of its `disconnect` handler."""
 
     def is_passing_on(self) -> bool:
         """Whether HTTP requests of the application's port need the link."""
@@ -144,6 +149,8 @@ class LinkCore:
         # With placement, the memory of a released worker is stale.
         self._may_linger = Compatibility(node.welcome).has("heard_until_exit") and not self._has_placement
         self._may_salvage = not Compatibility(node.welcome).has("backlog_ends_with_link")
+        self._ends_come_first = Compatibility(node.welcome).has("ends_come_first")
+        self._ended_at = -math.inf
         nodes.placement = node.welcome.get("placement")
         self._outbox = Outbox(node.welcome["max_message_bytes"], wake)
         self._backlog = BacklogReport(self._outbox)
@@ -364,11 +371,18 @@ class LinkCore:
 
     def end(self) -> None:
         """Called when the reader has stopped."""
-        self.liveness.note_awake(self._clock())
+        self._ended_at = self._clock()
+        self.liveness.note_awake(self._ended_at)
         self._nodes.lost_link = None if "released" in self._steps else self._id
         self._outbox.close()
         self._receiver.events.note_end_of_link()
         self._receiver.end("released" in self._steps, self._host.is_stopping)
+
+    @property
+    def delays_next_link(self) -> bool:
+        """Nodes take `replaces` in the next hello as the sign that this link's `disconnect` handlers have begun."""
+        may_wait = self._ends_come_first and self._nodes.lost_link is not None and not self._host.is_stopping
+        return may_wait and self._clock() < self._ended_at + ENDS_WAIT and self._receiver.has_queued_ends()
 
 
 def plain_waits(seconds: float) -> Iterator[float]:
