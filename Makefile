@@ -69,6 +69,8 @@ endif
 # The tests talk only to their own servers, which a proxy cannot reach.
 export no_proxy := localhost,127.0.0.1,127.0.0.0/8,::1$(addprefix $(shell printf ,),$(or $(no_proxy),$(NO_PROXY)))
 export NO_PROXY := $(no_proxy)
+# Many container images set this. Each Python worker of the tests would then compile its package again.
+unexport PYTHONDONTWRITEBYTECODE
 
 JS := cluster-tests/js
 # npm writes this file last, so its timestamp marks the end of the installation.

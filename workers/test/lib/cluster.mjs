@@ -17,7 +17,9 @@ export { until, within };
 export const path = (relative) => fileURLToPath(new URL(`../../${relative}`, import.meta.url));
 
 export const FLOTILLA = process.env.FLOTILLA_BIN ?? path("../target/debug/flotilla");
-const ENVIRONMENT = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("FLOTILLA_")));
+// These processes reach no registry, and Node.js parses the certificates for one at each start.
+const NOT_INHERITED = /^(FLOTILLA_|NODE_EXTRA_CA_CERTS$)/;
+const ENVIRONMENT = Object.fromEntries(Object.entries(process.env).filter(([name]) => !NOT_INHERITED.test(name)));
 const ANY_PORT = "127.0.0.1:0";
 
 /** The long times keep a busy machine from looking like a failure. */
