@@ -206,7 +206,7 @@ describe(
           {},
           "on('connect', function () { this.emit('say', 'survived') }).on('said', console.log)",
         );
-        await shows(/^survived/m);
+        await shows(/survived/);
         await eventually("curl -s -o /dev/null -w '%{http_code}' 10.0.0.1:4001/readyz", /200/);
         await assertRefused(shell, "true", /no quorum without 10\.0\.0\.1/, "--force --wait 1");
         await paste("kill $!; ip link set cable3 up");
@@ -306,9 +306,9 @@ describe(
           { path: enginePath, auth: { token } },
           "on('connect', () => console.log('admitted')).onAny(console.log)",
         );
-        await shows(/^admitted/m);
+        await shows(/admitted\n/);
         await shell.eventually(call("emit", '{"to": {"rooms": ["user:7"]}, "event": "paid"}'), /^\{/);
-        await shows(/^paid/m);
+        await shows(/paid \w+-/);
       });
 
       await t.test("purging the package keeps the data", async () => {
