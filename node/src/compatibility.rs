@@ -84,6 +84,12 @@ behaviours! {
     AllWarningsCount = [0, 1, 6],
     /// A worker's volatile packet follows its earlier packets through the log, or is dropped.
     VolatileKeepsOrder = [0, 1, 7],
+    /// A recovery, and new sockets after a node has fallen silent, wait for the ends of old sockets.
+    EndsComeFirst = [0, 1, 7],
+    /// The clients of a lost worker with the handover `reconnect` are disconnected at once.
+    LostWorkerCloses = [0, 1, 7],
+    /// A worker whose logins fail or hang gets at most its share of the new clients.
+    FailingWorkersAvoided = [0, 1, 7],
 }
 
 /// The release whose behaviour the application expects.

@@ -235,6 +235,20 @@ test("a client is closed if too much is held for it, or if its check never ends"
   }
 });
 
+test("held packets count towards outbox.max_total_bytes", async (t) => {
+  const limits = { "outbox.max_bytes": 2e6, "outbox.max_total_bytes": 2e6, "socketio.connect_timeout": "1h" };
+  const cluster = await startCluster(t, 1, { ...RECOVERY, ...limits });
+  const [node] = cluster.nodes;
+  const worker = await link(t, cluster);
+  const clients = [];
+  for (const namespace of [OPTIONAL, REQUIRED]) {
+    clients.push((await comeBack(t, worker, node, namespace, await goOffline(t, worker, node, namespace))).client);
+    worker.send(...Array(3).fill(emit(namespace, "x".repeat(400_000))));
+  }
+  await node.until("a close", () => clients.some((client) => client.isClosed));
+  await node.until("the warning", () => /max_total_bytes exceeded/.test(node.output));
+});
+
 test("clients wait beyond no_worker_timeout for a worker that is slow or full", async (t) => {
   const cluster = await startCluster(t, 1, { "gateway.no_worker_timeout": "10ms", "gateway.max_pending_frames": 1 });
   const [node] = cluster.nodes;

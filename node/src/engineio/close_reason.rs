@@ -216,6 +216,9 @@ pub(crate) enum ServerCause {
     WorkerHandover,
     #[error("it may have missed packets of a kept adapter while it had no worker")]
     KeptAdapter,
+    /// The worker had the handover `reconnect`.
+    #[error("its worker was lost")]
+    WorkerLost,
     #[error("no worker can take an event or a socket; a warning of this node names it")]
     Undeliverable,
     #[error("no worker has taken a new socket")]
@@ -283,9 +286,11 @@ impl ServerCause {
             | Self::ApiStopped
             | Self::PacketsLost
             | Self::SocketLost => CloseReason::ServerShutdown,
-            Self::ConnClosed | Self::WorkerClosed | Self::WorkerHandover | Self::KeptAdapter => {
-                CloseReason::ForcedClose
-            }
+            Self::ConnClosed
+            | Self::WorkerClosed
+            | Self::WorkerHandover
+            | Self::WorkerLost
+            | Self::KeptAdapter => CloseReason::ForcedClose,
             Self::Disconnected
             | Self::SocketRecovered
             | Self::SessionUnavailable

@@ -6,12 +6,26 @@ use std::time::Duration;
 use super::Peers;
 use crate::compatibility::Behaviour;
 use crate::raft::{LinkState, PeerLinks};
-use crate::state::NodeId;
+use crate::state::{NodeId, Owner};
 
 /// The end that has opened a connection gives it up after this time. The other end waits longer.
 const SILENCE: Duration = Duration::from_millis(1500);
 
 impl Peers {
+    /// Each live peer, and whether both directions of its link work.
+    pub(crate) fn heard(&self) -> Vec<(Owner, bool)> {
+        let links = self.0.links.load();
+        let peers = links.iter().map(|(&node, link)| {
+            let owner = Owner { node, incarnation: link.to().incarnation };
+            (owner, link.is_up() && self.is_receiving(node))
+        });
+        peers.collect()
+    }
+
+    fn is_receiving(&self, node: NodeId) -> bool {
+        self.0.arriving.load().get(&node).is_some_and(|it| it.progress.was_heard_within(SILENCE))
+    }
+
     /// Notes that clients stay unserved without a link to `node`. If that link stays broken, the
     /// leader takes one end out of service. Call it again while the need lasts.
     pub(crate) fn note_needed(&self, node: NodeId) {
@@ -23,14 +37,11 @@ impl Peers {
 
 impl PeerLinks for Peers {
     fn states(&self) -> Vec<LinkState> {
-        let arriving = self.0.arriving.load();
         let links = self.0.links.load();
         let states = links.iter().map(|(node, link)| LinkState {
             node: *node,
             is_sending: link.is_up(),
-            is_receiving: arriving
-                .get(node)
-                .is_some_and(|it| it.progress.was_heard_within(SILENCE)),
+            is_receiving: self.is_receiving(*node),
         });
         states.collect()
     }

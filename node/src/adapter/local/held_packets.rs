@@ -42,7 +42,7 @@ impl PacketHold {
         for packet in std::mem::take(&mut held.packets) {
             outbox.push(packet);
         }
-        held.clear();
+        held.clear(outbox);
         self.is_released.store(true, Ordering::Release);
         outbox.nudge();
     }
@@ -52,6 +52,7 @@ impl HeldPackets {
     /// Beyond the limits of the outbox, the connection closes.
     pub(super) fn push(&mut self, packet: Arc<Encoded>, outbox: &Outbox) -> Pushed {
         self.bytes += packet.frames().len();
+        outbox.add_held_bytes(packet.frames().len());
         if self.bytes > outbox.limits().max_bytes {
             outbox.close_because(ServerCause::OutboxBytes);
         } else if self.packets.len() >= outbox.limits().max_packets {
@@ -95,7 +96,8 @@ impl HeldPackets {
     }
 
     /// Frees the packets of a socket that has ended. Handlers of its connection keep the socket.
-    pub(in crate::adapter) fn clear(&mut self) {
+    pub(in crate::adapter) fn clear(&mut self, outbox: &Outbox) {
+        outbox.remove_held_bytes(std::mem::take(&mut self.bytes));
         self.packets = Vec::new();
         self.from_check = Vec::new();
         self.connect_at = None;

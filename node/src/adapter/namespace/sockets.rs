@@ -492,7 +492,7 @@ impl Adapter {
         drop(connecting);
         self.local.remove_recipient(recipient);
         if let Some(mut held) = recipient.held_packets() {
-            held.clear();
+            held.clear(&recipient.outbox);
         }
         self.set_outgoing_listeners(recipient, false);
         for requester in recipient.take_pending_acks() {

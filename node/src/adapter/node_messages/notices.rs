@@ -10,7 +10,7 @@ use crate::peers::{Broadcast, Message};
 use crate::raft::Receipt;
 use crate::socketio::Payload;
 use crate::state::open::Change;
-use crate::state::{AddressedNotice, Namespace, NodeId, Packet, Target};
+use crate::state::{AddressedNotice, Namespace, NodeId, Owner, Packet, Target};
 
 /// No namespace has a comma in its name. So a notice with this name waits for no delivery task.
 pub(in crate::adapter) const NO_NAMESPACE: &str = ",";
@@ -35,6 +35,11 @@ impl Cluster {
         };
         // `send` counts a refused message. The channel repeats it, and ends if that does not help.
         let _ = self.peers.send(to, Message::Broadcast(broadcast));
+    }
+
+    /// Each other live node, and whether notices pass in both directions.
+    pub(crate) fn heard_peers(&self) -> Vec<(Owner, bool)> {
+        self.peers.heard()
     }
 
     /// Tells the health check that clients need the link to `node`, because of its workers.

@@ -102,6 +102,8 @@ struct OutboxQueue {
     queue: VecDeque<Arc<Encoded>>,
     /// The size of all queued packets.
     bytes: usize,
+    /// The size of the packets that wait for the checks of recovered sockets.
+    held_bytes: usize,
     /// Packets that the task has taken and not written yet.
     taken: OutboxSize,
     waker: Option<Waker>,
@@ -166,6 +168,7 @@ impl Outbox {
         let inner = OutboxQueue {
             queue: VecDeque::new(),
             bytes: 0,
+            held_bytes: 0,
             taken: OutboxSize::default(),
             waker: None,
             closing: None,
@@ -431,6 +434,21 @@ impl Outbox {
     pub(crate) fn charge(&self) -> usize {
         let is_default = self.limits.max_packets == default_max_packets(self.limits.max_bytes);
         if is_default { packet_charge::charge_for(self.size().packets) } else { 0 }
+    }
+
+    /// How much of `outbox.max_total_bytes` the end of this connection can free.
+    pub(crate) fn share_of_total(&self) -> usize {
+        let charge = self.charge();
+        let inner = self.lock();
+        inner.size().bytes + inner.held_bytes + charge
+    }
+
+    pub(in crate::adapter) fn add_held_bytes(&self, bytes: usize) {
+        self.lock().held_bytes += bytes;
+    }
+
+    pub(in crate::adapter) fn remove_held_bytes(&self, bytes: usize) {
+        self.lock().held_bytes -= bytes;
     }
 
     /// The number of packets that the connection's task has not taken yet.

@@ -235,7 +235,7 @@ pub(crate) fn disconnect_fullest(connections: &Connections, excess: usize) -> us
     let mut outboxes: Vec<_> = connections
         .outboxes_with_sids()
         .into_iter()
-        .map(|(sid, outbox)| (outbox.size().bytes + outbox.charge(), sid, outbox))
+        .map(|(sid, outbox)| (outbox.share_of_total(), sid, outbox))
         .filter(|(bytes, ..)| *bytes > 0)
         .collect();
     outboxes.sort_unstable_by_key(|(bytes, ..)| std::cmp::Reverse(*bytes));

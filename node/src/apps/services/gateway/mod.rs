@@ -52,7 +52,7 @@ use crate::server::{Io, ParentNamespace};
 use crate::socketio::Payload;
 use crate::state::{FeatureLevel, NodeId};
 use crate::transport::Pace;
-use clients::{RemoteWorkers, Router, WorkerChoice};
+use clients::{AwaitedEnds, Chooser, RemoteWorkers, Router, WorkerChoice};
 use protocol::{ChannelId, Notice, NoticeContent};
 
 pub(crate) use clients::WorkerNamespaces;
@@ -85,6 +85,7 @@ pub(crate) struct Gateway {
     /// The parent of all namespaces that workers serve, except `/`.
     parent: ParentNamespace,
     router: Mutex<Router>,
+    ends: AwaitedEnds,
     /// Locked before `router`, if both are needed.
     remote_workers: Mutex<RemoteWorkers>,
     /// The agents of this node by their ids.
@@ -180,8 +181,9 @@ impl Gateway {
                 gateway.clone(),
                 config.clone(),
                 node.placement.clone(),
-                choice,
+                Chooser::new(choice, io.cluster().has(Behaviour::FailingWorkersAvoided)),
             )),
+            ends: AwaitedEnds::new(node.lease),
             reloaded: ArcSwap::new(config.clone()),
             config,
             node,
@@ -203,6 +205,9 @@ impl Gateway {
         });
         if gateway.node.placement.is_some() {
             io.cluster().spawn(gateway.clone().place_connections());
+        }
+        if io.cluster().has(Behaviour::EndsComeFirst) {
+            io.cluster().spawn(gateway.clone().query_ends());
         }
         io.cluster().spawn(gateway.clone().watch_workers());
         io.cluster().spawn(gateway.clone().report_outboxes());
@@ -287,6 +292,9 @@ impl Gateway {
         if let NoticeContent::Ack { socket, ack } = notice.content {
             let answer = Payload { json: notice.text, attachments: notice.attachments };
             return self.router().answer(socket, ack, &answer);
+        }
+        if matches!(notice.content, NoticeContent::EndsQuery(_) | NoticeContent::EndsReply(_)) {
+            return self.handle_about_ends(from, notice);
         }
         // A channel's id has the node of its agent. A notice from another node is from a router.
         if notice.channel.node == from {

@@ -26,6 +26,8 @@ pub(crate) struct GatewayReport {
     /// Whether a client has just found no worker in time, and there is still none.
     pub(crate) has_turned_away: bool,
     pub(crate) waits: Vec<WaitReport>,
+    /// The agents whose workers owe a verdict, and for how long.
+    pub(crate) login_waits: Vec<(u64, Duration)>,
     /// Whether the worker that has gone last had not announced its stop.
     pub(crate) has_lost_worker: bool,
 }
@@ -51,8 +53,14 @@ impl GatewayReport {
             let waits =
                 nodes.iter().flat_map(|(_, it)| &it.waits).filter(|it| is_cause(worker, it));
             let longest = waits.map(|it| it.queued.max(it.answered)).fold(worker.wait, Ord::max);
-            warnings.extend(long_seconds(longest).map(|seconds| {
-                format!("events wait for {seconds} s for the worker {name} at {node}")
+            let logins = nodes.iter().flat_map(|(_, it)| &it.login_waits);
+            let oldest_login = logins.filter(|(agent, _)| *agent == worker.agent).max();
+            let (kind, wait) = match oldest_login {
+                Some((_, wait)) if longest < LONG_WAIT => ("logins", *wait),
+                _ => ("events", longest),
+            };
+            warnings.extend(long_seconds(wait).map(|seconds| {
+                format!("{kind} wait for {seconds} s for the worker {name} at {node}")
             }));
         }
         for (node, report) in nodes.iter().filter(|(_, report)| !report.client_waits()) {
@@ -79,6 +87,7 @@ impl Gateway {
             cluster_workers,
             waiting_clients: router.waiting_clients().count() as u64,
             waits: router.long_waits(Instant::now()),
+            login_waits: router.login_waits(),
             has_turned_away: is_recent && cluster_workers == 0,
             has_lost_worker: router.has_lost_worker,
         }

@@ -103,7 +103,7 @@ impl ItemWriter<'_> {
             Item::Question { number, question } => {
                 write_question(frames, number.map_or(0, |number| number + slot), question)
             }
-            Item::Announce(_) | Item::AgentUpdate(_) => {}
+            Item::AwaitEnd(_) | Item::Announce(_) | Item::AgentUpdate(_) => {}
         }
     }
 

@@ -8,6 +8,8 @@
 //! This file tells it what happens to clients: connects, events, changes of rooms, and ends.
 //! `router_workers.rs` has its methods for workers. The other files call it for the gateway.
 
+mod assignment;
+mod awaited_ends;
 mod dropped_events;
 mod item_writer;
 mod moving_workers;
@@ -45,13 +47,15 @@ use crate::socketio::Payload;
 use crate::state::SocketId;
 use outbox_watches::{DrainSignal, OutboxWatches};
 use routing::{
-    BucketCounts, ConnectPhase, ConnectionQueue, Doubts, Evidence, Hold, Item, NeededFrame,
-    PresenceChoice, SocketProgress, Suspicion, WaitingConnections, WorkerQueue, WorkerWaits,
+    BucketCounts, ConnectPhase, ConnectionQueue, Doubts, Evidence, Hold, Item, Login, Logins,
+    NeededFrame, PresenceChoice, SocketProgress, Suspicion, WaitingConnections, WorkerQueue,
+    WorkerWaits,
 };
 use unanswered::Unanswered;
 
+pub(super) use awaited_ends::AwaitedEnds;
 pub(super) use remote_workers::RemoteWorkers;
-pub(super) use routing::{WorkerChoice, WorkerId, WorkerQuestion};
+pub(super) use routing::{Chooser, WorkerChoice, WorkerId, WorkerQuestion};
 pub(super) use server_hooks::add_parent;
 pub(crate) use worker_namespaces::WorkerNamespaces;
 
@@ -75,7 +79,7 @@ pub(super) struct Router {
     connections: FastMap<ConnectionNumber, RoutedConnection>,
     sockets: FastMap<SocketNumber, RoutedSocket>,
     waiting: WaitingConnections,
-    choice: WorkerChoice,
+    chooser: Chooser,
     placement: Option<Placement>,
     bucket_counts: BucketCounts,
     /// Wakes the task in `placing.rs`.
@@ -93,6 +97,8 @@ pub(super) struct Router {
     namespaces: WorkerNamespaces,
     /// The newest socket with each id.
     by_id: FastMap<SocketId, SocketNumber>,
+    /// The older sockets, which `by_id` does not have.
+    displaced: BTreeSet<(SocketId, SocketNumber)>,
     /// During a recovery, two sockets have the same id. Their claims differ.
     by_claim: FastMap<(SocketId, u64), SocketNumber>,
     /// The task in `outbox_reports.rs` takes these when `drain_signal_added` wakes it.
@@ -181,6 +187,8 @@ struct Worker {
     is_released: bool,
     hold: Hold,
     waits: WorkerWaits,
+    /// For each [`Login`].
+    logins: [Logins; 2],
     evidence: Evidence,
     /// For the emits that waited for acks when the worker last moved its link.
     ack_diversion: Option<AckDiversion>,
@@ -194,6 +202,9 @@ impl Worker {
         if !self.queue.has_unsent() {
             self.wake.notify_one();
         }
+        if let Item::Connect(socket, ..) = item {
+            self.logins[Login::Socket as usize].begin(socket.0);
+        }
         self.queue.push(connection, item);
     }
 }
@@ -203,12 +214,12 @@ impl Router {
         gateway: Weak<Gateway>,
         config: Arc<GatewayConfig>,
         placement: Option<Placement>,
-        choice: WorkerChoice,
+        chooser: Chooser,
     ) -> Self {
         Self {
             gateway,
             config,
-            choice,
+            chooser,
             last_number: 0,
             workers: BTreeMap::new(),
             worker_available: Arc::default(),
@@ -226,6 +237,7 @@ impl Router {
             namespaces: WorkerNamespaces::default(),
             by_sid: FastMap::default(),
             by_id: FastMap::default(),
+            displaced: BTreeSet::new(),
             by_claim: FastMap::default(),
             new_drain_signals: Vec::new(),
             drain_signal_added: Arc::default(),
@@ -238,7 +250,7 @@ impl Router {
         vec![
             (
                 "entries for a router's sockets",
-                self.sockets.len() + self.by_id.len() + self.by_claim.len(),
+                self.sockets.len() + self.by_id.len() + self.displaced.len() + self.by_claim.len(),
             ),
             ("entries for connections", self.connections.len() + self.by_sid.len()),
             ("waiting connections", self.waiting.len()),
@@ -316,6 +328,8 @@ impl Router {
         };
         if self.by_id.get(&socket.id()) == Some(&number) {
             self.by_id.remove(&socket.id());
+        } else {
+            self.displaced.remove(&(socket.id(), number));
         }
         if let Some(connection) = self.connections.get_mut(&connection) {
             connection.sockets.retain(|other| *other != number);
@@ -340,6 +354,7 @@ impl Router {
         socket: &Socket,
         claimed_at: u64,
         middleware: Option<VerdictSender>,
+        awaits_end: Option<impl FnOnce(&Self, SocketNumber) -> bool>,
     ) -> (SocketNumber, Option<ConnectionNumber>) {
         let phase = match middleware {
             Some(_) => ConnectPhase::Asking,
@@ -370,11 +385,15 @@ impl Router {
             self.let_wait(connection);
             self.assign_waiting();
         }
+        if awaits_end.is_some_and(|must_wait| must_wait(self, number)) {
+            self.push(connection, Item::AwaitEnd(number));
+        }
         self.push(connection, Item::Announce(number));
         // A recovered socket may be added twice: for the middleware, and again after its claim.
         // Only the second one replaces the previous socket with this id.
         let only_asks_to_recover = socket.recovered() && phase == ConnectPhase::Asking;
         if !only_asks_to_recover && let Some(previous) = self.by_id.insert(socket.id(), number) {
+            self.displaced.insert((socket.id(), previous));
             self.inherit_events(previous, number);
         }
         (number, is_first.then_some(connection))

@@ -14,7 +14,7 @@ use tracing::{debug, warn};
 use super::dropped_events::refuse_event;
 use super::item_writer::ItemWriter;
 use super::routing::{
-    ConnectPhase, HandoverCause, Hold, Item, Stage, Suspicion, WorkerQueue, choose_worker,
+    ConnectPhase, HandoverCause, Hold, Item, Login, Stage, Suspicion, WorkerQueue,
 };
 use super::suspects::{MAX_ATTEMPTS, losses_of};
 use super::{RoutedSocket, Router, Worker, WorkerId, WorkerQuestion, is_superseded};
@@ -29,7 +29,6 @@ use crate::metrics::DROPS_EVENT_WORKER;
 use crate::metrics::worker_metrics::{ACKS_WITHHELD, DELAY, MOVES_LOST, MOVES_RELEASED};
 use crate::server::ConnectError;
 use crate::socketio::Payload;
-use crate::state::KeyPlace;
 
 const CHECK: Duration = Duration::from_secs(1);
 
@@ -49,6 +48,7 @@ impl Gateway {
             let mut router = self.router();
             router.check_doubts();
             router.check_waits(Instant::now());
+            router.check_logins();
             if second == 0 {
                 router.end_late_adoptions();
             }
@@ -112,64 +112,6 @@ impl Router {
         self.workers.values().for_each(|worker| worker.wake.notify_one());
     }
 
-    /// The worker for a new connection.
-    pub(super) fn choose_worker(&self) -> Option<WorkerId> {
-        let queues = self.workers.iter().map(|(id, worker)| (*id, &worker.queue));
-        choose_worker(queues, &self.config, self.choice)
-    }
-
-    /// Notes how many connections a worker has from other nodes. Returns those from this one.
-    pub(crate) fn set_other_connections(&mut self, id: WorkerId, count: usize) -> usize {
-        let Some(worker) = self.workers.get_mut(&id) else { return 0 };
-        worker.queue.other_connections = Some(count);
-        worker.queue.connections.len()
-    }
-
-    /// The same, or else the full worker with the shortest queue.
-    pub(super) fn available_worker(&self) -> Option<WorkerId> {
-        self.choose_worker().or_else(|| {
-            let available = self.workers.iter().filter(|(_, worker)| worker.queue.is_available());
-            available.min_by_key(|(_, worker)| worker.queue.pending()).map(|(id, _)| *id)
-        })
-    }
-
-    /// Gives the connections without a worker to workers, the oldest first.
-    pub(super) fn assign_waiting(&mut self) {
-        self.worker_available.notify_waiters();
-        while let Some(number) = self.waiting.oldest(None)
-            && let Some(id) = self.choose_worker()
-            && self.takes_next_client(id)
-        {
-            self.waiting.remove(None, number);
-            self.assign(number, id);
-        }
-    }
-
-    fn takes_next_client(&self, id: WorkerId) -> bool {
-        let queue = self.workers.get(&id).map(|worker| &worker.queue);
-        queue.is_some_and(|queue| queue.takes_clients(&self.config) && !queue.is_crowded())
-    }
-
-    pub(super) fn assign(&mut self, number: ConnectionNumber, id: WorkerId) {
-        self.withdraw_superseded(number);
-        if let Some(connection) = self.connections.get_mut(&number)
-            && let Some(worker) = self.workers.get_mut(&id)
-        {
-            connection.queue.assign(id);
-            worker.queue.connections.insert(number);
-            self.forward(number);
-        }
-    }
-
-    /// Lists a connection without a worker. The caller must then call `assign_waiting`.
-    pub(super) fn let_wait(&mut self, number: ConnectionNumber) {
-        let key = self.connections.get(&number).and_then(|connection| connection.key);
-        self.waiting.insert(key, number);
-        if key.is_some() {
-            self.placement_due.notify_one();
-        }
-    }
-
     pub(super) fn has_connections(&self, id: WorkerId) -> bool {
         self.workers.get(&id).is_some_and(|worker| !worker.queue.connections.is_empty())
     }
@@ -208,6 +150,9 @@ impl Router {
     pub(crate) fn remove_worker(&mut self, id: WorkerId, now: Instant, may_have_crashed: bool) {
         if let Some(worker) = self.workers.get(&id).filter(|worker| !worker.is_released) {
             self.has_lost_worker = !worker.has_announced_stop;
+            if worker.abilities.reconnects && !worker.abilities.kept_adapter {
+                self.close_served_connections(worker);
+            }
         }
         MOVES_LOST.add(if may_have_crashed {
             self.hand_over_suspects(id, now)
@@ -217,6 +162,20 @@ impl Router {
         self.workers.remove(&id);
         self.collect_namespaces();
         self.report_workers();
+    }
+
+    /// The next worker would close these connections, and drop the events that have come until then.
+    /// A client that knows of the close buffers them.
+    fn close_served_connections(&self, lost: &Worker) {
+        let own = lost.queue.connections.iter().filter_map(|number| self.connections.get(number));
+        for routed in own.flat_map(|it| &it.sockets).filter_map(|it| self.sockets.get(it)) {
+            if routed.progress.is_served()
+                && !routed.is_held()
+                && routed.socket.cluster().has(Behaviour::LostWorkerCloses)
+            {
+                routed.socket.conn().close_because(ServerCause::WorkerLost);
+            }
+        }
     }
 
     /// Takes all connections and items from a worker. Returns the number of connections.
@@ -231,6 +190,7 @@ impl Router {
         let Some(worker) = self.workers.get_mut(&id) else { return BTreeSet::new() };
         // A worker that only this router has lost may go on serving other clients.
         let worker_stops = worker.queue.is_draining();
+        worker.logins = Default::default();
         worker.queue.start_draining();
         for (number, item) in worker.queue.take_items().rev() {
             if let Some(connection) = number.and_then(|number| self.connections.get_mut(&number)) {
@@ -370,6 +330,7 @@ impl Router {
 
     /// The kind of reply tells whether `number` is that of a socket, a question or a connection.
     fn handle_reply(&mut self, worker: WorkerId, number: u64, reply: WorkerReply) {
+        self.note_login(worker, number, &reply);
         match reply {
             WorkerReply::Ack(answer, ack) => self.answer(SocketNumber(number), ack, &answer),
             WorkerReply::Accept => self.handle_verdict(worker, SocketNumber(number), Ok(())),
@@ -591,43 +552,12 @@ impl Router {
             worker.questions.retain(|_, requester| !requester.is_closed());
         }
         worker.questions.extend(number.zip(answer));
+        if let (Some(number), WorkerQuestion::Request(_)) = (number, &question) {
+            self.chooser.note_turn(&mut worker.logins, Login::Handshake);
+            worker.logins[Login::Handshake as usize].begin(number);
+        }
         worker.push(None, Item::Question { number, question });
         true
-    }
-
-    /// While no worker had this name, another one may have got it as a key. Closes the connections
-    /// there, so that their clients come to the worker that now has the key.
-    pub(super) fn name_worker(&mut self, agent: u64, name: u64) {
-        for worker in self.workers.values_mut() {
-            if worker.agent == agent {
-                worker.name = Some(name);
-            } else if worker.name.is_some_and(|other| other != name) {
-                let own = worker
-                    .queue
-                    .connections
-                    .iter()
-                    .filter_map(|number| self.connections.get(number));
-                own.filter(|connection| connection.key == Some(name)).for_each(|connection| {
-                    connection.conn.close_because(ServerCause::WorkerClosed)
-                });
-            }
-        }
-    }
-
-    /// Gives the connections with this key to its worker, as long as that takes clients.
-    pub(super) fn place(&mut self, key: u64, KeyPlace { agent, epoch }: KeyPlace) {
-        let Some((&id, _)) = self.workers.iter().find(|(_, worker)| worker.agent == agent) else {
-            return;
-        };
-        while self.takes_next_client(id)
-            && let Some(number) = self.waiting.oldest(Some(key))
-        {
-            self.waiting.remove(Some(key), number);
-            if let Some(connection) = self.connections.get_mut(&number) {
-                connection.epoch = epoch;
-            }
-            self.assign(number, id);
-        }
     }
 }
 

@@ -321,6 +321,9 @@ impl Gateway {
             socket.recipient().hold_packets();
             return Ok(());
         }
+        if !socket.recovered() {
+            self.wait_for_silent_nodes().await;
+        }
         if !socket.recipient().is_connecting() {
             return Ok(());
         }
@@ -383,7 +386,10 @@ impl Gateway {
             Some(_) => self.io.cluster().raft().applied_index(),
             None => socket.adapter().claim_holds_at(socket.recipient()).unwrap_or(OLDEST_CLAIM),
         };
-        let (number, new_connection) = self.router().add_socket(socket, claimed_at, middleware);
+        let has_claimed = socket.recovered() && middleware.is_none();
+        let wait = has_claimed.then(|| self.recovery_wait(socket.id(), claimed_at)).flatten();
+        let (number, new_connection) =
+            self.router().add_socket(socket, claimed_at, middleware, wait);
         if let Some(connection) = new_connection {
             let gateway = self.clone();
             socket.conn().on_upgrade(move || {

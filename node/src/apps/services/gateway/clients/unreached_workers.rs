@@ -10,6 +10,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::Router;
+use super::routing::Login;
 use crate::apps::services::gateway::protocol::ConnectionNumber;
 use crate::apps::services::gateway::{Gateway, ticks};
 use crate::engineio::ServerCause;
@@ -46,7 +47,7 @@ impl Gateway {
     /// Names the nodes whose workers new clients need. Each channel names its own node while it
     /// has clients.
     fn note_needed_links(&self) {
-        if self.node.placement.is_none() && self.router().choose_worker().is_some() {
+        if self.node.placement.is_none() && self.router().choose_worker(Login::Socket).is_some() {
             return;
         }
         let cluster = self.io.cluster();
@@ -81,9 +82,13 @@ impl Gateway {
 impl Router {
     /// The open connections without a worker, with their placement keys.
     pub(crate) fn waiting_clients(&self) -> impl Iterator<Item = (ConnectionNumber, Option<u64>)> {
-        self.waiting.iter().filter_map(|(key, number)| {
-            let connection = self.connections.get(&number)?;
-            (!connection.queue.is_closed_without_worker()).then_some((number, key))
-        })
+        // The short wait for a first verdict is a part of the login.
+        let is_trial = self.choose_worker(Login::Socket).is_some_and(|id| self.is_on_trial(id));
+        self.waiting.iter().filter(move |(key, _)| key.is_some() || !is_trial).filter_map(
+            |(key, number)| {
+                let connection = self.connections.get(&number)?;
+                (!connection.queue.is_closed_without_worker()).then_some((number, key))
+            },
+        )
     }
 }

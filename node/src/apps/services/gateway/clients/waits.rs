@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Router;
-use super::routing::{Item, WorkerWaits};
+use super::routing::{Item, Logins, WorkerWaits};
 use crate::apps::services::gateway::protocol::SocketNumber;
 use crate::apps::services::gateway::worker_report::WaitReport;
 use crate::metrics::waits::{LONG_WAIT, LateAnswers};
@@ -37,6 +37,16 @@ impl Router {
         {
             worker.waits.answers.note(self.checked_at - asked_at);
         }
+    }
+
+    /// For each agent, how long the oldest login has waited for the verdict of its worker.
+    pub(crate) fn login_waits(&self) -> Vec<(u64, Duration)> {
+        // If `done` is late too, `long_waits` tells whether the worker or the way is the cause.
+        let waits =
+            self.workers.values().filter(|it| !it.waits.is_done_late()).filter_map(|worker| {
+                Some((worker.agent, worker.logins.iter().map(Logins::longest_wait).max()?))
+            });
+        waits.filter(|(_, wait)| *wait >= LONG_WAIT).collect()
     }
 
     /// The waits that are long enough for a warning.

@@ -7,7 +7,7 @@ use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 
 use super::{Abilities, AgentUpdate, RouterSlot, SocketNumber};
-use crate::state::{Incarnation, NodeId};
+use crate::state::{Incarnation, NodeId, Owner};
 
 /// How often each end of a channel sends a heartbeat.
 pub(crate) const TICK: Duration = Duration::from_millis(500);
@@ -86,6 +86,28 @@ pub(crate) enum NoticeContent {
     /// The sender does not have this channel any more. If an agent has given the router up and
     /// still serves its worker, `received` says which frames the worker has got. Otherwise it is 0.
     Closed,
+    /// From any router, from feature level 8 on: have the workers handled these ends? It needs no
+    /// open channel.
+    #[serde(skip)]
+    EndsQuery(Ends),
+    /// The part of an `EndsQuery` that the workers have handled.
+    #[serde(skip)]
+    EndsReply(Ends),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Ends {
+    /// For a router: the ends of the older connections of these sockets.
+    OfSockets(Vec<RecoveredSocket>),
+    /// For an agent: the ends of all sockets of this node.
+    OfNode(Owner),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RecoveredSocket {
+    pub(crate) id: [u8; 15],
+    /// See `AgentUpdate::Socket`.
+    pub(crate) claimed_at: u64,
 }
 
 impl Notice {

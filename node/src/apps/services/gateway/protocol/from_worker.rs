@@ -53,6 +53,9 @@ pub(crate) struct Hello {
     /// Whether the worker's clients also get packets from outside the cluster, through the worker.
     #[serde(default)]
     pub(crate) kept_adapter: bool,
+    /// Whether the next worker would close the connections of this one, and not take them over.
+    #[serde(default)]
+    pub(crate) reconnects: bool,
     /// Whether the worker sends `admit` for a recovered socket.
     #[serde(default)]
     pub(crate) admits: bool,
@@ -86,6 +89,7 @@ pub(crate) struct Abilities {
     pub(crate) kept_adapter: bool,
     pub(crate) admits: bool,
     pub(crate) separate_sessions: bool,
+    pub(crate) reconnects: bool,
 }
 
 impl Hello {
@@ -95,6 +99,7 @@ impl Hello {
             takes_presence: self.presence,
             kept_adapter: self.kept_adapter,
             admits: self.admits,
+            reconnects: self.reconnects,
             separate_sessions: self.separate_sessions,
         }
     }

@@ -11,7 +11,7 @@ mod router_numbers;
 mod to_worker;
 
 pub(super) use crate::server::room_names::{name_for_worker, names_for_worker};
-pub(super) use between_nodes::{ChannelId, Notice, NoticeContent, TICK};
+pub(super) use between_nodes::{ChannelId, Ends, Notice, NoticeContent, RecoveredSocket, TICK};
 pub(super) use from_worker::{
     Abilities, AgentCommand, Backlog, CheckEmit, DropCause, DroppedEvent, Hello,
     LONGEST_CLOSE_DELAY, Selection, SocketAction, WorkerCommand, WorkerFrame, WorkerReply,

@@ -6,12 +6,12 @@ use prost::Message as _;
 use proto::notice::Content;
 use proto::update::Kind;
 
-use super::between_nodes::{ChannelId, Notice, NoticeContent};
+use super::between_nodes::{ChannelId, Ends, Notice, NoticeContent, RecoveredSocket};
 use super::from_worker::Abilities;
 use super::router_numbers::{ConnectionNumber, SocketNumber};
 use super::to_worker::AgentUpdate;
 use crate::socketio::Payload;
-use crate::state::{AddressedNotice, FeatureLevel};
+use crate::state::{AddressedNotice, FeatureLevel, Owner};
 
 impl Notice {
     pub(crate) fn encode(&self, level: FeatureLevel) -> Payload {
@@ -59,6 +59,7 @@ fn content_to_wire(content: &NoticeContent) -> Content {
                 takes_presence: abilities.takes_presence,
                 kept_adapter: abilities.kept_adapter,
                 admits: abilities.admits,
+                reconnects: abilities.reconnects,
                 separate_sessions: abilities.separate_sessions,
                 namespaces: namespaces.clone(),
                 resumes,
@@ -77,6 +78,8 @@ fn content_to_wire(content: &NoticeContent) -> Content {
         NoticeContent::Heartbeat => Content::Heartbeat(proto::Empty {}),
         NoticeContent::OtherConnections(count) => Content::OtherConnections(count as u64),
         NoticeContent::Closed => Content::Closed(proto::Empty {}),
+        NoticeContent::EndsQuery(ref ends) => Content::EndsQuery(ends_to_wire(ends)),
+        NoticeContent::EndsReply(ref ends) => Content::EndsReply(ends_to_wire(ends)),
     }
 }
 
@@ -89,6 +92,7 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
                 takes_presence: offer.takes_presence,
                 kept_adapter: offer.kept_adapter,
                 admits: offer.admits,
+                reconnects: offer.reconnects,
                 separate_sessions: offer.separate_sessions,
             },
             namespaces: offer.namespaces,
@@ -109,7 +113,34 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
         Content::Heartbeat(_) => NoticeContent::Heartbeat,
         Content::OtherConnections(count) => NoticeContent::OtherConnections(count.try_into().ok()?),
         Content::Closed(_) => NoticeContent::Closed,
+        Content::EndsQuery(ends) => NoticeContent::EndsQuery(ends_from_wire(ends)?),
+        Content::EndsReply(ends) => NoticeContent::EndsReply(ends_from_wire(ends)?),
     })
+}
+
+fn ends_to_wire(ends: &Ends) -> proto::Ends {
+    match *ends {
+        Ends::OfNode(Owner { node, incarnation }) => {
+            proto::Ends { node, incarnation, sockets: Vec::new() }
+        }
+        Ends::OfSockets(ref sockets) => {
+            let sockets = sockets.iter().map(|socket| proto::RecoveredSocket {
+                id: socket.id.to_vec().into(),
+                claimed_at: socket.claimed_at,
+            });
+            proto::Ends { sockets: sockets.collect(), ..proto::Ends::default() }
+        }
+    }
+}
+
+fn ends_from_wire(proto::Ends { node, incarnation, sockets }: proto::Ends) -> Option<Ends> {
+    if incarnation != 0 {
+        return Some(Ends::OfNode(Owner { node, incarnation }));
+    }
+    let sockets = sockets.iter().map(|socket| {
+        Some(RecoveredSocket { id: socket.id[..].try_into().ok()?, claimed_at: socket.claimed_at })
+    });
+    sockets.collect::<Option<_>>().map(Ends::OfSockets)
 }
 
 fn update_to_wire(update: &AgentUpdate) -> proto::Update {
@@ -175,6 +206,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn notices_about_ends_survive_their_form() {
+        let socket = RecoveredSocket { id: [7; 15], claimed_at: 9 };
+        for content in [
+            NoticeContent::EndsQuery(Ends::OfSockets(vec![socket])),
+            NoticeContent::EndsReply(Ends::OfSockets(Vec::new())),
+            NoticeContent::EndsReply(Ends::OfNode(Owner { node: 2, incarnation: 3 })),
+        ] {
+            let notice = Notice::new(ChannelId { node: 1, agent: 0, slot: 0 }, 0, content);
+            assert_eq!(Notice::decode(&notice.encode(FeatureLevel::EIGHTH)), Some(notice));
+        }
+    }
+
+    #[test]
     fn every_notice_survives_both_forms() {
         let (socket, connection) = (SocketNumber(1025), ConnectionNumber(2049));
         let (id, namespace, rooms) = ("id".to_owned(), "/ü".to_owned(), vec!["a".into()]);
@@ -203,6 +247,7 @@ mod tests {
                     takes_presence: true,
                     kept_adapter: true,
                     admits: true,
+                    reconnects: true,
                     separate_sessions: true,
                 },
                 namespaces: vec!["/".to_owned()],

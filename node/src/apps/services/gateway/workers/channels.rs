@@ -11,9 +11,11 @@ use super::cores::router_channel::{Route, RouterChannel};
 use super::pending_changes::{Confirmation, PendingChanges, PendingStep};
 use crate::adapter::Cluster;
 use crate::apps::services::gateway::Gateway;
-use crate::apps::services::gateway::protocol::{ChannelLoss, Notice, NoticeContent, RouterSlot};
+use crate::apps::services::gateway::protocol::{
+    ChannelLoss, Ends, Notice, NoticeContent, RouterSlot,
+};
 use crate::compatibility::Behaviour;
-use crate::state::{FeatureLevel, NodeId};
+use crate::state::{FeatureLevel, NodeId, Owner};
 
 /// Sends the replies, behind the pending changes.
 pub(super) fn flush(channel: &mut RouterChannel, cluster: &Cluster, pending: &mut PendingChanges) {
@@ -101,6 +103,13 @@ impl WorkerAgent {
             self.is_replaced = true;
             return;
         }
+        if let NoticeContent::EndsQuery(ends @ Ends::OfNode(owner)) = &notice.content {
+            if self.has_ended_sockets_of(*owner) {
+                let reply = NoticeContent::EndsReply(ends.clone());
+                self.gateway.send_about_ends(from, notice.channel, reply);
+            }
+            return;
+        }
         let slot = notice.channel.slot;
         let is_closed = notice.content == NoticeContent::Closed;
         let Some(channel) = self.routers.get(slot).filter(|it| it.node() == from) else {
@@ -130,6 +139,23 @@ impl WorkerAgent {
             // A `moved` may have waited for this channel.
             self.run_incoming();
         }
+    }
+
+    /// Whether the worker has handled the ends of all sockets of a silent node.
+    fn has_ended_sockets_of(&mut self, owner: Owner) -> bool {
+        let channel = self.routers.iter().find(|channel| channel.owner() == owner);
+        if let Some((slot, has_connections)) =
+            channel.map(|it| (it.id().slot, it.has_connections()))
+        {
+            let alive = self.gateway.io.cluster().raft().read_state(|it| it.alive(owner.node));
+            if alive != Some(owner.incarnation) && self.link.stays() {
+                // Clients wait, so this does not wait for the next tick.
+                self.close_channel(slot, Some((owner.node, ChannelLoss::NodeEnded)));
+            } else if has_connections || self.outgoing.has_frames_of(slot) {
+                return false;
+            }
+        }
+        !self.outgoing.has_frames_of_lost_router()
     }
 
     /// Offers the worker to new nodes, sends heartbeats, and repeats lost notices.
@@ -213,9 +239,13 @@ impl WorkerAgent {
         let sockets: Vec<_> = numbers.filter(|number| number.slot() == slot).collect();
         sockets.iter().for_each(|number| self.sockets.remove(*number, &mut self.outgoing));
         if is_served {
+            let has_ends = !sockets.is_empty() || self.outgoing.has_frames_of(slot);
             for socket in sockets {
                 self.outgoing
                     .queue_frame("disconnected", format_args!("{socket},\"transport close\""));
+            }
+            if has_ends {
+                self.outgoing.note_lost_router();
             }
             self.asks.handle_lost_router(slot, &mut self.outgoing);
             for connection in closed {

@@ -1,7 +1,6 @@
 //! Chooses the worker for a new connection, and for a batch of presence events.
 
-use super::{WorkerId, WorkerQueue};
-use crate::apps::services::gateway::GatewayConfig;
+use super::{Logins, WorkerId, WorkerQueue};
 
 /// Which worker gets a new connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,29 +16,85 @@ pub(crate) enum WorkerChoice {
 
 const OWN_MARGIN: usize = 8;
 
-/// A full worker is never chosen, so that its queue stays bounded.
-pub(crate) fn choose_worker<'a>(
-    workers: impl Iterator<Item = (WorkerId, &'a WorkerQueue)> + Clone,
-    config: &GatewayConfig,
+/// A worker whose logins fail is chosen once in this many rounds of all workers. Its first
+/// accepted login ends that.
+const ROUNDS_PER_RETRY: u64 = 2;
+
+/// What a worker is chosen for. One can fail while the other works.
+#[derive(Clone, Copy)]
+pub(crate) enum Login {
+    Socket,
+    Handshake,
+}
+
+/// A worker that takes clients.
+pub(crate) struct Candidate<'a> {
+    pub(crate) id: WorkerId,
+    pub(crate) queue: &'a WorkerQueue,
+    pub(crate) logins: &'a Logins,
+}
+
+pub(crate) struct Chooser {
     choice: WorkerChoice,
-) -> Option<WorkerId> {
-    let uses_totals = choice == WorkerChoice::OwnWhileEven
-        && workers.clone().any(|(_, queue)| queue.other_connections.is_some());
-    let load = |queue: &WorkerQueue| {
-        let total = queue.connections.len() + queue.other_connections.unwrap_or(0);
-        match (uses_totals, queue.is_remote) {
-            (false, _) => queue.connections.len(),
-            (true, false) => total,
-            (true, true) => total + total / 10 + OWN_MARGIN,
-        }
-    };
-    workers
-        .filter(|(_, queue)| queue.takes_clients(config))
-        .min_by_key(|(_, queue)| {
-            let is_second_choice = choice == WorkerChoice::Own && queue.is_remote;
-            (queue.is_leaving, is_second_choice, queue.is_crowded(), load(queue), queue.is_remote)
-        })
-        .map(|(id, _)| id)
+    /// Otherwise a worker that lets nobody in stays the emptiest, and gets every client.
+    avoids_failing: bool,
+    /// How many choices were made, for each [`Login`].
+    turns: [u64; 2],
+}
+
+impl Chooser {
+    pub(crate) fn new(choice: WorkerChoice, avoids_failing: bool) -> Self {
+        Self { choice, avoids_failing, turns: [0; 2] }
+    }
+
+    pub(crate) fn choose<'a>(
+        &self,
+        workers: impl Iterator<Item = Candidate<'a>> + Clone,
+        login: Login,
+    ) -> Option<WorkerId> {
+        let uses_totals = self.choice == WorkerChoice::OwnWhileEven
+            && workers.clone().any(|it| it.queue.other_connections.is_some());
+        let load = |queue: &WorkerQueue| {
+            let total = queue.connections.len() + queue.other_connections.unwrap_or(0);
+            match (uses_totals, queue.is_remote) {
+                (false, _) => queue.connections.len(),
+                (true, false) => total,
+                (true, true) => total + total / 10 + OWN_MARGIN,
+            }
+        };
+        let any_accepts = workers.clone().any(|it| it.logins.has_accepted());
+        let pause = ROUNDS_PER_RETRY * workers.clone().count() as u64;
+        // If all workers fail, they take turns.
+        let turns_to_skip = |logins: &Logins| {
+            let is_avoided = self.avoids_failing && logins.is_failing(any_accepts);
+            let next_turn = if is_avoided { logins.last_turn + pause } else { 0 };
+            next_turn.saturating_sub(self.turns[login as usize] + 1)
+        };
+        let best = workers.min_by_key(|Candidate { queue, logins, .. }| {
+            let is_second_choice = self.choice == WorkerChoice::Own && queue.is_remote;
+            let by_load = (is_second_choice, queue.is_crowded(), load(queue), queue.is_remote);
+            (queue.is_leaving, turns_to_skip(logins), by_load)
+        });
+        best.map(|it| it.id)
+    }
+
+    /// `logins` are those of the chosen worker.
+    pub(crate) fn note_turn(&mut self, logins: &mut [Logins; 2], login: Login) {
+        self.turns[login as usize] += 1;
+        logins[login as usize].last_turn = self.turns[login as usize];
+    }
+
+    /// A new worker is the emptiest, so it would get a whole burst before any of its logins has
+    /// failed. The burst waits for its first verdict instead, if other workers could serve it.
+    pub(crate) fn is_on_trial<'a>(
+        &self,
+        id: WorkerId,
+        mut workers: impl Iterator<Item = Candidate<'a>> + Clone,
+    ) -> bool {
+        self.avoids_failing
+            && workers.clone().any(|it| it.id == id && it.logins.awaits_first_verdict())
+            && workers.any(|it| it.logins.has_accepted() && !it.queue.is_leaving)
+    }
 }
 
 /// Presence events stay with one worker. After a failure they go to the next one, so that a broken
@@ -69,15 +124,73 @@ impl PresenceChoice {
 mod tests {
     use super::super::Item;
     use super::*;
+    use crate::apps::services::gateway::GatewayConfig;
     use crate::apps::services::gateway::protocol::{ConnectionNumber, FIRST_SLOT};
 
     fn one_frame() -> GatewayConfig {
         GatewayConfig { max_pending_frames: 1, ..GatewayConfig::default() }
     }
 
+    fn candidates<'a>(
+        queues: &'a [WorkerQueue],
+        logins: &'a [[Logins; 2]; 3],
+    ) -> impl Iterator<Item = Candidate<'a>> + Clone {
+        let all = (0..).map(WorkerId).zip(queues).zip(logins);
+        all.map(|((id, queue), [logins, _])| Candidate { id, queue, logins })
+            .filter(|it| it.queue.takes_clients(&one_frame()))
+    }
+
+    fn choose(queues: &[WorkerQueue], choice: WorkerChoice) -> Option<WorkerId> {
+        Chooser::new(choice, true).choose(candidates(queues, &Default::default()), Login::Socket)
+    }
+
     fn chosen(queues: &[WorkerQueue]) -> Option<u64> {
-        choose_worker((0..).map(WorkerId).zip(queues), &one_frame(), WorkerChoice::Own)
-            .map(|id| id.0)
+        choose(queues, WorkerChoice::Own).map(|id| id.0)
+    }
+
+    /// How many of 60 logins each worker gets. The first worker is by far the emptiest.
+    fn shares(avoids_failing: bool, fails: [bool; 3]) -> [u32; 3] {
+        let mut chooser = Chooser::new(WorkerChoice::Even, avoids_failing);
+        let mut queues = [FIRST_SLOT; 3].map(WorkerQueue::new);
+        for queue in &mut queues[1..] {
+            queue.connections.extend((100..200).map(ConnectionNumber));
+        }
+        let mut logins = Default::default();
+        let mut shares = [0; 3];
+        for number in 0..60 {
+            let id =
+                chooser.choose(candidates(&queues, &logins), Login::Socket).unwrap().0 as usize;
+            shares[id] += 1;
+            chooser.note_turn(&mut logins[id], Login::Socket);
+            logins[id][0].begin(number);
+            if fails[id] {
+                logins[id][0].handle_failure(number);
+            } else {
+                logins[id][0].handle_verdict(number, true);
+                queues[id].connections.insert(ConnectionNumber(number));
+            }
+        }
+        shares
+    }
+
+    #[test]
+    fn worker_whose_logins_fail_gets_at_most_its_share() {
+        assert_eq!(shares(true, [false; 3]), [60, 0, 0]);
+        assert_eq!(shares(true, [true, false, false]), [10, 25, 25]);
+        assert_eq!(shares(true, [true; 3]), [20; 3]);
+        assert_eq!(shares(false, [true, false, false]), [60, 0, 0]);
+    }
+
+    #[test]
+    fn burst_waits_for_a_first_verdict_only_beside_a_worker_that_accepts() {
+        let chooser = Chooser::new(WorkerChoice::Even, true);
+        let queues = [FIRST_SLOT; 2].map(WorkerQueue::new);
+        let mut logins: [[Logins; 2]; 3] = Default::default();
+        logins.iter_mut().for_each(|[it, _]| it.begin(1));
+        for (accepting, expected) in [(2, false), (1, true), (0, false)] {
+            logins[accepting][0].handle_verdict(1, true);
+            assert_eq!(chooser.is_on_trial(WorkerId(0), candidates(&queues, &logins)), expected);
+        }
     }
 
     #[test]
@@ -94,8 +207,7 @@ mod tests {
         queues[0].connections.insert(ConnectionNumber(1));
         for (is_leaving, expected) in [(false, 1), (true, 0)] {
             queues[1].is_leaving = is_leaving;
-            let chosen =
-                choose_worker((0..).map(WorkerId).zip(&queues), &one_frame(), WorkerChoice::Even);
+            let chosen = choose(&queues, WorkerChoice::Even);
             assert_eq!(chosen, Some(WorkerId(expected)));
         }
     }
@@ -113,8 +225,7 @@ mod tests {
         ] {
             queues[0].other_connections = own;
             queues[1].other_connections = remote;
-            let workers = (0..).map(WorkerId).zip(&queues);
-            let chosen = choose_worker(workers, &one_frame(), WorkerChoice::OwnWhileEven);
+            let chosen = choose(&queues, WorkerChoice::OwnWhileEven);
             assert_eq!(chosen, Some(WorkerId(expected)), "{own:?} and {remote:?}");
         }
     }

@@ -85,6 +85,9 @@ impl ConnectionQueue {
     ) -> Option<Item> {
         let Assignment::Forwarding(worker) = self.assignment else { return None };
         loop {
+            if let Item::AwaitEnd(_) = self.held.front()? {
+                return None;
+            }
             let item = self.held.pop_front()?;
             self.held_bytes -= item.bytes();
             let Item::Announce(socket) = item else { return Some(item) };
@@ -96,6 +99,10 @@ impl ConnectionQueue {
         }
     }
 
+    pub(crate) fn end_wait(&mut self, number: SocketNumber) {
+        self.held.retain(|item| !matches!(item, Item::AwaitEnd(socket) if *socket == number));
+    }
+
     /// During an adoption, takes the next announcement ahead of the held events, if `announce`
     /// gives an item for it. It passes no end of a socket, which may have had the same namespace.
     pub(crate) fn adopt_next(
@@ -103,7 +110,9 @@ impl ConnectionQueue {
         announce: impl FnOnce(SocketNumber) -> Option<Item>,
     ) -> Option<Item> {
         self.adopted_socket()?;
-        let is_barrier = |item: &Item| matches!(item, Item::Announce(_) | Item::Disconnected(..));
+        let is_barrier = |item: &Item| {
+            matches!(item, Item::AwaitEnd(_) | Item::Announce(_) | Item::Disconnected(..))
+        };
         let index = self.held.iter().position(is_barrier)?;
         let Item::Announce(socket) = self.held[index] else { return None };
         let item = announce(socket)?;
@@ -150,9 +159,10 @@ impl ConnectionQueue {
     /// Removes and returns the announcement, the events and the end of a socket.
     pub(crate) fn withdraw(&mut self, number: SocketNumber) -> VecDeque<Item> {
         let (own, others) = self.held.drain(..).partition(|item| match *item {
-            Item::Announce(socket) | Item::Event { socket, .. } | Item::Disconnected(socket, _) => {
-                socket == number
-            }
+            Item::AwaitEnd(socket)
+            | Item::Announce(socket)
+            | Item::Event { socket, .. }
+            | Item::Disconnected(socket, _) => socket == number,
             _ => false,
         });
         self.set_held(others);
@@ -245,6 +255,18 @@ mod tests {
         queue.handle_verdict(SOCKET);
         assert_eq!(forwarded(&mut queue), ["event 1", "event 2", "event 3"]);
         assert_eq!(queue.held_bytes, 0);
+    }
+
+    #[test]
+    fn recovered_socket_keeps_waiting_for_its_old_end_at_the_next_worker() {
+        let mut queue = ConnectionQueue::default();
+        queue.push(Item::AwaitEnd(SOCKET));
+        queue.push(Item::Announce(SOCKET));
+        queue.unassign([(SOCKET, Vec::new())]);
+        queue.assign(WorkerId(2));
+        assert!(forwarded(&mut queue).is_empty());
+        queue.end_wait(SOCKET);
+        assert_eq!(forwarded(&mut queue), ["connect"]);
     }
 
     #[test]

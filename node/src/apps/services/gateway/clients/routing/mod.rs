@@ -7,6 +7,8 @@ mod bucket_uses;
 mod choice;
 mod connection_queue;
 mod doubts;
+mod end_order;
+mod logins;
 mod socket_progress;
 mod waiting;
 mod worker_queue;
@@ -20,10 +22,12 @@ use crate::metrics::waits::{LateAnswers, QueueAge};
 use crate::socketio::Payload;
 
 pub(super) use bucket_uses::{BucketCounts, BucketUses, KeyStep, UseReport};
-pub(crate) use choice::WorkerChoice;
-pub(super) use choice::{PresenceChoice, choose_worker};
+pub(super) use choice::{Candidate, Login, PresenceChoice};
+pub(crate) use choice::{Chooser, WorkerChoice};
 pub(super) use connection_queue::ConnectionQueue;
 pub(super) use doubts::{Doubt, Doubts, Evidence};
+pub(super) use end_order::{EndOrder, EndSteps};
+pub(super) use logins::Logins;
 pub(super) use socket_progress::{ConnectPhase, MAX_LOST_WORKERS, NeededFrame, SocketProgress};
 pub(super) use waiting::WaitingConnections;
 pub(crate) use worker_queue::WorkerId;
@@ -99,6 +103,8 @@ pub(crate) enum Stage {
 
 /// Something that a worker must learn. Most items become the frame of the same name.
 pub(crate) enum Item {
+    /// Holds back the items of a recovered socket, until its older connections have ended.
+    AwaitEnd(SocketNumber),
     /// Becomes `Connect` or `Connected` when it is passed to a worker.
     Announce(SocketNumber),
     /// With the size of the handshake and the `auth`.

@@ -57,6 +57,11 @@ impl SocketProgress {
         self.phase != ConnectPhase::Asking
     }
 
+    /// Whether a worker has run its `connection` handlers, and it has not ended.
+    pub(crate) fn is_served(&self) -> bool {
+        self.phase == ConnectPhase::Served && !self.has_ended
+    }
+
     pub(crate) fn has_ended(&self) -> bool {
         self.has_ended
     }

@@ -27,6 +27,8 @@ pub(crate) struct Outgoing {
     age: QueueAge,
     /// The number in the last `workers` frame.
     worker_count: usize,
+    /// The value of `handled` at which the worker has ended the sockets of all lost routers.
+    lost_until: u64,
 }
 
 impl Outgoing {
@@ -134,6 +136,19 @@ impl Outgoing {
     /// How many frames the worker has handled on this link.
     pub(crate) fn handled(&self) -> u64 {
         self.age.taken()
+    }
+
+    pub(crate) fn has_frames_of(&self, slot: RouterSlot) -> bool {
+        self.origins.iter().any(|(origin, _)| *origin == Some(slot))
+    }
+
+    /// Called when the last frame for the sockets of a lost router is queued.
+    pub(crate) fn note_lost_router(&mut self) {
+        self.lost_until = self.handled() + self.unhandled() as u64;
+    }
+
+    pub(crate) fn has_frames_of_lost_router(&self) -> bool {
+        self.handled() < self.lost_until
     }
 
     /// The time in which the agent does not read is not the worker's fault.

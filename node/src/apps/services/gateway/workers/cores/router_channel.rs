@@ -24,7 +24,7 @@ use crate::apps::services::gateway::protocol::{
     ChannelId, ChannelLoss, ConnectionNumber, FrameBatch, Frames, InOrder, Liveness, Notice,
     NoticeContent, ReceivedParts, RouterSlot, Unconfirmed,
 };
-use crate::state::{Incarnation, Namespace, NodeId};
+use crate::state::{Incarnation, Namespace, NodeId, Owner};
 
 /// How long the frames of a worker that has moved here wait for a router to resume it.
 const RESUME_TICKS: u32 = 16;
@@ -114,6 +114,14 @@ impl RouterChannel {
 
     pub(crate) fn node(&self) -> NodeId {
         self.node
+    }
+
+    pub(crate) fn owner(&self) -> Owner {
+        Owner { node: self.node, incarnation: self.liveness.incarnation() }
+    }
+
+    pub(crate) fn has_connections(&self) -> bool {
+        !self.connections.is_empty()
     }
 
     pub(crate) fn is_open(&self) -> bool {

@@ -1,0 +1,135 @@
+//! Tells from its verdicts whether a worker lets clients in.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A healthy worker also refuses clients, but rarely so many in a row.
+const MAX_REFUSALS: u32 = 3;
+
+/// A worker hangs if it accepts nobody during this many checks, while a client waits.
+const HUNG_CHECKS: u32 = 3;
+
+/// The verdicts of one worker on the sockets of this node, or those on its handshakes.
+#[derive(Default)]
+pub(crate) struct Logins {
+    /// The number of each socket or question without a verdict, with `checks` at its start.
+    open: BTreeMap<u64, u32>,
+    checks: u32,
+    /// The checks in a row with an open login, since the last accepted one.
+    idle_checks: u32,
+    has_accepted: bool,
+    /// Since the last accepted login.
+    refusals: u32,
+    has_failed: bool,
+    /// The turn in which the worker was last chosen.
+    pub(super) last_turn: u64,
+}
+
+impl Logins {
+    pub(crate) fn begin(&mut self, number: u64) {
+        self.open.insert(number, self.checks);
+    }
+
+    pub(crate) fn handle_verdict(&mut self, number: u64, is_accepted: bool) {
+        if self.open.remove(&number).is_none() {
+            return;
+        }
+        if is_accepted {
+            self.has_accepted = true;
+            self.has_failed = false;
+            self.refusals = 0;
+            self.idle_checks = 0;
+        } else {
+            self.refusals = self.refusals.saturating_add(1);
+        }
+    }
+
+    /// The worker has closed the connection of an open login, as after a temporary failure.
+    pub(crate) fn handle_failure(&mut self, number: u64) {
+        self.has_failed |= self.open.remove(&number).is_some();
+    }
+
+    /// Called once a second. `is_awaited` tells whether a verdict is still needed.
+    pub(crate) fn handle_check(&mut self, is_awaited: impl Fn(u64) -> bool) {
+        self.checks += 1;
+        let before = self.open.len();
+        self.open.retain(|number, _| is_awaited(*number));
+        // Some clients give up before a hang shows.
+        self.refusals = self.refusals.saturating_add((before - self.open.len()) as u32);
+        self.idle_checks = if self.open.is_empty() { 0 } else { self.idle_checks + 1 };
+        self.has_failed |= self.idle_checks >= HUNG_CHECKS;
+    }
+
+    pub(crate) fn longest_wait(&self) -> Duration {
+        let oldest = self.open.values().min().unwrap_or(&self.checks);
+        Duration::from_secs((self.checks - oldest).into())
+    }
+
+    pub(super) fn has_accepted(&self) -> bool {
+        self.has_accepted
+    }
+
+    /// Beside workers that accept clients, one refusal is enough for a worker that never has.
+    pub(super) fn is_failing(&self, others_accept: bool) -> bool {
+        let limit = if others_accept && !self.has_accepted { 1 } else { MAX_REFUSALS };
+        self.has_failed || self.refusals >= limit
+    }
+
+    pub(super) fn awaits_first_verdict(&self) -> bool {
+        !self.has_accepted && !self.open.is_empty() && !self.is_failing(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(verdicts: &[bool]) -> Logins {
+        let mut logins = Logins::default();
+        for is_accepted in verdicts {
+            logins.begin(1);
+            logins.handle_verdict(1, *is_accepted);
+        }
+        logins
+    }
+
+    #[test]
+    fn worker_fails_from_several_refusals_in_a_row_until_it_accepts() {
+        assert!(!after(&[true, false, false]).is_failing(true));
+        assert!(after(&[true, false, false, false]).is_failing(false));
+        assert!(!after(&[false, false, false, true]).is_failing(true));
+        assert_eq!([false, true].map(|others| after(&[false]).is_failing(others)), [false, true]);
+    }
+
+    #[test]
+    fn login_that_its_client_gives_up_counts_as_refused() {
+        let mut logins = after(&[true, false, false]);
+        logins.begin(2);
+        logins.handle_check(|_| false);
+        assert!(logins.is_failing(false));
+    }
+
+    #[test]
+    fn accept_behind_a_close_is_a_failure() {
+        let mut logins = after(&[true]);
+        logins.handle_failure(1);
+        assert!(!logins.is_failing(true), "that login had ended");
+        logins.begin(2);
+        logins.handle_failure(2);
+        logins.handle_verdict(2, true);
+        assert!(logins.is_failing(false));
+    }
+
+    #[test]
+    fn worker_that_hangs_still_fails_after_its_client_has_left() {
+        let mut logins = after(&[]);
+        logins.begin(1);
+        for _ in 0..HUNG_CHECKS {
+            assert!(logins.awaits_first_verdict());
+            logins.handle_check(|_| true);
+        }
+        assert!(!logins.awaits_first_verdict() && logins.longest_wait().as_secs() == 3);
+        logins.handle_check(|_| false);
+        assert!(logins.is_failing(false) && logins.longest_wait().is_zero());
+    }
+}

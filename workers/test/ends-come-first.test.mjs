@@ -1,0 +1,145 @@
+// The order of `disconnect` and the next `connection` across workers, and the clients of a crashed worker.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { ask, connect, next, open } from "./lib/clients.mjs";
+import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
+import { rawWorker } from "./lib/raw-worker.mjs";
+import { serve } from "./lib/servers.mjs";
+
+const RECOVERY = { "namespaces./.recovery.skip_middlewares": false };
+const OWN_WORKERS = { "gateway.prefer_own_workers": true };
+const LATE_RECOVERY = /a recovery goes on before/;
+const LATE_SOCKETS = /new sockets go on before/;
+
+async function startThree(t, settings) {
+  const cluster = await startCluster(t, 3, { ...OWN_WORKERS, ...settings });
+  for (const node of cluster.nodes) await node.until("level 8", async () => (await node.status()).feature_level >= 8);
+  return cluster;
+}
+
+function moveTo(client, node) {
+  client.io.uri = node.url;
+  client.io.opts = { ...client.io.opts, port: new URL(node.url).port };
+  return next(client.connect(), "connect");
+}
+
+test("a recovery waits for the old worker, but not for ever", async (t) => {
+  const cluster = await startThree(t, RECOVERY);
+  const [first, second] = cluster.nodes;
+  const old = await rawWorker(t, cluster, first, { admits: true });
+  const io = await serve(t, cluster, { node: second });
+  await untilWorkers(cluster.nodes, 2);
+
+  async function leaveStalledWorker() {
+    const client = await connect(t, first.url);
+    old.stallsAt = ([kind]) => kind === "disconnected";
+    client.io.engine.close();
+    await old.take("disconnected");
+    return client;
+  }
+
+  const client = await leaveStalledWorker();
+  const back = moveTo(client, second);
+  await second.until("the claim", async () => (await second.metric("flotilla_worker_sockets")) === 1);
+  // A later client passes the recovery.
+  const bystander = await connect(t, second.url);
+  await until("the bystander's socket", () => io.sockets.sockets.has(bystander.id));
+  assert.ok(io.sockets.sockets.size === 1 || LATE_RECOVERY.test(second.output));
+  old.resume();
+  await back;
+  assert.ok(client.recovered);
+
+  const late = await leaveStalledWorker();
+  await moveTo(late, second);
+  assert.ok(late.recovered);
+  await second.until("the warning", () => LATE_RECOVERY.test(second.output));
+});
+
+for (const [name, settings] of [
+  ["recovered", RECOVERY],
+  ["new", {}],
+]) {
+  test(`after a node's crash, ${name} sockets come after the ends of the old ones`, async (t) => {
+    const cluster = await startThree(t, { ...settings, "cluster.lease": "4s" });
+    const leader = (await cluster.nodes[0].status()).members.find(({ role }) => role === "leader");
+    const victim = cluster.nodes.find((node) => node.settings["node.name"] !== leader.name);
+    const others = cluster.nodes.filter((node) => node !== victim);
+    const seen = Array.from({ length: 8 }, () => []);
+    for (const node of others) {
+      (await serve(t, cluster, { node })).on("connection", (socket) => {
+        const own = seen[socket.handshake.auth.user];
+        own.push("in");
+        socket.on("disconnect", () => own.push("out")).on("ping", (ack) => ack());
+      });
+    }
+    await untilWorkers(cluster.nodes, 2);
+    const clients = await Promise.all(seen.map((_, user) => connect(t, victim.url, { auth: { user } })));
+    await Promise.all(clients.map((client) => ask(client, "ping")));
+    await Promise.all([...clients.map((client) => next(client, "disconnect")), victim.stop("SIGKILL")]);
+    await Promise.all(clients.map((client) => moveTo(client, others[0])));
+    await until(
+      "all handlers",
+      () => seen.every((own) => own.length >= 3),
+      () => seen,
+    );
+    assert.ok(clients.every((client) => client.recovered === (name === "recovered")));
+    // A busy machine can need longer than the bounded wait. The node must then say so.
+    const hasWarned = () => LATE_RECOVERY.test(others[0].output) || LATE_SOCKETS.test(others[0].output);
+    await until(
+      "the right order",
+      () => seen.every((own) => own.join() === "in,out,in") || hasWarned(),
+      () => seen,
+    );
+    if (hasWarned()) t.diagnostic("the wait has expired");
+  });
+}
+
+for (const hadClient of [true, false]) {
+  test(`before a silent node is declared dead, new sockets wait only if it had a client: ${hadClient}`, async (t) => {
+    const cluster = await startThree(t);
+    const leader = (await cluster.nodes[0].status()).members.find(({ role }) => role === "leader");
+    const [victim, node] = cluster.nodes.filter((it) => it.settings["node.name"] !== leader.name);
+    for (const other of cluster.nodes.filter((it) => it !== victim)) await rawWorker(t, cluster, other);
+    await untilWorkers(cluster.nodes, 2);
+    if (hadClient) await connect(t, victim.url);
+    await victim.stop("SIGKILL");
+    await node.until("the lost link", () => /lost the link to the peer/.test(node.output));
+    await connect(t, node.url);
+    await node.until(`a warning: ${hadClient}`, () => LATE_SOCKETS.test(node.output) === hadClient);
+  });
+}
+
+test("the clients of the only worker learn of its crash, and buffer their events", async (t) => {
+  const cluster = await startCluster(t, 1, RECOVERY);
+  const [node] = cluster.nodes;
+  const crashing = await rawWorker(t, cluster, node, { admits: true, reconnects: true });
+  const client = open(t, node.url, { reconnection: true, reconnectionDelay: 50 });
+  await crashing.take("connected");
+  await node.until("a served client", async () => (await node.metric("flotilla_worker_pending_frames")) === 0);
+  crashing.ws.terminate();
+  assert.equal(await next(client, "disconnect"), "transport close");
+  client.emit("later");
+  const worker = await rawWorker(t, cluster, node);
+  assert.deepEqual((await worker.take("event"))[2], ["later"]);
+  assert.ok(client.recovered);
+});
+
+for (const [compatibility, reconnects] of [
+  ["0.1.6", true],
+  ["0.1.7", false],
+]) {
+  test(`with ${compatibility} and reconnects = ${reconnects}, a crash closes no connection`, async (t) => {
+    const cluster = await startCluster(t, 1, { compatibility });
+    const [node] = cluster.nodes;
+    const crashing = await rawWorker(t, cluster, node, { reconnects });
+    const client = await connect(t, node.url);
+    await crashing.take("connected");
+    await node.until("a served client", async () => (await node.metric("flotilla_worker_pending_frames")) === 0);
+    crashing.ws.terminate();
+    await untilWorkers([node], 0);
+    client.emit("later");
+    await (await rawWorker(t, cluster, node)).take("event");
+    assert.ok(client.connected);
+  });
+}
