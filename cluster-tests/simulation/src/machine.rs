@@ -39,11 +39,11 @@ const NEWEST_COMPATIBILITY: &str = env!("CARGO_PKG_VERSION");
 static COMPATIBILITY: OnceLock<String> = OnceLock::new();
 
 /// Chooses the setting `compatibility` for all machines of this process: `FLOTILLA_COMPATIBILITY`,
-/// or else the newest, except for two seeds in ten. An empty string stands for no setting.
-pub fn choose_compatibility(seed: u64) {
-    let of_seed = match seed % 10 {
-        5 => "",
-        8 => "0.1.5",
+/// or else the newest, except for two in ten values of `seed`. An empty string stands for no setting.
+pub fn choose_compatibility(seed: Option<u64>) {
+    let of_seed = match seed.map(|seed| seed % 10) {
+        Some(5) => "",
+        Some(8) => "0.1.5",
         _ => NEWEST_COMPATIBILITY,
     };
     let chosen = std::env::var_os("FLOTILLA_COMPATIBILITY").unwrap_or_else(|| of_seed.into());
@@ -53,6 +53,10 @@ pub fn choose_compatibility(seed: u64) {
 pub(super) fn compatibility() -> Option<&'static str> {
     let chosen = COMPATIBILITY.get().map_or(NEWEST_COMPATIBILITY, String::as_str);
     (!chosen.is_empty()).then_some(chosen)
+}
+
+pub(super) fn has_newest_compatibility() -> bool {
+    compatibility() == Some(NEWEST_COMPATIBILITY)
 }
 
 pub(super) struct Machine {
@@ -224,6 +228,10 @@ impl Machine {
 
     pub(super) fn disk(&self) -> MutexGuard<'_, MemoryDisk> {
         self.disk.lock().expect("nothing panics while it holds the disk")
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.raft().is_some_and(|raft| *raft.status().borrow() == Status::Ready)
     }
 
     /// The raft instance of the running process, once it has started.

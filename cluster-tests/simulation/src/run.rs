@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use clap::ValueEnum;
-use flotilla::raft::{MemoryDisk, ParcelBug, ParcelSettings, PlantedBug, Status};
+use flotilla::raft::{MemoryDisk, ParcelBug, ParcelSettings, PlantedBug};
 use flotilla::random::{self, Sequence};
 use serde::{Deserialize, Serialize};
 use turmoil::Sim;
@@ -323,10 +323,7 @@ impl World {
     }
 
     fn form(&mut self) -> Result<(), Broken> {
-        let is_ready = |machine: &Arc<Machine>| {
-            machine.raft().is_some_and(|raft| *raft.status().borrow() == Status::Ready)
-        };
-        while !self.machines.iter().all(is_ready) {
+        while !self.machines.iter().all(|machine| machine.is_ready()) {
             if self.ms >= FORMING_MS {
                 return Err("no cluster was formed".to_owned());
             }

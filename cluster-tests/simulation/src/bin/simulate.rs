@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use simulation::{
     Ailment, At, FaultKind, Forming, GatewayBug, Lag, ParcelBug, PlantedBug, Report, Run, Scenario,
-    choose_compatibility, restart_all, serve_clients, sicken, slow_down,
+    UserFault, choose_compatibility, restart_all, serve_clients, serve_users, sicken, slow_down,
 };
 
 /// Simulates a cluster with faults, and prints the result as one line of JSON.
@@ -37,6 +37,12 @@ struct Arguments {
     /// Simulates direct packets to or from one slow machine.
     #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "restarts", "workers", "sick", "bug"])]
     lag: Option<Lag>,
+    /// Simulates workers that share a list of users, through two faults of nodes or workers.
+    #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "restarts", "workers", "sick", "lag", "scenario", "bug"])]
+    users: bool,
+    /// Injects only this fault.
+    #[arg(long, requires = "users")]
+    user_fault: Option<UserFault>,
     /// The links, and what happens on them.
     #[arg(long, value_enum, default_value_t, conflicts_with_all = ["forming", "restarts", "workers"])]
     scenario: Scenario,
@@ -102,7 +108,11 @@ impl From<BugOfParcels> for ParcelBug {
 fn main() -> io::Result<()> {
     let arguments = Arguments::parse();
     let (seed, bug) = (arguments.seed, arguments.bug.map(PlantedBug::from));
-    choose_compatibility(seed);
+    choose_compatibility((!arguments.users).then_some(seed));
+    if arguments.users {
+        println!("{}", serde_json::to_string(&serve_users(seed, arguments.user_fault))?);
+        return Ok(());
+    }
     if arguments.forming {
         println!("{}", serde_json::to_string(&Forming { seed, bug }.execute())?);
         return Ok(());

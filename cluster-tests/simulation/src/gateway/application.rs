@@ -4,16 +4,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use flotilla::random;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::journal::Journal;
+use super::user_list::Login;
 use super::visitor::{MISSING, SIDE};
+use super::{Setup, lock, now_ms};
+use crate::machine::has_newest_compatibility;
 
 /// Flags of an emit.
 const OWN_SOCKETS: u64 = 4;
 const DIRECT: u64 = 16;
 
 const ACK_TIMEOUT_MS: u64 = 1000;
+
+/// What happens to the logins of a worker whose database is broken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LoginFault {
+    Fail,
+    Hang,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SocketPhase {
@@ -30,11 +41,28 @@ struct Socket {
     phase: SocketPhase,
     /// The number of a talker's next event. `socket.data` carries it to the next worker.
     next_event: u64,
+    /// A later `connect` had the same id.
+    is_replaced: bool,
 }
 
-pub(super) struct Application {
+impl Socket {
+    /// Runs the handler `connection`.
+    fn open(&mut self, setup: &Setup, worker: usize) {
+        self.phase = SocketPhase::Open;
+        if !self.is_replaced {
+            let [socket, id, auth] = [1, 3, 6].map(|at| &self.connect[at]);
+            let id = id.as_str().expect("the protocol has a string here");
+            let login = Login::deserialize(auth).unwrap_or_default();
+            setup.user_list().add(worker, number(socket), id, login, now_ms());
+        }
+    }
+}
+
+pub(super) struct Application<'a> {
+    setup: &'a Setup,
+    worker: usize,
     link: String,
-    journal: Journal,
+    journal: &'a Journal,
     sockets: BTreeMap<u64, Socket>,
     connections: BTreeSet<u64>,
     pub(super) unsent: Vec<Value>,
@@ -44,10 +72,10 @@ fn number(value: &Value) -> u64 {
     value.as_u64().expect("the protocol has a number here")
 }
 
-impl Application {
-    pub(super) fn new(link: String, journal: Journal) -> Self {
+impl<'a> Application<'a> {
+    pub(super) fn new(setup: &'a Setup, worker: usize, link: String) -> Self {
         let (sockets, connections, unsent) = Default::default();
-        Self { link, journal, sockets, connections, unsent }
+        Self { setup, worker, link, journal: &setup.journal, sockets, connections, unsent }
     }
 
     pub(super) fn handle(&mut self, kind: &str, frame: &Value) {
@@ -59,16 +87,18 @@ impl Application {
             }
             "connect" => self.handle_connect(subject, frame),
             "connected" => match self.sockets.get_mut(&subject) {
-                Some(it) if it.phase == SocketPhase::Accepted => it.phase = SocketPhase::Open,
+                Some(it) if it.phase == SocketPhase::Accepted => it.open(self.setup, self.worker),
                 _ => self.reject(frame),
             },
             "event" => match self.sockets.get(&subject).map(|socket| socket.phase) {
                 Some(SocketPhase::Open) if frame[2][0] == "say" => self.repeat(subject, frame),
+                Some(SocketPhase::Open) if frame[2][0] == "here" => self.greet(subject, &frame[4]),
                 Some(SocketPhase::Open) => self.act(subject, &frame[4]),
                 _ => self.reject(frame),
             },
             "disconnected" => {
                 self.sockets.remove(&subject);
+                self.mark_offline(subject);
                 // A handler may still run.
                 let ask = self.ask("a call for an ended socket");
                 self.unsent.push(match ask % 2 {
@@ -101,13 +131,28 @@ impl Application {
         self.journal.begin_ask(&self.link, what)
     }
 
+    fn mark_offline(&self, socket: u64) {
+        let Some(violation) = self.setup.user_list().remove(self.worker, socket) else { return };
+        if self.setup.has_users {
+            self.journal.violate(violation);
+        } else if has_newest_compatibility() {
+            self.journal.violate_if_calm(violation);
+        }
+    }
+
     fn handle_connect(&mut self, socket: u64, frame: &Value) {
         if self.sockets.contains_key(&socket) {
             self.reject(frame);
         }
+        let mut same_id = self.sockets.iter_mut().filter(|(_, it)| it.connect[3] == frame[3]);
+        if let Some((&old, replaced)) = same_id.find(|(_, it)| !it.is_replaced) {
+            replaced.is_replaced = true;
+            self.mark_offline(old);
+        }
         let next_event = frame[9]["next"].as_u64().unwrap_or(0);
         let phase = SocketPhase::Admitting;
-        self.sockets.insert(socket, Socket { connect: frame.clone(), phase, next_event });
+        let connect = frame.clone();
+        self.sockets.insert(socket, Socket { connect, phase, next_event, is_replaced: false });
         self.connections.insert(number(&frame[2]));
         // Talkers join, and so do banned visitors, which must get nothing from the room.
         if frame[5] == 0 && frame[6]["banned"] != false {
@@ -120,19 +165,38 @@ impl Application {
 
     /// Gives each socket that waits its verdict.
     pub(super) fn finish_middleware(&mut self) {
+        let fault = lock(&self.setup.login_faults)[self.worker];
+        if fault == Some(LoginFault::Hang) {
+            return;
+        }
         let waiting = self.sockets.iter_mut().filter(|(_, it)| it.phase == SocketPhase::Admitting);
-        for (socket, Socket { connect, phase, .. }) in waiting {
-            if connect[6]["banned"] == true {
+        for (socket, known) in waiting {
+            let Socket { connect, phase, .. } = known;
+            let has_failed = fault == Some(LoginFault::Fail);
+            if has_failed {
+                self.unsent.push(json!(["close", connect[2]]));
+            }
+            if has_failed || connect[6]["banned"] == true {
                 *phase = SocketPhase::Refused;
                 self.unsent.push(json!(["refuse", socket, {"message": "banned"}]));
                 continue;
             }
-            *phase = if connect[5] == 0 { SocketPhase::Accepted } else { SocketPhase::Open };
+            *phase = SocketPhase::Accepted;
             if connect[11]["check"].is_string() {
                 self.unsent.push(json!(["admit", socket]));
             }
             self.unsent.push(json!(["accept", socket]));
+            if connect[5] != 0 {
+                known.open(self.setup, self.worker);
+            }
         }
+    }
+
+    /// Answers a user. The emit gives it the offset that a recovery needs.
+    fn greet(&mut self, socket: u64, ack: &Value) {
+        let [id, namespace] = [3, 4].map(|at| &self.sockets[&socket].connect[at]);
+        self.unsent.push(json!(["emit", namespace, [id], [], ["news"], 0, 0, 0, 0]));
+        self.unsent.push(json!(["ack", socket, [], 0, ack]));
     }
 
     /// Answers a talker with an emit to all talkers and an ack.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{MACHINES, Served};
+use super::{MACHINES, Served, WORKERS};
 
 /// In this time, all nodes learn of a new worker.
 const OFFER_TIME: Duration = Duration::from_millis(100);
@@ -103,6 +103,16 @@ impl Journal {
 
     pub(super) fn end_service(&self, worker: usize) {
         self.lock().serving.remove(&worker);
+    }
+
+    /// The worker's process has crashed.
+    pub(super) fn end_worker(&self, worker: usize) {
+        self.end_service(worker);
+        self.lock().open_asks.retain(|_, (link, _)| !link.starts_with(WORKERS[worker]));
+    }
+
+    pub(super) fn workers(&self) -> usize {
+        self.lock().serving.len()
     }
 
     pub(super) fn has_worker(&self) -> bool {

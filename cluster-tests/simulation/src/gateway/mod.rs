@@ -6,17 +6,21 @@
 //! 3. All clients leave. Each ask must end, and nothing may remain of the sockets.
 //!
 //! The seed chooses the machines, the times, the [`Setup`], and the frames of the workers.
+//! [`user_faults`] runs the same nodes and workers with other clients and faults.
 
 mod application;
 mod journal;
 mod process;
 mod talker;
+mod user_faults;
+mod user_list;
+mod users;
 mod visitor;
 mod worker;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use flotilla::apps::gateway::simulated::GatewayBug;
@@ -30,7 +34,11 @@ use turmoil::Sim;
 
 use super::faults::simulated_network;
 use super::machine::{Machine, name};
+use application::LoginFault;
 use journal::{Journal, Stage};
+pub use user_faults::{UserFault, serve_users};
+use user_list::UserList;
+use users::Users;
 
 const MACHINES: usize = 3;
 const WORKERS: [&str; 2] = ["w0", "w1"];
@@ -58,6 +66,8 @@ pub struct Served {
 #[derive(Default)]
 struct Setup {
     has_bug: bool,
+    /// Users take the place of talkers and visitors.
+    has_users: bool,
     has_placement: bool,
     has_leases: bool,
     is_seamless: bool,
@@ -70,6 +80,29 @@ struct Setup {
     deployments: [Notify; WORKERS.len()],
     node_stops: [Notify; MACHINES],
     clients_leave: CancellationToken,
+    /// Makes a worker stand still for a moment.
+    stalls: [Notify; WORKERS.len()],
+    login_faults: Mutex<[Option<LoginFault>; WORKERS.len()]>,
+    users: Mutex<Users>,
+    user_list: Mutex<UserList>,
+}
+
+impl Setup {
+    fn users(&self) -> MutexGuard<'_, Users> {
+        lock(&self.users)
+    }
+
+    fn user_list(&self) -> MutexGuard<'_, UserList> {
+        lock(&self.user_list)
+    }
+}
+
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().expect("nothing panics while it holds a lock")
+}
+
+fn now_ms() -> u64 {
+    turmoil::sim_elapsed().expect("a host calls this").as_millis() as u64
 }
 
 /// Runs one seed.
@@ -86,6 +119,16 @@ pub fn serve_clients(seed: u64, bug: Option<GatewayBug>) -> Served {
         skips_middlewares: draw.below(2) == 0,
         ..Setup::default()
     });
+    simulate(seed, draw, &setup, Trial::run)
+}
+
+/// Starts the nodes and the workers, and runs `script`.
+fn simulate<'a>(
+    seed: u64,
+    mut draw: Sequence,
+    setup: &'a Arc<Setup>,
+    script: impl FnOnce(&mut Trial<'a>) -> Result<(), String>,
+) -> Served {
     let mut sim = simulated_network(seed, TICK);
     let disk = || MemoryDisk::slow(Duration::from_millis(3));
     let machines = std::array::from_fn(|number| Machine::idle(number, MACHINES, MACHINES, disk()));
@@ -98,8 +141,8 @@ pub fn serve_clients(seed: u64, bug: Option<GatewayBug>) -> Served {
         let setup = setup.clone();
         sim.host(WORKERS[worker], move || worker::run(setup.clone(), worker, first_machine));
     }
-    let mut trial = Trial { sim, draw, machines, setup: &setup, outages_ms: Vec::new() };
-    if let Err(stalled) = trial.run() {
+    let mut trial = Trial { sim, draw, machines, setup, outages_ms: Vec::new() };
+    if let Err(stalled) = script(&mut trial) {
         setup.journal.violate(stalled);
     }
     Served { outages_ms: trial.outages_ms, ..setup.journal.result() }
@@ -141,7 +184,11 @@ impl Trial<'_> {
         self.wait_until("the last acks", || journal.has_all_acks())?;
         self.wait(1000)?;
         journal.check_talkers(self.setup.has_placement);
+        self.let_clients_leave()
+    }
 
+    fn let_clients_leave(&mut self) -> Result<(), String> {
+        let journal = &self.setup.journal;
         journal.enter(Stage::Empty);
         self.setup.clients_leave.cancel();
         self.wait(500)?;

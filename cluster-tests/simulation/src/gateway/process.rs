@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use turmoil::net::TcpListener;
 
-use super::{Setup, WORKER_PORT, talker, visitor};
+use super::{Setup, WORKER_PORT, talker, users, visitor};
 use crate::connection::{Connection, server};
 use crate::machine::{Machine, compatibility, name};
 
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(super) async fn run(setup: Arc<Setup>, machine: Arc<Machine>) -> turmoil::Result {
     let backbone = machine.start(&TaskTracker::new()).await?;
     let recovery = RecoveryConfig {
-        max_age: Duration::from_secs(2),
+        max_age: Duration::from_secs(if setup.has_users { 60 } else { 2 }),
         max_bytes: 1 << 20,
         skip_middlewares: setup.skips_middlewares,
     };
@@ -35,7 +35,13 @@ pub(super) async fn run(setup: Arc<Setup>, machine: Arc<Machine>) -> turmoil::Re
     let listener = TcpListener::bind(("0.0.0.0", WORKER_PORT)).await?;
     let leave = setup.clients_leave.child_token();
     let places = [Some(machine.number * 2), Some(machine.number * 2 + 1), None];
-    let clients = join_all(places.map(|place| run_clients(&setup, &io, place, &leave)));
+    let clients = async {
+        if setup.has_users {
+            users::run(&setup, &io, machine.number, &leave).await;
+        } else {
+            join_all(places.map(|place| run_clients(&setup, &io, place, &leave))).await;
+        }
+    };
     let stop = async {
         setup.node_stops[machine.number].notified().await;
         backbone.raft.announce_drain().await;

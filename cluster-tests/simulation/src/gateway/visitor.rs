@@ -7,8 +7,8 @@ use flotilla::random;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::Setup;
 use super::journal::Journal;
+use super::{Setup, now_ms};
 use crate::connection::{Connection, Received};
 
 /// A namespace with recovery.
@@ -36,6 +36,7 @@ pub(super) async fn visit(connection: &mut Connection, setup: &Setup) {
     let mut auth = earlier.unwrap_or_else(|| json!({}));
     let is_banned = namespace == MISSING || random::number().is_multiple_of(4);
     auth["banned"] = is_banned.into();
+    auth["sent_ms"] = now_ms().into();
     connection.send(&format!("0{namespace},{auth}"));
     let mut visitor = Visitor { connection, journal, namespace, auth, id: Value::Null };
     if random::number().is_multiple_of(6) {

@@ -19,7 +19,14 @@ use crate::machine::name;
 type Stream = WebSocketStream<TcpStream>;
 
 /// A new stream, with the frames of its first message.
-type Dialed = (Stream, Vec<Value>);
+struct Dialed {
+    machine: usize,
+    stream: Stream,
+    frames: Vec<Value>,
+}
+
+/// Longer than most users need to reconnect, and shorter than a worker's lease.
+const STALL: Duration = Duration::from_millis(1600);
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -39,18 +46,22 @@ enum LinkPhase {
 pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) -> turmoil::Result {
     let hello = json!({
         "version": 1, "name": WORKERS[worker], "moves": true, "admits": true, "lease": setup.has_leases,
+        "reconnects": !setup.is_seamless,
     });
     let mut lost_link = Value::Null;
     let mut links = 0;
     loop {
-        if let Some((stream, frames)) = dial(machine, with(&hello, "replaces", &lost_link)).await {
+        if let Some(Dialed { stream, frames, .. }) =
+            dial(machine, with(&hello, "replaces", &lost_link)).await
+        {
             let name = format!("{}.{links}", WORKERS[worker]);
             links += 1;
+            setup.user_list().machines[worker] = machine;
             let mut link = Link {
                 setup: &setup,
                 worker,
                 hello: &hello,
-                application: Application::new(name.clone(), setup.journal.clone()),
+                application: Application::new(&setup, worker, name.clone()),
                 phase: LinkPhase::Serving,
                 id: Value::Null,
                 lease_end: None,
@@ -66,7 +77,8 @@ pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) ->
                 }
             };
             setup.journal.end_link(&name);
-            setup.journal.end_service(link.worker);
+            setup.journal.end_service(worker);
+            setup.user_list().remove_worker(worker);
         }
         // At the start, the worker waits for its own machine.
         if links > 0 {
@@ -92,7 +104,7 @@ async fn dial(machine: usize, hello: Value) -> Option<Dialed> {
     let (mut stream, _) = timeout(DIAL_TIMEOUT, open).await.ok()??;
     stream.send(hello.to_string().into()).await.ok()?;
     let frames = read(&mut stream).await.ok()?;
-    Some((stream, frames))
+    Some(Dialed { machine, stream, frames })
 }
 
 /// Looks for a node that takes the ticket in `hello`. Some attempts fail.
@@ -124,7 +136,7 @@ struct Link<'a> {
     setup: &'a Setup,
     worker: usize,
     hello: &'a Value,
-    application: Application,
+    application: Application<'a>,
     phase: LinkPhase,
     /// `link` of the last `welcome`.
     id: Value,
@@ -148,6 +160,7 @@ impl Link<'_> {
                 frames = read(&mut self.stream) => self.handle_message(&frames?).await?,
                 found = &mut self.search => self.answer_move(found).await?,
                 () = self.setup.deployments[self.worker].notified(), if may_stop => self.drain(),
+                () = self.setup.stalls[self.worker].notified() => sleep(STALL).await,
                 _ = ticks.tick() => self.handle_tick()?,
             }
         }
@@ -208,6 +221,7 @@ impl Link<'_> {
             self.phase = LinkPhase::Releasing;
             self.application.unsent.push(json!(["release"]));
             self.setup.journal.end_service(self.worker);
+            self.setup.user_list().remove_worker(self.worker);
         }
         self.setup.journal.note_leftovers(WORKERS[self.worker], || self.application.leftovers());
         Ok(())
@@ -223,10 +237,11 @@ impl Link<'_> {
     }
 
     async fn answer_move(&mut self, found: Option<Dialed>) -> turmoil::Result {
-        let arrival = found.as_ref().map(|(_, frames)| &frames[0][1]["arrival"]);
+        let arrival = found.as_ref().map(|dialed| &dialed.frames[0][1]["arrival"]);
         self.application.unsent.push(json!(["moved", arrival]));
         self.flush().await?;
-        if let Some((stream, frames)) = found {
+        if let Some(Dialed { machine, stream, frames }) = found {
+            self.setup.user_list().machines[self.worker] = machine;
             self.id = frames[0][1]["link"].clone();
             self.next_stream = Some(stream);
             self.setup.journal.note_move();

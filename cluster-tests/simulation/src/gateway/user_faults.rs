@@ -1,0 +1,207 @@
+//! Injects faults while users stay. After each one, the workers' list must equal the users.
+
+use std::sync::Arc;
+
+use clap::ValueEnum;
+use flotilla::raft::config::ClusterConfig;
+use flotilla::random::{self, Sequence};
+
+use super::application::LoginFault;
+use super::journal::Stage;
+use super::user_list::RECOVERY_WAIT_MS;
+use super::users::{GUESTS, User};
+use super::{MACHINES, Served, Setup, Trial, WORKERS, lock, simulate};
+use crate::machine::name;
+
+/// The kinds of faults in a run with users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum UserFault {
+    KillNode,
+    /// The node's users with recovery move to other nodes meanwhile.
+    CutOffNode,
+    /// A node stops gracefully, while a worker is busy.
+    RestartNode,
+    /// All users lose their connections, while a worker is busy.
+    CutConnections,
+    FailLogins,
+    HangLogins,
+    CrashLastWorker,
+}
+
+/// Runs one seed with two faults, or `only` with this one. It expects the newest `compatibility`.
+pub fn serve_users(seed: u64, only: Option<UserFault>) -> Served {
+    let _seeded = random::seed_thread(seed);
+    let mut draw = Sequence::new(seed);
+    let setup = Arc::new(Setup {
+        has_users: true,
+        has_placement: draw.below(5) == 0,
+        has_leases: draw.below(2) == 0,
+        is_seamless: seed.is_multiple_of(2),
+        workers_move: draw.below(4) > 0,
+        skips_middlewares: draw.below(2) == 0,
+        ..Setup::default()
+    });
+    let kinds = UserFault::value_variants();
+    // Consecutive seeds begin with each kind.
+    let drawn = [seed, draw.next()].map(|number| kinds[(number % kinds.len() as u64) as usize]);
+    let faults = only.map_or_else(|| drawn.to_vec(), |fault| vec![fault]);
+    simulate(seed, draw, &setup, |trial| {
+        // Otherwise the first worker would get all users.
+        trial.await_workers()?;
+        trial.wait(600)?;
+        trial.settle()?;
+        setup.journal.enter(Stage::Faults);
+        for fault in faults {
+            trial.inject(fault).map_err(|error| format!("{fault:?}: {error}"))?;
+        }
+        trial.let_clients_leave()
+    })
+}
+
+impl Trial<'_> {
+    fn inject(&mut self, fault: UserFault) -> Result<(), String> {
+        let machine = self.draw.below(MACHINES as u64) as usize;
+        let worker = self.draw.below(WORKERS.len() as u64) as usize;
+        let calm_ms = 600 + self.draw.below(500);
+        self.wait(calm_ms)?;
+        match fault {
+            UserFault::KillNode => self.kill_node(machine)?,
+            UserFault::CutOffNode => self.cut_off_users(machine)?,
+            UserFault::RestartNode => {
+                self.setup.stalls[worker].notify_one();
+                self.setup.node_stops[machine].notify_one();
+                self.restart(machine)?;
+            }
+            UserFault::CutConnections => self.cut_all_connections(worker)?,
+            UserFault::FailLogins => self.break_logins(worker, LoginFault::Fail)?,
+            UserFault::HangLogins => self.break_logins(worker, LoginFault::Hang)?,
+            UserFault::CrashLastWorker => self.crash_workers(worker)?,
+        }
+        self.await_workers()?;
+        self.settle()?;
+        self.setup.user_list().cut_off = None;
+        if self.setup.journal.has_violations() {
+            return Err(format!("the seed chose {} and {}", name(machine), WORKERS[worker]));
+        }
+        Ok(())
+    }
+
+    /// Waits until all nodes are ready, each user has got a further ack, and the list is right.
+    fn settle(&mut self) -> Result<(), String> {
+        let setup = self.setup;
+        for machine in self.machines.clone() {
+            self.wait_until("a ready node", || machine.is_ready())?;
+        }
+        setup.users().roll_call += 1;
+        let is_right = || setup.users().served_ids() == Some(setup.user_list().ids());
+        self.wait_until("the list to equal the users", is_right).map_err(|error| {
+            format!("{error}: {:?}, {:?}", setup.user_list().ids(), setup.users().all)
+        })
+    }
+
+    fn await_workers(&mut self) -> Result<(), String> {
+        let journal = &self.setup.journal;
+        self.wait_until("all workers", || journal.workers() == WORKERS.len())
+    }
+
+    /// For `wait_ms`, no new socket of these users may overtake the end of their old one.
+    fn cut_connections(&self, is_hit: impl Fn(&User) -> bool, wait_ms: u64) {
+        let now_ms = self.sim.elapsed().as_millis() as u64;
+        for user in self.setup.users().all.iter_mut().filter(|user| is_hit(user)) {
+            user.lose_connection(now_ms);
+            user.waits_until_ms = now_ms + wait_ms;
+        }
+    }
+
+    /// The list excuses a wait that has expired. Here all nodes work, so none may expire.
+    fn cut_all_connections(&mut self, busy_worker: usize) -> Result<(), String> {
+        let began = self.sim.elapsed();
+        self.setup.stalls[busy_worker].notify_one();
+        self.cut_connections(|_| true, 0);
+        self.settle()?;
+        match (self.sim.elapsed() - began).as_millis() as u64 {
+            ..RECOVERY_WAIT_MS => Ok(()),
+            ms => Err(format!("the users were back only after {ms} ms")),
+        }
+    }
+
+    fn kill_node(&mut self, machine: usize) -> Result<(), String> {
+        let lease_ms = ClusterConfig::default().lease.as_millis() as u64;
+        self.sim.crash(name(machine));
+        self.machines[machine].disk().crash();
+        *lock(&self.machines[machine].raft) = Default::default();
+        self.cut_connections(|user| user.machine == Some(machine), lease_ms + 1000);
+        self.wait_for_outage()?;
+        self.sim.bounce(name(machine));
+        Ok(())
+    }
+
+    fn cut_off_users(&mut self, machine: usize) -> Result<(), String> {
+        let others = || (0..MACHINES).filter(|other| *other != machine).map(name);
+        self.setup.user_list().cut_off = Some(machine);
+        others().for_each(|other| self.sim.hold(name(machine), other));
+        self.cut_connections(|user| user.machine == Some(machine) && user.can_recover(), 0);
+        self.wait_for_outage()?;
+        others().for_each(|other| self.sim.release(name(machine), other));
+        // The node may yet learn that it was declared dead.
+        self.wait(1000)
+    }
+
+    fn wait_for_outage(&mut self) -> Result<(), String> {
+        let outage_ms = 100 + self.draw.below(5000);
+        self.outages_ms.push(outage_ms);
+        self.wait(outage_ms)
+    }
+
+    fn crash_worker(&mut self, worker: usize) {
+        self.sim.crash(WORKERS[worker]);
+        self.setup.journal.end_worker(worker);
+        self.setup.user_list().remove_worker(worker);
+    }
+
+    /// The worker starts again with the fault, so it has the fewest connections.
+    fn break_logins(&mut self, worker: usize, fault: LoginFault) -> Result<(), String> {
+        let setup = self.setup;
+        self.crash_worker(worker);
+        self.settle()?;
+        lock(&setup.login_faults)[worker] = Some(fault);
+        self.sim.bounce(WORKERS[worker]);
+        self.await_workers()?;
+        setup.users().admitted_guests.clear();
+        setup.users().expects_guests = [true; MACHINES];
+        self.wait_until("the guests", || setup.users().admitted_guests.len() == MACHINES)?;
+        lock(&setup.login_faults)[worker] = None;
+        // A node needs one login to notice the fault.
+        let share = 1 + GUESTS / WORKERS.len();
+        let admitted = setup.users().admitted_guests.clone();
+        if admitted.iter().any(|count| GUESTS - count > share) {
+            return Err(format!("a broken worker got over its share: {admitted:?} guests got in"));
+        }
+        Ok(())
+    }
+
+    /// With the handover `reconnect`, a user who stays connected would send events into nothing.
+    fn crash_workers(&mut self, last: usize) -> Result<(), String> {
+        (0..WORKERS.len()).filter(|it| *it != last).for_each(|other| self.crash_worker(other));
+        self.settle()?;
+        let before = self.setup.users().all.clone();
+        self.crash_worker(last);
+        self.wait(1000)?;
+        let during = self.setup.users().all.clone();
+        self.setup.users().roll_call += 1;
+        self.wait_for_outage()?;
+        WORKERS.into_iter().for_each(|worker| self.sim.bounce(worker));
+        self.settle()?;
+        for (number, user) in before.iter().enumerate() {
+            let has_stayed = during[number].lost_connections == user.lost_connections;
+            if has_stayed != self.setup.is_seamless {
+                let outcome = if has_stayed { "stayed connected" } else { "was closed" };
+                return Err(format!("user {number} {outcome} without a worker"));
+            }
+            if (has_stayed || user.can_recover()) && self.setup.users().all[number].id != user.id {
+                return Err(format!("user {number} has lost its socket"));
+            }
+        }
+        Ok(())
+    }
+}
