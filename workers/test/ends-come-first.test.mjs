@@ -83,7 +83,7 @@ for (const [name, settings] of [
       () => seen.every((own) => own.length >= 3),
       () => seen,
     );
-    assert.ok(clients.every((client) => client.recovered === (name === "recovered")));
+    assert.ok(clients.every((client) => Boolean(client.recovered) === (name === "recovered")));
     // A busy machine can need longer than the bounded wait. The node must then say so.
     const hasWarned = () => LATE_RECOVERY.test(others[0].output) || LATE_SOCKETS.test(others[0].output);
     await until(

@@ -1,7 +1,7 @@
 //! Gives connections and checks of handshakes to workers, as `routing/choice.rs` decides.
 
 use super::routing::{Candidate, Login};
-use super::{Router, WorkerId};
+use super::{RoutedSocket, Router, WorkerId};
 use crate::apps::services::gateway::protocol::{ConnectionNumber, SocketNumber, WorkerReply};
 use crate::engineio::ServerCause;
 use crate::state::KeyPlace;
@@ -49,15 +49,14 @@ impl Router {
             WorkerReply::Close { planned_in: None } => {
                 let connection = self.connections.get(&ConnectionNumber(number));
                 for socket in connection.into_iter().flat_map(|it| &it.sockets) {
-                    let is_taken_over = self
-                        .sockets
-                        .get(socket)
-                        .is_some_and(|routed| routed.progress.is_decided() && !routed.is_held());
+                    let is_taken_over =
+                        self.sockets.get(socket).is_some_and(RoutedSocket::is_admitted);
                     // Such a worker closes each connection that it takes over.
                     if is_taken_over && worker.abilities.reconnects {
-                        sockets.handle_verdict(socket.0, true);
+                        sockets.forget(socket.0);
+                    } else {
+                        sockets.handle_failure(socket.0);
                     }
-                    sockets.handle_failure(socket.0);
                 }
             }
             _ => return,
@@ -90,12 +89,18 @@ impl Router {
         self.worker_available.notify_waiters();
         while let Some(number) = self.waiting.oldest(None)
             && let Some(id) = self.choose_worker(Login::Socket)
-            && !self.is_on_trial(id)
+            && (self.is_handed_over(number) || !self.is_on_trial(id))
             && self.takes_next_client(id)
         {
             self.waiting.remove(None, number);
             self.assign(number, id);
         }
+    }
+
+    /// The events of such a connection wait, so no trial may delay it.
+    fn is_handed_over(&self, number: ConnectionNumber) -> bool {
+        let sockets = self.connections.get(&number).into_iter().flat_map(|it| &it.sockets);
+        sockets.filter_map(|socket| self.sockets.get(socket)).any(RoutedSocket::is_admitted)
     }
 
     fn takes_next_client(&self, id: WorkerId) -> bool {

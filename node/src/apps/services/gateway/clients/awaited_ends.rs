@@ -13,7 +13,7 @@ use tracing::warn;
 use super::Router;
 use super::routing::{EndOrder, EndSteps};
 use crate::apps::services::gateway::protocol::{
-    ChannelId, Ends, Notice, NoticeContent, RecoveredSocket, SocketNumber,
+    ChannelId, ConnectionNumber, Ends, Notice, NoticeContent, RecoveredSocket, SocketNumber,
 };
 use crate::apps::services::gateway::{Gateway, Placement, lock};
 use crate::compatibility::Behaviour;
@@ -92,8 +92,7 @@ impl Gateway {
 
     pub(crate) async fn query_ends(self: Arc<Self>) {
         loop {
-            self.poll_ends();
-            if lock(&self.ends.order).is_idle() {
+            if self.poll_ends() {
                 let _ = timeout(OBSERVE, self.ends.wait_begun.notified()).await;
             } else {
                 sleep(POLL).await;
@@ -101,7 +100,8 @@ impl Gateway {
         }
     }
 
-    fn poll_ends(&self) {
+    /// Returns whether no socket waits.
+    fn poll_ends(&self) -> bool {
         let channels = self.agents_with_sockets();
         let agents: Vec<_> = channels.iter().map(|channel| channel.agent).collect();
         let mut router = self.router();
@@ -113,6 +113,7 @@ impl Gateway {
         if order.awaited_since().is_none() {
             self.ends.outage_settled.notify_waiters();
         }
+        let is_idle = order.is_idle();
         drop(order);
         released.into_iter().for_each(|number| router.release_recovery(number));
         drop(router);
@@ -134,6 +135,7 @@ impl Gateway {
                 self.send_about_ends(channel.node, *channel, query);
             }
         }
+        is_idle
     }
 
     /// Leaves out the workers of dead nodes, and those that have ended their sockets for a new link.
@@ -215,12 +217,16 @@ impl Router {
     }
 
     fn release_recovery(&mut self, socket: SocketNumber) {
-        if let Some(number) = self.sockets.get(&socket).map(|routed| routed.connection)
-            && let Some(connection) = self.connections.get_mut(&number)
-        {
-            connection.queue.end_wait(socket);
-            self.forward(number);
-            self.announce_checks_beside(socket);
+        // A connection has the number of its first socket, which may have ended.
+        let number =
+            self.sockets.get(&socket).map_or(ConnectionNumber(socket.0), |it| it.connection);
+        let Some(connection) = self.connections.get_mut(&number) else { return };
+        connection.queue.end_wait(socket);
+        if connection.queue.worker().is_none() {
+            self.let_wait(number);
+            self.assign_waiting();
         }
+        self.forward(number);
+        self.announce_checks_beside(socket);
     }
 }

@@ -146,6 +146,11 @@ impl RoutedSocket {
         self.socket.recipient().is_held()
     }
 
+    /// Whether the client is past its login.
+    fn is_admitted(&self) -> bool {
+        self.progress.is_decided() && !self.is_held()
+    }
+
     /// Whether the socket counts as connected for its worker. A held one does.
     fn is_connected(&self) -> bool {
         let phase = self.socket.recipient().phase();
@@ -381,12 +386,12 @@ impl Router {
         self.sockets.insert(number, routed);
         self.by_claim.insert(claim_key(socket), number);
         let is_first = connection == ConnectionNumber(number.0);
-        if is_first {
+        if awaits_end.is_some_and(|must_wait| must_wait(self, number)) {
+            // The worker is chosen after the wait, so that its limits pace a storm of recoveries.
+            self.push(connection, Item::AwaitEnd(number));
+        } else if is_first {
             self.let_wait(connection);
             self.assign_waiting();
-        }
-        if awaits_end.is_some_and(|must_wait| must_wait(self, number)) {
-            self.push(connection, Item::AwaitEnd(number));
         }
         self.push(connection, Item::Announce(number));
         // A recovered socket may be added twice: for the middleware, and again after its claim.

@@ -93,7 +93,9 @@ impl EndOrder {
         for peer in self.peers.values_mut().filter(|it| matches!(it.phase, PeerPhase::Silent)) {
             peer.phase = PeerPhase::Awaited { since: now, finished: BTreeSet::new() };
         }
-        self.awaited_since().map(|since| since + self.limit).filter(|end| now < *end)
+        // Each socket has its own limit, because a leader is declared dead only after an election.
+        let end = (now + self.limit).min(self.awaited_since()? + LONGEST_WAIT);
+        (now < end).then_some(end)
     }
 
     /// When the wait for the last silent node began.
@@ -205,10 +207,10 @@ impl EndOrder {
         for (owner, peer) in &mut self.peers {
             let PeerPhase::Awaited { since, finished } = &peer.phase else { continue };
             let mut open = agents.iter().filter(|agent| !finished.contains(agent)).peekable();
-            steps.is_outage_overdue |= open.peek().is_some() && now - *since >= self.limit;
             if open.peek().is_some() && now - *since < LONGEST_WAIT {
                 steps.agent_queries.extend(open.map(|agent| (*agent, *owner)));
             } else {
+                steps.is_outage_overdue |= open.peek().is_some();
                 steps.is_overdue |= open.peek().is_some() && !self.recoveries.is_empty();
                 peer.phase = PeerPhase::Settled;
             }
@@ -281,6 +283,7 @@ mod tests {
         order.add_recovery(SOCKET, NUMBER, false, now);
         assert_eq!(order.handle_router_reply(PEER.node, &[SOCKET], |_| false, now), []);
         assert_eq!(order.begin_wait(now), Some(now + 4 * SECOND));
+        assert_eq!(order.begin_wait(now + 2 * SECOND), Some(now + LONGEST_WAIT));
         order.handle_agent_reply(10, PEER);
         assert_eq!(order.poll(&[10, 11], |_| false, now).agent_queries, [(11, PEER)]);
         order.handle_agent_reply(11, PEER);
@@ -293,7 +296,7 @@ mod tests {
         let (mut order, mut now) = with_peer(false);
         assert!(order.begin_wait(now).is_some());
         for _ in 0..20 {
-            now += order.limit;
+            now += LONGEST_WAIT;
             order.observe(&[(PEER, false)], now);
             order.poll(&[10], |_| false, now);
             assert_eq!(order.begin_wait(now), None);

@@ -49,6 +49,10 @@ impl Logins {
         self.has_failed |= self.open.remove(&number).is_some();
     }
 
+    pub(crate) fn forget(&mut self, number: u64) {
+        self.open.remove(&number);
+    }
+
     /// Called once a second. `is_awaited` tells whether a verdict is still needed.
     pub(crate) fn handle_check(&mut self, is_awaited: impl Fn(u64) -> bool) {
         self.checks += 1;
