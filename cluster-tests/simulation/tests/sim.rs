@@ -16,9 +16,8 @@ use std::thread;
 
 use simulation::{Answers, Coverage, FaultKind, Report, Returns, Violation};
 
-const SEEDS: RangeInclusive<u64> = 1..=20;
-/// With `LONG=1`.
-const MORE_SEEDS: RangeInclusive<u64> = 1..=32;
+/// Without `LONG=1`, a test runs only as many of these as it needs.
+const SEEDS: RangeInclusive<u64> = 1..=32;
 
 /// Built with the tests, its assertions included.
 const PLAIN: &str = env!("CARGO_BIN_EXE_simulate");
@@ -29,11 +28,18 @@ fn optimised() -> Option<OsString> {
 
 fn seeds() -> RangeInclusive<u64> {
     let Some(seed) = env::var_os("FLOTILLA_SIM_SEED") else {
-        return if env::var_os("LONG").is_some_and(|it| it == "1") { MORE_SEEDS } else { SEEDS };
+        return SEEDS;
     };
     let seed = seed.to_str().and_then(|text| text.parse().ok());
     let seed = seed.expect("FLOTILLA_SIM_SEED is a number");
     seed..=seed
+}
+
+/// The first `short` seeds, or the first `long` ones with `LONG=1`.
+fn first_seeds(short: u64, long: u64) -> RangeInclusive<u64> {
+    let count = if env::var_os("LONG").is_some_and(|it| it == "1") { long } else { short };
+    let (first, last) = seeds().into_inner();
+    first..=last.min(first + count - 1)
 }
 
 fn run(seed: u64, options: &[&str]) -> Report {
@@ -76,68 +82,73 @@ fn run_all(seeds: RangeInclusive<u64>, options: &[&str]) -> Vec<Report> {
     })
 }
 
-#[test]
-fn promises_hold_whatever_happens() {
-    let reports = run_all(seeds(), &[]);
+/// Names what has happened too rarely in these runs. They show nothing about it.
+fn gap_in(reports: &[Report]) -> Option<String> {
     let mut coverage = Coverage::default();
     let mut answers = Answers::default();
     let mut returns = Returns::default();
-    let mut broken = Vec::new();
-    for report in &reports {
-        if !report.violations.is_empty() {
-            broken.push(report.seed);
-        }
-        for violation in report.violations.iter().take(20) {
-            eprintln!("seed {}: {violation}", report.seed);
-        }
+    for report in reports {
         coverage.add(&report.coverage);
         answers.add(&report.answers);
         returns.add(&report.returns);
     }
     eprintln!("{coverage:?}, emits: {answers:?}, returns: {returns:?}");
-    assert!(broken.is_empty(), "replay with FLOTILLA_SIM_SEED={broken:?}");
-    if reports.len() == 1 {
-        return;
+    if let Some(kind) = FaultKind::ALL.iter().find(|kind| !coverage.faults.contains_key(kind)) {
+        return Some(format!("{kind:?} never came up"));
     }
-    // A series in which something never happened shows nothing about it.
-    for kind in FaultKind::ALL {
-        assert!(coverage.faults.contains_key(&kind), "{kind:?} never came up");
-    }
-    assert!(coverage.states_compared > 10_000, "only few states were compared");
-    assert!(coverage.writes_lost > 0, "no crash came between a write and its sync");
-    assert!(coverage.fences_checked > 0, "no node was without its peers for a lease");
-    assert!(coverage.deaths_checked > 0, "no dead node's sockets were looked for");
-    assert!(coverage.tickets > 1_000 && coverage.parcels_hit > 3, "hardly any parcel was made");
     let Answers { agreed, refused, unknown } = answers;
-    assert!(agreed > 10_000 && refused > 100 && unknown > 0, "an answer was never given");
-    let Returns { recovered, refused, replayed, wasted } = returns;
-    assert!(recovered > 500 && replayed > 500, "only few came back, or missed anything");
-    assert!(refused > 10, "hardly anybody was away for too long");
-    assert!(wasted > 100, "lost connections were noticed too soon");
+    let Returns { recovered, replayed, wasted, .. } = returns;
+    let demands = [
+        (coverage.states_compared > 10_000, "only few states were compared"),
+        (coverage.writes_lost > 0, "no crash came between a write and its sync"),
+        (coverage.fences_checked > 0, "no node was without its peers for a lease"),
+        (coverage.deaths_checked > 0, "no dead node's sockets were looked for"),
+        (coverage.tickets > 1_000 && coverage.parcels_hit > 3, "hardly any parcel was made"),
+        (agreed > 10_000 && refused > 100 && unknown > 0, "an answer was never given"),
+        (recovered > 500 && replayed > 500, "only few came back, or missed anything"),
+        (returns.refused > 10, "hardly anybody was away for too long"),
+        (wasted > 100, "lost connections were noticed too soon"),
+    ];
+    demands.iter().find(|(is_met, _)| !is_met).map(|(_, gap)| (*gap).to_owned())
+}
+
+fn assert_promises_hold(reports: &[Report]) {
+    for Report { seed, violations, .. } in reports {
+        let shown: Vec<_> = violations.iter().take(20).map(Violation::to_string).collect();
+        assert!(shown.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {shown:#?}");
+    }
+}
+
+#[test]
+fn promises_hold_whatever_happens() {
+    // Eight seeds have each size of a cluster, each setting of parcels, and each `compatibility`.
+    let mut reports = run_all(first_seeds(8, *SEEDS.end()), &[]);
+    assert_promises_hold(&reports);
+    let mut further = seeds().skip(reports.len());
+    while let Some(gap) = gap_in(&reports).filter(|_| seeds() == SEEDS) {
+        reports.push(run(further.next().expect(&gap), &[]));
+        assert_promises_hold(&reports);
+    }
 }
 
 /// Runs the first seeds of a scenario, which must break no promise.
-fn assert_scenario_holds(scenario: &str, count: u64, trouble_seconds: &str) -> Vec<Report> {
-    let (first, last) = seeds().into_inner();
-    let options = ["--scenario", scenario, "--trouble-seconds", trouble_seconds];
-    let reports = run_all(first..=last.min(first + count - 1), &options);
-    for Report { seed, violations, .. } in &reports {
-        let shown: Vec<_> = violations.iter().take(20).collect();
-        assert!(shown.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {shown:#?}");
-    }
+fn assert_scenario_holds(scenario: &str) -> Vec<Report> {
+    // Three seeds have each size of a cluster.
+    let reports = run_all(first_seeds(3, 6), &["--scenario", scenario, "--trouble-seconds", "20"]);
+    assert_promises_hold(&reports);
     reports
 }
 
 #[test]
 fn promises_hold_on_slow_links() {
-    for report in assert_scenario_holds("slow-faults", 6, "20") {
+    for report in assert_scenario_holds("slow-faults") {
         assert!(report.answers.agreed > 100, "seed {} has committed little", report.seed);
     }
 }
 
 #[test]
 fn large_packets_on_slow_links_cause_only_delay() {
-    for report in assert_scenario_holds("large-packets", 6, "20") {
+    for report in assert_scenario_holds("large-packets") {
         assert!(report.coverage.large_packets > 0);
     }
 }

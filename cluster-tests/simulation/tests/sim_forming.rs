@@ -12,7 +12,9 @@ use std::thread;
 
 use clap::ValueEnum as _;
 use serde::de::DeserializeOwned;
-use simulation::{Ailment, FIREWALL_SEEDS, Formed, Lag, Lagged, Restarted, Served, Violation};
+use simulation::{
+    Ailment, FIREWALL_SEEDS, Formed, Lag, Lagged, Restarted, Served, UserFault, Violation,
+};
 
 /// Each takes a fifth of a second.
 const SEEDS: RangeInclusive<u64> = 1..=80;
@@ -24,14 +26,37 @@ fn seeds() -> RangeInclusive<u64> {
     seed..=seed
 }
 
+/// The first `short` seeds, or the first `long` ones with `LONG=1`.
+fn first_seeds(short: usize, long: usize) -> impl Iterator<Item = u64> {
+    seeds().take(if is_long() { long } else { short })
+}
+
+fn is_long() -> bool {
+    env::var_os("LONG").is_some_and(|it| it == "1")
+}
+
 fn form(seed: u64, options: &[&str]) -> Formed {
     simulate("--forming", seed, options)
 }
 
-/// Runs one simulation, in a process of its own. `make sim-test` names an optimised program.
+/// `make sim-test` names an optimised program.
+fn program() -> Command {
+    let path = env::var_os("FLOTILLA_SIMULATE");
+    Command::new(path.unwrap_or_else(|| env!("CARGO_BIN_EXE_simulate").into()))
+}
+
+/// Runs one simulation, in a process of its own.
 fn simulate<T: DeserializeOwned>(kind: &str, seed: u64, options: &[&str]) -> T {
-    let program = env::var_os("FLOTILLA_SIMULATE");
-    let output = Command::new(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_simulate").into()))
+    simulate_by(&mut program(), kind, seed, options)
+}
+
+fn simulate_by<T: DeserializeOwned>(
+    program: &mut Command,
+    kind: &str,
+    seed: u64,
+    options: &[&str],
+) -> T {
+    let output = program
         .args([kind, "--seed", &seed.to_string()])
         .args(options)
         .stderr(Stdio::inherit())
@@ -101,9 +126,9 @@ fn cluster_survives_restarts_at_the_pace_of_readiness() {
 fn node_lets_its_clients_go_only_if_the_others_do_better() {
     for ailment in Ailment::value_variants() {
         let kind = format!("--sick={}", ailment.to_possible_value().unwrap().get_name());
-        // Half of these seeds have each set of directions.
-        let count = if *ailment == Ailment::Firewall { FIREWALL_SEEDS / 2 } else { 6 };
-        for seed in seeds().take(count as usize) {
+        // Half of these seeds have each set of directions, or each size of a cluster.
+        let count = if *ailment == Ailment::Firewall { FIREWALL_SEEDS as usize } else { 6 };
+        for seed in first_seeds(count / 2, count) {
             let result: Result<(), String> = simulate(&kind, seed, &[]);
             assert_eq!(result, Ok(()), "{kind}: replay with FLOTILLA_SIM_SEED={seed}");
         }
@@ -149,14 +174,18 @@ fn workers_keep_their_promises_with_every_kind_of_frame() {
     let mut unsent = documented_kinds("### From the worker");
     let mut unreceived = documented_kinds("### From the node");
     unreceived.retain(|kind| !NOT_SIMULATED.contains(kind));
-    let is_long = env::var_os("LONG").is_some_and(|it| it == "1");
-    for seed in seeds().take(if is_long { usize::MAX } else { 14 }) {
+    for seed in seeds() {
         let served: Served = simulate("--workers", seed, &[]);
         assert!(served.violations.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {served:#?}");
         acks += served.acks;
         lost_links += served.received["welcome"].saturating_sub(2 + served.received["released"]);
         unsent.retain(|kind| !served.sent.contains_key(*kind));
         unreceived.retain(|kind| !served.received.contains_key(*kind));
+        // The first eight seeds have each choice of the set-up, and each `compatibility`.
+        let is_covered = seed >= 8 && unsent.is_empty() && unreceived.is_empty();
+        if is_covered && acks > 10_000 && lost_links > 2 && !is_long() {
+            return;
+        }
     }
     if seeds() == SEEDS {
         assert!(unsent.is_empty(), "no worker has sent {unsent:?}");
@@ -180,11 +209,41 @@ fn bugs_in_draining_moving_and_refusing_are_found() {
         ("move-forgets-asks", "the end of an ask"),
         ("refused-socket-stays", "waited in vain for the end of"),
     ] {
-        let is_found = seeds().take(8).any(|seed| {
+        let is_found = seeds().any(|seed| {
             let served: Served = simulate("--workers", seed, &["--gateway-bug", bug]);
             served.violations.iter().any(|violation| violation.contains(symptom))
         });
         assert!(is_found || seeds() != SEEDS, "{bug} was not found");
+    }
+}
+
+fn serve_users(compatibility: &str, seed: u64, options: &[&str]) -> Vec<String> {
+    let mut program = program();
+    program.env("FLOTILLA_COMPATIBILITY", compatibility);
+    simulate_by::<Served>(&mut program, "--users", seed, options).violations
+}
+
+#[test]
+fn list_of_users_stays_right_and_a_broken_worker_stops_nobody() {
+    // Each kind of fault comes first with each handover.
+    for seed in first_seeds(2 * UserFault::value_variants().len(), usize::MAX) {
+        let violations = serve_users(env!("CARGO_PKG_VERSION"), seed, &[]);
+        assert!(violations.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {violations:#?}");
+    }
+}
+
+#[test]
+fn late_ends_and_unserved_users_of_0_1_6_are_found() {
+    for (fault, symptom) in [
+        ("cut-connections", "after its recovery"),
+        ("kill-node", "after the next socket of its user"),
+        ("fail-logins", "over its share"),
+        ("hang-logins", "over its share"),
+        ("crash-last-worker", "stayed connected"),
+    ] {
+        let run = |seed| serve_users("0.1.6", seed, &["--user-fault", fault]);
+        let is_found = seeds().flat_map(run).any(|violation| violation.contains(symptom));
+        assert!(is_found || seeds() != SEEDS, "{fault} shows nothing");
     }
 }
 

@@ -34,7 +34,7 @@ pub fn serve_users(seed: u64, only: Option<UserFault>) -> Served {
     let mut draw = Sequence::new(seed);
     let setup = Arc::new(Setup {
         has_users: true,
-        has_placement: draw.below(5) == 0,
+        has_placement: seed.is_multiple_of(5),
         has_leases: draw.below(2) == 0,
         is_seamless: seed.is_multiple_of(2),
         workers_move: draw.below(4) > 0,
@@ -148,7 +148,9 @@ impl Trial<'_> {
     }
 
     fn wait_for_outage(&mut self) -> Result<(), String> {
-        let outage_ms = 100 + self.draw.below(5000);
+        // After a short outage, the process is back before its users.
+        let longest_ms = if self.draw.below(3) == 0 { 500 } else { 5000 };
+        let outage_ms = 100 + self.draw.below(longest_ms);
         self.outages_ms.push(outage_ms);
         self.wait(outage_ms)
     }

@@ -25,7 +25,7 @@ struct Entry {
     id: String,
     login: Login,
     /// What has begun before this socket's end.
-    overtaken_by: Option<&'static str>,
+    overtaken_by: Option<String>,
 }
 
 #[derive(Default)]
@@ -48,10 +48,12 @@ impl UserList {
             if is_handover || self.cut_off == Some(self.machines[*holder]) {
                 continue;
             }
+            let describe =
+                |what| format!("{what} in {} at {now_ms} ms: {login:?}", WORKERS[worker]);
             if old.id == id && now_ms < login.sent_ms + RECOVERY_WAIT_MS {
-                old.overtaken_by = Some("its recovery");
+                old.overtaken_by = Some(describe("its recovery"));
             } else if old.login.user == login.user && now_ms < login.waits_until_ms {
-                old.overtaken_by = Some("the next socket of its user");
+                old.overtaken_by = Some(describe("the next socket of its user"));
             }
         }
         let entry = Entry { id: id.to_owned(), login, overtaken_by: None };
@@ -60,8 +62,8 @@ impl UserList {
 
     /// The handler `disconnect`. Returns a violation if it marks a connected user as offline.
     pub(super) fn remove(&mut self, worker: usize, socket: u64) -> Option<String> {
-        let Entry { id, login, overtaken_by } = self.entries.remove(&(worker, socket))?;
-        Some(format!("{} ended {id} after {}: {login:?}", WORKERS[worker], overtaken_by?))
+        let Entry { id, overtaken_by, .. } = self.entries.remove(&(worker, socket))?;
+        Some(format!("{} ended {id} after {}", WORKERS[worker], overtaken_by?))
     }
 
     /// The sockets of a worker that is lost, or that hands them over, have no order.

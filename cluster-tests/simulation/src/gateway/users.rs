@@ -33,6 +33,7 @@ const HALF_OPEN: Duration = Duration::from_secs(2);
 pub(super) struct User {
     /// The machine of the present connection.
     pub(super) machine: Option<usize>,
+    previous_machine: Option<usize>,
     pub(super) lost_connections: usize,
     /// The id of the newest socket.
     pub(super) id: String,
@@ -52,7 +53,7 @@ impl User {
 
     /// The user returns after the delay of the official client.
     pub(super) fn lose_connection(&mut self, now_ms: u64) {
-        self.machine = None;
+        self.previous_machine = self.machine.take().or(self.previous_machine);
         self.answered = None;
         self.lost_connections += 1;
         self.returns_at_ms = now_ms + 500 + random::number() % 1000;
@@ -111,6 +112,10 @@ pub(super) async fn run(setup: &Setup, io: &Io, machine: usize, leave: &Cancella
             let is_due = user.machine.is_none() && user.returns_at_ms <= now_ms();
             if is_due && random::number().is_multiple_of(MACHINES as u64) {
                 user.machine = Some(machine);
+                // A node that has restarted does not wait for the sockets of its earlier process.
+                if user.previous_machine == Some(machine) {
+                    user.waits_until_ms = 0;
+                }
                 clients.push(connect(setup, io, number, leave).boxed_local());
             }
         }
