@@ -1,7 +1,8 @@
 // Compares a history with docs/guarantees.md and the pages that it names. No I/O and no clock.
 
 import { DEVICE_RULES } from "./device-checks.mjs";
-import { revokes, roomsOf, troublesAround } from "./history.mjs";
+import { LINGER, revokes, roomsOf, troublesAround } from "./history.mjs";
+import { LIST_RULES } from "./list-checks.mjs";
 import { PUBLISH_RULES } from "./publish-checks.mjs";
 import { MAX_AGE, has, hasWorkers } from "./setups.mjs";
 import { STREAM_RULES, hasWholeStream } from "./stream-checks.mjs";
@@ -14,9 +15,6 @@ import { WEBHOOK_RULES } from "./webhook-checks.mjs";
 
 /** The cluster can see the start of an absence this much earlier than the client. */
 const NOTICE = 2000;
-
-/** A node notices a half-open connection at its ping timeout. The grace period follows. */
-export const LINGER = 55_000;
 
 /** @param {number} at */
 export const time = (at) => `${(at / 1000).toFixed(2)} s`;
@@ -210,6 +208,8 @@ export const AFTER_WHOLE = {
 /** What must end after `calm`. @type {Rules} */
 export const AFTER_CALM = {
   ...AFTER_WHOLE,
+  // The log line that explains a wrong order can come later.
+  ...LIST_RULES,
 
   /** Quiet users stay quiet until the last step. */
   *deaf(story) {

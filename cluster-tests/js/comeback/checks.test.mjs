@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AFTER_CALM, ALWAYS, check } from "./checks.mjs";
 import { read } from "./history.mjs";
+import { LIST_RULES } from "./list-checks.mjs";
 import { CHOICES } from "./setups.mjs";
 
 const RULES = { ...ALWAYS, ...AFTER_CALM };
@@ -31,6 +32,8 @@ const published = (fields) => event("published", { tab: "bob", note: 1, room: "s
 const members = (view, list, fields) => event("members", { view, members: list, ...fields });
 const request = (note, fields) => event("request", { socket: "ann", note, ...fields });
 const parts = (indexes, user = "ann") => indexes.map((index) => event("part", { run: "w1:1", index, user }));
+const mark = (state, process, socket = "ann") => event("mark", { state, process, socket });
+const lateEnd = [mark("online", "w1"), mark("online", "w2"), mark("offline", "w1")];
 const ANN = ["user:ann ann"];
 
 /** For each rule, histories that are wrong if their argument is true. Each continues after Ann has connected. */
@@ -38,6 +41,21 @@ const CASES = {
   doubled: {
     "a note comes again after a recovery": (bad) => [emit(1), got([1]), reconnect("ann"), got(bad ? [1] : [])],
     "a note comes more often than it was tried": (bad) => [say(1), bad ? [] : say(1), got([1, 1])],
+  },
+  inverted: {
+    "a socket ends after its recovery": (bad) => (bad ? lateEnd : [mark("online", "w1"), mark("offline", "w1"), mark("online", "w2")]),
+    "a socket ends late without a warning": (bad) => [lateEnd, bad ? [] : event("exception", { cause: "expired wait" })],
+    "a socket ends late in a worker that is not lost": (bad) => [lateEnd, event("exception", { cause: "lost worker", process: bad ? "w2" : "w1" })],
+  },
+  duplicated: {
+    "a user of a killed node has two sockets": (bad) => [
+      [mark("online", "w1"), bad ? [] : mark("offline", "w1"), mark("online", "w1", "new")],
+      [event("return", { previous: "ann", socket: "new" }), bad ? mark("offline", "w1") : []],
+    ],
+  },
+  miscounted: {
+    "the list lacks a connected user": (bad) => [mark("online", "w1"), bad ? mark("offline", "w1") : [], calm],
+    "a living worker keeps a user": (bad) => [mark("online", "w1"), event("disconnect"), event("trouble", { name: bad ? "w2" : "w1", cause: "SIGKILL" }), calm],
   },
   unlisted: {
     "two pages have the same socket": (bad) => [event("listing", { began: 0, ids: ["ann", bad ? "ann" : "bob"] })],
@@ -174,7 +192,7 @@ for (const [rule, name, versions, history] of VERSIONED) {
 for (const [rule, find] of Object.entries(RULES)) {
   for (const [name, history] of Object.entries(CASES[rule])) {
     test(`${rule}: the checker notices that ${name}`, () => {
-      const setup = rule === "stalled" ? { ...SETUP, handlers: "node" } : SETUP;
+      const setup = rule === "stalled" || rule in LIST_RULES ? { ...SETUP, handlers: "node", handover: "reconnect", compatibility: "0.1.7" } : SETUP;
       const findings = (bad) => check({ [rule]: find }, read(eventsOf(history(bad))), setup).map(({ text }) => text);
       assert.deepEqual(findings(false), []);
       assert.notDeepEqual(findings(true), []);

@@ -3,7 +3,8 @@
 import { setTimeout as delay } from "node:timers/promises";
 import { newKey, sign } from "./provider.mjs";
 import { assertNobodyIsClosed, connectIdle, untilServed } from "./serving.mjs";
-import { hasWebhook, hasWorkers } from "./setups.mjs";
+import { has, hasWebhook, hasWorkers, keepsList } from "./setups.mjs";
+import { breakLogins, crashWorkers, killNode } from "./user-faults.mjs";
 
 /**
  * @typedef {object} Kind
@@ -11,7 +12,8 @@ import { hasWebhook, hasWorkers } from "./setups.mjs";
  * @property {Record<string, unknown[]>} [values] the seed picks one of each list for `run`
  * @property {number} [weight] how often it is drawn as an action, or as the second fault of a step. The default is 1
  * @property {boolean} [isAlone] whether its step has no second fault
- * @property {(round: import("./round.mjs").Round, values: any) => unknown} run for a fault, resolves when the fault is over
+ * @property {(round: import("./round.mjs").Round, values: any) => unknown} [prepare] runs before the faults of the step. `run` gets its result
+ * @property {(round: import("./round.mjs").Round, values: any, prepared?: any) => unknown} run for a fault, resolves when the fault is over
  */
 
 const node = ["leader", "follower", "otherFollower"];
@@ -57,7 +59,8 @@ const way = ["both", "out", "in"];
 export const FAULTS = {
   "a node is killed": {
     values: { node, seconds: [0, 2, 5] },
-    run: ({ roles }, { node, seconds }) => roles[node].restart("SIGKILL", seconds),
+    prepare: (round, { node }) => keepsList(round.setup) && connectIdle(round, round.roles[node]).then(({ id }) => id),
+    run: (round, { node, seconds }, socket) => killNode(round, round.roles[node], seconds, socket),
   },
   "a node is restarted": {
     values: { node, seconds: [0, 2], thenRebalance: [false, true] },
@@ -178,6 +181,15 @@ export const FAULTS = {
     fits: hasWorkers,
     values: { seconds: [2, 7] },
     run: ({ roles }, { seconds }) => restart([roles.worker, roles.workersNode], "SIGKILL", seconds),
+  },
+  "the last worker crashes": { ...LASTING, isAlone: true, fits: hasWorkers, run: crashWorkers },
+  "the logins of a worker are broken": {
+    ...LASTING,
+    isAlone: true,
+    // A placement key stays with its broken worker.
+    fits: (setup) => setup.workers > 1 && !setup.placement && has(setup, "retry_after_connect_error"),
+    values: { how: ["fail", "hang"] },
+    run: breakLogins,
   },
 
   "the backend is slow": {

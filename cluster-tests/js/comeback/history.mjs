@@ -8,8 +8,13 @@
  * - `publish`: a `tab` has sent an event to other clients. `published`: a `tab` has got one;
  * - `request`: the webhook has brought a note of a tab to the backend;
  * - `listing`: the `ids` in all pages of the call `sockets`;
+ * - `mark`: a `process` has written the `state` of a `socket` to the list of users. `return`: a user of a killed node has a new `socket`;
+ * - `exception`: a log line shows a `cause` that may break the order of that list, in one `process` or in all;
  * - `members`: the presence that a node or the backend has.
  */
+
+/** A node notices a half-open connection at its ping timeout. The grace period follows. */
+export const LINGER = 55_000;
 
 export class History {
   /** @type {Event[]} */
@@ -82,9 +87,9 @@ export function read(events) {
   for (const call of calls.values()) call.over = call.confirmed < Infinity ? call.confirmed : (steps.find(({ whole }) => whole > call.at)?.calm ?? Infinity);
   const all = [...calls.values()];
   const changes = all.filter(({ name }) => !["emit", "echo", "stream", "page"].includes(name));
-  const requests = events.filter(({ type }) => type === "request");
-  const listings = events.filter(({ type }) => type === "listing");
-  return { tabs: [...tabs.values()], calls: all, requests, listings, changes, notes, publishes, views, steps, now: events.at(-1).at };
+  const ofType = (wanted) => events.filter(({ type }) => type === wanted);
+  const lists = { requests: ofType("request"), listings: ofType("listing"), marks: ofType("mark"), returns: ofType("return"), exceptions: ofType("exception") };
+  return { tabs: [...tabs.values()], calls: all, ...lists, changes, notes, publishes, views, steps, now: events.at(-1).at };
 }
 
 /** The troubles of all steps that overlap this time. @param {Story} story @param {number} from @param {number} to @returns {Event[]} */

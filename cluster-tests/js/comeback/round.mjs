@@ -9,9 +9,9 @@ import { untilStatesAreEqual } from "../lib/states.mjs";
 import { PATIENCE } from "../lib/until.mjs";
 import { ACTIONS } from "./actions.mjs";
 import { Backend } from "./backend.mjs";
-import { AFTER_CALM, AFTER_WHOLE, ALWAYS, LINGER, check, time } from "./checks.mjs";
+import { AFTER_CALM, AFTER_WHOLE, ALWAYS, check, time } from "./checks.mjs";
 import { FAULTS } from "./faults.mjs";
-import { History, read } from "./history.mjs";
+import { History, LINGER, read } from "./history.mjs";
 import { KNOWN } from "./known.mjs";
 import { Provider } from "./provider.mjs";
 import { choicesOf, drawAction, drawFaults, drawSetup } from "./seeds.mjs";
@@ -39,6 +39,7 @@ export class Round {
     Object.assign(this, { seed, setup: drawSetup(seed), directory: path(`../target/comeback-test/${seed}`) });
     if (this.isAllReleased) Object.assign(this.setup, { releasedNodes: true, releasedWorkers: hasWorkers(this.setup) || undefined });
     if (!valuesOf("compatibility", this.setup).includes(this.setup.compatibility)) this.setup.compatibility = NEWEST_RELEASE;
+    if (process.env.STRICT === "1") this.setup.strict = true;
     this.site = new Site(this);
     this.users = new Users(this);
     this.backend = new Backend(this);
@@ -67,6 +68,7 @@ export class Round {
       const before = this.history.now();
       await delay(2 * TICK);
       if (this.history.now() - before > 1000) this.history.add("trouble", { part: "node", cause: "the machine has stalled" });
+      this.site.readMarks();
       for (const tab of this.users.tabs) {
         tab.syncRooms();
         this.backend.lookUp(tab);
@@ -78,13 +80,14 @@ export class Round {
   async #step(step, isLast) {
     const faults = drawFaults(this.seed, this.setup, step);
     this.roles = await this.site.roles();
+    const prepared = await Promise.all(faults.map(({ kind, values }) => FAULTS[kind].prepare?.(this, values)));
     this.history.add("step", { faults, isLast });
     let turn = 0;
     const acting = setInterval(() => {
       const { kind, values } = drawAction(this.seed, this.setup, step, turn++);
       ACTIONS[kind].run(this, values);
     }, TICK);
-    await Promise.all(faults.map(({ kind, values, after }) => delay(MARGIN + after * 1000).then(() => FAULTS[kind].run(this, values))));
+    await Promise.all(faults.map(({ kind, values, after }, at) => delay(MARGIN + after * 1000).then(() => FAULTS[kind].run(this, values, prepared[at]))));
     await delay(MARGIN);
     clearInterval(acting);
     await this.site.untilWhole();
@@ -107,6 +110,7 @@ export class Round {
     let [waiting, lastReload] = [undefined, began];
     for (;;) {
       this.site.assertNoCrash();
+      this.site.readMarks();
       const [story, now] = [read(this.history.events), this.history.now()];
       const findings = check(rules, story, this.setup).filter(({ who }) => !waiting || waiting.includes(who));
       if (findings.length === 0) return;
@@ -157,7 +161,7 @@ export class Round {
       `Seed ${this.seed} has failed at ${time(this.history.now())}: ${error.name === "Error" ? error.message : error.stack}`,
       `Set-up: ${choicesOf(this.setup).join(" ")}`,
       ...events.filter(({ faults }) => faults?.length).map(({ at, faults }) => `${time(at).padStart(10)}  ${faults.map(describe).join(", and ")}`),
-      `Repeat: make comeback-test SEED=${this.seed} FAULTS=${this.#steps}${this.isAllReleased ? " RELEASED=1" : ""}`,
+      `Repeat: make comeback-test SEED=${this.seed} FAULTS=${this.#steps}${this.isAllReleased ? " RELEASED=1" : ""}${this.setup.strict ? " STRICT=1" : ""}`,
       `History and logs: ${this.directory}`,
     ].join("\n");
   }

@@ -11,21 +11,26 @@ const ACK_TIMEOUT = 5000;
 
 const getsAck = (client) => client.timeout(ACK_TIMEOUT).emitWithAck("echo").then(() => true, () => false);
 
+/** Opens a client that does not reconnect. @param {Round} round @param {string} url @param {object} [extraQuery] @returns {Promise<Socket>} */
+export async function openIdle({ setup, provider }, url, extraQuery) {
+  const query = { user: "visitor", team: "visitors" };
+  const auth = { token: await provider?.issue({ ...query, seconds: 600 }) };
+  return io(url + setup.namespace, { forceNew: true, reconnection: false, transports: ["websocket"], query: { ...query, ...extraQuery }, auth });
+}
+
 /**
  * Connects a client that only its node disconnects. Tabs also leave a faulty node through actions and expiring tokens, which would hide a bug.
  * @param {Round} round @param {{id: string, url: string}} node @returns {Promise<Socket>}
  */
-export async function connectIdle({ setup, site, provider }, { id, url }) {
-  const query = { user: "visitor", team: "visitors" };
+export async function connectIdle(round, { id, url }) {
   let refusal;
   async function attempt() {
-    const auth = { token: await provider?.issue({ ...query, seconds: 600 }) };
-    const client = io(url + setup.namespace, { forceNew: true, reconnection: false, transports: ["websocket"], query, auth });
+    const client = await openIdle(round, url);
     refusal = await new Promise((resolve) => client.on("connect", resolve).on("connect_error", resolve).io.on("close", resolve));
     if (client.connected && (await getsAck(client))) return client;
     client.close();
   }
-  return site.until(`a new client at ${id}`, attempt, () => `${refusal}`);
+  return round.site.until(`a new client at ${id}`, attempt, () => `${refusal}`);
 }
 
 /**

@@ -2,7 +2,7 @@
 
 import { NEWEST_COMPATIBILITY } from "../../../workers/test/lib/compatibility.mjs";
 
-/** @typedef {Record<keyof typeof CHOICES, any> & {production?: true}} Setup A choice that does not apply is `undefined`. */
+/** @typedef {Record<keyof typeof CHOICES, any> & {production?: true, strict?: true}} Setup A choice that does not apply is `undefined`. */
 
 /** @param {Setup} setup */
 export const hasWorkers = ({ handlers }) => handlers === "node" || handlers === "python";
@@ -13,14 +13,19 @@ export const hasWebhook = ({ handlers, presence }) => handlers === "webhook" || 
 /** The first value of `compatibility` with each behaviour that the checks depend on, as docs/upgrading.md lists it. */
 const BEHAVIOURS = {
   retry_without_worker: "0.1.3",
+  retry_after_connect_error: "0.1.3",
   standby_forwards: "0.1.3",
   standby_serves_when_alone: "0.1.4",
   reconnect_undoes_calls: "0.1.4",
   reconnect_gives_new_socket: "0.1.5",
+  ends_come_first: "0.1.7",
 };
 
 /** @param {Setup} setup @param {keyof typeof BEHAVIOURS} behaviour */
 export const has = ({ compatibility }, behaviour) => (compatibility || "0.1.4").localeCompare(BEHAVIOURS[behaviour], "en", { numeric: true }) >= 0;
+
+/** Whether the promises of 0.1.7 for the list of users and for broken workers apply. @param {Setup} setup */
+export const keepsList = (setup) => hasWorkers(setup) && (setup.strict || (has(setup, "ends_come_first") && !setup.releasedWorkers));
 
 /** Whether sessions have `user`. @param {Setup} setup */
 export const hasSessions = ({ tokens, presence }) => Boolean(tokens || presence);
@@ -108,5 +113,5 @@ export const valuesOf = (name, setup) => CHOICES[name].values.filter((value) => 
 /** @param {Setup} setup */
 export function settingsOf(setup) {
   const publish = { "publish.events": "cursor", "publish.rooms": "doc:*" };
-  return Object.assign(publish, ...Object.entries(setup).map(([name, value]) => value && CHOICES[name].settings?.(value, setup)));
+  return Object.assign(publish, ...Object.entries(setup).map(([name, value]) => value && CHOICES[name]?.settings?.(value, setup)));
 }

@@ -1,5 +1,6 @@
 // The deployment of a round. It writes each of its faults into the history.
 
+import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as delay } from "node:timers/promises";
 import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
@@ -19,12 +20,22 @@ const REBALANCE_STOPS = /^flotilla: .*(sends clients back|too busy|no node answe
 const TROUBLE =
   /declaring a node dead|was declared dead|lost its lease|leader changed|no leader|lost the node of a worker|lost the clients of a node/;
 
+/** The lines of nodes and workers that show an exception to the order of `disconnect` and `connection`. */
+const EXPIRED_WAIT = /a recovery goes on before its old socket|new sockets go on before the sockets of a silent node/;
+const LOST_WORKER = /worker is lost.*?(w\d+-\d+)/;
+const LOST_LINK = /no link to the node/i;
+/** If the node has died, its workers report their lost links. */
+const LOST_CHANNEL = /lost the node of a worker(?!.*the node has stopped)/;
+
 /** @param {string} file */
 export const here = (file) => path(`../cluster-tests/js/comeback/${file}`);
 
 export class Site extends Deployment {
   /** The addresses by which users reach the balancer, or each node. */
   entrances = [];
+  /** The list of users. All workers append to this file, so it shows the order of their handlers. */
+  #list = this.write("users.jsonl", "");
+  #marksRead = 0;
 
   /** @param {import("./round.mjs").Round} round */
   constructor({ setup, history, hooks, isAllReleased }) {
@@ -48,7 +59,6 @@ export class Site extends Deployment {
     await this.useMachines();
     for (const [at, node] of this.nodes.entries()) {
       if (this.#isReleased("releasedNodes", at)) node.program = programOf(NEWEST_RELEASE);
-      node.on("start", (running) => this.#watchLog(running));
       this.#recordFaults("node", node);
     }
     // Workers must cope with nodes that are still starting.
@@ -65,15 +75,38 @@ export class Site extends Deployment {
   }
 
   #recordFaults(part, service) {
+    if (service.process) this.#watchLog(part, service.process);
+    service.on("start", (running) => this.#watchLog(part, running));
     service.on("fault", (name, cause) => this.history.add("trouble", { part, name, cause }));
   }
 
-  #watchLog({ name, child }) {
+  #watchLog(part, { name, child }) {
     for (const stream of [child.stdout, child.stderr]) {
       createInterface(stream).on("line", (line) => {
-        if (TROUBLE.test(line)) this.history.add("trouble", { part: "node", name, cause: TROUBLE.exec(line)[0] });
+        if (part === "node" && TROUBLE.test(line))
+          this.history.add("trouble", { part, name, cause: TROUBLE.exec(line)[0] });
+        // Workers have no link while the nodes start.
+        if (this.entrances.length > 0) this.#noteException(name, line);
       });
     }
+  }
+
+  #noteException(name, line) {
+    if (EXPIRED_WAIT.test(line)) this.history.add("exception", { cause: "expired wait" });
+    const process = LOST_LINK.test(line) ? name : LOST_WORKER.exec(line)?.[1];
+    if (process || LOST_CHANNEL.test(line)) this.history.add("exception", { cause: "lost worker", process });
+  }
+
+  /** Copies the new lines of the list of users into the history. */
+  readMarks() {
+    const lines = readFileSync(this.#list, "utf8").split("\n").slice(this.#marksRead, -1);
+    this.#marksRead += lines.length;
+    for (const line of lines) this.history.add("mark", JSON.parse(line));
+  }
+
+  /** Python logs the exception with which the application fails a login. */
+  uncaughtErrors() {
+    return super.uncaughtErrors().filter(({ text }) => !text.endsWith("ConnectionError: the pool is closed"));
   }
 
   async #startWorkers() {

@@ -1,7 +1,9 @@
 // An application for npm's socket.io, with the events of the relay. Like many, it sends a list of users at each join and leave, without a `catch`.
 "use strict";
 
+const { appendFileSync, existsSync } = require("node:fs");
 const { createServer } = require("node:http");
+const { setTimeout: delay } = require("node:timers/promises");
 const { Server } = require("socket.io");
 
 const { MAX_AGE, NAMESPACE, PORT, FLOTILLA_SESSION_KEYS, FLOTILLA_WORKER_NAME: worker } = process.env;
@@ -36,7 +38,22 @@ async function sendUsers() {
   chat.to("busy").emit("users", sockets.map(({ data }) => data.user));
 }
 
+/** Writes to the list of users that all workers share. */
+const mark = (socket, state, details) => appendFileSync("users.jsonl", `${JSON.stringify({ process: worker, socket: socket.id, state, ...details })}\n`);
+
+const logins = (how) => existsSync(`logins-${how}-${worker}`);
+
+chat.use(async (socket, next) => {
+  if (logins("hang")) mark(socket, "hanging", { guest: socket.handshake.query.guest });
+  while (logins("hang")) await delay(100);
+  // After an error for `next`, the client would not retry.
+  if (logins("fail")) socket.conn.close();
+  next();
+});
+
 chat.on("connection", async (socket) => {
+  mark(socket, "online");
+  socket.on("disconnect", (reason) => mark(socket, "offline", { reason }));
   const { user, team } = socket.handshake.query;
   socket.data.user = user;
   if (FLOTILLA_SESSION_KEYS) socket.setSession({ user });

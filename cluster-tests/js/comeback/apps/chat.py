@@ -4,9 +4,12 @@ import flotilla_socketio
 
 flotilla_socketio.install()
 
+import asyncio  # noqa: E402
 import itertools  # noqa: E402
+import json  # noqa: E402
 import os  # noqa: E402
 from collections.abc import Callable  # noqa: E402
+from pathlib import Path  # noqa: E402
 from urllib.parse import parse_qsl  # noqa: E402
 
 import socketio  # noqa: E402
@@ -16,9 +19,30 @@ WORKER = os.environ["FLOTILLA_WORKER_NAME"]
 streams = itertools.count()
 
 
+def mark(sid: str, state: str, **details: str | None) -> None:
+    """Writes to the list of users that all workers share."""
+    with Path("users.jsonl").open("a") as users:
+        users.write(json.dumps({"process": WORKER, "socket": sid, "state": state, **details}) + "\n")
+
+
+def logins(how: str) -> bool:
+    return Path(f"logins-{how}-{WORKER}").exists()
+
+
+async def log_in(sid: str, guest: str | None) -> None:
+    if logins("hang"):
+        mark(sid, "hanging", guest=guest)
+    while logins("hang"):  # noqa: ASYNC110 (another process ends the fault)
+        await asyncio.sleep(0.1)
+    if logins("fail"):
+        raise ConnectionError("the pool is closed")
+
+
 class Chat(socketio.AsyncNamespace):
     async def on_connect(self, sid: str, environ: dict, auth: dict | None = None) -> None:
         query = dict(parse_qsl(environ["QUERY_STRING"]))
+        await log_in(sid, query.get("guest"))
+        mark(sid, "online")
         await self.save_session(sid, {"user": query["user"]})
         if "token" not in (auth or {}):
             await self.enter_room(sid, query["team"])
@@ -52,7 +76,8 @@ class Chat(socketio.AsyncNamespace):
         await self.leave_room(sid, room)
         return {"worker": WORKER}
 
-    async def on_disconnect(self, sid: str, _reason: str) -> None:
+    async def on_disconnect(self, sid: str, reason: str) -> None:
+        mark(sid, "offline", reason=reason)
         session = await self.get_session(sid)
         await self.emit("left", session["user"], to="busy")
 
