@@ -19,6 +19,7 @@ use super::cores::link_phase::LinkStep;
 use super::cores::open_asks::TaskAnswer;
 use super::pending_changes::PendingStep;
 use super::worker_stream::{EndCause, StreamEnd, WorkerMessage, WorkerStream};
+use crate::apps::services::gateway::clients::WorkerId;
 use crate::apps::services::gateway::placement::Placement;
 use crate::apps::services::gateway::protocol::{
     AgentCommand, FIRST_SLOT, Frames, Hello, Notice, TICK, VERSION, WorkerCommand, WorkerFrame,
@@ -422,7 +423,8 @@ impl WorkerAgent {
         if cause != EndCause::Worker {
             self.pass_to_all(evidence(r#"["broken"]"#, AgentCommand::Broken));
         }
-        if !may_have_crashed {
+        // After a move, the next agent has the same id, and its link has not ended.
+        if !may_have_crashed && self.worker != WorkerId::NONE {
             self.report_survivor(self.id);
         }
         // After `moved`, the worker sends its `done` to the next agent.
