@@ -14,8 +14,20 @@ type Files = Vec<(String, PathBuf)>;
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
+    enlarge_stack_on_windows()?;
     write_list("FLOTILLA_CLIENT_DIR", "client_bundle.rs", client_files)?;
     write_list("FLOTILLA_ADMIN_UI_DIR", "admin_ui.rs", admin_ui_files)
+}
+
+/// Gives the main thread the 8 MiB that it has on Linux. The linkers for Windows give it 1 or 2.
+fn enlarge_stack_on_windows() -> Result<(), env::VarError> {
+    let flag = match env::var("TARGET")?.split_once("-windows-") {
+        Some((_, "msvc")) => "/STACK:",
+        Some(_) => "-Wl,--stack,",
+        None => return Ok(()),
+    };
+    println!("cargo::rustc-link-arg={flag}{}", 8 << 20);
+    Ok(())
 }
 
 /// Writes the source file `list`: an array with the name and the content of each file that `find`

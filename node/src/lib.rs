@@ -65,6 +65,7 @@ mod fairness;
 mod interim_log;
 mod program;
 mod released;
+mod system;
 
 // In `server` or `prelude`, these common names would clash with the glob imports of programs.
 pub use errors::ErrorKind;

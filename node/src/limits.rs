@@ -3,11 +3,9 @@
 mod rates;
 mod warning_limit;
 
-use std::io::stderr;
-use std::os::fd::{AsFd as _, AsRawFd as _};
-
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::{info, warn};
+
+use crate::system;
 
 pub use rates::RateLimits;
 pub(crate) use rates::{ConnectionRates, ExceededRate};
@@ -26,30 +24,24 @@ const RESERVED_FILES: u64 = 256;
 /// program does not. The binary calls this function at its start. A program that embeds a node
 /// decides for itself.
 pub fn raise_open_files() -> Option<u64> {
-    let before = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: before.maximum, maximum: before.maximum };
-    let limit = match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => before.maximum,
-        Err(error) => {
-            warn!(%error, "limit of open files could not be raised");
-            before.current
-        }
-    };
-    info!(limit, "open files are limited");
+    if let Err(error) = system::raise_open_file_limit() {
+        warn!(%error, "limit of open files could not be raised");
+    }
+    let limit = system::open_file_limit();
+    if limit.is_some() {
+        info!(limit, "open files are limited");
+    }
     limit
 }
 
 /// How many files may be open when a new client is accepted. This leaves [`RESERVED_FILES`] free,
 /// or a quarter of the limit if that is less.
 pub(crate) fn max_files_with_clients() -> u64 {
-    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let limit = system::open_file_limit().unwrap_or(u64::MAX);
     limit - RESERVED_FILES.min(limit / 4)
 }
 
 /// Whether a new client would still be accepted, by the number of open files.
 pub(crate) fn have_room_for_clients() -> bool {
-    // The system assigns the lowest free descriptor, which shows how many files are open. If it
-    // fails, no descriptor is free.
-    let file = stderr().as_fd().try_clone_to_owned();
-    file.is_ok_and(|file| u64::from(file.as_raw_fd().unsigned_abs()) < max_files_with_clients())
+    system::files_before_next().is_ok_and(|files| files < max_files_with_clients())
 }

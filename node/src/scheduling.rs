@@ -2,6 +2,8 @@
 
 use serde::Deserialize;
 
+use crate::system;
+
 /// The scheduling policy of a node's threads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -21,97 +23,69 @@ pub enum Scheduling {
 /// binary calls this function at its start. A program that embeds a node decides for itself.
 pub fn schedule(scheduling: Scheduling) {
     match scheduling {
-        #[cfg(target_os = "linux")]
-        Scheduling::Batch => linux::set_batch_policy(),
-        #[cfg(not(target_os = "linux"))]
-        Scheduling::Batch => {}
+        Scheduling::Batch => system::set_batch_policy(),
         Scheduling::Inherit => {}
     }
 }
 
+#[cfg(test)]
 #[cfg(target_os = "linux")]
-mod linux {
+mod tests {
+    use std::{fs, thread};
+
     use rustix::process::getpriority_process;
     use thread_priority::{
         NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy,
-        set_thread_priority_and_policy, thread_native_id, thread_schedule_policy,
+        set_thread_priority_and_policy, thread_native_id,
     };
-    use tracing::debug;
 
-    const OTHER: ThreadSchedulePolicy =
-        ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Other);
-    const BATCH: ThreadSchedulePolicy =
-        ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Batch);
+    use super::*;
 
-    pub(super) fn set_batch_policy() {
-        let is_default =
-            thread_schedule_policy() == Ok(OTHER) && getpriority_process(None) == Ok(0);
-        if !is_default {
-            debug!("keeping the scheduling policy and niceness that the operator has set");
-            return;
-        }
-        // The niceness stays 0.
-        let priority = ThreadPriority::Os(Default::default());
-        if let Err(error) = set_thread_priority_and_policy(thread_native_id(), priority, BATCH) {
-            // For example, a container may forbid it. The node then works as well, but needs more
-            // CPU time.
-            debug!(?error, "cannot set the scheduling policy SCHED_BATCH");
-        }
+    const SCHED_OTHER: u32 = 0;
+    const SCHED_BATCH: u32 = 3;
+    const SCHED_IDLE: u32 = 5;
+
+    /// The policy of this thread according to the kernel (proc_pid_stat(5), field 41). The C
+    /// library only reports what it assumes.
+    fn policy() -> u32 {
+        let stat = fs::read_to_string("/proc/thread-self/stat").unwrap();
+        // The third field is the first one after the name, which may contain spaces.
+        let (_name, fields) = stat.rsplit_once(") ").unwrap();
+        fields.split(' ').nth(41 - 3).unwrap().parse().unwrap()
     }
 
-    #[cfg(test)]
-    mod tests {
-        use std::{fs, thread};
+    /// The policy of a thread whose parent has called [`schedule`].
+    fn policy_after(scheduling: Scheduling) -> u32 {
+        let parent = thread::spawn(move || {
+            schedule(scheduling);
+            thread::spawn(policy).join().unwrap()
+        });
+        parent.join().unwrap()
+    }
 
-        use super::super::{Scheduling, schedule};
-        use super::*;
+    #[test]
+    fn threads_inherit_the_policy() {
+        let own = policy();
+        assert_eq!(policy_after(Scheduling::Inherit), own);
+        let is_default = own == SCHED_OTHER && getpriority_process(None) == Ok(0);
+        let expected = if is_default { SCHED_BATCH } else { own };
+        assert_eq!(policy_after(Scheduling::Batch), expected);
+    }
 
-        const SCHED_OTHER: u32 = 0;
-        const SCHED_BATCH: u32 = 3;
-        const SCHED_IDLE: u32 = 5;
-
-        /// The policy of this thread according to the kernel (proc_pid_stat(5), field 41). The C
-        /// library only reports what it assumes.
-        fn policy() -> u32 {
-            let stat = fs::read_to_string("/proc/thread-self/stat").unwrap();
-            // The third field is the first one after the name, which may contain spaces.
-            let (_name, fields) = stat.rsplit_once(") ").unwrap();
-            fields.split(' ').nth(41 - 3).unwrap().parse().unwrap()
-        }
-
-        /// The policy of a thread whose parent has called [`schedule`].
-        fn policy_after(scheduling: Scheduling) -> u32 {
-            let parent = thread::spawn(move || {
-                schedule(scheduling);
-                thread::spawn(policy).join().unwrap()
-            });
-            parent.join().unwrap()
-        }
-
-        #[test]
-        fn threads_inherit_the_policy() {
-            let own = policy();
-            assert_eq!(policy_after(Scheduling::Inherit), own);
-            let is_default = own == SCHED_OTHER && getpriority_process(None) == Ok(0);
-            let expected = if is_default { SCHED_BATCH } else { own };
-            assert_eq!(policy_after(Scheduling::Batch), expected);
-        }
-
-        #[test]
-        fn policy_of_the_operator_is_kept() {
-            let idle = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
-            let kept = thread::spawn(move || {
-                // This also sets the niceness to 0, which a test that runs under `nice` is not
-                // allowed to do.
-                let _ = set_thread_priority_and_policy(
-                    thread_native_id(),
-                    ThreadPriority::Os(Default::default()),
-                    idle,
-                );
-                schedule(Scheduling::Batch);
-                policy()
-            });
-            assert_eq!(kept.join().unwrap(), SCHED_IDLE);
-        }
+    #[test]
+    fn policy_of_the_operator_is_kept() {
+        let idle = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
+        let kept = thread::spawn(move || {
+            // This also sets the niceness to 0, which a test that runs under `nice` is not
+            // allowed to do.
+            let _ = set_thread_priority_and_policy(
+                thread_native_id(),
+                ThreadPriority::Os(Default::default()),
+                idle,
+            );
+            schedule(Scheduling::Batch);
+            policy()
+        });
+        assert_eq!(kept.join().unwrap(), SCHED_IDLE);
     }
 }

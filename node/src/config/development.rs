@@ -1,9 +1,8 @@
 //! The settings of the command `dev`: presets for the keys that no source sets.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use super::sources::{Reader, merge_with};
 use super::{
     Args, AuthConfig, ConfigError, DevMember, FullConfig, NODES_DIR, SettingsReport, variables,
 };
-use crate::random;
+use crate::{random, system};
 
 const DATA_DIR: &str = ".flotilla";
 const SECRETS_DIR: &str = "secrets";
@@ -182,7 +181,7 @@ fn create_secrets(dir: &Path) -> io::Result<()> {
         if fs::metadata(dir.join(name)).is_ok_and(|file| file.len() == 0) {
             fs::remove_file(dir.join(name))?;
         }
-        match OpenOptions::new().write(true).create_new(true).mode(0o600).open(dir.join(name)) {
+        match system::create_file(&dir.join(name), 0o600) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             opened => opened?.write_all(digits.as_bytes())?,
         }

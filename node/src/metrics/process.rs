@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::sync::{Mutex, MutexGuard};
 
-use rustix::process::{Resource, getrlimit};
-
 use super::declare::{Metric, Rows, metric};
+use crate::system;
 
 /// Linux reports times in hundredths of a second (`USER_HZ`), whatever the rate of its timer.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -71,7 +70,7 @@ pub(super) fn read() -> Vec<Metric<f64>> {
         },
         metric! {
             /// The limit of open files.
-            "process_max_fds" => row(getrlimit(Resource::Nofile).current.map(|max| max as f64))
+            "process_max_fds" => row(system::open_file_limit().map(|max| max as f64))
         },
     ]
 }

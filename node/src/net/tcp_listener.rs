@@ -10,6 +10,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tracing::{info, warn};
 
 use crate::errors::write_with_causes;
+use crate::system;
 
 /// How many connections may wait to be accepted. The system reduces this to its own maximum.
 const BACKLOG: u32 = i32::MAX as u32;
@@ -34,8 +35,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
         // The default depends on the system (`net.ipv6.bindv6only`).
         SockRef::from(&socket).set_only_v6(false)?;
     }
-    // A node that restarts can bind its port again at once.
-    socket.set_reuseaddr(true)?;
+    system::allow_rebinding(&socket)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
@@ -146,13 +146,12 @@ pub(crate) fn listen_advice(error: &io::Error) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::net::dns;
 
     /// Nobody accepts connections in this test. The system drops attempts to connect when the
     /// queue is full.
+    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn many_clients_fit_into_the_queue() {
         let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use super::Node;
 use crate::config::{App, FullConfig};
 use crate::raft::Status;
+use crate::system;
 
 impl Node {
     /// Prints the greeting once the node serves clients. `dev --nodes` prints one for all its nodes.
@@ -62,13 +63,15 @@ impl Greeting {
             rows.push(("", format!("HS256, with the secret in {}", file.display())));
         }
         let mut variables = String::new();
+        let mut export =
+            |name, url: String| variables += &(system::export_command(name, &url) + "\n");
         if let Some(address) = self.gateway {
             let advice = "clients wait for one. If your backend only pushes, add --no-workers";
             rows.push(("Workers", advice.to_owned()));
-            variables += &format!("export FLOTILLA_URL=ws{secure}://{address}\n");
+            export("FLOTILLA_URL", format!("ws{secure}://{address}"));
         }
         if let Some(address) = self.push {
-            variables += &format!("export FLOTILLA_PUSH_URL=http{secure}://{address}\n");
+            export("FLOTILLA_PUSH_URL", format!("http{secure}://{address}"));
         }
         let compatibility = config.selected_release().in_effect();
         rows.push(("Behaviour", format!("compatibility {}", compatibility.describe())));

@@ -4,7 +4,6 @@ use std::io::{self, IsTerminal as _};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use tokio::signal::unix::Signal;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -14,6 +13,7 @@ use crate::apps::push::PushPort;
 use crate::config::{ConfigError, FullConfig, Reread};
 use crate::net::Certificates;
 use crate::server::Io;
+use crate::system::Hangups;
 
 /// How often the certificates are checked. New connections check them too, but nodes keep their
 /// connections to each other for months.
@@ -57,7 +57,7 @@ impl Node {
 
     /// Reloads at each SIGHUP, and also reads the settings again with `reread`. The signal comes from
     /// a terminal that closes, too. If the log went there, the node drains.
-    pub(super) fn reload_at(&self, mut hangups: Signal, reread: Option<Reread>) {
+    pub(super) fn reload_at(&self, mut hangups: Hangups, reread: Option<Reread>) {
         let (reloadable, drain_requested) = (self.reloadable.clone(), self.drain_requested.clone());
         let had_terminal = io::stderr().is_terminal();
         let reloading = async move {

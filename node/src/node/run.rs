@@ -10,7 +10,6 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, FusedFuture as _};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -19,6 +18,7 @@ use super::{DrainError, Node};
 use crate::config::{Args, FullConfig, Reread};
 use crate::errors::write_with_causes;
 use crate::interim_log;
+use crate::system::{Hangups, StopSignals};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -52,11 +52,12 @@ impl fmt::Debug for RunError {
 
 /// Receives SIGTERM and SIGINT (Ctrl-C). Once a value of this type was created, these signals no
 /// longer end the process by themselves, even after the value is dropped.
+///
+/// On Windows, it receives Ctrl-C, Ctrl-Break and the closing of the console. There is no SIGHUP.
 pub struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
+    stop: StopSignals,
     /// SIGHUP, and where the settings come from.
-    reload: Option<(Signal, Reread)>,
+    reload: Option<(Hangups, Reread)>,
 }
 
 impl fmt::Debug for Signals {
@@ -68,8 +69,7 @@ impl fmt::Debug for Signals {
 
 impl Signals {
     pub fn new() -> io::Result<Self> {
-        let (terminate, interrupt) = (SignalKind::terminate(), SignalKind::interrupt());
-        Ok(Self { terminate: signal(terminate)?, interrupt: signal(interrupt)?, reload: None })
+        Ok(Self { stop: StopSignals::new()?, reload: None })
     }
 
     /// Also receives SIGHUP from now on. At this signal, [`Node::run_until`] then loads the
@@ -80,15 +80,12 @@ impl Signals {
     }
 
     pub(crate) fn rereading(self, reread: Reread) -> io::Result<Self> {
-        Ok(Self { reload: Some((signal(SignalKind::hangup())?, reread)), ..self })
+        Ok(Self { reload: Some((Hangups::new()?, reread)), ..self })
     }
 
     /// Resolves at the next SIGTERM or SIGINT. Cancel-safe.
     pub async fn received(&mut self) {
-        tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
-        }
+        self.stop.recv().await;
     }
 
     fn into_stream(self) -> BoxStream<'static, ()> {
@@ -170,7 +167,7 @@ impl Node {
         drain_ended: CancellationToken,
     ) -> Result<(), RunError> {
         let (hangups, reread) = signals.reload.take().unzip();
-        match hangups.map_or_else(|| signal(SignalKind::hangup()), Ok) {
+        match hangups.map_or_else(Hangups::new, Ok) {
             Ok(hangups) => self.reload_at(hangups, reread.or_else(|| self.config.reread.clone())),
             Err(error) => return self.drain_and_fail(RunError::Signals(error)).await,
         }

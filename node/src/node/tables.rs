@@ -1,9 +1,9 @@
 //! Reads the sizes of the tables that can fill slowly, for a scrape or for `flotilla status`.
 
 use super::admin_view::AdminView;
-use crate::limits;
 use crate::metrics::{self, Table, TableUsage};
 use crate::state::MAX_REVOCATIONS;
+use crate::{limits, system};
 
 /// Lists the tables that this node has.
 pub(super) fn usage(node: &AdminView) -> Vec<TableUsage> {
@@ -21,7 +21,7 @@ pub(super) fn usage(node: &AdminView) -> Vec<TableUsage> {
         Table::DETACHED_DATA.usage(data_bytes, max_data_bytes),
         Table::SNAPSHOT.usage(snapshot_bytes, max_snapshot_bytes),
     ];
-    if node.has_client_port {
+    if node.has_client_port && system::open_file_limit().is_some() {
         // Where the system does not count open files cheaply, the clients are most of them.
         let connections = node.transport.connection_count() as u64;
         let files = metrics::open_file_count().unwrap_or(connections);

@@ -10,7 +10,7 @@ use regex::Regex;
 use super::import_circles::Modules;
 
 /// Top to bottom; a part may use those below it.
-const PARTS: [&str; 27] = [
+const PARTS: [&str; 28] = [
     "released",
     "program",
     "application",
@@ -38,6 +38,7 @@ const PARTS: [&str; 27] = [
     "fairness",
     "interim_log",
     "errors",
+    "system",
 ];
 
 const CORES: [&str; 5] = [

@@ -1,15 +1,15 @@
 //! Keeps a value that is read from files, and reads it again when the files change.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::FileError;
+use crate::system;
 
 /// The minimum time between two checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,9 +34,9 @@ struct Loaded<T> {
 /// Differs after a file was written, or replaced by another one.
 #[derive(PartialEq, Eq)]
 struct Version {
-    modified: (i64, i64),
+    modified: Option<SystemTime>,
     len: u64,
-    inode: u64,
+    file_id: u64,
 }
 
 impl<T: Clone> Reloaded<T> {
@@ -111,8 +111,8 @@ fn versions_of(files: &[PathBuf]) -> Vec<Option<Version>> {
 /// `None` if the file cannot be found.
 fn version(file: &Path) -> Option<Version> {
     let metadata = fs::metadata(file).ok()?;
-    let modified = (metadata.mtime(), metadata.mtime_nsec());
-    Some(Version { modified, len: metadata.size(), inode: metadata.ino() })
+    let modified = metadata.modified().ok();
+    Some(Version { modified, len: metadata.len(), file_id: system::file_id(&metadata) })
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use crate::config::{DevMember, MEMBER_FLAG};
 use crate::program::admin_commands::exchange;
 use crate::program::terminal::Failure;
+use crate::system;
 
 /// Longer than the default of `cluster.lease`, so that the others declare the node dead.
 pub(super) const RESTART_DELAY: Duration = Duration::from_secs(5);
@@ -70,8 +71,7 @@ impl NodeProcess {
     }
 
     pub(super) fn kill_command(&self) -> String {
-        let command = if cfg!(windows) { "taskkill /F /PID" } else { "kill -9" };
-        format!("{command} {}", self.pid.get())
+        format!("{} {}", system::KILL_COMMAND, self.pid.get())
     }
 
     /// Fails if the node ends before it was ever ready.

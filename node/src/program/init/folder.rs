@@ -1,9 +1,8 @@
 //! Writes the folder of `init`, and keeps the secrets and the files that the user has edited.
 
 use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions, Permissions};
+use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -12,6 +11,7 @@ use sha2::{Digest as _, Sha256};
 use super::Backend;
 use super::machines::Machines;
 use crate::program::terminal::{Failure, hex};
+use crate::system;
 
 const RECORD: &str = "init.json";
 
@@ -94,9 +94,7 @@ impl Folder {
 
     /// Takes all permissions from other users. An empty name is the folder itself.
     pub(super) fn make_private(&self, name: &str) -> Result<(), Failure> {
-        let path = self.path(name);
-        let mode = self.explain(name, fs::metadata(&path))?.permissions().mode();
-        self.explain(name, fs::set_permissions(path, Permissions::from_mode(mode & !0o077)))
+        self.explain(name, system::make_private(&self.path(name)))
     }
 
     pub(super) fn save_record(&self) -> Result<(), Failure> {
@@ -112,9 +110,7 @@ impl Folder {
         let partial = self.path(&format!("partial-{}.new", std::process::id()));
         let write = || {
             fs::create_dir_all(&self.dir)?;
-            let mut options = OpenOptions::new();
-            let mut file = options.write(true).create_new(true).mode(mode).open(&partial)?;
-            file.write_all(text.as_bytes())?;
+            system::create_file(&partial, mode)?.write_all(text.as_bytes())?;
             fs::rename(&partial, self.path(name))
         };
         self.explain(name, write())

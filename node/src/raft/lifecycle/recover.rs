@@ -1,7 +1,6 @@
 //! Makes a new cluster from the data of one node, after the majority was lost for good.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -17,7 +16,7 @@ use crate::raft::config::Durability;
 use crate::raft::storage::identity::Identity;
 use crate::raft::storage::leftovers::is_recovery_half_done;
 use crate::raft::storage::{LOG_DIRECTORY, RECOVERED_DIRECTORY, SNAPSHOT_DIRECTORY, Storage};
-use crate::random;
+use crate::{random, system};
 
 /// The directory for the data that the node had before the recovery.
 const BEFORE: &str = "before-recovery";
@@ -63,6 +62,10 @@ pub(crate) async fn recover_and_report(
             return Err(failed(io::Error::new(io::ErrorKind::AlreadyExists, error)));
         }
         write_new_cluster(&new, &data).await.map_err(failed)?;
+        // Where possible, the log stays open, because its lock keeps a starting node out.
+        if !system::RENAMES_OPEN_DIRECTORIES {
+            drop(data.log);
+        }
         replace(data_dir, &new, &before).map_err(failed)?;
     }
     let state = &data.state;
@@ -116,5 +119,5 @@ fn replace(data_dir: &Path, new: &Path, before: &Path) -> io::Result<()> {
         fs::rename(new.join(part), data_dir.join(part))?;
     }
     fs::remove_dir(new)?;
-    File::open(data_dir)?.sync_all()
+    system::sync_directory(data_dir)
 }

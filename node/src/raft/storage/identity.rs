@@ -10,8 +10,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::random;
 use crate::state::NodeId;
+use crate::{random, system};
 
 /// The identity of this node. It is created when the node first starts on an empty disk.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -95,7 +95,7 @@ impl Identity {
         file.write_all(&serde_json::to_vec_pretty(self)?)?;
         file.sync_all()?;
         fs::rename(&temporary, directory.join(Self::FILE))?;
-        File::open(directory)?.sync_all()
+        system::sync_directory(directory)
     }
 
     /// The error for a log without an identity.
@@ -105,11 +105,4 @@ impl Identity {
             format!("{} is missing beside a log", Self::FILE),
         )
     }
-}
-
-/// The boot id of the machine, which changes with each start of the machine. `None` if this is not
-/// Linux.
-pub(in crate::raft) fn machine_boot() -> Option<String> {
-    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    Some(id.trim().to_owned())
 }

@@ -8,6 +8,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use crate::state::NodeId;
+use crate::system;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Mark {
@@ -48,8 +49,8 @@ impl Mark {
     pub(super) async fn sync(&self) -> io::Result<()> {
         let path = self.path.clone();
         let sync = move || {
-            File::open(&path)?.sync_all()?;
-            File::open(path.with_file_name("."))?.sync_all()
+            system::sync_file(&path)?;
+            system::sync_directory(&path.with_file_name("."))
         };
         tokio::task::spawn_blocking(sync).await?
     }

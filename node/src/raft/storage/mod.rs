@@ -17,7 +17,6 @@ mod mark;
 pub(super) mod private_directory;
 pub(super) mod snapshot_files;
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,7 +25,8 @@ use std::{fs, io};
 use super::base::planted::{Planted, PlantedBug};
 use super::base::types::Snapshot;
 use super::config::Durability;
-use identity::{DataState, Identity, machine_boot};
+use crate::system;
+use identity::{DataState, Identity};
 use log::{LogStore, MemoryLog, OnDamage};
 use mark::Mark;
 use snapshot_files::Snapshots;
@@ -157,7 +157,7 @@ impl Storage {
             }
         };
         fs::create_dir_all(path)?;
-        let boot = machine_boot();
+        let boot = system::machine_boot();
         if durability == Durability::Os && boot.is_none() {
             tracing::warn!("this system does not show reboots; use raft.durability = \"fsync\"");
         }
@@ -249,9 +249,9 @@ fn delete_data(path: &Path) -> io::Result<()> {
 /// Syncs all data that the operating system may not have written to the disk yet.
 fn sync(path: &Path) -> io::Result<()> {
     for file in files(path)? {
-        File::open(&file)?.sync_all()?;
+        system::sync_file(&file)?;
         let directory = file.parent().expect("a listed file has a parent directory");
-        File::open(directory)?.sync_all()?;
+        system::sync_directory(directory)?;
     }
     Ok(())
 }
@@ -271,6 +271,7 @@ mod tests {
         Storage::Directory { path: path.to_owned(), durability }
     }
 
+    #[cfg(unix)]
     #[test]
     fn only_new_directories_are_closed_to_other_users() {
         use std::os::unix::fs::PermissionsExt as _;
@@ -318,6 +319,7 @@ mod tests {
         }
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn changed_durability_keeps_the_node_and_its_data() {
         let directory = tempfile::tempdir().unwrap();
@@ -334,6 +336,7 @@ mod tests {
         }
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn identity_of_a_running_node_is_not_changed() {
         let directory = tempfile::tempdir().unwrap();

@@ -19,6 +19,7 @@ use super::private_directory;
 use crate::raft::base::types::{Snapshot, SnapshotMeta};
 use crate::raft::network::wire::{meta_from_wire, meta_to_wire};
 use crate::state::{DecodeError, State};
+use crate::system;
 
 /// Where snapshots are stored. Clones use the same storage.
 #[derive(Clone, Debug)]
@@ -169,7 +170,7 @@ fn write(directory: &Path, snapshot: &Snapshot, origin: &str) -> io::Result<()> 
     }
     fs::rename(&temporary, &path)?;
     // The new name must be durable before the log purges the entries that are in the snapshot.
-    File::open(directory)?.sync_all()?;
+    system::sync_directory(directory)?;
     if origin == OWN {
         // A damaged file of the leader with the same entries would still count as the newest.
         remove_old(&directory.join(format!("{index:020}-{term:020}.{EXTENSION}")))?;

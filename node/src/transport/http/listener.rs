@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +27,7 @@ use crate::net::{Acceptor, ClientTls, begins_with_tls};
 use crate::transport::Transport;
 use crate::transport::embedding::layer::Secure;
 use crate::transport::relay::RelayedByNode;
-use crate::{limits, metrics};
+use crate::{limits, metrics, system};
 
 /// How long an HTTP connection may be idle by default. This is longer than common load balancers
 /// keep idle connections (60 s). Otherwise the node could close a connection while the balancer
@@ -76,8 +75,7 @@ impl Transport {
                 ((), ()) = &mut pacing => unreachable!("the pacers never end"),
                 accepted = acceptor.accept() => accepted,
             };
-            // The system assigns the lowest free descriptor, which shows how many files are open.
-            let file = u64::from(stream.as_raw_fd().unsigned_abs());
+            let file = system::files_before(&stream);
             let was_full = std::mem::replace(&mut is_full, file >= max_files);
             if is_full {
                 metrics::STREAMS_REFUSED.add(1);

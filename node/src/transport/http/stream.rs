@@ -16,6 +16,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::proxy_protocol::warn_of_unexpected_header;
 use crate::net::{BoxedIo, ByteStream};
+use crate::system;
 
 /// Who has opened a stream to this node.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -120,10 +121,8 @@ impl Stream {
     /// Lets the last bytes share a TCP segment with the end of the stream, which must follow at once.
     /// This saves about 9 % of the CPU time of a short connection.
     pub(crate) fn cork(&self) {
-        #[cfg(target_os = "linux")]
         if let Self::Tcp(stream) = self {
-            // If this fails, there are two segments.
-            let _ = socket2::SockRef::from(stream).set_tcp_cork(true);
+            system::cork(stream);
         }
     }
 

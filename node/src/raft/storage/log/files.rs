@@ -1,6 +1,6 @@
 //! Writes the log's files: directly, or on a thread that syncs them.
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -17,6 +17,7 @@ use super::open_file::OpenFile;
 use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::TypeConfig;
 use crate::raft::config::Durability;
+use crate::system;
 
 /// Each file begins with these bytes. The last one is the number of the file's format.
 pub(super) const MAGIC: &[u8; 8] = b"flotlog1";
@@ -279,7 +280,7 @@ impl LogFiles {
     /// Simulates a disk that is full from now on.
     #[cfg(test)]
     pub(super) fn fill(mut self) -> Self {
-        self.file = OpenFile::new(OpenOptions::new().write(true).open("/dev/full").unwrap());
+        self.file = OpenFile::new(system::unwritable_file().0);
         self
     }
 }
@@ -293,7 +294,7 @@ fn append_to(directory: &Path, number: u64, durability: Durability) -> io::Resul
         .open(path_of(directory, number))?;
     if durability == Durability::Fsync {
         // Makes the name of a new file durable.
-        File::open(directory)?.sync_all()?;
+        system::sync_directory(directory)?;
     }
     Ok(OpenFile::new(file))
 }
@@ -307,7 +308,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut files = LogFiles::open(directory.path(), 1, Durability::Os).unwrap();
         let full = |result: io::Result<()>| {
-            assert_eq!(result.unwrap_err().kind(), io::ErrorKind::StorageFull);
+            assert_eq!(result.unwrap_err().kind(), system::unwritable_file().1);
         };
         files.write(b"before").unwrap();
         let mut files = files.fill();

@@ -5,9 +5,10 @@
 
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::FileExt as _;
 
 use tracing::debug;
+
+use crate::system;
 
 /// Small, because a commit waits for these zeros.
 const ZERO_BYTES: usize = 256 << 10;
@@ -46,7 +47,7 @@ impl OpenFile {
         {
             self.zeros_end = end + ZERO_BYTES as u64;
             // A disk without room for the zeros may still have room for records.
-            if let Err(error) = self.file.write_all_at(&vec![0; ZERO_BYTES], end) {
+            if let Err(error) = system::write_all_at(&self.file, &vec![0; ZERO_BYTES], end) {
                 debug!(%error, "could not prepare space for the log");
             }
         }

@@ -12,6 +12,7 @@ use crate::raft::storage::log::files::{MAGIC, path_of};
 use crate::raft::storage::log::record;
 use crate::raft::storage::log::record::{LogState, ReadResult, Record, damaged};
 use crate::raft::storage::private_directory;
+use crate::system;
 
 const LOCK_FILE: &str = "lock";
 
@@ -91,7 +92,7 @@ pub(super) fn create_first_file(directory: &Path) -> io::Result<()> {
     let mut file = File::create(path_of(directory, 0))?;
     file.write_all(&bytes)?;
     file.sync_all()?;
-    File::open(directory)?.sync_all()
+    system::sync_directory(directory)
 }
 
 pub(super) fn put_head(state: &LogState, out: &mut Vec<u8>) {

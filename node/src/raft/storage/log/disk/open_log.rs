@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +21,7 @@ use crate::raft::storage::log::files::{LogFiles, LogWriter, WriteWaiter, path_of
 use crate::raft::storage::log::read_limit::{entry_len, take_bytes};
 use crate::raft::storage::log::record;
 use crate::raft::storage::log::record::{LogState, ReadResult, Record, damaged};
+use crate::system;
 
 /// How much a log keeps in one file, and in memory.
 #[derive(Clone, Copy, Debug)]
@@ -135,7 +135,7 @@ impl OpenLog {
         }
         let (_, file) = reader.as_ref().expect("the file was opened above");
         let mut bytes = vec![0; row.bytes];
-        file.read_exact_at(&mut bytes, row.at)?;
+        system::read_exact_at(file, &mut bytes, row.at)?;
         match record::read(&bytes.into())? {
             ReadResult::Record(Record::Entry(entry), _) if entry.log_id == row.id => Ok(entry),
             _ => Err(damaged("an entry is no longer at its offset in the file")),

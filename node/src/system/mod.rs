@@ -1,0 +1,42 @@
+//! Holds the code that differs between operating systems.
+//!
+//! `unix.rs` and `windows.rs` offer the same items. `linux.rs` has the features that other systems
+//! lack.
+
+mod linux;
+#[cfg(unix)]
+mod unix;
+#[cfg(windows)]
+mod windows;
+
+pub(crate) use linux::{cork, machine_boot, set_batch_policy};
+#[cfg(unix)]
+pub(crate) use unix::*;
+#[cfg(windows)]
+pub(crate) use windows::*;
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn access_at_an_offset_keeps_the_position_of_the_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        let mut file = File::create_new(&path).unwrap();
+        file.write_all(b"a").unwrap();
+        write_all_at(&file, b"1234", 1).unwrap();
+        file.write_all(b"b").unwrap();
+        let mut read = [0; 2];
+        read_exact_at(&file, &mut read, 3).unwrap();
+        assert_eq!(&read, b"34");
+        read_exact_at(&file, &mut read, 4).unwrap_err();
+        file.write_all(b"c").unwrap();
+        sync_file(&path).unwrap();
+        sync_directory(directory.path()).unwrap();
+        assert_eq!(fs::read(path).unwrap(), b"abc34");
+    }
+}
