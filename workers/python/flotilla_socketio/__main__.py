@@ -3,6 +3,7 @@
 import importlib.util
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import sysconfig
@@ -37,6 +38,9 @@ def main(arguments: list[str]) -> None:
     preload = os.path.join(os.path.dirname(os.path.abspath(__file__)), "preload")
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [preload, os.environ.get("PYTHONPATH")]))
     if os.name != "posix":
+        # The console also sends these to the command, which hands over before it ends.
+        for name in ("SIGINT", "SIGBREAK"):
+            signal.signal(getattr(signal, name), lambda *_: None)
         sys.exit(subprocess.call(command))
     # The command keeps this process id, so it gets the signals.
     os.execv(command[0], command)

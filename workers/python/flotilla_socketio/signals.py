@@ -16,12 +16,11 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any, NamedTuple
 
-from flotilla_worker.settings import NODE_WAIT, drain_seconds
+from flotilla_worker.settings import NODE_WAIT, STOP_SIGNALS, drain_seconds
 
 from . import patching
 from .settings import log
 
-HELD = (signal.SIGTERM, signal.SIGINT)
 IS_POSIX = os.name == "posix"
 # Seconds between two looks at the handlers, and at a running handover.
 CHECK_INTERVAL, HANDOVER_INTERVAL = 0.1, 0.005
@@ -150,7 +149,7 @@ class Hold:
         """Raises `ValueError` outside the main thread."""
         if self._is_over:
             return
-        for number in filter(self._lacks, HELD):
+        for number in filter(self._lacks, STOP_SIGNALS):
             handler, action = signal.getsignal(number), native_action(number)
             own = functools.partial(self._handle, handler)
             signal.signal(number, own)
@@ -197,9 +196,9 @@ class Hold:
             patching.sleep(pauses[0] if pauses else CHECK_INTERVAL)
             if not self._service.is_serving():
                 continue
-            if pauses or any(map(self._lacks, HELD)):
+            if pauses or any(map(self._lacks, STOP_SIGNALS)):
                 in_main_thread(self._take)
-            if len(pauses) == 1 and _main_thread is None and signal.getsignal(HELD[0]) is signal.SIG_DFL:
+            if len(pauses) == 1 and _main_thread is None and signal.getsignal(STOP_SIGNALS[0]) is signal.SIG_DFL:
                 log.warning(NO_HANDLER)
             del pauses[:1]
         self._service.wait_for_handover(patching.sleep, lambda: not self._is_removed)

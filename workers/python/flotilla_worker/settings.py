@@ -5,6 +5,7 @@ import logging
 import os
 import platform
 import random
+import signal
 import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
@@ -17,6 +18,8 @@ from .payload import to_json
 
 # Equal to the version in pyproject.toml.
 VERSION = "0.1.7"
+# Only Windows has SIGBREAK. uvicorn stops its processes with it there.
+STOP_SIGNALS = [getattr(signal, name) for name in ("SIGTERM", "SIGINT", "SIGBREAK") if hasattr(signal, name)]
 # Seconds in which a node must answer the hello, `drain` or `release`, unless a large message is under way.
 NODE_WAIT = 10
 # Seconds in which a node must open a WebSocket. The time doubles after so many timeouts, up to `NODE_WAIT`.

@@ -1,6 +1,7 @@
 """Holds the handlers of an application, and its calls to the whole cluster."""
 
 import asyncio
+import contextlib
 import signal
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
@@ -20,7 +21,7 @@ from .outbox import Outbox
 from .payload import Payload, encode_args, encode_frame, frame_with_args, room_names
 from .presence import P, Presence, check_handler
 from .session import Filter, filtered, require_sessions
-from .settings import Nodes, log
+from .settings import STOP_SIGNALS, Nodes, log
 from .standby_emits import StandbyEmits
 from .streams import Streams
 
@@ -226,9 +227,16 @@ class Worker:
 
     async def run(self) -> None:
         """Serves until SIGTERM or Ctrl-C."""
-        for number in (signal.SIGTERM, signal.SIGINT):
-            asyncio.get_running_loop().add_signal_handler(number, self.stop)
-        await self.serve()
+        loop = asyncio.get_running_loop()
+        with contextlib.ExitStack() as handlers:
+            for number in STOP_SIGNALS:
+                try:
+                    loop.add_signal_handler(number, self.stop)
+                except NotImplementedError:
+                    # The loops of Windows handle no signals. This handler must not outlive its loop.
+                    earlier = signal.signal(number, lambda *_: loop.call_soon_threadsafe(self.stop))
+                    handlers.callback(signal.signal, number, earlier or signal.SIG_DFL)
+            await self.serve()
 
     async def serve(self) -> None:
         """Serves until `stop`, and dials the next node when a link ends. Raises `ConfigurationError`."""
