@@ -58,6 +58,18 @@ MINUTES ?=
 ROWS ?=
 LANES ?=
 STEADY ?=
+# 1 lets `make release` pack the programs of `make dist-all`.
+ALL_SYSTEMS ?=
+
+# Empty on Linux.
+OTHER_SYSTEM := $(if $(filter Windows_NT,$(OS)),Windows,$(filter-out Linux,$(shell uname -s 2> /dev/null)))
+ifneq ($(OTHER_SYSTEM),)
+ifneq ($(filter test test-all test-long quick,$(MAKECMDGOALS)),)
+$(error these tests need Linux. Run $(if $(filter Windows,$(OTHER_SYSTEM)),them in WSL 2. Or run: cargo test --package flotilla --lib -- storage:: system::,make smoke instead))
+endif
+# The durability of deploy/local.toml must detect a reboot, which only Linux allows.
+export FLOTILLA_RAFT__DURABILITY ?= fsync
+endif
 
 # The commits of the releases, the oldest first.
 RELEASES := $(shell sed -n 's/^"[0-9.]*" = "\([0-9a-f]*\)"$$/\1/p' cluster-tests/released/suites/suites.toml 2> /dev/null)
@@ -120,7 +132,7 @@ help_group = { sed -n 's/^\([a-z%-]*\):.*\#\# /\1: /p' $(MAKEFILE_LIST); $(LIST_
 	awk -F ': ' 'BEGIN { print "$(1)" } { name = $$1; sub("%", "NAME", name); sub("^[^:]*: ", ""); \
 	if (name ~ /^($(2))$$/ && name !~ /^($(3))$$/) printf "  make %-20s %s\n", name, $$0 }'
 HELP_DAILY := setup|cluster|dev|build|check|types|quick|test|test-all|part-test
-HELP_USE := run|example-.*|site|dist
+HELP_USE := run|example-.*|site|dist|dist-all
 HELP_TEST := .*-test|.*-check|test-long|released-suites|fault-table|reference
 HELP_MEASURE := bench.*|compare|soak
 
@@ -187,11 +199,26 @@ dist: $(WEB_IF_NPM) $(if $(WEB_IF_NPM),$(CLIENT_BUILT)) ## Packs the node for ot
 	@$(BUILD) --release --bin flotilla
 	deploy/dist.sh $(FLOTILLA)
 
+CROSS := target/systems/programs
+# The program for this machine, of those that deploy/cross/build.py has written into the folder $(1).
+own_program = $(1)/$$(uname -m)-unknown-linux-gnu/flotilla
+# Packs the programs in the folder $(1) into the folder $(2).
+pack_all = rm -rf $(2) && CROSS_PROGRAMS=$(1) deploy/dist.sh $(own_program) $(2)
+
+.PHONY: cross-programs dist-all
+cross-programs: web
+	@$(EMBED_WEB); deploy/cross/build.py $(CROSS)
+
+dist-all: cross-programs $(CLIENT_BUILT) ## The same for Linux, macOS and Windows, in target/dist-all. Needs Linux and MinGW.
+	@$(call pack_all,$(CROSS),target/$@)
+
+IS_FOR_ALL = $(filter 1,$(ALL_SYSTEMS))
 .PHONY: release versions audit
-release: versions web build site $(CLIENT_BUILT) $(WORKERS_PY_INSTALLED) ## Builds all that a release publishes, in target/publish.
+release: versions web $(if $(IS_FOR_ALL),cross-programs,build) site $(CLIENT_BUILT) $(WORKERS_PY_INSTALLED) ## Builds all that a release publishes, in target/publish; ALL_SYSTEMS=1.
 	@export PATH="$(CURDIR)/workers/.venv/bin:$$PATH:$(CURDIR)/target/helm/bin:$(CURDIR)/target/release-tools/bin"; \
 		$(call conda,helm,kubernetes-helm,release-tools); \
-		rm -rf target/publish && deploy/release.py $(FLOTILLA) target/site target/publish
+		rm -rf target/publish && CROSS_PROGRAMS=$(if $(IS_FOR_ALL),$(CROSS)) \
+		deploy/release.py $(if $(IS_FOR_ALL),$(call own_program,$(CROSS)),$(FLOTILLA)) target/site target/publish
 
 versions:
 	deploy/release.py --versions
@@ -252,6 +279,15 @@ C_LIBRARIES = jemalloc ring_core_$(shell grep -A 1 '^name = "ring"' Cargo.lock |
 cross-types: ## The same for macOS and Linux on Arm. Needs Rust's standard library for each of SYSTEMS.
 	cargo check --locked --workspace --all-targets --keep-going \
 		$(foreach system,$(SYSTEMS),--target $(system) $(C_LIBRARIES:%=--config 'target.$(system).%.rustc-cfg=[]'))
+
+# The packages that `make long-systems` tests. Only the targets in OPTIMISED get an optimised build.
+OPTIMISED ?= x86_64-unknown-linux-gnu x86_64-unknown-linux-musl
+SYSTEMS_TEST := target/long-systems
+.PHONY: systems-packages
+systems-packages: tools web npm-packages pip-workers
+	@$(EMBED_WEB); deploy/cross/build.py $(SYSTEMS_TEST)/programs --tests --optimised $(OPTIMISED)
+	@export PATH="$(CURDIR)/workers/.venv/bin:$$PATH"; \
+		$(call pack_all,$(SYSTEMS_TEST)/programs,$(SYSTEMS_TEST)/dist) | tee $(SYSTEMS_TEST)/printed
 
 smoke: local-build $(JS_INSTALLED) ## Tests rooms on the nodes of make cluster. Unlike make test, it does not need Linux.
 	$(CALM) target/$(PROFILE)/cluster --config deploy/local.toml --flotilla target/$(PROFILE)/flotilla --dir target/$@ \

@@ -2,6 +2,7 @@
 # Packs a built node for machines without a checkout: a .tar.gz, a .deb for Debian and Ubuntu, packages for npm and pip, and SHA256SUMS.
 #   deploy/dist.sh [PROGRAM [DIRECTORY]]     by default target/release/flotilla and target/dist
 # DEBFULLNAME and DEBEMAIL name the maintainer of the .deb. SYSTEM_ONLY=1 leaves out the packages for npm and pip.
+# CROSS_PROGRAMS names a directory of cross/build.py. Its programs are then packed, and PROGRAM only writes the manual page.
 # This script is also for macOS, which has bash 3.2 and the tools of BSD. It packs no .deb there.
 set -euo pipefail
 umask 022
@@ -17,18 +18,14 @@ work=$(mktemp -d "$dist/work.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 version=$("$program" --version)
 version=${version#* }
-machine=$(uname -m)
 case $(uname -s) in
     Linux)
-        system=Linux name=flotilla-$version-linux-$machine
+        own_system=Linux
         tar=(tar --owner=root:0 --group=root:0 --sort=name)
         checksum=(sha256sum)
-        # The newest version of the C library whose functions the program uses. A build for musl has none.
-        glibc=$(LC_ALL=C grep -aoE 'GLIBC_2\.[0-9]+' "$program" | sort -uV | tail -n 1) || true
-        glibc=${glibc#GLIBC_}
         ;;
     Darwin)
-        system=macOS name=flotilla-$version-macos-$machine glibc=
+        own_system=macOS
         # Without this variable, the archive gets a further file for the attributes of each file.
         tar=(env COPYFILE_DISABLE=1 bsdtar --uid 0 --gid 0 --no-xattrs)
         checksum=(shasum -a 256)
@@ -36,44 +33,93 @@ case $(uname -s) in
     *) echo "the node can be packed on Linux and macOS, not on $(uname -s)" >&2; exit 1 ;;
 esac
 
-# The archive.
-folder=$work/$name
-mkdir "$folder"
-install -s -m 755 "$program" "$folder/flotilla"
-"$root/deploy/notices.py" > "$folder/THIRD-PARTY-NOTICES"
-"$root/deploy/copy_docs.py" "$folder" LICENSE SECURITY.md CHANGELOG.md docs \
+# The files that all archives have.
+common=$work/common
+mkdir "$common"
+"$root/deploy/copy_docs.py" "$common" LICENSE SECURITY.md CHANGELOG.md docs \
     deploy/{single.toml,node.toml,flotilla.service,alerts.yml,grafana,prometheus,helm,kubernetes}
 # These paths are the same below /usr and /usr/local.
-share=$folder/share
+share=$common/share
 mkdir -p "$share"/{man/man1,bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
 "$program" man | gzip -9n > "$share/man/man1/flotilla.1.gz"
 "$program" completions bash > "$share/bash-completion/completions/flotilla"
 "$program" completions zsh > "$share/zsh/site-functions/_flotilla"
 "$program" completions fish > "$share/fish/vendor_completions.d/flotilla.fish"
-cat > "$folder/README.md" <<END
+packed=()
+
+# Packs one program: pack PROGRAM SYSTEM MACHINE [TARGET]. Only the programs of cross/build.py have a TARGET.
+pack() {
+    local built=$1 system=$2 machine=$3 target=${4:-} glibc='' variant='' start=./flotilla name folder file
+    if [ "$system" = Linux ]; then
+        # The newest version of the C library whose functions the program uses. A build for musl has none.
+        glibc=$(LC_ALL=C grep -aoE 'GLIBC_2\.[0-9]+' "$built" | sort -uV | tail -n 1) || true
+        glibc=${glibc#GLIBC_}
+    fi
+    case $target in
+        *-musl) variant=musl glibc='' ;;
+        *-windows-*) start='.\flotilla' ;;
+    esac
+    name=flotilla-$version-$(echo "$system" | tr '[:upper:]' '[:lower:]')-$machine${variant:+-$variant}
+    folder=$work/system/$name
+    rm -rf "$work/system"
+    mkdir "$work/system"
+    cp -R "$common" "$folder"
+    if [ -n "$target" ]; then
+        install -m 755 "$built" "$folder"
+        "$root/deploy/notices.py" "$target" | cat - "$(dirname "$built")/LINKER-NOTICES" > "$folder/THIRD-PARTY-NOTICES"
+    else
+        install -s -m 755 "$built" "$folder/flotilla"
+        "$root/deploy/notices.py" > "$folder/THIRD-PARTY-NOTICES"
+    fi
+    cat > "$folder/README.md" <<END
 # Flotilla $version
 
-For $system on $machine${glibc:+, with glibc $glibc or newer}. Start a single node, and open its demo page, <http://127.0.0.1:3001/>:
+For $system on $machine${glibc:+, with glibc $glibc or newer}${variant:+, with any C library or none}. Start a single node, and open its demo page, <http://127.0.0.1:3001/>:
 
-    ./flotilla --config deploy/single.toml
+    $start --config deploy/single.toml
 
 [docs/deploy.md](docs/deploy.md#install) says how to install these files, and [docs/production.md](docs/production.md) how to set up a cluster.
 
 Flotilla is under the [Apache License 2.0](LICENSE). The program contains [works of others](THIRD-PARTY-NOTICES).
 END
-"${tar[@]}" -czf "$dist/$name.tar.gz" -C "$work" "$name"
-packed=("$name.tar.gz")
+    if [ "$system" = Windows ]; then
+        python3 -m zipfile --create "$dist/$name.zip" "$folder"
+        packed+=("$name.zip")
+    else
+        "${tar[@]}" -czf "$dist/$name.tar.gz" -C "$work/system" "$name"
+        packed+=("$name.tar.gz")
+    fi
+    if [ "$system" = Linux ] && [ -z "$variant" ]; then
+        file=$("$root/deploy/pack_deb.sh" "$built" "$folder" "$dist" "$version" "$machine" "$glibc")
+        packed+=("$file")
+    fi
+    if [ -z "${SYSTEM_ONLY:-}" ]; then
+        "$root/deploy/pack_node.py" "$folder" "$dist" "$version" "$machine" "$glibc" "$system" "$variant" > "$work/names"
+        while read -r file; do
+            # Each call writes the launcher for npm again, so the last one must name all platforms.
+            [[ " ${packed[*]} " == *" $file "* ]] || packed+=("$file")
+            if [[ $file =~ ^flotilla-node-(.+)-$version\.tgz$ ]]; then export NPM_PLATFORMS="${NPM_PLATFORMS:-} ${BASH_REMATCH[1]}"; fi
+        done < "$work/names"
+    fi
+}
 
-if [ "$system" = Linux ]; then
-    deb=$("$root/deploy/pack_deb.sh" "$program" "$folder" "$dist" "$version" "$machine" "$glibc")
-    packed+=("$deb")
+if [ -z "${CROSS_PROGRAMS:-}" ]; then
+    pack "$program" "$own_system" "$(uname -m)"
+else
+    for built in "$CROSS_PROGRAMS"/*/flotilla*; do
+        target=$(basename "$(dirname "$built")")
+        machine=${target%%-*}
+        case $target in
+            *-linux-*) pack "$built" Linux "$machine" "$target" ;;
+            *-darwin) pack "$built" macOS "${machine/aarch64/arm64}" "$target" ;;
+            *-windows-*) pack "$built" Windows "$machine" "$target" ;;
+            *) echo "$built is not a program of deploy/cross/build.py" >&2; exit 1 ;;
+        esac
+    done
 fi
 
 cd "$dist"
 if [ -z "${SYSTEM_ONLY:-}" ]; then
-    "$root/deploy/pack_node.py" "$folder" . "$version" "$machine" "$glibc" "$system" > "$work/names"
-    while read -r file; do packed+=("$file"); done < "$work/names"
-
     # The packages for workers and pages.
     if command -v npm > /dev/null; then
         packed+=("$(npm pack --silent "$root/workers/node")")
@@ -97,3 +143,10 @@ if [ -z "${SYSTEM_ONLY:-}" ]; then
 fi
 "${checksum[@]}" "${packed[@]}" > SHA256SUMS
 du -h "${packed[@]/#/$dist/}"
+
+if [ -n "${CROSS_PROGRAMS:-}" ] && [ -z "${SYSTEM_ONLY:-}" ]; then
+    printf '\nCopy the packages into your project. On each system, either command installs the program that fits:\n\n'
+    # The shells of Windows do not expand a pattern.
+    echo npm install --save-optional ./flotilla-node-*"$version".tgz
+    echo pip install --no-index --find-links . "flotilla-node==$version"
+fi

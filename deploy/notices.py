@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Prints the licences of all that the program contains. Fails for a licence that a package of ours cannot carry."""
+"""Prints the licences of all that the program contains. Fails for a licence that a package of ours cannot carry.
+
+notices.py [TARGET]     a target of Rust; by default that of this machine
+"""
 
 import json
 import re
@@ -36,12 +39,12 @@ def output(*command: str) -> str:
     return done.stdout.strip()
 
 
-def linked_crates() -> list[Crate]:
-    """The crates of others in the program for this platform. Macros and build tools do not become part of it."""
-    tree = output("cargo", "tree", "--locked", "--package=flotilla", "--edges=normal,no-proc-macro", "--prefix=none")
+def linked_crates(target: str) -> list[Crate]:
+    """The crates of others in the program for this target. Macros and build tools do not become part of it."""
+    options = ["--locked", "--package=flotilla", "--edges=normal,no-proc-macro", "--prefix=none"]
+    tree = output("cargo", "tree", *options, f"--target={target}")
     linked = set(re.findall(r"^(\S+) v(\S+)", tree, re.MULTILINE))
-    host = output("rustc", "--print=host-tuple")
-    metadata = json.loads(output("cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={host}"))
+    metadata = json.loads(output("cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={target}"))
     others = (crate for crate in metadata["packages"] if crate["id"] not in metadata["workspace_members"])
     return [crate for crate in others if (crate["name"], crate["version"]) in linked]
 
@@ -102,4 +105,5 @@ def notices(crates: list[Crate]) -> str:
 
 
 if __name__ == "__main__":
-    sys.stdout.buffer.write(notices(linked_crates()).encode())
+    chosen = sys.argv[1] if sys.argv[1:] else output("rustc", "--print=host-tuple")
+    sys.stdout.buffer.write(notices(linked_crates(chosen)).encode())

@@ -47,6 +47,10 @@ flotilla ($version) unstable; urgency=medium
 END
 size=$(du -sk "$package" | cut -f 1)
 
+depends="libc6${glibc:+ (>= $glibc)}"
+# A program that zig has linked does not need this package, and older distributions lack it.
+if LC_ALL=C grep -qaF libgcc_s.so "$folder/flotilla"; then depends+=", libgcc-s1"; fi
+
 mkdir "$package/DEBIAN"
 echo /etc/flotilla.toml > "$package/DEBIAN/conffiles"
 (cd "$package" && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
@@ -55,7 +59,7 @@ Package: flotilla
 Version: $version
 Architecture: $architecture
 Maintainer: $maintainer
-Depends: libc6${glibc:+ (>= $glibc)}, libgcc-s1
+Depends: $depends
 Recommends: ca-certificates
 Section: net
 Priority: optional

@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
 """Packs the program for npm and for pip, and prints the names of the files. dist.sh calls this.
 
-pack_node.py FOLDER DIRECTORY VERSION MACHINE [GLIBC [Linux|macOS]]
+pack_node.py FOLDER DIRECTORY VERSION MACHINE [GLIBC [Linux|macOS|Windows [musl]]]
 
 FOLDER has the program, LICENSE and THIRD-PARTY-NOTICES. GLIBC is the oldest version that the program runs with.
-NPM_PLATFORMS, such as "linux-x64 darwin-arm64", names all platforms of a release that several machines build.
+With `musl`, the packages are only for Linux without glibc.
+NPM_PLATFORMS, such as "linux-x64 darwin-arm64", names the further platforms of a release.
 """
 
 import base64
@@ -22,7 +23,7 @@ from pathlib import Path
 
 NPM_NAME = "@flotilla/node"
 NPM_PROCESSORS = {"x86_64": "x64", "aarch64": "arm64", "arm64": "arm64"}
-NPM_SYSTEMS = {"Linux": "linux", "macOS": "darwin"}
+NPM_SYSTEMS = {"Linux": "linux", "macOS": "darwin", "Windows": "win32"}
 SUMMARY = "The program of Flotilla, a clustered Socket.IO server"
 LICENCES = ("LICENSE", "THIRD-PARTY-NOTICES")
 # npm gives all files this time, so that the same content has the same checksum.
@@ -37,9 +38,15 @@ class Build:
     folder: Path
     version: str
     machine: str
-    # Empty for a static program, and on macOS.
+    # Empty for a static program, and outside Linux.
     glibc: str = ""
     system: str = "Linux"
+    # "musl" for a static program that is released beside one for glibc.
+    variant: str = ""
+
+    @property
+    def program(self) -> str:
+        return "flotilla.exe" if self.system == "Windows" else "flotilla"
 
     def read(self, name: str) -> bytes:
         return (self.folder / name).read_bytes()
@@ -75,7 +82,7 @@ def pack_for_npm(directory: Path, build: Build, name: str, fields: dict[str, obj
 def npm_packages(directory: Path, build: Build) -> list[Path]:
     """The launcher, and the package with the program. npm installs only the one that fits the machine."""
     system, processor = NPM_SYSTEMS[build.system], NPM_PROCESSORS[build.machine]
-    name = f"{NPM_NAME}-{system}-{processor}"
+    name = "-".join(filter(None, [NPM_NAME, system, processor, build.variant]))
     # npm asks the registry for each of these that it lacks, so the launcher names none that does not exist.
     names = sorted({name, *(f"{NPM_NAME}-{platform}" for platform in os.environ.get("NPM_PLATFORMS", "").split())})
     launcher: dict[str, object] = {
@@ -92,7 +99,9 @@ def npm_packages(directory: Path, build: Build) -> list[Path]:
     program: dict[str, object] = {"os": [system], "cpu": [processor], "preferUnplugged": True}
     if build.glibc:
         program |= {"libc": ["glibc"], "minimumGlibc": build.glibc}
-    program_files = {file: build.read(file) for file in ("flotilla", *LICENCES)}
+    elif build.variant:
+        program["libc"] = [build.variant]
+    program_files = {file: build.read(file) for file in (build.program, *LICENCES)}
     program_files["README.md"] = readme(name, f"The package `{NPM_NAME}` runs it.").encode()
     return [
         pack_for_npm(directory, build, NPM_NAME, launcher, launcher_files),
@@ -100,15 +109,26 @@ def npm_packages(directory: Path, build: Build) -> list[Path]:
     ]
 
 
-def wheel(directory: Path, build: Build) -> Path:
-    """A wheel without Python code. pip copies its script, the program, to the other commands of the environment."""
+def wheel_platforms(build: Build) -> list[str]:
+    if build.system == "Windows":
+        return ["win_amd64"]
     if build.system == "macOS":
         systems = ["macosx_11_0"]
     elif build.glibc:
         systems = [f"manylinux_{build.glibc.replace('.', '_')}"]
+        # pip before 20.3, as on Ubuntu 20.04, knows only this name.
+        if build.glibc == "2.17":
+            systems.append("manylinux2014")
+    elif build.variant:
+        systems = ["musllinux_1_1"]
     else:
         systems = ["manylinux_2_17", "musllinux_1_1"]
-    platforms = [f"{system}_{build.machine}" for system in systems]
+    return [f"{system}_{build.machine}" for system in systems]
+
+
+def wheel(directory: Path, build: Build) -> Path:
+    """A wheel without Python code. pip copies its script, the program, to the other commands of the environment."""
+    platforms = wheel_platforms(build)
     name = f"flotilla_node-{build.version}"
     metadata = [
         "Metadata-Version: 2.4",
@@ -123,7 +143,7 @@ def wheel(directory: Path, build: Build) -> Path:
     ]
     tags = "".join(f"Tag: py3-none-{platform}\n" for platform in platforms)
     files = {
-        f"{name}.data/scripts/flotilla": build.read("flotilla"),
+        f"{name}.data/scripts/{build.program}": build.read(build.program),
         **{f"{name}.dist-info/licenses/{file}": build.read(file) for file in LICENCES},
         f"{name}.dist-info/METADATA": "\n".join(metadata).encode(),
         f"{name}.dist-info/WHEEL": f"Wheel-Version: 1.0\nGenerator: flotilla\nRoot-Is-Purelib: false\n{tags}".encode(),

@@ -158,6 +158,23 @@ jobs:
           name: packages-${{ matrix.platform }}
           path: target/dist
 
+  windows:
+    runs-on: windows-2025
+    timeout-minutes: 90
+    steps:
+      - run: git config --global core.autocrlf false
+      - uses: actions/checkout@v5
+      - uses: Swatinem/rust-cache@v2
+        with:
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: "cargo test --locked --profile quick --package flotilla --lib -- storage:: system::"
+      - run: cargo build --locked --profile quick --package flotilla --bin flotilla --example chat
+      - name: Three nodes for development get ready
+        run: |
+          target/quick/flotilla dev --nodes 3 &
+          trap 'kill $!' EXIT
+          curl --fail --max-time 60 --retry 30 --retry-delay 2 --retry-all-errors http://127.0.0.1:4001/readyz
+
   long:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     needs: releases

@@ -22,7 +22,7 @@ COPIED = [
 ]
 REAL = "bash sh env make sed mkdir dirname flock"
 FAKE = """cargo cc c++ node npm chromium haproxy nginx redis-server openssl pkg-config prometheus promtool php go git
-    curl jq ip lintian shellcheck"""
+    curl jq ip lintian shellcheck x86_64-w64-mingw32-gcc wine qemu-aarch64 dpkg micromamba"""
 # What these tests do not run. With --old-file, make takes them as done.
 BUILT = ["--old-file=programs", "--old-file=npm-packages"]
 
@@ -79,7 +79,7 @@ class Machine(unittest.TestCase):
 
 class Tools(Machine):
     def test_one_command_names_all_that_is_missing_before_anything_is_installed(self) -> None:
-        self.remove("redis-server", "php", "lintian", "shellcheck", "haproxy", "c++", "node")
+        self.remove("redis-server", "php", "lintian", "shellcheck", "haproxy", "c++", "node", "wine")
         self.script(self.bin / "cargo", '[ "$1" != clippy ]')
         self.assertEqual(self.make("setup"), 2)
         packages = "g++ haproxy lintian php-cli php-sqlite3 redis-server shellcheck"
@@ -162,6 +162,14 @@ class Tiers(Machine):
         self.assertCountEqual(self.suites_of("test-all", "SKIP_DAILY=1"), left_out)
         self.assertCountEqual(self.suites_of("test", "SHARD=1/1"), [*daily, *left_out])
         self.assertTrue(self.suites_of("test-long").isdisjoint([*daily, *left_out]))
+
+    def test_other_systems_learn_at_once_what_to_run_instead(self) -> None:
+        self.remove("python3")
+        self.assertEqual(self.make("test", OS="Windows_NT"), 2)
+        self.assertRegex(self.output, r"\A.*need Linux.*WSL 2.*cargo test.*\n\Z")
+        self.script(self.bin / "uname", "echo Darwin")
+        self.assertEqual(self.make("test"), 2)
+        self.assertRegex(self.output, r"\A.*need Linux.*make smoke.*\n\Z")
 
     def test_named_suite_includes_its_daily_part(self) -> None:
         self.empty_the_parts()

@@ -353,8 +353,9 @@ def main() -> int:
     unknown = [name for name in options.parts + options.excepted if name not in parts]
     tools_table = options.table.with_name("tools.toml")
     if options.tools:
-        # A target that is no part, such as `setup`, needs the tools of all.
-        names = options.parts if options.parts and not unknown else list(parts)
+        # A target that is no part, such as `setup`, needs the tools of `make test-all`.
+        usual = [name for name, part in parts.items() if part.tier != "long"]
+        names = options.parts if options.parts and not unknown else usual
         return provide_tools(tools_table, tools_of(parts, names))
     if unknown:
         parser.error(f"there is no part {' '.join(unknown)}. The parts are: {' '.join(parts)}")

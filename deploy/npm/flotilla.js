@@ -9,6 +9,7 @@ const { dirname, join } = require("node:path");
 
 /** Signals to stop that come within this many milliseconds count as one. */
 const SAME_SIGNAL = 500;
+const IS_WINDOWS = process.platform === "win32";
 const OTHER_WAYS = "Run the node in a container with Debian, or compile it from its source code.";
 
 /** @type {(message: string) => never} */
@@ -29,21 +30,23 @@ function glibcVersion() {
 /** @returns {string} The path of the program. */
 function findProgram() {
   const launcher = readJson(join(__dirname, "package.json"));
-  const platform = `${process.platform}-${process.arch}`;
+  const platforms = Object.keys(launcher.optionalDependencies).map((each) => each.slice(launcher.name.length + 1));
+  const glibc = process.platform === "linux" ? glibcVersion() : undefined;
+  const machine = `${process.platform}-${process.arch}`;
+  const isStatic = !glibc && platforms.includes(`${machine}-musl`);
+  const platform = isStatic ? `${machine}-musl` : machine;
   const name = `${launcher.name}-${platform}`;
-  const glibc = glibcVersion();
   const noGlibc = `the program needs glibc, and this system has another C library, as Alpine does. ${OTHER_WAYS}`;
 
   let manifest;
   try {
     manifest = require.resolve(`${name}/package.json`);
   } catch {
-    const platforms = Object.keys(launcher.optionalDependencies).map((each) => each.slice(launcher.name.length + 1));
     if (!platforms.includes(platform)) {
-      const advice = process.platform === "win32" ? "Run the node in WSL 2 or in a container." : OTHER_WAYS;
+      const advice = IS_WINDOWS ? "Run the node in WSL 2 or in a container." : OTHER_WAYS;
       fail(`${launcher.name} has no program for ${platform}, only for ${platforms.join(" and ")}. ${advice}`);
     }
-    if (process.platform === "linux" && !glibc) fail(noGlibc);
+    if (process.platform === "linux" && !glibc && !isStatic) fail(noGlibc);
     fail(
       `the package ${name} ${launcher.version} with the program is not installed. Install it beside ${launcher.name}. ` +
         "npm leaves it out with --omit=optional, and if package-lock.json or node_modules is from another platform.",
@@ -58,7 +61,7 @@ function findProgram() {
   if (minimumGlibc && Number(glibc?.split(".")[1]) < Number(minimumGlibc.split(".")[1])) {
     fail(`the program needs glibc ${minimumGlibc} or newer, and this system has ${glibc}. ${OTHER_WAYS}`);
   }
-  return join(dirname(manifest), "flotilla");
+  return join(dirname(manifest), IS_WINDOWS ? "flotilla.exe" : "flotilla");
 }
 
 /**
@@ -97,4 +100,18 @@ function run(program) {
   });
 }
 
-run(findProgram());
+/**
+ * Windows sends Ctrl-C to each process of the console, and `child.kill` would end the program without a drain. So this
+ * process only waits. If it is killed, Node.js ends its child.
+ *
+ * @param {string} program
+ */
+function runOnWindows(program) {
+  for (const signal of ["SIGINT", "SIGBREAK", "SIGHUP"]) process.on(signal, () => {});
+  const child = spawn(program, process.argv.slice(2), { stdio: "inherit" });
+  child.on("error", (error) => fail(`cannot start ${program}: ${error.message}`));
+  child.on("exit", (code) => (process.exitCode = code ?? 1));
+}
+
+if (IS_WINDOWS) runOnWindows(findProgram());
+else run(findProgram());

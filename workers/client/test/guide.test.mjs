@@ -15,7 +15,7 @@ const GUIDE = readFileSync(path("../docs/client-package.md"), "utf8");
 function install(cwd, command) {
   const folders = ["client", ".", "../cluster-tests/js"].map((folder) => path(`${folder}/node_modules`));
   const links = { "@flotilla/client": path("client"), ".bin/flotilla": FLOTILLA };
-  for (const name of command.split(" ").slice(2)) {
+  for (const name of command.split(" && ").at(-1).split(" ").slice(2)) {
     if (!name.endsWith(".tgz")) links[name] = folders.map((folder) => join(folder, name)).find(existsSync);
   }
   for (const [name, target] of Object.entries(links)) {

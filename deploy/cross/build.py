@@ -1,0 +1,161 @@
+#!/usr/bin/env python3
+"""Builds the node for all systems on one Linux machine, as DIRECTORY/TARGET/flotilla. `make dist-all` calls this.
+
+zig links for Linux and macOS, and MinGW for Windows. Tools and builds stay in target/systems.
+"""
+
+import argparse
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+TOOLS = ROOT / "target/systems/tools"
+BUILD = ROOT / "target/systems/build"
+ZIG = TOOLS / "zig"
+
+WINDOWS = "x86_64-pc-windows-gnu"
+TARGETS = [
+    WINDOWS,
+    "x86_64-unknown-linux-musl",
+    "x86_64-unknown-linux-gnu",
+    "aarch64-unknown-linux-musl",
+    "aarch64-unknown-linux-gnu",
+    "aarch64-apple-darwin",
+    "x86_64-apple-darwin",
+]
+OLDEST_GLIBC = "2.17"
+VARIABLES = {
+    "CARGO_TARGET_DIR": str(BUILD),
+    "CARGO_INCREMENTAL": "0",
+    # The `strip` of this machine cannot read the programs of other systems.
+    "CARGO_PROFILE_RELEASE_STRIP": "symbols",
+    "CARGO_PROFILE_RELEASE_DEBUG": "0",
+    "CARGO_PROFILE_QUICK_STRIP": "symbols",
+    # These programs run under emulation, and the standard library would get the assertions too.
+    "CARGO_PROFILE_QUICK_DEBUG_ASSERTIONS": "false",
+    # The wheels name this version.
+    "MACOSX_DEPLOYMENT_TARGET": "11.0",
+}
+
+
+def run(*command: str | Path, env: dict[str, str] | None = None) -> str:
+    done = subprocess.run(command, cwd=ROOT, env=env, stdout=subprocess.PIPE, text=True, check=False)
+    if done.returncode:
+        sys.exit(f"{' '.join(map(str, command))} has failed")
+    return done.stdout.strip()
+
+
+def has_standard_library(target: str) -> bool:
+    return Path(run("rustc", "--print=target-libdir", "--target", target)).is_dir()
+
+
+def prepare_tools(targets: list[str]) -> None:
+    """Names all missing tools before the first build, and installs zig."""
+    commands = []
+    if WINDOWS in targets and not shutil.which("x86_64-w64-mingw32-gcc"):
+        commands.append("sudo apt-get install gcc-mingw-w64-x86-64-posix")
+    missing = [target for target in targets if not has_standard_library(target)]
+    if missing and not shutil.which("micromamba"):
+        commands.append(f"rustup target add {' '.join(missing)}")
+    if commands:
+        sys.exit(f"this needs: {' && '.join(commands)}")
+    if not (ZIG / "bin/pip").exists():
+        run(sys.executable, "-m", "venv", ZIG)
+    run(ZIG / "bin/pip", "install", "--quiet", "--disable-pip-version-check", "-r", HERE / "requirements.txt")
+
+
+def toolchain_with_sources() -> Path:
+    """A copy of the installed Rust that can compile its standard library."""
+    version = run("rustc", "--version").split()[1]
+    toolchain = TOOLS / f"rust-{version}"
+    if not toolchain.exists():
+        partial = TOOLS / "rust-partial"
+        shutil.rmtree(partial, ignore_errors=True)
+        options = ["--quiet", "--yes", "--no-deps", "--channel", "conda-forge"]
+        run("micromamba", "create", *options, "--prefix", partial, f"rust-src={version}")
+        for folder in ("bin", "lib"):
+            shutil.copytree(Path(run("rustc", "--print=sysroot"), folder), partial / folder, dirs_exist_ok=True)
+        partial.rename(toolchain)
+    return toolchain
+
+
+def cargo_command(target: str, is_optimised: bool, builds_std: bool, with_tests: bool) -> list[str]:
+    options = ["--locked", "--package=flotilla", "--message-format=json-render-diagnostics"]
+    options.append("--release" if is_optimised else "--profile=quick")
+    # Only production gains from jemalloc.
+    if not (is_optimised and "linux" in target):
+        options.append("--no-default-features")
+    if builds_std:
+        options.append("-Zbuild-std")
+    options.append(f"--target={target}.{OLDEST_GLIBC}" if target.endswith("linux-gnu") else f"--target={target}")
+    if with_tests:
+        return ["cargo", "test", *options, "--lib", "--no-run"]
+    if target == WINDOWS:
+        # With an example, the dependencies get the features of the unit tests, which then share them.
+        return ["cargo", "build", *options, "--bin=flotilla", *([] if is_optimised else ["--example=chat"])]
+    command = ["cargo-zigbuild", "rustc", *options, "--bin=flotilla", "--"]
+    if target.endswith("musl") and builds_std:
+        # Only the library from rustup comes with musl's start files. zig has its own.
+        command.append("-Clink-self-contained=no")
+    if target.endswith("darwin"):
+        # In place of Apple's SDK, these files list the symbols with which the node reads the trusted certificates.
+        command.append(f"-Lframework={HERE / 'frameworks'}")
+    return command
+
+
+def build(target: str, is_optimised: bool, with_tests: bool = False) -> Path:
+    """Returns the program, or with `with_tests` that of the unit tests."""
+    env = os.environ | VARIABLES
+    env["PATH"] = f"{ZIG / 'bin'}:{env['PATH']}"
+    builds_std = not has_standard_library(target)
+    if builds_std:
+        env["PATH"] = f"{toolchain_with_sources() / 'bin'}:{env['PATH']}"
+    if not all(map(has_standard_library, TARGETS)) and shutil.which("micromamba"):
+        # Allows -Zbuild-std. All targets get this variable, because a change of it rebuilds the shared macros.
+        env["RUSTC_BOOTSTRAP"] = "1"
+    output = run(*cargo_command(target, is_optimised, builds_std, with_tests), env=env)
+    programs = [message for message in map(json.loads, output.splitlines()) if message.get("executable")]
+    return next(Path(program["executable"]) for program in programs if program["target"]["name"] == "flotilla")
+
+
+def linker_notices(target: str) -> str:
+    """The licences of the code that the linker adds. dist.sh appends them to those of the crates."""
+    zig = next(ZIG.glob("lib/python*/site-packages/ziglang"))
+    files = {"MinGW-w64": "lib/libc/mingw/COPYING"} if target == WINDOWS else {"the runtime of zig": "LICENSE"}
+    if "linux" in target:
+        files["libunwind"] = "lib/libunwind/LICENSE.TXT"
+    if target.endswith("musl"):
+        files["musl"] = "lib/libc/musl/COPYRIGHT"
+    return "".join(f"\n{'=' * 100}\nFor {name}\n\n{(zig / path).read_text('utf-8')}" for name, path in files.items())
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("directory", type=Path)
+    parser.add_argument("--targets", nargs="+", choices=TARGETS, default=TARGETS, metavar="TARGET")
+    parser.add_argument("--optimised", nargs="*", choices=TARGETS, default=TARGETS, metavar="TARGET")
+    parser.add_argument("--tests", action="store_true", help="also builds tests.exe, the unit tests for Windows")
+    options = parser.parse_args()
+    if sys.platform != "linux":
+        sys.exit("building for all systems needs Linux. make dist packs for this machine")
+
+    prepare_tools(options.targets)
+    for target in options.targets:
+        print(f"building for {target}", flush=True)
+        is_optimised = target in options.optimised
+        program = build(target, is_optimised)
+        folder = options.directory / target
+        folder.mkdir(parents=True, exist_ok=True)
+        shutil.copy2(program, folder)
+        (folder / "LINKER-NOTICES").write_text(linker_notices(target), encoding="utf-8")
+        if options.tests and target == WINDOWS:
+            shutil.copy2(build(target, is_optimised, with_tests=True), folder / "tests.exe")
+
+
+if __name__ == "__main__":
+    main()
