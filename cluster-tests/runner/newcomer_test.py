@@ -66,7 +66,9 @@ class Machine(unittest.TestCase):
         """Only `tools` and the commands that call the runner keep their recipes."""
         makefile = self.tree / "Makefile"
         names = "|".join(tomllib.loads((HERE / "parts.toml").read_text())["parts"])
-        makefile.write_text(re.sub(rf"(?m)^({names}):(?! export).*\n(\t.*\n)*", r"\1: ; @:\n", makefile.read_text()))
+        makefile.write_text(
+            re.sub(rf"(?m)^({names}):(?! export| private).*\n(\t.*\n)*", r"\1: ; @:\n", makefile.read_text())
+        )
         table = self.tree / "cluster-tests/runner/parts.toml"
         table.write_text(re.sub(r"(?ms)^run = \[.*?\]$", 'run = ["true"]', table.read_text()))
 
