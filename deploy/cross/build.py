@@ -96,8 +96,7 @@ def cargo_command(target: str, is_optimised: bool, builds_std: bool, with_tests:
     if with_tests:
         return ["cargo", "test", *options, "--lib", "--no-run"]
     if target == WINDOWS:
-        # With an example, the dependencies get the features of the unit tests, which then share them.
-        return ["cargo", "build", *options, "--bin=flotilla", *([] if is_optimised else ["--example=chat"])]
+        return ["cargo", "build", *options, "--bin=flotilla"]
     command = ["cargo-zigbuild", "rustc", *options, "--bin=flotilla", "--"]
     if target.endswith("musl") and builds_std:
         # Only the library from rustup comes with musl's start files. zig has its own.
