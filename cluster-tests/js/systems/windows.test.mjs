@@ -1,7 +1,6 @@
 // The packed node and the packed workers for Windows, under Wine.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { cpSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
@@ -24,10 +23,10 @@ const WORKERS = {
 };
 const cwd = project();
 
-// Wine's own processes start here, because they would keep the pipes of a test open.
-const SILENT = { env: { ...process.env, ...WINE }, stdio: "ignore" };
-before(() => execFileSync("sh", ["-c", "wineserver --persistent; wine cmd /c exit"], SILENT));
-after(() => execFileSync("wineserver", ["--kill"], SILENT));
+// Wine's services start with the first program, and keep its pipes open. So that program is an idle shell.
+const idleShell = new Process("wine", ["cmd"], WINE, { stdio: "pipe" });
+before(() => idleShell.until("a prompt", () => idleShell.output.includes(">"), PATIENCE));
+after(() => idleShell.stop("SIGKILL"));
 
 /** A program of Windows in a terminal, which Ctrl-C needs. */
 class Console extends Process {
