@@ -200,14 +200,14 @@ dist: $(WEB_IF_NPM) $(if $(WEB_IF_NPM),$(CLIENT_BUILT)) ## Packs the node for ot
 	deploy/dist.sh $(FLOTILLA)
 
 CROSS := target/systems/programs
-# The program for this machine, of those that deploy/cross/build.py has written into the folder $(1).
+# The program for this machine, of those that deploy/cross/programs.py has written into the folder $(1).
 own_program = $(1)/$$(uname -m)-unknown-linux-gnu/flotilla
 # Packs the programs in the folder $(1) into the folder $(2).
 pack_all = rm -rf $(2) && CROSS_PROGRAMS=$(1) deploy/dist.sh $(own_program) $(2)
 
 .PHONY: cross-programs dist-all
 cross-programs: web
-	@$(EMBED_WEB); deploy/cross/build.py $(CROSS)
+	@$(EMBED_WEB); deploy/cross/programs.py $(CROSS)
 
 dist-all: cross-programs $(CLIENT_BUILT) ## The same for Linux, macOS and Windows, in target/dist-all. Needs Linux and MinGW.
 	@$(call pack_all,$(CROSS),target/$@)
@@ -285,7 +285,7 @@ OPTIMISED ?= x86_64-unknown-linux-gnu x86_64-unknown-linux-musl
 SYSTEMS_TEST := target/long-systems
 .PHONY: systems-packages
 systems-packages: tools web npm-packages pip-workers
-	@$(EMBED_WEB); deploy/cross/build.py $(SYSTEMS_TEST)/programs --tests --optimised $(OPTIMISED)
+	@$(EMBED_WEB); deploy/cross/programs.py $(SYSTEMS_TEST)/programs --tests --optimised $(OPTIMISED)
 	@export PATH="$(CURDIR)/workers/.venv/bin:$$PATH"; \
 		$(call pack_all,$(SYSTEMS_TEST)/programs,$(SYSTEMS_TEST)/dist) | tee $(SYSTEMS_TEST)/printed
 

@@ -2,7 +2,7 @@
 # Packs a built node for machines without a checkout: a .tar.gz, a .deb for Debian and Ubuntu, packages for npm and pip, and SHA256SUMS.
 #   deploy/dist.sh [PROGRAM [DIRECTORY]]     by default target/release/flotilla and target/dist
 # DEBFULLNAME and DEBEMAIL name the maintainer of the .deb. SYSTEM_ONLY=1 leaves out the packages for npm and pip.
-# CROSS_PROGRAMS names a directory of cross/build.py. Its programs are then packed, and PROGRAM only writes the manual page.
+# CROSS_PROGRAMS names a directory of cross/programs.py. Its programs are then packed, and PROGRAM only writes the manual page.
 # This script is also for macOS, which has bash 3.2 and the tools of BSD. It packs no .deb there.
 set -euo pipefail
 umask 022
@@ -47,7 +47,7 @@ mkdir -p "$share"/{man/man1,bash-completion/completions,zsh/site-functions,fish/
 "$program" completions fish > "$share/fish/vendor_completions.d/flotilla.fish"
 packed=()
 
-# Packs one program: pack PROGRAM SYSTEM MACHINE [TARGET]. Only the programs of cross/build.py have a TARGET.
+# Packs one program: pack PROGRAM SYSTEM MACHINE [TARGET]. Only the programs of cross/programs.py have a TARGET.
 pack() {
     local built=$1 system=$2 machine=$3 target=${4:-} glibc='' variant='' start=./flotilla name folder file
     if [ "$system" = Linux ]; then
@@ -113,7 +113,7 @@ else
             *-linux-*) pack "$built" Linux "$machine" "$target" ;;
             *-darwin) pack "$built" macOS "${machine/aarch64/arm64}" "$target" ;;
             *-windows-*) pack "$built" Windows "$machine" "$target" ;;
-            *) echo "$built is not a program of deploy/cross/build.py" >&2; exit 1 ;;
+            *) echo "$built is not a program of deploy/cross/programs.py" >&2; exit 1 ;;
         esac
     done
 fi
