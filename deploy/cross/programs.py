@@ -113,7 +113,10 @@ def build(target: str, is_optimised: bool, with_tests: bool = False) -> Path:
     env["PATH"] = f"{ZIG / 'bin'}:{env['PATH']}"
     builds_std = not has_standard_library(target)
     if builds_std:
-        env["PATH"] = f"{toolchain_with_sources() / 'bin'}:{env['PATH']}"
+        toolchain = toolchain_with_sources()
+        env["PATH"] = f"{toolchain / 'bin'}:{env['PATH']}"
+        # As under rustup. Otherwise the tool that strips a program for macOS does not find LLVM.
+        env["LD_LIBRARY_PATH"] = str(toolchain / "lib")
     if not all(map(has_standard_library, TARGETS)) and shutil.which("micromamba"):
         # Allows -Zbuild-std. All targets get this variable, because a change of it rebuilds the shared macros.
         env["RUSTC_BOOTSTRAP"] = "1"
