@@ -35,7 +35,12 @@ export const printed = (tool) => readFileSync(join(BUILT, "printed"), "utf8").ma
 
 /** @type {(cwd: string, script: string, env?: object) => string} */
 export const shell = (cwd, script, env) =>
-  execFileSync("bash", ["-euc", script], { cwd, encoding: "utf8", stdio: "pipe", env: { ...process.env, ...env } });
+  execFileSync("bash", ["--norc", "-euc", script], {
+    cwd,
+    encoding: "utf8",
+    stdio: "pipe",
+    env: { ...process.env, ...env },
+  });
 
 /** @returns {string} A new project outside the checkout, with all packages in it. */
 export function project() {
