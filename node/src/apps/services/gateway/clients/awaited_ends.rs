@@ -3,15 +3,14 @@
 //! Queries are repeated until the reply names their sockets or their node. So they may get lost,
 //! and the side that replies keeps no state.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::warn;
 
 use super::Router;
-use super::routing::{EndOrder, EndSteps};
+use super::routing::EndSteps;
 use crate::apps::services::gateway::protocol::{
     ChannelId, ConnectionNumber, Ends, Notice, NoticeContent, RecoveredSocket, SocketNumber,
 };
@@ -29,22 +28,6 @@ const OBSERVE: Duration = Duration::from_secs(1);
 const SOCKETS_PER_QUERY: usize = 1024;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
-
-pub(crate) struct AwaitedEnds {
-    /// Locked after the router.
-    order: Mutex<EndOrder>,
-    /// Wakes [`Gateway::query_ends`].
-    wait_begun: Notify,
-    /// Wakes the new sockets.
-    outage_settled: Notify,
-}
-
-impl AwaitedEnds {
-    pub(crate) fn new(lease: Duration) -> Self {
-        let order = EndOrder::new(lease).into();
-        Self { order, wait_begun: Notify::new(), outage_settled: Notify::new() }
-    }
-}
 
 impl Gateway {
     fn orders_ends(&self) -> bool {

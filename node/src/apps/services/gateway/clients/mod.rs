@@ -11,6 +11,7 @@
 mod assignment;
 mod awaited_ends;
 mod dropped_events;
+mod end_signals;
 mod item_writer;
 mod moving_workers;
 mod outbox_reports;
@@ -53,7 +54,7 @@ use routing::{
 };
 use unanswered::Unanswered;
 
-pub(super) use awaited_ends::AwaitedEnds;
+pub(super) use end_signals::AwaitedEnds;
 pub(super) use remote_workers::RemoteWorkers;
 pub(super) use routing::{Chooser, WorkerChoice, WorkerId, WorkerQuestion};
 pub(super) use server_hooks::add_parent;
