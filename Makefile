@@ -68,7 +68,9 @@ ifneq ($(filter test test-all test-long quick,$(MAKECMDGOALS)),)
 $(error these tests need Linux. Run $(if $(filter Windows,$(OTHER_SYSTEM)),them in WSL 2. Or run: cargo test --package flotilla --lib -- storage:: system::,make smoke instead))
 endif
 # The durability of deploy/local.toml must detect a reboot, which only Linux allows.
+ifeq ($(filter dev run,$(MAKECMDGOALS)),)
 export FLOTILLA_RAFT__DURABILITY ?= fsync
+endif
 endif
 
 # The commits of the releases, the oldest first.

@@ -60,7 +60,8 @@ def prepare_tools(targets: list[str]) -> None:
     if WINDOWS in targets and not shutil.which("x86_64-w64-mingw32-gcc"):
         commands.append("sudo apt-get install gcc-mingw-w64-x86-64-posix")
     missing = [target for target in targets if not has_standard_library(target)]
-    if missing and not shutil.which("micromamba"):
+    # `toolchain_with_sources` copies the sysroot, which is all of /usr for the Rust of a distribution.
+    if missing and (not shutil.which("micromamba") or run("rustc", "--print=sysroot") == "/usr"):
         commands.append(f"rustup target add {' '.join(missing)}")
     if commands:
         sys.exit(f"this needs: {' && '.join(commands)}")
