@@ -8,6 +8,7 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Context, Poll, Waker};
 
@@ -93,8 +94,16 @@ pub struct Outbox {
     limits: OutboxLimits,
     revision: Revision,
     pub(super) control: ConnectionControl,
-    /// See [`watch_drains`](Self::watch_drains). Most connections never need it.
+    extras: OnceLock<Box<OutboxExtras>>,
+}
+
+/// Most connections never need these fields.
+#[derive(Debug, Default)]
+struct OutboxExtras {
+    /// See [`Outbox::watch_drains`].
     drains: OnceLock<watch::Sender<()>>,
+    /// The size of the packets that wait for the checks of recovered sockets.
+    held_bytes: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -102,8 +111,6 @@ struct OutboxQueue {
     queue: VecDeque<Arc<Encoded>>,
     /// The size of all queued packets.
     bytes: usize,
-    /// The size of the packets that wait for the checks of recovered sockets.
-    held_bytes: usize,
     /// Packets that the task has taken and not written yet.
     taken: OutboxSize,
     waker: Option<Waker>,
@@ -168,7 +175,6 @@ impl Outbox {
         let inner = OutboxQueue {
             queue: VecDeque::new(),
             bytes: 0,
-            held_bytes: 0,
             taken: OutboxSize::default(),
             waker: None,
             closing: None,
@@ -183,7 +189,7 @@ impl Outbox {
             limits: limits.resolved(),
             revision,
             control: ConnectionControl::default(),
-            drains: OnceLock::new(),
+            extras: OnceLock::new(),
         }
     }
 
@@ -411,11 +417,11 @@ impl Outbox {
     /// The receiver sees a change each time the outbox becomes empty, and when the connection
     /// begins to close. Read the [`size`](Self::size) after this call, so that no change is missed.
     pub(crate) fn watch_drains(&self) -> watch::Receiver<()> {
-        self.drains.get_or_init(|| watch::Sender::new(())).subscribe()
+        self.extras().drains.get_or_init(|| watch::Sender::new(())).subscribe()
     }
 
     fn signal_drain(&self) {
-        if let Some(drains) = self.drains.get() {
+        if let Some(drains) = self.extras.get().and_then(|extras| extras.drains.get()) {
             drains.send_replace(());
         }
     }
@@ -438,17 +444,20 @@ impl Outbox {
 
     /// How much of `outbox.max_total_bytes` the end of this connection can free.
     pub(crate) fn share_of_total(&self) -> usize {
-        let charge = self.charge();
-        let inner = self.lock();
-        inner.size().bytes + inner.held_bytes + charge
+        let held = self.extras.get().map_or(0, |extras| extras.held_bytes.load(Ordering::Relaxed));
+        self.size().bytes + held + self.charge()
     }
 
     pub(in crate::adapter) fn add_held_bytes(&self, bytes: usize) {
-        self.lock().held_bytes += bytes;
+        self.extras().held_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub(in crate::adapter) fn remove_held_bytes(&self, bytes: usize) {
-        self.lock().held_bytes -= bytes;
+        self.extras().held_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    fn extras(&self) -> &OutboxExtras {
+        self.extras.get_or_init(Box::default)
     }
 
     /// The number of packets that the connection's task has not taken yet.
@@ -489,7 +498,6 @@ fn wake(mut inner: MutexGuard<'_, OutboxQueue>) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::Wake;
 
     use super::*;
