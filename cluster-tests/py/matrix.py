@@ -116,6 +116,9 @@ class Threads:
         await asyncio.to_thread(self.client.emit, event, tuple(args), namespace, callback)
 
     async def disconnect(self):
+        # The library sends no disconnect if its writer is still in the previous POST.
+        queue = self.client.eio.queue
+        await until("an idle writer", lambda: queue.not_empty._waiters, queue)
         await asyncio.to_thread(self.client.disconnect)
 
     async def cut(self):
@@ -162,6 +165,8 @@ class Asyncio:
         await self.client.emit(event, tuple(args), namespace, callback)
 
     async def disconnect(self):
+        # As with threads, the writer must be idle.
+        await asyncio.wait_for(self.client.eio.queue.join(), PATIENCE)
         await self.client.disconnect()
 
     async def cut(self):
