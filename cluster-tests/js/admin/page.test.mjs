@@ -67,12 +67,18 @@ describe("the official admin UI", () => {
     await page.locator('nav a[href*="sockets"]').click();
     const button = page.locator("tr", { hasText: client.id }).getByRole("button");
     await button.waitFor();
-    const drawings = await page.locator(".mdi").evaluateAll((icons) => {
-      const drawing = (icon) => icon.ownerDocument.defaultView.getComputedStyle(icon, "::before").maskImage;
-      return icons.map((icon) => [/mdi-\S+/.exec(icon.className)[0], drawing(icon)]);
+    // The page replaces icons while it renders, and a removed one has no style. So one call finds and reads them.
+    const readDrawings = () => page.locator("body").evaluate((body) => {
+      const drawing = (icon) => body.ownerDocument.defaultView.getComputedStyle(icon, "::before").maskImage;
+      return [...body.querySelectorAll(".mdi")].map((icon) => [/mdi-\S+/.exec(icon.className)[0], drawing(icon)]);
     });
+    let drawings;
+    const areAllDrawn = async () => {
+      drawings = await readDrawings();
+      return drawings.some(([name]) => name === "mdi-logout") && drawings.every(([, drawing]) => drawing.includes("svg"));
+    };
+    await until("a drawing for each icon", areAllDrawn, () => drawings);
     const byName = new Map(drawings);
-    assert.ok(byName.has("mdi-logout") && drawings.every(([, drawing]) => drawing.includes("svg")));
     assert.equal(new Set(byName.values()).size, byName.size, "each icon has a drawing of its own");
     await button.click();
     assert.equal(await until("the client to be disconnected", () => reason), "io server disconnect");
