@@ -1,5 +1,7 @@
 //! Gives connections and checks of handshakes to workers, as `routing/choice.rs` decides.
 
+use tokio::time::Instant;
+
 use super::routing::{Candidate, Login};
 use super::{RoutedSocket, Router, WorkerId};
 use crate::apps::services::gateway::protocol::{ConnectionNumber, SocketNumber, WorkerReply};
@@ -19,7 +21,13 @@ impl Router {
 
     /// A full worker is never chosen, so that its queue stays bounded.
     pub(super) fn choose_worker(&self, login: Login) -> Option<WorkerId> {
-        self.chooser.choose(self.candidates(login), login)
+        self.chooser.choose(self.candidates(login), login, Instant::now())
+    }
+
+    fn check_excess(&mut self) {
+        if self.chooser.has_excess(self.candidates(Login::Socket)) {
+            self.chooser.note_excess(Instant::now());
+        }
     }
 
     /// The worker for a question: the chosen one, or else the full one with the shortest queue.
@@ -68,6 +76,7 @@ impl Router {
 
     /// Called once a second.
     pub(super) fn check_logins(&mut self) {
+        self.check_excess();
         for worker in self.workers.values_mut() {
             let [sockets, handshakes] = &mut worker.logins;
             sockets.handle_check(|number| self.sockets.contains_key(&SocketNumber(number)));
@@ -92,6 +101,7 @@ impl Router {
             && (self.is_handed_over(number) || !self.is_on_trial(id))
             && self.takes_next_client(id)
         {
+            self.check_excess();
             self.waiting.remove(None, number);
             self.assign(number, id);
         }

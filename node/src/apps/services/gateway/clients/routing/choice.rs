@@ -1,5 +1,9 @@
 //! Chooses the worker for a new connection, and for a batch of presence events.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
+
 use super::{Logins, WorkerId, WorkerQueue};
 
 /// Which worker gets a new connection.
@@ -15,6 +19,14 @@ pub(crate) enum WorkerChoice {
 }
 
 const OWN_MARGIN: usize = 8;
+
+/// When clients come to all nodes at once, one node is ahead of the reports of the others. So its
+/// workers may exceed the margin by this much, for [`BURST_TIME`].
+const BURST_MARGIN: usize = 32;
+const BURST_TIME: Duration = Duration::from_millis(500);
+
+/// The next burst needs this long within the margin, so that a lasting stream spreads.
+const BURST_PAUSE: Duration = Duration::from_secs(2);
 
 /// A worker whose logins fail is chosen once in this many rounds of all workers. Its first
 /// accepted login ends that.
@@ -36,22 +48,61 @@ pub(crate) struct Candidate<'a> {
 
 pub(crate) struct Chooser {
     choice: WorkerChoice,
-    /// Otherwise a worker that lets nobody in stays the emptiest, and gets every client.
+    /// Otherwise a worker that lets nobody in stays the emptiest, and gets every client. This also
+    /// selects [`BURST_MARGIN`].
     avoids_failing: bool,
     /// How many choices were made, for each [`Login`].
     turns: [u64; 2],
+    excess: Option<Excess>,
+}
+
+/// A time in which the workers of this node were beyond [`OWN_MARGIN`] again and again.
+struct Excess {
+    began: Instant,
+    last_seen: Instant,
 }
 
 impl Chooser {
     pub(crate) fn new(choice: WorkerChoice, avoids_failing: bool) -> Self {
-        Self { choice, avoids_failing, turns: [0; 2] }
+        Self { choice, avoids_failing, turns: [0; 2], excess: None }
     }
 
     pub(crate) fn choose<'a>(
         &self,
         workers: impl Iterator<Item = Candidate<'a>> + Clone,
         login: Login,
+        now: Instant,
     ) -> Option<WorkerId> {
+        let is_burst = self.avoids_failing && now < self.excess_began(now) + BURST_TIME;
+        let margin = if is_burst { OWN_MARGIN + BURST_MARGIN } else { OWN_MARGIN };
+        self.best(workers, login, margin).map(|it| it.id)
+    }
+
+    /// Whether only [`BURST_MARGIN`] can keep the next client at this node.
+    pub(crate) fn has_excess<'a>(
+        &self,
+        workers: impl Iterator<Item = Candidate<'a>> + Clone,
+    ) -> bool {
+        self.avoids_failing
+            && workers.clone().any(|it| !it.queue.is_remote)
+            && self.best(workers, Login::Socket, OWN_MARGIN).is_some_and(|it| it.queue.is_remote)
+    }
+
+    pub(crate) fn note_excess(&mut self, now: Instant) {
+        self.excess = Some(Excess { began: self.excess_began(now), last_seen: now });
+    }
+
+    fn excess_began(&self, now: Instant) -> Instant {
+        let lasting = self.excess.as_ref().filter(|it| now < it.last_seen + BURST_PAUSE);
+        lasting.map_or(now, |it| it.began)
+    }
+
+    fn best<'a>(
+        &self,
+        workers: impl Iterator<Item = Candidate<'a>> + Clone,
+        login: Login,
+        margin: usize,
+    ) -> Option<Candidate<'a>> {
         let uses_totals = self.choice == WorkerChoice::OwnWhileEven
             && workers.clone().any(|it| it.queue.other_connections.is_some());
         let load = |queue: &WorkerQueue| {
@@ -59,7 +110,7 @@ impl Chooser {
             match (uses_totals, queue.is_remote) {
                 (false, _) => queue.connections.len(),
                 (true, false) => total,
-                (true, true) => total + total / 10 + OWN_MARGIN,
+                (true, true) => total + total / 10 + margin,
             }
         };
         let any_accepts = workers.clone().any(|it| it.logins.has_accepted());
@@ -70,12 +121,11 @@ impl Chooser {
             let next_turn = if is_avoided { logins.last_turn + pause } else { 0 };
             next_turn.saturating_sub(self.turns[login as usize] + 1)
         };
-        let best = workers.min_by_key(|Candidate { queue, logins, .. }| {
+        workers.min_by_key(|Candidate { queue, logins, .. }| {
             let is_second_choice = self.choice == WorkerChoice::Own && queue.is_remote;
             let by_load = (is_second_choice, queue.is_crowded(), load(queue), queue.is_remote);
             (queue.is_leaving, turns_to_skip(logins), by_load)
-        });
-        best.map(|it| it.id)
+        })
     }
 
     /// `logins` are those of the chosen worker.
@@ -141,7 +191,12 @@ mod tests {
     }
 
     fn choose(queues: &[WorkerQueue], choice: WorkerChoice) -> Option<WorkerId> {
-        Chooser::new(choice, true).choose(candidates(queues, &Default::default()), Login::Socket)
+        let logins = Default::default();
+        Chooser::new(choice, false).choose(
+            candidates(queues, &logins),
+            Login::Socket,
+            Instant::now(),
+        )
     }
 
     fn chosen(queues: &[WorkerQueue]) -> Option<u64> {
@@ -158,8 +213,8 @@ mod tests {
         let mut logins = Default::default();
         let mut shares = [0; 3];
         for number in 0..60 {
-            let id =
-                chooser.choose(candidates(&queues, &logins), Login::Socket).unwrap().0 as usize;
+            let id = chooser.choose(candidates(&queues, &logins), Login::Socket, Instant::now());
+            let id = id.unwrap().0 as usize;
             shares[id] += 1;
             chooser.note_turn(&mut logins[id], Login::Socket);
             logins[id][0].begin(number);
@@ -228,6 +283,30 @@ mod tests {
             let chosen = choose(&queues, WorkerChoice::OwnWhileEven);
             assert_eq!(chosen, Some(WorkerId(expected)), "{own:?} and {remote:?}");
         }
+    }
+
+    /// How many clients stay with the worker of their node, if they come `gap_ms` apart.
+    fn staying(count: u64, gap_ms: u64) -> usize {
+        let mut chooser = Chooser::new(WorkerChoice::OwnWhileEven, true);
+        let mut queues = [FIRST_SLOT, 1].map(WorkerQueue::new);
+        queues[0].other_connections = Some(0);
+        let logins = Default::default();
+        let start = Instant::now();
+        for number in 0..count {
+            let now = start + Duration::from_millis(number * gap_ms);
+            let id = chooser.choose(candidates(&queues, &logins), Login::Socket, now).unwrap();
+            if chooser.has_excess(candidates(&queues, &logins)) {
+                chooser.note_excess(now);
+            }
+            queues[id.0 as usize].connections.insert(ConnectionNumber(number));
+        }
+        queues[0].connections.len()
+    }
+
+    #[test]
+    fn small_burst_stays_at_its_node_and_a_lasting_stream_spreads() {
+        assert_eq!([staying(41, 1), staying(42, 1)], [41, 41]);
+        assert_eq!(staying(100, 50), 57);
     }
 
     #[test]
