@@ -88,8 +88,15 @@ behaviours! {
     EndsComeFirst = [0, 1, 7],
     /// The clients of a lost worker with the handover `reconnect` are disconnected at once.
     LostWorkerCloses = [0, 1, 7],
-    /// A worker whose logins fail or hang gets at most its share of the new clients.
+    /// A worker whose logins fail or hang gets at most its share of the new clients. A small burst
+    /// of clients keeps the workers of its node.
     FailingWorkersAvoided = [0, 1, 7],
+    /// Other changes pass between the slices of a call for many sockets.
+    LargeCallsHaveSlices = [0, 1, 7],
+    /// A worker's emit to its own sockets is not kept for recovery.
+    LocalEmitsNotReplayed = [0, 1, 7],
+    /// Other changes pass between the ends of many sockets, also in a Rust application.
+    RustEndsArePaced = [0, 1, 7],
 }
 
 /// The release whose behaviour the application expects.

@@ -1,5 +1,6 @@
-//! Lets a task wait until the other ready tasks of its thread have run.
+//! Lets other work pass: a task waits for the other ready tasks, and long work has steps.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::task::Poll;
 
@@ -38,6 +39,16 @@ pub(crate) async fn yield_to_all() {
         // This fails only if the runtime ends.
         let _ = marker.await;
     }
+}
+
+thread_local! {
+    /// With this, a few clients are enough for slices and paced ends. Only the simulation sets it.
+    pub(crate) static SIMULATED_STEP: Cell<Option<usize>> = const { Cell::new(None) };
+}
+
+/// The size of a step of work for many sockets, or the size above which work has steps.
+pub(crate) fn step_size(usual: usize) -> usize {
+    if cfg!(feature = "planted-bugs") { SIMULATED_STEP.get().unwrap_or(usual) } else { usual }
 }
 
 #[cfg(test)]

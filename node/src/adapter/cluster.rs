@@ -1,11 +1,9 @@
-//! Creates the adapters of this node, passes them the messages of other nodes, and reports ended
-//! sockets to the cluster.
+//! Creates the adapters of this node, and passes them the messages of other nodes.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
-use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use futures_util::FutureExt as _;
@@ -29,18 +27,17 @@ use super::packets::emit_flags::DeliveryMode;
 use super::packets::encoder::Encoder;
 use super::packets::list_cache::ListCache;
 use super::peer_lags::PeerLags;
-use super::postponed_ends::PostponedEnds;
 use super::recovery::{RecoveryConfig, WindowLimit};
+use super::socket_ends::SocketEnds;
 use super::unconfirmed_packets::UnconfirmedPackets;
 use crate::compatibility::{Behaviour, Compatibility};
-use crate::errors::ErrorKind;
+use crate::fairness::step_size;
 use crate::limits::WarningLimit;
 use crate::metrics::waits::HandlerWaits;
 use crate::peers::{Broadcast, Inbound, Message, Peers, SendError, ack_with_socket, split_ack};
-use crate::raft::{Raft, Receipt, Status, UnhandledBatches};
+use crate::raft::{Raft, UnhandledBatches};
 use crate::socketio::Payload;
-use crate::state::open::Change;
-use crate::state::{FeatureLevel, Namespace, NodeId, PresenceRooms, SessionFilter, State};
+use crate::state::{FeatureLevel, Namespace, NodeId, PresenceRooms, SessionFilter, State, Target};
 
 /// All adapters of this node, and what they share.
 pub struct Cluster {
@@ -62,7 +59,7 @@ pub struct Cluster {
     adapters: RwLock<HashMap<Namespace, Arc<Adapter>, FixedState>>,
     /// Shared by the broadcasts of other nodes that wait for the delivery task of any namespace.
     broadcast_budget: InboundBudget,
-    postponed_ends: Mutex<PostponedEnds>,
+    pub(crate) ends: Arc<SocketEnds>,
     unconfirmed: Mutex<UnconfirmedPackets>,
     lags: Mutex<PeerLags>,
     /// The number of the last marker from each peer.
@@ -76,9 +73,8 @@ pub struct Cluster {
     pub(super) shards: usize,
 }
 
-/// How long to wait before a refused proposal is repeated. This applies to the ends of sockets,
-/// and to claims that reclaim sockets.
-pub(super) const PROPOSE_RETRY: Duration = Duration::from_millis(200);
+/// A call of a worker or of the HTTP API that visits more sockets is applied in slices.
+const MAX_WHOLE_CALL: usize = 20_000;
 
 impl Cluster {
     pub fn new(
@@ -90,6 +86,7 @@ impl Cluster {
     ) -> Arc<Self> {
         let shards = std::thread::available_parallelism().map_or(2, std::num::NonZero::get).min(16);
         Arc::new(Self {
+            ends: Arc::new(SocketEnds::new(raft.clone(), tasks.clone(), shutdown.clone())),
             raft,
             peers,
             ack_collectors: Arc::default(),
@@ -106,7 +103,6 @@ impl Cluster {
             handler_waits: HandlerWaits::default(),
             adapters: RwLock::default(),
             broadcast_budget: InboundBudget::default(),
-            postponed_ends: Mutex::default(),
             unconfirmed: Mutex::default(),
             lags: Mutex::default(),
             arrived_markers: watch::Sender::default(),
@@ -226,11 +222,25 @@ impl Cluster {
     /// Only the first call counts.
     pub(crate) fn set_compatibility(&self, compatibility: Compatibility) {
         self.compatibility.get_or_init(|| compatibility);
+        if self.has(Behaviour::RustEndsArePaced) {
+            self.ends.start_pacing();
+        }
     }
 
     /// Whether the setting `compatibility` of this node selects `behaviour`.
     pub(crate) fn has(&self, behaviour: Behaviour) -> bool {
         self.compatibility.get().copied().unwrap_or_default().has(behaviour)
+    }
+
+    /// Whether a join, leave, session write or disconnect of a worker or of the HTTP API must be
+    /// applied in slices.
+    pub(crate) fn needs_slices(&self, namespace: &str, target: &Target) -> bool {
+        let most = step_size(MAX_WHOLE_CALL);
+        // The exact count takes too long for the lock of `read_state`.
+        self.has(Behaviour::LargeCallsHaveSlices)
+            && self.raft.feature_level() >= FeatureLevel::EIGHTH
+            && self.raft.read_state(|state| state.may_visit_more_than(most, namespace, target))
+            && self.view().visits_more_than(most, namespace, target)
     }
 
     /// Decides how all nodes compare the large numbers in a caller's filter, and warns of these.
@@ -312,39 +322,6 @@ impl Cluster {
         self.ack_collectors.handle_node_down(node);
     }
 
-    /// Proposes `end`, the change that ends a socket. If the queue refuses it, [`PostponedEnds`]
-    /// decides whether the node proposes it again.
-    pub(super) fn propose_socket_end(self: &Arc<Self>, end: Change, urgency: EndUrgency) {
-        let (waiter, _receipt) = Receipt::pending();
-        let (cluster, again) = (self.clone(), end.clone());
-        let waiter = waiter.before_result(move |answer| {
-            if let Err(error) = answer {
-                cluster.handle_failed_end(again, *error);
-            }
-        });
-        let proposals = self.raft.proposals();
-        match urgency {
-            EndUrgency::Urgent => proposals.enqueue_with(end, waiter),
-            EndUrgency::Deferrable => proposals.enqueue_deferrable(end, waiter),
-        }
-    }
-
-    pub(super) fn handle_failed_end(self: &Arc<Self>, end: Change, error: ErrorKind) {
-        let needs_retry = self.postponed_ends().handle_failure(end, error);
-        if needs_retry {
-            self.spawn_anywhere(self.clone().retry_postponed_ends());
-        }
-    }
-
-    async fn retry_postponed_ends(self: Arc<Self>) {
-        tokio::time::sleep(PROPOSE_RETRY).await;
-        // In any other status, the queue would refuse all ends again.
-        let may_propose = |status: &Status| matches!(status, Status::Ready | Status::Draining);
-        if self.raft.status().wait_for(may_propose).await.is_ok() {
-            self.propose_postponed_ends();
-        }
-    }
-
     /// Runs a background task until it ends or the node stops.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(work));
@@ -358,14 +335,7 @@ impl Cluster {
 
     /// Proposes the ends that were refused. An end that is refused again gets another retry.
     pub fn propose_postponed_ends(self: &Arc<Self>) {
-        let ended = self.postponed_ends().take();
-        for end in ended {
-            self.propose_socket_end(end, EndUrgency::Urgent);
-        }
-    }
-
-    pub(super) fn postponed_ends(&self) -> MutexGuard<'_, PostponedEnds> {
-        self.postponed_ends.lock().expect("nothing panics while it holds the postponed ends")
+        self.ends.propose_postponed();
     }
 
     pub(super) fn unconfirmed(&self) -> MutexGuard<'_, UnconfirmedPackets> {
@@ -407,14 +377,6 @@ impl Cluster {
             self.send_ack_report(requester, AckReport::Dropped);
         }
     }
-}
-
-/// How soon the end of a socket is proposed.
-#[derive(Clone, Copy)]
-pub(super) enum EndUrgency {
-    Urgent,
-    /// The change may wait a few milliseconds for others.
-    Deferrable,
 }
 
 /// Handles a notice. Must not wait, because it runs in the tasks that deliver packets.

@@ -344,10 +344,14 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
         Effect::DisconnectMissed { missed, .. } => return adapter.send_missed_disconnect(*missed),
         // The connection has removed the socket already.
         Effect::SocketGone { .. } => {}
+        // Only its waiter matters.
+        Effect::CallEnded { .. } => {}
         // These do not get here.
         Effect::NodeUp { .. }
         | Effect::NodeDown { .. }
         | Effect::Ticket(..)
+        | Effect::CallRuns { .. }
+        | Effect::CallAdvanced
         | Effect::Reconnect(_) => {}
     }
     OutgoingEvents::default()

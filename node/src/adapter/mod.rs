@@ -14,7 +14,7 @@
 //! - `delivery`: the task that acts on committed changes of one namespace.
 //! - `delivery_queues`: the changes and direct packets that wait for that task.
 //! - `cluster`: all adapters of this node, and what they share.
-//! - `postponed_ends`: the ends of sockets that `cluster` must propose again.
+//! - `socket_ends`: proposes the ends of sockets, with `paced_ends` and `postponed_ends`.
 //! - `unconfirmed_packets`: the nodes to which direct packets may still be on their way.
 //! - `peer_lags`: the nodes that get direct packets later than others.
 //! - `observer`: the hooks for the command `watch`.
@@ -28,10 +28,12 @@ mod local;
 mod namespace;
 mod node_messages;
 mod observer;
+mod paced_ends;
 mod packets;
 mod peer_lags;
 mod postponed_ends;
 mod recovery;
+mod socket_ends;
 mod tickets;
 mod unconfirmed_packets;
 

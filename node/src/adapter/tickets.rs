@@ -86,6 +86,9 @@ impl<'a> LookAhead<'a> {
             | Effect::Reconnect(_)
             | Effect::NodeUp { .. }
             | Effect::DisconnectMissed { .. }
+            | Effect::CallRuns { .. }
+            | Effect::CallAdvanced
+            | Effect::CallEnded { .. }
             | Effect::NodeDown { .. } => {}
         }
     }

@@ -108,6 +108,7 @@ impl Node {
     async fn stop_parts(&self, window: Duration, schedule: &DrainSchedule) {
         let raft = &self.backbone.raft;
         raft.announce_drain().await;
+        self.backbone.cluster.ends.stop_pacing();
         if let Some(gateway) = &self.gateway {
             gateway.move_workers();
         }

@@ -366,7 +366,7 @@ impl Raft {
             self.tasks.wait().await;
         }
         self.shared.proposals.abandon();
-        self.shared.outputs.waiters.fail_all(FailureCause::ConsensusStopped);
+        self.shared.outputs.fail_waiters(FailureCause::ConsensusStopped);
         if is_hung {
             warn!("the disk hangs, so this node stops without closing its log");
             return self.abort();

@@ -71,7 +71,8 @@ impl Change {
 
     /// Whether this change may visit all sockets of a node or namespace.
     pub fn is_wide(&self) -> bool {
-        self.clone().into_open().is_wide()
+        let change = self.clone().into_open();
+        change.is_wide() || change.selection().is_some()
     }
 
     fn into_open(self) -> OpenChange {

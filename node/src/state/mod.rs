@@ -6,7 +6,8 @@
 //! Read the modules in this order. Each uses only earlier ones, also through methods of [`State`]:
 //!
 //! 1. `change`: the changes that nodes propose, their outcomes, and the feature levels
-//! 2. `nodes`, `sockets`, `sessions`, `once_keys`, `revocations`, `buckets`, `workers`: the tables
+//! 2. `nodes`, `sockets`, `sessions`, `once_keys`, `revocations`, `buckets`, `workers`,
+//!    `sliced_calls`: the tables
 //! 3. `recovery`: detached sockets, and the packets that they miss. `presence`: the users in rooms
 //! 4. `lookup`: read access, and the sockets that a target matches
 //! 5. `apply`: applies a proposal to the tables, and returns its effects
@@ -23,6 +24,7 @@ mod presence;
 mod recovery;
 mod revocations;
 mod sessions;
+mod sliced_calls;
 mod snapshot;
 mod sockets;
 #[cfg(test)]
@@ -103,6 +105,7 @@ use recovery::shared_windows::SharedWindows;
 use recovery::value_rooms::WindowKeys;
 use revocations::Revocations;
 use sessions::SessionTable;
+use sliced_calls::RunningCall;
 use sockets::SocketTable;
 use workers::WorkerTable;
 
@@ -130,6 +133,8 @@ pub struct State {
     shared_windows: SharedWindows,
     departures: Departures,
     once_keys: OnceKeys,
+    /// The oldest first. In most cases there are none.
+    sliced_calls: Vec<RunningCall>,
     revocations: Revocations,
     workers: WorkerTable,
     presence: Presence,

@@ -85,6 +85,7 @@ fn reach_of<'a>(change: &'a Change, state: &'a State, has_filter: bool) -> Optio
         | Change::ReconnectMatching { namespace, target, .. } => {
             Reach { namespace: None, nodes: nodes_of(namespace, target) }
         }
+        Change::Sliced(call) => return reach_of(&call.change, state, has_filter),
         Change::Revoke(_) => Reach { namespace: None, nodes: None },
         Change::SessionPut { .. } | Change::SessionMerge(_) | Change::SessionDestroy { .. }
             if has_filter =>

@@ -43,7 +43,6 @@ use tracing::warn;
 
 use super::Adapter;
 use crate::adapter::acks::AckReport;
-use crate::adapter::cluster::EndUrgency;
 use crate::adapter::local::connecting::{Connecting, PidBinding, stored_pid};
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
@@ -58,6 +57,7 @@ use crate::adapter::packets::emit_flags::DeliveryMode;
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::recovery::claim::pid_text;
 use crate::adapter::recovery::{Recovery, WindowLimit};
+use crate::adapter::socket_ends::EndUrgency;
 use crate::engineio::{Revision, ServerCause};
 use crate::errors::ErrorKind;
 use crate::limits::WarningLimit;
@@ -402,6 +402,26 @@ impl Adapter {
         })
     }
 
+    /// Like `join_matching` or `leave_matching`. Later changes can overtake this one, until the
+    /// receipt resolves.
+    pub(crate) fn change_rooms_in_slices(
+        &self,
+        target: Target,
+        mut rooms: Rooms,
+        joins: bool,
+    ) -> Receipt {
+        let namespace = self.name.clone();
+        let change = if !joins {
+            rooms.retain(|room| self.may_have_members(room));
+            Change::leave_matching(namespace, target, rooms)
+        } else if self.admits_room_names(&rooms) {
+            Change::JoinMatching { namespace, target: target.into(), rooms }
+        } else {
+            return Receipt::resolved(Ok(Outcome::RoomNameTooLong));
+        };
+        self.propose(change.in_slices(None))
+    }
+
     /// Proposes the rights of a new token for a connected socket.
     pub(crate) fn renew_login(self: &Arc<Self>, login: Login) -> Receipt {
         self.propose_join_matching(Change::Login(Box::new(login)))
@@ -483,11 +503,14 @@ impl Adapter {
             EndStep::WithdrawOrPropose => !self.withdraw_socket(recipient.id),
         };
         if must_propose {
-            // With recovery, the cluster must know at once that the socket has ended or is
+            // With recovery, the cluster must know soon that the socket has ended or is
             // detached.
-            let urgency =
-                if self.recovery.is_some() { EndUrgency::Urgent } else { EndUrgency::Deferrable };
-            self.cluster.propose_socket_end(end, urgency);
+            let urgency = match self.recovery {
+                Some(_) if is_proposed => EndUrgency::Unpaced,
+                Some(_) => EndUrgency::Urgent,
+                None => EndUrgency::Deferrable,
+            };
+            self.cluster.ends.propose(end, urgency);
         }
         drop(connecting);
         self.local.remove_recipient(recipient);
@@ -516,6 +539,15 @@ impl Adapter {
             close,
         };
         self.cluster.raft.proposals().enqueue_with(change, waiter);
+        receipt
+    }
+
+    /// The same. Later changes can overtake this one, until the receipt resolves.
+    pub(crate) fn disconnect_in_slices(self: &Arc<Self>, target: Target, close: bool) -> Receipt {
+        let (waiter, receipt) = self.disconnect_waiter(&target, close);
+        let namespace = self.name.clone();
+        let change = Change::DisconnectMatching { namespace, target: target.into(), close };
+        self.cluster.raft.proposals().enqueue_with(change.in_slices(None), waiter);
         receipt
     }
 

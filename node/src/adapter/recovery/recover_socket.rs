@@ -28,7 +28,6 @@ use tracing::{info, warn};
 
 use super::Recovery;
 use super::claim::Claim;
-use crate::adapter::cluster::{EndUrgency, PROPOSE_RETRY};
 use crate::adapter::local::connecting::Connecting;
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
@@ -39,6 +38,7 @@ use crate::adapter::namespace::fan_out::OutgoingEvents;
 use crate::adapter::observer::{Activity, RefusedConnect, SocketChange};
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::Projection;
+use crate::adapter::socket_ends::{EndUrgency, PROPOSE_RETRY};
 use crate::compatibility::Behaviour;
 use crate::engineio::ServerCause;
 use crate::errors::ErrorKind;
@@ -110,6 +110,7 @@ impl Adapter {
         claim: &Claim,
         login: Option<Login>,
     ) -> Receipt {
+        self.cluster.ends.bring_forward(claim.socket);
         let change = SocketClaim {
             socket: claim.socket,
             pid: claim.stored_pid(),
@@ -164,8 +165,7 @@ impl Adapter {
         let spans = self.empty_spans(recipient);
         if !spans.is_empty() && self.cluster.raft.feature_level() >= FeatureLevel::FOURTH {
             // Like the end itself, this is proposed again if the queue refuses it.
-            self.cluster
-                .propose_socket_end(Change::EmptySpans { socket, spans }, EndUrgency::Urgent);
+            self.cluster.ends.propose(Change::EmptySpans { socket, spans }, EndUrgency::Urgent);
         }
         let data = recipient.handler().and_then(|handler| handler.data()).map(Into::into);
         self.end(recipient, Change::SocketDetached { socket, claim, data });
@@ -254,7 +254,7 @@ impl Adapter {
         self.cluster.observer.tell(|observer| observer.handle_refusal(refused));
         tracing::debug!(%socket, reason = RecoveryRefusal::Outbox.as_str(), "recovery refused");
         let detached = Change::SocketDetached { socket, claim, data: data.map(Into::into) };
-        self.cluster.propose_socket_end(detached, EndUrgency::Urgent);
+        self.cluster.ends.propose(detached, EndUrgency::Unpaced);
         if recipient.advance(Phase::NotRecovered) {
             recipient.outbox.nudge();
         }

@@ -10,6 +10,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tokio::sync::{mpsc, watch};
 
+use super::call_waiters::CallWaiters;
 use super::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent, UnhandledBatches};
 use super::in_flight_waiters::InFlightWaiters;
 use super::own_packets::OwnPackets;
@@ -92,6 +93,7 @@ pub(crate) struct ApplyOutputs {
     /// so another number belongs to an earlier registration or process.
     boot: AtomicU64,
     pub(crate) waiters: InFlightWaiters,
+    pub(crate) call_waiters: CallWaiters,
     pub(crate) awaited_markers: AwaitedMarkers,
     pub(crate) own_packets: OwnPackets,
     pub(crate) packet_states: PacketStates,
@@ -117,6 +119,7 @@ impl ApplyOutputs {
             me,
             boot: AtomicU64::new(0),
             waiters: InFlightWaiters::default(),
+            call_waiters: CallWaiters::default(),
             awaited_markers: AwaitedMarkers::default(),
             own_packets: OwnPackets::default(),
             packet_states: PacketStates::default(),
@@ -265,7 +268,13 @@ impl ApplyOutputs {
     /// whether its incarnation is still alive.
     pub(crate) fn register_again(&self) {
         self.registration.clear();
-        self.waiters.fail_all(FailureCause::RegistersAgain);
+        self.fail_waiters(FailureCause::RegistersAgain);
+    }
+
+    /// Fails all callers that wait for the log, because this incarnation has ended.
+    pub(crate) fn fail_waiters(&self, cause: FailureCause) {
+        self.waiters.fail_all(cause);
+        self.call_waiters.fail_all();
     }
 
     /// Sends [`DeliveryEvent::Opening`] to all namespaces, and waits until all have acted on it.
@@ -295,7 +304,7 @@ impl ApplyOutputs {
         let live = self.own_incarnation(state);
         if self.registration.clear().is_some() {
             // This process has missed packets, so it must register again, under a new incarnation.
-            self.waiters.fail_all(FailureCause::SkippedBySnapshot);
+            self.fail_waiters(FailureCause::SkippedBySnapshot);
         } else if let Some(incarnation) = live {
             // The snapshot has this process's registration. Nothing was delivered to the process
             // before, so it has missed nothing.

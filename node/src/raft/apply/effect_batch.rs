@@ -3,6 +3,7 @@
 use foldhash::fast::FixedState;
 use indexmap::IndexMap;
 use smallvec::SmallVec;
+use tokio::time::Instant;
 
 use super::apply_outputs::ApplyOutputs;
 use super::delivery_batch::{Delivery, DeliveryEvent};
@@ -76,6 +77,25 @@ impl EffectBatch {
         }
         let mut queued = SmallVec::<[usize; 2]>::new();
         for effect in applied.effects {
+            match &effect {
+                Effect::CallRuns { began } => {
+                    outputs.call_waiters.call_begun.notify_one();
+                    if let Some(waiter) = waiter.take() {
+                        let outcome = applied.outcome.clone();
+                        outputs.call_waiters.add(*began, waiter, outcome, Instant::now());
+                    }
+                }
+                Effect::CallAdvanced => outputs.call_waiters.note_progress(Instant::now()),
+                Effect::CallEnded { began, namespace, outcome } => {
+                    outputs.call_waiters.note_progress(Instant::now());
+                    // The answers follow the effects of all slices.
+                    for answer in outputs.call_waiters.take(*began, outcome) {
+                        let news = DeliveryEvent::Applied(position, effect.clone());
+                        self.push(namespace, Delivery { news, waiter: Some(answer) });
+                    }
+                }
+                _ => {}
+            }
             if let Some(namespace) = self.receiving_namespace(outputs, view, &effect) {
                 let event = DeliveryEvent::Applied(position, effect);
                 let at = self.push(&namespace, Delivery::of(event));
@@ -97,7 +117,9 @@ impl EffectBatch {
         match *namespaces {
             [] => self.answers.push((waiter, outcome)),
             [at] => {
-                let last = self.namespaces[at].last_mut().expect("the caller pushed a delivery");
+                // The callers of a sliced call have the deliveries behind its last slice.
+                let last = self.namespaces[at].iter_mut().rfind(|it| it.waiter.is_none());
+                let last = last.expect("the caller pushed a delivery");
                 last.waiter = Some((waiter, outcome));
             }
             _ => {
@@ -122,9 +144,12 @@ impl EffectBatch {
             Effect::Packet(packet, _) => return if_live(&packet.namespace),
             Effect::Ticket(ticket, _) => return if_live(&ticket.namespace),
             Effect::Notice { namespace, .. } => return if_live(namespace),
+            Effect::CallRuns { .. } | Effect::CallAdvanced | Effect::CallEnded { .. } => {
+                return None;
+            }
             // This node may not have the namespace yet.
             Effect::Reconnect(call) => {
-                outputs.recent_reconnects().add(call, tokio::time::Instant::now());
+                outputs.recent_reconnects().add(call, Instant::now());
                 return None;
             }
             Effect::NodeUp { owner } => {
@@ -191,7 +216,7 @@ impl EffectBatch {
     /// Hands over the whole batch. Waits while a queue is full.
     pub(crate) async fn deliver(self, outputs: &ApplyOutputs, view: &SharedState) {
         if self.is_declared_dead {
-            outputs.waiters.fail_all(FailureCause::DeclaredDead);
+            outputs.fail_waiters(FailureCause::DeclaredDead);
         }
         if self.peers_changed {
             outputs.publish_peers(&view.load());

@@ -1,6 +1,7 @@
 //! Applies committed entries to the replicated state, and hands their effects to this process.
 
 pub(super) mod apply_outputs;
+pub(super) mod call_waiters;
 pub(super) mod compaction;
 pub(super) mod delivery_batch;
 pub(super) mod effect_batch;

@@ -26,14 +26,14 @@ use crate::raft::network::wire::{decode_proposal, decode_with_markers};
 use crate::raft::storage::log::SyncWaiter;
 use crate::raft::storage::snapshot_files::{Snapshots, decode_state};
 use crate::state::open::{Applied, Change, Proposal};
-use crate::state::{LogPosition, Owner, State, Verdict};
+use crate::state::{LogPosition, MANY_SOCKETS, Owner, State, Verdict};
 
 /// How many entries are applied, at most, before their effects are handed over. Each batch
 /// reserves memory for this many entries.
 const MAX_BATCH: usize = 32;
 
 /// After the entry that completes this many changes, heartbeats get a turn. They share the thread.
-/// They also get one after each entry that may visit many sockets.
+/// A change counts with its weight, and with each socket that it visits.
 const CHANGES_WITHOUT_PAUSE: usize = 1024;
 
 /// How often an entry that takes long reports that it is still being applied.
@@ -121,7 +121,10 @@ impl StateMachine {
                 let last_seq =
                     |node| self.view.read_state(|state| Some(state.node(node)?.last_seq));
                 self.outputs.planted.renumber(&mut proposal, last_seq);
-                result = if self.view.read_state(|state| state.takes_long(&proposal.changes)) {
+                let visits = self.view.read_state(|state| state.visits(&proposal.changes));
+                let weight: usize = proposal.changes.iter().map(Change::weight).sum();
+                self.changes_in_a_row += visits + weight;
+                result = if visits >= MANY_SOCKETS {
                     Box::pin(self.apply_on_other_thread(index, proposal, batch)).await?
                 } else {
                     self.apply_here(index, proposal, batch)
@@ -139,7 +142,7 @@ impl StateMachine {
         batch: &mut EffectBatch,
     ) -> ProposalResult {
         let level = self.view.agreed_level().get();
-        let is_step = |change: &Change| change.is_cleanup_step(level);
+        let is_step = |change: &Change| change.is_step(level);
         let is_wide = proposal.changes.iter().any(|change| change.is_wide() && !is_step(change));
         if is_wide || proposal.changes.iter().any(is_step) {
             self.changes_in_a_row += CHANGES_WITHOUT_PAUSE;
@@ -147,13 +150,12 @@ impl StateMachine {
         let head = ProposalHead::of(index, &proposal, &self.outputs, &self.view);
         let apply = |state: &mut State| state.apply_logged(index, proposal, &mut self.changes);
         let verdict = if is_wide { self.view.change_copy(apply) } else { self.view.change(apply) };
-        self.changes_in_a_row += self.changes.len();
         head.add_results(&self.outputs, &self.view, verdict, &mut self.changes, batch)
     }
 
     /// This thread goes on with heartbeats and leases meanwhile. Later entries wait.
     async fn apply_on_other_thread(
-        &mut self,
+        &self,
         index: u64,
         proposal: Proposal,
         batch: &mut EffectBatch,
@@ -179,7 +181,6 @@ impl StateMachine {
             }
         };
         self.snapshots.drop_later(before);
-        self.changes_in_a_row += CHANGES_WITHOUT_PAUSE;
         Ok(result)
     }
 

@@ -79,6 +79,7 @@ impl Raft {
         if self.unless_quorum_lost(limit * MAX_EXTENSION, drained).await.flatten().is_none() {
             warn!("stopping with proposed changes whose outcome is unknown");
         }
+        self.shared.outputs.call_waiters.fail_all();
         if self.shared.member_state.leaves_for_good.is_cancelled() {
             if self.unless_quorum_lost(REMOVAL, self.leave_members()).await.is_none() {
                 warn!("could not leave the members of the cluster");

@@ -90,6 +90,10 @@ pub(crate) async fn answer_questions(io: Io, mut questions: mpsc::Receiver<Inbou
                 if let Some(payload) = socket_details::answer(adapter, &sockets) {
                     reply.send(payload);
                 }
+                // A node that is about to claim this socket waits for its end.
+                if let [socket] = sockets[..] {
+                    io.cluster().ends.bring_forward(socket);
+                }
             }
             (Question::ServerEvent(payload), Some(namespace)) => {
                 let namespace = NamespaceHandle(namespace);

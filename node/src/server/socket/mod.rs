@@ -331,7 +331,9 @@ impl Socket {
         let adapter = self.adapter();
         let Some(owner) = adapter.owner_of(claim) else { return };
         let previous = if owner == adapter.node_id() {
-            let Some(recipient) = adapter.local_recipient(&claim.socket) else { return };
+            let Some(recipient) = adapter.local_recipient(&claim.socket) else {
+                return adapter.cluster().ends.bring_forward(claim.socket);
+            };
             claim.skip(&adapter.empty_spans(&recipient));
             Self::of(&recipient).map(PreviousSocket::Here)
         } else if adapter.cluster().is_connected_to(owner) {

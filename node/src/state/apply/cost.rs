@@ -1,4 +1,4 @@
-//! Estimates whether a proposal takes long to apply.
+//! Estimates how many sockets a proposal visits.
 
 use crate::state::State;
 use crate::state::change::Change;
@@ -6,13 +6,13 @@ use crate::state::change::login::user_hash;
 use crate::state::lookup::select::MANY_SOCKETS;
 
 impl State {
-    /// Whether these changes may visit [`MANY_SOCKETS`]. A socket counts once for each room that it
+    /// Stops counting at [`MANY_SOCKETS`]. A socket counts once for each room that it
     /// joins or leaves. A bucket or a revocation counts like a socket. The result may differ
     /// between nodes, so it must not decide an outcome.
-    pub(crate) fn takes_long(&self, changes: &[Change]) -> bool {
+    pub(crate) fn visits(&self, changes: &[Change]) -> usize {
         // An earlier join may have filled the rooms that a later change selects.
         let (mut total, mut widest_join) = (0, 0);
-        changes.iter().any(|change| {
+        for change in changes {
             let visited =
                 |namespace, target| self.selection_cost(namespace, target).max(widest_join);
             total += match change {
@@ -25,11 +25,14 @@ impl State {
                 }
                 Change::DisconnectMatching { namespace, target, .. }
                 | Change::ReconnectMatching { namespace, target, .. } => visited(namespace, target),
-                Change::SessionMerge(merge) if change.is_wide() => {
+                Change::SessionMerge(merge) if !merge.target.is_by_id() => {
                     visited(&merge.namespace, &merge.target)
                 }
                 Change::Revoke(revoke) => {
                     self.sockets.of_user(user_hash(&revoke.user)).take(MANY_SOCKETS).count()
+                }
+                Change::NextSlice { .. } => {
+                    self.sliced_calls.first().map_or(0, |it| it.call.selection().1.rooms.len() / 4)
                 }
                 Change::WindowKeys(_) => self.sockets.len(),
                 Change::PlaceBucket(_) => 1,
@@ -39,7 +42,10 @@ impl State {
                 Change::RevocationsExpired { .. } => self.revocations.expiry_cost(),
                 _ => 0,
             };
-            total >= MANY_SOCKETS
-        })
+            if total >= MANY_SOCKETS {
+                break;
+            }
+        }
+        total
     }
 }

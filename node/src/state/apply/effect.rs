@@ -6,8 +6,10 @@ use smallvec::SmallVec;
 
 use crate::socketio::Payload;
 use crate::state::change::id::{SessionId, SocketId};
+use crate::state::change::log_position::LogPosition;
 use crate::state::change::login::UserHash;
 use crate::state::change::notice::AddressedNotice;
+use crate::state::change::outcome::Outcome;
 use crate::state::change::session_value::SessionValue;
 use crate::state::change::target::Target;
 use crate::state::change::ticket::Ticket;
@@ -100,6 +102,17 @@ pub(crate) enum Effect {
     },
     /// Every node must check its next new sockets against this call.
     Reconnect(Box<ReconnectCall>),
+    /// The proposer must wait for the end of the sliced call that began at this position.
+    CallRuns {
+        began: LogPosition,
+    },
+    /// A slice was applied, and was not the last of its call.
+    CallAdvanced,
+    CallEnded {
+        began: LogPosition,
+        namespace: Namespace,
+        outcome: Outcome,
+    },
     NodeUp {
         owner: Owner,
     },

@@ -106,10 +106,12 @@ impl State {
             | Change::SessionExpired { session, .. }
             | Change::SessionTouch { session, .. }
             | Change::SessionDestroy { session } => self.drop_ended_of_session(&session.to_bits()),
-            // The first three remove those that they concern themselves.
+            // The first four remove those that they concern themselves.
             Change::SessionMerge(_)
             | Change::Login(_)
             | Change::Revoke(_)
+            | Change::NextSlice { .. }
+            | Change::Sliced(_)
             | Change::RevocationsExpired { .. }
             | Change::ReconnectMatching { .. }
             | Change::NodeUp(_)

@@ -10,6 +10,7 @@ pub(super) mod ended;
 mod logins;
 mod placement;
 pub(super) mod session_changes;
+mod slices;
 pub(super) mod socket_changes;
 pub(super) mod socket_claims;
 mod unrecoverable;
@@ -143,25 +144,19 @@ impl State {
             Change::Leave { socket, rooms } => {
                 self.change_rooms(context, socket, rooms, RoomAction::Leave, effects)
             }
-            Change::JoinMatching { namespace, target, rooms } => self.change_rooms_matching(
-                context,
-                &namespace,
-                &target,
-                &rooms,
-                RoomAction::Join,
-                effects,
-            ),
-            Change::LeaveMatching { namespace, target, rooms } => self.change_rooms_matching(
-                context,
-                &namespace,
-                &target,
-                &rooms,
-                RoomAction::Leave,
-                effects,
-            ),
-            Change::DisconnectMatching { namespace, target, close } => {
-                self.disconnect_matching(context, &namespace, &target, close, effects)
+            Change::JoinMatching { namespace, target, rooms } => {
+                let ids = self.select(&namespace, &target);
+                self.change_rooms_of(context, ids, &target, &rooms, RoomAction::Join, effects)
             }
+            Change::LeaveMatching { namespace, target, rooms } => {
+                let ids = self.select(&namespace, &target);
+                self.change_rooms_of(context, ids, &target, &rooms, RoomAction::Leave, effects)
+            }
+            Change::DisconnectMatching { namespace, target, close } => {
+                self.disconnect_all(context, self.select(&namespace, &target), close, effects)
+            }
+            Change::Sliced(call) => self.begin_sliced_call(context, *call, effects),
+            Change::NextSlice { budget } => self.next_slice(context, budget, effects),
             Change::SessionPut { session, expected, salt, value } => {
                 self.session_put(context, (session, expected, salt), &value, effects)
             }
@@ -179,7 +174,7 @@ impl State {
             Change::SessionDestroy { session } => self.session_destroy(context, session, effects),
             Change::Packet(_) | Change::Notice(_) => {
                 if let Change::Packet(packet) = &change
-                    && !(packet.target.is_volatile() && self.feature_level >= FeatureLevel::EIGHTH)
+                    && (packet.target.is_replayed() || self.feature_level < FeatureLevel::EIGHTH)
                 {
                     self.keep_packet(context, packet);
                 }
@@ -204,6 +199,11 @@ impl State {
                 let outcome = self.once_keys.admit(&once, context.stamp_ms, self.feature_level);
                 if outcome != Outcome::Applied {
                     *refused = once.count.into();
+                }
+                if outcome == (Outcome::KnownKey { digest: once.digest })
+                    && let Some(began) = self.running_call_with(&once.key)
+                {
+                    effects.push(Effect::CallRuns { began });
                 }
                 outcome
             }

@@ -40,10 +40,24 @@ impl State {
         effects: &mut Effects,
     ) -> Outcome {
         let selected = self.select(&merge.namespace, &merge.target);
-        let sessions = selected.iter().filter_map(|id| Some(self.sockets.get(id)?.session));
+        self.merge_into(context, self.sessions_of_sockets(&selected), merge, effects)
+    }
+
+    pub(super) fn sessions_of_sockets(&self, ids: &[SocketBits]) -> Vec<SessionBits> {
+        let sessions = ids.iter().filter_map(|id| Some(self.sockets.get(id)?.session));
         let mut sessions: Vec<SessionBits> = sessions.collect();
         sessions.sort_unstable();
         sessions.dedup();
+        sessions
+    }
+
+    pub(super) fn merge_into(
+        &mut self,
+        context: ChangeContext,
+        sessions: Vec<SessionBits>,
+        merge: &SessionMerge,
+        effects: &mut Effects,
+    ) -> Outcome {
         let (mut outcome, hashes) = (Outcome::Applied, OnceCell::new());
         for id in sessions {
             self.drop_ended_of_session(&id);

@@ -107,12 +107,12 @@ impl State {
         self.apply_room_action(context, (socket, &id), Some(context.owner), rooms, action, effects)
     }
 
-    /// Lets all matching sockets join or leave rooms. A socket joins none of the rooms if it would
+    /// Lets sockets of `target` join or leave rooms. A socket joins none of the rooms if it would
     /// exceed [`MAX_ROOMS`](crate::state::MAX_ROOMS).
-    pub(in crate::state) fn change_rooms_matching(
+    pub(in crate::state) fn change_rooms_of(
         &mut self,
         context: ChangeContext,
-        namespace: &Namespace,
+        ids: Vec<SocketBits>,
         target: &Target,
         rooms: &Rooms,
         action: RoomAction,
@@ -120,7 +120,7 @@ impl State {
     ) -> Outcome {
         let is_given_by_call = action == RoomAction::Join && !target.is_by_id();
         let mut hashes = None::<Vec<_>>;
-        for id in self.select(namespace, target) {
+        for id in ids {
             let socket = SocketId::from_bits(id);
             let outcome = self.apply_room_action(
                 context,
@@ -178,18 +178,17 @@ impl State {
         self.sockets.get(id).is_some_and(|row| row.scope.owner == context.owner)
     }
 
-    /// Disconnects all matching sockets. Their clients cannot recover them. A detached socket ends
+    /// Disconnects these sockets. Their clients cannot recover them. A detached socket ends
     /// at once. The others end when their owner reports it, or when the owner dies. The window
     /// keeps the disconnect for a client that comes back without knowing of it.
-    pub(in crate::state) fn disconnect_matching(
+    pub(in crate::state) fn disconnect_all(
         &mut self,
         context: ChangeContext,
-        namespace: &Namespace,
-        target: &Target,
+        ids: Vec<SocketBits>,
         close: bool,
         effects: &mut Effects,
     ) -> Outcome {
-        for id in self.select(namespace, target) {
+        for id in ids {
             let Some(owner) = self.sockets.get(&id).map(|row| row.scope.owner) else { continue };
             let others = if close { self.recoverable_beside(&id) } else { Vec::new() };
             effects.extend(self.disconnect(context, &id, close));

@@ -74,6 +74,8 @@ change_kinds! {
     PresenceTold: "presence_told", FOURTH;
     ReleaseBuckets: "release_buckets", SIXTH;
     SharedSocketUp: "shared_socket_up", EIGHTH;
+    Sliced: "sliced", EIGHTH;
+    NextSlice: "next_slice", EIGHTH;
 }
 
 impl Change {
@@ -115,31 +117,35 @@ impl Change {
         }
     }
 
-    /// Whether this change removes a limited number of sockets or packets. That takes a few
+    /// Whether this change concerns a limited number of sockets or packets. That takes a few
     /// milliseconds, and several times as long on a copy of the state.
-    pub(crate) fn is_cleanup_step(&self, level: FeatureLevel) -> bool {
+    pub(crate) fn is_step(&self, level: FeatureLevel) -> bool {
         match self {
-            Self::DropEndedSockets { .. } => true,
+            Self::DropEndedSockets { .. } | Self::NextSlice { .. } => true,
             Self::WindowExpired { .. } => level >= FeatureLevel::FOURTH,
             _ => false,
         }
     }
 
-    /// Whether this change may visit all sockets of a node or namespace, or thousands of kept
-    /// packets. Its whole log entry is then applied to a copy of the state, so that readers do not
-    /// wait for it.
+    /// Whether this change may visit all sockets of a node, or thousands of kept packets, although
+    /// `State::visits` does not say so. Its whole log entry is then applied to a copy of the
+    /// state, so that readers do not wait for it.
     pub(crate) fn is_wide(&self) -> bool {
-        match self {
+        matches!(
+            self,
             Self::NodeUp(_)
-            | Self::NodeDown { .. }
-            | Self::JoinMatching { .. }
-            | Self::LeaveMatching { .. }
-            | Self::DisconnectMatching { .. }
-            | Self::ReconnectMatching { .. }
-            | Self::WindowExpired { .. }
-            | Self::WindowKeys(_) => true,
-            Self::SessionMerge(merge) => !merge.target.is_by_id(),
-            _ => false,
+                | Self::NodeDown { .. }
+                | Self::WindowExpired { .. }
+                | Self::WindowKeys(_)
+        )
+    }
+
+    /// About how long the change takes to apply, as a multiple of a join. A selection has further
+    /// costs: see `State::visits`.
+    pub(crate) fn weight(&self) -> usize {
+        match self {
+            Self::Login(_) | Self::SocketClaim(_) => 4,
+            _ => 1,
         }
     }
 }

@@ -63,6 +63,8 @@ impl FeatureLevel {
     /// Adds snapshots of format 11, and `SharedSocketUp`: recovery windows can share one limit.
     /// A packet in the log can be volatile (`Target::is_volatile`). Recovery does not keep it.
     /// Gateways reply to queries for the ends of sockets.
+    ///
+    /// Adds `Sliced` and `NextSlice`. Recovery does not keep a packet for the sockets of one worker.
     pub(crate) const EIGHTH: Self = Self(8);
 
     /// The highest level that this version supports.

@@ -221,22 +221,67 @@ pub(crate) enum Change {
     /// A [`SocketUp`](Self::SocketUp) in a namespace whose recovery window shares its `max_bytes`
     /// with those of other namespaces.
     SharedSocketUp(Box<SocketUp>),
+    /// Begins a call, and changes no socket yet. The receipt resolves after the last slice.
+    Sliced(Box<SlicedCall>),
+    /// The leader continues the oldest such call. To visit a socket takes 1 of the `budget`.
+    NextSlice {
+        budget: u32,
+    },
 }
 
 /// Longer lists of rooms are not repeated as the target, or the change could become too large.
 const MAX_REPEATED_BYTES: usize = 256 << 10;
 
 impl Change {
-    /// A [`LeaveMatching`](Self::LeaveMatching). Only members can leave a room, so a target without
-    /// rooms gets the rooms to leave. The nodes then need not visit the whole namespace.
-    pub(crate) fn leave_matching(namespace: Namespace, mut target: Target, rooms: Rooms) -> Self {
-        let bytes: usize = rooms.iter().map(|room| room.len()).sum();
-        if target.rooms.is_empty() && !target.is_by_id() && bytes <= MAX_REPEATED_BYTES {
-            // If there is nothing to leave, any room will do. An empty list would mean everybody.
-            target.rooms =
-                if rooms.is_empty() { [ByteString::new()].into() } else { rooms.clone() };
+    /// A [`LeaveMatching`](Self::LeaveMatching) with a narrowed target.
+    pub(crate) fn leave_matching(namespace: Namespace, target: Target, rooms: Rooms) -> Self {
+        Self::LeaveMatching { namespace, target: target.leaving(&rooms).into(), rooms }
+    }
+
+    /// The sockets of a change that can be applied in slices.
+    pub(crate) fn selection(&self) -> Option<(&Namespace, &Target)> {
+        match self {
+            Self::JoinMatching { namespace, target, .. }
+            | Self::LeaveMatching { namespace, target, .. }
+            | Self::DisconnectMatching { namespace, target, .. } => Some((namespace, target)),
+            Self::SessionMerge(merge) => Some((&merge.namespace, &merge.target)),
+            _ => None,
         }
-        Self::LeaveMatching { namespace, target: target.into(), rooms }
+    }
+
+    /// A change without a [`selection`](Self::selection) stays whole.
+    pub(crate) fn in_slices(self, key: Option<[u8; 16]>) -> Self {
+        match self.selection() {
+            Some(_) => Self::Sliced(Box::new(SlicedCall { change: self, key })),
+            None => self,
+        }
+    }
+}
+
+impl Target {
+    /// Only members can leave a room, so a target without rooms gets the rooms to leave. The nodes
+    /// then need not visit the whole namespace.
+    pub(crate) fn leaving(mut self, rooms: &[ByteString]) -> Self {
+        let bytes: usize = rooms.iter().map(|room| room.len()).sum();
+        if self.rooms.is_empty() && !self.is_by_id() && bytes <= MAX_REPEATED_BYTES {
+            // If there is nothing to leave, any room will do. An empty list would mean everybody.
+            self.rooms = if rooms.is_empty() { [ByteString::new()].into() } else { rooms.into() };
+        }
+        self
+    }
+}
+
+/// A join, leave, disconnect or session write for many sockets.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct SlicedCall {
+    pub(crate) change: Change,
+    /// The key of the call's [`Once`], by which a retry finds the call.
+    pub(crate) key: Option<[u8; 16]>,
+}
+
+impl SlicedCall {
+    pub(super) fn selection(&self) -> (&Namespace, &Target) {
+        self.change.selection().expect("`Change::in_slices` has checked this")
     }
 }
 

@@ -81,6 +81,11 @@ impl Target {
         self.except.last().is_some_and(|last| last == VOLATILE)
     }
 
+    /// Whether a client that recovers its socket can get a packet with this target.
+    pub(crate) fn is_replayed(&self) -> bool {
+        !self.is_volatile() && self.worker().is_none()
+    }
+
     /// Leaves out the members of these rooms. Ignores the reserved names that mark a target, such
     /// as [by id](Self::by_id), because clients may choose the names.
     pub(crate) fn exclude(&mut self, rooms: impl IntoIterator<Item = ByteString>) {

@@ -59,6 +59,22 @@ impl State {
         self.indexed_sockets(target).map_or(members, |indexed| indexed.take(members).count())
     }
 
+    /// A quick test that is true whenever [`visits_more_than`](Self::visits_more_than) is.
+    pub(crate) fn may_visit_more_than(
+        &self,
+        most: usize,
+        namespace: &str,
+        target: &Target,
+    ) -> bool {
+        self.members_len_of(namespace, target) > most
+            && self.selection_cost(namespace, target) >= most.min(MANY_SOCKETS)
+    }
+
+    pub(crate) fn visits_more_than(&self, most: usize, namespace: &str, target: &Target) -> bool {
+        self.indexed_sockets(target).is_none_or(|mut indexed| indexed.nth(most).is_some())
+            && self.merge_members(namespace, target, None, None).nth(most).is_some()
+    }
+
     /// The nodes that have members of a room. After a restart, a node without members can be in
     /// the list until its old rows are removed.
     pub fn nodes_of_room(&self, namespace: &str, room: &str) -> NodeIds {
@@ -133,7 +149,41 @@ impl State {
         after: Option<SocketBits>,
         wanted: usize,
     ) -> impl Iterator<Item = SocketBits> {
-        let (single, mut sets) = match self.indexed_members(namespace, target, wanted) {
+        self.merge_members(
+            namespace,
+            target,
+            after,
+            self.indexed_members(namespace, target, wanted),
+        )
+    }
+
+    /// All members of the target's rooms whose ids follow `after`, and whether each one matches.
+    /// Nodes may index different keys, so this uses no index, and is the same on every node.
+    pub(in crate::state) fn visit_after(
+        &self,
+        namespace: &str,
+        target: &Target,
+        after: Option<SocketBits>,
+    ) -> impl Iterator<Item = (SocketBits, bool)> {
+        let all_match =
+            target.except.is_empty() && target.filter.is_none() && self.ended.is_empty();
+        self.merge_members(namespace, target, after, None).map(move |id| {
+            (
+                id,
+                all_match || self.sockets.get(&id).is_some_and(|row| self.passes(&id, row, target)),
+            )
+        })
+    }
+
+    /// Reads the `indexed` sockets if there is such a list, and otherwise the rooms.
+    fn merge_members(
+        &self,
+        namespace: &str,
+        target: &Target,
+        after: Option<SocketBits>,
+        indexed: Option<Vec<SocketBits>>,
+    ) -> impl Iterator<Item = SocketBits> {
+        let (single, mut sets) = match indexed {
             Some(indexed) => (indexed, Vec::new()),
             None => {
                 let by_id = target.rooms.iter().filter_map(|room| self.own_room(namespace, room));

@@ -19,6 +19,7 @@ impl State {
             "departed_sockets": self.departures.waiting().count(),
             "ended_sockets": self.sockets.count(|owner| self.is_ended(owner)),
             "idempotency_keys": self.once_keys.iter().len(),
+            "running_calls": self.running_calls(),
             "revocations": self.revocations_len(),
             "revoked_logins": self.revoked_logins_len(),
             "presence_members": self.presence.roster.len(),

@@ -106,11 +106,11 @@ pub(super) fn encode_window(namespace: &str, window: &RecoveryWindow) -> [proto:
     [head, middle, tail]
 }
 
-fn encode_position(position: LogPosition) -> proto::Place {
+pub(super) fn encode_position(position: LogPosition) -> proto::Place {
     proto::Place { index: position.index, position: position.position }
 }
 
-fn decode_position(position: Option<proto::Place>) -> LogPosition {
+pub(super) fn decode_position(position: Option<proto::Place>) -> LogPosition {
     let position = position.unwrap_or_default();
     LogPosition { index: position.index, position: position.position }
 }
@@ -123,26 +123,29 @@ pub(super) fn encode_packet(packet: &KeptPacket) -> proto::KeptPacket {
         stamp_ms: packet.stamp_ms,
         rooms: texts(&target.rooms),
         except: texts(&target.except),
-        filter: target.filter.as_ref().map(|filter| {
-            let object: Map<_, _> = filter.pairs().iter().cloned().collect();
-            Value::Object(object).to_string()
-        }),
+        filter: target.filter.as_ref().map(encode_filter),
         json: payload.json.to_string(),
         attachments: payload.attachments.clone(),
         exact_filter: target.filter.as_ref().is_some_and(SessionFilter::is_exact),
     }
 }
 
+pub(super) fn encode_filter(filter: &SessionFilter) -> String {
+    let object: Map<_, _> = filter.pairs().iter().cloned().collect();
+    Value::Object(object).to_string()
+}
+
+pub(super) fn decode_filter(text: &str, is_exact: bool) -> Result<SessionFilter, DecodeError> {
+    let value = serde_json::from_str::<Value>(text).ok();
+    let filter = value.and_then(|value| SessionFilter::try_from(value).ok());
+    Ok(filter.ok_or(DecodeError::Invalid("a filter is not valid"))?.exact(is_exact))
+}
+
 fn decode_packet(packet: proto::KeptPacket) -> Result<KeptPacket, DecodeError> {
-    let filter = |text: String| {
-        let value = serde_json::from_str::<Value>(&text).ok();
-        let filter = value.and_then(|value| SessionFilter::try_from(value).ok());
-        filter.ok_or(DecodeError::Invalid("a packet's filter is not valid"))
-    };
     let target = Target {
         rooms: packet.rooms.into_iter().map(ByteString::from).collect(),
         except: packet.except.into_iter().map(ByteString::from).collect(),
-        filter: packet.filter.map(filter).transpose()?.map(|it| it.exact(packet.exact_filter)),
+        filter: packet.filter.map(|text| decode_filter(&text, packet.exact_filter)).transpose()?,
     };
     let payload = Payload { json: packet.json.into(), attachments: packet.attachments };
     // `KeptPacket::new` copies the texts. Otherwise the whole snapshot would stay in memory.

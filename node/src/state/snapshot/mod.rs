@@ -10,6 +10,7 @@ mod level_three;
 mod long_lists;
 mod presence;
 mod revocations;
+mod running_calls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -85,6 +86,7 @@ impl State {
         let tail = proto::Snapshot {
             window_keys: self.encode_window_keys(),
             shared_window_bytes: self.shared_windows.max_bytes,
+            running_calls: self.sliced_calls.iter().map(running_calls::encode).collect(),
             presence: presence::encode_presence(&self.presence),
             ..revocations::encode(&self.revocations, self.encode_level_three())
         };
@@ -136,6 +138,8 @@ impl State {
         for_each_row(&bytes, SESSIONS, |row| state.restore_session(Message::decode(row)?))?;
         let stored = snapshot.presence.unwrap_or_default();
         state.presence = presence::decode_presence(stored).map_err(DecodeError::Invalid)?;
+        let calls = snapshot.running_calls.into_iter().map(running_calls::decode);
+        state.sliced_calls = calls.collect::<Result<_, _>>()?;
         state.restore_window_keys(snapshot.window_keys);
         state.shared_windows.max_bytes = snapshot.shared_window_bytes;
         for_each_row(&bytes, WINDOWS, |window| state.restore_window(&window))?;

@@ -12,6 +12,7 @@ mod presence;
 mod recovery;
 mod rights;
 mod selection;
+mod slices;
 
 use bytestring::ByteString;
 use serde_json::json;
@@ -26,6 +27,12 @@ const EVICTED: Outcome = Outcome::Refused(ClaimRefusal::Evicted);
 struct Log {
     state: State,
     index: u64,
+}
+
+impl State {
+    fn takes_long(&self, changes: &[Change]) -> bool {
+        self.visits(changes) >= MANY_SOCKETS
+    }
 }
 
 fn socket(n: u8) -> SocketId {

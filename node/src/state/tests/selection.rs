@@ -3,7 +3,7 @@
 use super::*;
 
 /// 120 sockets of three nodes. Most are in `/`, and those of node 2 can recover.
-fn crowd() -> Log {
+pub(super) fn crowd() -> Log {
     let mut log = Log::at(FeatureLevel::FOURTH);
     log.state = log.state.with_session_keys(SessionKeys::new(["user", "team"]));
     for n in 0..120 {
@@ -24,7 +24,7 @@ fn filtered(names: &[&str], filter: serde_json::Value) -> Target {
     Target { filter: filter.try_into().ok(), ..to(names) }
 }
 
-fn targets() -> Vec<Target> {
+pub(super) fn targets() -> Vec<Target> {
     let (id, mut targets) = (socket(6), Vec::new());
     for names in [&[][..], &["half0"], &["ten4", "half1", id.as_str()], &[id.as_str()], &["none"]] {
         for filter in [json!(null), json!({"user": 6}), json!({"team": 3}), json!({"floor": 1})] {

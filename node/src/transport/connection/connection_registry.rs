@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::debug;
 
+use super::end_turns::EndTurns;
 use crate::adapter::{Outbox, OutboxSize};
 use crate::engineio::{Revision, ServerCause, Sid, TransportKind};
 use crate::limits::{Rate, RateUsage};
@@ -31,6 +32,7 @@ pub(crate) struct Connections {
     count: AtomicUsize,
     opened: AtomicUsize,
     reported_closes: Mutex<RateUsage>,
+    end_turns: EndTurns,
     pub(in crate::transport) phases: ShutdownPhases,
 }
 
@@ -49,6 +51,7 @@ impl Connections {
             count: AtomicUsize::new(0),
             opened: AtomicUsize::new(0),
             reported_closes: Mutex::default(),
+            end_turns: EndTurns::new(),
             phases,
         }
     }
@@ -174,6 +177,10 @@ impl RegistryGuard {
 
     pub(crate) fn phases(&self) -> ShutdownPhases {
         self.connections.phases.clone()
+    }
+
+    pub(super) fn end_turns(&self) -> &EndTurns {
+        &self.connections.end_turns
     }
 
     /// Counts a close for the log at level `info`. Returns false if there are too many.

@@ -61,6 +61,9 @@ impl ConnectionTask {
 
     /// The last step of every connection.
     pub(super) async fn end(mut self: Box<Self>, cause: CloseCause, mut mode: EndMode) {
+        if cause.has_client_left() {
+            self.registration.end_turns().take().await;
+        }
         if cause.has_client_left() && self.awaits_admission() {
             Box::pin(self.await_admission(cause)).await;
         }

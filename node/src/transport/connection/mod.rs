@@ -12,6 +12,7 @@
 
 pub(super) mod connection_registry;
 mod end_rules;
+mod end_turns;
 mod ending;
 mod planned_close;
 mod timers;
@@ -142,6 +143,9 @@ impl ConnectionTask {
     /// `self` and the future of `end` are boxed. A future stores its arguments twice, and reserves
     /// memory for its largest `await`, which each idle connection would pay for.
     pub(crate) async fn run(mut self: Box<Self>, read_ahead: Bytes) {
+        if self.registration.end_turns().has_queue() {
+            Box::pin(self.registration.end_turns().follow()).await;
+        }
         self.write();
         self.handle_bytes(&mut read_ahead.to_vec());
         // `read_ahead` is mostly empty, but it keeps the buffer of the HTTP connection alive.

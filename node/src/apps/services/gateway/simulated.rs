@@ -30,6 +30,17 @@ pub async fn start_backbone(
     Backbone::start_as(release, options, incoming, Encoder::default(), tasks, stop).await
 }
 
+/// For all nodes of this thread: calls for more sockets than `size` have slices, which visit at most
+/// as many. And this many ends of sockets are proposed at once.
+pub fn set_step_size(size: Option<usize>) {
+    crate::fairness::SIMULATED_STEP.set(size);
+}
+
+/// The first step of a drain.
+pub fn stop_pacing_ends(io: &Io) {
+    io.cluster().ends.stop_pacing();
+}
+
 /// What `flotilla status` says about the direct packets of this node.
 pub fn lag_warnings(io: &Io, node_name: &str) -> Vec<String> {
     io.cluster().lag_warnings(node_name)

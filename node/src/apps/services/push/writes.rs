@@ -17,6 +17,9 @@ use crate::state::{
     FeatureLevel, NO_AUDIENCE, Namespace, Once, Packet, ReconnectMode, Rooms, SessionEdit, Target,
 };
 
+/// A backend that gives up and retries without a key must not queue work without a limit.
+const MAX_RUNNING_CALLS: usize = 64;
+
 impl Push {
     pub(super) async fn write(
         &self,
@@ -64,6 +67,9 @@ impl Push {
             changes.extend(change.map_err(|error| {
                 if is_batch { error.within(format_args!("calls[{number}]")) } else { error }
             })?);
+        }
+        if !is_batch && let Some(change) = changes.pop() {
+            changes.push(self.in_slices_if_large(change, once.map(|(key, _)| key))?);
         }
         let raft = self.io.cluster().raft();
         let once = once.map(|(key, digest)| {
@@ -132,6 +138,27 @@ impl Push {
         }
         observed.into_iter().for_each(|finish| finish(EmitOutcome::Committed));
         Ok(answer)
+    }
+
+    fn in_slices_if_large(
+        &self,
+        change: Change,
+        key: Option<[u8; 16]>,
+    ) -> Result<Change, CallError> {
+        let cluster = self.io.cluster();
+        if !change.selection().is_some_and(|(name, target)| cluster.needs_slices(name, target)) {
+            return Ok(change);
+        }
+        let is_full = cluster.raft().read_state(|state| {
+            state.running_calls() >= MAX_RUNNING_CALLS
+                && !key.is_some_and(|key| state.has_once_key(&key))
+        });
+        if is_full {
+            let problem =
+                format!("{MAX_RUNNING_CALLS} calls for many sockets are running; try again");
+            return Err(CallError::new(ErrorCode::Overloaded, problem));
+        }
+        Ok(change.in_slices(key))
     }
 
     pub(super) async fn reset_presence(&self) -> Result<Answer, CallError> {

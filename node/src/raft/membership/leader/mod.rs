@@ -9,6 +9,7 @@ pub(super) mod known_levels;
 pub(super) mod leader_notes;
 pub(super) mod leader_state;
 pub(super) mod leases;
+mod next_slices;
 pub(super) mod raise_level;
 mod timekeeping;
 pub(super) mod voters;
@@ -33,6 +34,7 @@ use broken_links::Renewal;
 use drop_ended::drop_ended_sockets;
 use expiry::{expire_recovery_windows, expire_sessions};
 use leases::{LeaderKnowledge, LeaseDecision};
+use next_slices::continue_sliced_calls;
 use raise_level::raise_feature_level;
 use voters_task::maintain_membership;
 
@@ -124,6 +126,7 @@ pub(crate) async fn run_leader_tasks(shared: &RaftShared, stop: CancellationToke
         () = expire_sessions(shared) => {}
         () = expire_recovery_windows(shared) => {}
         () = drop_ended_sockets(shared) => {}
+        () = continue_sliced_calls(shared) => {}
         () = raise_feature_level(shared) => {}
         () = stop.cancelled() => {}
     }

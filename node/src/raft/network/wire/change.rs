@@ -105,6 +105,11 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
         Change::DropEndedSockets { max_dropped } => {
             Kind::DropEndedSockets(proto::DropEndedSockets { max_dropped: *max_dropped })
         }
+        Change::Sliced(call) => Kind::Sliced(Box::new(proto::Sliced {
+            change: Some(Box::new(change_to_wire(&call.change))),
+            key: call.key.map(|key| Bytes::copy_from_slice(&key)),
+        })),
+        &Change::NextSlice { budget } => Kind::NextSlice(proto::NextSlice { budget }),
         Change::Notice(notice) => Kind::Notice(notice_to_wire(notice)),
         Change::Once(Once { key, digest, count, max_keys }) => Kind::Once(proto::Once {
             key: Bytes::copy_from_slice(key),
@@ -274,6 +279,14 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
         Kind::DropEndedSockets(proto::DropEndedSockets { max_dropped }) => {
             Change::DropEndedSockets { max_dropped }
         }
+        Kind::Sliced(call) => {
+            let key = call.key.map(|key| key[..].try_into()).transpose();
+            let key = key.map_err(|_| WireError::Invalid("idempotency key"))?;
+            let change = change_from_wire(*call.change.ok_or(WireError::Missing("change"))?)?;
+            change.selection().ok_or(WireError::Invalid("sliced call"))?;
+            change.in_slices(key)
+        }
+        Kind::NextSlice(proto::NextSlice { budget }) => Change::NextSlice { budget },
         Kind::Notice(notice) => Change::Notice(Box::new(notice_from_wire(notice)?)),
         Kind::Once(proto::Once { key, digest, count, max_keys }) => {
             let key = key[..].try_into().map_err(|_| WireError::Invalid("idempotency key"))?;
@@ -660,6 +673,9 @@ pub(super) mod tests {
             Change::DepartedTold { end: u64::MAX },
             Change::RaiseFeatureLevel { level: FeatureLevel::LATEST },
             Change::DropEndedSockets { max_dropped: 1 },
+            Change::leave_matching("/".into(), Target::default(), ["deck".into()].into())
+                .in_slices(Some([7; 16])),
+            Change::NextSlice { budget: u32::MAX },
         ]
     }
 

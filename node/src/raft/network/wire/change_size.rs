@@ -40,6 +40,7 @@ fn variable_bytes(change: &Change) -> usize {
         | Change::DepartedTold { .. }
         | Change::RaiseFeatureLevel { .. }
         | Change::DropEndedSockets { .. }
+        | Change::NextSlice { .. }
         | Change::Once(_)
         | Change::RevocationsExpired { .. }
         | Change::PresenceTold { .. }
@@ -80,6 +81,7 @@ fn variable_bytes(change: &Change) -> usize {
         Change::Ticket(ticket) => ticket.to_wire().encoded_len(),
         // A varint of 16 bits takes up to three bytes.
         Change::ReleaseBuckets { buckets, .. } => field(3 * buckets.len()),
+        Change::Sliced(call) => max_change_wire_bytes(&call.change),
         Change::WindowKeys(keys) => texts(keys),
         Change::EmptySpans { spans, .. } => spans.len() * SPAN_BYTES,
         Change::Login(login) => {
@@ -162,6 +164,7 @@ mod tests {
             Change::Worker { step: WorkerStep::Up { application, .. }, .. } => *application = text,
             Change::Ticket(ticket) => ticket.namespace = text,
             Change::WindowKeys(keys) => *keys = vec![text; 64],
+            Change::Sliced(call) => fill(&mut call.change, text, to),
             Change::Login(login) => fill(&mut login.changes[0], text, to),
             Change::Revoke(revoke) => {
                 revoke.login.iter_mut().for_each(|login| login.claim = text.clone());
@@ -184,6 +187,7 @@ mod tests {
             | Change::DepartedTold { .. }
             | Change::RaiseFeatureLevel { .. }
             | Change::DropEndedSockets { .. }
+            | Change::NextSlice { .. }
             | Change::Once(_)
             | Change::Worker { .. }
             | Change::EmptySpans { .. }

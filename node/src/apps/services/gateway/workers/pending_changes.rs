@@ -1,7 +1,7 @@
 //! Tracks the changes that an agent has proposed, and holds the steps that must come after them.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -150,6 +150,8 @@ struct LastPacket {
 pub(super) struct PendingChanges {
     steps: VecDeque<Step>,
     last_packet: Option<LastPacket>,
+    /// Alive until the sliced call of the worker has ended, also after `give_up`.
+    sliced_call: Weak<()>,
     pub(super) order: ActionOrder,
 }
 
@@ -173,6 +175,18 @@ impl PendingChanges {
             self.last_packet =
                 packet_of.map(|name| LastPacket { namespace: name.clone(), acks: None });
         }
+    }
+
+    /// Notes an action that later changes could overtake, because it has slices.
+    pub(super) fn begin_sliced_call(&mut self, action: Agreed) -> Agreed {
+        // Without a quorum, the worker goes on while its earlier call still runs.
+        let running = self.sliced_call.upgrade().unwrap_or_default();
+        self.sliced_call = Arc::downgrade(&running);
+        action.inspect(move |_| drop(running))
+    }
+
+    pub(super) fn has_sliced_call(&self) -> bool {
+        self.sliced_call.strong_count() > 0
     }
 
     /// Whether an ack in this namespace can [wait for the last action](Self::hold_ack).
@@ -211,15 +225,17 @@ impl PendingChanges {
     /// be committed. Acks that wait in the log are sent only then.
     pub(super) fn give_up(&mut self) {
         self.last_packet = None;
+        let error = if self.has_sliced_call() { ErrorKind::Timeout } else { ErrorKind::NoQuorum };
         for step in &mut self.steps {
             if let PendingStep::Rooms(change) = &mut step.step {
                 change.is_delayed |= step.is_accepted;
             }
-            step.is_accepted = false;
+            let was_accepted = std::mem::take(&mut step.is_accepted);
             if matches!(step.step, PendingStep::Ack { .. }) {
                 (step.change, step.step) = (None, PendingStep::Action);
             } else if step.change.is_some() {
-                step.change = Some(Agreed::refused(ErrorKind::NoQuorum));
+                let error = if was_accepted { error } else { ErrorKind::NoQuorum };
+                step.change = Some(Agreed::refused(error));
             }
         }
     }

@@ -1,11 +1,12 @@
 //! Carries out the emits, joins, leaves and disconnects of a worker, for clients of any node.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bytes::Bytes;
 use bytestring::ByteString;
 use tokio::time::Instant;
+use tracing::warn;
 
 use super::WorkerAgent;
 use super::cores::action_order::Mark;
@@ -18,7 +19,7 @@ use crate::apps::services::gateway::protocol::{
 };
 use crate::compatibility::Behaviour;
 use crate::metrics::DROPS_VOLATILE;
-use crate::server::{Agreed, IntoRooms as _, Operator};
+use crate::server::{Agreed, IntoRooms as _, Operator, without_duplicates};
 use crate::state::{
     FeatureLevel, GUESTS_PREFIX, Namespace, SessionEdit, SessionFilter, SocketId, Target,
 };
@@ -200,12 +201,22 @@ impl WorkerAgent {
                 let mut change = RoomChange::new(ask, namespace, target);
                 change.selected = (target == ActionTarget::Selection)
                     .then(|| Box::new(operator.target().clone()));
-                let result = if joins {
+                if joins {
                     change.excess_room = self.unrecorded_room(target, &rooms);
-                    operator.sockets_join(rooms)
                 } else {
                     change.left = rooms[..].into();
-                    operator.sockets_leave(rooms)
+                }
+                let adapter = &change.namespace.adapter;
+                let large = change.selected.as_deref().cloned();
+                let large = large.map(|it| if joins { it } else { it.leaving(&rooms) });
+                let result = match large.filter(|it| needs_slices(adapter, it)) {
+                    Some(large) => {
+                        let rooms = without_duplicates(rooms.into_rooms());
+                        let call = adapter.change_rooms_in_slices(large, rooms, joins);
+                        self.pending.begin_sliced_call(call.into())
+                    }
+                    None if joins => operator.sockets_join(rooms),
+                    None => operator.sockets_leave(rooms),
                 };
                 self.track_rooms(result, change);
                 self.pending.order.mark(Mark::BeforeDirect);
@@ -216,7 +227,16 @@ impl WorkerAgent {
                     ActionTarget::Socket(number) => PendingStep::Disconnect(number, close),
                     ActionTarget::Selection => PendingStep::Action,
                 };
-                self.track_action(operator.disconnect_sockets(close), step, None);
+                let adapter = &namespace.adapter;
+                let is_large =
+                    target == ActionTarget::Selection && needs_slices(adapter, operator.target());
+                let result = if is_large {
+                    let call = adapter.disconnect_in_slices(operator.target().clone(), close);
+                    self.pending.begin_sliced_call(call.into())
+                } else {
+                    operator.disconnect_sockets(close)
+                };
+                self.track_action(result, step, None);
                 self.pending.order.mark(Mark::BeforeDirect);
             }
             // No frame sets the sessions of a selection.
@@ -252,7 +272,8 @@ impl WorkerAgent {
     /// The part of `target` that the worker serves. `None` if that is known to be empty.
     ///
     /// Usually the target names the worker, and each node checks its own sockets. Older nodes and
-    /// recovery windows do not know the worker of a socket, so they get a list of ids.
+    /// recovery windows do not know the worker of a socket. So they need a list of ids, unless the
+    /// packet is never replayed.
     fn own_target(&mut self, adapter: &Adapter, target: &Target) -> Option<Target> {
         let mut own = target.clone();
         if !self.must_list_sockets(adapter) {
@@ -263,6 +284,10 @@ impl WorkerAgent {
         if members.is_empty() {
             return None;
         }
+        // The clients of a kept adapter do not recover.
+        if members.len() > 1 && !self.hello.kept_adapter {
+            warn_of_listed_sockets(adapter);
+        }
         let mut listed = Target::by_id(members.iter().map(|id| id.as_str().into()).collect());
         listed.exclude(own.except);
         listed.filter = own.filter;
@@ -271,7 +296,12 @@ impl WorkerAgent {
 
     /// The list comes from this node's state. So the emit must wait for earlier joins and leaves.
     pub(super) fn must_list_sockets(&self, adapter: &Adapter) -> bool {
-        self.gateway.level() < FeatureLevel::SIXTH
+        let level = self.gateway.level();
+        if level >= FeatureLevel::EIGHTH && adapter.cluster().has(Behaviour::LocalEmitsNotReplayed)
+        {
+            return false;
+        }
+        level < FeatureLevel::SIXTH
             || adapter.recovery().is_some()
             || adapter.cluster().raft().read_state(|state| state.keeps_packets_of(adapter.name()))
     }
@@ -291,6 +321,23 @@ fn is_visible_before_commit(adapter: &Adapter, rooms: &[ByteString]) -> bool {
         && adapter.cluster().has(Behaviour::DirectJoinsAckAtOnce)
         && adapter.sends_rooms_to_all()
         && !rooms.iter().any(|room| room.starts_with(GUESTS_PREFIX))
+}
+
+fn needs_slices(adapter: &Adapter, target: &Target) -> bool {
+    adapter.cluster().needs_slices(adapter.name(), target)
+}
+
+fn warn_of_listed_sockets(adapter: &Adapter) {
+    static WARNING: Once = Once::new();
+    if adapter.recovery().is_some() && !adapter.cluster().has(Behaviour::LocalEmitsNotReplayed) {
+        WARNING.call_once(|| {
+            warn!(
+                namespace = ?adapter.name(),
+                "a worker's local emit (io.local, ignore_queue) stores the id of each recipient in \
+                 the recovery window, so other clients may fail to recover; set compatibility to 0.1.7"
+            );
+        });
+    }
 }
 
 fn with_flags(operator: Operator, flags: EmitFlags) -> Operator {

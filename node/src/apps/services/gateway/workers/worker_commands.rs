@@ -65,10 +65,11 @@ impl WorkerAgent {
         }
     }
 
-    /// Whether a frame would overtake pending changes, because it does not go through the log, or
-    /// because the agent selects its recipients.
+    /// Whether a frame would overtake pending changes, because it does not go through the log,
+    /// because the agent selects its recipients, or because a change has slices.
     fn must_wait(&self, frame: &WorkerFrame) -> bool {
         match &frame.command {
+            _ if self.awaits_sliced_call() => true,
             Some(WorkerCommand::Release | WorkerCommand::Reply(_, WorkerReply::Close { .. })) => {
                 !self.pending.is_empty()
             }
@@ -109,6 +110,13 @@ impl WorkerAgent {
                 .waits_as_direct(&self.gateway.use_namespace(&selection.namespace).adapter, *flags),
             _ => false,
         }
+    }
+
+    /// Without a quorum, later changes fail, and so overtake nothing. Acks must go on then.
+    fn awaits_sliced_call(&self) -> bool {
+        self.pending.has_sliced_call()
+            && (self.outage.waits_for_quorum()
+                || !self.gateway.io.cluster().raft().proposals().is_fenced())
     }
 
     fn waits_as_direct(&self, adapter: &Adapter, flags: EmitFlags) -> bool {

@@ -1,0 +1,117 @@
+//! The waiters of this node's sliced calls, from the beginning of a call until its last slice.
+
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tracing::warn;
+
+use crate::errors::ErrorKind;
+use crate::raft::base::receipt::Waiter;
+use crate::state::LogPosition;
+use crate::state::open::Outcome;
+
+#[derive(Debug, Default)]
+pub(crate) struct CallWaiters {
+    waiting: Mutex<Vec<CallWaiter>>,
+    /// Wakes the task that proposes the slices.
+    pub(crate) call_begun: Notify,
+}
+
+#[derive(Debug)]
+struct CallWaiter {
+    began: LogPosition,
+    waiter: Waiter,
+    /// The outcome of the waiter's own change. That of a retry is `KnownKey`.
+    outcome: Outcome,
+    last_progress: Instant,
+}
+
+impl CallWaiters {
+    pub(super) fn add(&self, began: LogPosition, waiter: Waiter, outcome: Outcome, now: Instant) {
+        self.lock().push(CallWaiter { began, waiter, outcome, last_progress: now });
+    }
+
+    /// A slice is progress for all calls, because they run one after the other.
+    pub(super) fn note_progress(&self, now: Instant) {
+        self.lock().iter_mut().for_each(|it| it.last_progress = now);
+    }
+
+    /// Takes the waiters of a call that has ended with `result`, each with its answer.
+    pub(super) fn take(&self, began: LogPosition, result: &Outcome) -> Vec<(Waiter, Outcome)> {
+        let answer = |it: CallWaiter| match it.outcome {
+            Outcome::Applied => (it.waiter, result.clone()),
+            own => (it.waiter, own),
+        };
+        self.lock().extract_if(.., |it| it.began == began).map(answer).collect()
+    }
+
+    /// Fails the waiters that have seen no progress for `timeout`, except persistent ones.
+    pub(crate) fn time_out(&self, timeout: Duration, now: Instant) {
+        self.fail(|it| !it.waiter.is_persistent && now >= it.last_progress + timeout);
+    }
+
+    /// This node may not see the ends of the calls.
+    pub(crate) fn fail_all(&self) {
+        self.fail(|_| true);
+    }
+
+    /// The error is always `Timeout`, because the cluster still finishes the call.
+    fn fail(&self, must_fail: impl FnMut(&mut CallWaiter) -> bool) {
+        // A waiter may run code of its caller at once, so the lock is released first.
+        let failed: Vec<_> = self.lock().extract_if(.., must_fail).collect();
+        if !failed.is_empty() {
+            let calls = failed.len();
+            warn!(calls, "stopped waiting for calls for many sockets; the cluster finishes them");
+        }
+        failed.into_iter().for_each(|it| it.waiter.resolve(Err(ErrorKind::Timeout)));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<CallWaiter>> {
+        self.waiting.lock().expect("nothing panics while it holds the waiters")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::base::receipt::Receipt;
+
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    const FIRST: LogPosition = LogPosition { index: 1, position: 0 };
+
+    #[test]
+    fn caller_gets_the_result_and_a_retry_learns_that_it_is_one() {
+        let waiters = CallWaiters::default();
+        let retry = Outcome::KnownKey { digest: 7 };
+        let second = LogPosition { index: 2, position: 0 };
+        for (began, outcome) in
+            [(FIRST, Outcome::Applied), (second, Outcome::Applied), (FIRST, retry.clone())]
+        {
+            waiters.add(began, Receipt::pending().0, outcome, Instant::now());
+        }
+        let answers = waiters.take(FIRST, &Outcome::SessionsFull).into_iter().map(|it| it.1);
+        assert_eq!(answers.collect::<Vec<_>>(), [Outcome::SessionsFull, retry]);
+    }
+
+    #[test]
+    fn call_times_out_only_without_progress_and_never_for_a_worker() {
+        let waiters = CallWaiters::default();
+        let start = Instant::now();
+        let receipts = [false, true].map(|is_persistent| {
+            let (mut waiter, receipt) = Receipt::pending();
+            waiter.is_persistent = is_persistent;
+            waiters.add(FIRST, waiter, Outcome::Applied, start);
+            receipt
+        });
+        let failed = || receipts.each_ref().map(Receipt::has_failed);
+        waiters.note_progress(start + TIMEOUT);
+        waiters.time_out(TIMEOUT, start + TIMEOUT);
+        assert_eq!(failed(), [false, false]);
+        waiters.time_out(TIMEOUT, start + 2 * TIMEOUT);
+        assert_eq!(failed(), [true, false]);
+        waiters.fail_all();
+        assert_eq!(failed(), [true, true]);
+    }
+}
