@@ -22,7 +22,8 @@ pub(super) const PROPOSE_RETRY: Duration = Duration::from_millis(200);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum EndUrgency {
     /// The end waits for no other ends. Other nodes may not know yet that this node has the socket,
-    /// and would claim it without asking.
+    /// and would claim it without asking. Or the client must not recover the socket, even if this
+    /// node crashes.
     Unpaced,
     Urgent,
     /// The change may wait a few milliseconds for others.
@@ -58,6 +59,10 @@ impl SocketEnds {
         self.is_paced.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn is_paced(&self) -> bool {
+        self.is_paced.load(Ordering::Relaxed)
+    }
+
     /// For a drain, which paces its clients itself, and must leave no end behind.
     pub(crate) fn stop_pacing(self: &Arc<Self>) {
         let mut paced = self.paced();
@@ -74,7 +79,7 @@ impl SocketEnds {
             unreachable!("no other change belongs to the end of a socket");
         };
         let mut paced = self.paced();
-        let may_wait = urgency != EndUrgency::Unpaced && self.is_paced.load(Ordering::Relaxed);
+        let may_wait = urgency != EndUrgency::Unpaced && self.is_paced();
         if !(may_wait && paced.is_busy(self.open.load(Ordering::Relaxed))) {
             self.enqueue_all(paced.take(socket));
             self.enqueue(end, urgency);

@@ -119,16 +119,8 @@ impl Program {
         self.run(async |config: FullConfig| -> Result<(), Failure> {
             let reread = config.reread.clone().expect("a program has read these settings");
             let mut signals = Signals::new()?.rereading(reread)?;
-            let register = |io: &Io| {
-                let registered = register(io).into_result();
-                // Only handlers in Rust can notice that their changes overtake the end of a socket.
-                if !io.has_application() {
-                    io.cluster().ends.start_pacing();
-                }
-                registered
-            };
             let node = tokio::select! {
-                started = Node::start_parts(true, config, register) => started?,
+                started = Node::start_parts(true, config, |io| register(io).into_result()) => started?,
                 () = signals.received() => return Ok(()),
             };
             Ok(node.run_until(signals).await?)

@@ -30,7 +30,7 @@ impl State {
         self.sliced_calls.len()
     }
 
-    pub(super) fn running_call_with(&self, key: &Key) -> Option<LogPosition> {
+    pub(crate) fn running_call_with(&self, key: &Key) -> Option<LogPosition> {
         let running = self.sliced_calls.iter().rfind(|it| it.call.key.as_ref() == Some(key))?;
         Some(running.began)
     }

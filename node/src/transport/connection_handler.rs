@@ -72,6 +72,12 @@ pub trait ConnectionHandler: Send + 'static {
     fn drop_counter(&self, _: NodeOnly) -> Option<Box<dyn FnMut(Message) + Send>> {
         None
     }
+
+    /// Whether other tasks may run before `handle_close`, if many clients leave together.
+    #[doc(hidden)]
+    fn paces_ends(&self, _: NodeOnly) -> bool {
+        false
+    }
     /// The handshake of the connection, if the handler keeps it. The log line about the close then
     /// has the client's address and the age of the connection.
     fn handshake(&self) -> Option<&Handshake> {

@@ -16,7 +16,7 @@ const READING_ORDERS: [(&str, &str); 3] = [
     ("raft", "config base network storage apply parcels proposals membership lifecycle open"),
     (
         "state",
-        "change nodes sockets sessions once_keys revocations buckets workers recovery presence lookup apply snapshot open",
+        "change nodes sockets sessions once_keys revocations buckets workers sliced_calls recovery presence lookup apply snapshot open",
     ),
 ];
 

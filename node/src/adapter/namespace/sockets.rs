@@ -409,6 +409,7 @@ impl Adapter {
         target: Target,
         mut rooms: Rooms,
         joins: bool,
+        key: [u8; 16],
     ) -> Receipt {
         let namespace = self.name.clone();
         let change = if !joins {
@@ -419,7 +420,7 @@ impl Adapter {
         } else {
             return Receipt::resolved(Ok(Outcome::RoomNameTooLong));
         };
-        self.propose(change.in_slices(None))
+        self.propose(change.in_slices(Some(key)))
     }
 
     /// Proposes the rights of a new token for a connected socket.
@@ -496,6 +497,7 @@ impl Adapter {
         let mut connecting = self.connecting();
         let is_proposed = connecting.remove(&(recipient.id, recipient.claim)).is_some();
         let step = end_step(recipient.phase(), is_proposed);
+        let is_ordinary = recipient.phase().has_connected() && recipient.is_recoverable();
         recipient.advance(Phase::Gone);
         let must_propose = match step {
             EndStep::Nothing => false,
@@ -506,7 +508,7 @@ impl Adapter {
             // With recovery, the cluster must know soon that the socket has ended or is
             // detached.
             let urgency = match self.recovery {
-                Some(_) if is_proposed => EndUrgency::Unpaced,
+                Some(_) if !is_ordinary => EndUrgency::Unpaced,
                 Some(_) => EndUrgency::Urgent,
                 None => EndUrgency::Deferrable,
             };
@@ -543,11 +545,16 @@ impl Adapter {
     }
 
     /// The same. Later changes can overtake this one, until the receipt resolves.
-    pub(crate) fn disconnect_in_slices(self: &Arc<Self>, target: Target, close: bool) -> Receipt {
+    pub(crate) fn disconnect_in_slices(
+        self: &Arc<Self>,
+        target: Target,
+        close: bool,
+        key: [u8; 16],
+    ) -> Receipt {
         let (waiter, receipt) = self.disconnect_waiter(&target, close);
         let namespace = self.name.clone();
         let change = Change::DisconnectMatching { namespace, target: target.into(), close };
-        self.cluster.raft.proposals().enqueue_with(change.in_slices(None), waiter);
+        self.cluster.raft.proposals().enqueue_with(change.in_slices(Some(key)), waiter);
         receipt
     }
 

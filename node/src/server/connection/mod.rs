@@ -301,6 +301,10 @@ impl ConnectionHandler for ConnectionSockets {
         Some(Box::new(move |message| dropped.count(message)))
     }
 
+    fn paces_ends(&self, _: NodeOnly) -> bool {
+        self.io.cluster().ends.is_paced()
+    }
+
     fn handshake(&self) -> Option<&Handshake> {
         Some(&self.shared.handshake)
     }

@@ -275,7 +275,7 @@ impl Target {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SlicedCall {
     pub(crate) change: Change,
-    /// The key of the call's [`Once`], by which a retry finds the call.
+    /// The key of the call's [`Once`], by which a retry finds the call. For a worker, its agent.
     pub(crate) key: Option<[u8; 16]>,
 }
 

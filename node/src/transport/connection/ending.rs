@@ -61,7 +61,7 @@ impl ConnectionTask {
 
     /// The last step of every connection.
     pub(super) async fn end(mut self: Box<Self>, cause: CloseCause, mut mode: EndMode) {
-        if cause.has_client_left() {
+        if cause.has_client_left() && self.handler.paces_ends(NodeOnly) {
             self.registration.end_turns().take().await;
         }
         if cause.has_client_left() && self.awaits_admission() {

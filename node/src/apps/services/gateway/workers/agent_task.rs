@@ -102,6 +102,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     agent.report_load(Duration::ZERO);
     agent.renew_lease();
     agent.check_channels();
+    agent.follow_call_of(replaced);
     if let Some(previous) = replaced {
         agent.report_survivor(previous);
     }
@@ -278,6 +279,7 @@ impl WorkerAgent {
     pub(super) fn handle_tick(&mut self) {
         self.has_node_ended();
         self.check_quorum();
+        self.follow_call_of(self.calling_agent);
         self.pending.order.handle_tick();
         self.retry_unlisting();
         self.check_channels();

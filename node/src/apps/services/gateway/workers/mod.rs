@@ -13,6 +13,7 @@ mod channels;
 mod cores;
 mod fetch;
 mod ignored_acks;
+mod large_calls;
 mod link_moves;
 mod listing;
 mod metered_stream;
@@ -44,6 +45,7 @@ use super::protocol::{
     AgentUpdate, ChannelId, FrameBatch, Hello, RouterSlot, SocketNumber, WorkerFrame,
 };
 use crate::adapter::Adapter;
+use crate::compatibility::Behaviour;
 use crate::raft::Persistence;
 use awaited_acks::AwaitedAcks;
 use cores::key_lease::KeyLease;
@@ -79,6 +81,8 @@ struct WorkerAgent {
     outgoing: Outgoing,
     /// The worker has given this link up, and has another one.
     is_replaced: bool,
+    /// The worker's previous agent, while a sliced call of that agent still runs.
+    calling_agent: Option<u64>,
     load: WorkerLoad,
     outage: Outage,
     /// When the worker was last told of a filter with the wrong type.
@@ -128,6 +132,7 @@ impl WorkerAgent {
             server_events: FuturesOrdered::new(),
             changed_direct_rooms: None,
             is_replaced: false,
+            calling_agent: None,
             load: WorkerLoad::default(),
             emits: FuturesUnordered::new(),
             incoming: VecDeque::new(),
@@ -192,7 +197,14 @@ impl WorkerAgent {
             AgentUpdate::Disconnected(number) => self.sockets.remove(number, &mut self.outgoing),
             AgentUpdate::Closed(_) => self.link.handle_closed(Instant::now),
             AgentUpdate::Room { socket, room, is_member } => {
-                self.sockets.handle_room(socket, &room, is_member, &mut self.outgoing)
+                let queued = self.outgoing.message().count;
+                self.sockets.handle_room(socket, &room, is_member, &mut self.outgoing);
+                // The reports of a sliced call precede the worker's later joins and leaves.
+                if self.outgoing.message().count > queued
+                    && self.gateway.io.cluster().has(Behaviour::LargeCallsHaveSlices)
+                {
+                    self.sockets.note_report(socket, &self.outgoing);
+                }
             }
             AgentUpdate::Rooms { socket, rooms } => {
                 self.sockets.reset_rooms(socket, |known| known.replace(rooms))

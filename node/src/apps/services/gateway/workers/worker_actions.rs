@@ -10,6 +10,7 @@ use tracing::warn;
 
 use super::WorkerAgent;
 use super::cores::action_order::Mark;
+use super::large_calls::call_key;
 use super::pending_changes::{ActionTarget, OpenAsk, PendingStep, RoomChange};
 use super::used_namespace::UsedNamespace;
 use super::warnings::{Refused, code};
@@ -212,7 +213,8 @@ impl WorkerAgent {
                 let result = match large.filter(|it| needs_slices(adapter, it)) {
                     Some(large) => {
                         let rooms = without_duplicates(rooms.into_rooms());
-                        let call = adapter.change_rooms_in_slices(large, rooms, joins);
+                        let call =
+                            adapter.change_rooms_in_slices(large, rooms, joins, call_key(self.id));
                         self.pending.begin_sliced_call(call.into())
                     }
                     None if joins => operator.sockets_join(rooms),
@@ -231,7 +233,11 @@ impl WorkerAgent {
                 let is_large =
                     target == ActionTarget::Selection && needs_slices(adapter, operator.target());
                 let result = if is_large {
-                    let call = adapter.disconnect_in_slices(operator.target().clone(), close);
+                    let call = adapter.disconnect_in_slices(
+                        operator.target().clone(),
+                        close,
+                        call_key(self.id),
+                    );
                     self.pending.begin_sliced_call(call.into())
                 } else {
                     operator.disconnect_sockets(close)

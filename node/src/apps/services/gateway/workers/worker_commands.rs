@@ -70,6 +70,10 @@ impl WorkerAgent {
     fn must_wait(&self, frame: &WorkerFrame) -> bool {
         match &frame.command {
             _ if self.awaits_sliced_call() => true,
+            Some(WorkerCommand::Socket(
+                _,
+                SocketAction::Rooms { .. } | SocketAction::Disconnect { .. },
+            )) => self.must_pace_message(),
             Some(WorkerCommand::Release | WorkerCommand::Reply(_, WorkerReply::Close { .. })) => {
                 !self.pending.is_empty()
             }
@@ -110,13 +114,6 @@ impl WorkerAgent {
                 .waits_as_direct(&self.gateway.use_namespace(&selection.namespace).adapter, *flags),
             _ => false,
         }
-    }
-
-    /// Without a quorum, later changes fail, and so overtake nothing. Acks must go on then.
-    fn awaits_sliced_call(&self) -> bool {
-        self.pending.has_sliced_call()
-            && (self.outage.waits_for_quorum()
-                || !self.gateway.io.cluster().raft().proposals().is_fenced())
     }
 
     fn waits_as_direct(&self, adapter: &Adapter, flags: EmitFlags) -> bool {

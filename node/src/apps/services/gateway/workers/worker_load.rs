@@ -20,7 +20,8 @@ impl WorkerAgent {
 
     /// Called with each tick. Updates what `flotilla status` shows of the worker.
     pub(super) fn report_load(&mut self, pong_delay: Duration) {
-        let has_changed = self.load.update(pong_delay);
+        // The agent reads no pongs during such a call.
+        let has_changed = !self.awaits_sliced_call() && self.load.update(pong_delay);
         let report = WorkerReport {
             name: shorten(&self.hello.name).to_owned(),
             package: self.hello.package.as_deref().map(|package| shorten(package).to_owned()),

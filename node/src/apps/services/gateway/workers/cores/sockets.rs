@@ -192,6 +192,13 @@ impl<N: AsRef<str>> Sockets<N> {
         }
     }
 
+    /// Notes that a queued frame about the rooms of a socket may cross a change of the worker.
+    pub(crate) fn note_report(&mut self, number: SocketNumber, outgoing: &Outgoing) {
+        if let Some(socket) = self.get_mut(number) {
+            socket.listed_at = outgoing.handled() + outgoing.unhandled() as u64;
+        }
+    }
+
     /// Repeats a change of the worker, because a frame that is under way may undo it.
     pub(crate) fn correct_list(
         &mut self,
