@@ -41,7 +41,7 @@ use crate::metrics;
 use crate::raft::Receipt;
 use crate::socketio::codec::Kind;
 use crate::socketio::{Payload, to_payload};
-use crate::state::{MAX_ROOMS, Rooms, Target};
+use crate::state::{MAX_ROOMS, NodeId, Rooms, Target};
 use conn::Conn;
 
 /// The longest data, as JSON text, that is kept while a client is away. Each node keeps a copy,
@@ -54,6 +54,9 @@ const DATA_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a recovery checks whether the old owner has detached the socket.
 const DETACH_POLL: Duration = Duration::from_millis(10);
+
+/// Longer than an election.
+const MAX_DETACH_WAIT: Duration = Duration::from_secs(5);
 
 impl Socket {
     /// Lets the adapter call this socket, and lets [`Socket::of`] find it.
@@ -344,10 +347,7 @@ impl Socket {
                 }
                 OwnerAnswer::Left => {
                     // Both are on their way into the log, and the claim must not overtake them.
-                    let deadline = Instant::now() + DATA_TIMEOUT;
-                    while adapter.owner_of(claim) == Some(owner) && Instant::now() < deadline {
-                        tokio::time::sleep(DETACH_POLL).await;
-                    }
+                    self.wait_for_detach(claim, owner).await;
                     None
                 }
                 OwnerAnswer::Silent => None,
@@ -357,6 +357,24 @@ impl Socket {
         };
         if let Some(previous) = previous {
             self.change_own(|own| own.previous = Some(previous));
+        }
+    }
+
+    /// While the log stands still, as in an election, the claim could not succeed either.
+    async fn wait_for_detach(&self, claim: &Claim, owner: NodeId) {
+        let adapter = self.adapter();
+        let began = Instant::now();
+        let mut deadline = began + DATA_TIMEOUT;
+        let mut last_index = 0;
+        let mut moved_at = began;
+        while adapter.owner_of(claim) == Some(owner) && Instant::now() < deadline {
+            let index = adapter.cluster().raft().applied_index();
+            if std::mem::replace(&mut last_index, index) != index {
+                moved_at = Instant::now();
+            } else if moved_at.elapsed() > DATA_TIMEOUT / 2 {
+                deadline = (Instant::now() + DATA_TIMEOUT).min(began + MAX_DETACH_WAIT);
+            }
+            tokio::time::sleep(DETACH_POLL).await;
         }
     }
 
