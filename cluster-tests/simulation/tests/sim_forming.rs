@@ -248,6 +248,35 @@ fn late_ends_and_unserved_users_of_0_1_6_are_found() {
 }
 
 #[test]
+fn calls_in_slices_and_mass_ends_survive_faults() {
+    let mut missing = vec![
+        "KillCaller during",
+        "KillLeader during",
+        "CutOffCaller during",
+        "CutOffLeader during",
+        "DrainCaller during",
+        "during Rooms",
+        "during MassEnd",
+        "during Disconnect",
+        "purge during a call",
+        "early return to the same node",
+        "early return to another node",
+    ];
+    for seed in seeds() {
+        let mut program = program();
+        program.env_remove("FLOTILLA_COMPATIBILITY");
+        let Served { coverage, violations, .. } = simulate_by(&mut program, "--slices", seed, &[]);
+        assert!(violations.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {violations:#?}");
+        missing.retain(|part| !coverage.keys().any(|situation| situation.contains(part)));
+        // The first seven seeds have each pair of an operation and a fault.
+        if seed >= 7 && missing.is_empty() && !is_long() {
+            return;
+        }
+    }
+    assert!(missing.is_empty() || seeds() != SEEDS, "{missing:?} never came up");
+}
+
+#[test]
 fn seed_repeats_its_run_with_workers() {
     let run = || simulate::<Served>("--workers", *seeds().start(), &[]);
     assert_eq!(run(), run());

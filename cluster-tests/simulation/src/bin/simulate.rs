@@ -10,7 +10,8 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use simulation::{
     Ailment, At, FaultKind, Forming, GatewayBug, Lag, ParcelBug, PlantedBug, Report, Run, Scenario,
-    UserFault, choose_compatibility, restart_all, serve_clients, serve_users, sicken, slow_down,
+    UserFault, choose_compatibility, restart_all, serve_clients, serve_subscribers, serve_users,
+    sicken, slow_down,
 };
 
 /// Simulates a cluster with faults, and prints the result as one line of JSON.
@@ -43,6 +44,9 @@ struct Arguments {
     /// Injects only this fault.
     #[arg(long, requires = "users")]
     user_fault: Option<UserFault>,
+    /// Simulates calls in slices and the end of all connections at once, through three faults.
+    #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "restarts", "workers", "sick", "lag", "users", "scenario", "bug"])]
+    slices: bool,
     /// The links, and what happens on them.
     #[arg(long, value_enum, default_value_t, conflicts_with_all = ["forming", "restarts", "workers"])]
     scenario: Scenario,
@@ -108,7 +112,11 @@ impl From<BugOfParcels> for ParcelBug {
 fn main() -> io::Result<()> {
     let arguments = Arguments::parse();
     let (seed, bug) = (arguments.seed, arguments.bug.map(PlantedBug::from));
-    choose_compatibility((!arguments.users).then_some(seed));
+    choose_compatibility((!arguments.users && !arguments.slices).then_some(seed));
+    if arguments.slices {
+        println!("{}", serde_json::to_string(&serve_subscribers(seed))?);
+        return Ok(());
+    }
     if arguments.users {
         println!("{}", serde_json::to_string(&serve_users(seed, arguments.user_fault))?);
         return Ok(());

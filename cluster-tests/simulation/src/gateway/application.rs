@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::journal::Journal;
 use super::user_list::Login;
 use super::visitor::{MISSING, SIDE};
-use super::{Setup, lock, now_ms};
+use super::{ClientKind, Setup, lock, now_ms};
 use crate::machine::has_newest_compatibility;
 
 /// Flags of an emit.
@@ -18,6 +18,21 @@ const OWN_SOCKETS: u64 = 4;
 const DIRECT: u64 = 16;
 
 const ACK_TIMEOUT_MS: u64 = 1000;
+
+/// The prefix of the rooms that [`Job::ChangeRooms`] joins.
+pub(super) const CALL_ROOM: &str = "call";
+
+/// The prefix of the events that reach a client only if they overtake a join or a leave.
+pub(super) const OVERTAKING: &str = "overtaking";
+
+/// What a worker does for all subscribers, at its next ticks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Job {
+    Emit,
+    ChangeRooms,
+    /// Once, and then `Emit`.
+    Disconnect,
+}
 
 /// What happens to the logins of a worker whose database is broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +54,8 @@ struct Socket {
     /// Its frame `connect`.
     connect: Value,
     phase: SocketPhase,
-    /// The number of a talker's next event. `socket.data` carries it to the next worker.
+    /// The number of a talker's next event, or of a subscriber's last roll call. `socket.data`
+    /// carries it to the next worker.
     next_event: u64,
     /// A later `connect` had the same id.
     is_replaced: bool,
@@ -65,6 +81,8 @@ pub(super) struct Application<'a> {
     journal: &'a Journal,
     sockets: BTreeMap<u64, Socket>,
     connections: BTreeSet<u64>,
+    /// The last ask of [`Job::ChangeRooms`].
+    job_ask: u64,
     pub(super) unsent: Vec<Value>,
 }
 
@@ -75,7 +93,16 @@ fn number(value: &Value) -> u64 {
 impl<'a> Application<'a> {
     pub(super) fn new(setup: &'a Setup, worker: usize, link: String) -> Self {
         let (sockets, connections, unsent) = Default::default();
-        Self { setup, worker, link, journal: &setup.journal, sockets, connections, unsent }
+        Self {
+            setup,
+            worker,
+            link,
+            journal: &setup.journal,
+            sockets,
+            connections,
+            job_ask: 0,
+            unsent,
+        }
     }
 
     pub(super) fn handle(&mut self, kind: &str, frame: &Value) {
@@ -92,7 +119,10 @@ impl<'a> Application<'a> {
             },
             "event" => match self.sockets.get(&subject).map(|socket| socket.phase) {
                 Some(SocketPhase::Open) if frame[2][0] == "say" => self.repeat(subject, frame),
-                Some(SocketPhase::Open) if frame[2][0] == "here" => self.greet(subject, &frame[4]),
+                Some(SocketPhase::Open) if frame[2][0] == "here" => {
+                    self.greet(subject, &frame[4], &[])
+                }
+                Some(SocketPhase::Open) if frame[2][0] == "store" => self.store(subject, frame),
                 Some(SocketPhase::Open) => self.act(subject, &frame[4]),
                 _ => self.reject(frame),
             },
@@ -133,7 +163,7 @@ impl<'a> Application<'a> {
 
     fn mark_offline(&self, socket: u64) {
         let Some(violation) = self.setup.user_list().remove(self.worker, socket) else { return };
-        if self.setup.has_users {
+        if self.setup.clients == ClientKind::Users {
             self.journal.violate(violation);
         } else if has_newest_compatibility() {
             self.journal.violate_if_calm(violation);
@@ -193,10 +223,48 @@ impl<'a> Application<'a> {
     }
 
     /// Answers a user. The emit gives it the offset that a recovery needs.
-    fn greet(&mut self, socket: u64, ack: &Value) {
+    fn greet(&mut self, socket: u64, ack: &Value, arguments: &[u64]) {
         let [id, namespace] = [3, 4].map(|at| &self.sockets[&socket].connect[at]);
         self.unsent.push(json!(["emit", namespace, [id], [], ["news"], 0, 0, 0, 0]));
-        self.unsent.push(json!(["ack", socket, [], 0, ack]));
+        self.unsent.push(json!(["ack", socket, arguments, 0, ack]));
+    }
+
+    /// Stores a subscriber's number in `socket.data`. The ack has the previous number.
+    fn store(&mut self, socket: u64, event: &Value) {
+        let known = self.sockets.get_mut(&socket).expect("the caller has found it");
+        let previous = std::mem::replace(&mut known.next_event, number(&event[2][1]));
+        self.unsent.push(json!(["data", socket, {"next": known.next_event}]));
+        self.greet(socket, &event[4], &[previous]);
+    }
+
+    pub(super) fn run_job(&mut self) {
+        let emit = |rooms: &[&str], except: &[&str], name: String| {
+            json!(["emit", SIDE, rooms, except, [name], 0, 0, 0, 0])
+        };
+        let job = &mut lock(&self.setup.jobs)[self.worker];
+        match job {
+            Some(Job::Emit) => self.unsent.push(emit(&[], &[], format!("tick {}", now_ms()))),
+            Some(Job::Disconnect) => {
+                *job = Some(Job::Emit);
+                let closes = random::number().is_multiple_of(2);
+                self.unsent.push(json!(["sockets_disconnect", SIDE, ["all"], [], closes]));
+            }
+            Some(Job::ChangeRooms) if !self.journal.is_open(self.job_ask) => {
+                let ask = self.ask("sockets_leave");
+                self.job_ask = ask;
+                // The sockets stay in one room, so that a join that has stopped halfway shows.
+                let [kept, left] = ["kept", "left"].map(|it| format!("{CALL_ROOM} {ask} {it}"));
+                let target = if ask.is_multiple_of(2) { json!(["all"]) } else { json!([]) };
+                self.unsent.extend([
+                    json!(["sockets_join", SIDE, target, [], [kept, left]]),
+                    emit(&[&left], &[], format!("joined {ask}")),
+                    emit(&[], &[&left], format!("{OVERTAKING} join {ask}")),
+                    json!(["sockets_leave", SIDE, target, [], [left], ask]),
+                    emit(&[&left], &[], format!("{OVERTAKING} leave {ask}")),
+                ]);
+            }
+            _ => {}
+        }
     }
 
     /// Answers a talker with an emit to all talkers and an ack.

@@ -48,6 +48,7 @@ struct Entries {
     leftovers: BTreeMap<String, Vec<(&'static str, usize)>>,
     sent: BTreeMap<String, usize>,
     received: BTreeMap<String, usize>,
+    coverage: BTreeMap<String, usize>,
     violations: Vec<String>,
 }
 
@@ -82,6 +83,10 @@ impl Journal {
         if self.lock().stage == Stage::Calm {
             self.violate(violation);
         }
+    }
+
+    pub(super) fn cover(&self, situation: String) {
+        *self.lock().coverage.entry(situation).or_default() += 1;
     }
 
     pub(super) fn has_violations(&self) -> bool {
@@ -148,7 +153,7 @@ impl Journal {
     }
 
     pub(super) fn result(&self) -> Served {
-        let Entries { connections, sent, received, violations, .. } = &*self.lock();
+        let Entries { connections, sent, received, coverage, violations, .. } = &*self.lock();
         let links = connections.iter().flat_map(|one| &one.heard).map(|(_, link)| link);
         Served {
             outages_ms: Vec::new(),
@@ -156,6 +161,7 @@ impl Journal {
             links: BTreeSet::from_iter(links).len(),
             sent: sent.clone(),
             received: received.clone(),
+            coverage: coverage.clone(),
             violations: violations.iter().take(10).cloned().collect(),
         }
     }
@@ -184,8 +190,12 @@ impl Journal {
         *last_ask
     }
 
+    pub(super) fn is_open(&self, ask: u64) -> bool {
+        self.lock().open_asks.contains_key(&ask)
+    }
+
     pub(super) fn answer_ask(&self, ask: u64) {
-        if !self.lock().open_asks.contains_key(&ask) {
+        if !self.is_open(ask) {
             self.violate(format!("ask {ask} got an answer after its end"));
         }
     }

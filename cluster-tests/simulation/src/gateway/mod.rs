@@ -6,11 +6,13 @@
 //! 3. All clients leave. Each ask must end, and nothing may remain of the sockets.
 //!
 //! The seed chooses the machines, the times, the [`Setup`], and the frames of the workers.
-//! [`user_faults`] runs the same nodes and workers with other clients and faults.
+//! [`user_faults`] and [`slices`] run the same nodes and workers with other clients and faults.
 
 mod application;
 mod journal;
 mod process;
+mod slices;
+mod subscribers;
 mod talker;
 mod user_faults;
 mod user_list;
@@ -34,8 +36,10 @@ use turmoil::Sim;
 
 use super::faults::simulated_network;
 use super::machine::{Machine, name};
-use application::LoginFault;
+use application::{Job, LoginFault};
 use journal::{Journal, Stage};
+pub use slices::serve_subscribers;
+use subscribers::Subscribers;
 pub use user_faults::{UserFault, serve_users};
 use user_list::UserList;
 use users::Users;
@@ -59,15 +63,24 @@ pub struct Served {
     pub sent: BTreeMap<String, usize>,
     /// The frames for the workers, by kind.
     pub received: BTreeMap<String, usize>,
+    /// How often each situation came up in a run with slices.
+    pub coverage: BTreeMap<String, usize>,
     pub violations: Vec<String>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum ClientKind {
+    #[default]
+    TalkersAndVisitors,
+    Users,
+    Subscribers,
 }
 
 /// What all hosts of a run share.
 #[derive(Default)]
 struct Setup {
     has_bug: bool,
-    /// Users take the place of talkers and visitors.
-    has_users: bool,
+    clients: ClientKind,
     has_placement: bool,
     has_leases: bool,
     is_seamless: bool,
@@ -85,11 +98,17 @@ struct Setup {
     login_faults: Mutex<[Option<LoginFault>; WORKERS.len()]>,
     users: Mutex<Users>,
     user_list: Mutex<UserList>,
+    subscribers: Mutex<Subscribers>,
+    jobs: Mutex<[Option<Job>; WORKERS.len()]>,
 }
 
 impl Setup {
     fn users(&self) -> MutexGuard<'_, Users> {
         lock(&self.users)
+    }
+
+    fn subscribers(&self) -> MutexGuard<'_, Subscribers> {
+        lock(&self.subscribers)
     }
 
     fn user_list(&self) -> MutexGuard<'_, UserList> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flotilla::adapter::RecoveryConfig;
 use flotilla::apps::gateway::Placement;
-use flotilla::apps::gateway::simulated::SimulatedGateway;
+use flotilla::apps::gateway::simulated::{SimulatedGateway, stop_pacing_ends};
 use flotilla::net::BoxedIo;
 use flotilla::server::Io;
 use flotilla::transport::Accept as _;
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use turmoil::net::TcpListener;
 
-use super::{Setup, WORKER_PORT, talker, users, visitor};
+use super::{ClientKind, Setup, WORKER_PORT, subscribers, talker, users, visitor};
 use crate::connection::{Connection, server};
 use crate::machine::{Machine, compatibility, name};
 
@@ -24,8 +24,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(setup: Arc<Setup>, machine: Arc<Machine>) -> turmoil::Result {
     let backbone = machine.start(&TaskTracker::new()).await?;
+    let has_visitors = setup.clients == ClientKind::TalkersAndVisitors;
     let recovery = RecoveryConfig {
-        max_age: Duration::from_secs(if setup.has_users { 60 } else { 2 }),
+        max_age: Duration::from_secs(if has_visitors { 2 } else { 60 }),
         max_bytes: 1 << 20,
         skip_middlewares: setup.skips_middlewares,
     };
@@ -36,15 +37,20 @@ pub(super) async fn run(setup: Arc<Setup>, machine: Arc<Machine>) -> turmoil::Re
     let leave = setup.clients_leave.child_token();
     let places = [Some(machine.number * 2), Some(machine.number * 2 + 1), None];
     let clients = async {
-        if setup.has_users {
-            users::run(&setup, &io, machine.number, &leave).await;
-        } else {
-            join_all(places.map(|place| run_clients(&setup, &io, place, &leave))).await;
+        match setup.clients {
+            ClientKind::Users => users::run(&setup, &io, machine.number, &leave).await,
+            ClientKind::Subscribers => {
+                subscribers::run(&setup, &io, &backbone.raft, machine.number, &leave).await;
+            }
+            ClientKind::TalkersAndVisitors => {
+                join_all(places.map(|place| run_clients(&setup, &io, place, &leave))).await;
+            }
         }
     };
     let stop = async {
         setup.node_stops[machine.number].notified().await;
         backbone.raft.announce_drain().await;
+        stop_pacing_ends(&io);
         gateway.move_workers();
         sleep(PAUSE).await;
         leave.cancel();

@@ -10,7 +10,7 @@ use super::application::LoginFault;
 use super::journal::Stage;
 use super::user_list::RECOVERY_WAIT_MS;
 use super::users::{GUESTS, User};
-use super::{MACHINES, Served, Setup, Trial, WORKERS, lock, simulate};
+use super::{ClientKind, MACHINES, Served, Setup, Trial, WORKERS, lock, simulate};
 use crate::machine::name;
 
 /// The kinds of faults in a run with users.
@@ -33,7 +33,7 @@ pub fn serve_users(seed: u64, only: Option<UserFault>) -> Served {
     let _seeded = random::seed_thread(seed);
     let mut draw = Sequence::new(seed);
     let setup = Arc::new(Setup {
-        has_users: true,
+        clients: ClientKind::Users,
         has_placement: seed.is_multiple_of(5),
         has_leases: draw.below(2) == 0,
         is_seamless: seed.is_multiple_of(2),
@@ -99,7 +99,7 @@ impl Trial<'_> {
         })
     }
 
-    fn await_workers(&mut self) -> Result<(), String> {
+    pub(super) fn await_workers(&mut self) -> Result<(), String> {
         let journal = &self.setup.journal;
         self.wait_until("all workers", || journal.workers() == WORKERS.len())
     }
@@ -125,11 +125,15 @@ impl Trial<'_> {
         }
     }
 
-    fn kill_node(&mut self, machine: usize) -> Result<(), String> {
-        let lease_ms = ClusterConfig::default().lease.as_millis() as u64;
+    pub(super) fn crash_node(&mut self, machine: usize) {
         self.sim.crash(name(machine));
         self.machines[machine].disk().crash();
         *lock(&self.machines[machine].raft) = Default::default();
+    }
+
+    fn kill_node(&mut self, machine: usize) -> Result<(), String> {
+        let lease_ms = ClusterConfig::default().lease.as_millis() as u64;
+        self.crash_node(machine);
         self.cut_connections(|user| user.machine == Some(machine), lease_ms + 1000);
         self.wait_for_outage()?;
         self.sim.bounce(name(machine));
@@ -147,7 +151,7 @@ impl Trial<'_> {
         self.wait(1000)
     }
 
-    fn wait_for_outage(&mut self) -> Result<(), String> {
+    pub(super) fn wait_for_outage(&mut self) -> Result<(), String> {
         // After a short outage, the process is back before its users.
         let longest_ms = if self.draw.below(3) == 0 { 500 } else { 5000 };
         let outage_ms = 100 + self.draw.below(longest_ms);

@@ -217,6 +217,9 @@ impl Link<'_> {
             return Err("the lease has ended".into());
         }
         self.application.finish_middleware();
+        if self.phase == LinkPhase::Serving {
+            self.application.run_job();
+        }
         if self.phase == LinkPhase::Drained {
             self.phase = LinkPhase::Releasing;
             self.application.unsent.push(json!(["release"]));
