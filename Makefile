@@ -526,6 +526,13 @@ soak: build $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## An h
 bench-scale: build $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Memory, and the cost of each call, with 100,000 and a million sockets. SCALE_ARGS="--sizes 10000,100000 --setups plain"
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/scale/benchmark.mjs $(SCALE_ARGS)
 
+.PHONY: bench-changes bench-ends
+bench-changes: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice of a change for a million sockets. CHANGES_ARGS="--sockets 100000"
+	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/scale/changes-benchmark.mjs $(CHANGES_ARGS)
+
+bench-ends: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice when 30,000 connections end at once. ENDS_ARGS="--clients 3000"
+	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/storms/ends-benchmark.mjs $(ENDS_ARGS)
+
 .PHONY: bench-presence
 bench-presence: build $(JS_INSTALLED) ## What presence adds to connects and joins, and what 100,000 members cost the leader.
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/presence/benchmark.mjs $(PRESENCE_ARGS)

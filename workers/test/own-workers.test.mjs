@@ -4,6 +4,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { next, open } from "./lib/clients.mjs";
 import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
+import { rawClient } from "./lib/raw-client.mjs";
+import { again } from "./lib/until.mjs";
 
 async function start(t, compatibility) {
   const cluster = await startCluster(t, 3, { compatibility });
@@ -14,7 +16,7 @@ async function start(t, compatibility) {
     const pid = await next(open(t, cluster.nodes[at].url), "welcome");
     return workers.findIndex((worker) => worker.pid === pid);
   }
-  return { nodes: cluster.nodes, greet };
+  return { cluster, nodes: cluster.nodes, workers, greet };
 }
 
 test("clients get the worker of their node while the workers stay even", async (t) => {
@@ -51,6 +53,34 @@ test("a wave within the margin keeps the workers of its nodes, and a larger one 
   const counts = [9, 9, 9];
   for (const worker of await Promise.all(Array.from({ length: 60 }, () => greet(0)))) counts[worker]++;
   assert.ok(Math.max(...counts) <= 1.1 * Math.min(...counts) + 8 + 3, `${counts}`);
+});
+
+test("with 0.1.7, a wave of 63 clients keeps the workers of its nodes", async (t) => {
+  const BURST_MS = 500;
+  const places = Array.from({ length: 63 }, (_, turn) => Math.floor(turn / 21));
+  const chosen = await again("a wave that counts as one burst", async () => {
+    const { cluster, nodes, workers, greet } = await start(t, "0.1.7");
+    // A worker gets only a few clients until it has accepted one.
+    for (const at of nodes.keys()) await greet(at);
+    const waves = [];
+    for (const node of nodes) waves.push(await Promise.all(Array.from({ length: 21 }, () => rawClient(t, node.url))));
+    const pids = [];
+    let wasSlow = false;
+    // In the worst order, a node has all its clients before the next node has any.
+    for (const clients of waves) {
+      const began = performance.now();
+      for (const client of clients) client.send("connect", "/", {});
+      for (const client of clients) {
+        const findWelcome = () => client.all("event", "/").find(({ data }) => data[0] === "welcome");
+        pids.push((await client.until("the welcome", findWelcome)).data[1]);
+      }
+      wasSlow ||= performance.now() - began >= BURST_MS;
+    }
+    await cluster.stop();
+    const indexes = pids.map((pid) => workers.findIndex((worker) => worker.pid === pid));
+    return (!wasSlow || indexes.join() === places.join()) && indexes;
+  });
+  assert.deepEqual(chosen, places);
 });
 
 test("with 0.1.5, each node spreads its clients over all workers", async (t) => {

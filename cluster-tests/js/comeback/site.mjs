@@ -1,11 +1,14 @@
 // The deployment of a round. It writes each of its faults into the history.
 
+import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as delay } from "node:timers/promises";
 import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
 import { NEWEST_RELEASE, programOf, unpackRelease } from "../../../workers/test/lib/releases.mjs";
+import { threadsNamed } from "../../../workers/test/lib/usage.mjs";
 import { Deployment } from "../lib/deployment.mjs";
+import { HAS_MANY_CORES } from "../lib/machine.mjs";
 import { workerEnvironment } from "../lib/manual-configs.mjs";
 import { KEY } from "../push/push.mjs";
 import { MAX_AGE, hasWorkers, settingsOf } from "./setups.mjs";
@@ -64,9 +67,18 @@ export class Site extends Deployment {
     // Workers must cope with nodes that are still starting.
     await Promise.all([this.startNodes(), hasWorkers(setup) && this.#startWorkers()]);
     await this.untilWhole();
+    if (HAS_MANY_CORES) this.#checkThreads();
     if (setup.balancer) await this.startBalancer(setup.balancer);
     for (const url of setup.balancer ? [this.balancers.haproxy] : this.nodes.map(({ url }) => url)) {
       this.entrances.push((await this.network.addRoute("users", url, new URL(url).host)).proxy);
+    }
+  }
+
+  /** A node keeps one of its 64 cores for consensus. */
+  #checkThreads() {
+    for (const { id, process } of this.nodes) {
+      const count = threadsNamed(process, "clients").length;
+      assert.ok(count >= 63, `${id} has ${count} threads for clients; MANY_CORES needs a cgroup without a CPU quota`);
     }
   }
 

@@ -1,4 +1,4 @@
-// Gives a process a slow or full disk, a wrong wall clock, and its own routes to other nodes, through LD_PRELOAD.
+// Gives a process a slow or full disk, a wrong wall clock, more cores, and its own routes to other nodes, through LD_PRELOAD.
 // machine.mjs sets the values.
 
 #define _GNU_SOURCE
@@ -6,6 +6,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <netinet/in.h>
+#include <sched.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -48,6 +49,15 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     if (result == 0 && clock == CLOCK_REALTIME) time->tv_sec += (time_t)faults->clock_offset_seconds;
     return result;
 }
+
+#ifdef CORES
+// A node chooses the numbers of its threads and shards by this result.
+int sched_getaffinity(pid_t pid, size_t size, cpu_set_t *set) {
+    CPU_ZERO_S(size, set);
+    for (int core = 0; core < CORES; core++) CPU_SET_S(core, size, set);
+    return 0;
+}
+#endif
 
 // Sleeps in steps, so that an open sync ends together with the fault.
 static int sync_late(long call, int file) {

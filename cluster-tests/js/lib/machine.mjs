@@ -20,6 +20,9 @@ function endOfRecords(content) {
   return end;
 }
 
+/** With `MANY_CORES=1`, each machine seems to have 64 cores. */
+export const HAS_MANY_CORES = process.env.MANY_CORES === "1";
+
 /** Compiles machine.c, and returns the path of the library. @param {string} directory */
 export function buildShim(directory) {
   const library = join(directory, "machine.so");
@@ -27,6 +30,7 @@ export function buildShim(directory) {
     "-shared",
     "-fPIC",
     "-Wall",
+    ...(HAS_MANY_CORES ? ["-DCORES=64"] : []),
     "-o",
     library,
     fileURLToPath(new URL("machine.c", import.meta.url)),

@@ -119,6 +119,13 @@ export function wideCalls(site) {
     "sockets, first page with count": async () => assert.ok((await push("sockets", { to: EVERYONE })).users >= size),
     "explain a filter without an index": () => site.admin("/explain", { to: JSON.stringify({ ...EVERYONE, session: UNINDEXED }) }),
     "join by a filter without an index": () => push("join", { to: { ...EVERYONE, session: UNINDEXED }, rooms: ["team"] }),
+    ...changesForAll(site),
+  };
+}
+
+/** Each runs once, in this order. @param {Site} site @returns {Calls} */
+export function changesForAll({ push }) {
+  return {
     "join for everybody": () => push("join", { to: EVERYONE, rooms: ["all"] }),
     "leave for everybody": () => push("leave", { to: EVERYONE, rooms: ["all"] }),
     "set_session for everybody": () => push("set_session", { to: EVERYONE, set: { theme: "dark" } }),

@@ -7,11 +7,12 @@ import { serve } from "../../../workers/test/lib/servers.mjs";
 import { areIdle, forgetPeak, megabytes, restingMegabytes, totalCpuMs } from "../../../workers/test/lib/usage.mjs";
 import { until } from "../lib/until.mjs";
 import { SETTINGS, call, connect, note, ok, open } from "../push/push.mjs";
-import { DEFAULTS, range } from "../storms/setups.mjs";
+import { CONSENSUS_THREAD, DEFAULTS, range } from "../storms/setups.mjs";
 import { addSockets } from "./snapshot.mjs";
 
 export const PATIENCE = 600_000;
 const PASSWORD = "the-password-of-the-benchmark";
+const FREQUENT_SNAPSHOTS = { "raft.snapshot_interval": 100, "raft.durability": "os" };
 
 const FEATURES = { plain: {}, recovery: { "namespaces./.recovery.max_age": "2m" }, presence: { "presence.rooms": "room:*", "presence.keys": "name" } };
 
@@ -35,29 +36,45 @@ export class Site {
     this.settings = Object.assign({ ...DEFAULTS, ...SETTINGS, ...own }, ...features.map((name) => FEATURES[name]));
   }
 
-  async start() {
-    const [{ figures }, directory, often] = [this, join(this.cluster.directory, "n1"), { "raft.snapshot_interval": 100, "raft.durability": "os" }];
-    let first = await this.#addNode(often);
-    const restart = async (settings, meanwhile) => {
-      await first.stop("SIGKILL");
-      meanwhile?.();
-      first = await this.cluster.resume(first, settings, { patience: PATIENCE });
-    };
+  /** Starts the first node with the prepared sockets. @param {object} settings */
+  async #prepare(settings) {
+    const empty = await this.#addNode(FREQUENT_SNAPSHOTS);
     // After these the start of the log is gone, so further nodes get a snapshot.
     for (let count = 0; count < 3; count += 1) await this.#causeSnapshot();
-    await restart(often, () => addSockets(directory, this.size, this.features.includes("recovery")));
+    await empty.stop("SIGKILL");
+    addSockets(join(this.cluster.directory, "n1"), this.size, this.features.includes("recovery"));
+    const first = await this.cluster.resume(empty, settings, { patience: PATIENCE });
     if (this.features.includes("presence")) await this.#until("all members", async () => (await first.metric("flotilla_presence_members")) === this.size);
+    return first;
+  }
+
+  async #untilAllVote() {
+    await this.#until("three voters", async () => (await this.nodes[0].status()).members.every(({ role }) => role !== "learner"));
+  }
+
+  /** Starts only the nodes, and measures nothing. @param {object} [settings] */
+  async startNodes(settings) {
+    Object.assign(this.settings, CONSENSUS_THREAD, settings);
+    await this.#prepare({ "raft.snapshot_interval": undefined, ...this.settings });
+    await Promise.all([this.#addNode({}), this.#addNode({})]);
+    await this.#untilAllVote();
+  }
+
+  async start() {
+    const { figures } = this;
+    let first = await this.#prepare(FREQUENT_SNAPSHOTS);
     await this.settle();
     const before = await restingMegabytes(first);
     forgetPeak(first);
     figures["size of a snapshot, MB"] = (await this.#causeSnapshot()) / 1e6;
     figures["memory added by a snapshot, MB"] = megabytes(first, "VmHWM") - before;
 
-    await restart({ "raft.snapshot_interval": undefined, ...this.settings });
+    await first.stop("SIGKILL");
+    first = await this.cluster.resume(first, { "raft.snapshot_interval": undefined, ...this.settings }, { patience: PATIENCE });
     figures["CPU time of a start, s"] = totalCpuMs(first) / 1000;
     const [second] = await Promise.all([this.#addNode({}), this.#addNode({ apps: "relay,admin" })]);
     figures["CPU time of a new node, s"] = totalCpuMs(second) / 1000;
-    await this.#until("three voters", async () => (await first.status()).members.every(({ role }) => role !== "learner"));
+    await this.#untilAllVote();
     await this.settle();
     [figures["memory of the leader, MB"], figures["memory of a follower, MB"]] = await Promise.all([first, second].map(restingMegabytes));
     await this.#startCallers();
@@ -102,10 +119,16 @@ export class Site {
     }
   }
 
-  /** Waits until all nodes have applied the log, and have ended their work in the background. */
-  async settle() {
+  /** Waits until all nodes have applied the entries that are committed now. */
+  async untilApplied() {
     const end = Math.max(...(await this.metrics("raft_commit_index")));
-    await this.#until("idle nodes", async () => Math.min(...(await this.metrics("raft_applied_index"))) >= end && areIdle(this.nodes));
+    await this.#until("the applied log", async () => Math.min(...(await this.metrics("raft_applied_index"))) >= end);
+  }
+
+  /** Also waits until the nodes have ended their work in the background. */
+  async settle() {
+    await this.untilApplied();
+    await this.#until("idle nodes", () => areIdle(this.nodes));
   }
 
   /** The value of each node. @param {string} name */

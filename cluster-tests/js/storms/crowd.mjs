@@ -1,4 +1,4 @@
-// One process of clients for `benchmark.mjs`. They reconnect with the delays of the official client.
+// One process of clients for `crowds.mjs`. They reconnect with the delays of the official client.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { LightClient } from "./light-client.mjs";

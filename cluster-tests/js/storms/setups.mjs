@@ -19,11 +19,17 @@ export const DEFAULTS = {
   "raft.election_timeout_max": "500ms",
 };
 
+/** The first node starts alone. Without this it would have no thread for consensus, unlike a node in production. */
+export const CONSENSUS_THREAD = { "raft.threads": 1 };
+
 export const range = (length) => Array.from({ length }, (_, number) => number);
 export const portOf = (node) => Number(node.addresses.listen.split(":").at(-1));
 
 /** Signed here, because a call for each client would take longer than the storm. */
 export const tokenOf = (user, seconds) => signToken(SECRET, { sub: user }, seconds);
+
+/** @param {string[]} features */
+export const hasTokens = (features) => features.includes("tokens") || features.includes("workers");
 
 /** The events with which a new client logs in, and joins a room of its own and a room of ten. */
 export const greetings = (user) => [["login", `u${user}`], ["join", `user:${user}`], ["join", `room:${Math.floor(user / 10)}`]];
@@ -37,13 +43,14 @@ export async function startWorker(cluster, node, env = {}) {
 }
 
 /**
- * Starts `count` nodes. `features` may have `recovery`, `tls`, and `workers`: one for each of the first three nodes, behind tokens.
+ * Starts `count` nodes. `features` may have `recovery`, `tls`, `tokens`, and `workers`: one for each of the first three nodes, behind tokens.
  * Resolves to the cluster, its workers, and the options of a `LightClient`.
  */
 export async function startSetup(count, features, more = {}) {
   const cluster = new Cluster();
   const [settings, env, client] = [{ ...DEFAULTS, apps: "relay", ...more }, {}, {}];
-  if (features.includes("workers")) Object.assign(settings, { apps: "gateway", "auth.namespaces": "*", "auth.secrets": SECRET });
+  if (features.includes("workers")) settings.apps = "gateway";
+  if (hasTokens(features)) Object.assign(settings, { "auth.namespaces": "*", "auth.secrets": SECRET });
   if (features.includes("recovery")) settings["namespaces./.recovery.max_age"] = "2m";
   if (features.includes("tls")) {
     const [certificate, key] = ["certificate.pem", "key.pem"].map((name) => join(cluster.directory, name));

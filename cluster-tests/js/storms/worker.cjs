@@ -16,6 +16,7 @@ io.on("connection", (socket) => {
     socket.data.username = name;
     ack();
   });
+  socket.on("name", (ack) => ack(socket.data.username));
   socket.on("join", (room, ack) => {
     socket.join(room);
     ack();

@@ -19,6 +19,12 @@ function* readThreads({ pid }, file) {
   }
 }
 
+/** The ids of these threads, the oldest first unless ids have wrapped around. @param {Running} running @param {string} name */
+export function threadsNamed(running, name) {
+  const named = [...readThreads(running, "comm")].filter(([, text]) => text.trim() === name);
+  return named.map(([thread]) => Number(thread)).sort((a, b) => a - b);
+}
+
 /** Whether SIGSTOP has reached all threads. Until then, the others go on. @param {Running} running */
 export function isStopped(running) {
   return [...readThreads(running, "status")].every(([, status]) => /^State:\s+T/m.test(status));
