@@ -141,6 +141,25 @@ function returnOf(client) {
   return next(client.connect(), "connect");
 }
 
+async function heardAfterRecovery(t, cluster) {
+  const { worker, other, far, foreign, clients } = await twoWorkers(t, cluster, "/kept");
+  await heardBy(worker, clients);
+  await goOffline(other, foreign);
+  // This client loses the packet on its way.
+  far.io.engine.transport.ws.onmessage = () => {};
+  assert.deepEqual(await confirm(worker, note("/kept", [], "own"), ["sockets_join", "/kept", [], [], []]), CONFIRMED);
+  await goOffline(worker, far);
+  await Promise.all([far, foreign].map(returnOf));
+  assert.deepEqual([far.recovered, foreign.recovered], [true, true]);
+  return heardBy(worker, clients);
+}
+
+test("with 0.1.6, a recovery replays an emit with own_sockets only to a socket of its worker", async (t) => {
+  const cluster = await startCluster(t, 3, { ...SETTINGS, compatibility: "0.1.6" });
+  await t.test("before a recovery", (t) => checkOwnSockets(t, cluster, "/kept"));
+  assert.deepEqual(await heardAfterRecovery(t, cluster), [["own"], ["own"], []]);
+});
+
 test("on three nodes", async (t) => {
   const cluster = await startCluster(t, 3, SETTINGS);
   const [first, second] = cluster.nodes;
@@ -150,17 +169,8 @@ test("on three nodes", async (t) => {
       checkOwnSockets(t, cluster, namespace),
     );
 
-  await t.test("a recovery replays an emit with own_sockets only to a socket of its worker", async (t) => {
-    const { worker, other, far, foreign, clients } = await twoWorkers(t, cluster, "/kept");
-    await heardBy(worker, clients);
-    await goOffline(other, foreign);
-    // This client loses the packet on its way.
-    far.io.engine.transport.ws.onmessage = () => {};
-    assert.deepEqual(await confirm(worker, note("/kept", [], "own"), ["sockets_join", "/kept", [], [], []]), CONFIRMED);
-    await goOffline(worker, far);
-    await Promise.all([far, foreign].map(returnOf));
-    assert.deepEqual([far.recovered, foreign.recovered], [true, true]);
-    assert.deepEqual(await heardBy(worker, clients), [["own"], ["own"], []]);
+  await t.test("a recovery does not replay an emit with own_sockets", async (t) => {
+    assert.deepEqual(await heardAfterRecovery(t, cluster), [["own"], [], []]);
   });
 
   await t.test("watch shows the rooms of an emit with own_sockets", async (t) => {

@@ -5,6 +5,7 @@ import { randomUUID } from "node:crypto";
 import { after, before, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { FLOTILLA, PATIENT, untilWorkers } from "../../../workers/test/lib/cluster.mjs";
+import { newAsk, rawWorker } from "../../../workers/test/lib/raw-worker.mjs";
 import { serve } from "../../../workers/test/lib/servers.mjs";
 import { again, until } from "../../../workers/test/lib/until.mjs";
 import { pause } from "../lib/pause.mjs";
@@ -134,6 +135,38 @@ test("beside a Node.js worker", async (t) => {
     io.emit("note", "after");
     await until("the disconnects", () => clients.every(({ active }) => !active));
     for (const { heard } of clients) assert.deepEqual(heard, ["before"]);
+  });
+});
+
+test("beside a worker that speaks the protocol itself", async (t) => {
+  await untilWorkers(nodes, 0);
+  const worker = await rawWorker(t, cluster, nodes[0]);
+  const clients = await connectClients(t);
+  const joinAll = (room) => ["sockets_join", "/", [], [fullRoom], [room]];
+
+  await t.test("the reports of a call do not undo a later leave in the worker", async () => {
+    const ask = newAsk();
+    const numbers = clients.map(({ id }) => worker.sockets.get(id));
+    for (const number of numbers) await worker.take("connected", number);
+    worker.send(joinAll("deck"), ...numbers.map((it) => ["leave", it, ["deck"]]), [
+      "sockets_join",
+      "/",
+      [],
+      [],
+      [],
+      ask,
+    ]);
+    await worker.answered(ask);
+    const lastReport = (number) => worker.frames.findLast(([kind, socket]) => kind === "room" && socket === number);
+    await until("the corrections", () => numbers.every((number) => lastReport(number)?.[3] === false));
+  });
+
+  await t.test("an emit does not overtake a call from the worker's previous link", async (t) => {
+    worker.send(["sockets_join", "/", [], [], ["hold"]]);
+    await until("the first slice", async () => (await sizeOf(nodes[1], "hold")) > 0);
+    const relinked = await rawWorker(t, cluster, nodes[1], { replaces: worker.welcome.link });
+    relinked.send(["emit", "/", ["hold"], [], ["note", "joined"], 0, 0, 0, 0]);
+    await until("the emit", () => clients.every(({ heard }) => heard.includes("joined")));
   });
 });
 
