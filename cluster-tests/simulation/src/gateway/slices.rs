@@ -141,9 +141,6 @@ impl Trial<'_> {
             Fault::Snapshot => self.draw.below(MACHINES as u64) as usize,
             _ => caller,
         };
-        if victim == leader && !matches!(fault, Fault::None | Fault::DrainCaller) {
-            self.setup.subscribers().excuse_data_of_returning();
-        }
         let has_other_caller = self.setup.user_list().machines.iter().any(|it| *it != caller);
         match fault {
             Fault::None => self.wait(300),

@@ -115,13 +115,6 @@ impl Subscribers {
         }
     }
 
-    /// A recovery waits only 1 s for the end that carries `socket.data`. An election can take longer.
-    pub(super) fn excuse_data_of_returning(&mut self) {
-        for client in &mut self.all {
-            client.expects_data &= client.is_connected || client.stays_offline;
-        }
-    }
-
     pub(super) fn handle_crash(&mut self, machine: usize) {
         self.excuse_data_at(machine);
         let clients = self.all.iter_mut().filter(|client| client.machine() == Some(machine));
