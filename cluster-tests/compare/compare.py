@@ -7,6 +7,7 @@ up until its cost is flat. Processes of Node.js serve all rounds and consecutive
 
 import argparse
 import contextlib
+import copy
 import json
 import os
 import re
@@ -20,15 +21,26 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from nodes import environment, free_port, start_nodes, wait_for_page
+from nodes import environment, flatten, free_port, init_settings, start_nodes, wait_for_page
+from summary import BASELINE, FAULTS, RATES, REDIS_PAIRS, RUST_PAIRS, print_summary
 
 HERE = Path(__file__).absolute().parent
 WORKERS = HERE.parent.parent / "workers"
-SCENARIOS = "idle,connect,login,echo,echo-200,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,own,ack,join"
-FAULTS = ("lost", "doubled", "misordered", "split", "refused", "broken")
+SCENARIOS = (
+    "idle,connect,login,echo,echo-wave,echo-200,lone,bcast,bcast-max,burst,binary,"
+    "room,room-20k,rooms-max,dm,dm-10k,own,ack,join"
+)
 CORES = sorted(os.sched_getaffinity(0))
-# The loads that are a scenario of `bench` with another number of clients.
-VARIANTS = {"lone": ("echo", 1), "echo-3": ("echo", 3), "echo-200": ("echo", 200), "rooms-30": ("rooms-max", 30)}
+# The loads that are a scenario of `bench` with further options.
+VARIANTS = {
+    "lone": ["echo", "--clients=1"],
+    "echo-3": ["echo", "--clients=3"],
+    "echo-200": ["echo", "--clients=200"],
+    "echo-wave": ["echo", "--connect-at-once"],
+    "rooms-30": ["rooms-max", "--clients=30"],
+    "room-20k": ["room", f"--rate={RATES['room-20k']}"],
+    "dm-10k": ["dm", f"--rate={RATES['dm-10k']}"],
+}
 # V8 compiles a function after thousands of calls, which takes minutes under a paced load. The first of these loads
 # repeats the code that runs once for each read, and the second the code that runs for each emit. With all clients
 # of `rooms-max`, a cold server on a busy machine can exit with a timeout of its Redis client.
@@ -44,6 +56,10 @@ MAX_WARM_UP_RUNS = 10
 STAY_WARM = ("--no-memory-reducer", "--no-flush-bytecode", "--retain-maps-for-n-gc=1000000")
 DIRECT = ["--namespace", "/relay-direct", "--direct"]
 FSYNC = "raft.durability=fsync"
+NAMESPACES = ("/", "/login")
+# Redis would rewrite its log in a child process, whose CPU time `bench` does not see.
+SYNCED_REDIS = ("--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0")
+REDIS_REPLICAS = 2
 # What docs/performance.md shows: the loads of each column.
 MAIN_LOADS = "idle,connect,echo,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,join"
 PYTHON_LOADS = "echo,bcast-max,dm"
@@ -59,6 +75,12 @@ MANUAL = {
     "3 Flotilla, Node workers, direct": WORKER_LOADS,
     "3 Python, Redis": PYTHON_LOADS,
     "3 Flotilla, Python workers": PYTHON_LOADS,
+}
+# What `--headline` measures: the loads of each column.
+HEADLINE_LOADS = "login,echo-wave,lone,bcast-max,room,room-20k,dm,dm-10k,own"
+HEADLINE = {
+    **{name: HEADLINE_LOADS for pair in REDIS_PAIRS.values() for name in pair},
+    **{name: "dm,join" for pair in RUST_PAIRS.values() for name in pair},
 }
 
 
@@ -82,6 +104,23 @@ def started(command, port, env):
         process.wait()
 
 
+def start_redis(running: contextlib.ExitStack, port: int, *settings: str) -> int:
+    """Returns the pid. The files are on the same disk as those of the nodes."""
+    folder = running.enter_context(tempfile.TemporaryDirectory(prefix="flotilla-redis-"))
+    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--dir", folder, "--save", "", *settings]
+    return running.enter_context(started(command, port, environment()))
+
+
+def wait_for_replica(port: int) -> None:
+    """Waits until the replica follows its primary and writes its own log."""
+    wanted = {"master_link_status:up", "aof_enabled:1", "aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"}
+    deadline = time.monotonic() + 60
+    while not wanted <= set(subprocess.check_output(["redis-cli", "-p", str(port), "info"], text=True).split()):
+        if time.monotonic() > deadline:
+            sys.exit(f"the Redis replica on port {port} is not ready after a minute")
+        time.sleep(0.1)
+
+
 class Contestant:
     """One column of the table: a number of servers of one kind."""
 
@@ -96,8 +135,12 @@ class Contestant:
         """The same column for the other version, if this is one of Flotilla."""
         if self.command or not options.baseline:
             return None
-        name = f"{self.name} (baseline)"
+        name = self.name + BASELINE
         return Contestant(name, self.nodes, None, self.namespace, options.baseline, self.settings)
+
+    def serves(self, scenario: str) -> bool:
+        # Only the application in Node.js has the namespace of this load.
+        return scenario != "login" or self.command is official
 
     def prepare(self, scenario: str, options: argparse.Namespace) -> Callable[[], dict]:
         """Returns a function that measures one round."""
@@ -133,10 +176,8 @@ class Contestant:
 
     def measure(self, servers: list[str], scenario: str, seconds: float, options: argparse.Namespace) -> dict:
         with tempfile.NamedTemporaryFile(suffix=".json") as report:
-            scenario, clients = VARIANTS.get(scenario, (scenario, None))
-            bench = [options.bench, "--seconds", str(seconds), "--json", report.name, "--scenario", scenario, *servers]
-            if clients:
-                bench += ["--clients", str(clients)]
+            load = VARIANTS.get(scenario, [scenario])
+            bench = [options.bench, "--seconds", str(seconds), "--json", report.name, "--scenario", *load, *servers]
             if options.pin:
                 bench = ["taskset", "--cpu-list", str(CORES[-1]), *bench]
             done = subprocess.run(bench, env=environment(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
@@ -149,18 +190,39 @@ class Contestant:
         if self.command is None:
             nodes = start_nodes(running, self.binary or options.flotilla, self.nodes, ["apps=relay", *self.settings])
             return [*measured([node.url for node in nodes], [node.pid for node in nodes]), *self.namespace]
-        env, pids, urls = environment(), [], []
-        if self.name.endswith("Redis"):
-            port = free_port()
-            redis = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no"]
-            pids.append(running.enter_context(started(redis, port, env)))
-            env["REDIS_URL"] = f"redis://127.0.0.1:{port}"
+        pids, variables = self.redis(running)
+        env = environment() | variables
+        urls = []
         for _ in range(self.nodes):
             port = free_port()
             pids.append(running.enter_context(started([*self.command(options), str(port)], port, env)))
             urls.append(f"http://127.0.0.1:{port}")
         # None of these servers promises that all clients receive messages in the same order.
         return [*measured(urls, pids), "--direct"]
+
+    def redis(self, running: contextlib.ExitStack) -> tuple[list[int], dict[str, str]]:
+        """Starts the Redis of this column, if any. Returns its pids, and the variables that name it to a server."""
+        if not self.name.endswith("Redis"):
+            return [], {}
+        port = free_port()
+        return [start_redis(running, port, "--appendonly", "no")], {"REDIS_URL": f"redis://127.0.0.1:{port}"}
+
+
+class Streams(Contestant):
+    """The official server with recovery, on a Redis with a synced log and replicas."""
+
+    def serves(self, scenario: str) -> bool:
+        # The adapter has `onlyPlaintext`.
+        return scenario != "binary"
+
+    def redis(self, running: contextlib.ExitStack) -> tuple[list[int], dict[str, str]]:
+        primary = free_port()
+        pids = [start_redis(running, primary, *SYNCED_REDIS, "--repl-diskless-sync-delay", "0")]
+        for _ in range(REDIS_REPLICAS):
+            port = free_port()
+            pids.append(start_redis(running, port, *SYNCED_REDIS, "--replicaof", "127.0.0.1", str(primary)))
+            wait_for_replica(port)
+        return pids, {"REDIS_STREAMS_URL": f"redis://127.0.0.1:{primary}"}
 
 
 class Gateway(Contestant):
@@ -174,15 +236,19 @@ class Gateway(Contestant):
     def baseline(self, options: argparse.Namespace) -> Contestant | None:
         if not (options.baseline or options.baseline_workers):
             return None
-        column = Gateway(f"{self.name} (baseline)", self.nodes, self.command, self.delivery)
+        column = copy.deepcopy(self)
+        column.name += BASELINE
         column.binary = options.baseline
         column.workers = (options.baseline_workers or WORKERS).absolute()
         return column
 
+    def application_settings(self, _options: argparse.Namespace) -> list[str]:
+        return [f"namespaces.{name}.delivery={self.delivery}" for name in NAMESPACES]
+
     def servers(self, running, options):
         key = secrets.token_hex(16)
         settings = ["apps=gateway", "gateway.address=127.0.0.1:0", f"gateway.keys={json.dumps([key])}"]
-        settings += [FSYNC, *(f"namespaces.{name}.delivery={self.delivery}" for name in ("/", "/login"))]
+        settings += [FSYNC, *self.application_settings(options)]
         nodes = start_nodes(running, self.binary or options.flotilla, self.nodes, settings)
         env = environment() | {"WORKERS": str(self.workers), "PYTHONPATH": str(self.workers / "python")}
         pids = [node.pid for node in nodes]
@@ -192,6 +258,23 @@ class Gateway(Contestant):
             wait_for_page(node, "/metrics", "\nflotilla_workers 1")
         servers = measured([node.url for node in nodes], pids)
         return [*servers, "--direct"] if self.delivery == "direct" else servers
+
+
+class Init(Gateway):
+    """Node.js workers, on nodes with the settings that `flotilla init` writes."""
+
+    def __init__(self, name: str, nodes: int, *flags: str) -> None:
+        super().__init__(name, nodes, official)
+        self.flags = flags
+
+    def application_settings(self, options: argparse.Namespace) -> list[str]:
+        settings = init_settings(options.flotilla, self.flags)
+        # A baseline up to 0.1.6 has no `init`, and has recovery only for single namespaces.
+        if self.binary and "recovery" in settings:
+            recovery = settings.pop("recovery")
+            settings["namespaces"] = {name: {"recovery": recovery} for name in NAMESPACES}
+        # `init` keeps the default scheduling, which `environment` replaces.
+        return ["node.scheduling=inherit", *flatten(settings)]
 
 
 def measured(urls: list[str], pids: list[int]) -> list[str]:
@@ -224,6 +307,9 @@ CONTESTANTS = [
     Contestant("3 Flotilla, replicated", 3),
     Contestant("3 Flotilla, fsync", 3, settings=(FSYNC,)),
     Contestant("3 Flotilla, fsync, no gathering", 3, settings=(FSYNC, "raft.gather_interval=0s")),
+    Streams("3 Node, Redis Streams", 3, official),
+    Init("3 Flotilla, init", 3),
+    Init("3 Flotilla, init, no recovery", 3, "--no-recovery"),
     Contestant("3 Node, Redis", 3, official),
     Gateway("3 Flotilla, Node workers", 3, official),
     Gateway("3 Flotilla, Node workers, direct", 3, official, "direct"),
@@ -253,15 +339,13 @@ def cell(rows: list[dict]) -> str:
 
 
 def compare(contestants: list[Contestant], options: argparse.Namespace) -> None:
-    """Prints one row for each load."""
+    """Prints one row for each load, and then the summary."""
     reports = {}
     for scenario in (options.scenario or SCENARIOS).split(","):
-        loads = {c: MANUAL[c.name.removesuffix(" (baseline)")] if options.manual else scenario for c in contestants}
-        chosen = [c for c in contestants if scenario in loads[c].split(",")]
-        # Only the application in Node.js has the namespace of this load.
-        chosen = [c for c in chosen if scenario != "login" or c.command is official]
+        loads = {c: options.loads.get(c.name.removesuffix(BASELINE), scenario) for c in contestants}
+        chosen = [c for c in contestants if scenario in loads[c].split(",") and c.serves(scenario)]
         if not chosen and options.scenario:
-            sys.exit(f"no chosen column has the load {scenario}; change --only, or leave out --manual")
+            sys.exit(f"no chosen column has the load {scenario}; change --only, or leave out --manual or --headline")
         if not chosen:
             continue
         for contestant in contestants:
@@ -276,6 +360,14 @@ def compare(contestants: list[Contestant], options: argparse.Namespace) -> None:
         reports[scenario] = {c.name: rows[c] for c in chosen}
         if options.json:
             options.json.write_text(json.dumps(reports))
+    print_summary(reports)
+
+
+def selected_loads(options: argparse.Namespace) -> dict[str, str]:
+    """The loads of each column with `--manual`, `--headline` or both. Empty without these options."""
+    tables = [table for table, is_chosen in ((MANUAL, options.manual), (HEADLINE, options.headline)) if is_chosen]
+    names = {name for table in tables for name in table}
+    return {name: ",".join(table[name] for table in tables if name in table) for name in names}
 
 
 def main():
@@ -288,13 +380,15 @@ def main():
     parser.add_argument("--socketioxide", default="target/compare/release/compare")
     parser.add_argument("--scenario", help="names, with commas between them")
     parser.add_argument("--manual", action="store_true", help="only the figures of docs/performance.md")
+    parser.add_argument("--headline", action="store_true", help="only the pairs of the summary, with their main loads")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--only", default="", help="a regular expression for the names of the columns")
     parser.add_argument("--pin", action="store_true", help="servers on one core, the load generator on another")
     options = parser.parse_args()
+    options.loads = selected_loads(options)
     contestants = [c for c in CONTESTANTS if re.search(options.only, c.name)]
-    contestants = [c for c in contestants if c.name in MANUAL or not options.manual]
+    contestants = [c for c in contestants if c.name in options.loads or not options.loads]
     contestants = [column for c in contestants for column in (c, c.baseline(options)) if column]
     if options.pin:
         os.sched_setaffinity(0, CORES[:1])

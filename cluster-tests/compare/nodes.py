@@ -11,8 +11,9 @@ import tempfile
 import time
 import tomllib
 import urllib.request
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 MANIFEST = tomllib.loads((Path(__file__).resolve().parents[2] / "Cargo.toml").read_text())
 NEWEST_COMPATIBILITY: str = MANIFEST["workspace"]["package"]["version"]
@@ -34,6 +35,24 @@ def environment() -> dict[str, str]:
     """The settings of `make cluster`: the log is not synced, and a thread that wakes does not preempt another."""
     local = {"FLOTILLA_RAFT__DURABILITY": "os", "FLOTILLA_NODE__SCHEDULING": "batch"}
     return local | {"FLOTILLA_COMPATIBILITY": NEWEST_COMPATIBILITY} | dict(os.environ)
+
+
+def init_settings(binary: str, flags: Sequence[str]) -> dict[str, Any]:
+    """Runs `flotilla init`, and returns the settings that it writes."""
+    with tempfile.TemporaryDirectory(prefix="flotilla-") as folder:
+        done = subprocess.run([binary, "init", "--dir", folder, *flags], capture_output=True, text=True)
+        if done.returncode:
+            sys.exit(f"{binary} init has failed. Pass a version before 0.1.7 as --baseline.\n{done.stderr}")
+        return tomllib.loads(Path(folder, "settings.toml").read_text())
+
+
+def flatten(table: dict[str, Any], prefix: str = "") -> Iterator[str]:
+    """Turns a table of settings into values for `--set`."""
+    for key, value in table.items():
+        if isinstance(value, dict):
+            yield from flatten(value, f"{prefix}{key}.")
+        else:
+            yield f"{prefix}{key}={value if isinstance(value, str) else json.dumps(value)}"
 
 
 class Node:

@@ -1,11 +1,13 @@
 // Flotilla's relay application on the official server; with REDIS_URL, on its Redis adapter. The argument is the port.
+// With REDIS_STREAMS_URL, it has the Redis Streams adapter and connection state recovery.
 // With FLOTILLA_URL, the same application is a worker of a node, with the package in the folder WORKERS.
 
 import { createServer } from "node:http";
 import { createAdapter } from "@socket.io/redis-adapter";
+import { createAdapter as createStreamsAdapter } from "@socket.io/redis-streams-adapter";
 import { createClient } from "redis";
 
-const { FLOTILLA_URL, REDIS_URL: url, WORKERS = "../../workers" } = process.env;
+const { FLOTILLA_URL, REDIS_URL: url, REDIS_STREAMS_URL, WORKERS = "../../workers" } = process.env;
 const { Server } = await import(FLOTILLA_URL ? `${WORKERS}/node/index.mjs` : "socket.io");
 const http = createServer();
 const options = {};
@@ -14,6 +16,11 @@ if (url !== undefined) {
   const subscriber = publisher.duplicate();
   await Promise.all([publisher.connect(), subscriber.connect()]);
   options.adapter = createAdapter(publisher, subscriber);
+} else if (REDIS_STREAMS_URL !== undefined) {
+  // README.md gives the reasons for these settings.
+  const client = await createClient({ url: REDIS_STREAMS_URL, commandOptions: { timeout: 0 } }).connect();
+  options.adapter = createStreamsAdapter(client, { onlyPlaintext: true, readCount: 1000 });
+  options.connectionStateRecovery = { maxDisconnectionDuration: 120_000, skipMiddlewares: false };
 }
 const io = new Server(http, options);
 
@@ -29,7 +36,7 @@ io.on("connection", (socket) => {
   });
   socket.on("bcast", (data) => io.emit("msg", data));
   socket.on("room", (room, data) => io.to(room).emit("msg", data));
-  // `socket.emit` does not use Redis.
+  // `socket.emit` uses Redis only with recovery.
   socket.on("dm", (id, data) => (id === socket.id ? socket : io.to(id)).emit("msg", data));
 });
 

@@ -31,6 +31,10 @@ pub struct Plan {
     pub one_order: bool,
     /// Overrides each scenario's default number of clients.
     pub clients: Option<usize>,
+    /// Whether all clients start their handshakes in one instant.
+    pub connect_at_once: bool,
+    /// Overrides the deliveries a second of `room`, `dm`, `own` and `ack`. Must not be 0.
+    pub rate: Option<u32>,
     /// How long each scenario is measured.
     pub measured: Duration,
     /// How long each scenario runs before it is measured.

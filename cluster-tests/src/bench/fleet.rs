@@ -52,7 +52,8 @@ impl Fleet {
                 Ok::<_, io::Error>(link)
             }
         });
-        let links = stream::iter(connecting).buffered(CONNECTING).try_collect().await?;
+        let at_once = if plan.connect_at_once { clients.max(1) } else { CONNECTING };
+        let links = stream::iter(connecting).buffered(at_once).try_collect().await?;
         Ok(Self { links, inbox, tasks, shutdown, payload_bytes: plan.payload_bytes })
     }
 
@@ -117,7 +118,7 @@ impl Fleet {
     /// Closes all connections and waits for the servers to do the same.
     pub(super) async fn close(self) {
         for link in &self.links {
-            link.close();
+            link.disconnect();
         }
         self.tasks.close();
         if tokio::time::timeout(GOODBYE, self.tasks.wait()).await.is_err() {

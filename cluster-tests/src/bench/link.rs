@@ -188,6 +188,12 @@ impl Link {
         answered
     }
 
+    /// Leaves the namespace and closes, so that a server with recovery does not keep the socket.
+    pub(super) fn disconnect(&self) {
+        self.send(&format!("41{}", self.namespace));
+        self.close();
+    }
+
     /// Sends a WebSocket close frame. The server then closes the stream.
     pub(super) fn close(&self) {
         const NORMAL: [u8; 2] = 1000_u16.to_be_bytes();

@@ -42,6 +42,12 @@ struct Arguments {
     /// How many clients, instead of each scenario's own number.
     #[arg(long)]
     clients: Option<usize>,
+    /// Connects all clients in one instant, instead of 32 at a time.
+    #[arg(long)]
+    connect_at_once: bool,
+    /// Deliveries a second in room, dm, own and ack, instead of each scenario's own rate.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    rate: Option<u32>,
     /// How long each scenario is measured.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
@@ -130,6 +136,8 @@ async fn plan(arguments: &Arguments) -> io::Result<(Plan, Option<Cluster>)> {
         namespace: arguments.namespace.clone(),
         one_order: !arguments.direct && arguments.namespace != "/relay-direct",
         clients: arguments.clients,
+        connect_at_once: arguments.connect_at_once,
+        rate: arguments.rate,
         measured: Duration::from_secs_f64(arguments.seconds),
         warm_up: Duration::from_secs_f64(arguments.warm_up),
         payload_bytes: arguments.payload_bytes,

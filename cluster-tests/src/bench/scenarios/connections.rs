@@ -101,7 +101,7 @@ async fn log_in(host: String, inbox: Rc<Inbox>) -> io::Result<()> {
         if greeting.await.is_ok() {
             inbox.delivered(inbox.micros() - start);
         }
-        link.close();
+        link.disconnect();
     };
     tokio::join!(receiving.run(), leave);
     Ok(())

@@ -15,7 +15,7 @@ const DIRECT_PER_SECOND: u32 = 1000;
 
 pub(super) async fn paced(plan: &Plan) -> io::Result<Row> {
     let fleet = connect(plan).await?;
-    let per_second = ROOM_DELIVERIES_PER_SECOND / ROOM_SIZE as u32;
+    let per_second = plan.rate.unwrap_or(ROOM_DELIVERIES_PER_SECOND).div_ceil(ROOM_SIZE as u32);
     measure::steady("room", plan, fleet, async |fleet, stop| {
         // Cycle through the rooms. In each cycle, the next member of each room sends.
         let rooms = fleet.links.len() / ROOM_SIZE;
@@ -40,14 +40,15 @@ pub(super) async fn closed_loop(plan: &Plan) -> io::Result<Row> {
 
 pub(super) async fn direct_messages(plan: &Plan) -> io::Result<Row> {
     let fleet = connect_pairs(plan).await?;
-    measure::steady("dm", plan, fleet, async |fleet, stop| send_in_pairs(fleet, stop).await).await
+    measure::steady("dm", plan, fleet, async |fleet, stop| send_in_pairs(plan, fleet, stop).await)
+        .await
 }
 
 /// Each client sends `dm` to its own id, which the applications handle as `socket.emit`.
 pub(super) async fn own_messages(plan: &Plan) -> io::Result<Row> {
     let fleet = connect_pairs(plan).await?;
     measure::steady("own", plan, fleet, async |fleet, stop| {
-        measure::paced(DIRECT_PER_SECOND, stop, |turn| {
+        measure::paced(plan.rate.unwrap_or(DIRECT_PER_SECOND), stop, |turn| {
             let sender = turn % fleet.links.len();
             send_to_client(fleet, sender, sender);
         })
@@ -65,7 +66,7 @@ pub(super) async fn acks_beside_messages(plan: &Plan) -> io::Result<Row> {
             tokio::time::sleep(plan.warm_up).await;
             requests::occasional_echo(&askers, stop).await;
         };
-        tokio::join!(asking, send_in_pairs(fleet, stop));
+        tokio::join!(asking, send_in_pairs(plan, fleet, stop));
     })
     .await?;
     let mut row = row.latency(&askers.inbox.latencies());
@@ -80,8 +81,8 @@ async fn connect_pairs(plan: &Plan) -> io::Result<Fleet> {
     Fleet::connect(plan, pairs * 2).await
 }
 
-async fn send_in_pairs(fleet: &Fleet, stop: &Cell<bool>) {
-    measure::paced(DIRECT_PER_SECOND, stop, |turn| {
+async fn send_in_pairs(plan: &Plan, fleet: &Fleet, stop: &Cell<bool>) {
+    measure::paced(plan.rate.unwrap_or(DIRECT_PER_SECOND), stop, |turn| {
         let sender = turn * 2 % fleet.links.len();
         send_to_client(fleet, sender, sender + 1);
     })
