@@ -13,10 +13,10 @@ use tokio::time::Instant;
 
 use crate::fairness::yield_to_all;
 
-const MIN_TURNS: usize = 32;
+const MIN_TURNS: usize = 16;
 
 /// Each such time of other work earns the ends a turn, so that they go on under overload.
-const TURN: Duration = Duration::from_micros(250);
+const TURN: Duration = Duration::from_millis(1);
 
 /// Limits the ends that run in a row after a long pause.
 const MAX_TURNS: usize = 1024;
