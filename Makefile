@@ -202,8 +202,8 @@ dist: $(WEB_IF_NPM) $(if $(WEB_IF_NPM),$(CLIENT_BUILT)) ## Packs the node for ot
 	deploy/dist.sh $(FLOTILLA)
 
 CROSS := target/systems/programs
-# The program for this machine, of those that deploy/cross/programs.py has written into the folder $(1).
-own_program = $(1)/$$(uname -m)-unknown-linux-gnu/flotilla
+# The first program for this machine, of those that deploy/cross/programs.py has written into the folder $(1).
+own_program = $$(set -- $(1)/$$(uname -m)-unknown-linux-*/flotilla; echo "$$1")
 # Packs the programs in the folder $(1) into the folder $(2).
 pack_all = rm -rf $(2) && CROSS_PROGRAMS=$(1) deploy/dist.sh $(own_program) $(2)
 
@@ -283,11 +283,12 @@ cross-types: ## The same for macOS and Linux on Arm. Needs Rust's standard libra
 		$(foreach system,$(SYSTEMS),--target $(system) $(C_LIBRARIES:%=--config 'target.$(system).%.rustc-cfg=[]'))
 
 # The packages that `make long-systems` tests. Only the targets in OPTIMISED get an optimised build.
+# A target that does not build is left out, so that only its own tests fail.
 OPTIMISED ?= x86_64-unknown-linux-gnu x86_64-unknown-linux-musl
 SYSTEMS_TEST := target/long-systems
 .PHONY: systems-packages
 systems-packages: tools web npm-packages pip-workers
-	@$(EMBED_WEB); deploy/cross/programs.py $(SYSTEMS_TEST)/programs --tests --optimised $(OPTIMISED)
+	@$(EMBED_WEB); deploy/cross/programs.py $(SYSTEMS_TEST)/programs --tests --allow-failures --optimised $(OPTIMISED)
 	@export PATH="$(CURDIR)/workers/.venv/bin:$$PATH"; \
 		$(call pack_all,$(SYSTEMS_TEST)/programs,$(SYSTEMS_TEST)/dist) | tee $(SYSTEMS_TEST)/printed
 

@@ -43,10 +43,14 @@ VARIABLES = {
 }
 
 
+class CommandFailed(Exception):
+    """The command has printed the reason itself."""
+
+
 def run(*command: str | Path, env: dict[str, str] | None = None) -> str:
     done = subprocess.run(command, cwd=ROOT, env=env, stdout=subprocess.PIPE, text=True, check=False)
     if done.returncode:
-        sys.exit(f"{' '.join(map(str, command))} has failed")
+        raise CommandFailed(f"{' '.join(map(str, command))} has failed")
     return done.stdout.strip()
 
 
@@ -137,28 +141,45 @@ def linker_notices(target: str) -> str:
     return "".join(f"\n{'=' * 100}\nFor {name}\n\n{(zig / path).read_text('utf-8')}" for name, path in files.items())
 
 
+def build_into(folder: Path, target: str, is_optimised: bool, with_tests: bool) -> None:
+    # If the build fails, the program of an earlier build must not be packed.
+    shutil.rmtree(folder, ignore_errors=True)
+    program = build(target, is_optimised)
+    folder.mkdir(parents=True)
+    shutil.copy2(program, folder)
+    (folder / "LINKER-NOTICES").write_text(linker_notices(target), encoding="utf-8")
+    if with_tests and target == WINDOWS:
+        shutil.copy2(build(target, is_optimised, with_tests=True), folder / "tests.exe")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("directory", type=Path)
     parser.add_argument("--targets", nargs="+", choices=TARGETS, default=TARGETS, metavar="TARGET")
     parser.add_argument("--optimised", nargs="*", choices=TARGETS, default=TARGETS, metavar="TARGET")
     parser.add_argument("--tests", action="store_true", help="also builds tests.exe, the unit tests for Windows")
+    parser.add_argument("--allow-failures", action="store_true", help="succeeds even if some targets do not build")
     options = parser.parse_args()
     if sys.platform != "linux":
         sys.exit("building for all systems needs Linux. make dist packs for this machine")
 
     prepare_tools(options.targets)
+    failed = []
     for target in options.targets:
         print(f"building for {target}", flush=True)
-        is_optimised = target in options.optimised
-        program = build(target, is_optimised)
-        folder = options.directory / target
-        folder.mkdir(parents=True, exist_ok=True)
-        shutil.copy2(program, folder)
-        (folder / "LINKER-NOTICES").write_text(linker_notices(target), encoding="utf-8")
-        if options.tests and target == WINDOWS:
-            shutil.copy2(build(target, is_optimised, with_tests=True), folder / "tests.exe")
+        try:
+            build_into(options.directory / target, target, target in options.optimised, options.tests)
+        except CommandFailed as failure:
+            print(failure, file=sys.stderr)
+            failed.append(target)
+    if failed:
+        print(f"the build has failed for {', '.join(failed)}", file=sys.stderr)
+        if not options.allow_failures:
+            sys.exit(1)
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except CommandFailed as failure:
+        sys.exit(str(failure))

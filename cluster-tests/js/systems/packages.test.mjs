@@ -1,7 +1,7 @@
 // From the packages of all systems, the printed commands choose the one program that fits.
 
 import assert from "node:assert/strict";
-import { readdirSync } from "node:fs";
+import { existsSync, readdirSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { BUILT, OFFLINE, PIP, printed, project, shell, unpack } from "./packed.mjs";
@@ -16,6 +16,7 @@ for (const [target, archive, npm, wheel] of [
   ["x86_64-pc-windows-gnu", "windows-x86_64", "win32-x64", "win_amd64"],
 ]) {
   test(`npm, pip and the archive have the program for ${target}`, () => {
+    assert.ok(existsSync(join(BUILT, "programs", target)), "the build has failed: see the output of systems-packages");
     const folder = project();
     const [os, cpu, libc = "glibc"] = npm.split("-");
     shell(folder, `npm ${printed("npm")} --os=${os} --cpu=${cpu} --libc=${libc}`, OFFLINE);
