@@ -1,10 +1,10 @@
 // From the packages of all systems, the printed commands choose the one program that fits.
 
 import assert from "node:assert/strict";
-import { existsSync, readdirSync } from "node:fs";
+import { existsSync, readFileSync, readdirSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { BUILT, OFFLINE, PIP, printed, project, shell, unpack } from "./packed.mjs";
+import { BUILT, OFFLINE, PIP, ROOT, printed, project, shell, unpack } from "./packed.mjs";
 
 for (const [target, archive, npm, wheel] of [
   ["x86_64-unknown-linux-gnu", "linux-x86_64", "linux-x64", "manylinux2014_x86_64"],
@@ -32,6 +32,19 @@ for (const [target, archive, npm, wheel] of [
 test("a lock file from Windows installs the program for Linux", () => {
   const script = `npm ${printed("npm")} --os=win32; npm ci; node_modules/.bin/flotilla --version`;
   assert.match(shell(project(), script, OFFLINE), /^flotilla \d/m);
+});
+
+test("the production guide copies no program with the application, which still installs", () => {
+  const [copy] = readFileSync(join(ROOT, "docs/production.md"), "utf8").match(/^cp -R app\.js .*/m);
+  const folder = project();
+  const app = join(folder, "flotilla/app");
+  shell(folder, `npm ${printed("npm")}`, OFFLINE);
+  shell(folder, "npm install --prefer-offline --no-audit socket.io@4.8 ./flotilla-socket.io-*.tgz");
+  shell(folder, `mkdir -p ${app}; touch app.js; ${copy}`);
+  assert.doesNotMatch(readdirSync(app).join(), /flotilla-node/);
+  // The cache of this machine has the programs, unlike that of a server.
+  shell(app, "npm ci --omit=dev --no-audit --cache empty-cache");
+  assert.deepEqual(readdirSync(join(app, "node_modules/@flotilla")), ["socket.io"]);
 });
 
 test("each package has one checksum", () => {
