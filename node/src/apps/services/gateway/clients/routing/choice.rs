@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn small_burst_stays_at_its_node_and_a_lasting_stream_spreads() {
         assert_eq!([staying(41, 1), staying(42, 1)], [41, 41]);
-        assert_eq!(staying(100, 50), 57);
+        assert_eq!(staying(100, 50), 44 + 44 / 10 + OWN_MARGIN);
     }
 
     #[test]
