@@ -211,7 +211,7 @@ fn assert_unknown(answer: &Answer) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_request_may_reach_another_node() {
     const COUNT: usize = 100;
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::with(without_pings(Duration::from_secs(20))).await;
     let [a, b, c] = cluster.at;
     let client = Roamer::open(a).await;
     client.connect([b, c]).await;
@@ -424,7 +424,11 @@ async fn unknown_sids_are_unknown_at_every_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_that_does_not_read_fills_its_owners_queue_and_no_other() {
-    let cluster = Cluster::with(|config| config.outbox.max_bytes = 2_000_000).await;
+    let cluster = Cluster::with(|config| {
+        config.outbox.max_bytes = 2_000_000;
+        config.engine.ping_interval = Duration::from_secs(3600);
+    })
+    .await;
     let [a, b, c] = cluster.at;
     let client = Roamer::open(a).await;
     client.connect([b, c]).await;

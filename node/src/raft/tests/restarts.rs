@@ -19,6 +19,15 @@ fn session_put(session: SessionId, value: &str) -> Change {
     Change::SessionPut { session, expected: 0, salt: 0, value: value.to_owned().into() }
 }
 
+/// Without a socket, a session would end after a minute, which a busy machine needs for some tests.
+async fn lasting_session(node: &TestNode) -> SessionId {
+    let session = SessionId::random();
+    node.raft.proposals().propose(session_put(session, r#"{"a":1}"#)).await.unwrap();
+    let keep = Change::SessionTouch { session, keep_ms: 3_600_000 };
+    node.raft.proposals().propose(keep).await.unwrap();
+    session
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_node_catches_up_and_serves_again() {
     let mut machines = Machines::new(3, 3).await;
@@ -115,8 +124,7 @@ async fn snapshots_are_taken_and_bring_a_new_node_up_to_date() {
     machines.tune = |options| options.raft.snapshot_interval = 100;
     let nodes = machines.start_all().await;
     let outputs = ReceivedPackets::of(&nodes[0]);
-    let session = SessionId::random();
-    nodes[0].raft.proposals().propose(session_put(session, r#"{"a":1}"#)).await.unwrap();
+    let session = lasting_session(&nodes[0]).await;
     for round in 0..1000 {
         nodes[0].raft.proposals().propose(packet(&round.to_string())).await.unwrap();
     }
@@ -145,8 +153,7 @@ async fn follower_behind_the_purged_log_catches_up_from_a_snapshot() {
     machines.tune = |options| options.raft.snapshot_interval = 100;
     let mut nodes = machines.start_all().await;
     nodes.pop().unwrap().kill().await;
-    let session = SessionId::random();
-    nodes[0].raft.proposals().propose(session_put(session, r#"{"a":1}"#)).await.unwrap();
+    let session = lasting_session(&nodes[0]).await;
     for round in 0..1000 {
         nodes[0].raft.proposals().propose(packet(&round.to_string())).await.unwrap();
     }
