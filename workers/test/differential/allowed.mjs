@@ -37,7 +37,7 @@ export const ALLOWED = {
   },
   ownRoom: {
     link: "reference-node.md#differences-from-socketio",
-    quote: "A socket cannot leave the room of its id",
+    quote: "emits to the id still arrive",
     avoids({ method, chain, args }, { plan, label, script, earlier }) {
       if (method === "leave") return args[0] === label;
       if (method !== "socketsLeave" && !(method === "forEachFetched" && args[0] === "leave")) return false;
@@ -130,7 +130,7 @@ export const ALLOWED = {
   },
   pythonOwnRoom: {
     link: "reference-python.md#differences-from-python-socketio",
-    quote: "A socket cannot leave the room of its id",
+    quote: "The socket stays in the room",
     avoids: ({ method, args }) => method === "leave_room" && args[0] === args[1],
   },
   /** Officially, the room can only have guests in other processes. */
@@ -149,14 +149,14 @@ export const ALLOWED = {
   },
   pythonCloseOfSid: {
     link: "reference-python.md#differences-from-python-socketio",
-    quote: "`close_room(sid)` raises no error",
+    quote: "Raises no error, and removes the guests",
     avoids: ({ method, args }, { plan, label }) =>
       method === "close_room" && (args[0] === label || Object.hasOwn(plan.state, args[0])),
   },
   /** python-socketio refuses the room of a sid to the other sockets of the same process. */
   pythonRefusedGuest: {
     link: "reference-python.md#differences-from-python-socketio",
-    quote: "the socket is a guest for a moment",
+    quote: "The socket is a guest for a moment",
     avoids({ on, method, args }, { plan, place, isStopping, offline }) {
       if (method !== "enter_room" || args[0] === args[1]) return false;
       const [guest, host] = args.map((label) => plan.sockets.find((socket) => socket.label === label));
@@ -186,7 +186,7 @@ export const ALLOWED = {
   },
   pythonManagerRooms: {
     link: "reference-python.md#differences-from-python-socketio",
-    quote: "`sio.manager.rooms` has the string if the join came from another process",
+    quote: "Are strings if the join came from another process",
     normalises(_key, entry) {
       if (entry?.what !== "own_rooms") return entry;
       const members = entry.value.flatMap(({ room, ids }) => ids.map((id) => ({ room, id })));
