@@ -169,7 +169,11 @@ describe("the page for clients that do not connect", () => {
     let node;
     for (const [advice, settings] of cases) {
       [node] = (await startCluster(t, 1, settings)).nodes;
-      await fitsRow(advice, () => curl(node.url));
+      // On a busy machine, requests in a row stay below a rate of one in a second.
+      await fitsRow(advice, async () => {
+        const responses = await Promise.all([1, 2, 3].map(() => curl(node.url)));
+        return responses.find((response) => !response.includes("200 OK")) ?? responses[0];
+      });
     }
     await failsAtHandshake(t, node.url);
 
