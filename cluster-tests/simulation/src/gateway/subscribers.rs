@@ -178,6 +178,9 @@ async fn connect(
             () = leave.cancelled() => Some(Received::Closed),
             received = connection.next(Instant::now() + ROLL_CALL_POLL) => received,
         };
+        if let Some(Received::Event(_, Some(ack))) = &received {
+            connection.send(&format!("3{SIDE},{ack}[]"));
+        }
         let Subscribers { all, roll_call } = &mut *setup.subscribers();
         let client = &mut all[number];
         if let Some(Err(violation)) = received.map(|received| client.handle(received)) {
