@@ -8,6 +8,7 @@ import { describe, test } from "node:test";
 import { WebSocket } from "ws";
 import { ask, connect, open } from "./lib/clients.mjs";
 import { path, startCluster, until, within } from "./lib/cluster.mjs";
+import { untilConnected } from "./lib/connect.mjs";
 import { journal, startKeyed } from "./lib/keyed.mjs";
 
 const RECONNECTING = { reconnection: true, reconnectionDelay: 10, reconnectionDelayMax: 50 };
@@ -39,8 +40,8 @@ describe("single", { concurrency: 2 }, () => {
       const cluster = await start(t);
       const env = { FLOTILLA_HANDOVER: handover, FLOTILLA_LOCAL_PATHS: "/status,/metrics" };
       const first = await startKeyed(cluster, firstKind, cluster.nodes, env);
-      const client = open(t, cluster.nodes[0].url, RECONNECTING);
-      const [[pid, epoch]] = [await ask(client, "who")];
+      const client = await untilConnected(open(t, cluster.nodes[0].url, RECONNECTING));
+      const [pid, epoch] = await ask(client, "who");
       assert.ok(pid === first.pid && Number.isSafeInteger(epoch));
       const second = await startKeyed(cluster, secondKind, cluster.nodes, env);
       await hasWorkers(cluster, 2);

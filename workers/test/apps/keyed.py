@@ -24,6 +24,11 @@ def answer(query, body):
     return [f"{os.getpid()} {query} ".encode(), body]
 
 
+def announce_port():
+    """Called after the imports. They are slow on a busy machine, and must not count for the test's next wait."""
+    print(f"port {listener.getsockname()[1]}", flush=True)
+
+
 def run_worker():
     worker = flotilla_worker.Worker()
     worker.on("connection")(lambda socket: note("loaded", socket.epoch))
@@ -36,6 +41,7 @@ def run_worker():
         await asyncio.sleep(0.1)
         note("saved", socket.epoch)
 
+    announce_port()
     asyncio.run(worker.run())
 
 
@@ -79,6 +85,7 @@ def run_fastapi():
         await websocket.send_text(str(os.getpid()))
         await websocket.close()
 
+    announce_port()
     uvicorn.Server(uvicorn.Config(app, log_level="warning", ssl_certfile=os.environ.get("PEM"))).run([listener])
 
 
@@ -92,6 +99,7 @@ def run_aiohttp():
     app = web.Application()
     async_server("aiohttp").attach(app, socketio_path=PATH)
     app.router.add_route("*", "/{name}", page)
+    announce_port()
     web.run_app(app, sock=listener, print=None)
 
 
@@ -122,14 +130,15 @@ def run_flask():
     if WEB_SERVER == "threads":
         from werkzeug.serving import make_server
 
+        announce_port()
         make_server("127.0.0.1", 0, app, threaded=True, fd=listener.fileno()).serve_forever()
     else:
         import gevent.pywsgi
         import gevent.socket
 
+        announce_port()
         gevent.pywsgi.WSGIServer(gevent.socket.socket(fileno=listener.detach()), app, log=None).serve_forever()
 
 
 listener = socket.create_server(("127.0.0.1", 0))
-print(f"port {listener.getsockname()[1]}", flush=True)
 {"none": run_worker, "fastapi": run_fastapi, "aiohttp": run_aiohttp}.get(WEB_SERVER, run_flask)()

@@ -21,6 +21,7 @@ export const FLOTILLA = process.env.FLOTILLA_BIN ?? path("../target/debug/flotil
 const NOT_INHERITED = /^(FLOTILLA_|NODE_EXTRA_CA_CERTS$)/;
 const ENVIRONMENT = Object.fromEntries(Object.entries(process.env).filter(([name]) => !NOT_INHERITED.test(name)));
 const ANY_PORT = "127.0.0.1:0";
+const SHOWN_CHARS = 2000;
 
 /** The long times keep a busy machine from looking like a failure. */
 export const PATIENT = {
@@ -174,6 +175,15 @@ export class Cluster {
     return worker;
   }
 
+  /** The state and the last output of each process. */
+  describe() {
+    const parts = this.#processes.map(({ child, output }) => {
+      const state = child.exitCode ?? child.signalCode ?? "running";
+      return `--- ${child.spawnargs.slice(0, 2).join(" ")} (pid ${child.pid}, ${state})\n${output.slice(-SHOWN_CHARS)}`;
+    });
+    return parts.join("\n");
+  }
+
   async stop() {
     await Promise.all(this.#processes.map((running) => running.stop("SIGKILL")));
     rmSync(this.directory, { recursive: true, force: true });
@@ -189,9 +199,12 @@ export async function untilWorkers(nodes, count) {
     await node.until(`${count} workers`, async () => (await known(node)) === count || delay(50));
 }
 
-/** A cluster that ends with the test `t`. */
+/** A cluster that ends with the test `t`. A failed test shows the output of the processes. */
 export function startCluster(t, count, settings) {
   const cluster = new Cluster();
-  t.after(() => cluster.stop());
+  t.after(() => {
+    if (t.error) t.diagnostic(cluster.describe());
+    return cluster.stop();
+  });
   return cluster.start(count, settings);
 }

@@ -4,11 +4,13 @@ import { until, within } from "./until.mjs";
 
 /** Returns `open` and `connect` for this `io` of socket.io-client. `defaults` are the options of each client. */
 export function clientsOf(io, defaults) {
-  /** `refusals` of the client has each `connect_error`. */
+  /** `refusals` of the client has each `connect_error`, and `disconnectReasons` the reason of each `disconnect`. */
   function open(t, url, options) {
     const client = io(url, { forceNew: true, transports: ["websocket"], ...defaults, ...options });
     t.after(() => client.close());
     client.refusals = [];
+    client.disconnectReasons = [];
+    client.on("disconnect", (reason) => client.disconnectReasons.push(reason));
     return client.on("connect_error", (error) => client.refusals.push(error));
   }
 
