@@ -81,10 +81,19 @@ export FLOTILLA_REQUIRE_RELEASES ?= 1
 endif
 
 # The tests talk only to their own servers, which a proxy cannot reach.
+ifneq ($(or $(no_proxy),$(NO_PROXY)),*)
 export no_proxy := localhost,127.0.0.1,127.0.0.0/8,::1$(addprefix $(shell printf ,),$(or $(no_proxy),$(NO_PROXY)))
 export NO_PROXY := $(no_proxy)
+endif
 # Many container images set this. Each Python worker of the tests would then compile its package again.
 unexport PYTHONDONTWRITEBYTECODE
+
+# With huge pages, rustc needs about an eighth less CPU time and a tenth more memory. Redis reads this variable too, so only builds get it.
+COMPILING := build local-build test-build quick-programs programs sim-build fuzz-build released-build rust-client rustdoc windows-check \
+	cross-programs systems-packages
+ifneq ($(wildcard /sys/kernel/mm/transparent_hugepage/enabled),)
+$(COMPILING): export MALLOC_CONF ?= thp:always,metadata_thp:always
+endif
 
 JS := cluster-tests/js
 # npm writes this file last, so its timestamp marks the end of the installation.
@@ -267,9 +276,10 @@ check: TOOLS_FOR = $(CHECKS)
 check: tools $(CHECKS) ## Format and lints; a warning is an error.
 
 # Names in earlier releases.
-.PHONY: workers-check cluster-daily-test
+.PHONY: workers-check cluster-daily-test libraries
 workers-check: js-check python-check
 cluster-daily-test: cluster-test
+libraries: test-build
 
 .PHONY: types cross-types smoke workflow-lint
 types: ## Only checks the types of the Rust workspace, with its tests and examples.
@@ -324,7 +334,9 @@ test-long: ## The nightly job: new seeds for MINUTES=180 in all, and then the fa
 
 # The rule of each suite in parts.toml.
 SUITE_NAMES := $(shell $(LIST_SUITES) 2> /dev/null | sed 's/:.*//')
-part_list = $(shell sed -n '/^\[parts\.$(1)\]/,/^$$/{/^$(2) = /{s/.*=//;s/[]",[]//g;p;};}' $(PART_TABLE))
+# Words such as `site.needs=rustdoc+kubernetes`. Each call of make reads these, so one process prints them all.
+PART_LISTS := $(shell sed -nE -e '/^\[parts\./h' -e '/^(needs|includes) = /{G;s/[]" []//g;s/,/+/g;s/(.*)\nparts\.(.*)/\2.\1/p;}' $(PART_TABLE) 2> /dev/null)
+part_list = $(subst +, ,$(patsubst $(1).$(2)=%,%,$(filter $(1).$(2)=%,$(PART_LISTS))))
 .PHONY: $(SUITE_NAMES)
 .SECONDEXPANSION:
 $(SUITE_NAMES): %: tools $$(call part_list,$$*,needs) $$(call part_list,$$*,includes)

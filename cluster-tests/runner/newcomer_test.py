@@ -156,6 +156,8 @@ class Tiers(Machine):
         built = ["--old-file=quick-programs", "--old-file=npm-packages"]
         self.assertEqual(self.make(*built, "client-daily-test", no_proxy="intranet"), 0, self.output)
         self.assertRegex(self.output, r"without proxy: (localhost,127\.0\.0\.1,\S+,intranet) \1\n")
+        self.assertEqual(self.make(*built, "client-daily-test", no_proxy="*"), 0, self.output)
+        self.assertIn("without proxy: * \n", self.output)
 
     def test_ci_runs_each_suite_once_and_the_daily_tests_name_the_rest(self) -> None:
         self.empty_the_parts()
@@ -176,6 +178,7 @@ class Tiers(Machine):
     def test_named_suite_includes_its_daily_part(self) -> None:
         self.empty_the_parts()
         self.assertEqual(self.suites_of("test", "PARTS=push-test"), {"push-test", "push-daily-test"})
+        self.assertEqual(self.suites_of("test", "PARTS=cluster-daily-test"), {"cluster-test"})
 
     def test_suite_gets_its_variables_and_goes_on_after_a_failed_command(self) -> None:
         self.script(self.tree / "target/programs/cluster", 'echo "ran $*"; case "$*" in *raw) exit 1;; esac')

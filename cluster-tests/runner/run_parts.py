@@ -332,9 +332,14 @@ def print_advice(parts: list[Part], since: str) -> None:
     print(f"The changes since {since} {advice}")
 
 
+def current_name(part: str) -> str:
+    """Earlier releases had other names for some parts."""
+    return {"cluster-daily-test": "cluster-test", "libraries": "test-build"}.get(part, part)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("parts", nargs="*", help="by default those of the tiers")
+    parser.add_argument("parts", nargs="*", type=current_name, help="by default those of the tiers")
     parser.add_argument("--tiers", default="daily,full", help="daily, full or long, with commas")
     parser.add_argument("--except", dest="excepted", action="append", default=[], help="a part to leave out")
     parser.add_argument("--commands", action="store_true", help="only prints the recipe of a part, for make")
