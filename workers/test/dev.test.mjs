@@ -37,7 +37,7 @@ async function dev(t, cwd, ...flags) {
   };
   const workersUrl = printed(/^export FLOTILLA_URL=(.*)/m);
   return Object.assign(node, {
-    url: printed(/Clients +(\S+)/),
+    url: printed(/Clients {3}(\S+)/),
     password: printed(/password (\w+)/),
     workersUrl,
     pushUrl,

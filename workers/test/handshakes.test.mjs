@@ -102,6 +102,7 @@ test("the request has the fields of the official server's, and the client's port
     await connected(t, official, `http://127.0.0.1:${http.address().port}`, options);
     const [client, { request }] = await connected(t, io, cluster.nodes[0].url, options);
     assert.deepEqual(fieldsOf(request), expected);
+    assert.ok(!("server" in structuredClone(request.socket)), "a log of the request would show the server's keys");
     if (transport === "polling") continue;
     const { localPort } = client.io.engine.transport.ws._socket;
     assert.deepEqual([request.socket.remotePort, checked.at(-1)], [localPort, localPort]);

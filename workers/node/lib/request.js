@@ -24,7 +24,7 @@ class RequestSocket extends EventEmitter {
    */
   constructor({ address, port = 0, secure }, local) {
     super();
-    const bound = local.server?.address();
+    const bound = local.server?.address?.();
     this.remoteAddress = address;
     this.remotePort = port;
     this.remoteFamily = familyOf(address);
@@ -33,7 +33,8 @@ class RequestSocket extends EventEmitter {
     this.localPort = bound && typeof bound === "object" ? bound.port : 0;
     this.localFamily = familyOf(this.localAddress);
     this.encrypted = secure;
-    this.server = local.server;
+    // Not enumerable, because applications log and clone requests, and an HTTPS server holds its private key.
+    Object.defineProperty(this, "server", { value: local.server, writable: true, configurable: true });
     this.destroyed = false;
     this.#close = local.close;
   }
