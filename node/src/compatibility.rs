@@ -95,10 +95,8 @@ behaviours! {
     LargeCallsHaveSlices = [0, 1, 7],
     /// A worker's emit to its own sockets is not kept for recovery.
     LocalEmitsNotReplayed = [0, 1, 7],
-    /// Other changes pass between the ends of many sockets, also in a Rust application.
-    RustEndsArePaced = [0, 1, 7],
-    /// Other tasks run between the ends of many connections, and so before their handlers.
-    EndsTakeTurns = [0, 1, 7],
+    /// Other tasks and changes pass between the ends of many connections.
+    EndsArePaced = [0, 1, 7],
 }
 
 /// The release whose behaviour the application expects.

@@ -222,7 +222,7 @@ impl Cluster {
     /// Only the first call counts.
     pub(crate) fn set_compatibility(&self, compatibility: Compatibility) {
         self.compatibility.get_or_init(|| compatibility);
-        if self.has(Behaviour::RustEndsArePaced) {
+        if self.has(Behaviour::EndsArePaced) {
             self.ends.start_pacing();
         }
     }

@@ -42,13 +42,6 @@ impl Io {
             || !self.middleware().is_empty()
     }
 
-    /// Lets emits pass when thousands of connections end together, as `compatibility = "0.1.7"`
-    /// does. A disconnect handler can then still find ended sockets after it has awaited a change.
-    /// The program `flotilla` has no such handlers, and always calls this.
-    pub fn pace_disconnects(&self) {
-        self.cluster().ends.start_pacing();
-    }
-
     /// Whether this node leads the cluster, as far as it knows. Use this for work that one node
     /// should do for all, such as an emit on a timer.
     ///

@@ -302,7 +302,7 @@ impl ConnectionHandler for ConnectionSockets {
     }
 
     fn paces_ends(&self, _: NodeOnly) -> bool {
-        self.io.cluster().has(Behaviour::EndsTakeTurns) && self.io.cluster().ends.is_paced()
+        self.io.cluster().ends.is_paced()
     }
 
     fn handshake(&self) -> Option<&Handshake> {
