@@ -147,8 +147,9 @@ pub enum Command {
 // The running node that a command asks. A doc comment would become the command's help text.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct AskedNode {
-    /// The admin port of a node, as an address or URL. Of a comma-separated list, the first
-    /// that can be reached is used [default: admin.address of the settings, or 127.0.0.1:4001]
+    /// The admin port of a node, as an address or URL. Commands for the whole cluster take a
+    /// comma-separated list, and use the first that can be reached
+    /// [default: admin.address of the settings, or 127.0.0.1:4001]
     #[arg(long, value_name = "ADDRESS")]
     pub admin: Option<String>,
 

@@ -13,6 +13,7 @@ use super::listing::{self, Row};
 use super::places::{Override, Places, Source};
 use super::setting_checks::SettingProblem;
 use super::table::SETTINGS;
+use super::variables::suggests_recovery;
 use super::{App, Config, ConfigError, FullConfig, setting};
 use crate::compatibility::Behaviour;
 use crate::net::Certificates;
@@ -63,11 +64,13 @@ impl SettingsReport {
     /// The number of these warnings that do not change the verdict of `--check-config`.
     pub(crate) fn tolerated_warnings(&self) -> usize {
         let config = &self.config;
+        let of_recovery = self.source_warnings.iter().filter(|it| suggests_recovery(it)).count();
         if config.selected_release().has(Behaviour::AllWarningsCount) {
-            return 0;
+            return of_recovery;
         }
         let patterns = config.auth.warnings().filter(|(key, _)| *key == "auth.namespaces");
-        patterns.chain(config.sample_secrets()).chain(open_ports(&config.base)).count()
+        of_recovery
+            + patterns.chain(config.sample_secrets()).chain(open_ports(&config.base)).count()
     }
 
     /// Returns the settings. The next node that starts logs the warnings.

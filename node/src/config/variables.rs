@@ -56,6 +56,13 @@ pub(super) fn read(
     overrides
 }
 
+/// Whether this warning of [`read`] suggests a key of `[recovery]`. A program that is older than
+/// that section may use the variable for itself.
+pub(super) fn suggests_recovery(warning: &str) -> bool {
+    let advice = warning.split_once(" is ignored; ");
+    advice.is_some_and(|(_, advice)| advice.contains(&variable_of("recovery.")))
+}
+
 fn place_of(variable: &str) -> String {
     format!("environment variable {}", variable.escape_debug())
 }
@@ -101,7 +108,7 @@ fn advice(variable: &str, value: &str) -> Option<String> {
     let letters = |text: &str| text.replace(['_', '.', '-'], "");
     let is_spelled = |key: &str| letters(key) == letters(&name);
     let spell = |key: &str| format!("to set {key}, write {}", variable_of(key));
-    if let Some(key) = keys.iter().find(|key| is_spelled(key)) {
+    if let Some(key) = keys.iter().find(|key| is_spelled(key) && *key != "recovery") {
         return Some(spell(key));
     }
     let in_sections = || keys.iter().filter_map(|key| Some((key.split_once('.')?, key)));
@@ -162,6 +169,14 @@ mod tests {
             let warnings = warnings(name, "3001");
             assert!(warnings.len() == 1 && warnings[0].ends_with(right), "{name}: {warnings:?}");
         }
+    }
+
+    #[test]
+    fn near_misses_of_recovery_are_told_apart() {
+        for name in ["RECOVERY", "RECOVERY_MAX_AGE", "RECOVERY_MODE", "SKIP_MIDDLEWARES"] {
+            assert!(suggests_recovery(&warnings(&format!("{PREFIX}{name}"), "1")[0]), "{name}");
+        }
+        assert!(!suggests_recovery(&warnings("FLOTILLA_SEEDS", "1")[0]));
     }
 
     #[test]

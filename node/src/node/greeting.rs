@@ -77,7 +77,7 @@ impl Greeting {
         rows.push(("Behaviour", format!("compatibility {}", compatibility.describe())));
         let names = std::iter::once("Nodes").chain(std::iter::repeat(""));
         rows.extend(names.zip(self.nodes));
-        let rows: String = rows.iter().map(|(name, text)| format!("  {name:11}{text}\n")).collect();
+        let rows: String = rows.iter().map(|(name, text)| format!("  {name:10}{text}\n")).collect();
         format!(
             "\nFlotilla is ready for development. Ctrl-C stops it.\n\n{rows}\n\
              Copy this into the terminal of your application:\n\n{variables}"

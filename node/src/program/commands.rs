@@ -22,8 +22,6 @@ use crate::raft;
 // text.
 #[derive(Subcommand)]
 enum ProgramCommand {
-    /// Write the settings of a new application. With --nodes, also the files for its cluster
-    Init(InitFlags),
     /// Run a node for development on this machine, with workers, push, tokens and the admin UI
     Dev(DevFlags),
     /// Stop a running node, and remove it from its cluster permanently
@@ -52,9 +50,8 @@ enum ProgramCommand {
     Man,
 }
 
-/// The order of the commands in the help: everyday ones first, those for disasters last.
-const ORDER: [&str; 18] = [
-    "init",
+/// The order of the commands behind `init` in the help: everyday ones first, those for disasters last.
+const ORDER: [&str; 17] = [
     "dev",
     "status",
     "watch",
@@ -85,13 +82,18 @@ pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> cla
     };
     // The variants of `Command` are closed, so they cannot have these fields.
     let switch = |name, help| Arg::new(name).long(name).help(help).action(ArgAction::SetTrue);
-    let program = ProgramCommand::augment_subcommands(node)
+    // For a program with positional arguments, the word `init` may be a value.
+    let init = node.get_positionals().next().is_none().then(init_command);
+    let program = ProgramCommand::augment_subcommands(node.subcommands(init))
         .about(about)
         .display_name(program_name())
         .mut_subcommand("dev", |dev| {
             let help = "Where the node keeps its data and secrets [default: .flotilla]";
             // A program may have had its own `--nodes` before this command had one.
-            let is_taken = flags.iter().any(|flag| flag.get_long() == Some("nodes"));
+            let is_taken = flags.iter().any(|flag| {
+                let aliases = flag.get_all_aliases().unwrap_or_default();
+                flag.get_long() == Some("nodes") || aliases.contains(&"nodes")
+            });
             let dev = dev.mut_arg(NODES_ID, |it| if is_taken { it.long("dev-nodes") } else { it });
             dev.args(flags.clone()).mut_arg("data_dir", |flag| flag.help(help))
         })
@@ -104,8 +106,16 @@ pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> cla
             drain.arg(switch("wait", "Wait until the node has stopped"))
         });
     ORDER.iter().enumerate().fold(with_many_files(program), |program, (place, name)| {
-        program.mut_subcommand(name, |command| command.display_order(place))
+        program.mut_subcommand(name, |command| command.display_order(place + 1))
     })
+}
+
+fn init_command() -> clap::Command {
+    let about =
+        "Write the settings of a new application. With --nodes, also the files for its cluster";
+    <InitFlags as clap::Args>::augment_args(clap::Command::new("init"))
+        .about(about)
+        .display_order(0)
 }
 
 /// Lets each `--config` be repeated. The closed structs of the flags get only its first value.
@@ -176,10 +186,10 @@ pub(super) fn run(
                 None => check_config(&settings),
             }
         }
+        Some(("init", flags)) => init(InitFlags::from_arg_matches(flags)?),
         Some((name, flags)) if ProgramCommand::has_subcommand(name) => {
             match ProgramCommand::from_arg_matches(matches)? {
                 ProgramCommand::Dev(_) => unreachable!("the first arm has this command"),
-                ProgramCommand::Init(flags) => init(flags),
                 ProgramCommand::Leave { node } => admin_commands::leave(&node, configure),
                 ProgramCommand::Rebalance(flags) => rebalance_command::rebalance(flags, configure),
                 ProgramCommand::Push(call) => push_command::push(call),
@@ -262,4 +272,20 @@ fn settings(settings: &SettingsReport) -> Result<(), Failure> {
     write!(io::stdout(), "{settings}")?;
     print_warnings(&settings.warnings_with_ports());
     Ok(settings.check()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_of_the_program_win_over_newer_names() {
+        let own = command_line(|node| node.arg(Arg::new("mode")));
+        let matches = own.try_get_matches_from(["app", "init"]).unwrap();
+        assert_eq!(matches.get_one::<String>("mode").unwrap(), "init");
+
+        let own = command_line(|node| node.arg(Arg::new("peers").long("peers").alias("nodes")));
+        let matches = own.try_get_matches_from(["app", "dev", "--nodes", "a"]).unwrap();
+        assert_eq!(node_flags(&matches).get_one::<String>("peers").unwrap(), "a");
+    }
 }
