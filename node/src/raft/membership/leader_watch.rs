@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::metrics;
 use crate::raft::apply::state_machine::Consensus;
+use crate::raft::base::types::TypeConfig;
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::proposals::leader_client::KnownLeader;
 use crate::raft::proposals::single_node::SingleNode;
@@ -36,7 +38,7 @@ pub(in crate::raft) async fn watch_leader(
     client_pool: Arc<ClientPool>,
 ) {
     let mut metrics = consensus.server_metrics();
-    loop {
+    'watching: loop {
         // Clone at once: openraft's core task blocks while a metric is borrowed.
         let now = metrics.borrow_watched().clone();
         let leader = now.current_leader.and_then(|node| {
@@ -61,8 +63,15 @@ pub(in crate::raft) async fn watch_leader(
             *known = next.clone();
             changed
         });
-        if metrics.changed().await.is_err() {
-            break;
+        // The metrics also change with each request of the leader.
+        let is_new = |next: &RaftServerMetrics<TypeConfig>| {
+            (next.current_leader, next.vote) != (now.current_leader, now.vote)
+                || !Arc::ptr_eq(&next.membership_config, &now.membership_config)
+        };
+        while !is_new(&metrics.borrow_watched()) {
+            if metrics.changed().await.is_err() {
+                break 'watching;
+            }
         }
     }
     // Consensus has ended on this node, so it knows no leader any more. Keep the sender: tasks

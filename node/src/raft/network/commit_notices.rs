@@ -25,24 +25,47 @@ const REPLY_DELAY: Duration = Duration::from_millis(20);
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
+/// Requests with the end of their hold. Those without one leave at once.
+type Held = VecDeque<(Option<Instant>, Request)>;
+
+/// Forwards the requests for one follower, and times one entry after the other. At its commit,
+/// `committed` gets the moment at which the entry passed.
+pub(super) fn time_commits(
+    requests: impl Stream<Item = Request> + Send + Unpin,
+    committed: impl Fn(Instant) + Send,
+) -> impl Stream<Item = Request> + Send + Unpin {
+    let mut timed = None::<(u64, Instant)>;
+    requests.inspect(move |request| {
+        let commit = request.leader_commit.map(|commit| commit.index);
+        if let Some((_, since)) = timed.take_if(|(index, _)| Some(*index) <= commit) {
+            committed(since);
+        }
+        if timed.is_none() && !is_committed(request) {
+            timed = request.entries.last().map(|last| (last.log_id.index, Instant::now()));
+        }
+    })
+}
+
 /// Forwards the requests for one follower. Entries wait for their commit as long as `hold_for` says.
-/// If it does not come, `missed` is called.
+/// If it does not come, `missed` is called, and all entries that wait leave.
 pub(super) fn hold_until_committed(
     requests: impl Stream<Item = Request> + Send + Unpin,
     hold_for: impl Fn() -> Option<Duration> + Send,
     missed: impl Fn() + Send,
 ) -> impl Stream<Item = Request> + Send {
-    let held = VecDeque::<(Instant, Request)>::new();
+    let held = Held::new();
     let state = (requests.enumerate().fuse(), held, hold_for, missed);
     stream::unfold(state, |(mut requests, mut held, hold_for, missed)| async move {
         loop {
             let next = match held.front() {
                 None => requests.next().await,
                 Some((_, first)) if is_committed(first) => break,
-                Some((until, _)) => match timeout_at(*until, requests.next()).await {
+                Some((None, _)) => break,
+                Some((Some(until), _)) => match timeout_at(*until, requests.next()).await {
                     Ok(next) => next,
                     Err(_elapsed) => {
                         missed();
+                        release_all(&mut held);
                         break;
                     }
                 },
@@ -57,12 +80,19 @@ pub(super) fn hold_until_committed(
                 earlier.leader_commit = request.leader_commit;
             }
             if !request.entries.is_empty() {
-                held.push_back((Instant::now() + hold.unwrap_or_default(), request));
+                if hold.is_none() {
+                    release_all(&mut held);
+                }
+                held.push_back((hold.map(|hold| Instant::now() + hold), request));
             }
         }
         let (_, request) = held.pop_front()?;
         Some((request, (requests, held, hold_for, missed)))
     })
+}
+
+fn release_all(held: &mut Held) {
+    held.iter_mut().for_each(|(until, _)| *until = None);
 }
 
 /// Forwards the replies of a follower, each with whether it may wait. Those that do leave together,
@@ -95,6 +125,8 @@ fn is_committed(request: &Request) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
+
     use openraft::entry::RaftEntry as _;
 
     use super::*;
@@ -102,16 +134,19 @@ mod tests {
 
     const HOLD: Duration = Duration::from_millis(10);
 
-    /// Each request is the index of its entry, or 0, and the commit index.
-    async fn held(requests: &[(u64, u64)], is_spare: bool) -> Vec<(u64, u64)> {
+    /// A request from the index of its entry, or 0, and the commit index.
+    fn request((entry, commit): (u64, u64)) -> Request {
         let id = |index| LogId::new_term_index(1, index);
-        let requests = requests.iter().map(|&(entry, commit)| Request {
+        Request {
             vote: Vote::new_committed(1, 1),
             prev_log_id: None,
             entries: (entry > 0).then(|| Entry::new_blank(id(entry))).into_iter().collect(),
             leader_commit: Some(id(commit)),
-        });
-        let requests = stream::iter(requests).chain(stream::pending());
+        }
+    }
+
+    async fn held(requests: &[(u64, u64)], is_spare: bool) -> Vec<(u64, u64)> {
+        let requests = stream::iter(requests.iter().copied().map(request)).chain(stream::pending());
         let sent =
             hold_until_committed(requests, || is_spare.then_some(HOLD), || {}).map(|request| {
                 let entry = request.entries.first().map_or(0, |entry| entry.log_id.index);
@@ -130,6 +165,33 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn entry_leaves_without_its_commit_if_that_does_not_come() {
         assert_eq!(held(&[(1, 0), (2, 0), (0, 1)], true).await, [(1, 0), (2, 1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_leave_together_at_a_miss_or_when_their_follower_is_needed() {
+        for (last_hold, expected) in [(Some(2 * HOLD), (HOLD, 1)), (None, (Duration::ZERO, 0))] {
+            let start = Instant::now();
+            let holds = Mutex::new(vec![last_hold, Some(HOLD)]);
+            let misses = Mutex::new(0);
+            let requests = stream::iter([(1, 0), (2, 0), (3, 0)].map(request));
+            let sent = hold_until_committed(
+                requests.chain(stream::pending()),
+                || holds.lock().unwrap().pop().unwrap(),
+                || *misses.lock().unwrap() += 1,
+            );
+            assert_eq!(sent.take(3).count().await, 3);
+            assert_eq!((start.elapsed(), misses.into_inner().unwrap()), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_entries_that_still_need_their_commit_are_timed() {
+        let requests = [(1, 1), (2, 1), (3, 1), (4, 2), (0, 3), (0, 3), (0, 4)].map(request);
+        let times = Mutex::new(Vec::new());
+        time_commits(stream::iter(requests), |since| times.lock().unwrap().push(since.elapsed()))
+            .for_each(|_| tokio::time::sleep(HOLD))
+            .await;
+        assert_eq!(times.into_inner().unwrap(), [2 * HOLD, 3 * HOLD]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -22,7 +22,7 @@ use tracing::{info, warn};
 
 use super::append_stream::{AppendReplies, up_to_first_failure};
 use super::client_pool::{ClientPool, ConnectionKind, NodeClient};
-use super::commit_notices::hold_until_committed;
+use super::commit_notices::{hold_until_committed, time_commits};
 use super::heartbeat_stream::HeartbeatStream;
 use super::outgoing::Outgoing;
 use super::wire;
@@ -123,6 +123,10 @@ impl RaftConnection {
     {
         let (client_pool, target) = (self.client_pool.clone(), self.target);
         let pool = client_pool.clone();
+        let requests = time_commits(requests, move |since| {
+            pool.roles().note_commit(pool.me, target, since, Instant::now());
+        });
+        let pool = client_pool.clone();
         let hold_for = move || pool.roles().hold_for(pool.me, target, Instant::now());
         let missed = move || client_pool.roles().note_missed(target, Instant::now());
         Outgoing::new(hold_until_committed(requests, hold_for, missed))
@@ -205,8 +209,13 @@ impl RaftConnection {
             self.client_pool.watched_client(self.target, &self.member.address, self.kind)?;
         let replies = AppendReplies::open(client, progress, self.requests_to_send(input)).await?;
         let state = (replies, self.client_pool.clone());
-        let results = stream::unfold(state, |(mut replies, client_pool)| async move {
-            let result = match replies.next().await.transpose()? {
+        let target = self.target;
+        let results = stream::unfold(state, move |(mut replies, client_pool)| async move {
+            let reply = replies.next().await.transpose()?;
+            if let Ok(Ok(Some(stored))) = &reply {
+                client_pool.roles().note_stored(target, stored.index);
+            }
+            let result = match reply {
                 // openraft keeps all entries that an open stream still needs.
                 Ok(Ok(Some(stored))) if stored.index < client_pool.transfers.oldest_kept() => {
                     Err(RPCError::Unreachable(Unreachable::from_string("too far behind")))
