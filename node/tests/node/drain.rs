@@ -35,6 +35,8 @@ pub(crate) fn without_pings(drain_timeout: Duration) -> impl Fn(&mut Config) {
     move |config: &mut Config| {
         config.drain_timeout = drain_timeout;
         config.engine.ping_interval = Duration::from_secs(3600);
+        // Also limits how long a client may read nothing, and a flood is slow on a busy machine.
+        config.engine.ping_timeout = Duration::from_secs(3600);
     }
 }
 
