@@ -15,7 +15,7 @@ x-node: &node
 x-settings: &settings
   # The newest behaviour. The nodes pass it on to the workers.
   FLOTILLA_COMPATIBILITY: "0.1.7"
-  # A client that reconnects misses no event, and the application's login checks it again.
+  # A client that reconnects misses no emit, and the application's login checks it again.
   FLOTILLA_RECOVERY__MAX_AGE: 2m
   FLOTILLA_RECOVERY__SKIP_MIDDLEWARES: "false"
   FLOTILLA_CLUSTER__ISOLATION_TIMEOUT: 30s

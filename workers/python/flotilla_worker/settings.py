@@ -193,7 +193,8 @@ class Nodes:
             self._logged_faults.add(fault)
             log.warning("no link: %s", fault)
         elif not fault and self._failures <= self._count:
-            log.warning("no link to the node at %s: %r", node, error)
+            cause = f"HTTP {error.response.status_code}" if isinstance(error, InvalidStatus) else repr(error)
+            log.warning("no link to the node at %s: %s", node, cause)
         return min(0.05 * self._failures, 1) * random.uniform(0.5, 1)
 
 

@@ -10,7 +10,7 @@ use crate::config::FullConfig;
 use crate::program::terminal::program_name;
 
 const RECOVERY: &str = "\
-Recovery is on, so a client that reconnects misses no event. It adds an argument to each event, which
+Recovery is on, so a client that reconnects misses no emit. It adds an argument to each event, which
 some clients outside JavaScript mind, and it does not work beside a kept Redis adapter.
 To leave it out, add --no-recovery.";
 
