@@ -58,7 +58,7 @@ MINUTES ?=
 ROWS ?=
 LANES ?=
 STEADY ?=
-# 1 lets `make release` pack the programs of `make dist-all`.
+# 1 lets `make release` build for all systems of `make dist-all`.
 ALL_SYSTEMS ?=
 
 # Empty on Linux.
@@ -90,7 +90,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # With huge pages, rustc needs about an eighth less CPU time and a tenth more memory. Redis reads this variable too, so only builds get it.
 COMPILING := build local-build test-build quick-programs programs sim-build fuzz-build released-build rust-client rustdoc windows-check \
-	cross-programs systems-packages
+	cross-programs systems-packages release-programs
 ifneq ($(wildcard /sys/kernel/mm/transparent_hugepage/enabled),)
 $(COMPILING): export MALLOC_CONF ?= thp:always,metadata_thp:always
 endif
@@ -105,6 +105,7 @@ CLIENT_INSTALLED := workers/client/node_modules/.package-lock.json
 CLIENT_BUILT := workers/client/dist/index.js
 WORKERS_PY_INSTALLED := workers/.venv/installed
 LAUNCHERS_INSTALLED := workers/.venv/launchers/installed
+COMPARE_INSTALLED := cluster-tests/compare/node_modules/.package-lock.json
 COMPARE_PY_INSTALLED := cluster-tests/compare/.venv/installed
 WEB := node/web
 WEB_INSTALLED := $(WEB)/node_modules/.package-lock.json
@@ -170,7 +171,7 @@ npm-packages: $(JS_INSTALLED) $(WORKERS_INSTALLED) $(CLIENT_BUILT)
 pip-workers: $(WORKERS_PY_INSTALLED)
 pip-packages: $(PY_INSTALLED) $(WORKERS_PY_INSTALLED) $(LAUNCHERS_INSTALLED)
 
-$(WEB_INSTALLED) $(JS_INSTALLED) $(CLIENT_INSTALLED): %/node_modules/.package-lock.json: %/package.json %/package-lock.json
+$(WEB_INSTALLED) $(JS_INSTALLED) $(CLIENT_INSTALLED) $(COMPARE_INSTALLED): %/node_modules/.package-lock.json: %/package.json %/package-lock.json
 	npm --prefix $* ci --no-audit --no-fund
 	@touch $@
 
@@ -224,12 +225,19 @@ dist-all: cross-programs $(CLIENT_BUILT) ## The same for Linux, macOS and Window
 	@$(call pack_all,$(CROSS),target/$@)
 
 IS_FOR_ALL = $(filter 1,$(ALL_SYSTEMS))
-.PHONY: release versions audit
-release: versions web $(if $(IS_FOR_ALL),cross-programs,build) site $(CLIENT_BUILT) $(WORKERS_PY_INSTALLED) ## Builds all that a release publishes, in target/publish; ALL_SYSTEMS=1.
+PUBLISHED := target/release-programs
+.PHONY: release release-programs versions audit
+release-programs: web $(JS_INSTALLED) $(WORKERS_INSTALLED) $(COMPARE_INSTALLED) ## Builds only the programs of make release. That of this machine gets profile-guided optimisation.
+	@$(QUICK_BUILD) --bin bench
+	@rm -rf $(PUBLISHED); $(EMBED_WEB); \
+		deploy/cross/programs.py $(PUBLISHED) --bench target/quick/bench $(if $(IS_FOR_ALL),,--targets $$(uname -m)-unknown-linux-gnu)
+	$(CALM) target/quick/cluster --config deploy/local.toml --flotilla $(call own_program,$(PUBLISHED)) --dir target/$@-test \
+		--exec $(TEST_RUNNER) --test-timeout=900000 $(call named_files,$(JS)/client,$(DAILY_CLIENT))
+
+release: versions release-programs site $(CLIENT_BUILT) $(WORKERS_PY_INSTALLED) ## Builds all that a release publishes, in target/publish; ALL_SYSTEMS=1.
 	@export PATH="$(CURDIR)/workers/.venv/bin:$$PATH:$(CURDIR)/target/helm/bin:$(CURDIR)/target/release-tools/bin"; \
 		$(call conda,helm,kubernetes-helm,release-tools); \
-		rm -rf target/publish && CROSS_PROGRAMS=$(if $(IS_FOR_ALL),$(CROSS)) \
-		deploy/release.py $(if $(IS_FOR_ALL),$(call own_program,$(CROSS)),$(FLOTILLA)) target/site target/publish
+		rm -rf target/publish && CROSS_PROGRAMS=$(PUBLISHED) deploy/release.py $(call own_program,$(PUBLISHED)) target/site target/publish
 
 versions:
 	deploy/release.py --versions
@@ -576,9 +584,8 @@ bench-compression: build $(JS_INSTALLED) ## CPU time, bytes and memory with comp
 
 # A separate package, like rust-client.
 .PHONY: compare
-compare: build $(WORKERS_INSTALLED) $(COMPARE_PY_INSTALLED) ## The same load on socketioxide, the official server and python-socketio, with Redis: COMPARE_ARGS="--scenario join"
+compare: build $(WORKERS_INSTALLED) $(COMPARE_INSTALLED) $(COMPARE_PY_INSTALLED) ## The same load on socketioxide, the official server and python-socketio, with Redis: COMPARE_ARGS="--scenario join"
 	@command -v redis-server > /dev/null || $(call debian,redis-server)
-	npm --prefix cluster-tests/compare ci --no-audit --no-fund
 	cargo build --locked --release --manifest-path cluster-tests/compare/Cargo.toml --target-dir target/compare
 	@python3 cluster-tests/compare/compare.py $(COMPARE_ARGS)
 

@@ -70,7 +70,8 @@ class Node:
             except OSError as error:
                 sys.exit(f"cannot start {command[0]}: {error.strerror}")
         running.callback(self.process.wait)
-        running.callback(self.process.kill)
+        # An instrumented build writes its profile only at a normal exit.
+        running.callback(self.process.terminate if "LLVM_PROFILE_FILE" in os.environ else self.process.kill)
         self.pid = self.process.pid
         addresses = self.directory / "data/addresses.json"
         self.wait_until("its addresses", addresses.exists)

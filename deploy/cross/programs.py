@@ -8,13 +8,13 @@ import argparse
 import json
 import os
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 
+import training
+from commands import ROOT, TOOLS, CommandFailed, run
+
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
-TOOLS = ROOT / "target/systems/tools"
 BUILD = ROOT / "target/systems/build"
 ZIG = TOOLS / "zig"
 
@@ -41,17 +41,6 @@ VARIABLES = {
     # The wheels name this version.
     "MACOSX_DEPLOYMENT_TARGET": "11.0",
 }
-
-
-class CommandFailed(Exception):
-    """The command has printed the reason itself."""
-
-
-def run(*command: str | Path, env: dict[str, str] | None = None) -> str:
-    done = subprocess.run(command, cwd=ROOT, env=env, stdout=subprocess.PIPE, text=True, check=False)
-    if done.returncode:
-        raise CommandFailed(f"{' '.join(map(str, command))} has failed")
-    return done.stdout.strip()
 
 
 def has_standard_library(target: str) -> bool:
@@ -89,7 +78,7 @@ def toolchain_with_sources() -> Path:
     return toolchain
 
 
-def cargo_command(target: str, is_optimised: bool, builds_std: bool, with_tests: bool) -> list[str]:
+def cargo_command(target: str, is_optimised: bool, builds_std: bool, with_tests: bool, rust_flag: str) -> list[str]:
     options = ["--locked", "--package=flotilla", "--message-format=json-render-diagnostics"]
     options.append("--release" if is_optimised else "--profile=quick")
     # Only production gains from jemalloc.
@@ -97,6 +86,8 @@ def cargo_command(target: str, is_optimised: bool, builds_std: bool, with_tests:
         options.append("--no-default-features")
     if builds_std:
         options.append("-Zbuild-std")
+    if rust_flag:
+        options += ["--config", f"build.rustflags={json.dumps([rust_flag], ensure_ascii=False)}"]
     options.append(f"--target={target}.{OLDEST_GLIBC}" if target.endswith("linux-gnu") else f"--target={target}")
     if with_tests:
         return ["cargo", "test", *options, "--lib", "--no-run"]
@@ -109,10 +100,13 @@ def cargo_command(target: str, is_optimised: bool, builds_std: bool, with_tests:
     if target.endswith("darwin"):
         # In place of Apple's SDK, these files list the symbols with which the node reads the trusted certificates.
         command.append(f"-Lframework={HERE / 'frameworks'}")
+    if rust_flag.startswith("-Cprofile-generate"):
+        # zig refuses the argument with which rustc links the profiler. This program runs only here.
+        command.append("-Clinker=cc")
     return command
 
 
-def build(target: str, is_optimised: bool, with_tests: bool = False) -> Path:
+def build(target: str, is_optimised: bool, with_tests: bool = False, rust_flag: str = "") -> Path:
     """Returns the program, or with `with_tests` that of the unit tests."""
     env = os.environ | VARIABLES
     env["PATH"] = f"{ZIG / 'bin'}:{env['PATH']}"
@@ -125,9 +119,16 @@ def build(target: str, is_optimised: bool, with_tests: bool = False) -> Path:
     if not all(map(has_standard_library, TARGETS)) and shutil.which("micromamba"):
         # Allows -Zbuild-std. All targets get this variable, because a change of it rebuilds the shared macros.
         env["RUSTC_BOOTSTRAP"] = "1"
-    output = run(*cargo_command(target, is_optimised, builds_std, with_tests), env=env)
+    output = run(*cargo_command(target, is_optimised, builds_std, with_tests, rust_flag), env=env)
     programs = [message for message in map(json.loads, output.splitlines()) if message.get("executable")]
     return next(Path(program["executable"]) for program in programs if program["target"]["name"] == "flotilla")
+
+
+def build_with_profile(target: str, bench: Path) -> Path:
+    """Both builds need the same options. Otherwise the profile does not fit the functions."""
+    instrumented = build(target, is_optimised=True, rust_flag=f"-Cprofile-generate={training.RAW_PROFILES}")
+    profile = training.train(instrumented, bench)
+    return build(target, is_optimised=True, rust_flag=f"-Cprofile-use={profile}")
 
 
 def linker_notices(target: str) -> str:
@@ -141,10 +142,13 @@ def linker_notices(target: str) -> str:
     return "".join(f"\n{'=' * 100}\nFor {name}\n\n{(zig / path).read_text('utf-8')}" for name, path in files.items())
 
 
-def build_into(folder: Path, target: str, is_optimised: bool, with_tests: bool) -> None:
+def build_into(folder: Path, target: str, is_optimised: bool, with_tests: bool, bench: Path | None) -> None:
     # If the build fails, the program of an earlier build must not be packed.
     shutil.rmtree(folder, ignore_errors=True)
-    program = build(target, is_optimised)
+    if bench and is_optimised and target == training.rustc_detail("host"):
+        program = build_with_profile(target, bench)
+    else:
+        program = build(target, is_optimised)
     folder.mkdir(parents=True)
     shutil.copy2(program, folder)
     (folder / "LINKER-NOTICES").write_text(linker_notices(target), encoding="utf-8")
@@ -159,16 +163,19 @@ def main() -> None:
     parser.add_argument("--optimised", nargs="*", choices=TARGETS, default=TARGETS, metavar="TARGET")
     parser.add_argument("--tests", action="store_true", help="also builds tests.exe, the unit tests for Windows")
     parser.add_argument("--allow-failures", action="store_true", help="succeeds even if some targets do not build")
+    parser.add_argument("--bench", type=Path, help="optimises this machine's target for the loads of this program")
     options = parser.parse_args()
     if sys.platform != "linux":
         sys.exit("building for all systems needs Linux. make dist packs for this machine")
 
+    if options.bench:
+        training.find_profdata()
     prepare_tools(options.targets)
     failed = []
     for target in options.targets:
         print(f"building for {target}", flush=True)
         try:
-            build_into(options.directory / target, target, target in options.optimised, options.tests)
+            build_into(options.directory / target, target, target in options.optimised, options.tests, options.bench)
         except CommandFailed as failure:
             print(failure, file=sys.stderr)
             failed.append(target)
