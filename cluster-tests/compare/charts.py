@@ -39,11 +39,12 @@ COMPARISONS = {
         },
     ),
     "workers": Comparison(
-        "CPU time of three nodes with Node.js workers, as a ratio to Node.js with Redis",
+        "CPU time of a Node.js application on three servers, as a ratio to plain Redis",
         "3 Node, Redis",
         {
-            "3 Flotilla, Node workers": ("Replicated delivery", BLUE),
-            "3 Flotilla, Node workers, direct": ("Direct delivery", LIGHT_BLUE),
+            "3 Flotilla, init, no recovery": ("Workers, no recovery", LIGHT_BLUE),
+            "3 Flotilla, init": ("Workers, recovery", BLUE),
+            "3 Node, Redis Streams": ("Redis Streams, recovery", GREY),
         },
     ),
 }

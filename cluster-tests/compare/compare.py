@@ -60,10 +60,10 @@ NAMESPACES = ("/", "/login")
 # Redis would rewrite its log in a child process, whose CPU time `bench` does not see.
 SYNCED_REDIS = ("--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0")
 REDIS_REPLICAS = 2
-# What docs/performance.md shows: the loads of each column.
+# What docs/performance.md shows besides the headline: the loads of each column.
 MAIN_LOADS = "idle,connect,echo,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,join"
 PYTHON_LOADS = "echo,bcast-max,dm"
-WORKER_LOADS = "login,echo,lone,bcast-max,room,dm,own,ack"
+WORKER_LOADS = "login,room,dm,own,ack"
 MANUAL = {
     "3 Flotilla, replicated": "dm,join",
     "3 Flotilla, fsync": MAIN_LOADS,
@@ -71,7 +71,7 @@ MANUAL = {
     "3 Node, Redis": f"{MAIN_LOADS},{WORKER_LOADS}",
     "3 Flotilla, direct": "binary,room,dm,own",
     "3 Flotilla, fsync, no gathering": "dm",
-    "3 Flotilla, Node workers": WORKER_LOADS,
+    "3 Flotilla, Node workers": "ack",
     "3 Flotilla, Node workers, direct": WORKER_LOADS,
     "3 Python, Redis": PYTHON_LOADS,
     "3 Flotilla, Python workers": PYTHON_LOADS,
@@ -379,7 +379,7 @@ def main():
     parser.add_argument("--json", type=Path, help="a file for the reports of all rounds")
     parser.add_argument("--socketioxide", default="target/compare/release/compare")
     parser.add_argument("--scenario", help="names, with commas between them")
-    parser.add_argument("--manual", action="store_true", help="only the figures of docs/performance.md")
+    parser.add_argument("--manual", action="store_true", help="only the manual's figures besides --headline")
     parser.add_argument("--headline", action="store_true", help="only the pairs of the summary, with their main loads")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3)
