@@ -5,6 +5,7 @@ import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { Cluster, path, until } from "./lib/cluster.mjs";
+import { launch } from "./lib/launch.mjs";
 import { releasedProgram } from "./lib/releases.mjs";
 import { PUSH_KEY, startPushCluster } from "./python/push.mjs";
 import { OWN_PATH, call, record, startServer } from "./python/servers.mjs";
@@ -159,3 +160,35 @@ for (const webServer of ["aiohttp", "threads"]) {
     assert.deepEqual(counts, [1, 0]);
   });
 }
+
+test("at a recovery, connect greets again, and changes only the shared keys of the saved session", async (t) => {
+  const cluster = await startPushCluster(t, 1, { "recovery.skip_middlewares": false });
+  const program = `
+import time, flotilla_socketio
+sio = flotilla_socketio.Server(async_mode="threading")
+@sio.event
+def connect(sid, environ, auth):
+    sio.save_session(sid, {"level": auth["value"], "name": auth["value"]})
+    sio.emit("hello", environ["flotilla.recovered"], to=sid)
+sio.on("session", sio.get_session)
+sio.start()
+time.sleep(600)`;
+  await launch(t, ["python", "-c", program], KEYS, cluster).says(/linked to the node/);
+  const client = await connect(t, cluster.nodes[0].url, { auth: { value: "old" } });
+  assert.deepEqual(await ask(client, "session"), { level: "old", name: "old" });
+  await Promise.all([next(client, "disconnect"), client.io.engine.close()]);
+  client.auth = { value: "new" };
+  assert.equal(await next(client.connect(), "hello"), false);
+  assert.ok(client.recovered);
+  assert.deepEqual(await ask(client, "session"), { level: "new", name: "old" });
+});
+
+test("an application's test can build a socket and its session from a plain frame", () => {
+  const program = `
+from unittest.mock import Mock
+from flotilla_worker import Socket
+socket = Socket(Mock(), Mock(), frame=["connect", 1, 1, "sid", "/", 0, {}, {}, [], {}, {"team": 7}], has_sessions=True)
+print(socket.id, socket.session["team"])`;
+  const output = execFileSync(path(".venv/bin/python"), ["-c", program], { cwd: path("python"), encoding: "utf8" });
+  assert.equal(output, "sid 7\n");
+});

@@ -24,6 +24,7 @@ const BEHAVIOURS = {
   original_forwarding_headers: "0.1.7",
   handshake_response_ends: "0.1.7",
   job_uses_push: "0.1.7",
+  sticky_child_stops: "0.1.7",
 };
 
 /** Applies without `compatibility`. It never changes, so that an upgrade disturbs no program. */

@@ -3,7 +3,7 @@
 
 const { Console } = require("node:console");
 const { DEFAULT_VERSION, isAtLeast, selectVersion } = require("./compatibility");
-const { warnOnce } = require("./warnings");
+const { warnNow } = require("./warnings");
 
 /**
  * Writes to standard error, and not to the global console, which tests and loggers replace.
@@ -20,7 +20,8 @@ function warnOfOlderNode(welcome) {
   const own = selectVersion(welcome);
   const ofNode = welcome.compatibility || DEFAULT_VERSION;
   if (isAtLeast(ofNode, own)) return;
-  warnOnce(
+  // Some programs exit at a process warning, and released workers accept this set-up in silence.
+  warnNow(
     "compatibility",
     `FLOTILLA_COMPATIBILITY is ${own}, but the node ${welcome.node} behaves like ${ofNode}. Set compatibility = "${own}" on all nodes`,
   );

@@ -156,11 +156,16 @@ class Server extends official.Server {
    * @param {Worker} worker
    */
   #followPrimary(worker) {
-    const retire = () => worker.stop().then(() => worker.proxy.close());
-    process.once("disconnect", retire);
-    setImmediate(() => {
-      if (process.connected === false) retire();
-      else if (!worker.isStopped) this.#startByItself("it has called setupWorker() of @socket.io/sticky");
+    const stopIfDisconnected = () => {
+      if (process.connected === false && worker.behaviours.has("sticky_child_stops"))
+        worker.stop().then(() => worker.proxy.close());
+    };
+    process.once("disconnect", stopIfDisconnected);
+    setImmediate(async () => {
+      stopIfDisconnected();
+      if (!worker.isStopped) await this.#startByItself("it has called setupWorker() of @socket.io/sticky");
+      // The first link brings the node's `compatibility`.
+      if (!worker.isStopped) stopIfDisconnected();
     });
   }
 

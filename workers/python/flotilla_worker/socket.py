@@ -12,7 +12,7 @@ from .guests import OwnRoom
 from .late_emits import LateEmits
 from .life import GONE, Effect, Fate, Life, Origin, Phase, fate
 from .outbox import Outbox
-from .payload import DIRECT, encode_args, encode_frame, room_names, socket_frame, to_json
+from .payload import DIRECT, Frame, encode_args, encode_frame, room_names, socket_frame, to_json
 from .questions import Questions
 from .recovery_checks import RecoveryChecks
 from .refusals import ClusterError
@@ -45,11 +45,13 @@ class Socket:
         self,
         outbox: Outbox,
         questions: Questions,
-        connect: Connect,
+        frame: Connect | Frame,
         has_sessions: bool,
         confirmations: Confirmations | None = None,
         link: LinkParts | None = None,
     ) -> None:
+        # Tests of applications build sockets from plain frames.
+        connect = frame if isinstance(frame, Connect) else Connect.read(frame)
         self.id: str = connect.sid
         self.namespace: str = connect.namespace
         self._recovered = Origin(connect.stage) is Origin.RECOVERED
