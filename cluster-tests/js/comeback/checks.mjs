@@ -128,8 +128,11 @@ export const ALWAYS = {
         const tokens = tab.tokens.filter((token) => previous.at <= token.at && token.at <= at);
         const hasLess = tokens.some(({ rooms }, number) => tokens[number - 1]?.rooms.some((room) => !rooms.includes(room)));
         const orders = story.changes.filter((call) => call.user === tab.user && call.at < at && call.over > previous.socket.dialled);
-        const losesRoom = (call) => orders.some((other) => other.name === "join" && other.at < call.over);
-        const endsSocket = (call) => call.name === "reconnect" && (has(setup, "reconnect_gives_new_socket") || (endsForRoom && losesRoom(call)));
+        const joins = orders.filter(({ name }) => name === "join");
+        // The older `reconnect` takes the room away. If a later call gives it again, a recovery would have a gap.
+        const isGivenAgain = (join, call) => joins.some((later) => later !== join && later.room === join.room && later.over > call.at);
+        const endsByRoom = (call) => joins.some((join) => join.at < call.over && (endsForRoom || isGivenAgain(join, call)));
+        const endsSocket = (call) => call.name === "reconnect" && (has(setup, "reconnect_gives_new_socket") || endsByRoom(call));
         const isEnded = orders.some((call) => call.over > previous.dialled && (revokes(call, tab) || endsSocket(call)));
         if (at - left + NOTICE < MAX_AGE && !hasLess && !isEnded) yield [tab.name, `has a new socket, and was offline only from ${time(left)} to ${time(at)}`];
       }

@@ -178,6 +178,8 @@ const VERSIONED = [
   ["forbidden", "an offline socket outlives reconnect", FROM_0_1_5, [event("disconnect"), order("reconnect"), connect("ann"), emit(1), got([1])]],
   ["unrecovered", "reconnect ends a socket that loses no room", [false, "0.1.2", "0.1.3"], [order("reconnect"), reconnect("new")]],
   ["unrecovered", "reconnect ends a socket that loses a room", ["0.1.2", "0.1.3"], [order("join", "guests"), order("reconnect"), reconnect("new")]],
+  ["unrecovered", "reconnect ends a socket that gets its room again", [], [order("join", "guests"), order("reconnect"), order("join", "guests"), reconnect("new")]],
+  ["unrecovered", "reconnect ends a socket that gets another room", ["0.1.2", "0.1.3"], [order("join", "guests"), order("reconnect"), order("join", "other"), reconnect("new")]],
   ["refused", "a page gets 503 while a node fails", [false, "0.1.2", ...FROM_0_1_5], [trouble("node"), call("page", { port: "w1" }, { error: "503" })]],
   ["misplaced", "a standby makes the page", [false, "0.1.3", ...FROM_0_1_5], [calm, ask("echo", {}, { worker: "a" }), call("page", { port: "w1" }, { worker: "b" })]],
 ];
