@@ -17,6 +17,10 @@ const LANES = Number(process.env.LANES || 6 * availableParallelism());
 /** Starting a row takes most of its CPU time, so the lanes start one after another. */
 const STAGGER = 3000;
 
+/** A flood keeps a core busy for seconds. Beside many other rows, its clients would even miss their pings. */
+const FLOOD_LANES = Math.min(LANES, availableParallelism());
+const isFlood = ({ name }) => name.includes("-flood-");
+
 /** One process, which is replaced after a failed row. */
 class Lane {
   #child;
@@ -54,9 +58,8 @@ test(
     ]);
     const names = [...rows].map(({ name }) => name);
     assert.ok(names.length > 0, `no row matches ROWS=${PATTERN}`);
-    const waiting = rows.values();
     const failed = new Set(names);
-    async function runLane(_, at) {
+    async function runLane(waiting, at) {
       const lane = new Lane();
       t.after(() => lane.stop());
       await delay(at * STAGGER);
@@ -68,7 +71,13 @@ test(
       }
       await lane.stop();
     }
-    await Promise.all(Array.from({ length: Math.min(LANES, names.length) }, runLane));
+    function runRows(selects, lanes) {
+      const selected = [...rows].filter(selects);
+      const waiting = selected.values();
+      return Promise.all(Array.from({ length: Math.min(lanes, selected.length) }, (_, at) => runLane(waiting, at)));
+    }
+    await runRows(isFlood, FLOOD_LANES);
+    await runRows((row) => !isFlood(row), LANES);
     t.diagnostic(`${names.length - failed.size} of ${names.length} rows have passed; the table has ${TABLE.length}`);
     if (failed.size > 0) t.diagnostic(`failed: ${[...failed].join(" ")}`);
   },
