@@ -116,23 +116,23 @@ test("the backlog of the node's own client ends with the lease", async (t) => {
   assert.ok(runs.length < 2000);
 });
 
-for (const [handover, compatibility, client, expected] of [
-  ["seamless", "0.1.5", "another node's", 0],
-  ["seamless", "0.1.5", "the node's own", 3],
-  ["seamless", "0.1.6", "the node's own", 0],
-  ["reconnect", "0.1.6", "another node's", 3],
+for (const [handover, client, expected] of [
+  ["seamless", "another node's", 0],
+  ["seamless", "the node's own", 4],
+  ["reconnect", "another node's", 4],
 ]) {
-  test(`${handover}, ${compatibility}: ${expected} of 3 events of ${client} client run if a close comes with them`, async (t) => {
-    const { io, link, relink, socket } = await busyServer(t, { handover }, compatibility);
+  test(`${handover}: ${expected} of 4 handlers for ${client} client run if their frames come with a close`, async (t) => {
+    const { io, link, relink, socket } = await busyServer(t, { handover });
     // On a busy machine, the slice could end between two events.
     const now = performance.now();
     performance.now = () => now;
     socket.on("work", () => io.emit("result"));
+    socket.on("disconnect", (reason) => reason === "ping timeout" && io.emit("left"));
     const notice = t.mock.fn();
     io.on("notice", notice);
     const resumed = client === "the node's own" ? [["resumed", [1]]] : [];
     link.ws._socket.cork();
-    link.send(...resumed, ...events(3), ["server_event", "/", ["notice"], 0]);
+    link.send(...resumed, ...events(3), ["disconnected", 1, "ping timeout"], ["server_event", "/", ["notice"], 0]);
     link.ws.close(1013, "the node was declared dead");
     link.ws._socket.uncork();
     const frames = await sync(await relink());

@@ -206,25 +206,15 @@ class Dispatcher {
     if (this.objection) return;
     if (frame[0] === "connect") return this.#receiveConnect(new Connect(frame));
     const connection = this.#connectionOf(frame);
-    if (frame[0] === "event") {
-      if (!this.link.isOpen && this.#leavesEventsToNextWorker(connection)) return;
-      this.adoptions.holdFrames(this.handles.get(frame[1]));
-    }
+    // Frames can arrive in one read with the close of their link. The next worker gets them again, and the broadcasts
+    // of their handlers would also wait for this worker's next link.
+    if (!this.link.isOpen && connection?.details.remote && this.worker.options.handover === "seamless") return;
+    if (frame[0] === "event") this.adoptions.holdFrames(this.handles.get(frame[1]));
     if (!connection?.heldFrames?.isHolding) return this.#handle(frame, connection);
     connection.heldFrames.add(() => {
       this.link.step += 1;
       this.#handle(frame, connection);
     });
-  }
-
-  /**
-   * Events can arrive in one read with the close of their link. Their broadcasts would wait for the next link, and
-   * happen again when the next worker gets the events.
-   * @param {Connection | undefined} connection
-   */
-  #leavesEventsToNextWorker(connection) {
-    if (this.worker.options.handover !== "seamless") return false;
-    return connection?.details.remote !== false || this.behaviours.has("backlog_ends_with_link");
   }
 
   /** @param {Connect} connect */

@@ -3,7 +3,8 @@
 
 const { Console } = require("node:console");
 const { DEFAULT_VERSION, isAtLeast, selectVersion } = require("./compatibility");
-const { warnNow } = require("./warnings");
+
+let hasWarned = false;
 
 /**
  * Writes to standard error, and not to the global console, which tests and loggers replace.
@@ -19,10 +20,11 @@ function reportFirstLink({ host }, welcome) {
 function warnOfOlderNode(welcome) {
   const own = selectVersion(welcome);
   const ofNode = welcome.compatibility || DEFAULT_VERSION;
-  if (isAtLeast(ofNode, own)) return;
+  if (hasWarned || isAtLeast(ofNode, own)) return;
+  hasWarned = true;
   // Some programs exit at a process warning, and released workers accept this set-up in silence.
-  warnNow(
-    "compatibility",
+  new Console(process.stderr).log(
+    "FlotillaWarning: %s",
     `FLOTILLA_COMPATIBILITY is ${own}, but the node ${welcome.node} behaves like ${ofNode}. Set compatibility = "${own}" on all nodes`,
   );
 }
