@@ -4,10 +4,11 @@ import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { Server } from "@flotilla/socket.io";
 import { next } from "./lib/clients.mjs";
-import { startCluster } from "./lib/cluster.mjs";
+import { startCluster, until } from "./lib/cluster.mjs";
 import { NEWEST_RELEASE, hasSources, unpackRelease } from "./lib/releases.mjs";
-import { pair, serve } from "./lib/servers.mjs";
+import { nextWarning, pair, serve } from "./lib/servers.mjs";
 
 const RECOVERY = { "recovery.skip_middlewares": false };
 
@@ -39,6 +40,24 @@ test("a dynamic namespace recovers at another node and checks the client, and a 
     assert.deepEqual([ends[0].recovered === true, heard], [expected.length > 0, expected]);
   }
   assert.deepEqual(checked, ["/team-7", "/team-7", "/team-0", "/team-0"]);
+});
+
+test("dynamic namespaces without recovery get advice, but no process warning that 0.1.6 did not emit", async (t) => {
+  const cluster = await startCluster(t, 1, { "namespaces./.recovery.max_age": "2m" });
+  const flotilla = { url: cluster.nodes[0].workersUrl, key: cluster.key, application: "" };
+  const link = (options) => {
+    const io = new Server({ ...options, connectionStateRecovery: {}, flotilla });
+    t.after(() => io.close());
+    io.of(/^\/team-\d+$/);
+    return io.start().then(() => io.close());
+  };
+  const stderr = t.mock.method(process.stderr, "write").mock;
+  const firstWarning = nextWarning(t, /\[recovery\]/);
+
+  await link({});
+  await until("the advice", () => stderr.calls.some((call) => call.arguments[0].includes("\n[recovery]\n")));
+  await link({ pingInterval: 1000 });
+  assert.match((await firstWarning).message, /ping_interval/);
 });
 
 test("a busy namespace leaves the packets of a quiet one, within one limit", async (t) => {

@@ -3,6 +3,7 @@
 
 const { Console } = require("node:console");
 const { DEFAULT_VERSION, isAtLeast, selectVersion } = require("./compatibility");
+const { printWarning } = require("./warnings");
 
 let hasWarned = false;
 
@@ -22,9 +23,7 @@ function warnOfOlderNode(welcome) {
   const ofNode = welcome.compatibility || DEFAULT_VERSION;
   if (hasWarned || isAtLeast(ofNode, own)) return;
   hasWarned = true;
-  // Some programs exit at a process warning, and released workers accept this set-up in silence.
-  new Console(process.stderr).log(
-    "FlotillaWarning: %s",
+  printWarning(
     `FLOTILLA_COMPATIBILITY is ${own}, but the node ${welcome.node} behaves like ${ofNode}. Set compatibility = "${own}" on all nodes`,
   );
 }

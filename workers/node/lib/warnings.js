@@ -1,6 +1,8 @@
 // Reports problems that do not end the process.
 "use strict";
 
+const { Console } = require("node:console");
+
 /** @type {Set<string>} */
 const reported = new Set();
 
@@ -9,6 +11,12 @@ const reported = new Set();
  * @param {string} [code] of a node's `warning`
  */
 const warn = (message, code) => process.emitWarning(message, { type: "FlotillaWarning", code });
+
+/**
+ * For a set-up that released workers accept in silence, because some programs exit at a process warning.
+ * @param {string} message
+ */
+const printWarning = (message) => new Console(process.stderr).log("FlotillaWarning: %s", message);
 
 /**
  * For problems that clients can cause at any rate.
@@ -46,4 +54,4 @@ function warnOfIgnored(name, fix) {
   warnOnce(name, `${name} has no effect, because the nodes hold the connections. ${fix}`);
 }
 
-module.exports = { warn, warnNow, warnOfIgnored, warnOfSilentEvent, warnOnce };
+module.exports = { printWarning, warn, warnNow, warnOfIgnored, warnOfSilentEvent, warnOnce };

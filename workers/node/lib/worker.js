@@ -24,7 +24,7 @@ const { unwatchProcess, watchProcess, workers } = require("./shutdown");
 const { Standby } = require("./standby");
 const { StandbyEmits } = require("./standby-emits");
 const { delay } = require("./timers");
-const { warn, warnNow, warnOnce } = require("./warnings");
+const { printWarning, warn, warnNow, warnOnce } = require("./warnings");
 
 const MAX_BACKLOG_BYTES = 16 * 1024 * 1024;
 const MAX_REDIAL_MS = 1000;
@@ -339,18 +339,18 @@ class Worker {
     const { keepsAdapter } = this.options;
     if (keepsAdapter && this.givenOptions.connectionStateRecovery)
       warnOnce("recovery", "connectionStateRecovery has no effect for moved clients while FLOTILLA_ADAPTER is keep");
-    const { _nsps, parentNsps } = this.server;
-    const namespaces = keepsAdapter ? [] : [..._nsps.keys(), ...(parentNsps.size > 0 ? ["*"] : [])];
+    const named = keepsAdapter ? [] : [...this.server._nsps.keys()];
+    const dynamic = !keepsAdapter && this.server.parentNsps.size > 0 ? ["*"] : [];
     warnOfIgnoredOptions(this.givenOptions);
-    const toml = differingSettings(this.givenOptions, namespaces, {
-      ...settings,
-      "engine.path": path.replace(/\/$/, ""),
-      "gateway.worker_timeout": timeout_ms,
-    });
+    const actual = { ...settings, "engine.path": path.replace(/\/$/, ""), "gateway.worker_timeout": timeout_ms };
+    const toml = differingSettings(this.givenOptions, [...named, ...dynamic], actual);
     if (toml === "" || toml === this.#reportedSettings) return;
     this.#reportedSettings = toml;
     const finding = settings ? "differ from the settings of" : "need settings, which this version cannot check, on";
-    warn(`Options of Socket.IO ${finding} the node at ${host}. Put this into the settings of all nodes:\n\n${toml}\n`);
+    const report = differingSettings(this.givenOptions, named, actual) === "" ? printWarning : warn;
+    report(
+      `Options of Socket.IO ${finding} the node at ${host}. Put this into the settings of all nodes:\n\n${toml}\n`,
+    );
   }
 
   /** Resolves to the address at which the linked node serves clients, if there is a link soon. */
