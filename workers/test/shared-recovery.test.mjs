@@ -42,6 +42,19 @@ test("a dynamic namespace recovers at another node and checks the client, and a 
   assert.deepEqual(checked, ["/team-7", "/team-7", "/team-0", "/team-0"]);
 });
 
+test("a room that the check leaves still gives its missed packets, and no later ones", async (t) => {
+  const cluster = await startCluster(t, 1, { ...RECOVERY, compatibility: "0.1.7" });
+  const [node] = cluster.nodes;
+  const io = await serve(t, cluster);
+  io.use(async (socket, proceed) => (await (socket.recovered ? socket.leave("a") : socket.join("a")), proceed()));
+  const ends = await pair(t, io, node.url);
+  const heard = await interrupt(ends, node, async () => (io.to("a").emit("news", 1), await io.fetchSockets()));
+  io.to("a").emit("news", 2);
+  io.emit("end");
+  await next(ends[0], "end");
+  assert.deepEqual([ends[0].recovered, heard], [true, [1]]);
+});
+
 test("dynamic namespaces without recovery get advice, but no process warning that 0.1.6 did not emit", async (t) => {
   const cluster = await startCluster(t, 1, { "namespaces./.recovery.max_age": "2m" });
   const flotilla = { url: cluster.nodes[0].workersUrl, key: cluster.key, application: "" };
