@@ -64,7 +64,8 @@ class Job:
 
 @cache
 def git(*arguments: str) -> str:
-    done = subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True)
+    # Test files also name images.
+    done = subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, encoding="utf-8", errors="replace")
     if done.returncode != 0:
         raise PlanError(done.stderr.strip())
     return done.stdout

@@ -86,6 +86,10 @@ class Plans(unittest.TestCase):
         with patch.dict(os.environ, FLOTILLA_REQUIRE_RELEASES="1"):
             self.assertRaises(history.MissingReleaseError, lacks_programs, starts_release)
 
+    def test_no_file_is_skipped_if_all_releases_have_a_program(self) -> None:
+        with patch("plan.lacks_program", return_value=None):
+            self.assertEqual([str(job) for job in make_plan(self.table) if lacks_programs(job)], [])
+
     def test_releases_share_a_file_only_if_its_imports_are_the_same(self) -> None:
         jobs = make_plan(self.table)
         [rooms] = select(jobs, ["0.1.0"], ["client"], ["/rooms."])
