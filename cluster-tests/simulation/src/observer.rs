@@ -20,6 +20,10 @@ const COMPARED_EVERY: u64 = 4;
 /// A dead node's sockets must be gone after this time.
 const GHOSTS_GONE_MS: u64 = 5_000;
 
+/// A new leader waits a whole lease after its election. So on slow links, the sockets of a dead
+/// leader may stay longer by this many round trips.
+const SUCCESSION_ROUND_TRIPS: u64 = 8;
+
 #[derive(Debug)]
 pub(super) struct Observer {
     /// For each index, the first machine seen there and its digest. The other machines must match.
@@ -105,10 +109,11 @@ impl Observer {
     }
 
     /// Records that a process will be killed at `ms` in an otherwise healthy cluster.
-    pub(super) fn note_death(&mut self, ms: u64, raft: &Raft) {
+    pub(super) fn note_death(&mut self, ms: u64, raft: &Raft, round_trip_ms: u64) {
         if let Some(incarnation) = raft.incarnation() {
             let owner = Owner { node: raft.node_id(), incarnation };
-            self.dead.push((owner, ms + GHOSTS_GONE_MS));
+            let round_trips = if raft.stats().is_leader { SUCCESSION_ROUND_TRIPS } else { 0 };
+            self.dead.push((owner, ms + GHOSTS_GONE_MS + round_trips * round_trip_ms));
         }
     }
 

@@ -160,6 +160,8 @@ struct World {
     history: History,
     town: Town,
     uplinks: Uplinks,
+    /// What the scenario adds to each message.
+    delay_ms: u64,
     coverage: Coverage,
     /// A long period without faults preceded the latest fault.
     was_settled: bool,
@@ -226,6 +228,7 @@ impl World {
             history,
             town,
             uplinks,
+            delay_ms: if is_slow { run.delay().as_millis() as u64 } else { 0 },
             coverage: Coverage::default(),
             was_settled: true,
             lost_disk: false,
@@ -246,8 +249,7 @@ impl World {
         self.pass(LAST_WORDS_MS)?;
         self.town.hush();
         // The last packets of a node take two more parcels and proposals, each with up to 8 delays.
-        let delay_ms = if run.scenario == Scenario::Faults { 0 } else { run.delay().as_millis() };
-        self.pass(LISTENING_MS + 16 * delay_ms as u64)?;
+        self.pass(LISTENING_MS + 16 * self.delay_ms)?;
         self.await_same_index()?;
         let living = self.town.sockets_of(&self.history.living());
         let missing = self.town.travellers.missing();
@@ -433,7 +435,7 @@ impl World {
         let is_only_fault =
             !matches!(kind, FaultKind::KillAll | FaultKind::TwoAtOnce | FaultKind::KillHolders);
         if let (true, Some(raft)) = (is_only_fault && self.was_settled, victim.raft()) {
-            self.observer.note_death(self.ms, &raft);
+            self.observer.note_death(self.ms, &raft, 2 * self.delay_ms);
         }
         self.sim.crash(name(machine));
         self.coverage.writes_lost += victim.disk().crash();

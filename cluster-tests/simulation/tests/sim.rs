@@ -147,6 +147,14 @@ fn promises_hold_on_slow_links() {
 }
 
 #[test]
+fn sockets_of_a_dead_leader_leave_on_the_slowest_links() {
+    let options = ["--scenario", "slow-faults", "--only", "kill-leader", "--trouble-seconds", "1"];
+    let report = run(1016, &options);
+    assert_eq!(report.violations, []);
+    assert!(report.coverage.deaths_checked > 0);
+}
+
+#[test]
 fn large_packets_on_slow_links_cause_only_delay() {
     for report in assert_scenario_holds("large-packets") {
         assert!(report.coverage.large_packets > 0);
