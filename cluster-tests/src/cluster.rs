@@ -51,6 +51,7 @@ struct Node {
     /// Runs in place of the cluster's program.
     binary: Option<PathBuf>,
     process: Option<Process>,
+    is_starting: bool,
 }
 
 impl Node {
@@ -99,6 +100,10 @@ impl Cluster {
     /// Where this node's own gRPC port is, behind its proxy if it has one.
     pub fn grpc(&self, id: &str) -> SocketAddr {
         self.node(id).settings.cluster
+    }
+
+    pub fn admin_address(&self, id: &str) -> SocketAddr {
+        self.node(id).settings.admin
     }
 
     pub fn data_dir(&self, id: &str) -> &Path {
@@ -150,6 +155,7 @@ impl Cluster {
         let process = Process::start(&command, &log).expect("the node's program can be started");
         let pid = process.pid();
         node.process = Some(process);
+        node.is_starting = true;
         if let Some(links) = &self.links {
             links.name_process(pid, id);
         }
@@ -286,10 +292,21 @@ impl Cluster {
         }
     }
 
+    /// Waits until each new process listens, or has ended.
+    pub async fn wait_started(&mut self) {
+        for node in self.nodes.iter_mut().filter(|node| node.is_starting) {
+            if let Some(process) = &mut node.process {
+                process.wait_started(node.settings.admin).await;
+            }
+            node.is_starting = false;
+        }
+    }
+
     /// # Panics
     ///
     /// When the node exits or is not ready in time. The message includes the last log lines.
     pub async fn wait_ready(&mut self, id: &str) {
+        self.wait_started().await;
         let what = format!("{id} to be ready");
         let ready = wait::try_until(&what, wait::PATIENCE, async || {
             let ended = self.process(id).exit_status();
@@ -442,7 +459,7 @@ impl Cluster {
             data_dir,
         };
         let config = self.directory.join(format!("{name}.toml"));
-        self.nodes.push(Node { settings, config, binary: None, process: None });
+        self.nodes.push(Node { settings, config, binary: None, process: None, is_starting: false });
         Ok(name)
     }
 }

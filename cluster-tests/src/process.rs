@@ -2,12 +2,14 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use tokio::net::TcpStream;
 
 use crate::wait;
 
@@ -77,6 +79,23 @@ impl Process {
     /// How the process ended, if it has.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("the child is ours")
+    }
+
+    /// Waits until the process listens at `address`, or has ended.
+    ///
+    /// # Panics
+    ///
+    /// After [`wait::START_PATIENCE`].
+    pub async fn wait_started(&mut self, address: SocketAddr) {
+        let started = wait::try_until("the start of a process", wait::START_PATIENCE, async || {
+            if self.exit_status().is_some() {
+                return Ok(());
+            }
+            TcpStream::connect(address).await.map(drop)
+        });
+        if let Err(error) = started.await {
+            panic!("{error}\n{}", self.log_tail(20));
+        }
     }
 
     /// Waits for the process to end by itself.
@@ -164,6 +183,14 @@ mod tests {
             wait::holds(!alive, alive)
         })
         .await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    #[should_panic(expected = "waited 180s for the start of a process")]
+    async fn a_start_has_its_own_limit() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let mut process = Process::start(&shell("sleep 600"), log.path()).unwrap();
+        process.wait_started(crate::ports::free_address()).await;
     }
 
     #[test]

@@ -8,6 +8,9 @@ use tokio::time::Instant;
 /// The default timeout of cluster tests. It is long enough for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// The timeout for the start of a process. Other waits begin after the start.
+pub const START_PATIENCE: Duration = Duration::from_secs(180);
+
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// The condition did not come true in time.

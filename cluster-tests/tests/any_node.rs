@@ -260,6 +260,7 @@ async fn a_node_that_has_just_started_passes_requests_on_once_it_knows_the_other
         cluster.process(other).pause();
     }
     cluster.start_node("n2");
+    cluster.wait_started().await;
     wait::until("the node to listen", async || {
         let metrics = cluster.metrics("n2").await;
         wait::holds(metrics.is_ok(), format!("{metrics:?}"))

@@ -115,6 +115,7 @@ async fn a_node_that_has_lost_its_log_refuses_to_start_and_says_so() {
 
 async fn assert_refused(cluster: &mut Cluster, victim: &str) {
     cluster.start_node(victim);
+    cluster.wait_started().await;
     let ended = cluster.process(victim).wait_exit(wait::PATIENCE).await;
     let log = cluster.process(victim).log_tail(30);
     let status = ended.unwrap_or_else(|error| panic!("{error}\n{log}"));

@@ -22,6 +22,7 @@ async fn a_node_whose_disk_is_full_ends_with_the_reason_and_starts_again_with_ro
     let mut command = ["/bin/sh", "-c", LIMITED, "sh"].map(str::to_owned).to_vec();
     command.extend(cluster.command("n1"));
     let mut node = Process::start(&command, &cluster.log("n1")).unwrap();
+    node.wait_started(cluster.admin_address("n1")).await;
     wait::until("the node to be ready", async || cluster.ready("n1").await).await;
     let ann = cluster.client("n1", "/").await;
     write_for_two_marks(&cluster, &ann).await;

@@ -159,6 +159,7 @@ async fn node_without_the_secret_and_its_cluster_name_the_fix() {
     cluster.terminate(&follower).await;
     cluster.set_setting(&["cluster", "secret"], Vec::<String>::new());
     cluster.start_node(&follower);
+    cluster.wait_started().await;
     let fix = "set cluster.secret or cluster.tls";
     wait::until("/readyz to name the fix", async || match cluster.ready(&follower).await {
         Err(reason) if reason.contains(fix) => Ok(()),

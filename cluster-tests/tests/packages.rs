@@ -54,6 +54,7 @@ async fn serves_the_chat(directory: &Path, command: &str) {
     );
     let command = ["bash", "-c", &script].map(str::to_owned);
     let mut node = Process::start(&command, &directory.join("node.log")).unwrap();
+    node.wait_started(admin).await;
     let ready = format!("http://{admin}/readyz");
     wait::until("the node to be ready", async || match http::get(&ready).await {
         Ok(answer) if answer.status.is_success() => Ok(()),

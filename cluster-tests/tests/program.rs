@@ -9,7 +9,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
-use cluster_tests::wait::PATIENCE;
+use cluster_tests::wait::{PATIENCE, START_PATIENCE};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -18,15 +18,18 @@ const KEY: &str = "0123456789abcdef0123456789abcdef";
 
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// Kills `child` after [`PATIENCE`], unless the result is dropped before. This ends each blocking
+/// The time for a program's start and for its test.
+const LIFETIME: Duration = START_PATIENCE.saturating_add(PATIENCE);
+
+/// Kills `child` after [`LIFETIME`], unless the result is dropped before. This ends each blocking
 /// wait for the child, its output or its ports.
 fn watchdog(child: &Child) -> SyncSender<()> {
     let pid = Pid::from_child(child);
     let (guard, dropped) = sync_channel(0);
     std::thread::spawn(move || {
-        if dropped.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
+        if dropped.recv_timeout(LIFETIME) == Err(RecvTimeoutError::Timeout) {
             kill_process(pid, Signal::KILL).unwrap();
-            panic!("killed a program that still ran after {PATIENCE:?}");
+            panic!("killed a program that still ran after {LIFETIME:?}");
         }
     });
     guard

@@ -63,6 +63,7 @@ async fn large_emit_and_snapshot_cross_slow_links_once() {
 
     let before = cluster.links().shaped_bytes();
     let fourth = cluster.start_new_node();
+    cluster.wait_started().await;
     wait::until("/readyz to show the snapshot", async || match cluster.ready(&fourth).await {
         Err(reason) if reason.contains("receiving a snapshot: ") => Ok(()),
         other => Err(format!("{other:?}")),

@@ -8,6 +8,7 @@ async fn nodes_become_one_cluster_in_any_start_order() {
     for order in [["n1", "n2", "n3"], ["n3", "n1", "n2"], ["n2", "n3", "n1"]] {
         let mut cluster = Cluster::builder(3).prepare().unwrap();
         cluster.start_node(order[0]);
+        cluster.wait_started().await;
         // One of three nodes is not a majority. It answers probes, and reports that it is not
         // ready.
         wait::until("the first node to answer 503", async || match cluster.ready(order[0]).await {

@@ -9,6 +9,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { fileURLToPath } from "node:url";
+import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { message, say, showsOnline, visit } from "../lib/demo-page.mjs";
 import { openBrowser } from "../lib/pages.mjs";
 import { until } from "../lib/until.mjs";
@@ -45,7 +46,7 @@ async function startDemoWith(t, variables, ...flags) {
   writeFileSync(config, ["local", "demo"].map((name) => readFileSync(path(`deploy/${name}.toml`), "utf8")).join(""));
   const args = ["--dir", directory, "--port", port, "--config", config, "--admin-ui", ...flags];
   const env = { ...process.env, ...variables };
-  const runner = spawn(join(PROGRAMS, "cluster"), args.map(String), { env, stdio: ["ignore", "pipe", "pipe"] });
+  const runner = trackStart(spawn(join(PROGRAMS, "cluster"), args.map(String), { env, stdio: ["ignore", "pipe", "pipe"] }));
   const ended = once(runner, "close");
   t.after(async () => {
     runner.kill("SIGINT");

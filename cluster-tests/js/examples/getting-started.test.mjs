@@ -11,6 +11,7 @@ import { join } from "node:path";
 import { describe, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
+import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { assertSurvives, chat as talk, openClients, planSite } from "../comeback/guide-checks.mjs";
 import { openBrowser } from "../lib/pages.mjs";
 import { until } from "../lib/until.mjs";
@@ -92,7 +93,7 @@ describe("docs/getting-started.md", () => {
 
     /** Runs a command as in a terminal of its own, until the test ends. */
     function runInTerminal(command) {
-      const child = spawn("bash", ["-c", `exec ${command}`], { cwd: chat, env, stdio: ["ignore", "pipe", "pipe"] });
+      const child = trackStart(spawn("bash", ["-c", `exec ${command}`], { cwd: chat, env, stdio: ["ignore", "pipe", "pipe"] }));
       const terminal = { child, output: "", ended: new Promise((resolve) => child.once("close", resolve)) };
       for (const stream of [child.stdout, child.stderr]) stream.on("data", (data) => (terminal.output += data));
       terminals.push(terminal);

@@ -6,6 +6,7 @@ import { once } from "node:events";
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { connect } from "../lib/client.mjs";
 import { until, within } from "../lib/until.mjs";
 
@@ -47,7 +48,7 @@ class Container {
   /** Starts the image's own command. @param {Record<string, string>} variables */
   start(variables) {
     const command = [...(this.config.Entrypoint ?? []), ...(this.config.Cmd ?? [])];
-    this.child = spawn("buildah", this.#arguments(command, variables), { env, stdio: ["ignore", "pipe", "pipe"] });
+    this.child = trackStart(spawn("buildah", this.#arguments(command, variables), { env, stdio: ["ignore", "pipe", "pipe"] }));
     for (const stream of [this.child.stdout, this.child.stderr]) stream.on("data", (text) => (this.log += text));
   }
 

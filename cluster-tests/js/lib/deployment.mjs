@@ -14,7 +14,7 @@ import { HAPROXY, NGINX, haproxyConfig, nginxConfig, nodeConfig } from "./manual
 import { Network, portOf } from "./network.mjs";
 import { PATIENCE, until } from "./until.mjs";
 
-/** On a very busy machine, Python's imports alone can outlast `PATIENCE`. */
+/** One wait of a deployment can span faults, elections and restarts. */
 export const LONG_PATIENCE = 3 * PATIENCE;
 
 export const PYTHON = path(".venv/bin/python");

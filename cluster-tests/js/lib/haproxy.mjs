@@ -4,6 +4,7 @@ import { spawn } from "node:child_process";
 import { writeFile } from "node:fs/promises";
 import { createServer, connect } from "node:net";
 import { join } from "node:path";
+import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { until } from "./until.mjs";
 
 const HAPROXY = process.env.HAPROXY ?? "/usr/sbin/haproxy";
@@ -21,7 +22,7 @@ export async function startBalancer(mode, nodes, directory, serverOptions = "", 
   port ??= await freePort();
   const file = join(directory, `haproxy-${mode}.cfg`);
   await writeFile(file, configuration(MODES[mode], port, nodes, serverOptions));
-  const child = spawn(HAPROXY, ["-db", "-f", file], { stdio: "inherit" });
+  const child = trackStart(spawn(HAPROXY, ["-db", "-f", file], { stdio: "inherit" }));
   const ended = new Promise((resolve) => child.on("exit", resolve));
   let failure;
   child.on("error", (error) => (failure = error));

@@ -9,6 +9,7 @@ import { dirname, join } from "node:path";
 import { after, before, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { connect } from "../lib/client.mjs";
 import { until, within } from "../lib/until.mjs";
 
@@ -38,7 +39,7 @@ after(() => rmSync(work, { recursive: true }));
  * @param {string[]} command
  */
 function start(t, [program, ...args]) {
-  const child = spawn(program, args, { cwd: join(work, "app"), env, detached: true });
+  const child = trackStart(spawn(program, args, { cwd: join(work, "app"), env, detached: true }));
   const started = { child, output: "", closed: once(child, "close") };
   for (const stream of [child.stdout, child.stderr]) stream.on("data", (text) => (started.output += text));
   t.after(() => child.stdout.closed || process.kill(-child.pid, "SIGKILL"));

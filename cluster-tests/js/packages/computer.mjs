@@ -10,6 +10,7 @@ import { chmodSync, cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rm
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { until } from "../lib/until.mjs";
 
 export const path = (name) => fileURLToPath(new URL(name, import.meta.url));
@@ -55,7 +56,7 @@ export function openShell(t) {
     npm_config_omit_lockfile_registry_resolved: "false",
   };
 
-  const child = spawn("unshare", [...UNSHARE, path("machines.sh"), directory], { cwd, env });
+  const child = trackStart(spawn("unshare", [...UNSHARE, path("machines.sh"), directory], { cwd, env }));
   const closed = once(child, "close");
   t.after(async () => {
     child.kill("SIGKILL");

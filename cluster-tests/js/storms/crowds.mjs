@@ -3,6 +3,7 @@
 import { fork } from "node:child_process";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
+import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { portOf, range } from "./setups.mjs";
 
 const FILES = Number(/Max open files\s+(\d+)/.exec(readFileSync("/proc/self/limits", "utf8"))[1]);
@@ -19,7 +20,9 @@ export class Crowds {
     this.#processes = range(processes).map((at) => {
       const first = at * share;
       const count = Math.min(share, total - first);
-      return fork(new URL("crowd.mjs", import.meta.url), [JSON.stringify({ first, count, options, hasTokens })]);
+      return trackStart(
+        fork(new URL("crowd.mjs", import.meta.url), [JSON.stringify({ first, count, options, hasTokens })]),
+      );
     });
   }
 

@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { COMPATIBILITY } from "./compatibility.mjs";
+import { trackStart } from "./starts.mjs";
 import { until, within } from "./until.mjs";
 import { anonymousKiB } from "./usage.mjs";
 
@@ -60,6 +61,7 @@ export class Process {
   constructor(command, args, env, options) {
     const stdio = ["ignore", "pipe", "pipe"];
     this.child = spawn(command, args, { env: { ...ENVIRONMENT, ...env }, stdio, ...options });
+    trackStart(this.child);
     this.pid = this.child.pid;
     for (const stream of [this.child.stdout, this.child.stderr]) stream.on("data", (text) => (this.output += text));
     this.ended = new Promise((resolve) => this.child.on("close", (code, signal) => resolve(code ?? signal)));

@@ -3,10 +3,6 @@
 import { appendFileSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { path } from "./cluster.mjs";
-import { PATIENCE } from "./until.mjs";
-
-/** The imports of a web server take a second of CPU time, far more than any later step of a test. */
-const START_PATIENCE = 3 * PATIENCE;
 
 const journalOf = (cluster) => join(cluster.directory, "journal");
 
@@ -18,6 +14,6 @@ export async function startKeyed(cluster, kind, nodes, env) {
   appendFileSync(journalOf(cluster), "");
   const file = path(`test/apps/keyed.${kind === "node" ? "js" : "py"}`);
   const worker = cluster.spawn(file, nodes, { WEB_SERVER: kind, JOURNAL: journalOf(cluster), ...env });
-  const [, port] = await worker.until("a port", () => /^port (\d+)$/m.exec(worker.output), START_PATIENCE);
+  const [, port] = await worker.until("a port", () => /^port (\d+)$/m.exec(worker.output));
   return Object.assign(worker, { url: `http://127.0.0.1:${port}` });
 }

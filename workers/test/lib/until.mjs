@@ -1,6 +1,8 @@
 // Waiting for conditions: nothing here waits for a while, and every failure shows the last state seen.
+// The time limit of a wait begins when the processes that are starting have started.
 
 import { inspect } from "node:util";
+import { afterStarts } from "./starts.mjs";
 
 /**
  * Longer than any wait of a healthy cluster on a busy machine; far below the runner's own limit, which is for a whole file.
@@ -11,7 +13,8 @@ export const PATIENCE = 40_000;
 
 /** Resolves to the first truthy value of `probe`, or fails with what `state` shows. */
 export async function until(what, probe, state = () => undefined, patience = PATIENCE) {
-  const giveUp = Date.now() + patience;
+  let giveUp = Infinity;
+  void afterStarts().then(() => (giveUp = Date.now() + patience));
   for (;;) {
     const found = await probe();
     if (found) return found;
@@ -23,14 +26,17 @@ export async function until(what, probe, state = () => undefined, patience = PAT
 /** Settles as `promise` does, or fails with what `state` shows. */
 export async function within(what, promise, state = () => undefined, patience = PATIENCE) {
   let timer;
+  let isSettled = false;
   const late = new Promise((_, reject) => {
-    timer = setTimeout(() => {
-      reject(new Error(`waited ${patience} ms for ${what}; last state: ${show(state())}`));
-    }, patience);
+    const fail = () => reject(new Error(`waited ${patience} ms for ${what}; last state: ${show(state())}`));
+    void afterStarts().then(() => {
+      if (!isSettled) timer = setTimeout(fail, patience);
+    });
   });
   try {
     return await Promise.race([promise, late]);
   } finally {
+    isSettled = true;
     clearTimeout(timer);
   }
 }

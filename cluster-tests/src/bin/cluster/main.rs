@@ -16,12 +16,10 @@ use clap::{Parser, ValueEnum, value_parser};
 use cluster_tests::cluster::Cluster;
 use cluster_tests::follow::Follower;
 use cluster_tests::nodes_file::{self, NodeEntry};
+use cluster_tests::wait::START_PATIENCE;
 use cluster_tests::{limits, process};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
-
-/// How long the nodes may take to become one cluster.
-const START_PATIENCE: Duration = Duration::from_secs(120);
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
