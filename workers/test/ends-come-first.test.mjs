@@ -1,9 +1,11 @@
 // The order of `disconnect` and the next `connection` across workers, and the clients of a crashed worker.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { describe, test } from "node:test";
+import { setTimeout as delay } from "node:timers/promises";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
+import { failUnlessKnown } from "./lib/known.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";
 import { serve } from "./lib/servers.mjs";
 
@@ -56,44 +58,78 @@ test("a recovery waits for the old worker, but not for ever", async (t) => {
   await second.until("the warning", () => LATE_RECOVERY.test(second.output));
 });
 
-for (const [name, settings] of [
-  ["recovered", RECOVERY],
-  ["new", {}],
-]) {
-  test(`after a node's crash, ${name} sockets come after the ends of the old ones`, async (t) => {
-    const cluster = await startThree(t, { ...settings, "cluster.lease": "4s" });
-    const leader = (await cluster.nodes[0].status()).members.find(({ role }) => role === "leader");
-    const victim = cluster.nodes.find((node) => node.settings["node.name"] !== leader.name);
-    const others = cluster.nodes.filter((node) => node !== victim);
-    const seen = Array.from({ length: 8 }, () => []);
-    for (const node of others) {
-      (await serve(t, cluster, { node })).on("connection", (socket) => {
-        const own = seen[socket.handshake.auth.user];
-        own.push("in");
-        socket.on("disconnect", () => own.push("out")).on("ping", (ack) => ack());
+/** The longest lease for which the manual promises the order. Sockets then wait for at most 5 s. */
+const LEASE_MS = 4000;
+const RIGHT_ORDER = "in,out,in";
+
+/**
+ * Kills a node, and moves its clients to another one. Resolves to that node, and the distinct orders of their handlers.
+ * Late clients return shortly before the lease ends, so their wait has seconds to spare.
+ */
+async function crashAndReturn(t, { role, kind, isLate, flotilla }) {
+  const cluster = await startThree(t, { ...(kind === "recovered" && RECOVERY), "cluster.lease": `${LEASE_MS}ms` });
+  const { leader } = await cluster.nodes[0].status();
+  const victim = cluster.nodes.find((node) => (node.settings["node.name"] === leader) === (role === "leader"));
+  const others = cluster.nodes.filter((node) => node !== victim);
+  const seen = Array.from({ length: 8 }, () => []);
+  for (const node of others) {
+    (await serve(t, cluster, { node, flotilla })).on("connection", (socket) => {
+      const own = seen[socket.handshake.auth.user];
+      own.push("in");
+      socket.on("disconnect", () => own.push("out")).on("ping", (ack) => ack());
+    });
+  }
+  await untilWorkers(cluster.nodes, 2);
+  const clients = await Promise.all(seen.map((_, user) => connect(t, victim.url, { auth: { user } })));
+  await Promise.all(clients.map((client) => ask(client, "ping")));
+  await Promise.all([...clients.map((client) => next(client, "disconnect")), victim.stop("SIGKILL")]);
+  const [node] = others;
+  if (isLate) {
+    const names = others.map(({ settings }) => settings["node.name"]);
+    await node.until("a live leader", async () => names.includes((await node.status()).leader));
+    await delay(LEASE_MS - 1500);
+  }
+  await Promise.all(clients.map((client) => moveTo(client, node)));
+  await until(
+    "all handlers",
+    () => seen.every((own) => own.length >= 3),
+    () => seen,
+  );
+  assert.ok(clients.every((client) => Boolean(client.recovered) === (kind === "recovered")));
+  return { node, orders: [...new Set(seen.map((own) => own.join()))] };
+}
+
+/** Whether a socket has come before the end of its old one. The node must then have logged `warning`. */
+async function hasOvertaken({ node, orders }, warning) {
+  const wrong = orders.filter((order) => order !== RIGHT_ORDER);
+  if (wrong.length === 0) return false;
+  assert.deepEqual(wrong, ["in,in,out"]);
+  await node.until("a warning about the wrong order", () => warning.test(node.output));
+  return true;
+}
+
+describe("a node crashes", { concurrency: 2 }, () => {
+  for (const [kind, warning] of Object.entries({ recovered: LATE_RECOVERY, new: LATE_SOCKETS })) {
+    for (const role of ["follower", "leader"]) {
+      test(`after the crash of a ${role}, ${kind} sockets come after the ends of the old ones`, async (t) => {
+        const { orders } = await crashAndReturn(t, { role, kind, isLate: true });
+        assert.deepEqual(orders, [RIGHT_ORDER]);
       });
     }
-    await untilWorkers(cluster.nodes, 2);
-    const clients = await Promise.all(seen.map((_, user) => connect(t, victim.url, { auth: { user } })));
-    await Promise.all(clients.map((client) => ask(client, "ping")));
-    await Promise.all([...clients.map((client) => next(client, "disconnect")), victim.stop("SIGKILL")]);
-    await Promise.all(clients.map((client) => moveTo(client, others[0])));
-    await until(
-      "all handlers",
-      () => seen.every((own) => own.length >= 3),
-      () => seen,
-    );
-    assert.ok(clients.every((client) => Boolean(client.recovered) === (name === "recovered")));
-    // A busy machine can need longer than the bounded wait. The node must then say so.
-    const hasWarned = () => LATE_RECOVERY.test(others[0].output) || LATE_SOCKETS.test(others[0].output);
-    await until(
-      "the right order",
-      () => seen.every((own) => own.join() === "in,out,in") || hasWarned(),
-      () => seen,
-    );
-    if (hasWarned()) t.diagnostic("the wait has expired");
+
+    // This wait has only a second to spare, which a busy machine can use up.
+    test(`${kind} sockets that come at once never overtake the old ones without a warning`, async (t) => {
+      const outcome = await crashAndReturn(t, { role: "follower", kind });
+      if (await hasOvertaken(outcome, warning)) t.diagnostic("the wait has expired");
+    });
+  }
+
+  test("new sockets that come during an election wait for the ends of the dead leader's sockets", async (t) => {
+    const outcome = await crashAndReturn(t, { role: "leader", kind: "new", flotilla: { handover: "reconnect" } });
+    if (await hasOvertaken(outcome, LATE_SOCKETS))
+      failUnlessKnown(t, "a socket has overtaken its old one after the wait expired");
   });
-}
+});
 
 for (const hadClient of [true, false]) {
   test(`before a silent node is declared dead, new sockets wait only if it had a client: ${hadClient}`, async (t) => {
