@@ -12,10 +12,18 @@ from control_plane import ControlPlane
 from deployment import CHART, HelmError, check_settings, helm, new_secret, parent_chart, pod_environment, released_chart, until
 from kubelet import Kubelet
 
+# isort: split
+from history import is_selected
+
 # No balancer needs time here, and no node may be declared dead when the machine stalls.
 QUICK = ["--set=settings.drain_delay=0s", r"--set=settings.cluster\.lease=20s", r"--set=settings.raft\.durability=os"]
 
 plane = ControlPlane()
+
+
+def upgrades_from(version):
+    """Leaves a test out if FLOTILLA_RELEASES does not select its release. A skip would report a missing tool."""
+    return lambda test: test if is_selected(version) else None
 
 
 def setUpModule():
@@ -147,6 +155,7 @@ class Rollouts(unittest.TestCase):
                 self.assertEqual(events.get(timeout=60), ("messages created", {"id": number}))
             client.disconnect()
 
+    @upgrades_from("0.1.1")
     def test_cluster_of_0_1_1_is_upgraded_and_gets_its_first_secret(self):
         self.roll_out({}, chart=released_chart("0.1.1", self.enterContext(tempfile.TemporaryDirectory())))
         # This flag keeps the defaults of the released chart, and hides those of the current one.
@@ -158,6 +167,7 @@ class Rollouts(unittest.TestCase):
         self.upgrade(values)
         self.assertEqual([self.variable("CLUSTER__ALLOW_PLAIN"), self.variable("APPS")], [None, None])
 
+    @upgrades_from("0.1.2")
     def test_cluster_of_0_1_2_is_upgraded_and_keeps_its_secrets(self):
         chart = released_chart("0.1.2", self.enterContext(tempfile.TemporaryDirectory()))
         self.roll_out({"push": {"enabled": True}}, chart=chart)
@@ -223,6 +233,7 @@ class Rollouts(unittest.TestCase):
             self.upgrade({"nameOverride": "chat"})
         self.upgrade({"nameOverride": "chat", "fullnameOverride": "flotilla"})
 
+    @upgrades_from("0.1.3")
     def test_release_of_0_1_3_keeps_its_name_and_its_secrets(self):
         chart = released_chart("0.1.3", self.enterContext(tempfile.TemporaryDirectory()))
         self.upgrade({"nameOverride": "chat", "push": {"enabled": True}, "settings": {"webhook.url": "http://shop"}}, chart=chart)
@@ -231,6 +242,7 @@ class Rollouts(unittest.TestCase):
         self.upgrade({}, "--reuse-values")
         self.assertEqual(self.kubelet.secrets(), secrets)
 
+    @upgrades_from("0.1.4")
     def test_release_of_0_1_4_keeps_its_defaults_and_gets_no_compatibility_unasked(self):
         self.upgrade({"push": {"enabled": True}}, chart=released_chart("0.1.4", self.enterContext(tempfile.TemporaryDirectory())))
         secrets = self.kubelet.secrets()
@@ -239,11 +251,17 @@ class Rollouts(unittest.TestCase):
             self.assertEqual([self.variable("COMPATIBILITY"), self.variable("CLUSTER__ISOLATION_TIMEOUT")], [None, "30s"])
             self.assertEqual(self.kubelet.secrets(), secrets)
 
+    @upgrades_from("0.1.5")
     def test_release_of_0_1_5_keeps_its_compatibility(self):
         self.upgrade_with_compatibility_of("0.1.5")
 
+    @upgrades_from("0.1.6")
     def test_release_of_0_1_6_keeps_its_compatibility(self):
         self.upgrade_with_compatibility_of("0.1.6")
+
+    @upgrades_from("0.1.7")
+    def test_release_of_0_1_7_keeps_its_compatibility(self):
+        self.upgrade_with_compatibility_of("0.1.7")
 
     def upgrade_with_compatibility_of(self, version):
         chart = released_chart(version, self.enterContext(tempfile.TemporaryDirectory()))

@@ -1,8 +1,11 @@
 #!/usr/bin/env python3
 """Builds api.rs and the programs of each release against the current crate: its examples, its tests and its docs.
 
-programs.py build             needs `make programs`
+programs.py api               compiles api.rs
+programs.py build             compiles the programs of the releases
 programs.py run [FILTER...]   runs the code in the docs, and the tests of the examples or those that match
+
+Each step needs `make programs`. With FLOTILLA_RELEASES=last, `build` and `run` take only the newest release.
 """
 
 import os
@@ -14,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from crates import ROOT, rustc_flags
-from history import RELEASES, lacks_sources, report_skip
+from history import RELEASES, is_selected, lacks_sources, report_skip
 
 HERE = Path(__file__).resolve().parent
 FLAGS = ["--edition=2024", "--cfg=tokio_unstable", "-Awarnings", *rustc_flags(HERE / "programs.toml")]
@@ -140,18 +143,18 @@ def run(commit: str) -> bool:
 
 
 def main() -> int:
+    if sys.argv[1] == "api":
+        return 0 if api_compiles() else 1
     commits = []
-    for version, commit in RELEASES.items():
+    for version in filter(is_selected, RELEASES):
         if reason := lacks_sources(version):
             report_skip(f"programs.py {sys.argv[1]}", reason)
         else:
-            commits.append(commit)
+            commits.append(RELEASES[version])
     # Tests that wait for nodes run one release at a time.
     step, threads = {"build": (build, os.cpu_count()), "run": (run, 1)}[sys.argv[1]]
     with ThreadPoolExecutor(threads) as pool:
         failed = [commit for commit, passed in zip(commits, pool.map(step, commits), strict=True) if not passed]
-    if step is build and not api_compiles():
-        failed.append("api.rs")
     for commit in failed:
         print(f"the programs of {commit} fail")
     return 1 if failed else 0

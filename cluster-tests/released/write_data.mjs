@@ -54,8 +54,9 @@ await earlier.kill();
 let requests = 0;
 const backend = createServer((_request, response) => response.writeHead(++requests === 1 ? 200 : 503).end());
 await once(backend.listen(0, "127.0.0.1"), "listening");
-const node = await startNode([
-  "apps=relay",
+const settings = [
+  // The other namespaces share one limit.
+  "recovery.max_age=2m",
   `namespaces.${namespace}.recovery.max_age=2m`,
   "push.address=127.0.0.1:0",
   `auth.namespaces=${namespace}`,
@@ -69,7 +70,8 @@ const node = await startNode([
   "presence.grace=2m",
   `webhook.url=http://127.0.0.1:${backend.address().port}`,
   `webhook.secrets=whsec_${randomBytes(24).toString("base64")}`,
-]);
+];
+const node = await startNode(["apps=relay", ...settings]);
 await until("the first event of presence", () => requests > 0);
 
 async function call(/** @type {string} */ name, /** @type {object} */ body, headers = {}) {
@@ -121,6 +123,35 @@ async function emitToLargeId(/** @type {string[]} */ ...names) {
   await call("emit", { to: { namespace, everyone: true, session: { account: ids[1] } }, event: "invoice" });
 }
 
+/** A socket of the main namespace goes offline, and misses a packet that the shared recovery window keeps. */
+async function missInSharedWindow() {
+  const socket = io(`http://${node.listen}`, { forceNew: true, reconnection: false });
+  await socket.emitWithAck("join", "deck");
+  socket.io.engine.close();
+  await call("emit", { to: { rooms: ["deck"] }, event: "missed" });
+}
+
+/** A last run of the node logs a worker's emits that are not replayed. It writes no snapshot, so each reader applies them. */
+async function emitWithoutReplay() {
+  const last = await startNode(["apps=gateway", "gateway.address=127.0.0.1:0", "gateway.placement=namespace", "raft.snapshot_interval=1000000", ...settings]);
+  const server = new Server({ flotilla: { url: `ws://${last.gateway}` } }).listen(0);
+  const socket = io(`http://${last.listen}`, { transports: ["websocket"] });
+  await until("a socket at the worker", () => server.sockets.sockets.size > 0);
+  // A volatile emit enters the log only behind an uncommitted emit. The worker would drop it behind an emit to the same socket.
+  await until("a volatile emit in the log", () => {
+    server.to("deck").emit("kept");
+    server.volatile.emit("volatile");
+    server.local.emit("local");
+    return readdirSync(`${data}/log`).some((file) => readFileSync(`${data}/log/${file}`).includes('["volatile"]'));
+  });
+  // `inspect` leaves out the last entry, because no later one records its commit.
+  server.emit("last");
+  await once(socket, "last");
+  socket.disconnect();
+  await server.close();
+  await last.kill();
+}
+
 const [ann, bob, cat, dan] = await Promise.all(["ann", "bob", "cat", "dan"].map(logIn));
 // Cat is away, and Dan has left a room that is named after his socket.
 cat.io.engine.close();
@@ -129,6 +160,7 @@ dan.disconnect();
 await changeRights("eve", "fay", "gus");
 await grantByCalls("kim", "lee");
 await emitToLargeId("oda", "pam");
+await missInSharedWindow();
 // So many rooms that the cluster forgets the first ones.
 for (let number = 0; number < 70; number++) {
   await bob.emitWithAck("join", `room ${number}`);
@@ -140,19 +172,19 @@ for (let number = 0; number < 30; number++) {
   await bob.emitWithAck("increment", "count");
   await call("set_session", { to: { namespace, rooms: [ann.id] }, set: { number } }, { "idempotency-key": `key ${number}` });
 }
-const snapshots = () => readdirSync(`${data}/snapshots`).join();
-const before = snapshots();
+const newestSnapshot = () => readdirSync(`${data}/snapshots`).filter((file) => file.endsWith(".snapshot")).sort().at(-1);
+const before = newestSnapshot();
 await until("the next snapshot", async () => {
   await bob.emitWithAck("increment", "count");
-  return snapshots() !== before;
+  return newestSnapshot() !== before;
 });
 // The first round is in the snapshots, and this one in the log after them.
 await changeRights("hal", "ivy", "joe");
 await grantByCalls("max", "ned");
 await emitToLargeId("rex", "sue");
-// `inspect` leaves out the last entry, because no later one records its commit.
-await bob.emitWithAck("increment", "count");
+await missInSharedWindow();
 await node.kill();
+await emitWithoutReplay();
 backend.close();
 writeFileSync(path(`${commit}/state.json`), execFileSync(program, ["inspect", "--data-dir", data]));
 rmSync(`${data}/log/lock`, { force: true });

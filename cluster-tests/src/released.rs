@@ -18,6 +18,14 @@ pub const V0_1_3: Release = Release { commit: "2e9e23e7", level: 4 };
 pub const V0_1_4: Release = Release { commit: "18187299", level: 5 };
 pub const V0_1_5: Release = Release { commit: "489b8fb5", level: 6 };
 pub const V0_1_6: Release = Release { commit: "b7ceb755", level: 7 };
+pub const V0_1_7: Release = Release { commit: "2bd671e3", level: 8 };
+
+/// The releases for a test that takes each in turn. `FLOTILLA_RELEASES=last` leaves only the last.
+pub fn selected(releases: &[Release]) -> &[Release] {
+    #[expect(clippy::disallowed_methods, reason = "an option of the tests, not of a node")]
+    let is_only_last = env::var("FLOTILLA_RELEASES").is_ok_and(|value| value == "last");
+    if is_only_last { &releases[releases.len().saturating_sub(1)..] } else { releases }
+}
 
 impl Release {
     /// The folder with what the release has written.

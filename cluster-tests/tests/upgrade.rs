@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
-use cluster_tests::released::{Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6};
+use cluster_tests::released::{
+    Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7,
+};
 use cluster_tests::{traffic, wait};
 use flotilla::raft::state::FeatureLevel;
 use serde_json::{Value, json};
@@ -74,80 +76,14 @@ impl Upgrade {
 }
 
 #[tokio::test]
-async fn cluster_of_0_1_0_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_0, Route::WithRollback)).await;
-}
-
-#[tokio::test]
-async fn cluster_of_0_1_1_is_upgraded_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_1, Route::Direct)).await;
+async fn cluster_of_0_1_7_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing() {
+    LocalSet::new().run_until(story_with(V0_1_7, Route::WithRollback, "0.1.7")).await;
 }
 
 #[tokio::test]
 #[ignore = "`make upgrades-test` runs it"]
-async fn cluster_of_0_1_1_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_1, Route::WithRollback)).await;
-}
-
-#[tokio::test]
-async fn cluster_of_0_1_2_is_upgraded_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_2, Route::Direct)).await;
-}
-
-#[tokio::test]
-#[ignore = "`make upgrades-test` runs it"]
-async fn cluster_of_0_1_2_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_2, Route::WithRollback)).await;
-}
-
-#[tokio::test]
-async fn cluster_of_0_1_3_is_upgraded_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_3, Route::Direct)).await;
-}
-
-#[tokio::test]
-#[ignore = "`make upgrades-test` runs it"]
-async fn cluster_of_0_1_3_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_3, Route::WithRollback)).await;
-}
-
-#[tokio::test]
-async fn cluster_of_0_1_4_is_upgraded_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_4, Route::Direct)).await;
-}
-
-#[tokio::test]
-#[ignore = "`make upgrades-test` runs it"]
-async fn cluster_of_0_1_4_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_4, Route::WithRollback)).await;
-}
-
-#[tokio::test]
-async fn cluster_of_0_1_5_is_upgraded_with_its_compatibility_and_loses_nothing() {
-    LocalSet::new().run_until(story_with(V0_1_5, Route::Direct, "0.1.5")).await;
-}
-
-#[tokio::test]
-#[ignore = "`make upgrades-test` runs it"]
-async fn cluster_of_0_1_5_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing() {
-    LocalSet::new().run_until(story_with(V0_1_5, Route::WithRollback, "0.1.5")).await;
-}
-
-#[tokio::test]
-#[ignore = "`make upgrades-test` runs it"]
-async fn cluster_of_0_1_5_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_5, Route::WithRollback)).await;
-}
-
-#[tokio::test]
-async fn cluster_of_0_1_6_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing() {
-    LocalSet::new().run_until(story_with(V0_1_6, Route::WithRollback, "0.1.6")).await;
-}
-
-#[tokio::test]
-#[ignore = "`make upgrades-test` runs it"]
-async fn cluster_of_0_1_6_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_6, Route::WithRollback)).await;
+async fn cluster_of_0_1_7_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_7, Route::WithRollback)).await;
 }
 
 /// A rollback more than doubles the restarts. So `make test-all` rolls back only to the oldest and
@@ -187,32 +123,8 @@ async fn story_with(release: Release, route: Route, compatibility: &str) {
 }
 
 #[tokio::test]
-#[ignore = "`make upgrades-test` runs it"]
-async fn cluster_of_0_1_2_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-    LocalSet::new().run_until(story_with_parcels(V0_1_2)).await;
-}
-
-#[tokio::test]
-#[ignore = "`make upgrades-test` runs it"]
-async fn cluster_of_0_1_3_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-    LocalSet::new().run_until(story_with_parcels(V0_1_3)).await;
-}
-
-#[tokio::test]
-#[ignore = "`make upgrades-test` runs it"]
-async fn cluster_of_0_1_4_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-    LocalSet::new().run_until(story_with_parcels(V0_1_4)).await;
-}
-
-#[tokio::test]
-#[ignore = "`make upgrades-test` runs it"]
-async fn cluster_of_0_1_5_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-    LocalSet::new().run_until(story_with_parcels(V0_1_5)).await;
-}
-
-#[tokio::test]
-async fn cluster_of_0_1_6_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-    LocalSet::new().run_until(story_with_parcels(V0_1_6)).await;
+async fn cluster_of_0_1_7_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+    LocalSet::new().run_until(story_with_parcels(V0_1_7)).await;
 }
 
 async fn story_with_parcels(release: Release) {
@@ -372,6 +284,11 @@ async fn data_of_0_1_6_opens_whole() {
     data_opens_whole(V0_1_6).await;
 }
 
+#[tokio::test]
+async fn data_of_0_1_7_opens_whole() {
+    data_opens_whole(V0_1_7).await;
+}
+
 async fn data_opens_whole(release: Release) {
     let kept = release.folder();
     let mut cluster = Cluster::builder(1).prepare().unwrap();
@@ -384,4 +301,124 @@ async fn data_opens_whole(release: Release) {
     assert!(metrics.sum("flotilla_raft_applied_index") > then["index"].as_f64().unwrap());
     let client = cluster.client("n1", "/").await;
     traffic::last_word(&client, &[&client]).await;
+}
+
+/// The upgrades from the releases before the last one. CI skips this module by its name.
+mod older_releases {
+    use super::*;
+
+    #[tokio::test]
+    async fn cluster_of_0_1_0_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+        LocalSet::new().run_until(story(V0_1_0, Route::WithRollback)).await;
+    }
+
+    #[tokio::test]
+    async fn cluster_of_0_1_1_is_upgraded_under_load_and_loses_nothing() {
+        LocalSet::new().run_until(story(V0_1_1, Route::Direct)).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_1_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+        LocalSet::new().run_until(story(V0_1_1, Route::WithRollback)).await;
+    }
+
+    #[tokio::test]
+    async fn cluster_of_0_1_2_is_upgraded_under_load_and_loses_nothing() {
+        LocalSet::new().run_until(story(V0_1_2, Route::Direct)).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_2_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+        LocalSet::new().run_until(story(V0_1_2, Route::WithRollback)).await;
+    }
+
+    #[tokio::test]
+    async fn cluster_of_0_1_3_is_upgraded_under_load_and_loses_nothing() {
+        LocalSet::new().run_until(story(V0_1_3, Route::Direct)).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_3_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+        LocalSet::new().run_until(story(V0_1_3, Route::WithRollback)).await;
+    }
+
+    #[tokio::test]
+    async fn cluster_of_0_1_4_is_upgraded_under_load_and_loses_nothing() {
+        LocalSet::new().run_until(story(V0_1_4, Route::Direct)).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_4_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+        LocalSet::new().run_until(story(V0_1_4, Route::WithRollback)).await;
+    }
+
+    #[tokio::test]
+    async fn cluster_of_0_1_5_is_upgraded_with_its_compatibility_and_loses_nothing() {
+        LocalSet::new().run_until(story_with(V0_1_5, Route::Direct, "0.1.5")).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_5_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing()
+    {
+        LocalSet::new().run_until(story_with(V0_1_5, Route::WithRollback, "0.1.5")).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_5_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+        LocalSet::new().run_until(story(V0_1_5, Route::WithRollback)).await;
+    }
+
+    #[tokio::test]
+    async fn cluster_of_0_1_6_is_upgraded_with_its_compatibility_and_loses_nothing() {
+        LocalSet::new().run_until(story_with(V0_1_6, Route::Direct, "0.1.6")).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_6_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing()
+    {
+        LocalSet::new().run_until(story_with(V0_1_6, Route::WithRollback, "0.1.6")).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_6_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+        LocalSet::new().run_until(story(V0_1_6, Route::WithRollback)).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_2_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+        LocalSet::new().run_until(story_with_parcels(V0_1_2)).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_3_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+        LocalSet::new().run_until(story_with_parcels(V0_1_3)).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_4_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+        LocalSet::new().run_until(story_with_parcels(V0_1_4)).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_5_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+        LocalSet::new().run_until(story_with_parcels(V0_1_5)).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_6_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+        LocalSet::new().run_until(story_with_parcels(V0_1_6)).await;
+    }
 }

@@ -6,9 +6,9 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { Cluster, FLOTILLA, until } from "./lib/cluster.mjs";
 import { startLoad } from "./lib/load.mjs";
-import { NEWEST_RELEASE, RELEASES, hasSources, releasedProgram, unpackRelease } from "./lib/releases.mjs";
+import { NEWEST_RELEASE, RELEASES, hasSources, isSelected, releasedProgram, unpackRelease } from "./lib/releases.mjs";
 
-const WITH_WORKERS = Object.keys(RELEASES).filter((release) => release !== "0.1.0");
+const WITH_WORKERS = Object.keys(RELEASES).filter((release) => release !== "0.1.0" && isSelected(release));
 
 /** Older releases get two turns, which pair each worker with the other version's node. `make upgrades-test` runs all. */
 const getsAllTurns = (release) => process.env.ALL_TURNS === "1" || release === NEWEST_RELEASE;

@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { Server } from "@flotilla/socket.io";
 import { next } from "./lib/clients.mjs";
 import { startCluster, until } from "./lib/cluster.mjs";
-import { NEWEST_RELEASE, hasSources, unpackRelease } from "./lib/releases.mjs";
+import { hasSources, unpackRelease } from "./lib/releases.mjs";
 import { nextWarning, pair, serve } from "./lib/servers.mjs";
 
 const RECOVERY = { "recovery.skip_middlewares": false };
@@ -114,10 +114,10 @@ test("below feature level 8, only a namespace with a table of its own recovers",
   }
 });
 
-test("a released worker sees that its namespaces have recovery", async (t) => {
-  if (!hasSources(t, NEWEST_RELEASE)) return;
+test("a worker of 0.1.6 sees that its namespaces have recovery", async (t) => {
+  if (!hasSources(t, "0.1.6")) return;
   const cluster = await startCluster(t, 1, { "recovery.max_age": "2m" });
-  const released = unpackRelease(NEWEST_RELEASE, cluster.directory);
+  const released = unpackRelease("0.1.6", cluster.directory);
   const code = `const io = new (require("@flotilla/socket.io").Server)(0, { connectionStateRecovery: {}, pingInterval: 7 });
     io.of("/chat");`;
   writeFileSync(join(released, "app.cjs"), code);

@@ -25,7 +25,7 @@ const BEHAVIOURS = {
 export const has = ({ compatibility }, behaviour) => (compatibility || "0.1.4").localeCompare(BEHAVIOURS[behaviour], "en", { numeric: true }) >= 0;
 
 /** Whether the promises of 0.1.7 for the list of users and for broken workers apply. @param {Setup} setup */
-export const keepsList = (setup) => hasWorkers(setup) && (setup.strict || (has(setup, "ends_come_first") && !setup.releasedWorkers));
+export const keepsList = (setup) => hasWorkers(setup) && (setup.strict || has(setup, "ends_come_first"));
 
 /** Whether sessions have `user`. @param {Setup} setup */
 export const hasSessions = ({ tokens, presence }) => Boolean(tokens || presence);
@@ -36,8 +36,8 @@ export const hasLogins = ({ tokens, production }) => Boolean(tokens) && !product
 /** Whether the nodes pass events between clients. @param {Setup} setup */
 export const hasPublish = ({ production }) => !production;
 
-/** The main namespace has a table of its own. The other has the one for all namespaces, unless a node does not know that. */
-const recoveryKey = ({ namespace, releasedNodes }) => (namespace === "/" || releasedNodes ? `namespaces.${namespace}.recovery` : "recovery");
+/** The main namespace has a table of its own. The other has the one for all namespaces. */
+const recoveryKey = ({ namespace }) => (namespace === "/" ? "namespaces./.recovery" : "recovery");
 
 /** `max_age` of the recovery. It exceeds the longest fault together with the clients' longest delay. */
 export const MAX_AGE = 25_000;
@@ -75,7 +75,7 @@ export const CHOICES = {
   isolation: { values: SWITCH, settings: () => ({ "cluster.isolation_timeout": "10s" }) },
   // An operator selects the newest behaviour after the upgrade of the last node.
   compatibility: {
-    values: [false, "0.1.2", "0.1.3", "0.1.5", "0.1.6", NEWEST_COMPATIBILITY],
+    values: [false, "0.1.2", "0.1.3", "0.1.5", "0.1.6", "0.1.7", NEWEST_COMPATIBILITY],
     fits: ({ releasedNodes }, version) => !releasedNodes || version !== NEWEST_COMPATIBILITY,
   },
   namespace: { values: ["/", "/recoverable"] },

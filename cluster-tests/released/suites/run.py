@@ -19,7 +19,7 @@ from results import Expected, problems, problems_with_switch
 from tree import unpack
 
 # isort: split
-from history import MissingReleaseError, lacks_sources, report_skip
+from history import MissingReleaseError, is_selected, lacks_sources, report_skip
 
 
 @dataclass
@@ -111,7 +111,8 @@ def main() -> int:
     for entry in listed:
         entry.check(jobs)
     if options.short:
-        jobs = [job for release, suite, file in table["short"] for job in select(jobs, [release], [suite], [file])]
+        short = [row for row in table["short"] if is_selected(row[0])]
+        jobs = [job for release, suite, file in short for job in select(jobs, [release], [suite], [file])]
     jobs = select(jobs, options.releases, options.suites, options.files)
     if options.list:
         print(*jobs, sep="\n")

@@ -18,7 +18,7 @@ const isGreeting = ({ event }) => event.endsWith(" of the check");
 
 /** @type {Record<string, Correction>} */
 export const CORRECTED = {
-  // 0.1.5 stays here, because corrected.test.mjs compares it with 0.1.6.
+  // 0.1.5 and 0.1.6 stay here for AGAINST, and because corrected.test.mjs compares them.
   packetsBeforeRefusal: {
     release: "0.1.5",
     quote: "A recovered client received missed and live packets before the worker's check refused it",

@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import fc from "fast-check";
 import { path } from "../lib/cluster.mjs";
-import { hasSources, releasedProgram } from "../lib/releases.mjs";
+import { hasSources, isSelected, releasedProgram } from "../lib/releases.mjs";
 import { differences } from "./compare.mjs";
 import { CORRECTED, corrected, withCorrections } from "./corrected.mjs";
 import { programsWithChecks } from "./draw/checks.mjs";
@@ -22,7 +22,10 @@ for (const [name, { release, quote }] of Object.entries(CORRECTED)) {
   });
 }
 
-test("with 0.1.5 as the reference, drawn programs find the fetches and the greetings that 0.1.6 broke", async (t) => {
+if (isSelected("0.1.6"))
+  test("with 0.1.5 as the reference, drawn programs find the fetches and the greetings that 0.1.6 broke", findsBreaks);
+
+async function findsBreaks(t) {
   const versions = { release: "0.1.5", tested: "0.1.6" };
   for (const version of Object.values(versions)) if (!releasedProgram(t, version) || !hasSources(t, version)) return;
   const setup = setupOf(SEED, ["language=node", "system=moved", "compatibility=0.1.5", "recovery=checked"]);
@@ -45,4 +48,4 @@ test("with 0.1.5 as the reference, drawn programs find the fetches and the greet
     if (missing.size === 0) break;
   }
   assert.deepEqual([...missing], []);
-});
+}

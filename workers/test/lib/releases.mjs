@@ -14,9 +14,13 @@ export const RELEASES = {
   "0.1.4": "18187299",
   "0.1.5": "489b8fb5",
   "0.1.6": "b7ceb755",
+  "0.1.7": "2bd671e3",
 };
 
 export const NEWEST_RELEASE = Object.keys(RELEASES).at(-1);
+
+/** Filters the releases of a test that takes each in turn. `FLOTILLA_RELEASES=last` leaves only the newest. */
+export const isSelected = (release) => process.env.FLOTILLA_RELEASES !== "last" || release === NEWEST_RELEASE;
 
 function commitOf(release) {
   const commit = RELEASES[release] ?? release;
