@@ -1,9 +1,9 @@
-// The start of a process has its own limit, and counts towards no wait of a test.
+// The start of a process has its own limit, and counts towards no wait of a test. Python starts without needless imports.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { test } from "node:test";
-import { Process, until, within } from "./lib/cluster.mjs";
+import { Process, path, until, within } from "./lib/cluster.mjs";
 import { trackStart } from "./lib/starts.mjs";
 
 const SLOW_START =
@@ -30,3 +30,15 @@ test("an endless start delays a wait only up to its own limit", async (t) => {
   t.after(() => endless.kill("SIGKILL"));
   await Promise.all(hopelessWaits().map((wait) => assert.rejects(wait, /waited 1 ms/)));
 });
+
+for (const [REDIS, expected] of [
+  [undefined, "False False"],
+  ["redis://queue", "False True"],
+]) {
+  test(`python-socketio loads only the packages that a program needs, with REDIS=${REDIS}`, async () => {
+    const code = "import socketio, sys; print('aiohttp' in sys.modules, 'redis' in sys.modules); import aiohttp";
+    const python = new Process(path(".venv/bin/python"), ["-c", code], { REDIS });
+    assert.equal(await within("the end", python.ended), 0, python.output);
+    assert.equal(python.output.trim(), expected);
+  });
+}

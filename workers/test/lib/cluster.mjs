@@ -3,8 +3,10 @@
 import { spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { get } from "node:http";
+import { devNull, tmpdir } from "node:os";
 import { join } from "node:path";
+import { text as readText } from "node:stream/consumers";
 import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { COMPATIBILITY } from "./compatibility.mjs";
@@ -19,8 +21,10 @@ export const path = (relative) => fileURLToPath(new URL(`../../${relative}`, imp
 
 export const FLOTILLA = process.env.FLOTILLA_BIN ?? path("../target/debug/flotilla");
 // These processes reach no registry, and Node.js parses the certificates for one at each start.
-const NOT_INHERITED = /^(FLOTILLA_|NODE_EXTRA_CA_CERTS$)/;
+// Python must cache its bytecode: our package and the launchers are installed without it.
+const NOT_INHERITED = /^(FLOTILLA_|NODE_EXTRA_CA_CERTS$|PYTHONDONTWRITEBYTECODE$)/;
 const ENVIRONMENT = Object.fromEntries(Object.entries(process.env).filter(([name]) => !NOT_INHERITED.test(name)));
+const PYTHON = path(".venv/bin/python");
 const ANY_PORT = "127.0.0.1:0";
 const SHOWN_CHARS = 2000;
 
@@ -47,9 +51,25 @@ const SETTINGS = {
 export const argumentsOf = (settings) =>
   Object.entries(settings).flatMap(([key, value]) => (value === undefined ? [] : ["--set", `${key}=${value}`]));
 
+/**
+ * The variables that halve the CPU time of Python's start. See `python/lean_imports.py`.
+ * @param {{REDIS?: string}} [env] of the program
+ */
+export const leanPython = (env) => ({
+  SKIPPED_IMPORTS: env?.REDIS ? "aiohttp" : "aiohttp,redis",
+  // The import of aiohttp parses the system's certificates twice.
+  SSL_CERT_FILE: devNull,
+});
+
+/**
+ * For polling. `fetch` is slow to load, and each of its requests takes 60 % more CPU time.
+ * @param {string} url
+ */
+const bodyOf = (url) => new Promise((resolve, reject) => get(url, resolve).on("error", reject)).then(readText);
+
 /** The sum of all series of a metric. */
 export async function metricOf({ addresses }, name) {
-  const text = await (await fetch(`http://${addresses.admin}/metrics`)).text();
+  const text = await bodyOf(`http://${addresses.admin}/metrics`);
   const series = text.split("\n").filter((line) => line.startsWith(`${name} `) || line.startsWith(`${name}{`));
   if (series.length === 0) throw new Error(`the node has no metric ${name}`);
   return series.reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
@@ -60,7 +80,8 @@ export class Process {
 
   constructor(command, args, env, options) {
     const stdio = ["ignore", "pipe", "pipe"];
-    this.child = spawn(command, args, { env: { ...ENVIRONMENT, ...env }, stdio, ...options });
+    const lean = command === PYTHON && leanPython(env);
+    this.child = spawn(command, args, { env: { ...ENVIRONMENT, ...lean, ...env }, stdio, ...options });
     trackStart(this.child);
     this.pid = this.child.pid;
     for (const stream of [this.child.stdout, this.child.stderr]) stream.on("data", (text) => (this.output += text));
@@ -95,7 +116,7 @@ class Node extends Process {
   }
 
   async status() {
-    return (await fetch(`http://${this.addresses.admin}/status`)).json();
+    return JSON.parse(await bodyOf(`http://${this.addresses.admin}/status`));
   }
 
   metric(name) {
@@ -158,7 +179,7 @@ export class Cluster {
 
   /** Starts a program in JavaScript or Python that knows the addresses of `nodes`. */
   spawn(file, nodes = this.nodes, env = {}) {
-    const command = file.endsWith(".py") ? path(".venv/bin/python") : process.execPath;
+    const command = file.endsWith(".py") ? PYTHON : process.execPath;
     const url = nodes.map((node) => node.workersUrl).join(",");
     const worker = new Process(command, [file], {
       FLOTILLA_URL: url,

@@ -2,7 +2,7 @@
 
 import { readFileSync, readdirSync, readlinkSync } from "node:fs";
 import { setTimeout as delay } from "node:timers/promises";
-import { Process, path } from "./cluster.mjs";
+import { Process, leanPython, path } from "./cluster.mjs";
 
 const LAUNCHERS = path(".venv/launchers");
 const PROBE_INTERVAL_MS = 100;
@@ -60,8 +60,7 @@ export function launch(t, line, env, cluster) {
     PATH: [path(".venv/bin"), `${LAUNCHERS}/bin`, path("node_modules/.bin"), process.env.PATH].join(":"),
     PYTHONPATH: `${path("python")}:${LAUNCHERS}`,
     PYTHONUNBUFFERED: "1",
-    // The launchers are installed without bytecode, because the tests import only a small part of them.
-    PYTHONDONTWRITEBYTECODE: "",
+    ...leanPython(env),
     ...(cluster && { FLOTILLA_URL: cluster.nodes[0].workersUrl, FLOTILLA_KEY: cluster.key }),
     ...env,
   };

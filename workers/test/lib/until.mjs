@@ -15,11 +15,13 @@ export const PATIENCE = 40_000;
 export async function until(what, probe, state = () => undefined, patience = PATIENCE) {
   let giveUp = Infinity;
   void afterStarts().then(() => (giveUp = Date.now() + patience));
-  for (;;) {
+  for (let probes = 1; ; probes += 1) {
     const found = await probe();
     if (found) return found;
     if (Date.now() > giveUp) throw new Error(`waited ${patience} ms for ${what}; last state: ${show(await state())}`);
-    await new Promise((resolve) => setTimeout(resolve, 10));
+    // A request every 10 ms would take a third of a core from a process that is starting.
+    const pause = giveUp === Infinity && probes > 10 ? 50 : 10;
+    await new Promise((resolve) => setTimeout(resolve, pause));
   }
 }
 
