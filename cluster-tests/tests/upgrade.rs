@@ -87,7 +87,7 @@ async fn cluster_of_0_1_7_is_upgraded_and_rolled_back_under_load_and_loses_nothi
 }
 
 /// A rollback more than doubles the restarts. So `make test-all` rolls back only to the oldest and
-/// the newest release.
+/// the two newest releases.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Route {
     Direct,
@@ -375,12 +375,6 @@ mod older_releases {
     }
 
     #[tokio::test]
-    async fn cluster_of_0_1_6_is_upgraded_with_its_compatibility_and_loses_nothing() {
-        LocalSet::new().run_until(story_with(V0_1_6, Route::Direct, "0.1.6")).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_6_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing()
     {
         LocalSet::new().run_until(story_with(V0_1_6, Route::WithRollback, "0.1.6")).await;
@@ -417,7 +411,6 @@ mod older_releases {
     }
 
     #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_6_is_upgraded_with_parcels_in_use_and_loses_nothing() {
         LocalSet::new().run_until(story_with_parcels(V0_1_6)).await;
     }

@@ -6,12 +6,12 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { Cluster, FLOTILLA, until } from "./lib/cluster.mjs";
 import { startLoad } from "./lib/load.mjs";
-import { NEWEST_RELEASE, RELEASES, hasSources, isSelected, releasedProgram, unpackRelease } from "./lib/releases.mjs";
+import { RELEASES, hasSources, isSelected, releasedProgram, unpackRelease } from "./lib/releases.mjs";
 
 const WITH_WORKERS = Object.keys(RELEASES).filter((release) => release !== "0.1.0" && isSelected(release));
 
 /** Older releases get two turns, which pair each worker with the other version's node. `make upgrades-test` runs all. */
-const getsAllTurns = (release) => process.env.ALL_TURNS === "1" || release === NEWEST_RELEASE;
+const getsAllTurns = (release) => process.env.ALL_TURNS === "1" || Object.keys(RELEASES).slice(-2).includes(release);
 
 const output = (program, ...args) => execFileSync(program, args, { encoding: "utf8" }).trim();
 
