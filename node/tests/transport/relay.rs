@@ -593,6 +593,8 @@ async fn relayed_client_that_reads_nothing_is_cut_off_before_each_drain_timeout(
     flood(&owner).await;
     assert_eq!(ended(), 0, "the flood alone must not end a socket");
     entry.node.drain().await.unwrap();
+    until("the end of one socket", async || (ended() > 0).then_some(())).await;
+    assert_eq!(ended(), 1, "the client of the other relay must stay");
     owner.node.drain().await.unwrap();
     assert_eq!(ended(), 2);
 }
