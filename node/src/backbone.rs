@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, Weak};
 
+use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
@@ -37,40 +38,48 @@ impl Backbone {
         Self::start_as(Compatibility::default(), options, incoming, encoder, tasks, stop).await
     }
 
-    /// The same with the behaviour of another release.
-    pub(crate) async fn start_as(
+    /// Like [`start`](Self::start), with the behaviour of another release. The future is boxed, so
+    /// that the caller's crate does not compile raft again.
+    pub(crate) fn start_as(
         compatibility: Compatibility,
         options: Options,
         incoming: Incoming,
         encoder: Encoder,
         tasks: TaskTracker,
         stop: CancellationToken,
-    ) -> Result<Self, StartError> {
-        let dialer = options.dialer.clone();
-        let raft = Arc::new(Raft::start(options).await?);
-        let (peers, inbound) =
-            Peers::new(PeersConfig::default(), raft.node_id(), dialer, tasks.clone(), stop.clone());
-        raft.watch_links(peers.clone());
-        let tunnels = Tunnels::new(peers.clone());
-        let routes = raft.routes().add_service(peers.service()).add_service(tunnels.service());
-        let served = net::serve(incoming, routes, stop.clone().cancelled_owned());
-        let serving = async move {
-            if let Err(error) = served.await {
-                warn!(%error, "gRPC services have ended");
-            }
-        };
-        tasks.spawn_on(serving, raft.handle());
-        let cluster =
-            Cluster::new(raft.clone(), peers.clone(), encoder, tasks.clone(), stop.clone());
-        cluster.set_compatibility(compatibility);
-        cluster.drop_unwanted_packets();
-        cluster.order_changes_behind_direct_packets();
-        peers.set_compatibility(compatibility);
-        let backbone = Self { raft, peers, cluster, tunnels, tasks, stop };
-        backbone.stop_with_runtime();
-        backbone.spawn(backbone.cluster.clone().run_inbound(inbound));
-        backbone.spawn(backbone.clone().watch_peers());
-        Ok(backbone)
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(async move {
+            let dialer = options.dialer.clone();
+            let raft = Arc::new(Raft::start(options).await?);
+            let (peers, inbound) = Peers::new(
+                PeersConfig::default(),
+                raft.node_id(),
+                dialer,
+                tasks.clone(),
+                stop.clone(),
+            );
+            raft.watch_links(peers.clone());
+            let tunnels = Tunnels::new(peers.clone());
+            let routes = raft.routes().add_service(peers.service()).add_service(tunnels.service());
+            let served = net::serve(incoming, routes, stop.clone().cancelled_owned());
+            let serving = async move {
+                if let Err(error) = served.await {
+                    warn!(%error, "gRPC services have ended");
+                }
+            };
+            tasks.spawn_on(serving, raft.handle());
+            let cluster =
+                Cluster::new(raft.clone(), peers.clone(), encoder, tasks.clone(), stop.clone());
+            cluster.set_compatibility(compatibility);
+            cluster.drop_unwanted_packets();
+            cluster.order_changes_behind_direct_packets();
+            peers.set_compatibility(compatibility);
+            let backbone = Self { raft, peers, cluster, tunnels, tasks, stop };
+            backbone.stop_with_runtime();
+            backbone.spawn(backbone.cluster.clone().run_inbound(inbound));
+            backbone.spawn(backbone.clone().watch_peers());
+            Ok(backbone)
+        })
     }
 
     /// Stops raft if the caller's runtime ends before `stop` is cancelled. Raft may have threads

@@ -1,6 +1,7 @@
-//! Starts the parts of a node in order, and connects them.
+//! A running node, and its ports for clients and operators.
 //!
-//! `node/run.rs` waits for a reason to stop, and `node/drain.rs` then stops the parts.
+//! `node/start.rs` starts the parts, `node/run.rs` waits for a reason to stop, and `node/drain.rs`
+//! then stops the parts.
 
 mod admin_view;
 mod built_in_apps;
@@ -12,6 +13,7 @@ mod operations;
 mod ports;
 mod reload;
 mod run;
+mod start;
 mod start_error;
 mod tables;
 #[cfg(test)]
@@ -21,34 +23,26 @@ mod window_advice;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
 
-use crate::adapter::{Encoder, OutboxLimits};
 use crate::admin::Admin;
 use crate::apps::diagnostics::{Diagnostics, ServiceMonitor};
 use crate::apps::gateway::Gateway;
-use crate::apps::push::{ClientEvents, PushPort};
+use crate::apps::push::ClientEvents;
 use crate::apps::rebalance::{RebalanceSettings, Rebalancer};
-use crate::auth::USER_KEY;
 use crate::backbone::Backbone;
-use crate::compatibility::Behaviour;
-use crate::config::{
-    App, Config, FullConfig, OutboxConfig, log_warnings, refuse_if_asked_for_command,
-};
-use crate::limits::Rate;
-use crate::net;
-use crate::net::{Certificates, ClientTls, Dialer, NodeTls};
-use crate::raft::{Options, ParcelSettings, Status, Threads};
-use crate::server::{Io, SessionLayer, Settings};
-use crate::state::{PresenceRooms, SessionKeys};
-use crate::telemetry::start_log_of_node;
+use crate::config::{App, Config, FullConfig};
+use crate::net::ClientTls;
+use crate::raft::Status;
+use crate::server::{Io, SessionLayer};
 use crate::transport::Transport;
 use admin_view::AdminView;
 use health::Health;
 use operations::NodeOperations;
-use ports::{Ports, warn_of_open_admin_port, warn_of_plain_links};
+use ports::warn_of_open_admin_port;
 use reload::Reloadable;
 
 pub use crate::transport::EngineLayer;
@@ -128,145 +122,19 @@ impl Node {
         Self::start_parts(false, config, infallible(register)).await
     }
 
-    /// If `register` fails, the node stops before it has served a client.
-    pub(crate) async fn start_parts<E: From<StartError>>(
-        has_client_port: bool,
-        mut full: FullConfig,
-        register: impl FnOnce(&Io) -> Result<(), E>,
-    ) -> Result<Self, E> {
-        refuse_if_asked_for_command().and_then(|()| full.check()).map_err(StartError::from)?;
-        start_log_of_node(&full.base.log).await;
-        add_user_index(&mut full);
-        let full = Arc::new(full);
-        let config = &full.base;
-        let clients = has_client_port.then(|| Port::bind("listen.address", config.listen.address));
-        let clients = clients.transpose()?;
-        log_warnings(&full);
-        let ports = Ports::bind(config, clients).await?;
-        let push =
-            full.push.address.map(|address| Port::bind("push.address", address)).transpose()?;
-        let addresses = ports.addresses(config);
-        let (node_tls, client_tls) = config.encryption().map_err(StartError::from)?;
-        let certificates = Certificates { nodes: node_tls.clone(), clients: client_tls.clone() };
-        let pages = built_in_apps::pages(config)?;
-
-        let tasks = TaskTracker::new();
-        let (stop_accepting, stop_tasks) = (CancellationToken::new(), CancellationToken::new());
-        let backbone = start_backbone(&full, ports.cluster, node_tls, &tasks, &stop_tasks).await?;
-
-        let parcel_bytes = full.parcel_bytes;
-        backbone.raft.configure_parcels(ParcelSettings { parcel_bytes, ..Default::default() });
-        if let Some(timeout) = full.isolation_timeout {
-            backbone.raft.set_isolation_timeout(timeout);
-        }
-
-        // Raft runs now. From here on, an error must stop the node before it is returned.
-        let io = Io::new(backbone.cluster.clone(), server_settings(config));
-        // With `session.required`, even an empty session is a permission to connect.
-        let ends_empty = full.selected_release().has(Behaviour::EmptySessionsEndFirst)
-            && !config.session.required;
-        io.limit_sessions(full.max_session_total_bytes, ends_empty);
-        if let Some(recovery) = full.recovery {
-            io.recover_all_namespaces(recovery);
-        }
-        if let Some(rules) = full.publish_rules() {
-            io.let_clients_publish(rules);
-        }
-        io.cluster().set_presence_rooms(PresenceRooms::new(&full.presence_rooms));
-        let registered = register(&io);
-        let is_gateway_preset = full.development.as_ref().is_some_and(|it| it.has_preset_apps);
-        let takes_workers = registered.is_ok() && !(is_gateway_preset && io.has_application());
-        let webhook = built_in_apps::webhook(&full, &io);
-        let client_events = built_in_apps::require_tokens(&io, &full, webhook.clone());
-        built_in_apps::register(&io, config, &addresses);
-
-        let OutboxConfig { max_bytes, max_packets, policy, .. } = config.outbox;
-        let transport = Transport::new(
-            config.engine.clone(),
-            backbone.raft.node_id(),
-            OutboxLimits { max_bytes, max_packets, policy },
-            built_in_apps::acceptor(&io, config),
-            pages,
-            tasks.clone(),
-            stop_accepting.clone(),
-        );
-        if let Some(compression) = full.websocket_compression {
-            transport.compress_websockets(compression);
-        }
-        transport.expect_proxy_protocol(full.proxy_protocol.clone());
-        io.set_transport(&transport);
-        let gateway = ports.workers.filter(|_| takes_workers).map(|port| {
-            let secret = full.base.gateway.proxy_secret();
-            transport.expect_worker_proxies(secret.clone());
-            built_in_apps::start_gateway(&io, &full, port, &addresses, client_tls.clone(), secret)
-        });
-
-        built_in_apps::start_presence(&io, &full, webhook, gateway.clone());
-
-        let push_port = push.is_some().then(|| {
-            let (index, keep_alive) = (&config.session.index, config.listen_options.keep_alive);
-            Arc::new(PushPort::new(
-                &io,
-                full.push.clone(),
-                full.has_push_app,
-                gateway.clone(),
-                index,
-                client_tls.clone(),
-                keep_alive,
-            ))
-        });
-
-        let node = Self {
-            reloadable: Reloadable {
-                started: full.clone(),
-                certificates,
-                io: io.clone(),
-                gateway: gateway.clone(),
-                push: push_port.clone(),
-            },
-            gateway,
-            client_events,
-            push_address: push.as_ref().map(|port| port.address),
-            addresses,
-            io,
-            backbone,
-            transport,
-            tasks,
-            stop_accepting,
-            stop_tasks,
-            drain_requested: CancellationToken::new(),
-            health: Health::default(),
-            config: full,
-        };
-        // The ports are bound, so a client that finds the address can connect already.
-        if let Err(error) = registered.and_then(|()| Ok(node.publish_addresses()?)) {
-            node.abort_start().await;
-            return Err(error);
-        }
-        node.watch_health();
-        node.watch_certificates();
-        node.watch_recovery_windows();
-        if let Some((port, push)) = push.zip(push_port) {
-            node.tasks.spawn(push.serve(
-                port.listener,
-                node.tasks.clone(),
-                node.stop_tasks.clone(),
-            ));
-        }
-        node.serve_clients(ports.clients, client_tls);
-        node.serve_admin(ports.admin, has_client_port);
-        node.greet_developer();
-        Ok(node)
-    }
-
     /// Stops a node that has not served clients yet. This frees its ports and its data directory.
-    async fn abort_start(self) {
-        self.stop_tasks.cancel();
-        self.tasks.close();
-        if tokio::time::timeout(self.config.base.drain_timeout, self.tasks.wait()).await.is_err() {
-            warn!(tasks = self.tasks.len(), "tasks of a failed start have not ended in time");
-        }
-        self.backbone.raft.stop().await;
+    fn abort_start(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.stop_tasks.cancel();
+            self.tasks.close();
+            if tokio::time::timeout(self.config.base.drain_timeout, self.tasks.wait())
+                .await
+                .is_err()
+            {
+                warn!(tasks = self.tasks.len(), "tasks of a failed start have not ended in time");
+            }
+            self.backbone.raft.stop().await;
+        })
     }
 
     fn serve_clients(&self, port: Option<Port>, tls: Option<ClientTls>) {
@@ -410,68 +278,9 @@ impl Node {
     }
 }
 
-/// Tokens, push and workers address clients by `user`. So this key then always has an index.
-fn add_user_index(FullConfig { base, auth, push, .. }: &mut FullConfig) {
-    let is_used = auth.is_on() || push.address.is_some() || base.apps.contains(&App::Gateway);
-    if is_used && !base.session.index.iter().any(|key| key == USER_KEY) {
-        base.session.index.insert(0, USER_KEY.to_owned());
-    }
-}
-
 fn infallible(register: impl FnOnce(&Io)) -> impl FnOnce(&Io) -> Result<(), StartError> {
     |io| {
         register(io);
         Ok(())
-    }
-}
-
-async fn start_backbone(
-    full: &FullConfig,
-    port: Port,
-    tls: Option<NodeTls>,
-    tasks: &TaskTracker,
-    stop_tasks: &CancellationToken,
-) -> Result<Backbone, StartError> {
-    let config = &full.base;
-    warn_of_plain_links(config, port.address, tls.is_some());
-    let options = raft_options(config, port.address, Dialer::with_tls(tls.clone()));
-    let incoming = net::incoming_with_tls(port.listener, tls);
-    let encoder = Encoder::new(config.socketio.parser.parser());
-    let release = full.selected_release();
-    let stop = stop_tasks.clone();
-    Ok(Backbone::start_as(release, options, incoming, encoder, tasks.clone(), stop).await?)
-}
-
-fn server_settings(config: &Config) -> Settings {
-    let delivery =
-        config.namespaces.iter().map(|(name, namespace)| (name.clone(), namespace.delivery));
-    let recovery = config
-        .namespaces
-        .iter()
-        .filter_map(|(name, namespace)| Some((name.clone(), namespace.recovery?)));
-    Settings {
-        connect_timeout: config.socketio.connect_timeout,
-        delivery: delivery.collect(),
-        recovery: recovery.collect(),
-        session: config.session.clone(),
-        cleanup_empty_child_namespaces: config.socketio.cleanup_empty_child_namespaces,
-        allow_eio3: config.engine.allow_eio3,
-        event_rate: config.limits.event_rate.map(Rate::per_second),
-    }
-}
-
-fn raft_options(config: &Config, bound: SocketAddr, dialer: Dialer) -> Options {
-    Options {
-        raft: config.raft.clone(),
-        cluster: config.cluster.clone(),
-        name: config.node.name.clone(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        address: config.cluster.advertise.clone().unwrap_or_else(|| bound.to_string()),
-        data_dir: config.data_dir.clone(),
-        dialer,
-        threads: Threads::Own,
-        disk: None,
-        session_keys: SessionKeys::new(config.session.index.iter().cloned()),
-        clock: None,
     }
 }

@@ -23,6 +23,7 @@ use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
@@ -88,21 +89,28 @@ impl Node {
     ///
     /// If the future is dropped during the drain, the node stops at once, as in a crash.
     pub async fn drain(self) -> Result<(), DrainError> {
-        let abort = AbortOnDrop(&self);
-        self.drain_requested.cancel();
-        // The clients of a node that has failed are gone already.
-        if self.health.failure().is_none() {
-            tokio::time::sleep(self.config.base.drain_delay).await;
-        }
-        let timeout = self.config.base.drain_timeout;
-        let start = Instant::now();
-        let window = self.drain_window();
-        let schedule = DrainSchedule::new(start, timeout, window);
-        let drained = tokio::time::timeout(timeout, self.stop_parts(window, &schedule)).await;
-        self.stop_tasks.cancel();
-        self.backbone.raft.stop().await;
-        std::mem::forget(abort);
-        drained.map_err(|_elapsed| DrainError { remaining: self.tasks.len(), timeout })
+        self.drain_boxed().await
+    }
+
+    /// The future is boxed, so that programs do not compile it again.
+    fn drain_boxed(self) -> BoxFuture<'static, Result<(), DrainError>> {
+        Box::pin(async move {
+            let abort = AbortOnDrop(&self);
+            self.drain_requested.cancel();
+            // The clients of a node that has failed are gone already.
+            if self.health.failure().is_none() {
+                tokio::time::sleep(self.config.base.drain_delay).await;
+            }
+            let timeout = self.config.base.drain_timeout;
+            let start = Instant::now();
+            let window = self.drain_window();
+            let schedule = DrainSchedule::new(start, timeout, window);
+            let drained = tokio::time::timeout(timeout, self.stop_parts(window, &schedule)).await;
+            self.stop_tasks.cancel();
+            self.backbone.raft.stop().await;
+            std::mem::forget(abort);
+            drained.map_err(|_elapsed| DrainError { remaining: self.tasks.len(), timeout })
+        })
     }
 
     async fn stop_parts(&self, window: Duration, schedule: &DrainSchedule) {

@@ -160,18 +160,23 @@ impl Node {
         }
     }
 
-    async fn run_with_signals(
+    /// The future is boxed, so that programs do not compile it again.
+    fn run_with_signals(
         self,
         mut signals: Signals,
         server: BoxFuture<'static, Result<(), BoxError>>,
         drain_ended: CancellationToken,
-    ) -> Result<(), RunError> {
-        let (hangups, reread) = signals.reload.take().unzip();
-        match hangups.map_or_else(Hangups::new, Ok) {
-            Ok(hangups) => self.reload_at(hangups, reread.or_else(|| self.config.reread.clone())),
-            Err(error) => return self.drain_and_fail(RunError::Signals(error)).await,
-        }
-        self.run_beside(signals.into_stream(), server, drain_ended).await
+    ) -> BoxFuture<'static, Result<(), RunError>> {
+        Box::pin(async move {
+            let (hangups, reread) = signals.reload.take().unzip();
+            match hangups.map_or_else(Hangups::new, Ok) {
+                Ok(hangups) => {
+                    self.reload_at(hangups, reread.or_else(|| self.config.reread.clone()))
+                }
+                Err(error) => return self.drain_and_fail(RunError::Signals(error)).await,
+            }
+            self.run_beside(signals.into_stream(), server, drain_ended).await
+        })
     }
 
     /// Stops the node before it returns `failure`, because the caller cannot stop it any more.

@@ -1,0 +1,303 @@
+//! Starts the parts of a node in order, and connects them.
+//!
+//! Rust compiles a generic or async function in each crate that calls it, together with all such
+//! functions below it. So each step of the start is a plain function, which returns a boxed future
+//! if it must wait. Otherwise every program would compile raft again.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::health::Health;
+use super::ports::{Addresses, Port, Ports, warn_of_plain_links};
+use super::reload::Reloadable;
+use super::{Node, StartError, built_in_apps};
+use crate::adapter::{Encoder, OutboxLimits};
+use crate::apps::push::PushPort;
+use crate::auth::USER_KEY;
+use crate::backbone::Backbone;
+use crate::compatibility::Behaviour;
+use crate::config::{
+    App, Config, FullConfig, OutboxConfig, log_warnings, refuse_if_asked_for_command,
+};
+use crate::limits::Rate;
+use crate::net::{self, Certificates, Dialer, NodeTls};
+use crate::raft::{Options, ParcelSettings, Threads};
+use crate::server::{Io, Settings};
+use crate::state::{PresenceRooms, SessionKeys};
+use crate::telemetry::start_log_of_node;
+use crate::transport::{Pages, Transport};
+
+impl Node {
+    /// If `register` fails, the node stops before it has served a client.
+    pub(crate) async fn start_parts<E: From<StartError>>(
+        has_client_port: bool,
+        full: FullConfig,
+        register: impl FnOnce(&Io) -> Result<(), E>,
+    ) -> Result<Self, E> {
+        let (starting, listeners) = Starting::begin(has_client_port, full).await?;
+        let registered = register(&starting.io);
+        let node = starting.into_node(registered.is_ok());
+        // The ports are bound, so a client that finds the address can connect already.
+        if let Err(error) = registered.and_then(|()| Ok(node.publish_addresses()?)) {
+            node.abort_start().await;
+            return Err(error);
+        }
+        node.serve(listeners);
+        Ok(node)
+    }
+
+    fn serve(&self, Listeners { clients, admin, push }: Listeners) {
+        self.watch_health();
+        self.watch_certificates();
+        self.watch_recovery_windows();
+        if let Some((port, push)) = push.zip(self.reloadable.push.clone()) {
+            self.tasks.spawn(push.serve(
+                port.listener,
+                self.tasks.clone(),
+                self.stop_tasks.clone(),
+            ));
+        }
+        let has_client_port = clients.is_some();
+        self.serve_clients(clients, self.reloadable.certificates.clients.clone());
+        self.serve_admin(admin, has_client_port);
+        self.greet_developer();
+    }
+}
+
+/// The ports that are bound first, and served last.
+struct Listeners {
+    clients: Option<Port>,
+    admin: Port,
+    push: Option<Port>,
+}
+
+/// A node whose raft runs, and whose application has not registered its handlers yet.
+struct Starting {
+    full: Arc<FullConfig>,
+    addresses: Addresses,
+    push_address: Option<SocketAddr>,
+    workers_port: Option<Port>,
+    certificates: Certificates,
+    pages: Pages,
+    backbone: Backbone,
+    io: Io,
+    tasks: TaskTracker,
+    stop_tasks: CancellationToken,
+}
+
+impl Starting {
+    fn begin(
+        has_client_port: bool,
+        mut full: FullConfig,
+    ) -> BoxFuture<'static, Result<(Self, Listeners), StartError>> {
+        Box::pin(async move {
+            refuse_if_asked_for_command().and_then(|()| full.check())?;
+            start_log_of_node(&full.base.log).await;
+            add_user_index(&mut full);
+            let full = Arc::new(full);
+            let config = &full.base;
+            let clients =
+                has_client_port.then(|| Port::bind("listen.address", config.listen.address));
+            let clients = clients.transpose()?;
+            log_warnings(&full);
+            let ports = Ports::bind(config, clients).await?;
+            let push =
+                full.push.address.map(|address| Port::bind("push.address", address)).transpose()?;
+            let addresses = ports.addresses(config);
+            let (node_tls, client_tls) = config.encryption()?;
+            let certificates = Certificates { nodes: node_tls.clone(), clients: client_tls };
+            let pages = built_in_apps::pages(config)?;
+
+            let tasks = TaskTracker::new();
+            let stop_tasks = CancellationToken::new();
+            let backbone =
+                start_backbone(&full, ports.cluster, node_tls, &tasks, &stop_tasks).await?;
+
+            let parcel_bytes = full.parcel_bytes;
+            backbone.raft.configure_parcels(ParcelSettings { parcel_bytes, ..Default::default() });
+            if let Some(timeout) = full.isolation_timeout {
+                backbone.raft.set_isolation_timeout(timeout);
+            }
+
+            // Raft runs now. From here on, an error must stop the node before it is returned.
+            let io = new_server(&backbone, &full);
+            let starting = Self {
+                full,
+                addresses,
+                push_address: push.as_ref().map(|port| port.address),
+                workers_port: ports.workers,
+                certificates,
+                pages,
+                backbone,
+                io,
+                tasks,
+                stop_tasks,
+            };
+            Ok((starting, Listeners { clients: ports.clients, admin: ports.admin, push }))
+        })
+    }
+
+    /// Adds the transport and the built-in applications. Workers are only accepted if the
+    /// application has registered without an error.
+    fn into_node(self, is_registered: bool) -> Node {
+        let Self {
+            full,
+            addresses,
+            push_address,
+            workers_port,
+            certificates,
+            pages,
+            backbone,
+            io,
+            tasks,
+            stop_tasks,
+        } = self;
+        let config = &full.base;
+        let client_tls = &certificates.clients;
+        let stop_accepting = CancellationToken::new();
+        let is_gateway_preset = full.development.as_ref().is_some_and(|it| it.has_preset_apps);
+        let takes_workers = is_registered && !(is_gateway_preset && io.has_application());
+        let webhook = built_in_apps::webhook(&full, &io);
+        let client_events = built_in_apps::require_tokens(&io, &full, webhook.clone());
+        built_in_apps::register(&io, config, &addresses);
+
+        let OutboxConfig { max_bytes, max_packets, policy, .. } = config.outbox;
+        let transport = Transport::new(
+            config.engine.clone(),
+            backbone.raft.node_id(),
+            OutboxLimits { max_bytes, max_packets, policy },
+            built_in_apps::acceptor(&io, config),
+            pages,
+            tasks.clone(),
+            stop_accepting.clone(),
+        );
+        if let Some(compression) = full.websocket_compression {
+            transport.compress_websockets(compression);
+        }
+        transport.expect_proxy_protocol(full.proxy_protocol.clone());
+        io.set_transport(&transport);
+        let gateway = workers_port.filter(|_| takes_workers).map(|port| {
+            let secret = full.base.gateway.proxy_secret();
+            transport.expect_worker_proxies(secret.clone());
+            built_in_apps::start_gateway(&io, &full, port, &addresses, client_tls.clone(), secret)
+        });
+
+        built_in_apps::start_presence(&io, &full, webhook, gateway.clone());
+
+        let push_port = push_address.is_some().then(|| {
+            let (index, keep_alive) = (&config.session.index, config.listen_options.keep_alive);
+            Arc::new(PushPort::new(
+                &io,
+                full.push.clone(),
+                full.has_push_app,
+                gateway.clone(),
+                index,
+                client_tls.clone(),
+                keep_alive,
+            ))
+        });
+
+        Node {
+            reloadable: Reloadable {
+                started: full.clone(),
+                certificates,
+                io: io.clone(),
+                gateway: gateway.clone(),
+                push: push_port,
+            },
+            gateway,
+            client_events,
+            push_address,
+            addresses,
+            io,
+            backbone,
+            transport,
+            tasks,
+            stop_accepting,
+            stop_tasks,
+            drain_requested: CancellationToken::new(),
+            health: Health::default(),
+            config: full,
+        }
+    }
+}
+
+fn new_server(backbone: &Backbone, full: &FullConfig) -> Io {
+    let config = &full.base;
+    let io = Io::new(backbone.cluster.clone(), server_settings(config));
+    // With `session.required`, even an empty session is a permission to connect.
+    let ends_empty =
+        full.selected_release().has(Behaviour::EmptySessionsEndFirst) && !config.session.required;
+    io.limit_sessions(full.max_session_total_bytes, ends_empty);
+    if let Some(recovery) = full.recovery {
+        io.recover_all_namespaces(recovery);
+    }
+    if let Some(rules) = full.publish_rules() {
+        io.let_clients_publish(rules);
+    }
+    io.cluster().set_presence_rooms(PresenceRooms::new(&full.presence_rooms));
+    io
+}
+
+/// Tokens, push and workers address clients by `user`. So this key then always has an index.
+fn add_user_index(FullConfig { base, auth, push, .. }: &mut FullConfig) {
+    let is_used = auth.is_on() || push.address.is_some() || base.apps.contains(&App::Gateway);
+    if is_used && !base.session.index.iter().any(|key| key == USER_KEY) {
+        base.session.index.insert(0, USER_KEY.to_owned());
+    }
+}
+
+async fn start_backbone(
+    full: &FullConfig,
+    port: Port,
+    tls: Option<NodeTls>,
+    tasks: &TaskTracker,
+    stop_tasks: &CancellationToken,
+) -> Result<Backbone, StartError> {
+    let config = &full.base;
+    warn_of_plain_links(config, port.address, tls.is_some());
+    let options = raft_options(config, port.address, Dialer::with_tls(tls.clone()));
+    let incoming = net::incoming_with_tls(port.listener, tls);
+    let encoder = Encoder::new(config.socketio.parser.parser());
+    let release = full.selected_release();
+    let stop = stop_tasks.clone();
+    Ok(Backbone::start_as(release, options, incoming, encoder, tasks.clone(), stop).await?)
+}
+
+fn server_settings(config: &Config) -> Settings {
+    let delivery =
+        config.namespaces.iter().map(|(name, namespace)| (name.clone(), namespace.delivery));
+    let recovery = config
+        .namespaces
+        .iter()
+        .filter_map(|(name, namespace)| Some((name.clone(), namespace.recovery?)));
+    Settings {
+        connect_timeout: config.socketio.connect_timeout,
+        delivery: delivery.collect(),
+        recovery: recovery.collect(),
+        session: config.session.clone(),
+        cleanup_empty_child_namespaces: config.socketio.cleanup_empty_child_namespaces,
+        allow_eio3: config.engine.allow_eio3,
+        event_rate: config.limits.event_rate.map(Rate::per_second),
+    }
+}
+
+fn raft_options(config: &Config, bound: SocketAddr, dialer: Dialer) -> Options {
+    Options {
+        raft: config.raft.clone(),
+        cluster: config.cluster.clone(),
+        name: config.node.name.clone(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        address: config.cluster.advertise.clone().unwrap_or_else(|| bound.to_string()),
+        data_dir: config.data_dir.clone(),
+        dialer,
+        threads: Threads::Own,
+        disk: None,
+        session_keys: SessionKeys::new(config.session.index.iter().cloned()),
+        clock: None,
+    }
+}
