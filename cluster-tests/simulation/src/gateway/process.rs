@@ -16,13 +16,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use turmoil::net::TcpListener;
 
-use super::{ClientKind, Setup, WORKER_PORT, subscribers, talker, users, visitor};
+use super::{ClientKind, Setup, WORKER_PORT, now_ms, subscribers, talker, users, visitor};
 use crate::connection::{Connection, server};
 use crate::machine::{Machine, compatibility, name};
 
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(setup: Arc<Setup>, machine: Arc<Machine>) -> turmoil::Result {
+    let started_ms = now_ms();
     let backbone = machine.start(&TaskTracker::new()).await?;
     let has_visitors = setup.clients == ClientKind::TalkersAndVisitors;
     let recovery = RecoveryConfig {
@@ -38,7 +39,7 @@ pub(super) async fn run(setup: Arc<Setup>, machine: Arc<Machine>) -> turmoil::Re
     let places = [Some(machine.number * 2), Some(machine.number * 2 + 1), None];
     let clients = async {
         match setup.clients {
-            ClientKind::Users => users::run(&setup, &io, machine.number, &leave).await,
+            ClientKind::Users => users::run(&setup, &io, machine.number, started_ms, &leave).await,
             ClientKind::Subscribers => {
                 subscribers::run(&setup, &io, &backbone.raft, machine.number, &leave).await;
             }

@@ -29,6 +29,10 @@ const POLL: Duration = Duration::from_millis(100);
 /// How long a node keeps a half-open connection. The user is back before that.
 const HALF_OPEN: Duration = Duration::from_secs(2);
 
+/// For this long after a node's restart, `docs/reference-workers.md` promises no order to the
+/// clients of its earlier process.
+const UNORDERED_AFTER_RESTART_MS: u64 = 500;
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct User {
     /// The machine of the present connection.
@@ -92,7 +96,13 @@ impl Users {
 }
 
 /// Runs the users and guests that come to one machine, until they must `leave`.
-pub(super) async fn run(setup: &Setup, io: &Io, machine: usize, leave: &CancellationToken) {
+pub(super) async fn run(
+    setup: &Setup,
+    io: &Io,
+    machine: usize,
+    started_ms: u64,
+    leave: &CancellationToken,
+) {
     let mut clients = FuturesUnordered::new();
     let mut polls = interval(POLL);
     while !leave.is_cancelled() {
@@ -112,8 +122,8 @@ pub(super) async fn run(setup: &Setup, io: &Io, machine: usize, leave: &Cancella
             let is_due = user.machine.is_none() && user.returns_at_ms <= now_ms();
             if is_due && random::number().is_multiple_of(MACHINES as u64) {
                 user.machine = Some(machine);
-                // A node that has restarted does not wait for the sockets of its earlier process.
-                if user.previous_machine == Some(machine) {
+                let has_just_started = now_ms() < started_ms + UNORDERED_AFTER_RESTART_MS;
+                if has_just_started && user.previous_machine == Some(machine) {
                     user.waits_until_ms = 0;
                 }
                 clients.push(connect(setup, io, number, leave).boxed_local());
