@@ -15,12 +15,15 @@ RESTART ?= 8
 # Flags for `make dev`.
 DEV_ARGS ?=
 # The build that `make dev`, `make cluster`, `make run` and the examples run: `quick` compiles fast, `release` runs fast.
+# With `dev`, `make test` uses the lightly optimised build of the other suites, and also runs the slow unit tests.
 PROFILE ?= quick
+# The rotating group of `make test-ci` and `make test-group`, from 1 to 4. By default, the commit selects it.
+CI_GROUP ?=
 # Options of `make test`, `test-all` and `test-long`: other parts to run; 1 skips those that have passed on this tree; how many suites run at once.
 PARTS ?=
 SKIP_PASSED ?=
 SUITES ?=
-# 1 lets `make test-all` leave out the parts of `make test`.
+# 1 lets `make test-all` and `test-ci` leave out the parts of `make test`.
 SKIP_DAILY ?=
 # Further parts that `make test-all` leaves out.
 EXCEPT ?=
@@ -64,7 +67,7 @@ ALL_SYSTEMS ?=
 # Empty on Linux.
 OTHER_SYSTEM := $(if $(filter Windows_NT,$(OS)),Windows,$(filter-out Linux,$(shell uname -s 2> /dev/null)))
 ifneq ($(OTHER_SYSTEM),)
-ifneq ($(filter test test-all test-long quick,$(MAKECMDGOALS)),)
+ifneq ($(filter-out test-build,$(filter test test-% quick,$(MAKECMDGOALS))),)
 $(error these tests need Linux. Run $(if $(filter Windows,$(OTHER_SYSTEM)),them in WSL 2. Or run: cargo test --package flotilla --lib -- storage:: system::,make smoke instead))
 endif
 # The durability of deploy/local.toml must detect a reboot, which only Linux allows.
@@ -75,6 +78,8 @@ endif
 
 # The commits of the releases, the oldest first.
 RELEASES := $(shell sed -n 's/^"[0-9.]*" = "\([0-9a-f]*\)"$$/\1/p' cluster-tests/released/suites/suites.toml 2> /dev/null)
+RELEASED_VERSIONS = $(shell sed -n 's/^"\([0-9.]*\)" = "[0-9a-f]*"$$/\1/p' cluster-tests/released/suites/suites.toml)
+LAST_VERSION = $(lastword $(RELEASED_VERSIONS))
 # With this, a test fails instead of being skipped if its release is not available.
 ifdef CI
 export FLOTILLA_REQUIRE_RELEASES ?= 1
@@ -105,6 +110,7 @@ CLIENT_INSTALLED := workers/client/node_modules/.package-lock.json
 CLIENT_BUILT := workers/client/dist/index.js
 WORKERS_PY_INSTALLED := workers/.venv/installed
 LAUNCHERS_INSTALLED := workers/.venv/launchers/installed
+LEAN_IMPORTS := workers/.venv/lean-imports
 COMPARE_INSTALLED := cluster-tests/compare/node_modules/.package-lock.json
 COMPARE_PY_INSTALLED := cluster-tests/compare/.venv/installed
 WEB := node/web
@@ -125,8 +131,11 @@ CLUSTER = target/$(PROFILE)/cluster --nodes $(NODES) --port $(PORT) --dir target
 # The suites of `make test-all` run a lightly optimised build with debug assertions. They run copies, because other builds
 # replace the programs in target/debug at the same time. The suites of `make test` run the programs of `make cluster`.
 PROGRAMS := target/programs
+ONE_BUILD := $(filter dev,$(PROFILE))
+ifndef ONE_BUILD
 %-daily-test: private PROGRAMS := target/quick
 differential-test: private PROGRAMS := target/quick
+endif
 NODES_OF = $(PROGRAMS)/cluster --nodes $(NODES) --client-dir $(CLIENT_DIR) --config deploy/local.toml --flotilla $(PROGRAMS)/$(1) --dir target/$@
 TEST_CLUSTER = $(call NODES_OF,flotilla) --delivery $(DELIVERY)
 
@@ -145,7 +154,7 @@ help_group = { sed -n 's/^\([a-z%-]*\):.*\#\# /\1: /p' $(MAKEFILE_LIST); $(LIST_
 	if (name ~ /^($(2))$$/ && name !~ /^($(3))$$/) printf "  make %-20s %s\n", name, $$0 }'
 HELP_DAILY := setup|cluster|dev|build|check|types|quick|test|test-all|part-test
 HELP_USE := run|example-.*|site|dist|dist-all
-HELP_TEST := .*-test|.*-check|test-long|released-suites|fault-table|reference
+HELP_TEST := .*-test|.*-check|test-.*|released-suites|fault-table|reference
 HELP_MEASURE := bench.*|compare|soak
 
 help: ## Lists these commands.
@@ -168,8 +177,8 @@ tools:
 
 web: $(WEB_INSTALLED)
 npm-packages: $(JS_INSTALLED) $(WORKERS_INSTALLED) $(CLIENT_BUILT)
-pip-workers: $(WORKERS_PY_INSTALLED)
-pip-packages: $(PY_INSTALLED) $(WORKERS_PY_INSTALLED) $(LAUNCHERS_INSTALLED)
+pip-workers: $(WORKERS_PY_INSTALLED) $(LEAN_IMPORTS)
+pip-packages: $(PY_INSTALLED) $(WORKERS_PY_INSTALLED) $(LEAN_IMPORTS) $(LAUNCHERS_INSTALLED)
 
 $(WEB_INSTALLED) $(JS_INSTALLED) $(CLIENT_INSTALLED) $(COMPARE_INSTALLED): %/node_modules/.package-lock.json: %/package.json %/package-lock.json
 	npm --prefix $* ci --no-audit --no-fund
@@ -185,7 +194,12 @@ $(CLIENT_BUILT): $(CLIENT_INSTALLED) workers/client/tsconfig.json $(wildcard wor
 $(PY_INSTALLED) $(WORKERS_PY_INSTALLED) $(COMPARE_PY_INSTALLED): %/.venv/installed: %/requirements.txt
 	@python3 -c 'import ensurepip' 2> /dev/null || $(call debian,python3-venv)
 	python3 -m venv $(@D)
-	$(@D)/bin/pip install --quiet --disable-pip-version-check --requirement $<
+	$(@D)/bin/pip install --quiet --disable-pip-version-check --no-compile --requirement $<
+	@touch $@
+
+# Halves the CPU time of Python's start in the tests. It has no effect without the variable SKIPPED_IMPORTS.
+$(LEAN_IMPORTS): workers/test/python/lean_imports.py workers/test/python/lean_imports.pth $(WORKERS_PY_INSTALLED)
+	cp $(wordlist 1,2,$^) "$$(workers/.venv/bin/python -c 'import site; print(site.getsitepackages()[0])')"
 	@touch $@
 
 # Apart from the other packages, because python-socketio and uvicorn choose their defaults by what is installed.
@@ -323,7 +337,7 @@ format: tools
 	cargo fmt --all --check
 
 # The summary repeats the variables that change what the parts test.
-VARIANT := $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAULTS ROWS MINUTES PLAIN LONG,$(if $(filter-out file,$(origin $(name))),$(name)="$($(name))")))
+VARIANT = $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAULTS ROWS MINUTES PLAIN LONG PROFILE FLOTILLA_RELEASES,$(if $(filter-out file undefined,$(origin $(name))),$(name)="$($(name))")))
 RUN_PARTS = $(RUNNER) --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) $(if $(filter 1,$(SKIP_PASSED)),--skip-passed) \
 	$(if $(SHARD),--shard $(SHARD)) $(if $(filter 0,$(DEADLINES)),--no-deadlines)
 
@@ -333,12 +347,41 @@ quick: ## The check before a commit. It ends by naming the further suites that t
 test: ## The daily tests; SKIP_PASSED=1 skips what has passed on this tree; PARTS="push-test sim-test" runs only these.
 	@$(RUN_PARTS) $(if $(SHARD),,--tiers=daily) $(PARTS)
 
-test-all: ## Everything that CI runs, with the same options. It also needs a browser, servers and the Git history.
-	@$(RUN_PARTS) $(if $(filter 1,$(SKIP_DAILY)),--tiers=full) $(EXCEPT:%=--except %) $(PARTS)
+RUN_ALL = $(RUN_PARTS) $(if $(filter 1,$(SKIP_DAILY)),--tiers=full) $(EXCEPT:%=--except %)
+test-all: ## All suites, with the same options. They also need a browser, servers and the Git history.
+	@$(RUN_ALL) $(PARTS)
 
+# The parts inherit these variables, and the summary repeats them.
+AS_IN_CI = exec $(MAKE) --no-print-directory PROFILE=dev FLOTILLA_RELEASES=last
+.PHONY: test-ci test-group rotation test-seeds test-release test-variants test-older
+test-ci: ## What CI runs: the parts of every run and one rotating group, on one build; CI_GROUP=2.
+	@$(AS_IN_CI) rotation FIXED_GROUPS=always
+
+test-group: ## Only one rotating group of CI; CI_GROUP=2.
+	@$(AS_IN_CI) rotation
+
+# On this build, unit-test includes the slow tests.
+rotation:
+	@$(RUN_ALL) --except slow-unit-test --groups='$(FIXED_GROUPS)' --rotate='$(CI_GROUP)' $(PARTS)
+
+RUN_LONG = [[ "$(LONG_MINUTES)" =~ ^[1-9][0-9]*$$ ]] || { echo "MINUTES must be a whole number from 1" >&2; exit 1; }; \
+	$(RUN_PARTS) --no-deadlines --tiers=long
 test-long: ## The nightly job: new seeds for MINUTES=180 in all, and then the fault table and the suites of the releases.
-	@[[ "$(LONG_MINUTES)" =~ ^[1-9][0-9]*$$ ]] || { echo "MINUTES must be a whole number from 1" >&2; exit 1; }
-	@$(RUN_PARTS) --no-deadlines --tiers=long $(PARTS)
+	@$(RUN_LONG) $(PARTS)
+
+test-seeds: export MINUTES := $(or $(MINUTES),45)
+test-seeds: ## From test-long: the generated tests, fuzzing and the soak, with new seeds for MINUTES=45 in all.
+	@$(RUN_LONG) --groups=seeds $(PARTS)
+
+test-release: export FLOTILLA_REQUIRE_RELEASES = 1
+test-release: ## What a release needs besides CI: all groups, the fault table, all upgrades, the last release's suites, and the README.
+	@$(RUN_LONG) --tiers=full,long --groups=1,2,3,4,release $(PARTS)
+
+test-variants: ## From test-long: the long variants of the simulation, and of the tests of workers and of scale.
+	@$(RUN_LONG) --groups=variants $(PARTS)
+
+test-older: ## From test-long: the suites and programs of the releases before the last one.
+	@$(RUN_LONG) --groups=older $(PARTS)
 
 # The rule of each suite in parts.toml.
 SUITE_NAMES := $(shell $(LIST_SUITES) 2> /dev/null | sed 's/:.*//')
@@ -379,13 +422,16 @@ share = $$((($(LONG_MINUTES) + $(1) - 1) / $(1)))
 # Repeats the command $(2) with a new `seed` for a share of the minutes.
 with_new_seeds = while ((SECONDS < 60 * $(share))); do $(DRAW_SEED) && $(2) || exit 1; done
 
+CHOSEN_VERSIONS = $(or $(RELEASE),$(RELEASED_VERSIONS))
+suites_of = $(if $(1),$(LONG_MAKE) released-suites RELEASE="$(1)",true)
+
 # The builds for `make test-all` compile with this wrapper, and select the whole workspace with the dependencies of its tests. With another
 # wrapper, cargo would compile our crates again. With another selection, it would also compile dependencies again.
 CARGO := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/cluster-tests/runner/compile.sh cargo
 TEST := $(CARGO) test --locked --workspace --no-fail-fast
 
 # Only libraries and tests/ hold tests.
-QUICK_TEST = $(call quick_cargo,test) --no-fail-fast --config 'target."cfg(unix)".runner="cluster-tests/runner/each_test.py"'
+QUICK_TEST = $(if $(ONE_BUILD),$(TEST),$(call quick_cargo,test) --no-fail-fast) --config 'target."cfg(unix)".runner="cluster-tests/runner/each_test.py"'
 UNIT_TESTS = $(QUICK_TEST) --lib --test node --test whole_process
 # The unit tests share one process, and some of them start several nodes.
 PREPARE_TESTS = $(DRAW_SEED) && export PROPTEST_RNG_SEED=$$seed && { ulimit -Sn "$$(ulimit -Hn)" 2> /dev/null || true; }
@@ -393,15 +439,20 @@ PREPARE_TESTS = $(DRAW_SEED) && export PROPTEST_RNG_SEED=$$seed && { ulimit -Sn 
 SLOW_LIBRARY_TESTS := raft::tests::restarts:: raft::tests::storage::compaction:: config::values_tests:: net::tls::certificate_tests::
 SLOW_NODE_TESTS := protocols::fuzz_short:: project::import_circles:: project::public_items:: project::architecture::only_released \
 	project::manual_code:: server::compiler_messages::
-FEW_INPUTS = $(if $(ONLY),,export PROPTEST_CASES=16 &&)
-NOT_SLOW = $(addprefix --skip=,$(SLOW_LIBRARY_TESTS) $(SLOW_NODE_TESTS))
+FEW_INPUTS = $(if $(ONLY)$(ONE_BUILD),,export PROPTEST_CASES=16 &&)
+NOT_SLOW = $(if $(ONE_BUILD),,$(addprefix --skip=,$(SLOW_LIBRARY_TESTS) $(SLOW_NODE_TESTS)))
+
+# The optimised `simulate` runs the seeds. With PLAIN=1, cargo also builds a plain one, which must write the same history.
+SIM_TEST = FLOTILLA_SIMULATE=$(CURDIR)/$(PROGRAMS)/simulate $(if $(filter 1,$(PLAIN)),cargo,$(CARGO)) test --locked --workspace --no-fail-fast --test "sim*" --
+
+REFUSE_SPACE = $(if $(word 2,$(CURDIR)),$(error jemalloc does not compile in a path with a space. Move the project, or run only make test))
 
 .PHONY: quick-programs sim-build
 test-build: tools web ## Builds the unit tests and the tests of one node, without optimisation.
-	@$(UNIT_TESTS) --no-run
+	@$(if $(ONE_BUILD),$(REFUSE_SPACE))$(UNIT_TESTS) --no-run
 
 quick-programs: tools web
-	@$(QUICK_BUILD) --bin flotilla
+	@$(if $(ONE_BUILD),$(BUILD_PROGRAMS),$(QUICK_BUILD) --bin flotilla)
 
 sim-build: tools
 	$(TEST) --no-run --test 'sim*'
@@ -410,14 +461,17 @@ sim-build: tools
 EXAMPLES := api controllers routes mixed
 
 # Links the programs that cargo's messages in the file $(1) name into the folder $(2), without the hash in their names.
-link_programs = rm -rf $(2) && mkdir -p $(2)/examples && grep -oP '"executable":"\K[^"]+' $(1) | while read -r built; do \
-	name=$${built\#\#*/debug/}; name=$${name\#deps/}; ln "$$built" "$(2)/$${name%-????????????????}"; done
+# A program that has not changed stays in place, because a suite may be using it.
+link_programs = mkdir -p $(2)/examples && grep -oP '"executable":"\K[^"]+' $(1) | while read -r built; do \
+	name=$${built\#\#*/debug/}; name=$${name\#deps/}; link="$(2)/$${name%-????????????????}"; \
+	[ "$$built" -ef "$$link" ] || ln -f "$$built" "$$link"; done
+
+BUILD_PROGRAMS = $(REFUSE_SPACE)mkdir -p target; \
+	$(CARGO) build --locked --workspace --bins --examples --test stories --message-format=json-render-diagnostics > $(PROGRAMS).json; \
+	$(call link_programs,$(PROGRAMS).json,$(PROGRAMS))
 
 programs: tools web ## Builds the programs that the suites of make test-all run.
-	$(if $(word 2,$(CURDIR)),$(error jemalloc does not compile in a path with a space. Move the project, or run only make test))
-	@mkdir -p target
-	$(CARGO) build --locked --workspace --bins --examples --test stories --message-format=json-render-diagnostics > $(PROGRAMS).json
-	@$(call link_programs,$(PROGRAMS).json,$(PROGRAMS))
+	@$(BUILD_PROGRAMS)
 
 CORES := $$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN)
 # Sets the shell's variable `seed` to SEED or to a random number, and prints it.

@@ -25,6 +25,9 @@ FAKE = """cargo cc c++ node npm chromium haproxy nginx redis-server openssl pkg-
     curl jq ip lintian shellcheck x86_64-w64-mingw32-gcc wine qemu-aarch64 dpkg micromamba"""
 # What these tests do not run. With --old-file, make takes them as done.
 BUILT = ["--old-file=programs", "--old-file=npm-packages"]
+IN_EVERY_RUN = """rust-check js-check python-check shell-check unit-test sim-test cluster-test client-test
+    workers-daily-test workers-test push-daily-test push-test presence-test comeback-short-test parity-short-test
+    api-check"""
 
 
 class Machine(unittest.TestCase):
@@ -146,7 +149,7 @@ class Tiers(Machine):
         self.assertLessEqual({"js-check", "rust-check", "unit-test", "workers-daily-test"}, self.suites_of("test"))
         self.assertTrue(self.passed().isdisjoint({"released-binaries", "programs"}))
 
-    def test_root_in_ci_needs_nothing_of_the_newcomers_build(self) -> None:
+    def test_other_suites_need_nothing_of_the_quick_build(self) -> None:
         self.empty_the_parts()
         self.assertIn("sim-test", self.suites_of("test-all", "SKIP_DAILY=1", "EXCEPT=slow-unit-test"))
         self.assertTrue(self.passed().isdisjoint({"test-build", "quick-programs"}))
@@ -159,13 +162,31 @@ class Tiers(Machine):
         self.assertEqual(self.make(*built, "client-daily-test", no_proxy="*"), 0, self.output)
         self.assertIn("without proxy: * \n", self.output)
 
-    def test_ci_runs_each_suite_once_and_the_daily_tests_name_the_rest(self) -> None:
+    def test_all_runs_each_suite_once_and_the_daily_tests_name_the_rest(self) -> None:
         self.empty_the_parts()
         daily = self.suites_of("test")
         left_out = re.findall(r"(?m)^LEFT OUT.*: (.*)", self.output)[0].split()
         self.assertCountEqual(self.suites_of("test-all", "SKIP_DAILY=1"), left_out)
         self.assertCountEqual(self.suites_of("test", "SHARD=1/1"), [*daily, *left_out])
         self.assertTrue(self.suites_of("test-long").isdisjoint([*daily, *left_out]))
+
+    def test_four_runs_of_ci_have_all_suites_but_those_of_a_release(self) -> None:
+        self.empty_the_parts()
+        groups = [self.suites_of("test-group", f"CI_GROUP={number}") for number in range(1, 5)]
+        always = self.suites_of("test-ci", "CI_GROUP=4") - groups[3]
+        self.assertIn("make test-group CI_GROUP=4\n", self.output)
+        self.assertLessEqual(set(IN_EVERY_RUN.split()), always)
+        left_out = ["fuzz-test", "released-suites-test", "slow-unit-test"]
+        rotating = [name for group in groups for name in group]
+        self.assertCountEqual([*always, *rotating, *left_out], self.suites_of("test-all"))
+        long = ["long-faults", "long-upgrades", "long-readme"]
+        self.assertCountEqual([*rotating, *left_out[:2], *long], self.suites_of("test-release"))
+
+    def test_shorter_commands_have_each_long_part_once(self) -> None:
+        self.empty_the_parts()
+        commands = ["test-seeds", "test-release", "test-variants", "test-older"]
+        ran = [name for command in commands for name in self.suites_of(command) if name.startswith("long-")]
+        self.assertCountEqual([*ran, "long-systems"], self.suites_of("test-long"))
 
     def test_other_systems_learn_at_once_what_to_run_instead(self) -> None:
         self.remove("python3")
@@ -186,7 +207,7 @@ class Tiers(Machine):
             self.script(self.tree / "cluster-tests/js" / name / "settings.sh")
         self.assertEqual(self.make(*BUILT, "client-test", "NODES=5"), 2)
         ran = re.findall(r"(?m)^ran --nodes 5 .* (\w+)$", self.output)
-        self.assertEqual(ran, ["client", "raw", "grpc", "timers", "msgpack"])
+        self.assertEqual(ran, ["timers", "msgpack", "client", "raw", "grpc"])
 
 
 class Releases(Machine):

@@ -36,6 +36,7 @@ SKIPPED_NAME = re.compile(r"^.*?( # |ignored, |skipped ['\"](\S+::\S+ )?)")
 SEED = re.compile(r"SEED=\[?\d")
 # The part that installs packages of the system. It runs only if one is missing, and root can install it.
 INSTALLER = "tools"
+ROTATING_GROUPS = ("1", "2", "3", "4")
 # With more cores, the longest suite decides how long a run takes.
 MAX_CORES = 8
 POLL_SECONDS = 0.05
@@ -49,6 +50,8 @@ class Part:
 
     name: str
     tier: str = "full"
+    group: str = "always"
+    cpu: int | None = None
     help: str | None = None
     run: list[str] = field(default_factory=list)
     includes: list[str] = field(default_factory=list)
@@ -56,6 +59,7 @@ class Part:
     tools: list[str] = field(default_factory=list)
     takes: dict[str, int] = field(default_factory=dict)
     background: bool = False
+    alone: bool = False
     complete_in_ci: bool = False
     minutes: float | None = None
     paths: list[str] = field(default_factory=list)
@@ -67,6 +71,10 @@ class Part:
     @property
     def log(self) -> Path:
         return LOGS / f"{self.name}.log"
+
+    def excess(self, cpu_seconds: float) -> int:
+        """The CPU seconds above the usual ones."""
+        return 0 if self.cpu is None else max(0, round(cpu_seconds) - self.cpu)
 
     def recipe(self) -> str:
         """One line for make that runs all commands, and fails if one of them does."""
@@ -175,6 +183,23 @@ def parse_shard(text: str) -> tuple[int, int]:
     return int(found[1]), int(found[2])
 
 
+def parse_rotation(text: str) -> str:
+    """Without a number, the commit selects the group. In an archive, the files do."""
+    if text in ROTATING_GROUPS:
+        return text
+    if text:
+        raise argparse.ArgumentTypeError(
+            f"there is no group {text}. Set CI_GROUP to one of {', '.join(ROTATING_GROUPS)}"
+        )
+    digest = git("rev-parse", "HEAD")[0] if is_clone() else tree_digest("")
+    return ROTATING_GROUPS[int(digest, 16) % len(ROTATING_GROUPS)]
+
+
+def format_times(seconds: float, cpu: float, excess: int, start: float | None, name: str) -> str:
+    cells = [" " * 8 if value is None else f"{value:6.0f} s" for value in (seconds, cpu, excess or None, start)]
+    return "  ".join([*cells, name])
+
+
 class Run:
     def __init__(self, parts: dict[str, Part], slots: dict[str, int], variant: str, has_deadlines: bool) -> None:
         self.parts = parts
@@ -192,6 +217,7 @@ class Run:
         self.installed_for: list[str] = []
         self.times: list[str] = []
         self.cpu_seconds = 0.0
+        self.excess_seconds = 0
 
     def has_passed_before(self, name: str) -> bool:
         stamp = self.parts[name].stamp
@@ -227,6 +253,9 @@ class Run:
         taken = sum((Counter(each.part.takes) for each in self.running.values()), Counter[str]())
         # A part that takes more slots than there are gets all of them.
         fits = all(taken[kind] == 0 or taken[kind] + count <= self.slots[kind] for kind, count in part.takes.items())
+        foreground = [each for each in (part, *(it.part for it in self.running.values())) if not each.background]
+        if len(foreground) > 1 and any(each.alone for each in foreground):
+            return False
         return fits and all(name in self.passed for name in part.needs) and not self.lacking(part)
 
     def start(self, part: Part) -> None:
@@ -263,7 +292,8 @@ class Run:
         ended.process.returncode = os.waitstatus_to_exitcode(status)
         part, seconds, cpu = ended.part, time.monotonic() - ended.started, usage.ru_utime + usage.ru_stime
         self.cpu_seconds += cpu
-        self.times.append(f"{seconds:6.0f} s  {cpu:6.0f} s  {ended.started - self.started:6.0f} s  {part.name}")
+        self.excess_seconds += part.excess(cpu)
+        self.times.append(format_times(seconds, cpu, part.excess(cpu), ended.started - self.started, part.name))
         if status == 0 and part.complete_in_ci and is_ci() and (skipped := part.skipped_tests()):
             status = 1
             with part.log.open("a") as log:
@@ -294,8 +324,8 @@ class Run:
             self.wait_for_one()
 
     def print_summary(self, not_run: list[Part]) -> None:
-        print(f"== parts ==\n{'time':>8}  {'CPU':>8}  {'start':>8}", *self.times, sep="\n")
-        print(f"{time.monotonic() - self.started:6.0f} s  {self.cpu_seconds:6.0f} s  {'':8}  in all")
+        print(f"== parts ==\n{'time':>8}  {'CPU':>8}  {'excess':>8}  {'start':>8}", *self.times, sep="\n")
+        print(format_times(time.monotonic() - self.started, self.cpu_seconds, self.excess_seconds, None, "in all"))
         if self.skipped:
             print(f"SKIPPED, passed on this tree before: {' '.join(self.skipped)}")
         for name in self.passed + self.failed:
@@ -328,6 +358,9 @@ def print_advice(parts: list[Part], since: str) -> None:
         print(f"Git cannot tell what has changed since {since}: {error.stderr.strip()}")
         return
     needed = [part.name for part in parts if any(fnmatch(path, each) for each in part.paths for path in changed)]
+    included = {name for part in parts if part.name in needed for name in part.includes}
+    if rotating := [part.name for part in parts if part.group in ROTATING_GROUPS and part.name in {*needed, *included}]:
+        print(f"These parts rotate, so CI may not run them on your commit: {' '.join(rotating)}")
     advice = f'also need: make test PARTS="{" ".join(needed)}"' if needed else "need no further suite."
     print(f"The changes since {since} {advice}")
 
@@ -341,6 +374,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("parts", nargs="*", type=current_name, help="by default those of the tiers")
     parser.add_argument("--tiers", default="daily,full", help="daily, full or long, with commas")
+    parser.add_argument("--groups", help="only these groups of the tiers, with commas")
+    parser.add_argument("--rotate", type=parse_rotation, help="a further group. If empty, the commit selects it")
     parser.add_argument("--except", dest="excepted", action="append", default=[], help="a part to leave out")
     parser.add_argument("--commands", action="store_true", help="only prints the recipe of a part, for make")
     parser.add_argument("--table", type=Path, default=Path(__file__).with_name("parts.toml"))
@@ -373,6 +408,8 @@ def main() -> int:
     run = Run(parts, slots, options.variant, has_deadlines=not options.no_deadlines)
     named = list(dict.fromkeys(each for name in options.parts for each in [*parts[name].includes, name]))
     wanted = named or [name for name, part in parts.items() if part.tier in options.tiers.split(",")]
+    if options.groups is not None and not named:
+        wanted = [name for name in wanted if parts[name].group in [*options.groups.split(","), options.rotate]]
     wanted = [name for name in wanted if name not in options.excepted]
     if options.shard:
         wanted = shard(parts, wanted, *options.shard)
@@ -387,6 +424,10 @@ def main() -> int:
     if options.tiers == "daily" and not named:
         left_out = [name for name, part in parts.items() if part.tier == "full" and part.run]
         print(f"LEFT OUT, and run by `make test-all`: {' '.join(left_out)}")
+    if options.rotate and not named:
+        rotating = [name for name in wanted if parts[name].group == options.rotate]
+        print(f"GROUP {options.rotate} of {len(ROTATING_GROUPS)}: {' '.join(rotating)}")
+        print(f"Repeat the group with: make test-group CI_GROUP={options.rotate}")
     if options.advise:
         print_advice([part for name, part in parts.items() if name not in run.passed + run.failed], options.advise)
     return 1 if run.failed or waiting else 0

@@ -22,7 +22,7 @@ ROOT = HERE.parent.parent
 WORKFLOW = ROOT / ".github/workflows/ci.yml"
 
 MAKEFILE = """
-.PHONY: build good bad after-bad left right alone endless stuck brief whole
+.PHONY: build good bad after-bad left right alone endless stuck brief whole lonely costly
 note = @echo $@ >> target/ran
 wait_for = timeout 60 sh -c 'until grep -qx $(1) target/ran; do sleep 0.01; done'
 build: ; $(note)
@@ -32,6 +32,8 @@ after-bad: bad ; $(note)
 left: ; $(note); $(call wait_for,right); echo left-ends >> target/ran
 right: ; $(note); $(call wait_for,left); echo right-ends >> target/ran
 alone: ; $(note)
+lonely: ; $(note)
+costly: ; @ulimit -t 1; sh -c 'while :; do :; done' || true
 endless: ; $(note); sleep 600
 stuck: ; @trap '' TERM; setsid flock target/lock sleep 600 & sleep 600
 brief: ; @sleep 0.3
@@ -41,13 +43,15 @@ whole: ; @cat target/said
 TABLE = """
 slots-per-core = { suite = 2 }
 [parts]
-build = {}
+build = { cpu = 1000 }
 bad = { needs = ["build"], takes = { suite = 2 } }
-after-bad = { needs = ["bad"], paths = ["docs/*"] }
+after-bad = { group = "1", needs = ["bad"], paths = ["docs/*"] }
 good = { needs = ["build"], takes = { suite = 2 }, background = true }
 left = { takes = { suite = 1 }, paths = ["src/*"] }
 right = { takes = { suite = 1 }, paths = ["other/*"] }
 alone = { takes = { suite = 99 } }
+lonely = { alone = true }
+costly = { cpu = 0 }
 endless = {}
 stuck = { minutes = 0.02, takes = { suite = 2 } }
 brief = { minutes = 0.0001 }
@@ -107,6 +111,24 @@ class Runner(unittest.TestCase):
         status, ran = self.run_parts("left", "right", "alone")
         self.assertEqual((status, len(ran), ran[-1]), (0, 5, "alone"))
 
+    def test_part_that_runs_alone_waits_even_for_parts_with_other_slots(self) -> None:
+        self.run_parts("left", "right", "lonely")
+        self.assertRegex(self.output, r"(?s)has passed.*has passed.*== lonely starts")
+
+    def test_excess_of_cpu_time_is_reported_and_fails_nothing(self) -> None:
+        self.assertEqual(self.run_parts("build", "costly")[0], 0)
+        self.assertRegex(self.output, r"(?m)^ +\d+ s +(\d+) s +\1 s +\d+ s  costly$")
+        self.assertRegex(self.output, r"(?m)^( +\d+ s){3}  build$")
+
+    def test_commit_selects_the_group_and_the_summary_names_its_command(self) -> None:
+        self.write("target/repaired")
+        commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=self.root, text=True)
+        self.run_parts("--groups=", "--rotate=")
+        self.assertTrue(self.output.endswith(f"make test-group CI_GROUP={int(commit, 16) % 4 + 1}\n"), self.output)
+        self.assertEqual(self.run_parts("--groups=", "--rotate=1"), (0, ["build", "bad", "after-bad"]))
+        self.assertIn("GROUP 1 of 4: after-bad\n", self.output)
+        self.assertEqual(self.run_parts("--groups=", "--rotate=5"), (2, []))
+
     def test_second_run_can_skip_what_has_passed(self) -> None:
         self.run_parts("good", "bad")
         self.write("target/repaired")
@@ -139,6 +161,7 @@ class Runner(unittest.TestCase):
             self.write(name)
         self.run_parts("build", "--advise=HEAD")
         self.assertTrue(self.output.endswith('make test PARTS="after-bad left"\n'), self.output)
+        self.assertRegex(self.output, "These parts rotate.*: after-bad\n")
 
     def test_signal_ends_the_parts_and_fails_the_run(self) -> None:
         runner = self.start("endless")
@@ -254,6 +277,21 @@ class Table(unittest.TestCase):
         ]:
             for command in re.findall(r"cargo (?:build|test) .*", self.make("--just-print", target)):
                 self.assertIn("--profile quick --no-default-features", command, target)
+
+    def test_ci_has_one_build_and_runs_all_unit_tests_on_it(self) -> None:
+        daily = [name for name, part in self.parts.items() if part.get("tier") == "daily"]
+        commands = self.make("--just-print", "PROFILE=dev", *daily)
+        self.assertIn("target/programs/flotilla", commands)
+        self.assertNotRegex(commands, "--profile quick|target/quick|--skip|PROPTEST_CASES")
+
+    def test_each_part_of_test_all_has_its_usual_cpu_time(self) -> None:
+        lacking = [name for name, part in self.parts.items() if part.get("tier") != "long" and "cpu" not in part]
+        self.assertEqual(lacking, [])
+
+    def test_no_part_needs_one_of_another_rotating_group(self) -> None:
+        for name, part in self.parts.items():
+            for need in self.needs(name):
+                self.assertIn(self.parts[need].get("group"), (None, part.get("group")), name)
 
     def test_part_test_gives_the_dependencies_the_features_of_the_workspace(self) -> None:
         def features(target: str) -> set[str]:
