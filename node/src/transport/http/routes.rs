@@ -3,16 +3,16 @@
 use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body_util::Full;
 use hyper::upgrade::OnUpgrade;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tracing::{debug, error};
+use tracing::{debug, error, warn};
 
 use super::answer::{RefusedRequest, RequestInfo, add_headers};
 use super::body::RequestBody;
@@ -95,6 +95,13 @@ impl Transport {
         if self.config.check_origin && !self.cors.accepts_page(&request, origin_hook) {
             let refused = RefusedRequest::from(Forbidden::from("Origin not allowed"));
             return (self.refuse(refused, &info, hooks), headers);
+        }
+        // hyper would send the 101, and then end the stream. A relay would hide the version.
+        if is_upgrade && request.version() == Version::HTTP_10 {
+            static WARNING: Once = Once::new();
+            let fix = "add `proxy_http_version 1.1;` to nginx";
+            WARNING.call_once(|| warn!(%address, fix, "refused a websocket upgrade by HTTP/1.0"));
+            return (self.refuse(RequestError::BadRequest.into(), &info, hooks), HeaderMap::new());
         }
         let request = match self.relay(request, address).await {
             // The owner has already run its hooks and added its headers.
