@@ -17,6 +17,7 @@ mod development;
 mod error_texts;
 mod full_config;
 mod guessable_secrets;
+pub(crate) mod installed;
 mod listing;
 mod log_config;
 mod options;

@@ -31,6 +31,7 @@ pub struct SettingsReport {
     /// The keys that any source sets.
     pub(super) given: BTreeSet<String>,
     pub(super) source_warnings: Vec<String>,
+    pub(super) notices: Vec<String>,
 }
 
 impl SettingsReport {
@@ -55,6 +56,11 @@ impl SettingsReport {
         self.source_warnings.iter().cloned().chain(of_values).chain(of_files).collect()
     }
 
+    /// Describes the secrets of files that have no effect. That may be deliberate.
+    pub(crate) fn notices(&self) -> &[String] {
+        &self.notices
+    }
+
     /// Also describes the unprotected ports, of which a node warns when it has bound them.
     pub(crate) fn warnings_with_ports(&self) -> Vec<String> {
         let of_ports = open_ports(&self.config.base).map(|(key, it)| self.places.warning(key, it));
@@ -75,7 +81,8 @@ impl SettingsReport {
 
     /// Returns the settings. The next node that starts logs the warnings.
     pub fn into_config(self) -> FullConfig {
-        *UNLOGGED.lock().unwrap_or_else(PoisonError::into_inner) = self.source_warnings;
+        *UNLOGGED.lock().unwrap_or_else(PoisonError::into_inner) =
+            [self.source_warnings, self.notices].concat();
         self.config
     }
 

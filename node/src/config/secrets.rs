@@ -7,15 +7,37 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use figment::Figment;
 use figment::value::Value;
 
-use super::places::{Override, Places};
+use super::places::{Override, Places, Source};
 use super::setting_checks::SettingProblem;
 use super::{ConfigError, setting, settings_file, spelling};
 use crate::apps::admin_ui::MIN_PASSWORD_BYTES;
 
 /// Ends the reading of a device such as `/dev/urandom`.
 const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// Returns the key and the place of each secret that the files set. Call it before other sources
+/// are added.
+pub(super) fn of_files(files: &Figment, places: &Places) -> Vec<(&'static str, String)> {
+    let find = |key: &'static str| {
+        let is_set = |name: &String| files.find_value(name).is_ok_and(|value| !is_empty(&value));
+        let name = [key.to_owned(), format!("{key}_file")].into_iter().find(is_set)?;
+        Some((key, places.of(&name)))
+    };
+    setting::secrets().filter_map(find).collect()
+}
+
+/// Describes the secrets of [`of_files`] that a variable or a flag has replaced.
+pub(super) fn overridden(of_files: &[(&str, String)], places: &Places) -> Vec<String> {
+    let lost = of_files.iter().filter(|(key, _)| places.source_of(key) >= Source::Environment);
+    let describe = |(key, place): &(&str, String)| {
+        let winner = places.of(key);
+        format!("{place}: {key}: has no effect, because {winner} overrides it; keep only one")
+    };
+    lost.map(describe).collect()
+}
 
 /// Replaces each `KEY_file` by `KEY`. Returns the errors of the files that could not be used.
 pub(super) fn read_files(settings: &mut Value, places: &mut Places) -> Vec<ConfigError> {

@@ -124,6 +124,7 @@ pub(super) fn merge_with(
         warnings.extend(files.iter().filter_map(SettingsFile::warning));
     }
     let mut places = Places::new(files);
+    let file_secrets = secrets::of_files(&figment, &places);
     let variables = variables::read(environment, &mut warnings);
     for set in variables.into_iter().chain(from_flags(args)?).chain(presets) {
         figment = figment.merge((set.key.as_str(), spelling::value_of(&set.key, &set.text)));
@@ -137,6 +138,7 @@ pub(super) fn merge_with(
             Reader::Command => warnings.push(error.to_string()),
         }
     }
+    let notices = secrets::overridden(&file_secrets, &places);
     secrets::trim_password(&mut settings);
     spelling::normalize(&mut settings);
     warnings.extend(secrets::warnings(&settings, &places));
@@ -164,7 +166,7 @@ pub(super) fn merge_with(
         let outbox = &mut config.base.outbox;
         outbox.max_packets = OutboxLimits::default_max_packets(outbox.max_bytes);
     }
-    Ok(SettingsReport { config, places, given, source_warnings: warnings })
+    Ok(SettingsReport { config, places, given, source_warnings: warnings, notices })
 }
 
 /// Gives the recovery of each namespace the keys of `[recovery]` that it omits.

@@ -19,7 +19,7 @@ use tokio::runtime::Builder;
 use tokio::time::timeout;
 
 use super::terminal::{Failure, print_warnings};
-use crate::config::{AdminToken, Args, AskedNode, FullConfig, Reader, SettingsReport};
+use crate::config::{AdminToken, Args, AskedNode, FullConfig, Reader, SettingsReport, installed};
 
 /// The sources that may set the admin port or its token.
 #[derive(Clone, Copy)]
@@ -80,8 +80,12 @@ pub(super) struct AdminClient {
 impl AdminClient {
     /// For a command that any node can carry out.
     pub(super) fn new(node: &AskedNode, configure: Configure<'_>) -> Result<Self, Failure> {
-        let settings =
+        let mut settings =
             SettingsReport::read_files(&Args::default(), configure.files, Reader::Command)?;
+        // The installed token must not go to an address that may belong to another cluster.
+        if node.admin.is_none() && configure.files.is_empty() {
+            settings = settings.or_installed();
+        }
         let settings = settings.changed_by(configure.change);
         let mut token_warnings = settings.warnings();
         token_warnings.retain(|warning| warning.contains("admin.token"));
@@ -137,6 +141,17 @@ impl AdminClient {
                 Err(format!("{address} is not the admin port of a node; see admin.address").into())
             }
             status if status.is_success() => Ok(text),
+            StatusCode::UNAUTHORIZED => {
+                print_warnings(&self.token_warnings);
+                let cause = if self.token.is_some() { "a wrong" } else { "no" };
+                Err(format!(
+                    "{}. This command has {cause} token: set FLOTILLA_ADMIN__TOKEN. On a node's \
+                     machine, it is in {}, which root can read",
+                    text.trim(),
+                    installed::VARIABLES
+                )
+                .into())
+            }
             _ => {
                 print_warnings(&self.token_warnings);
                 Err(text.trim().into())

@@ -8,13 +8,14 @@ use tokio::runtime::Builder;
 
 use super::admin_commands::{self, Configure};
 use super::init::{InitFlags, init};
-use super::terminal::{Failure, print_warnings, program_name, random_digits};
+use super::terminal::{Failure, print_notices, print_warnings, program_name, random_digits};
 use super::{
     dev_cluster, drain_command, explain_command, manual, push_command, rebalance_command,
     status_command, token_command, watch_command,
 };
 use crate::config::{
     Args, AskedNode, Command, ConfigError, DevFlags, FullConfig, NODES_ID, Reader, SettingsReport,
+    installed,
 };
 use crate::raft;
 
@@ -178,6 +179,9 @@ pub(super) fn run(
         let args = Args::from_arg_matches(flags)?;
         Ok(SettingsReport::read_files(&args, files, Reader::Node)?.changed_by(change))
     };
+    if files.is_empty() && matches!(matches.subcommand_name(), None | Some("settings" | "token")) {
+        print_notices(installed::notice().as_slice());
+    }
     match matches.subcommand() {
         None | Some(("dev", _)) => {
             let settings = settings_reader(matches)?()?.changed_by(change);
@@ -258,6 +262,7 @@ fn secret() -> Result<(), Failure> {
 fn check_config(settings: &SettingsReport) -> Result<(), Failure> {
     let warnings = settings.warnings_with_ports();
     print_warnings(&warnings);
+    print_notices(settings.notices());
     settings.check()?;
     let verdict = if warnings.len() == settings.tolerated_warnings() {
         "the settings are right"
@@ -271,6 +276,7 @@ fn check_config(settings: &SettingsReport) -> Result<(), Failure> {
 fn settings(settings: &SettingsReport) -> Result<(), Failure> {
     write!(io::stdout(), "{settings}")?;
     print_warnings(&settings.warnings_with_ports());
+    print_notices(settings.notices());
     Ok(settings.check()?)
 }
 

@@ -48,6 +48,14 @@ pub(super) fn print_warnings(warnings: &[String]) {
     }
 }
 
+/// Unlike a warning, a notice never changes the verdict of `--check-config`.
+pub(super) fn print_notices(notices: &[String]) {
+    for notice in notices {
+        // If this fails, there is no other place for the notice.
+        let _ = writeln!(io::stderr(), "flotilla: notice: {notice}");
+    }
+}
+
 /// Prints a line with text of clients. Characters that control a terminal, reorder text or are
 /// invisible become escapes, so a line of JSON keeps its meaning.
 pub(super) fn print_escaped(line: &str) -> io::Result<()> {
