@@ -97,6 +97,8 @@ behaviours! {
     LocalEmitsNotReplayed = [0, 1, 7],
     /// Other tasks and changes pass between the ends of many connections.
     EndsArePaced = [0, 1, 7],
+    /// With the placement `single`, the HAProxy of `init` sends pages to the active worker.
+    PagesAvoidStandbys = [0, 1, 8],
 }
 
 /// The release whose behaviour the application expects.

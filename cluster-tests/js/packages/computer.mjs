@@ -1,7 +1,7 @@
-// A shell on the user's computer, with three network namespaces as the machines 10.0.0.1 to 10.0.0.3.
+// A shell on the user's computer, with four network namespaces as the machines 10.0.0.1 to 10.0.0.4.
 //
 // Real: the .deb and dpkg, npm, pip, HAProxy, Prometheus, curl, the official client.
-// Not real: systemd, ssh, scp and apt-get. The scripts in stand-ins/ take their places, and say what they leave out.
+// Not real: systemd, ssh, scp, certbot and apt-get. The scripts in stand-ins/ take their places, and say what they leave out.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn, spawnSync } from "node:child_process";
@@ -49,7 +49,7 @@ export function openShell(t) {
     PATH: `${bin}:${process.env.PATH}`,
     NODE_EXTRA_CA_CERTS: trusted,
     CURL_CA_BUNDLE: trusted,
-    no_proxy: `chat.example.com,127.0.0.1,10.0.0.1,10.0.0.2,10.0.0.3,${process.env.no_proxy ?? ""}`,
+    no_proxy: `chat.example.com,127.0.0.1,10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4,${process.env.no_proxy ?? ""}`,
     npm_config_cache: join(cwd, "npm-cache"),
     npm_config_audit: "false",
     // With the addresses in the lock file, `npm ci` on a machine needs only the cache.

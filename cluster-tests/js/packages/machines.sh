@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes the machines 10.0.0.1 to 10.0.0.3, and becomes a shell on the user's computer, 10.0.0.100: machines.sh DIRECTORY
+# Makes the machines 10.0.0.1 to 10.0.0.4, and becomes a shell on the user's computer, 10.0.0.100: machines.sh DIRECTORY
 # It must be the first process of new namespaces for processes and mounts. All machines then end with the shell.
 set -euo pipefail
 [ $$ = 1 ] || { echo "start this with unshare --pid --fork --mount-proc" >&2; exit 1; }
@@ -39,13 +39,14 @@ hold computer --net
 computer=(nsenter --target "$(cat "$MACHINES/computer.pid")" --net)
 "${computer[@]}" ip -batch - <<< $'link set lo up\nlink add switch up type bridge\naddress add 10.0.0.100/24 dev switch'
 cp /etc/hosts "$MACHINES/hosts"
-for number in 1 2 3; do
+for number in 1 2 3 4; do
     address=10.0.0.$number
     hold $address --net --mount
     on $address bash -euc "$(declare -f install_system); install_system \"\$@\"" - "$MACHINES/$address" "$node"
     "${computer[@]}" ip link add "cable$number" up master switch type veth peer name eth0 netns "$(cat "$MACHINES/$address.pid")"
     on $address ip -batch - <<< $'link set lo up\nlink set eth0 up\n'"address add $address/24 dev eth0"
-    echo "$address chat.example.com" >> "$MACHINES/hosts"
+    # The fourth machine is a spare.
+    ((number == 4)) || echo "$address chat.example.com" >> "$MACHINES/hosts"
 done
 mount --bind "$MACHINES/hosts" /etc/hosts
 

@@ -1,6 +1,7 @@
 // Official clients of the guides' chat, which get numbered emits from the HTTP API and from the application.
 // A request to port 9000 waits until all clients have received further emits, and returns their gaps and connects.
 
+import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { setTimeout as delay } from "node:timers/promises";
 import { io } from "socket.io-client";
@@ -24,9 +25,12 @@ const clients = [...TRANSPORTS, ...TRANSPORTS].map((transports, index) => {
 
 const haveAll = (source, number) => clients.every(({ last }) => last[source] >= number);
 
+// Read for each call, because a test rotates it.
+const pushKey = () => /^FLOTILLA_PUSH_KEY=(.*)/m.exec(readFileSync("flotilla/app.env", "utf8"))?.[1];
+
 async function emitByApi(number, key) {
   const body = JSON.stringify({ to: { rooms: ["lobby"] }, event: "said", args: [{ source: "api", number }] });
-  const headers = { Authorization: `Bearer ${process.env.KEY}`, "Idempotency-Key": key };
+  const headers = { Authorization: `Bearer ${pushKey()}`, "Idempotency-Key": key };
   const request = fetch(`${URL}:8443/v1/emit`, { method: "POST", headers, body, signal: AbortSignal.timeout(10_000) });
   return request.then(async (response) => (await response.text()) && response.ok).catch(() => false);
 }

@@ -1,33 +1,30 @@
 // Pastes the commands of docs/production.md into a shell, unchanged, with the applications of node.md and python.md.
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
 import { describe, test } from "node:test";
-import { isDeepStrictEqual } from "node:util";
 import { obstacle, openShell, path } from "./computer.mjs";
+import {
+  CALM,
+  assertRefused,
+  blocks,
+  npmInstall,
+  onAll,
+  page,
+  runFailing,
+  runLoop,
+  status,
+  watchClients,
+} from "./guide.mjs";
 
-const page = (name) => readFileSync(path(`../../../docs/${name}.md`), "utf8");
-const blocks = (name, language) =>
-  [...page(name).matchAll(RegExp(`^\`\`\`${language}\n(.*?)^\`\`\``, "gms"))].map(([, text]) => text);
 const [INIT, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, PUSH, DEPLOY, ADD_RUST] = blocks("production", "sh");
 const THREE_ALIVE = /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m;
 const CLIENT = `require('${path("../node_modules/socket.io-client")}')`;
-// With the default timeouts, six nodes on a busy machine can fail to keep a leader.
-const CALM = `FLOTILLA_RAFT__HEARTBEAT_INTERVAL=200ms
-FLOTILLA_RAFT__ELECTION_TIMEOUT_MIN=1500ms
-FLOTILLA_RAFT__ELECTION_TIMEOUT_MAX=3s
-FLOTILLA_CLUSTER__LEASE=6s`;
-
-const onAll = (command) => `for N in 10.0.0.1 10.0.0.2 10.0.0.3; do ${command}; done`;
-const status = async ({ paste }) => JSON.parse(await paste("ssh root@10.0.0.1 flotilla status --json"));
-
-/** Runs a loop of the guide, which hides the failure of `install`. */
-async function runLoop({ paste }, loop, lastLines = ["is ready", "is ready", "is ready"]) {
-  const output = await paste(`{ ${loop} } 2>&1`);
-  const found = output.match(/(?<=^install: 10\.0\.0\.\d )is (ready|set up)/gm);
-  const logs = onAll("ssh root@$N 'tail -n 25 /run/flotilla*.log; flotilla status' 2>&1 || true");
-  assert.deepEqual(found, lastLines, isDeepStrictEqual(found, lastLines) ? undefined : output + (await paste(logs)));
-}
+/** The code in the guide's text that begins with `start`. */
+const inlineCode = (start) =>
+  page("production")
+    .split("`")
+    .find((code) => code.startsWith(start));
+const WHO_AM_I = "curl -s https://chat.example.com/who -H 'X-Forwarded-For: 192.0.2.1' -H 'SCRIPT_NAME: /forged'";
 
 async function installFirst(shell) {
   await shell.paste(`echo '${CALM}' >> flotilla/secrets.env`);
@@ -43,17 +40,8 @@ const startClient = ({ paste }, options, listeners) =>
 /** `change` edits the application, and copies it as step 2 does. */
 async function assertNoGaps(t, shell, change) {
   const { paste, eventually } = shell;
-  await paste(`KEY=$KEY node ${path("numbered-clients.mjs")} >&2 &`);
-  const report = async () => JSON.parse((await eventually("curl -s 127.0.0.1:9000", /^\{.*/))[0]);
+  const { report, survive } = await watchClients(t, shell);
   const pids = (unit) => paste(onAll(`ssh root@$N cat /run/${unit}.main-pid`)).then((text) => text.trim().split("\n"));
-  const survive = (name, operation) =>
-    t.test(`clients have no gap through ${name}`, async () => {
-      const before = await report();
-      await operation();
-      const { gaps, connects } = await report();
-      assert.deepEqual(gaps, []);
-      assert.ok(connects > before.connects, "no client had to reconnect");
-    });
 
   await survive("a deployment", async () => {
     const nodes = await pids("flotilla");
@@ -80,18 +68,6 @@ async function assertNoGaps(t, shell, change) {
   await paste("kill $!");
 }
 
-/** Edits a copy of the folder on the first machine, and expects that `install` fails there, and changes nothing. */
-async function assertRefused({ paste }, edit, message, options = "") {
-  const files = "/etc/flotilla* /etc/haproxy /etc/systemd/system/flotilla* /run/*.main-pid";
-  const state = `ssh root@10.0.0.1 'find ${files} -type f -exec cksum {} + 2>&1; readlink /opt/flotilla/current; true'`;
-  const before = await paste(state);
-  const output = await paste(`scp -r flotilla root@10.0.0.1:
-    ssh root@10.0.0.1 bash 2>&1 <<'END' || echo "exit $?"\ncd flotilla && ${edit} && ./install ${options}\nEND`);
-  assert.match(output, message);
-  assert.match(output, /exit 1\n$/);
-  assert.equal(await paste(state), before);
-}
-
 describe(
   "docs/production.md leads from three empty machines to production",
   { skip: obstacle(), concurrency: 2 },
@@ -100,12 +76,8 @@ describe(
       const shell = openShell(t);
       const { paste, eventually, shows, write } = shell;
       write("app.js", blocks("node", "js")[0]);
-      // The machines reach no registry, so they get the computer's cache.
-      const npmInstall = (packages) =>
-        paste(`npm install ${packages}\n${onAll("scp -r npm-cache root@$N:")}
-        ${onAll("printf 'cache=/tmp/npm-cache\\noffline=true\\n' | ssh root@$N 'cat > .npmrc'")}`);
       await paste("npm init --yes; rm flotilla-node-*.tgz; flotilla init");
-      await npmInstall("socket.io@4.8 ./flotilla-socket.io-*.tgz");
+      await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
       await paste(INIT + ADD_NODE_APP + "touch flotilla/app/old-page.html");
 
       await t.test("install takes over no machine that was set up by hand, and no other machine", async () => {
@@ -163,6 +135,9 @@ describe(
           );
           await assertRefused(shell, "openssl genrsa -out privkey.pem 2048", /HAProxy refuses/);
           await assertRefused(shell, "rm start", /lacks start/);
+          await assertRefused(shell, "sed -i 's/$/\\r/' start", /start has a carriage return/);
+          await assertRefused(shell, "true", /choose either/, "--app-only --rollback");
+          await assertRefused(shell, "echo > fullchain.pem", /no certificate for/, "--certificate-only");
           await assertRefused(shell, "sed -i s/^FLOTILLA_KEY=/\\&0/ app.env", /FLOTILLA_KEY in app\.env/, "--app-only");
           const others = "sed -i s/TOKEN=/TOKEN=0/ secrets.env && sed -i s,/var/lib/flotilla,/srv/data, cluster.toml";
           await assertRefused(
@@ -175,7 +150,7 @@ describe(
 
       await t.test("the loop stops at a machine whose application does not start", async () => {
         await paste("echo 'exec node app.js' > flotilla/start");
-        const output = await paste(`{ ${DEPLOY.replace("--app-only", "--app-only --wait 3")} } 2>&1`);
+        const output = await runFailing(shell, DEPLOY.replace("--app-only", "--app-only --wait 3"));
         assert.match(output, /application is no worker/);
         assert.deepEqual(output.match(/restarting .*/g), ["restarting the application on 10.0.0.1"]);
         await paste(`${ADD_NODE_APP}scp -r flotilla root@10.0.0.1:; ssh root@10.0.0.1 flotilla/install --app-only`);
@@ -216,7 +191,7 @@ describe(
       await t.test(
         "with --shared-state, the sockets of Feathers see all REST writes, also after a restart and a kill -9",
         async () => {
-          await npmInstall("@feathersjs/feathers@5.0.50 @feathersjs/socketio@5.0.50");
+          await npmInstall(shell, "@feathersjs/feathers@5.0.50 @feathersjs/socketio@5.0.50 express@5");
           write("app.js", 'import("./app.mjs");');
           await paste(
             `cp ${path("../../../workers/test/apps/feathers/app.mjs")} flotilla/app/; echo HOST=:: >> flotilla/app.env`,
@@ -248,23 +223,72 @@ describe(
           await writeSix("killed");
         },
       );
+
+      await t.test(
+        "Express has the client's address also through a standby, and no page fails in a deployment",
+        async () => {
+          write(
+            "app.js",
+            `const app = require("express")();
+          ${inlineCode("app.set(")};
+          app.get("/who", ({ protocol, ip }, response) => response.send(protocol + " " + ip));
+          new (require("socket.io").Server)(app.listen(3000));`,
+          );
+          await runLoop(shell, ADD_NODE_APP + DEPLOY);
+          const asBalancer = `ssh root@10.0.0.1 "curl -s $N:3000/who -H 'X-Forwarded-For: 192.0.2.1, 192.0.2.2'"; echo`;
+          assert.equal(await paste(onAll(asBalancer)), "http 192.0.2.2\n".repeat(3));
+          await paste(`until [ -e deployed ]; do ${WHO_AM_I} || true; echo; sleep 0.2; done > pages &`);
+          await runLoop(shell, DEPLOY);
+          assert.equal(await paste("touch deployed; wait $!; sort -u pages"), "https 10.0.0.100\n");
+        },
+      );
     });
 
     test("for Python, and then for other backends", { concurrency: 1 }, async (t) => {
       const shell = openShell(t);
       const { paste, shows, write } = shell;
-      write("main.py", blocks("python", "python")[0]);
+      const who = `
+async def who(scope, receive, send):
+    if scope["type"] == "http":
+        await send({"type": "http.response.start", "status": 200})
+        await send({"type": "http.response.body", "body": f"{scope['scheme']} {scope['client'][0]}".encode()})
+app.other_asgi_app = who
+`;
+      write("main.py", blocks("python", "python")[0] + who);
       write("requirements.txt", "uvicorn");
       // The machines reach no index, so they get the wheels from the computer.
       const versions = path("../../../workers/requirements.txt");
       const pip = "nsenter --target 1 --net /usr/bin/python3 -m pip";
       write("pip.conf", "[global]\nno-index = true\nfind-links = /tmp/wheels\n");
       await paste(`grep -oE '^[a-zA-Z0-9_-]+==\\S+' ${versions} > versions.txt
-      ${pip} download --quiet --dest wheels --constraint versions.txt uvicorn "$(echo ./flotilla_worker-*.whl)[socketio]"
+      ${pip} download --quiet --dest wheels --constraint versions.txt uvicorn gunicorn flask-socketio "$(echo ./flotilla_worker-*.whl)[socketio]"
       ${onAll("scp -r wheels root@$N:; ssh root@$N 'cat > /etc/pip.conf' < pip.conf")}`);
       await paste(INIT + ADD_PYTHON_APP + "touch flotilla/app/old-page.html");
       await installFirst(shell);
       await assertNoGaps(t, shell, `echo '# second-version' >> main.py\n${ADD_PYTHON_APP}`);
+
+      await t.test("pages get the scheme and the address, but only from a balancer", async () => {
+        assert.equal(await paste(WHO_AM_I), "https 10.0.0.100");
+        const forged = "-H 'X-Forwarded-For: 192.0.2.1' -H 'X-Forwarded-Proto: https'";
+        assert.equal(await paste(`curl -s 10.0.0.1:3000/who ${forged}`), "http 10.0.0.100");
+      });
+
+      await t.test("with --shared-state, Flask can count one proxy", async () => {
+        write("requirements.txt", "gunicorn\nflask-socketio");
+        write(
+          "main.py",
+          `import flask, flask_socketio
+from werkzeug.middleware.proxy_fix import ProxyFix
+app = flask.Flask(__name__)
+flask_socketio.SocketIO(app)
+${inlineCode("app.wsgi_app")}
+app.get("/who")(lambda: f"{flask.request.scheme} {flask.request.remote_addr}")`,
+        );
+        const addFlask = ADD_PYTHON_APP.replace(/uvicorn .*3000/, inlineCode("gunicorn "));
+        await runLoop(shell, `flotilla init --shared-state\n${addFlask}${INSTALL}`);
+        await shell.eventually(`for turn in {1..9}; do ${WHO_AM_I}; echo; done`, /^(https 10\.0\.0\.100\n){9}$/);
+        await paste("flotilla init --backend rust");
+      });
 
       await t.test("a Rust program takes the place of the node and of the workers", async () => {
         // No balancer has to notice the next restarts.
@@ -282,6 +306,18 @@ describe(
         await startClient(shell, {}, `io.${enter}`);
         await shows(/entered \S*true/);
         await paste("kill $!");
+      });
+
+      await t.test("a failed Rust program stays installed until the operator rolls back", async () => {
+        const current = () => paste(onAll("ssh root@$N readlink /opt/flotilla/current"));
+        const good = await current();
+        write("flotilla/program", '#!/bin/sh\ncase "$*" in *--check-config | settings*) exec flotilla "$@" ;; esac\n');
+        await shell.eventually(STATUS.trim(), THREE_ALIVE);
+        assert.match(await runFailing(shell, "bash flotilla/deploy --wait 3"), /node has not started/);
+        assert.notEqual(await current(), good);
+        const output = await runLoop(shell, "bash flotilla/deploy --rollback");
+        assert.deepEqual(output.match(/restarting .*/g), ["restarting the node on 10.0.0.1"]);
+        assert.equal(await current(), good);
       });
 
       await t.test("with only the HTTP API, a client needs a token, and HAProxy follows engine.path", async () => {

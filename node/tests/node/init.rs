@@ -78,6 +78,7 @@ fn printed_command_for_development_accepts_the_settings() {
         let printed = project.init(flags);
         assert_has(&printed, "adds an argument to each event");
         assert_has(&printed, "Redis adapter");
+        assert_has(&printed, "docs/checklist.md");
         let command = printed.lines().find_map(|line| line.strip_prefix("  flotilla ")).unwrap();
         assert!(command.ends_with(ending), "{command}");
         let checked = project.flotilla().args(command.split(' ')).arg("--check-config").output();
@@ -236,4 +237,68 @@ fn program_with_the_name_of_the_folder_is_left_alone() {
     let output = project.flotilla().arg("init").output().unwrap();
     assert_has(&String::from_utf8_lossy(&output.stderr), "--dir");
     assert_has(&project.init(&["--dir=my cluster"]), "--config 'my cluster/settings.toml' ");
+}
+
+#[test]
+fn new_list_of_machines_gets_steps_that_keep_the_quorum() {
+    let project = Project::new();
+    assert!(!project.init(&CLUSTER).contains("have changed"));
+    let printed = project.init(&["--nodes=10.0.0.1,10.0.0.2,10.0.0.4"]);
+    let steps = ["deploy 10.0.0.4\n", "flotilla remove 10.0.0.3\n", "deploy 10.0.0.1 10.0.0.2\n"];
+    assert!(steps.map(|step| printed.find(step).unwrap()).is_sorted(), "{printed}");
+    assert_has(&printed, "for N in 10.0.0.4 10.0.0.1 10.0.0.2;");
+
+    assert!(!project.init(&["--nodes=10.0.0.4,10.0.0.2,10.0.0.1"]).contains("have changed"));
+    let printed = project.init(&["--nodes=10.0.0.1,10.0.0.2,10.0.0.4,10.0.0.5,10.0.0.6"]);
+    assert_has(&printed, "5 voters");
+    assert!(!printed.contains("flotilla remove"), "{printed}");
+    assert_has(&project.init(&["--nodes=10.0.1.1,10.0.1.2,10.0.1.3"]), "a new, empty cluster");
+}
+
+#[test]
+fn line_ends_of_windows_are_repaired_and_count_as_no_edit() {
+    let project = Project::new();
+    project.init(&CLUSTER);
+    let before = project.files();
+    project.write("install", &before["install"].replace('\n', "\r\n"));
+    project.init(&[]);
+    assert_eq!(project.files(), before);
+}
+
+#[test]
+fn pages_avoid_standbys_only_with_the_compatibility_that_has_it() {
+    let project = Project::new();
+    project.init(&["--shared-state"]);
+    project.init(&CLUSTER);
+    assert_has(&project.read("haproxy.cfg"), "GET /socket.io/active\n");
+    let older = project.read("settings.toml").replace(env!("CARGO_PKG_VERSION"), "0.1.7");
+    project.write("settings.toml", &older);
+    project.init(&[]);
+    assert!(!project.read("haproxy.cfg").contains("active"));
+}
+
+#[test]
+fn overridden_secret_gets_a_notice_with_both_places_and_no_value() {
+    let project = Project::new();
+    project.init(&CLUSTER);
+    let secret = "5d1c".repeat(16);
+    project.write("token", &secret);
+    for (line, variable, value) in [
+        (&*format!("token = '{secret}'"), "FLOTILLA_ADMIN__TOKEN", &*secret),
+        (&format!("token = '{secret}'"), "FLOTILLA_ADMIN__TOKEN_FILE", "flotilla/token"),
+        ("token_file = 'flotilla/token'", "FLOTILLA_ADMIN__TOKEN", &secret),
+    ] {
+        project.write("settings.toml", &format!("compatibility = '0.1.8'\n[admin]\n{line}\n"));
+        let mut check = project.flotilla();
+        check.args(["--check-config", "--config=flotilla/settings.toml"]);
+        assert_eq!(check.output().unwrap().stderr, b"");
+        let checked = check.env(variable, value).output().unwrap();
+        for output in [&checked, &project.flotilla().arg("init").output().unwrap()] {
+            let notice = String::from_utf8_lossy(&output.stderr);
+            assert_has(&notice, "notice: flotilla/settings.toml:3: admin.token: has no effect");
+            assert_has(&notice, "FLOTILLA_ADMIN__TOKEN");
+            assert!(!notice.contains(&secret), "{notice}");
+        }
+        assert_eq!(stdout(checked), "the settings are right\n");
+    }
 }

@@ -7,6 +7,7 @@ use regex::{Captures, Regex};
 use super::Backend;
 use super::folder::Folder;
 use super::machines::{Machines, Nodes};
+use crate::compatibility::Behaviour;
 use crate::config::{FullConfig, Placement};
 use crate::program::terminal::{Failure, random_digits};
 
@@ -50,6 +51,7 @@ pub(super) fn write_cluster(
     // The user adds the key of the certificate, and an application that may contain secrets.
     folder.make_private("")?;
     folder.write(".gitignore", include_str!("templates/gitignore"))?;
+    folder.write(".gitattributes", include_str!("templates/gitattributes"))?;
     write_secrets(folder, backend, settings)?;
     folder.write("cluster.toml", &cluster_settings(backend, nodes))?;
     folder.write("flotilla.conf", &node_unit(backend))?;
@@ -57,7 +59,7 @@ pub(super) fn write_cluster(
         folder.write("flotilla-app.service", &app_unit(backend, nodes, settings))?;
         folder.explain("app", fs::create_dir_all(folder.path("app")))?;
     }
-    folder.write("haproxy.cfg", &balancer(backend, nodes, &settings.base.engine.path))?;
+    folder.write("haproxy.cfg", &balancer(backend, nodes, settings))?;
     let targets = nodes.list_at(4001, ", ", |it| format!("\"{it}\""));
     let prometheus = fill(include_str!("templates/prometheus.yml"), &[("TARGETS", &targets)]);
     folder.write("prometheus.yml", &prometheus)?;
@@ -67,7 +69,14 @@ pub(super) fn write_cluster(
         ("DOMAIN", domain),
         ("NODES", &nodes.list(" ", |it| format!("'{it}'"))),
     ];
-    folder.write("install", &fill(include_str!("templates/install"), &values))
+    let scripts = [
+        ("install", include_str!("templates/install")),
+        ("releases.sh", include_str!("templates/releases.sh")),
+        ("uninstall", include_str!("templates/uninstall")),
+        ("copy", include_str!("templates/copy")),
+        ("deploy", include_str!("templates/deploy")),
+    ];
+    scripts.into_iter().try_for_each(|(name, text)| folder.write(name, &fill(text, &values)))
 }
 
 /// A node refuses a secret for tokens if it checks none.
@@ -140,6 +149,7 @@ fn app_unit(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
         ("VARIABLES", &*variables.join(" ")),
         ("WORKER_URLS", &nodes.list_at(6001, ",", |it| format!("ws://{it}"))),
         ("PUSH_URLS", &nodes.list_at(7001, ",", |it| format!("http://{it}"))),
+        ("BALANCERS", &nodes.list(",", |it| it.to_string())),
     ];
     fill(include_str!("templates/flotilla-app.service"), &values)
 }
@@ -149,7 +159,7 @@ pub(super) fn standby_variable(settings: &FullConfig) -> Option<&'static str> {
     (settings.placement == Some(Placement::Single)).then_some("FLOTILLA_STANDBY_EMITS=local")
 }
 
-fn balancer(backend: Backend, nodes: &Nodes, engine_path: &str) -> String {
+fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
     let servers = |port, check| {
         let line = |it: std::net::SocketAddr| {
             format!("  server {} {it} check port {check} inter 1s", it.ip())
@@ -157,11 +167,12 @@ fn balancer(backend: Backend, nodes: &Nodes, engine_path: &str) -> String {
         nodes.list_at(port, "\n", line)
     };
     let (default_backend, pages) = if backend.has_workers() {
-        ("pages", format!("\nbackend pages\n{}\n", servers(3000, 3000)))
+        let options = page_options(backend, nodes, settings);
+        ("pages", format!("\nbackend pages\n{options}{}\n", servers(3000, 3000)))
     } else {
         ("nodes", String::new())
     };
-    let path = engine_path.trim_end_matches('/');
+    let path = settings.base.engine.path.trim_end_matches('/');
     let values = [
         ("ANY", if nodes.are_ipv6() { "[::]" } else { "" }),
         // HAProxy has the quotes of the shell.
@@ -173,6 +184,24 @@ fn balancer(backend: Backend, nodes: &Nodes, engine_path: &str) -> String {
         ("PUSH_SERVERS", &servers(7001, 4001)),
     ];
     fill(include_str!("templates/haproxy.cfg"), &values)
+}
+
+/// HAProxy's lines for the application's own HTTP requests.
+fn page_options(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
+    let mut lines = String::new();
+    if backend == Backend::Python {
+        lines += include_str!("templates/python-pages.cfg");
+    }
+    if settings.placement == Some(Placement::Single)
+        && settings.selected_release().has(Behaviour::PagesAvoidStandbys)
+    {
+        let path = settings.base.engine.path.trim_end_matches('/');
+        let check_path = shell_word(&format!("{path}/active"));
+        let loopback = if nodes.are_ipv6() { "[::1]" } else { "127.0.0.1" };
+        let values = [("CHECK_PATH", &*check_path), ("LOOPBACK", loopback)];
+        lines += &fill(include_str!("templates/active-worker.cfg"), &values);
+    }
+    lines
 }
 
 /// Quotes a text if a shell would not read it as one literal word.

@@ -68,11 +68,15 @@ impl Folder {
     /// since the last run, it goes into `NAME.new`.
     pub(super) fn write(&mut self, name: &str, text: &str) -> Result<(), Failure> {
         let wanted = hash(text.as_bytes());
-        let found = self.read(name)?.as_deref().map(hash);
+        let bytes = self.read(name)?;
+        // Git for Windows changes the line ends. That is no edit.
+        let unix_text =
+            bytes.as_deref().map(|it| String::from_utf8_lossy(it).replace("\r\n", "\n"));
+        let found = unix_text.map(|it| hash(it.as_bytes()));
         let last = self.record.files.get(name).cloned();
         let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
-        if found.as_ref() != Some(&wanted) {
-            if found.is_none() || found == last {
+        if bytes.as_deref() != Some(text.as_bytes()) {
+            if found.is_none() || found == last || found.as_ref() == Some(&wanted) {
                 self.replace(name, text, mode)?;
                 self.written.push(name.to_owned());
             } else if last.as_ref() != Some(&wanted) {

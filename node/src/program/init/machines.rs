@@ -33,6 +33,15 @@ impl Nodes {
         self.0[0].is_ipv6()
     }
 
+    /// Returns the addresses that `other` has too, and those that it lacks.
+    pub(super) fn split_by(&self, other: &Self) -> (Vec<String>, Vec<String>) {
+        let select = |is_shared| {
+            let selected = self.0.iter().filter(|it| other.0.contains(it) == is_shared);
+            selected.map(IpAddr::to_string).collect()
+        };
+        (select(true), select(false))
+    }
+
     /// Joins one text for each address.
     pub(super) fn list(&self, separator: &str, text: impl Fn(IpAddr) -> String) -> String {
         self.0.iter().copied().map(text).collect::<Vec<_>>().join(separator)

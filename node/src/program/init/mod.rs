@@ -2,6 +2,7 @@
 
 mod files;
 mod folder;
+mod machine_changes;
 mod machines;
 mod summary;
 
@@ -11,9 +12,9 @@ use std::path::PathBuf;
 use clap::error::ErrorKind;
 use serde::{Deserialize, Serialize};
 
-use super::terminal::Failure;
-use crate::config::{FullConfig, Placement};
-use files::{SETTINGS, SettingsChoices};
+use super::terminal::{Failure, print_notices};
+use crate::config::{FullConfig, Placement, SettingsReport};
+use files::{SECRETS, SETTINGS, SettingsChoices};
 use folder::Folder;
 use machines::{Machines, Nodes};
 
@@ -24,7 +25,7 @@ pub(super) struct InitFlags {
     #[arg(long, value_enum)]
     backend: Option<Backend>,
 
-    /// Leave recovery out, for clients that refuse an extra argument, or beside a Redis adapter
+    /// Leave recovery out, for code that it disturbs (docs/checklist.md), or beside a Redis adapter
     #[arg(long)]
     no_recovery: bool,
 
@@ -73,17 +74,23 @@ pub(super) fn init(flags: InitFlags) -> Result<(), Failure> {
         return Err(usage("--shared-state is for workers in Node.js or Python; leave it out"));
     }
     let machines = choose_machines(&flags, folder.record.machines.as_ref())?;
-    let mut settings = write_settings(&mut folder, &flags, backend)?;
+    let settings = write_settings(&mut folder, &flags, backend)?;
     folder.record.backend = backend;
-    folder.record.compatibility = settings.compatibility.take().filter(|it| !it.is_empty());
-    folder.record.machines.clone_from(&machines);
+    folder.record.compatibility = settings.compatibility.clone().filter(|it| !it.is_empty());
+    let before = std::mem::replace(&mut folder.record.machines, machines.clone());
     let written = machines
         .as_ref()
         .map_or(Ok(()), |it| files::write_cluster(&mut folder, backend, it, &settings));
     // Also after a failure, because the next run would take the written files for edited ones.
     folder.save_record()?;
     written?;
-    Ok(write!(io::stdout(), "{}", summary::describe(&folder, &settings))?)
+    let summary = summary::describe(&folder, &settings, before.as_ref().map(|it| &it.nodes));
+    write!(io::stdout(), "{summary}")?;
+    // `install` reports the errors, because only it has all settings of a node.
+    if let Ok(read) = SettingsReport::of_service(&[folder.path(SETTINGS)], &folder.path(SECRETS)) {
+        print_notices(read.notices());
+    }
+    Ok(())
 }
 
 /// A flag that is left out keeps the value of the last run.

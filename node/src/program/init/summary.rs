@@ -5,20 +5,23 @@ use std::fs;
 use super::Backend;
 use super::files::{self, SECRETS, SETTINGS, TOKEN_SECRET, shell_word};
 use super::folder::Folder;
-use super::machines::Machines;
+use super::machine_changes;
+use super::machines::{Machines, Nodes};
 use crate::config::FullConfig;
 use crate::program::terminal::program_name;
 
 const RECOVERY: &str = "\
-Recovery is on, so a client that reconnects misses no emit. It adds an argument to each event, which
-some clients outside JavaScript mind, and it does not work beside a kept Redis adapter.
+Recovery is on, so a client that reconnects misses no emit. It adds an argument to each event, and a
+returning client keeps its id and rooms. Both can break ordinary code, also in JavaScript: check yours
+with docs/checklist.md. Recovery does not work beside a kept Redis adapter.
 To leave it out, add --no-recovery.";
 
 const SHARED_STATE: &str = "\
-Workers share no memory. If your clients share state in variables, add --shared-state.";
+Workers share no memory. If your clients share state in variables, add --shared-state.
+Each worker runs your timers and feeds, and each machine has its own files: docs/checklist.md.";
 
-/// Returns paragraphs.
-pub(super) fn describe(folder: &Folder, settings: &FullConfig) -> String {
+/// Returns paragraphs. `before` has the machines of the last run.
+pub(super) fn describe(folder: &Folder, settings: &FullConfig, before: Option<&Nodes>) -> String {
     let backend = folder.record.backend;
     let dir = folder.dir.display();
     let mut parts = vec![if folder.written.is_empty() {
@@ -46,7 +49,10 @@ pub(super) fn describe(folder: &Folder, settings: &FullConfig) -> String {
     parts.extend(may_lack_placement.then(|| SHARED_STATE.to_owned()));
     parts.push(development(folder, settings));
     match &folder.record.machines {
-        Some(machines) => parts.extend(production(folder, machines, settings)),
+        Some(machines) => {
+            parts.extend(production(folder, machines, settings));
+            parts.extend(installation(folder, machines, before));
+        }
         None => parts.push("For production, add --nodes and --domain.".to_owned()),
     }
     parts.join("\n\n") + "\n"
@@ -103,25 +109,28 @@ fn production(folder: &Folder, machines: &Machines, settings: &FullConfig) -> Ve
          22 (SSH) and 9090 (alerts) to you\n  \
          {app_port}3001, 4001, 5001, {worker_port}7001 to the machines themselves: {addresses}"
     ));
-    parts.push(format!(
-        "This installs all machines. Later, it restarts them one at a time:\n  \
-         for N in {addresses}; do {} || break; done",
-        install_command(folder, nodes.are_ipv6())
-    ));
     parts
 }
 
-fn install_command(folder: &Folder, is_ipv6: bool) -> String {
-    let host = if is_ipv6 { "\"root@[$N]:\"" } else { "root@$N:" };
-    // `scp` gives the copy the last name of the path, so the path must end with one.
-    let dir = match folder.dir.file_name() {
-        Some(_) => folder.dir.components().collect(),
-        None => folder.dir.canonicalize().unwrap_or_else(|_| folder.dir.clone()),
+fn installation(folder: &Folder, machines: &Machines, before: Option<&Nodes>) -> Vec<String> {
+    let script = |name| {
+        // Git Bash needs slashes.
+        let path = folder.path(name).to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
+        let prefix = if path.starts_with('-') { "./" } else { "" };
+        // Git for Windows loses the permission to execute a file.
+        format!("bash {prefix}{}", shell_word(&path))
     };
-    let name = dir.file_name().unwrap_or_default().to_string_lossy();
-    // The shell of the machine reads this word once more.
-    let script = shell_word(&shell_word(&format!("{name}/install")));
-    format!("scp -r {} {host} && ssh root@$N {script}", shell_word(&dir.to_string_lossy()))
+    let copy = script("copy");
+    let deploy = script("deploy");
+    let (kept, added) = machines.nodes.split_by(before.unwrap_or(&machines.nodes));
+    let addresses = [added, kept].concat().join(" ");
+    let mut parts = vec![format!(
+        "This installs all machines. Later, it restarts them one at a time:\n  \
+         for N in {addresses}; do {copy} $N && ssh root@$N bash flotilla/install || break; done\n\
+         `{deploy}` runs such a loop for you. For later tasks, see docs/second-month.md."
+    )];
+    parts.extend(before.and_then(|before| machine_changes::steps(before, machines, &deploy)));
+    parts
 }
 
 /// Returns the name and the description of each.

@@ -1,0 +1,214 @@
+# Builds, starts and rolls back the releases of your application, for `install`. `flotilla init` has written it.
+#
+#   /opt/flotilla/releases  the built applications
+#   /opt/flotilla/current   a link to the installed one
+#   /opt/flotilla/good      the record of the last release that got ready: its id, a link to it, its app.env and its unit
+#   /opt/flotilla/previous  the record of the good release before that
+#
+# shellcheck shell=bash disable=SC2154 # install sets the other variables.
+
+good=/opt/flotilla/good
+previous=/opt/flotilla/previous
+app_files=(/etc/flotilla/app.env /etc/systemd/system/flotilla-app.service)
+# These lines belong to the cluster, not to a release. A rollback must not restore a revoked key or a removed machine.
+cluster_lines='^(Environment=)?FLOTILLA_(PUSH_)?(KEY|URL)=|^Environment=FORWARDED_ALLOW_IPS='
+
+check_application() {
+    local link
+    # An installed script may work in spite of them.
+    if grep -q $'\r' start && ! cmp --silent start /opt/flotilla/current/start; then
+        fail "start has a carriage return, as in the line ends of Windows. Save it with LF. Nothing was replaced"
+    fi
+    sh -n start || fail "start must be a shell script"
+    if [[ -d app/node_modules/.bin && -n $(find app/node_modules/.bin -type f -print -quit) ]]; then
+        say "warning: app/node_modules/.bin has files in place of links, so its commands may fail. Use the script deploy, not scp -r" >&2
+    fi
+    link=$(find app/ -xtype l -print -quit)
+    [[ -z $link ]] || say "warning: the link $link leads nowhere on this machine. Copy its target into app/" >&2
+}
+
+# Builds the application in a folder of its own, beside the running one. An unchanged application is built only once.
+build_release() {
+    local hash parts=(start)
+    [[ $backend != rust ]] || parts=(program)
+    mkdir -p app
+    if has_workers; then check_application; fi
+    hash=$(tar --create --sort=name --mtime=@0 --owner=0 --group=0 app/. "${parts[@]}" | sha256sum)
+    release=/opt/flotilla/releases/$backend-${hash:0:16}
+    [[ ! -e $release/.built ]] || return 0
+    rm -rf "$release"
+    install -d /opt/flotilla/releases
+    install -d -m 700 "$release"
+    cp -R --preserve=timestamps app/. "$release/app"
+    install -m 755 "${parts[@]}" "$release/"
+    if [[ $backend == rust ]]; then
+        chmod -R a+rX,go-w "$release"
+    else
+        install_dependencies
+        id flotilla-app &> /dev/null || useradd --system --user-group --home-dir /var/lib/flotilla-app --shell /usr/sbin/nologin flotilla-app
+        # Other users must not read the application, which may contain secrets.
+        chown -R root:flotilla-app "$release"
+        chmod -R g+rX,g-w,o= "$release"
+    fi
+    touch "$release/.built"
+}
+
+install_dependencies() {
+    if needs_npm; then
+        local command=install
+        [[ ! -e app/package-lock.json ]] || command=ci
+        (cd "$release/app" && omit_node_packages && npm "$command" --omit=dev --no-audit --no-fund) ||
+            fail "npm cannot install the packages of app/"
+    fi
+    if [[ $backend == python ]]; then
+        python3 -m venv --without-pip "$release/venv"
+        (cd "$release/app" && python3 -P -m pip --python "$release/venv/bin/python" install --quiet --requirement requirements.txt) ||
+            fail "pip cannot install app/requirements.txt"
+        "$release/venv/bin/python" -c 'import flotilla_worker' || fail "app/requirements.txt must name the package flotilla_worker"
+    elif grep -q @flotilla/socket.io start && [[ -z $(find "$release/app" -path '*/node_modules/@flotilla/socket.io' -print -quit) ]]; then
+        fail "start needs the package @flotilla/socket.io, but app/ lacks it"
+    fi
+}
+
+# The machines have the .deb, so app/ lacks the node's packages for development. npm would call them corrupted.
+omit_node_packages() {
+    local file source
+    source=$(jq --raw-output '.optionalDependencies["@flotilla/node"]' package.json 2> /dev/null) || return 0
+    [[ $source == file:* && ! -e ${source#file:} ]] || return 0
+    for file in package.json package-lock.json; do
+        [[ -e $file ]] || continue
+        jq 'walk(if type == "object" then with_entries(select(.key | test("^(node_modules/)?@flotilla/node(-|$)") | not)) else . end)' \
+            $file > "$stage/$file" && mv "$stage/$file" $file
+    done
+}
+
+# The status has the workers of all machines. A worker's name is FLOTILLA_WORKER_NAME, or else its host and process.
+has_own_worker() {
+    local process host name names=()
+    host=$(uname -n)
+    for process in /proc/[0-9]*; do
+        # A process in a container can have the same user id.
+        [[ $process/ns/net -ef /proc/self/ns/net ]] || continue
+        [[ $(stat -c %U "$process" 2> /dev/null) == flotilla-app ]] || continue
+        name=$(sed -zn 's/^FLOTILLA_WORKER_NAME=//p' "$process/environ" 2> /dev/null | tr -d '\0') || true
+        names+=("${name:-${host:0:50}-${process#/proc/}}")
+    done
+    # shellcheck disable=SC2016 # The variable is one of jq.
+    status_is 'any(.workers[]; .state != "stopping" and (.name | IN($ARGS.positional[])))' --args "${names[@]}"
+}
+
+listens() { (exec 3<> "/dev/tcp/$address/$1") 2> /dev/null; }
+
+# Whether a folder has a release that this backend can start.
+is_release() {
+    if has_workers; then [[ -e $1/start && -e ${app_files[1]} ]]; else [[ $backend == rust && -e $1/program ]]; fi
+}
+
+# The id is the same on all machines.
+installed_id() {
+    {
+        readlink /opt/flotilla/current
+        if has_workers; then grep -hvE "$cluster_lines|^#" "${app_files[@]}"; fi
+    } | sha256sum | cut -c -16
+}
+
+has_id() { is_release "$1/release" && [[ $(< "$1/id") == "$2" ]]; }
+
+record_good_release() {
+    local record=$stage/record
+    install -d -m 700 "$record"
+    installed_id > "$record/id"
+    cp --no-dereference /opt/flotilla/current "$record/release"
+    if has_workers; then cp "${app_files[@]}" "$record/"; fi
+    # After a rollback, both records are equal, so a retry does not return to the bad release.
+    if is_release $good/release && ! has_id $good "$(< "$record/id")" && ! ${is_going_back:-false}; then
+        rm -rf $previous
+        mv $good $previous
+    fi
+    rm -rf $good
+    mv "$record" $good
+    delete_unused_releases
+}
+
+delete_unused_releases() {
+    local folder
+    for folder in /opt/flotilla/releases/*; do
+        [[ $folder -ef /opt/flotilla/current || $folder -ef $good/release || $folder -ef $previous/release ]] || rm -rf "$folder"
+    done
+}
+
+is_release_ready() { if has_workers; then has_own_worker; else responds "$address" /readyz; fi; }
+
+# A release has no record if it was installed before the cluster had formed, or by an older script.
+adopt_running_release() {
+    is_release /opt/flotilla/current || return 0
+    if ! is_release $good/release || is_release_ready; then record_good_release; fi
+}
+
+# Fails if the application does not become a worker: start_app RELEASE VARIABLES_FILE UNIT_FILE
+start_app() {
+    { [[ $2 == "${app_files[0]}" ]] || install -m 600 "$2" "${app_files[0]}"; } &&
+        install -m 644 "$3" "${app_files[1]}" &&
+        systemctl daemon-reload &&
+        systemctl enable flotilla-app &&
+        systemctl stop flotilla-app &&
+        ln -sfT "$1" /opt/flotilla/current &&
+        systemctl start flotilla-app &&
+        { ! $is_complete || within "$patience" has_own_worker; }
+}
+
+# Starts $release, or else the last good one: replace_app VARIABLES_FILE UNIT_FILE
+replace_app() {
+    say "restarting the application on $address"
+    if start_app "$release" "$@"; then
+        $is_complete || return 0
+        record_good_release
+        within 5 listens 3000 || say "warning: the application does not listen at $address on port 3000, so HAProxy sends it no pages" >&2
+        return 0
+    fi
+    say "the application is no worker after $patience s. Does start load Flotilla's package? See journalctl -u flotilla-app" >&2
+    is_release $good/release || exit 1
+    start_app "$(readlink $good/release)" $good/app.env $good/flotilla-app.service ||
+        fail "went back to the last release on $address, but that is no worker either. See flotilla status"
+    delete_unused_releases
+    fail "went back to the last good release on $address"
+}
+
+# Prints a recorded file with the cluster's lines of an installed one: with_cluster_lines INSTALLED RECORDED
+with_cluster_lines() {
+    awk -v pattern="$cluster_lines" '
+        { name = match($0, pattern) ? substr($0, 1, RLENGTH) : "" }
+        FILENAME == ARGV[1] { if (name) installed[name] = $0; next }
+        { print (name in installed) ? installed[name] : $0 }' "$@"
+}
+
+# Without an id, it goes to the last good release that is not installed: roll_back ID
+roll_back() {
+    local file record=$previous
+    is_release /opt/flotilla/current || fail "this machine has no application. To go back to an older node, deploy its .deb"
+    adopt_running_release
+    if [[ -n $1 ]]; then
+        if has_id $good "$1"; then record=$good; fi
+        has_id $record "$1" || fail "$address does not have the release $1. Put that version into your folder, and deploy it"
+    elif ! has_id $good "$(installed_id)"; then
+        record=$good
+    fi
+    is_release $record/release || fail "$address has no earlier release. Put that version into your folder, and deploy it"
+    if has_id $record "$(installed_id)" && is_release_ready; then
+        say "$address runs the earlier release already"
+        return 0
+    fi
+    release=$(readlink $record/release) is_going_back=true
+    if has_workers; then
+        for file in "${app_files[@]}"; do with_cluster_lines "$file" "$record/${file##*/}" > "$stage/${file##*/}"; done
+        replace_app "$stage/app.env" "$stage/flotilla-app.service"
+    else
+        program=$release/program node_directory=$release/app run_node /etc/flotilla.env \
+            --config=/etc/flotilla/{cluster,settings,machine}.toml --check-config ||
+            fail "the earlier program cannot start with the installed settings. Nothing was replaced"
+        program=$release/program check_quorum
+        restart_node
+        program=$release/program wait_for_node
+        record_good_release
+    fi
+}
