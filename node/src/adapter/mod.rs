@@ -68,6 +68,7 @@ pub use packets::projection::{Part, Projector};
 pub use recovery::RecoveryConfig;
 pub(crate) use recovery::WindowLimit;
 pub use recovery::claim::Claim;
+pub(crate) use recovery::notice::ConnectAuth;
 
 // The names of version 0.1.0.
 #[doc(hidden)]

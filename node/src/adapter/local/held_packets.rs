@@ -20,6 +20,8 @@ pub(in crate::adapter) struct HeldPackets {
     bytes: usize,
     /// The index of the CONNECT in `packets`, unless the client has got it.
     connect_at: Option<usize>,
+    /// Replaces the CONNECT if that must pass the held packets.
+    passing_connect: Option<Arc<Encoded>>,
     /// Those of `packets` that the check itself has emitted. They all follow the CONNECT.
     from_check: Vec<Arc<Encoded>>,
     /// The client has got a CONNECT_ERROR, and may claim the socket again with other credentials.
@@ -69,6 +71,18 @@ impl HeldPackets {
         self.packets.push(connect);
     }
 
+    /// Puts the CONNECT and `events` before the missed packets.
+    pub(in crate::adapter) fn prepend_connect(
+        &mut self,
+        connect: Arc<Encoded>,
+        events: impl Iterator<Item = Arc<Encoded>>,
+        passing_connect: Option<Arc<Encoded>>,
+    ) {
+        self.packets.splice(..0, std::iter::once(connect).chain(events));
+        self.connect_at = Some(0);
+        self.passing_connect = passing_connect;
+    }
+
     pub(in crate::adapter) fn push_from_check(&mut self, packet: Arc<Encoded>, outbox: &Outbox) {
         if matches!(self.push(packet.clone(), outbox), Pushed::Queued) {
             self.from_check.push(packet);
@@ -91,7 +105,8 @@ impl HeldPackets {
     /// Lets the CONNECT pass the held packets.
     pub(in crate::adapter) fn send_connect(&mut self, outbox: &Outbox) {
         if let Some(index) = self.connect_at.take() {
-            outbox.push_own(self.packets.remove(index));
+            let connect = self.packets.remove(index);
+            outbox.push_own(self.passing_connect.take().unwrap_or(connect));
         }
     }
 
@@ -101,5 +116,6 @@ impl HeldPackets {
         self.packets = Vec::new();
         self.from_check = Vec::new();
         self.connect_at = None;
+        self.passing_connect = None;
     }
 }

@@ -5,8 +5,9 @@
 //! one socket is in `phase.rs` and `socket_rules.rs`.
 
 pub(super) mod connecting;
+mod deferred_events;
 mod hashes;
-mod held_packets;
+pub(super) mod held_packets;
 pub(super) mod orphaned;
 pub(super) mod phase;
 pub(super) mod recipient;

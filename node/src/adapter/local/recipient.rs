@@ -4,6 +4,7 @@ use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
+use super::deferred_events::DeferredEvents;
 use super::held_packets::{HeldPackets, PacketHold};
 use super::phase::{Phase, SharedPhase};
 use crate::adapter::acks::overdue_event::OverdueEvent;
@@ -46,6 +47,8 @@ pub struct Recipient {
     phase: SharedPhase,
     /// Set if a worker checks the client of this recovered socket.
     hold: OnceLock<Box<PacketHold>>,
+    /// Set if the client gets a notice: see `recovery/notice.rs`.
+    deferred: Option<Box<Mutex<DeferredEvents>>>,
     has_outgoing_listeners: AtomicBool,
     /// In [`Phase::Rejected`]: the client has got a CONNECT and a DISCONNECT, and no CONNECT_ERROR.
     pub(crate) got_missed_disconnect: AtomicBool,
@@ -74,6 +77,7 @@ impl Recipient {
             overdue_event: OverdueEvent::default(),
             phase: SharedPhase::default(),
             hold: OnceLock::new(),
+            deferred: None,
             has_outgoing_listeners: AtomicBool::new(false),
             got_missed_disconnect: AtomicBool::new(false),
             is_recoverable: AtomicBool::new(true),
@@ -165,6 +169,44 @@ impl Recipient {
             return Pushed::Dropped;
         }
         self.outbox.push_volatile(packet)
+    }
+
+    /// Queues, holds or defers a packet that the client has missed.
+    pub(in crate::adapter) fn push_missed(&self, packet: Arc<Encoded>) {
+        if let Some(mut held) = self.held_packets() {
+            held.push(packet, &self.outbox);
+        } else if let Some(mut deferred) = self.deferred_events() {
+            deferred.push(packet, &self.outbox);
+        } else {
+            self.outbox.push(packet);
+        }
+    }
+
+    pub(crate) fn enable_notice(&mut self) {
+        self.deferred = Some(Box::default());
+    }
+
+    pub(crate) fn gets_notice(&self) -> bool {
+        self.deferred.is_some()
+    }
+
+    /// `None` unless the client gets a notice. Take only the outbox's lock under this one.
+    pub(in crate::adapter) fn deferred_events(&self) -> Option<MutexGuard<'_, DeferredEvents>> {
+        Some(self.deferred.as_ref()?.lock().expect("nothing panics while it defers events"))
+    }
+
+    /// Waits while another thread queues the notice and the missed packets, so that no ack
+    /// overtakes them.
+    pub(crate) fn wait_for_notice(&self) {
+        drop(self.deferred_events());
+    }
+
+    /// Gives a refused client the emits of its middleware.
+    pub(crate) fn send_deferred_events(&self) {
+        let Some(mut deferred) = self.deferred_events() else { return };
+        for packet in deferred.take() {
+            self.outbox.push_own(packet);
+        }
     }
 
     /// Holds all packets until [`admit`](Self::admit). Call this before the claim is proposed.

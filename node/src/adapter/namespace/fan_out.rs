@@ -130,7 +130,7 @@ impl Adapter {
     ) -> OutgoingEvents {
         let Outgoing { position, target, plane, flags, .. } = outgoing;
         let stamp = self.stamper().for_parts(position);
-        let mut encoded: Vec<[Option<Arc<Encoded>>; 2]> = vec![[None, None]; parts.len()];
+        let mut encoded: Vec<[Option<Arc<Encoded>>; 3]> = vec![[None, None, None]; parts.len()];
         let marks = match (&self.recovery, position) {
             (None, _) => PartMarks::Unused,
             (Some(_), Some(_)) if !rest.rooms.is_empty() => {
@@ -146,17 +146,25 @@ impl Adapter {
         let observer = self.cluster.observer.active();
         self.local.visit_parts(&rooms, &excluding, plane, kept, |recipient, part, is_last| {
             let is_last = marks.completes_packet(&recipient.id, is_last);
-            let packet = encoded[part][usize::from(is_last)].get_or_insert_with(|| {
-                let payload = stamp.of_part(&parts[part], is_last);
-                self.encode_event(None, &payload, flags)
-            });
+            let [by_offset @ .., padded] = &mut encoded[part];
+            let event = &parts[part].payload;
+            let is_padded =
+                recipient.gets_notice() && self.stamper().needs_padding(position, event);
+            let packet = if is_padded {
+                padded.get_or_insert_with(|| self.encode_padded(event, flags))
+            } else {
+                by_offset[usize::from(is_last)].get_or_insert_with(|| {
+                    let payload = stamp.of_part(&parts[part], is_last);
+                    self.encode_event(None, &payload, flags)
+                })
+            };
             let pushed = if flags.volatile {
                 recipient.push_volatile(packet.clone())
             } else {
                 recipient.push(packet.clone())
             };
             if let Some(observer) = &observer {
-                let (pushed, event) = ([(recipient.id, pushed)], &parts[part].payload);
+                let pushed = [(recipient.id, pushed)];
                 observer.handle_delivery(&pushed, Some(target), event, None, flags.volatile);
             }
             if any_outgoing_listeners && recipient.has_outgoing_listeners() {
@@ -173,6 +181,9 @@ impl Adapter {
         let volatile = flags.volatile;
         let ack_id = requester.map(|_| self.new_ack_id());
         let mut encoded = None;
+        let mut padded = None;
+        let needs_padding =
+            ack_id.is_none() && self.stamper().needs_padding(outgoing.position, unstamped);
         let mut sent = 0;
         let mut forgotten = Vec::new();
         let is_observed = self.cluster.observer.is_active();
@@ -180,7 +191,11 @@ impl Adapter {
         let is_reported = is_observed || self.any_outgoing_listeners();
         let (mut listening, mut observed) = (Vec::new(), Vec::new());
         self.local.visit_recipients(target, plane, self.kept_at(outgoing), |recipient| {
-            let packet = encoded.get_or_insert_with(|| self.encode_event(ack_id, payload, flags));
+            let packet = if needs_padding && recipient.gets_notice() {
+                padded.get_or_insert_with(|| self.encode_padded(payload, flags))
+            } else {
+                encoded.get_or_insert_with(|| self.encode_event(ack_id, payload, flags))
+            };
             if let (Some(requester), Some(id)) = (requester, ack_id) {
                 self.cluster.ack_budget.add(recipient, id, requester, &mut forgotten);
                 sent += 1;
@@ -219,6 +234,10 @@ impl Adapter {
     fn kept_at(&self, outgoing: Outgoing<'_>) -> Option<Progress> {
         let position = outgoing.position.filter(|_| outgoing.requester.is_none())?;
         Some(self.recovery.as_ref()?.progress(position))
+    }
+
+    fn encode_padded(&self, payload: &Payload, flags: EmitFlags) -> Arc<Encoded> {
+        self.encode_event(None, &self.stamper().padded(payload), flags)
     }
 
     fn encode_event(

@@ -198,7 +198,7 @@ impl Adapter {
         match self.cluster.raft.proposals().try_enqueue_deferrable(change) {
             Ok(receipt) => {
                 self.local.insert(recipient, &[], None, |recipient| {
-                    // The phase first, as in `complete_connect`.
+                    // The phase first, as in `ConnectAnswer::send`.
                     recipient.advance(Phase::Provisional);
                     recipient.outbox.push_and_nudge(connect);
                 });
@@ -295,12 +295,10 @@ impl Adapter {
             }
             return;
         }
-        let connect = self.connect_packet(&socket);
+        let answer = self.connect_answer(&socket, false);
         self.local.insert(socket.recipient, rooms, session, |recipient| {
-            // The phase first: the client may react to its CONNECT at once. No other packet may be
-            // queued before the CONNECT.
-            recipient.advance(Phase::Connected);
-            recipient.outbox.push_and_nudge(connect);
+            // No other packet may be queued before the CONNECT.
+            answer.send(recipient, Phase::Connected);
         });
     }
 

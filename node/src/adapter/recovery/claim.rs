@@ -61,10 +61,19 @@ impl Claim {
 
     /// The offset that the client has sent.
     pub(super) fn sent_offset(&self, cluster: u64) -> String {
-        match self.partial_packet {
-            Some((position, key)) => part_offset_text(cluster, position, key),
-            None => offset_text(cluster, self.offset),
-        }
+        claimed_offset_text(cluster, self.offset, self.partial_packet)
+    }
+}
+
+/// The text from which [`Claim::parse`] gets these two values.
+pub(super) fn claimed_offset_text(
+    cluster: u64,
+    offset: LogPosition,
+    partial_packet: Option<(LogPosition, u32)>,
+) -> String {
+    match partial_packet {
+        Some((position, key)) => part_offset_text(cluster, position, key),
+        None => offset_text(cluster, offset),
     }
 }
 

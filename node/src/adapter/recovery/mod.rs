@@ -29,6 +29,7 @@
 //! | shared limit of the windows | `WindowLimit` | `shared_windows.rs` |
 //! | detach | `recover_socket.rs` | `mod.rs` |
 //! | claim | `claim.rs`, `recover_socket.rs` | |
+//! | notice: tells a client its `pid` in an event | `notice.rs`, `../local/deferred_events.rs` | |
 //! | backlog, replay | `recover_socket.rs`, `replay_cache.rs` | `claim_backlog.rs`, `missed_packets.rs` |
 //! | value room: stands for a session key and its value | | `value_rooms.rs` |
 //! | empty span: a part of the log without packets for a socket | `../local/sent_packets.rs` | `socket_history.rs` |
@@ -39,11 +40,12 @@
 //! Each claim has a random key, which then identifies the connection that has the socket
 //! (`Recipient::claim`). So a late change of an old connection cannot end a recovered socket.
 //!
-//! `namespace/` is built on `claim.rs`, `offsets.rs` and `part_marks.rs`. `recover_socket.rs` and
-//! `checked_socket.rs` are built on `namespace/`.
+//! `namespace/` is built on `claim.rs`, `offsets.rs` and `part_marks.rs`. `recover_socket.rs`,
+//! `checked_socket.rs` and `notice.rs` are built on `namespace/`.
 
 mod checked_socket;
 pub(super) mod claim;
+pub(super) mod notice;
 pub(super) mod offsets;
 pub(super) mod part_marks;
 pub(super) mod recover_socket;

@@ -135,6 +135,20 @@ impl<'a> Stamper<'a> {
         if self.recovery.is_some() { with_argument(&payload, "null") } else { payload }
     }
 
+    /// Whether a client with a notice would take the event's own last argument for a `null` offset,
+    /// and hide it from its handlers. Such a client gets the event [`padded`](Self::padded).
+    pub(in crate::adapter) fn needs_padding(
+        &self,
+        position: Option<LogPosition>,
+        payload: &Payload,
+    ) -> bool {
+        self.recovery.is_some() && position.is_none() && ends_with(payload, "null")
+    }
+
+    pub(in crate::adapter) fn padded(&self, payload: &Payload) -> Payload {
+        self.with_null_offset(payload.clone())
+    }
+
     pub(super) fn with_offset(&self, payload: &Payload, position: LogPosition) -> Payload {
         with_text_argument(payload, &offset_text(self.cluster_id(), position))
     }
@@ -173,8 +187,13 @@ fn with_argument(payload: &Payload, argument: &str) -> Payload {
 
 /// Whether the last element is a text. This may be the event's name.
 fn ends_in_text(payload: &Payload) -> bool {
+    ends_with(payload, "\"")
+}
+
+/// Whether the JSON of the last element ends with `suffix`.
+fn ends_with(payload: &Payload, suffix: &str) -> bool {
     let text = payload.json.trim_end();
-    text.strip_suffix(']').is_some_and(|rest| rest.trim_end().ends_with('"'))
+    text.strip_suffix(']').is_some_and(|rest| rest.trim_end().ends_with(suffix))
 }
 
 #[cfg(test)]

@@ -192,7 +192,7 @@ impl Adapter {
     }
 
     /// Connects a recovered socket: queues the missed packets, then the CONNECT. The client
-    /// expects this order, which is that of the official server.
+    /// expects this order, which is that of the official server. `notice.rs` has the exception.
     pub(in crate::adapter) fn complete_recovery(&self, recovered: Recovered) -> OutgoingEvents {
         // The lock is held, so that the end of the connection is handled either before or after
         // all of this.
@@ -228,15 +228,14 @@ impl Adapter {
         if let Some(handler) = recipient.handler() {
             handler.restore(data.as_deref());
         }
-        let connect = self.connect_packet(&socket);
+        let answer = self.connect_answer(&socket, true);
         self.local.insert(recipient.clone(), &rooms, value, |recipient| {
             if let Some(mut held) = recipient.held_packets() {
-                held.push_connect(connect);
+                answer.hold(recipient, &mut held);
                 recipient.advance(Phase::Provisional);
                 recipient.outbox.nudge();
             } else {
-                recipient.advance(Phase::Connected);
-                recipient.outbox.push_and_nudge(connect);
+                answer.send(recipient, Phase::Connected);
             }
         });
         self.local.with_sent(recipient, |sent, _| *sent = SentPackets::after(socket.offset));
@@ -292,14 +291,13 @@ impl Adapter {
         if range.is_none() && fits && !is_unsent {
             return events;
         }
-        if has_gap || !fits || recipient.is_held() {
+        let is_recovered = !has_gap && fits && !recipient.is_held();
+        if !is_recovered {
             // With another `pid`, the client does not count as recovered.
             socket.pid = Pid::random();
         }
-        // The phase first: the client may connect again as soon as it gets the DISCONNECT.
         recipient.got_missed_disconnect.store(true, Ordering::Release);
-        recipient.advance(Phase::Rejected);
-        recipient.outbox.push_own(self.connect_packet(&socket));
+        self.connect_answer(&socket, is_recovered).send(&recipient, Phase::Rejected);
         recipient.outbox.push_and_nudge(self.encode(Kind::Disconnect, None, &Payload::default()));
         events
     }
@@ -309,7 +307,12 @@ impl Adapter {
 /// DISCONNECT, and whether these are all. A kept packet counts for more than its frames.
 fn newest_that_fit(backlog: &Backlog, recipient: &Recipient) -> (Vec<Arc<KeptPacket>>, bool) {
     let (mut missed, limits) = (backlog.packets(), recipient.outbox.limits());
-    let queued = recipient.outbox.size();
+    let mut queued = recipient.outbox.size();
+    if let Some((packets, bytes)) = recipient.deferred_events().map(|deferred| deferred.size()) {
+        // The notice is a further packet.
+        queued.packets += packets + 1;
+        queued.bytes += bytes;
+    }
     let mut bytes = queued.bytes as u64;
     let newest = missed.iter().rev().take(limits.max_packets.saturating_sub(queued.packets + 2));
     let fitting = newest.take_while(|packet| {
@@ -365,13 +368,13 @@ impl Adapter {
                 self.cluster.observer.tell(|it| it.handle_activity(recipient.id, replayed));
             }
             for part in parts {
-                recipient.push(self.encode(Kind::Event, None, &part));
+                recipient.push_missed(self.encode(Kind::Event, None, &part));
                 if has_listeners {
                     events.add(recipient, part);
                 }
             }
             if gets_packet {
-                recipient.push(self.replay_frames(&packet, recipient));
+                recipient.push_missed(self.replay_frames(&packet, recipient));
                 if has_listeners {
                     events.add(recipient, self.stamper().with_offset(&packet.payload, position));
                 }

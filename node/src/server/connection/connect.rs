@@ -364,6 +364,7 @@ fn reject(socket: &Socket, error: &ConnectError) {
             Revision::V4 => error.to_json(),
             Revision::V3 => socketio2_clients::error_payload(error),
         };
+        socket.recipient().send_deferred_events();
         outbox.push_and_nudge(connect_error(&socket.io(), socket.namespace_name(), json));
     }
 }

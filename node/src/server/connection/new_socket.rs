@@ -8,7 +8,7 @@ use super::connect::{connect_error, log_refusal};
 use super::event_failure::asks_for_error_acks;
 use super::phase_steps::Handled;
 use super::{ConnectionSockets, SocketEntry, connect};
-use crate::adapter::{Claim, Recipient, RefusedConnect};
+use crate::adapter::{Claim, ConnectAuth, Recipient, RefusedConnect};
 use crate::auth::Credentials;
 use crate::compatibility::Behaviour;
 use crate::engineio::{Revision, ServerCause};
@@ -32,6 +32,10 @@ const MAX_DYNAMIC_NAMESPACES: u32 = 2000;
 
 impl ConnectionSockets {
     pub(super) fn handle_connect(&mut self, name: ByteString, auth: Option<ByteString>) {
+        self.find_namespace(name, ConnectAuth::parse(auth));
+    }
+
+    fn find_namespace(&mut self, name: ByteString, auth: ConnectAuth) {
         if let Err(error) = self.core.check_limits(&name) {
             let max = socketio::Limits::default().max_namespaces;
             return self.refuse_excess(&name, error, &max.to_string());
@@ -83,7 +87,7 @@ impl ConnectionSockets {
             }
             // A close would also end the client's other sockets.
             Err(SearchFailure::NoWorker) if self.shared.has_connected_socket() => {
-                self.handle_connect(search.name, search.auth);
+                self.find_namespace(search.name, search.auth);
             }
             Err(SearchFailure::NoWorker) => {
                 metrics::CONNECTS_REFUSED.unavailable.add(1);
@@ -93,10 +97,10 @@ impl ConnectionSockets {
     }
 
     /// Handles a CONNECT to a namespace that no parent allows. Only `/` is accepted.
-    fn handle_without_parent(&mut self, name: &str, auth: Option<ByteString>) {
+    fn handle_without_parent(&mut self, name: &str, auth: ConnectAuth) {
         match self.io.enter_namespace_without_parent(name) {
             Some((namespace, guard)) => self.connect_to(namespace, guard, auth),
-            None => self.refuse_invalid(name, auth.as_deref()),
+            None => self.refuse_invalid(name, auth.text.as_deref()),
         }
     }
 
@@ -130,10 +134,10 @@ impl ConnectionSockets {
         &mut self,
         namespace: Arc<NamespaceInner>,
         guard: Option<NamespaceGuard>,
-        auth: Option<ByteString>,
+        auth: ConnectAuth,
     ) {
         // Clients of Engine.IO 3 cannot recover a socket: their CONNECT packet carries no `pid`.
-        let recoverable = auth.as_deref().filter(|_| self.outbox.revision() == Revision::V4);
+        let recoverable = auth.text.as_deref().filter(|_| self.outbox.revision() == Revision::V4);
         let claim = recoverable.and_then(|auth| namespace.adapter.claim_of(auth));
         self.start_connect(namespace, guard, auth, claim);
     }
@@ -144,17 +148,24 @@ impl ConnectionSockets {
         &mut self,
         namespace: Arc<NamespaceInner>,
         guard: Option<NamespaceGuard>,
-        auth: Option<ByteString>,
+        auth: ConnectAuth,
         claim: Option<Claim>,
     ) {
+        let ConnectAuth { text: auth, wants_notice } = auth;
         let outbox = self.outbox.clone();
-        let (recipient, client_id) = match &claim {
+        let (mut recipient, client_id) = match &claim {
             Some(claim) => (Recipient::claiming(claim.socket, outbox, claim.key), None),
             None => {
                 let (id, client_id) = self.new_socket_id(namespace.name());
                 (Recipient::new(id, outbox), client_id)
             }
         };
+        if wants_notice
+            && namespace.adapter.recovery().is_some()
+            && self.outbox.revision() == Revision::V4
+        {
+            recipient.enable_notice();
+        }
         let recipient = Arc::new(recipient);
         let token = match (&self.found_session, self.io.sessions()) {
             // A recovered socket keeps the session that it had.

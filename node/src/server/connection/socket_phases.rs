@@ -13,7 +13,7 @@ use tracing::debug;
 
 use super::phase_steps::{Handled, PhaseStep};
 use super::{ConnectionSockets, SocketEntry};
-use crate::adapter::{Activity, Adapter, Recipient};
+use crate::adapter::{Activity, Adapter, ConnectAuth, Recipient};
 use crate::engineio::{DISCONNECTS_TARGET, ServerCause};
 use crate::server::base::event_values::Reason;
 use crate::server::handlers::handler;
@@ -51,6 +51,7 @@ impl ConnectionSockets {
         let socket = entry.socket.clone();
         // This also waits for a release in progress, so that no ack overtakes the CONNECT.
         let is_held = socket.recipient().is_held();
+        socket.recipient().wait_for_notice();
         match step {
             PhaseStep::HoldEvents if is_held => {
                 entry.handled = Handled::EarlyAccept;
@@ -87,7 +88,9 @@ impl ConnectionSockets {
                 let guard = self.remove_socket(namespace).and_then(|entry| entry.guard);
                 socket.drop_handlers();
                 let namespace = socket.namespace_inner().clone();
-                self.start_connect(namespace, guard, socket.auth_text(), None);
+                let wants_notice = socket.recipient().gets_notice();
+                let auth = ConnectAuth { text: socket.auth_text(), wants_notice };
+                self.start_connect(namespace, guard, auth, None);
             }
             PhaseStep::End { accept_first, close_connection } => {
                 if is_held {

@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytestring::ByteString;
 use serde::Serialize;
 
-use crate::adapter::{DeliveryMode, Outbox};
+use crate::adapter::{ConnectAuth, DeliveryMode, Outbox};
 use crate::auth::Credentials;
 use crate::errors::write_with_causes;
 use crate::server::base::connect_error::ConnectError;
@@ -60,7 +60,7 @@ impl Io {
 /// wakes the connection, which owns this value.
 pub(crate) struct ParentSearch {
     pub(crate) name: ByteString,
-    pub(crate) auth: Option<ByteString>,
+    pub(crate) auth: ConnectAuth,
     found: Arc<OnceLock<FoundParent>>,
 }
 
@@ -79,13 +79,13 @@ impl ParentSearch {
     pub(crate) fn start(
         io: &Io,
         name: ByteString,
-        auth: Option<ByteString>,
+        auth: ConnectAuth,
         handshake: Arc<Handshake>,
         outbox: Arc<Outbox>,
     ) -> Self {
         let found = Arc::new(OnceLock::new());
         let (parents, result) = (io.parents(), found.clone());
-        let (wanted_name, client_auth) = (name.clone(), auth.clone());
+        let (wanted_name, client_auth) = (name.clone(), auth.text.clone());
         let tokens = io.tokens().cloned();
         let cluster = io.cluster().clone();
         let search = async move {

@@ -86,8 +86,7 @@ impl Socket {
         if self.recipient().phase() == Phase::Connecting {
             let adapter = self.adapter();
             let payload = adapter.stamped_early(payload, self.raw_auth());
-            let packet = adapter.encoder().packet(Kind::Event, adapter.name(), None, &payload);
-            self.recipient().outbox.push_own(packet);
+            adapter.push_early(self.recipient(), &payload);
             self.call_outgoing(&payload);
             return Receipt::done().into();
         }
