@@ -155,7 +155,7 @@ export class Backend {
   /** After its first note, a quiet user gets the next one while it is offline, if it can recover. */
   endQuietTime(tab) {
     const [{ user, team }, last] = [tab.profile, this.#lastNotes.get(tab)];
-    const canRecover = Boolean(this.setup.recovery && tab.client);
+    const canRecover = Boolean(this.setup.recovery && (tab.client || tab.usesHelper));
     if (team !== "quiet" || !tab.isSettled || (last && (Date.now() - last < QUIET || tab.isConnected === canRecover))) return;
     this.#lastNotes.set(tab, Date.now());
     if (hasSessions(this.setup) && this.#requests % 2) this.emitToSession(user);

@@ -2,12 +2,16 @@
 
 import asyncio
 import functools
+import importlib
 import json
 import os
 import sys
 
 import aiohttp
 import socketio
+
+# The packages copy the helper's folder.
+sys.dont_write_bytecode = True
 
 NAMESPACE = os.environ["NAMESPACE"]
 clients: dict[str, socketio.AsyncClient] = {}
@@ -17,7 +21,7 @@ def report(*event: object) -> None:
     print(json.dumps(event), flush=True)
 
 
-async def run(tab: str, url: str, transports: list[str], token_url: str | None = None) -> None:
+async def run(tab: str, url: str, transports: list[str], uses_helper: bool, token_url: str | None = None) -> None:
     async def watch(request, send):
         try:
             return await send(request)
@@ -26,7 +30,9 @@ async def run(tab: str, url: str, transports: list[str], token_url: str | None =
                 report(tab, "onBrokenPoll")
             raise
 
-    client = socketio.AsyncClient(handle_sigint=False, http_session=lambda: aiohttp.ClientSession(middlewares=[watch]))
+    # The import raises a limit of the library, so rounds without the helper must not have it.
+    kind = importlib.import_module("recovering_client").RecoveringClient if uses_helper else socketio.AsyncClient
+    client = kind(handle_sigint=False, http_session=lambda: aiohttp.ClientSession(middlewares=[watch]))
     clients[tab] = client
     # By default, each attempt waits one second for the answer to its CONNECT. A busy machine can need more each time.
     client.connect = functools.partial(client.connect, wait_timeout=4)

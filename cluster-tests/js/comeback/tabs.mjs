@@ -252,11 +252,13 @@ export class JavaScriptTab extends SocketTab {
   }
 }
 
-/** A client in the process of `clients.py`. It has no recovery. */
+/** A client in the process of `clients.py`. It recovers with the helper of docs/native-recovery.md, which needs current nodes and prefers WebSocket. */
 export class PythonTab extends Tab {
   /** @param {Round} round @param {Profile} profile @param {(line: string) => void} write */
   constructor(round, profile, write) {
-    super(round, profile, false);
+    const usesHelper = round.setup.recovery && !round.setup.releasedNodes && profile.transports.includes("websocket");
+    super(round, profile, usesHelper);
+    this.usesHelper = usesHelper;
     this.write = write;
   }
 

@@ -60,9 +60,9 @@ export class Users {
     const clients = Object.entries(PYTHON).map(([user, team]) => {
       const tab = new PythonTab(this.round, this.#profile(user, team), (line) => running.child.stdin.write(line));
       this.tabs.push(tab);
-      return { tab: tab.name, url: `${this.#nextUrl()}?user=${user}&team=${team}`, transports: tab.profile.transports, token_url: tab.profile.tokenUrl };
+      return { tab: tab.name, url: `${this.#nextUrl()}?user=${user}&team=${team}`, transports: tab.profile.transports, token_url: tab.profile.tokenUrl, uses_helper: tab.usesHelper };
     });
-    const env = { NAMESPACE: setup.namespace, CLIENTS: JSON.stringify(clients) };
+    const env = { NAMESPACE: setup.namespace, CLIENTS: JSON.stringify(clients), PYTHONPATH: path("../docs/examples") };
     const running = site.run("python", () => new Process(path(".venv/bin/python"), [here("clients.py")], env, { stdio: "pipe" })).process;
     createInterface(running.child.stdout).on("line", (line) => {
       const [name, event, ...args] = JSON.parse(line);

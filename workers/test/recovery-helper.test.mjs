@@ -1,0 +1,176 @@
+// Runs the Python helper of docs/native-recovery.md.
+
+import assert from "node:assert/strict";
+import { createInterface } from "node:readline";
+import { test } from "node:test";
+import { ask, connect } from "./lib/clients.mjs";
+import { Cluster, Process, path, startCluster, untilWorkers } from "./lib/cluster.mjs";
+import { startNetwork } from "./lib/network.mjs";
+import { releasedProgram } from "./lib/releases.mjs";
+
+const RECOVERY = { "namespaces./.recovery.skip_middlewares": false };
+const APP = path("test/apps/phones.cjs");
+const SHAPES = [[], ["text"], ["0123456789abcdef-1-0"], [7], [{ a: "b" }], [null], ["text", null]];
+const numbers = (from, to) => Array.from({ length: to - from }, (_, at) => String(from + at));
+
+async function startPhone(t, node, user, { namespace = "/", transport = "websocket", parser = "default" } = {}) {
+  const network = await startNetwork(t, node);
+  const args = [network.url, namespace, transport, parser];
+  const env = { PYTHONPATH: path("../docs/examples"), PYTHONDONTWRITEBYTECODE: "1" };
+  const python = path("../cluster-tests/py/.venv/bin/python");
+  const process = new Process(python, [path("test/apps/phone.py"), ...args], env, { stdio: "pipe" });
+  t.after(() => process.stop("SIGKILL"));
+  const events = [];
+  createInterface(process.child.stdout).on("line", (line) => events.push(JSON.parse(line)));
+  const all = (name) => events.filter(([event]) => event === name).map((event) => event.slice(1));
+  const until = (name, count) => process.until(`${count} of "${name}"`, () => all(name).length >= count);
+  async function next(name, action) {
+    const count = all(name).length;
+    await action();
+    await until(name, count + 1);
+  }
+  const call = (...line) => next("done", () => process.child.stdin.write(`${JSON.stringify(line)}\n`));
+  const login = (name) => next("welcome", () => call("login", { user: name }));
+  await login(user);
+  return {
+    network,
+    all,
+    until,
+    next,
+    call,
+    login,
+    goOffline: () => next("disconnect", network.cut),
+    returnTo: (other) => next("welcome", () => network.leadTo(other)),
+    sockets: () => new Set(all("welcome").flat()).size,
+  };
+}
+
+async function startWorker(cluster, count = 1, nodes = cluster.nodes) {
+  const worker = cluster.spawn(APP, [nodes[0]]);
+  await untilWorkers(nodes, count);
+  return worker;
+}
+
+async function assertShapes(phone) {
+  await phone.call("shapes", SHAPES);
+  await phone.until("shape", 3 * SHAPES.length);
+  assert.deepEqual(phone.all("shape"), [...SHAPES, ...SHAPES, ...SHAPES]);
+}
+
+test("each emit arrives once and in order, through a kill and a deployment", async (t) => {
+  const cluster = await startCluster(t, 3, { ...RECOVERY, "cluster.lease": "5s" });
+  const [first, second, third] = cluster.nodes;
+  const worker = await startWorker(cluster);
+  const phones = [await startPhone(t, third, "ann"), await startPhone(t, third, "ann", { transport: "polling" })];
+  const each = (action) => Promise.all(phones.map(action));
+  const sender = await connect(t, first.url);
+  await ask(sender, "tell", "ann", numbers(0, 10));
+  await Promise.all([ask(sender, "tell", "ann", numbers(10, 50)), third.stop("SIGKILL")]);
+  await ask(sender, "tell", "ann", numbers(50, 100));
+  await each((phone) => phone.returnTo(second));
+
+  await startWorker(cluster, 2, [first, second]);
+  await each((phone) => phone.network.leadTo(undefined));
+  await worker.stop("SIGTERM");
+  await each((phone) => phone.until("disconnect", 2));
+  await ask(await connect(t, first.url), "tell", "ann", numbers(100, 150));
+  await each((phone) => phone.network.leadTo(first));
+  await each((phone) => phone.until("said", 150));
+  for (const phone of phones) {
+    assert.deepEqual(phone.all("said").flat(), numbers(0, 150));
+    assert.deepEqual([phone.all("reload").length, phone.sockets()], [1, 1]);
+  }
+});
+
+test("a client recovers after a silence that is longer than the window, and reloads after a gap", async (t) => {
+  const cluster = await startCluster(t, 1, { ...RECOVERY, "namespaces./.recovery.max_bytes": "64 KiB" });
+  const [node] = cluster.nodes;
+  await startWorker(cluster);
+  const phone = await startPhone(t, node, "ann");
+  const sender = await connect(t, node.url, { auth: { user: "bob" } });
+  const flood = (user) => ask(sender, "tell", user, Array(30).fill("x".repeat(8000)));
+  await flood("bob");
+  await phone.goOffline();
+  await ask(sender, "tell", "ann", ["missed"]);
+  await phone.returnTo(node);
+  assert.deepEqual([phone.all("said"), phone.all("reload").length], [[["missed"]], 1]);
+
+  await phone.goOffline();
+  await flood("ann");
+  await phone.returnTo(node);
+  assert.deepEqual([phone.all("said"), phone.all("reload").length, phone.sockets()], [[["missed"]], 2, 2]);
+});
+
+test("on one node", async (t) => {
+  const cluster = await startCluster(t, 1, RECOVERY);
+  const [node] = cluster.nodes;
+  await startWorker(cluster);
+  const sender = await connect(t, node.url);
+  const phone = await startPhone(t, node, "ann");
+
+  await t.test("handlers get exactly their arguments, and none of these becomes the offset", async () => {
+    await assertShapes(phone);
+    await phone.goOffline();
+    await phone.returnTo(node);
+    assert.deepEqual(phone.all("checked"), [["text"], ["text"]]);
+    assert.deepEqual([phone.all("shape").length, phone.sockets()], [3 * SHAPES.length, 1]);
+  });
+
+  await t.test("after a logout while offline, the next user gets a new socket, which recovers", async () => {
+    await phone.goOffline();
+    await ask(sender, "tell", "ann", ["for ann"]);
+    await phone.call("logout");
+    phone.network.leadTo(node);
+    await phone.login("bob");
+    await phone.goOffline();
+    await ask(sender, "tell", "bob", ["for bob"]);
+    await phone.returnTo(node);
+    assert.deepEqual([phone.all("said"), phone.all("reload").length, phone.sockets()], [[["for bob"]], 2, 2]);
+  });
+
+  await t.test("a client that was disconnected while offline gets its last event and the disconnect", async () => {
+    await phone.goOffline();
+    await ask(sender, "tell", "bob", ["bye"]);
+    await ask(sender, "kick", "bob");
+    await phone.next("disconnect", () => phone.network.leadTo(node));
+    assert.deepEqual(phone.all("said").at(-1), ["bye"]);
+    assert.match(phone.all("disconnect").at(-1)[0], /server disconnect/);
+  });
+
+  await t.test("without recovery, no argument is removed, and each connect reloads", async (t) => {
+    const plain = await startPhone(t, node, "eve", { namespace: "/plain" });
+    await assertShapes(plain);
+    await plain.goOffline();
+    await plain.returnTo(node);
+    assert.deepEqual([plain.all("checked"), plain.all("reload").length], [[["text"], ["text"]], 2]);
+  });
+});
+
+test("a client recovers with MessagePack", async (t) => {
+  const cluster = await startCluster(t, 1, { ...RECOVERY, "socketio.parser": "msgpack" });
+  await startWorker(cluster);
+  const phone = await startPhone(t, cluster.nodes[0], "ann", { parser: "msgpack" });
+  await assertShapes(phone);
+  await phone.goOffline();
+  await phone.returnTo(cluster.nodes[0]);
+  assert.deepEqual([phone.all("reload").length, phone.sockets()], [1, 1]);
+});
+
+test("at a node of 0.1.7, the client reloads and forgets its socket", async (t) => {
+  const program = releasedProgram(t, "0.1.7");
+  if (!program) return;
+  const cluster = new Cluster([undefined, program]);
+  t.after(() => cluster.stop());
+  const settings = { ...RECOVERY, compatibility: "0.1.7" };
+  const current = await cluster.addNode(settings);
+  const old = await cluster.addNode(settings);
+  await startWorker(cluster);
+  const phone = await startPhone(t, current, "ann");
+  await phone.goOffline();
+  await ask(await connect(t, current.url), "tell", "ann", ["missed"]);
+  await phone.returnTo(old);
+  await phone.goOffline();
+  await phone.returnTo(current);
+  assert.deepEqual([phone.all("said"), phone.all("reload").length, phone.sockets()], [[["missed"]], 3, 2]);
+  assert.deepEqual(phone.all("checked"), [["text"], ["text"], ["text"]]);
+});
