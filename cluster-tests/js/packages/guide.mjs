@@ -54,8 +54,8 @@ export const npmInstall = ({ paste }, packages) =>
     done`);
 
 /** Starts numbered-clients.mjs. `survive` is a subtest in which clients must reconnect, and miss nothing. */
-export async function watchClients(t, { paste, eventually }) {
-  await paste(`node ${path("numbered-clients.mjs")} >&2 &`);
+export async function watchClients(t, { paste, eventually }, pauseMs = 200) {
+  await paste(`node ${path("numbered-clients.mjs")} ${pauseMs} >&2 &`);
   const report = async () => JSON.parse((await eventually("curl -s 127.0.0.1:9000", /^\{.*/))[0]);
   const survive = (name, operation) =>
     t.test(`clients have no gap through ${name}`, async () => {

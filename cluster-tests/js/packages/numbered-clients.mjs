@@ -8,6 +8,7 @@ import { io } from "socket.io-client";
 
 const URL = "https://chat.example.com";
 const TRANSPORTS = [["polling", "websocket"], ["websocket"], ["websocket"], ["polling"]];
+const PAUSE_MS = Number(process.argv[2]);
 const sent = { api: 0, app: 0 };
 const gaps = [];
 let connects = 0;
@@ -39,11 +40,11 @@ async function emitByApi(number, key) {
 for (let attempt = 0; !haveAll("api", 0) || !haveAll("app", 0); attempt += 1) {
   await emitByApi(0, `start-${attempt}`);
   clients[1].socket.emit("say", { source: "app", number: 0 });
-  await delay(200);
+  await delay(PAUSE_MS);
 }
 
 async function sendByApi() {
-  for (; ; await delay(200)) if (await emitByApi(sent.api + 1, `number-${sent.api + 1}`)) sent.api += 1;
+  for (; ; await delay(PAUSE_MS)) if (await emitByApi(sent.api + 1, `number-${sent.api + 1}`)) sent.api += 1;
 }
 
 /** A crash can lose a client's event, so the sender repeats it until any client has received the emit. */
@@ -52,7 +53,7 @@ async function sendByApp() {
     sent.app = Math.max(...clients.map(({ last }) => last.app));
     const { socket } = clients[turn % clients.length];
     if (socket.connected) socket.emit("say", { source: "app", number: sent.app + 1 });
-    await delay(200);
+    await delay(PAUSE_MS);
   }
 }
 

@@ -54,7 +54,7 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     }
     certify expiring 5; certify renewed 90
     hosts=$(tac /etc/hosts); echo "$hosts" > /etc/hosts`);
-  const { report, survive } = await watchClients(t, shell);
+  const { report, survive } = await watchClients(t, shell, 500);
 
   await survive("an upgrade, the way back, and the final upgrade", async () => {
     const { feature_level: level } = await status(shell);
@@ -68,8 +68,6 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
       cp flotilla/haproxy.cfg .; sed -i 's/hard-stop-after .*/hard-stop-after 3s/' flotilla/haproxy.cfg`);
     await runLoop(shell, FINISH_UPGRADE);
     assert.doesNotMatch(await onEach("cat /etc/flotilla/settings.toml"), /max_feature_level/);
-    // `init` must update this file later.
-    await paste("cp haproxy.cfg flotilla/");
   });
 
   await t.test("commands on a machine find the token, or say where it is", async () => {
@@ -97,7 +95,7 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
       git -c core.autocrlf=true checkout-index --all --prefix=checkout/`);
     assert.doesNotMatch(await runLoop(shell, `cd checkout\n${CI}`), /corrupted|warning/);
     assert.equal(await onEach("grep -c second-version /opt/flotilla/current/app/app.js"), "1\n1\n1\n");
-    await paste(ADD_APP);
+    await paste("cp checkout/flotilla/app/* flotilla/app/");
   });
 
   await t.test("a failed release gives way to the last good one, with its variables and its unit", async () => {
@@ -152,7 +150,8 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
   });
 
   await survive("the replacement of a dead machine that DNS still lists", async () => {
-    await paste("ip link set cable3 down; cp fullchain.pem flotilla/");
+    // `init` updates only an unedited haproxy.cfg.
+    await paste("ip link set cable3 down; cp fullchain.pem haproxy.cfg flotilla/");
     await eventually("ssh root@10.0.0.1 flotilla status", /10\.0\.0\.3 +\w+ +down/);
     const output = await runLoop(shell, REPLACE);
     const printed = stepsIn(output).filter((step) => !step.includes("flotilla leave"));
