@@ -1,4 +1,4 @@
-"""Counts the instructions and system calls of a connect, a join and an emit, for several builds of the node.
+"""Counts the instructions and system calls of single operations, with and without workers, for several builds.
 
 CPU times differ by a fifth between runs, which hides small changes. Here, each build does exactly the same work:
 clients act in waves, and a wave begins when the last one is complete. Callgrind counts the instructions of the nodes,
@@ -18,12 +18,14 @@ from collections.abc import Callable
 from pathlib import Path
 
 from nodes import Node, start_nodes
+from raw_worker import RawWorker
 
 CLIENTS = 30
 WARM_UP_WAVES = 3
 # Under callgrind, a node is up to fifty times slower.
-SETTINGS = ["apps=relay", "node.threads=1", "cluster.lease=20s", "raft.propose_timeout=20s"]
+SETTINGS = ["node.threads=1", "cluster.lease=20s", "raft.propose_timeout=20s"]
 SETTINGS += ["raft.heartbeat_interval=1s", "raft.election_timeout_min=3s", "raft.election_timeout_max=4s"]
+GATEWAY = ["apps=gateway", "gateway.address=127.0.0.1:0", "gateway.worker_timeout=5m"]
 TEXT, CLOSE = 0x81, 0x88
 HANDSHAKE = (
     b"GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\n"
@@ -53,7 +55,7 @@ class Client:
         return packet.removeprefix(start)
 
 
-def connect(nodes: list[Node]) -> list[Client]:
+def connect(nodes: list[Node], worker: RawWorker | None = None) -> list[Client]:
     clients = [Client(nodes[number % len(nodes)]) for number in range(CLIENTS)]
     for client in clients:
         while client.reader.readline().strip():
@@ -61,17 +63,22 @@ def connect(nodes: list[Node]) -> list[Client]:
         client.expect("0")
     for client in clients:
         client.send("40")
+    if worker:
+        worker.serve("connect", CLIENTS)
+        worker.serve("connected", CLIENTS)
     for client in clients:
         client.id = json.loads(client.expect("40"))["sid"]
     return clients
 
 
-def close(clients: list[Client]) -> None:
+def close(clients: list[Client], worker: RawWorker | None = None) -> None:
     for client in clients:
         client.send("", CLOSE)
     for client in clients:
         with client.stream, client.reader:
             client.reader.read()
+    if worker:
+        worker.serve("closed", CLIENTS)
 
 
 def join(clients: list[Client], wave: int) -> None:
@@ -86,6 +93,36 @@ def emit(clients: list[Client]) -> None:
         client.send("42" + json.dumps(["dm", clients[number - 1].id, "hello"]))
     for client in clients:
         client.expect("42")
+
+
+def echo(clients: list[Client], worker: RawWorker) -> None:
+    for client in clients:
+        client.send('421["echo","hello"]')
+    worker.serve("event", CLIENTS)
+    for client in clients:
+        client.expect("431")
+
+
+# Counts the cost of a wave for each client. The wave gets its number.
+Meter = Callable[[Callable[[int], None]], float]
+
+
+def relay_rows(nodes: list[Node], each: Meter) -> dict[str, float]:
+    rows = {"connect": each(lambda _: close(connect(nodes)))}
+    clients = connect(nodes)
+    return rows | {"join": each(lambda wave: join(clients, wave)), "emit": each(lambda _: emit(clients))}
+
+
+def worker_rows(nodes: list[Node], each: Meter) -> dict[str, float]:
+    def through(kind: str, node: Node) -> dict[str, float]:
+        rows = {f"connect, {kind} worker": each(lambda _: close(connect([node], worker), worker))}
+        clients = connect([node], worker)
+        rows[f"event with an ack, {kind} worker"] = each(lambda _: echo(clients, worker))
+        close(clients, worker)
+        return rows
+
+    with contextlib.closing(RawWorker(nodes[0])) as worker:
+        return through("local", nodes[0]) | (through("remote", nodes[1]) if len(nodes) > 1 else {})
 
 
 def instructions(nodes: list[Node], work: Callable[[], None], folder: Path) -> int:
@@ -119,15 +156,17 @@ def system_calls(nodes: list[Node], work: Callable[[], None], _folder: Path) -> 
 Counter = Callable[[list[Node], Callable[[], None], Path], int]
 
 
-def measure(binary: str, count: Counter, options: argparse.Namespace) -> list[float]:
-    """The counts for one connect, one join and one emit."""
+def measure(binary: str, count: Counter, has_worker: bool, options: argparse.Namespace) -> dict[str, float]:
     with contextlib.ExitStack() as running:
         folder = Path(running.enter_context(tempfile.TemporaryDirectory()))
         if options.profiles:
             folder = options.profiles
             folder.mkdir(parents=True, exist_ok=True)
         callgrind = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={folder}/callgrind.%p"]
-        nodes = start_nodes(running, binary, options.nodes, SETTINGS, callgrind if count is instructions else [])
+        settings = SETTINGS + (GATEWAY if has_worker else ["apps=relay"])
+        nodes = start_nodes(running, binary, options.nodes, settings, callgrind if count is instructions else [])
+        # A connect costs less at the leader, so each build has its worker there.
+        nodes.sort(key=lambda node: -node.metric("flotilla_raft_is_leader"))
 
         def each(act: Callable[[int], None]) -> float:
             def play(waves: int) -> None:
@@ -137,9 +176,7 @@ def measure(binary: str, count: Counter, options: argparse.Namespace) -> list[fl
             play(WARM_UP_WAVES)
             return count(nodes, lambda: play(options.waves), folder) / int(options.waves * CLIENTS)
 
-        connects = each(lambda _: close(connect(nodes)))
-        clients = connect(nodes)
-        return [connects, each(lambda wave: join(clients, wave)), each(lambda _: emit(clients))]
+        return (worker_rows if has_worker else relay_rows)(nodes, each)
 
 
 def main() -> None:
@@ -149,15 +186,14 @@ def main() -> None:
     parser.add_argument("--waves", type=int, default=50)
     parser.add_argument("--profiles", type=Path, help="a folder that keeps the files for callgrind_annotate")
     options = parser.parse_args()
-    print("| Build | Instructions: connect | join | emit | System calls: connect | join | emit |")
-    print("|" + " --- |" * 7)
-    first: list[float] = []
-    for binary in options.binaries:
-        row = [*measure(binary, instructions, options), *measure(binary, system_calls, options)]
-        first = first or row
-        cells = (f"{own:,.{int(own < 100)}f} ({own / base:.2f})" for own, base in zip(row, first, strict=True))
-        version = subprocess.run([binary, "--version"], check=True, capture_output=True, text=True).stdout
-        print(f"| {version.split()[1]} | {' | '.join(cells)} |", flush=True)
+    versions = [subprocess.check_output([binary, "--version"], text=True).split()[1] for binary in options.binaries]
+    for title, count in ("Instructions", instructions), ("System calls", system_calls):
+        print(f"\n| {title} | {' | '.join(versions)} |\n|" + " --- |" * (len(versions) + 1))
+        for has_worker in False, True:
+            builds = [measure(binary, count, has_worker, options) for binary in options.binaries]
+            for row, base in builds[0].items():
+                cells = (f"{own[row]:,.{int(own[row] < 100)}f} ({own[row] / base:.2f})" for own in builds)
+                print(f"| {row} | {' | '.join(cells)} |", flush=True)
 
 
 if __name__ == "__main__":
