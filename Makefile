@@ -15,7 +15,7 @@ RESTART ?= 8
 # Flags for `make dev`.
 DEV_ARGS ?=
 # The build that `make dev`, `make cluster`, `make run` and the examples run: `quick` compiles fast, `release` runs fast.
-# With `dev`, `make test` uses the lightly optimised build of the other suites, and also runs the slow unit tests.
+# Only `make test` also takes `dev`. It then uses the lightly optimised build of the other suites, and also runs the slow unit tests.
 PROFILE ?= quick
 # The rotating group of `make test-ci` and `make test-group`, from 1 to 4. By default, the commit selects it.
 CI_GROUP ?=
@@ -362,20 +362,19 @@ test-group: ## Only one rotating group of CI; CI_GROUP=2.
 
 # On this build, unit-test includes the slow tests.
 rotation:
-	@$(RUN_ALL) --except slow-unit-test --groups='$(FIXED_GROUPS)' --rotate='$(CI_GROUP)' $(PARTS)
+	@$(RUN_ALL) $(if $(PARTS),,--except slow-unit-test) --groups='$(FIXED_GROUPS)' --rotate='$(CI_GROUP)' $(PARTS)
 
 RUN_LONG = [[ "$(LONG_MINUTES)" =~ ^[1-9][0-9]*$$ ]] || { echo "MINUTES must be a whole number from 1" >&2; exit 1; }; \
-	$(RUN_PARTS) --no-deadlines --tiers=long
+	$(RUN_PARTS) --no-deadlines --tiers=long $(LONG_GROUP:%=--groups=%)
 test-long: ## The nightly job: new seeds for MINUTES=180 in all, and then the fault table and the suites of the releases.
 	@$(RUN_LONG) $(PARTS)
 
-test-seeds: export MINUTES := $(or $(MINUTES),45)
 test-seeds: ## From test-long: the generated tests, fuzzing and the soak, with new seeds for MINUTES=45 in all.
-	@$(RUN_LONG) --groups=seeds $(PARTS)
+	@exec $(MAKE) --no-print-directory test-long LONG_GROUP=seeds MINUTES=$(or $(MINUTES),45)
 
 test-release: export FLOTILLA_REQUIRE_RELEASES = 1
 test-release: ## What a release needs besides CI: all groups, the fault table, all upgrades, the last release's suites, and the README.
-	@$(RUN_LONG) --tiers=full,long --groups=1,2,3,4,release $(PARTS)
+	@$(RUN_PARTS) --complete --tiers=full,long --groups=1,2,3,4,release $(PARTS)
 
 test-variants: ## From test-long: the long variants of the simulation, and of the tests of workers and of scale.
 	@$(RUN_LONG) --groups=variants $(PARTS)
@@ -506,7 +505,7 @@ released-suites: programs setup released-binaries ## All JavaScript and Python s
 
 upgrades-test: TOOLS_FOR = cluster-test npm-packages pip-packages
 upgrades-test: programs released-binaries $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The long rounds of upgrades, rollbacks and mixed workers, for every release. Not part of make test-all.
-	$(STORIES) --include-ignored upgrade::
+	$(STORIES) --include-ignored upgrade:: prepared_log::releases_
 	ALL_TURNS=1 $(NODE_TEST) workers/test/releases.test.mjs
 
 # Debian has no packages of Helm and of Kubernetes' servers. Without them and without micromamba, the tests of the chart are skipped.
@@ -623,7 +622,7 @@ target/released/%/optimised:
 	cp $@-source/target/release/flotilla $@ && rm -rf $@-source
 
 .PHONY: bench-counts
-bench-counts: build $(BASELINES) ## Instructions and system calls of a connect, a join and an emit, beside the last release or BASELINES. COUNTS_ARGS="--nodes 1"
+bench-counts: build $(BASELINES) ## Instructions and system calls of connects, joins, emits and events for workers, beside the last release or BASELINES. COUNTS_ARGS="--nodes 1"
 	@command -v valgrind > /dev/null && command -v strace > /dev/null || $(call debian,valgrind strace)
 	python3 cluster-tests/compare/counts.py $(BASELINES) $(FLOTILLA) $(COUNTS_ARGS)
 

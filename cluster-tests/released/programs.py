@@ -98,9 +98,9 @@ def compiles(commit: str, source: str, program: str) -> bool:
 
 
 def runs_examples(commit: str) -> bool:
-    """The examples of the releases between the first and the last hardly differ. These are only type-checked."""
-    first, *_, last = RELEASES.values()
-    return commit in (first, last) or os.environ.get("LONG") == "1"
+    """The examples of the releases between the first and the last two hardly differ. These are only type-checked."""
+    first, *_, previous, last = RELEASES.values()
+    return commit in (first, previous, last) or os.environ.get("LONG") == "1"
 
 
 def api_compiles() -> bool:

@@ -18,14 +18,14 @@ def serves_its_page(command: str) -> bool:
     without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     shell = ["sh", "-c", f"exec {command}"]
     with subprocess.Popen(shell, stdout=subprocess.PIPE, text=True, process_group=0) as cluster:
-        for line in cluster.stdout or []:
-            print(line, end="", flush=True)
-            if page := PAGE.match(line):
-                try:
+        try:
+            for line in cluster.stdout or []:
+                print(line, end="", flush=True)
+                if page := PAGE.match(line):
                     return all(without_proxy.open(page[1] + path).read() for path in ("", "socket.io/socket.io.js"))
-                finally:
-                    os.killpg(cluster.pid, signal.SIGINT)
-                    print(cluster.communicate()[0], flush=True)
+        finally:
+            os.killpg(cluster.pid, signal.SIGINT)
+            print(cluster.communicate()[0], flush=True)
     return False
 
 
@@ -39,6 +39,8 @@ def cpu_seconds() -> float:
 
 
 def main() -> int:
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
     block = re.findall(r"(?s)```sh\n(.*?)```", Path("README.md").read_text())[0]
     report: list[str] = []
     for command, check in zip(block.splitlines(), (serves_its_page, passes), strict=True):

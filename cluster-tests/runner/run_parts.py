@@ -155,6 +155,12 @@ def with_needs(parts: dict[str, Part], names: list[str]) -> set[str]:
     return set(names).union(*(with_needs(parts, parts[name].needs) for name in names))
 
 
+def with_portions(parts: dict[str, Part], names: list[str]) -> set[str]:
+    """Adds the parts that run a portion of these suites, except for the daily ones."""
+    included = {each for name in names for each in parts[name].includes if parts[each].tier != "daily"}
+    return {*names, *included, *(name.replace("-test", "-short-test") for name in names)}
+
+
 def tools_of(parts: dict[str, Part], names: list[str]) -> set[str]:
     return {tool for name in with_needs(parts, names) for tool in parts[name].tools}
 
@@ -206,6 +212,7 @@ class Run:
         self.slots = slots
         self.variant = variant
         self.has_deadlines = has_deadlines
+        self.must_be_complete = is_ci()
         self.tree = tree_digest(variant)
         self.started = time.monotonic()
         self.running: dict[int, Running] = {}
@@ -294,7 +301,7 @@ class Run:
         self.cpu_seconds += cpu
         self.excess_seconds += part.excess(cpu)
         self.times.append(format_times(seconds, cpu, part.excess(cpu), ended.started - self.started, part.name))
-        if status == 0 and part.complete_in_ci and is_ci() and (skipped := part.skipped_tests()):
+        if status == 0 and part.complete_in_ci and self.must_be_complete and (skipped := part.skipped_tests()):
             status = 1
             with part.log.open("a") as log:
                 print("\nin CI, this part must skip no test:", *skipped, sep="\n", file=log)
@@ -359,7 +366,7 @@ def print_advice(parts: list[Part], since: str) -> None:
         return
     needed = [part.name for part in parts if any(fnmatch(path, each) for each in part.paths for path in changed)]
     included = {name for part in parts if part.name in needed for name in part.includes}
-    if rotating := [part.name for part in parts if part.group in ROTATING_GROUPS and part.name in {*needed, *included}]:
+    if rotating := [part.name for part in parts if part.group != "always" and part.name in {*needed, *included}]:
         print(f"These parts rotate, so CI may not run them on your commit: {' '.join(rotating)}")
     advice = f'also need: make test PARTS="{" ".join(needed)}"' if needed else "need no further suite."
     print(f"The changes since {since} {advice}")
@@ -382,6 +389,7 @@ def main() -> int:
     parser.add_argument("--suites", type=int, help="how many suites may run at once")
     parser.add_argument("--tools", action="store_true", help="only installs or names the missing tools of the parts")
     parser.add_argument("--skip-passed", action="store_true", help="skips what has passed on this tree, but not in CI")
+    parser.add_argument("--complete", action="store_true", help="as in CI, some parts fail if they skip a test")
     parser.add_argument("--shard", type=parse_shard, help="2/4 runs the second quarter of the parts")
     parser.add_argument("--no-deadlines", action="store_true", help="lets each part run as long as it takes")
     parser.add_argument("--variant", default="", help="the variables of make that change what the parts test")
@@ -406,11 +414,12 @@ def main() -> int:
 
     LOGS.mkdir(parents=True, exist_ok=True)
     run = Run(parts, slots, options.variant, has_deadlines=not options.no_deadlines)
+    run.must_be_complete |= options.complete
     named = list(dict.fromkeys(each for name in options.parts for each in [*parts[name].includes, name]))
     wanted = named or [name for name, part in parts.items() if part.tier in options.tiers.split(",")]
     if options.groups is not None and not named:
         wanted = [name for name in wanted if parts[name].group in [*options.groups.split(","), options.rotate]]
-    wanted = [name for name in wanted if name not in options.excepted]
+    wanted = [name for name in wanted if name not in with_portions(parts, options.excepted)]
     if options.shard:
         wanted = shard(parts, wanted, *options.shard)
     waiting = run.check_tools(tools_table, run.choose(wanted, options.skip_passed and not is_ci()))

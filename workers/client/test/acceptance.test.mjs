@@ -7,7 +7,7 @@ import { after, before, describe, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { launch } from "../../../cluster-tests/js/lib/pages.mjs";
 import { FLOTILLA } from "../../test/lib/cluster.mjs";
-import { isSelected, releasedProgram } from "../../test/lib/releases.mjs";
+import { NEWEST_RELEASE, isSelected, releasedProgram } from "../../test/lib/releases.mjs";
 import { startSite, until } from "./site.mjs";
 
 const IS_TIMED = process.env.TIMED === "1";
@@ -149,7 +149,7 @@ describe("the package on nodes", { concurrency: true }, () => {
   before(async () => (browser = await launch()));
   after(() => browser?.close());
 
-  const releases = ["0.1.3", ...(IS_TIMED || process.env.LONG ? ["0.1.4", "0.1.5", "0.1.6", "0.1.7"] : [])];
+  const releases = ["0.1.3", ...(IS_TIMED || process.env.LONG ? ["0.1.4", "0.1.5", "0.1.6"] : []), NEWEST_RELEASE];
   for (const release of [undefined, ...releases.filter(isSelected)]) {
     test(`of ${release ?? "this version"}`, { concurrency: true }, async (t) => {
       const program = release ? releasedProgram(t, release) : FLOTILLA;
