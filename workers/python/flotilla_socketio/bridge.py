@@ -197,7 +197,7 @@ class Bridge:
         if self.session_keys and not has_sessions(welcome):
             self.warn_once("sessions", "FLOTILLA_SESSION_KEYS has no effect until all nodes run 0.1.2 or later")
         with self.registry.lock:
-            self.compatibility = Compatibility(welcome)
+            self.compatibility = node.compatibility
             self.registry.mirrors_guests = self.compatibility.has("sid_is_a_room")
             self.standby.note_link(welcome, node.local_host)
             self.client_port = ClientPort.of(node.url, welcome, self.compatibility)

@@ -92,7 +92,7 @@ class Dispatcher:
     def _note_welcome(self, welcome: dict[str, Any]) -> None:
         self.has_sessions = has_sessions(welcome)
         self.features: list[str] = welcome.get("features", [])
-        self.events.note_welcome(welcome)
+        self.events.note_welcome(welcome, self._bridge.compatibility)
         self.drains.note_welcome(welcome)
         self._compatibility = self._bridge.compatibility
         self._is_placed = bool(welcome.get("placement")) and self._compatibility.has("disconnect_at_handover")

@@ -5,7 +5,6 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from .auth import visible_auth
-from .compatibility import Compatibility
 from .confirmations import Confirmations
 from .connect_frame import Connect
 from .failures import advice, should_retry
@@ -45,7 +44,7 @@ class Dispatcher:
     def __init__(
         self,
         outbox: Outbox,
-        welcome: dict[str, Any],
+        node: Node,
         handlers: dict[str, dict[str, Handler]],
         spawn: Callable[[Coroutine[None, None, None]], None],
         on_end: Callable[[], None],
@@ -72,20 +71,21 @@ class Dispatcher:
         self._touched: set[Socket] = set()
         # The ids of connected sockets that a handler has refused once, the oldest first.
         self._sent_back: dict[str, None] = {}
-        self._note_welcome(welcome)
+        self._note_node(node)
 
-    def _note_welcome(self, welcome: dict[str, Any]) -> None:
+    def _note_node(self, node: Node) -> None:
+        welcome = node.welcome
         self.has_sessions = has_sessions(welcome)
-        self.compatibility = Compatibility(welcome)
+        self.compatibility = node.compatibility
         self.parts.is_placed = bool(welcome.get("placement")) and self.compatibility.has("disconnect_at_handover")
-        self.events.note_welcome(welcome)
+        self.events.note_welcome(welcome, self.compatibility)
         self.parts.note_welcome(welcome)
         self._confirmations.note_link(welcome, self.outbox)
         self._presence.note_link(welcome)
         self._members.note_link(welcome, self.outbox)
 
     def note_move(self, node: Node) -> None:
-        self._note_welcome(node.welcome)
+        self._note_node(node)
 
     def receive(self, frame: Frame) -> None:
         if frame[0] in ("answered", "sockets", "warning"):

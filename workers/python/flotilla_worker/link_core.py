@@ -8,6 +8,8 @@ import enum
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, NamedTuple, Protocol
 
 from .backlog_report import BacklogReport
@@ -34,13 +36,18 @@ SOCKET_FRAMES = ("event", "connected", "disconnected", "room", "rooms", "session
 LEFT_EVENTS = "the link has ended before %d events of its node's clients ran. They are lost if that node has died"
 
 
-class Node(NamedTuple):
+@dataclass(frozen=True)
+class Node:
     """The node at the other end of a WebSocket."""
 
     url: str
     # This end's IP address.
     local_host: str
     welcome: dict[str, Any]
+
+    @cached_property
+    def compatibility(self) -> Compatibility:
+        return Compatibility(self.welcome)
 
 
 class Receiver(Protocol):
@@ -139,7 +146,7 @@ class LinkCore:
         self, host: Host, nodes: Nodes, node: Node, wake: Callable[[], None], clock: Callable[[], float]
     ) -> None:
         """`wake` is called when `take_messages` has something to return."""
-        self.liveness = Liveness(node.welcome, clock())
+        self.liveness = Liveness(node.welcome, node.compatibility, clock())
         # A *lingering* link has handed its sockets over, and only carries the calls of a process that will exit.
         self.is_lingering = False
         self._host = host
@@ -147,9 +154,9 @@ class LinkCore:
         self._clock = clock
         self._has_placement = bool(node.welcome.get("placement"))
         # With placement, the memory of a released worker is stale.
-        self._may_linger = Compatibility(node.welcome).has("heard_until_exit") and not self._has_placement
-        self._may_salvage = not Compatibility(node.welcome).has("backlog_ends_with_link")
-        self._ends_come_first = Compatibility(node.welcome).has("ends_come_first")
+        self._may_linger = node.compatibility.has("heard_until_exit") and not self._has_placement
+        self._may_salvage = not node.compatibility.has("backlog_ends_with_link")
+        self._ends_come_first = node.compatibility.has("ends_come_first")
         self._ended_at = -math.inf
         nodes.placement = node.welcome.get("placement")
         self._outbox = Outbox(node.welcome["max_message_bytes"], wake)
@@ -304,7 +311,7 @@ class LinkCore:
         self._id = node.welcome.get("link")
         self._outbox.max_bytes = node.welcome["max_message_bytes"]
         self._backlog.is_wanted = has_reports(node.welcome)
-        self.liveness.note_welcome(node.welcome)
+        self.liveness.note_welcome(node.welcome, node.compatibility)
         self._nodes.moved(node.url)
         self._receiver.note_move(node)
         return messages

@@ -5,7 +5,7 @@ import logging
 import sys
 from urllib.parse import urlsplit
 
-from .compatibility import DEFAULT_VERSION, Compatibility, numbers
+from .compatibility import DEFAULT_VERSION, numbers
 from .link_core import Node
 
 
@@ -16,7 +16,7 @@ class LinkReports:
         self._has_warned = False
 
     def note_link(self, node: Node) -> None:
-        compatibility = Compatibility(node.welcome)
+        compatibility = node.compatibility
         name, own = node.welcome.get("node"), compatibility.version
         address = urlsplit(node.url).netloc.rpartition("@")[2]
         line = f"linked to the node {name} at {address}, with compatibility {own}"

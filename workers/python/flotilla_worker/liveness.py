@@ -27,7 +27,7 @@ class LeaseExpiredError(TimeoutError):
 class Liveness:
     """For the reader of a link. Times are by `time.monotonic`."""
 
-    def __init__(self, welcome: dict[str, Any], now: float) -> None:
+    def __init__(self, welcome: dict[str, Any], compatibility: Compatibility, now: float) -> None:
         # Until then, the worker may keep its placement keys.
         self.lease_ends_at = math.inf
         self.reads = 0
@@ -41,13 +41,13 @@ class Liveness:
         self._last_chance = (-1, math.inf)
         self._pong_at = now
         self._awake_at = now
-        self.note_welcome(welcome)
+        self.note_welcome(welcome, compatibility)
 
-    def note_welcome(self, welcome: dict[str, Any]) -> None:
+    def note_welcome(self, welcome: dict[str, Any], compatibility: Compatibility) -> None:
         self._heartbeat: float = welcome.get("heartbeat_ms", 0) / 1000
         self._timeout: float = welcome.get("timeout_ms", math.inf) / 1000
         self._doubt_after: float = welcome.get("silence_ms", math.inf) / 1000
-        self._follows_lease = Compatibility(welcome).has("worker_lease")
+        self._follows_lease = compatibility.has("worker_lease")
         if not self._follows_lease:
             self.lease_ends_at = math.inf
 

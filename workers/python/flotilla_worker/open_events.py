@@ -43,9 +43,9 @@ class OpenEvents:
         self._has_reports = False
         self._closes_at_cut = False
 
-    def note_welcome(self, welcome: dict[str, Any]) -> None:
+    def note_welcome(self, welcome: dict[str, Any], compatibility: Compatibility) -> None:
         self._has_reports = has_reports(welcome)
-        self._closes_at_cut = Compatibility(welcome).has("cut_handler_closes")
+        self._closes_at_cut = compatibility.has("cut_handler_closes")
 
     def add(self, socket: int, connection: int, name: object, ack: int) -> int:
         self.last_number += 1

@@ -258,7 +258,7 @@ class Worker:
         welcome = node.welcome
         dispatcher = Dispatcher(
             outbox,
-            welcome,
+            node,
             self._handlers,
             self._uplink.spawn,
             self.linked.clear,
