@@ -33,6 +33,7 @@ mod packets;
 mod peer_lags;
 mod postponed_ends;
 mod recovery;
+mod socket_end;
 mod socket_ends;
 mod tickets;
 mod unconfirmed_packets;

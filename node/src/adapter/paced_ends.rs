@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::socket_end::SocketEnd;
 use crate::fairness::step_size;
 use crate::state::SocketId;
-use crate::state::open::Change;
 
 /// This many ends take about 1 ms to apply. An emit may wait for two batches of each node.
 const ENDS_AT_ONCE: usize = 64;
@@ -19,7 +19,7 @@ const MAX_ROUNDS: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct PacedEnds {
     /// The changes of each socket, in their order.
-    waiting: BTreeMap<SocketId, Vec<Change>>,
+    waiting: BTreeMap<SocketId, Vec<SocketEnd>>,
     /// The oldest first. It also has the sockets that were taken out of turn.
     order: VecDeque<SocketId>,
     /// A task takes the batches.
@@ -34,7 +34,7 @@ impl PacedEnds {
 
     /// Returns true if the caller must start the task that takes the batches.
     #[must_use]
-    pub(super) fn add(&mut self, socket: SocketId, end: Change) -> bool {
+    pub(super) fn add(&mut self, socket: SocketId, end: SocketEnd) -> bool {
         let changes = self.waiting.entry(socket).or_insert_with(|| {
             self.order.push_back(socket);
             Vec::with_capacity(1)
@@ -43,12 +43,12 @@ impl PacedEnds {
         !std::mem::replace(&mut self.has_backlog, true)
     }
 
-    pub(super) fn take(&mut self, socket: SocketId) -> Vec<Change> {
+    pub(super) fn take(&mut self, socket: SocketId) -> Vec<SocketEnd> {
         self.waiting.remove(&socket).unwrap_or_default()
     }
 
     /// The task must end when the batch is empty.
-    pub(super) fn next_batch(&mut self) -> Vec<Change> {
+    pub(super) fn next_batch(&mut self) -> Vec<SocketEnd> {
         let batch = self.take_oldest(step_size(ENDS_AT_ONCE).max(self.waiting.len() / MAX_ROUNDS));
         if batch.is_empty() {
             *self = Self::default();
@@ -56,7 +56,7 @@ impl PacedEnds {
         batch
     }
 
-    pub(super) fn take_oldest(&mut self, sockets: usize) -> Vec<Change> {
+    pub(super) fn take_oldest(&mut self, sockets: usize) -> Vec<SocketEnd> {
         let oldest = std::iter::from_fn(|| self.order.pop_front());
         oldest.filter_map(|socket| self.waiting.remove(&socket)).take(sockets).flatten().collect()
     }
@@ -66,8 +66,8 @@ impl PacedEnds {
 mod tests {
     use super::*;
 
-    fn gone(socket: SocketId) -> Change {
-        Change::SocketGone { socket, claim: 0 }
+    fn gone(socket: SocketId) -> SocketEnd {
+        SocketEnd::Gone { socket, claim: 0 }
     }
 
     #[test]
@@ -89,7 +89,7 @@ mod tests {
     fn recovery_takes_all_changes_of_its_socket_once() {
         let mut ends = PacedEnds::default();
         let [other, socket] = [SocketId::random(), SocketId::random()];
-        let spans = Change::EmptySpans { socket, spans: Box::default() };
+        let spans = SocketEnd::EmptySpans { socket, spans: Box::default() };
         for (id, end) in [(socket, spans.clone()), (other, gone(other)), (socket, gone(socket))] {
             let _ = ends.add(id, end);
         }

@@ -1,7 +1,7 @@
 //! Keeps the refused ends of sockets, and decides when they need a retry.
 
+use super::socket_end::SocketEnd;
 use crate::errors::ErrorKind;
-use crate::state::open::Change;
 
 /// Changes that end or detach a socket, and that were refused. While there are any, a retry is
 /// scheduled.
@@ -9,12 +9,12 @@ use crate::state::open::Change;
 /// The list is bounded by the number of sockets: each has at most one end, and this node commits
 /// no new sockets while its changes are refused.
 #[derive(Debug, Default)]
-pub(super) struct PostponedEnds(Vec<Change>);
+pub(super) struct PostponedEnds(Vec<SocketEnd>);
 
 impl PostponedEnds {
     /// The proposal of `end` has failed. Returns true if the caller must schedule a retry.
     #[must_use]
-    pub(super) fn handle_failure(&mut self, end: Change, error: ErrorKind) -> bool {
+    pub(super) fn handle_failure(&mut self, end: SocketEnd, error: ErrorKind) -> bool {
         match error {
             // The proposal queue still proposes the change.
             ErrorKind::Timeout => false,
@@ -30,7 +30,7 @@ impl PostponedEnds {
     }
 
     /// Takes all ends for a retry.
-    pub(super) fn take(&mut self) -> Vec<Change> {
+    pub(super) fn take(&mut self) -> Vec<SocketEnd> {
         std::mem::take(&mut self.0)
     }
 }
@@ -41,8 +41,8 @@ mod tests {
     use super::*;
     use crate::state::SocketId;
 
-    fn end() -> Change {
-        Change::SocketGone { socket: SocketId::random(), claim: 0 }
+    fn end() -> SocketEnd {
+        SocketEnd::Gone { socket: SocketId::random(), claim: 0 }
     }
 
     #[test]

@@ -9,10 +9,10 @@ use tokio_util::task::TaskTracker;
 
 use super::paced_ends::PacedEnds;
 use super::postponed_ends::PostponedEnds;
+use super::socket_end::SocketEnd;
 use crate::errors::ErrorKind;
 use crate::raft::{Raft, Receipt, Status};
 use crate::state::SocketId;
-use crate::state::open::Change;
 
 /// How long to wait before a refused proposal is repeated. This applies to the ends of sockets,
 /// and to claims that reclaim sockets.
@@ -71,13 +71,8 @@ impl SocketEnds {
     }
 
     /// Proposes a change that ends or detaches a socket, or its `EmptySpans`.
-    pub(super) fn propose(self: &Arc<Self>, end: Change, urgency: EndUrgency) {
-        let (Change::SocketGone { socket, .. }
-        | Change::SocketDetached { socket, .. }
-        | Change::EmptySpans { socket, .. }) = end
-        else {
-            unreachable!("no other change belongs to the end of a socket");
-        };
+    pub(super) fn propose(self: &Arc<Self>, end: SocketEnd, urgency: EndUrgency) {
+        let socket = end.socket();
         let mut paced = self.paced();
         let may_wait = urgency != EndUrgency::Unpaced && self.is_paced();
         if !(may_wait && paced.is_busy(self.open.load(Ordering::Relaxed))) {
@@ -107,31 +102,31 @@ impl SocketEnds {
     }
 
     /// Returns the receipt of the last end.
-    fn enqueue_all(self: &Arc<Self>, ends: Vec<Change>) -> Option<Receipt> {
+    fn enqueue_all(self: &Arc<Self>, ends: Vec<SocketEnd>) -> Option<Receipt> {
         ends.into_iter().fold(None, |_, end| Some(self.enqueue(end, EndUrgency::Urgent)))
     }
 
-    fn enqueue(self: &Arc<Self>, end: Change, urgency: EndUrgency) -> Receipt {
+    fn enqueue(self: &Arc<Self>, end: SocketEnd, urgency: EndUrgency) -> Receipt {
         let (waiter, receipt) = Receipt::pending();
         let ends = self.clone();
-        let again = end.clone();
+        let change = end.to_change();
         self.open.fetch_add(1, Ordering::Relaxed);
         // If the queue refuses the end, this runs under the lock `paced`.
         let waiter = waiter.before_result(move |answer| {
             ends.open.fetch_sub(1, Ordering::Relaxed);
             if let Err(error) = answer {
-                ends.handle_failure(again, *error);
+                ends.handle_failure(end, *error);
             }
         });
         let proposals = self.raft.proposals();
         match urgency {
-            EndUrgency::Unpaced | EndUrgency::Urgent => proposals.enqueue_with(end, waiter),
-            EndUrgency::Deferrable => proposals.enqueue_deferrable(end, waiter),
+            EndUrgency::Unpaced | EndUrgency::Urgent => proposals.enqueue_with(change, waiter),
+            EndUrgency::Deferrable => proposals.enqueue_deferrable(change, waiter),
         }
         receipt
     }
 
-    pub(super) fn handle_failure(self: &Arc<Self>, end: Change, error: ErrorKind) {
+    pub(super) fn handle_failure(self: &Arc<Self>, end: SocketEnd, error: ErrorKind) {
         let needs_retry = self.postponed().handle_failure(end, error);
         if needs_retry {
             self.spawn(self.clone().retry_postponed());
@@ -152,7 +147,7 @@ impl SocketEnds {
         for end in ended {
             // If this node was declared dead meanwhile, its sockets are detached, and no node asks
             // before a claim. A socket that must not be recovered has to end first.
-            let is_final = matches!(end, Change::SocketGone { .. });
+            let is_final = matches!(end, SocketEnd::Gone { .. });
             self.propose(end, if is_final { EndUrgency::Unpaced } else { EndUrgency::Urgent });
         }
     }

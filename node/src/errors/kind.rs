@@ -1,4 +1,8 @@
 //! The causes for which a call can fail. Workers get their names as codes.
+//!
+//! `raft/base/failure_cause.rs` gives the causes of the proposal queue, and
+//! `server/broadcast/receipts.rs` those of applied changes. `gateway/workers/warnings.rs` reports
+//! them to workers.
 
 /// Derives the text and the name of each kind from one table.
 macro_rules! error_kinds {

@@ -1,6 +1,9 @@
 //! Macros that declare a metric once: its help text, its name, and where its value is kept.
 //!
 //! The doc comment above a name is the help text of the metric. `by LABEL` names its label.
+//!
+//! A new metric needs one declaration in `node_metrics.rs`, and a gauge goes into `NodeGauges`. A
+//! table that can fill slowly goes into `metrics/tables.rs` and `node/tables.rs`.
 
 use ::metrics::Unit;
 

@@ -8,6 +8,9 @@
 //! inserts a *receipt* four times a second: an empty frame, which nodes before version 0.1.3 ignore.
 //!
 //! Both ends tell their [`Progress`], by which calls judge a large transfer.
+//!
+//! Calls read the result from `net/progress.rs`. `raft/network/transfers.rs` reports a slow
+//! transfer to the cluster, and `raft/proposals/deadlines.rs` then lets changes wait.
 
 use std::io::{self, IoSlice};
 use std::mem;

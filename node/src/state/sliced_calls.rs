@@ -5,11 +5,10 @@ use std::sync::Arc;
 use imbl::OrdSet;
 
 use super::State;
-use super::change::SlicedCall;
 use super::change::id::{SessionBits, SocketBits};
 use super::change::log_position::LogPosition;
 use super::change::outcome::Outcome;
-use super::once_keys::Key;
+use super::change::sliced_call::{CallKey, SlicedCall};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct RunningCall {
@@ -30,8 +29,8 @@ impl State {
         self.sliced_calls.len()
     }
 
-    pub(crate) fn running_call_with(&self, key: &Key) -> Option<LogPosition> {
-        let running = self.sliced_calls.iter().rfind(|it| it.call.key.as_ref() == Some(key))?;
+    pub(crate) fn running_call_with(&self, key: CallKey) -> Option<LogPosition> {
+        let running = self.sliced_calls.iter().rfind(|it| it.call.key == Some(key))?;
         Some(running.began)
     }
 }

@@ -183,6 +183,15 @@ fn cores_do_no_io() {
 }
 
 #[test]
+fn router_and_agent_each_have_their_methods_in_at_most_four_files() {
+    for name in ["Router", "WorkerAgent"] {
+        let mut files = sources("apps/services/gateway");
+        files.retain(|(_, text)| text.contains(&format!("impl {name} {{")));
+        assert!((1..=4).contains(&files.len()), "give a part of {name} a type of its own");
+    }
+}
+
+#[test]
 fn only_raft_names_openraft_and_every_file_says_what_it_is_for() {
     for part in PARTS {
         for (path, text) in sources(part) {

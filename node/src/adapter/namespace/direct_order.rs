@@ -31,7 +31,7 @@ use crate::limits::WarningLimit;
 use crate::peers::{Broadcast, Message};
 use crate::raft::{AwaitedMarker, Marker};
 use crate::socketio::Payload;
-use crate::state::open::Change;
+use crate::state::open::{Change, SlicedChange};
 use crate::state::{Namespace, NodeId, NodeIds, State, Target};
 
 /// How soon a wait notices that its link has broken.
@@ -85,7 +85,18 @@ fn reach_of<'a>(change: &'a Change, state: &'a State, has_filter: bool) -> Optio
         | Change::ReconnectMatching { namespace, target, .. } => {
             Reach { namespace: None, nodes: nodes_of(namespace, target) }
         }
-        Change::Sliced(call) => return reach_of(&call.change, state, has_filter),
+        Change::Sliced(call) => {
+            let (namespace, target) = call.selection();
+            match call.change {
+                SlicedChange::SessionMerge(_) => {
+                    has_filter.then_some(Reach { namespace: None, nodes: None })?
+                }
+                SlicedChange::Disconnect { close: true, .. } => {
+                    Reach { namespace: None, nodes: nodes_of(namespace, target) }
+                }
+                _ => in_namespace(namespace, target),
+            }
+        }
         Change::Revoke(_) => Reach { namespace: None, nodes: None },
         Change::SessionPut { .. } | Change::SessionMerge(_) | Change::SessionDestroy { .. }
             if has_filter =>

@@ -57,6 +57,7 @@ use crate::adapter::packets::emit_flags::DeliveryMode;
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::recovery::claim::pid_text;
 use crate::adapter::recovery::{Recovery, WindowLimit};
+use crate::adapter::socket_end::SocketEnd;
 use crate::adapter::socket_ends::EndUrgency;
 use crate::engineio::{Revision, ServerCause};
 use crate::errors::ErrorKind;
@@ -65,7 +66,7 @@ use crate::metrics;
 use crate::raft::{Receipt, Waiter};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
-use crate::state::open::{Change, Outcome};
+use crate::state::open::{CallKey, Change, Outcome};
 use crate::state::{
     CloseMotive, FeatureLevel, Login, NO_CLAIM, RoomAction, Rooms, SessionId, SessionValue,
     SocketId, SocketUp, State, Target,
@@ -409,7 +410,7 @@ impl Adapter {
         target: Target,
         mut rooms: Rooms,
         joins: bool,
-        key: [u8; 16],
+        key: CallKey,
     ) -> Receipt {
         let namespace = self.name.clone();
         let change = if !joins {
@@ -489,11 +490,11 @@ impl Adapter {
     /// Ends a socket of this node. Its client cannot recover it.
     pub fn leave_namespace(&self, recipient: &Recipient) {
         let socket = recipient.id;
-        self.end(recipient, Change::SocketGone { socket, claim: recipient.claim });
+        self.end(recipient, SocketEnd::Gone { socket, claim: recipient.claim });
     }
 
     /// Removes a socket from this node, and proposes `end`, the change that ends or detaches it.
-    pub(in crate::adapter) fn end(&self, recipient: &Recipient, end: Change) {
+    pub(in crate::adapter) fn end(&self, recipient: &Recipient, end: SocketEnd) {
         let mut connecting = self.connecting();
         let is_proposed = connecting.remove(&(recipient.id, recipient.claim)).is_some();
         let step = end_step(recipient.phase(), is_proposed);
@@ -549,7 +550,7 @@ impl Adapter {
         self: &Arc<Self>,
         target: Target,
         close: bool,
-        key: [u8; 16],
+        key: CallKey,
     ) -> Receipt {
         let (waiter, receipt) = self.disconnect_waiter(&target, close);
         let namespace = self.name.clone();

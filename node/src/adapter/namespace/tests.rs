@@ -21,6 +21,7 @@ use crate::adapter::acks::Requester;
 use crate::adapter::acks::ack_budget::MAX_PENDING_ACKS;
 use crate::adapter::local::connecting::Connecting;
 use crate::adapter::packets::outbox::Outbox;
+use crate::adapter::socket_end::SocketEnd;
 use crate::adapter::{EmitFlags, OutboxLimits};
 use crate::errors::ErrorKind;
 use crate::net::Dialer;
@@ -228,7 +229,7 @@ async fn without_a_quorum_direct_emits_work_and_everything_else_is_refused() {
     assert_eq!(take(&socket), ["41"]);
     assert_eq!(socket.phase(), Phase::Disconnected);
     adapter.leave_namespace(&socket);
-    let end = Change::SocketGone { socket: socket.id, claim: 0 };
+    let end = SocketEnd::Gone { socket: socket.id, claim: 0 };
     assert_eq!(adapter.cluster.ends.postponed().take(), [end], "it is proposed later");
 }
 
@@ -270,7 +271,7 @@ async fn end_that_is_refused_while_the_node_is_ready_is_proposed_again() {
     let node = Node::start(1).await;
     for error in [ErrorKind::NoQuorum, ErrorKind::QueueFull] {
         let socket = node.connect().await.id;
-        node.adapter.cluster.ends.handle_failure(Change::SocketGone { socket, claim: 0 }, error);
+        node.adapter.cluster.ends.handle_failure(SocketEnd::Gone { socket, claim: 0 }, error);
         until("the socket to be gone", || node.adapter.view().socket(socket).is_none()).await;
     }
 }

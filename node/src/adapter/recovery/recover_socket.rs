@@ -38,6 +38,7 @@ use crate::adapter::namespace::fan_out::OutgoingEvents;
 use crate::adapter::observer::{Activity, RefusedConnect, SocketChange};
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::Projection;
+use crate::adapter::socket_end::SocketEnd;
 use crate::adapter::socket_ends::{EndUrgency, PROPOSE_RETRY};
 use crate::compatibility::Behaviour;
 use crate::engineio::ServerCause;
@@ -165,10 +166,10 @@ impl Adapter {
         let spans = self.empty_spans(recipient);
         if !spans.is_empty() && self.cluster.raft.feature_level() >= FeatureLevel::FOURTH {
             // Like the end itself, this is proposed again if the queue refuses it.
-            self.cluster.ends.propose(Change::EmptySpans { socket, spans }, EndUrgency::Urgent);
+            self.cluster.ends.propose(SocketEnd::EmptySpans { socket, spans }, EndUrgency::Urgent);
         }
         let data = recipient.handler().and_then(|handler| handler.data()).map(Into::into);
-        self.end(recipient, Change::SocketDetached { socket, claim, data });
+        self.end(recipient, SocketEnd::Detached { socket, claim, data });
     }
 
     /// Restores `socket.data` for a connection that is lost before its claim is delivered. The
@@ -253,7 +254,7 @@ impl Adapter {
         let refused = RefusedConnect::recovery(&self.name, socket, None, RecoveryRefusal::Outbox);
         self.cluster.observer.tell(|observer| observer.handle_refusal(refused));
         tracing::debug!(%socket, reason = RecoveryRefusal::Outbox.as_str(), "recovery refused");
-        let detached = Change::SocketDetached { socket, claim, data: data.map(Into::into) };
+        let detached = SocketEnd::Detached { socket, claim, data: data.map(Into::into) };
         self.cluster.ends.propose(detached, EndUrgency::Unpaced);
         if recipient.advance(Phase::NotRecovered) {
             recipient.outbox.nudge();

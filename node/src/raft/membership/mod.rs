@@ -9,6 +9,9 @@
 //! - `health` takes this node out of service, while the other nodes can serve its clients.
 //! - `leader_watch` follows who leads. `quorum_watch` tells a draining node which voters answer.
 //! - `operator_commands` lists the members, and removes one that is gone for good.
+//!
+//! `node/admin_view.rs` says why a node is not ready. `node/health.rs` closes the connections of a
+//! node that is out of service, and `node/operations.rs` collects the facts for `flotilla status`.
 
 mod bootstrap;
 pub(super) mod campaign_pause;

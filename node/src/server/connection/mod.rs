@@ -13,6 +13,10 @@
 //! - `dispatch`: runs the handlers of an event
 //! - `event_failure`: decides what a client gets when the node cannot carry out its event
 //! - `waiting_handlers`: decides when a client has so many waiting handlers that it is not read
+//!
+//! A handler's ack starts in `server/handlers/ack.rs`, and waits behind earlier emits in
+//! `adapter/acks/pending_packets.rs`. `auth/` verifies tokens, and `state/apply/logins.rs` applies
+//! their permissions, revocations and calls of `reconnect`.
 
 pub(super) mod clients;
 pub(super) mod connect;

@@ -23,6 +23,7 @@ use super::change::presence::{PresenceStep, WATCH_ROOM};
 use super::change::target::Target;
 use super::change::{Change, ChangeContext, Incarnation, NodeId, NodeUp, Owner, Packet, Proposal};
 use super::nodes::NodeStatus;
+use crate::state::change::sliced_call::CallKey;
 use effect::{Effect, Effects};
 use socket_changes::RoomAction;
 
@@ -201,7 +202,7 @@ impl State {
                     *refused = once.count.into();
                 }
                 if outcome == (Outcome::KnownKey { digest: once.digest })
-                    && let Some(began) = self.running_call_with(&once.key)
+                    && let Some(began) = self.running_call_with(CallKey(once.key))
                 {
                     effects.push(Effect::CallRuns { began });
                 }

@@ -2,6 +2,9 @@
 //!
 //! The state has the call and its progress. So each leader can continue it, also after the caller
 //! has died. Calls run one after the other: of two calls, the later one wins for every socket.
+//!
+//! `Cluster::needs_slices` selects such calls, `raft/membership/leader/next_slices.rs` continues
+//! them, and the caller waits in `raft/apply/call_waiters.rs`.
 
 use std::sync::Arc;
 
@@ -10,9 +13,10 @@ use imbl::OrdSet;
 use super::effect::{Effect, Effects};
 use super::socket_changes::RoomAction;
 use crate::state::State;
+use crate::state::change::ChangeContext;
 use crate::state::change::id::{SessionBits, SocketBits};
 use crate::state::change::outcome::Outcome;
-use crate::state::change::{Change, ChangeContext, SlicedCall};
+use crate::state::change::sliced_call::{SlicedCall, SlicedChange};
 use crate::state::sliced_calls::RunningCall;
 
 // The costs of one socket, as multiples of a visit. They decide where a slice ends, so other values
@@ -51,24 +55,23 @@ impl State {
         let call = running.call.clone();
         let (namespace, target) = call.selection();
         let (ids, is_last) = self.select_slice(&mut running, budget);
-        if !self.ended.is_empty() && !matches!(call.change, Change::SessionMerge(_)) {
+        if !self.ended.is_empty() && !matches!(call.change, SlicedChange::SessionMerge(_)) {
             ids.iter().for_each(|id| self.drop_if_ended(id));
         }
         let outcome = match &call.change {
-            Change::JoinMatching { rooms, .. } => {
+            SlicedChange::Join { rooms, .. } => {
                 self.change_rooms_of(context, ids, target, rooms, RoomAction::Join, effects)
             }
-            Change::LeaveMatching { rooms, .. } => {
+            SlicedChange::Leave { rooms, .. } => {
                 self.change_rooms_of(context, ids, target, rooms, RoomAction::Leave, effects)
             }
-            Change::DisconnectMatching { close, .. } => {
+            SlicedChange::Disconnect { close, .. } => {
                 self.disconnect_all(context, ids, *close, effects)
             }
-            Change::SessionMerge(merge) => {
+            SlicedChange::SessionMerge(merge) => {
                 let sessions = self.unwritten_sessions(&mut running, &ids);
                 self.merge_into(context, sessions, merge, effects)
             }
-            _ => unreachable!("no other change has a selection"),
         };
         if outcome != Outcome::Applied {
             running.outcome = outcome;
@@ -87,7 +90,7 @@ impl State {
     fn select_slice(&self, running: &mut RunningCall, budget: u32) -> (Vec<SocketBits>, bool) {
         let (namespace, target) = running.call.selection();
         let cost = match &running.call.change {
-            Change::JoinMatching { rooms, .. } | Change::LeaveMatching { rooms, .. } => {
+            SlicedChange::Join { rooms, .. } | SlicedChange::Leave { rooms, .. } => {
                 ROOM_COST * rooms.len()
             }
             _ => SESSION_OR_END_COST,

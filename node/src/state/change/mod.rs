@@ -10,6 +10,7 @@ pub(super) mod notice;
 pub(super) mod outcome;
 pub(super) mod presence;
 pub(super) mod session_value;
+pub(super) mod sliced_call;
 pub(super) mod target;
 pub(super) mod ticket;
 
@@ -24,6 +25,7 @@ use log_position::{EmptySpan, LogPosition};
 use login::{ReconnectMode, Revoke, RightHash, TokenLogin, UserHash};
 use notice::AddressedNotice;
 use presence::PresenceStep;
+use sliced_call::{CallKey, SlicedCall, SlicedChange};
 use target::Target;
 use ticket::Ticket;
 
@@ -250,10 +252,36 @@ impl Change {
     }
 
     /// A change without a [`selection`](Self::selection) stays whole.
-    pub(crate) fn in_slices(self, key: Option<[u8; 16]>) -> Self {
-        match self.selection() {
-            Some(_) => Self::Sliced(Box::new(SlicedCall { change: self, key })),
-            None => self,
+    pub(crate) fn in_slices(self, key: Option<CallKey>) -> Self {
+        let change = match self {
+            Self::JoinMatching { namespace, target, rooms } => {
+                SlicedChange::Join { namespace, target, rooms }
+            }
+            Self::LeaveMatching { namespace, target, rooms } => {
+                SlicedChange::Leave { namespace, target, rooms }
+            }
+            Self::DisconnectMatching { namespace, target, close } => {
+                SlicedChange::Disconnect { namespace, target, close }
+            }
+            Self::SessionMerge(merge) => SlicedChange::SessionMerge(merge),
+            other => return other,
+        };
+        Self::Sliced(Box::new(SlicedCall { change, key }))
+    }
+
+    /// The reverse of [`in_slices`](Self::in_slices).
+    pub(crate) fn unsliced(call: &SlicedCall) -> Self {
+        match call.change.clone() {
+            SlicedChange::Join { namespace, target, rooms } => {
+                Self::JoinMatching { namespace, target, rooms }
+            }
+            SlicedChange::Leave { namespace, target, rooms } => {
+                Self::LeaveMatching { namespace, target, rooms }
+            }
+            SlicedChange::Disconnect { namespace, target, close } => {
+                Self::DisconnectMatching { namespace, target, close }
+            }
+            SlicedChange::SessionMerge(merge) => Self::SessionMerge(merge),
         }
     }
 }
@@ -268,20 +296,6 @@ impl Target {
             self.rooms = if rooms.is_empty() { [ByteString::new()].into() } else { rooms.into() };
         }
         self
-    }
-}
-
-/// A join, leave, disconnect or session write for many sockets.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct SlicedCall {
-    pub(crate) change: Change,
-    /// The key of the call's [`Once`], by which a retry finds the call. For a worker, its agent.
-    pub(crate) key: Option<[u8; 16]>,
-}
-
-impl SlicedCall {
-    pub(super) fn selection(&self) -> (&Namespace, &Target) {
-        self.change.selection().expect("`Change::in_slices` has checked this")
     }
 }
 

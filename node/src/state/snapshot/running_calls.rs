@@ -9,10 +9,11 @@ use proto::running_call::Action;
 
 use super::kept_packets::{decode_filter, decode_position, encode_filter, encode_position};
 use super::{DecodeError, bits};
+use crate::state::change::Rooms;
 use crate::state::change::level_three::{SessionEdit, SessionMerge};
 use crate::state::change::outcome::Outcome;
+use crate::state::change::sliced_call::{CallKey, SlicedCall, SlicedChange};
 use crate::state::change::target::{SessionFilter, Target};
-use crate::state::change::{Change, Rooms, SlicedCall};
 use crate::state::sliced_calls::RunningCall;
 
 const INVALID: DecodeError = DecodeError::Invalid("a running call is not valid");
@@ -21,23 +22,20 @@ pub(super) fn encode(running: &RunningCall) -> proto::RunningCall {
     let texts = |texts: &[ByteString]| texts.iter().map(ByteString::to_string).collect();
     let (namespace, target) = running.call.selection();
     let action = match &running.call.change {
-        Change::JoinMatching { rooms, .. } => {
-            Action::Join(proto::CallRooms { rooms: texts(rooms) })
-        }
-        Change::LeaveMatching { rooms, .. } => {
+        SlicedChange::Join { rooms, .. } => Action::Join(proto::CallRooms { rooms: texts(rooms) }),
+        SlicedChange::Leave { rooms, .. } => {
             Action::Leave(proto::CallRooms { rooms: texts(rooms) })
         }
-        &Change::DisconnectMatching { close, .. } => {
+        &SlicedChange::Disconnect { close, .. } => {
             Action::Disconnect(proto::CallDisconnect { close })
         }
-        Change::SessionMerge(merge) => Action::Merge(proto::CallMerge {
+        SlicedChange::SessionMerge(merge) => Action::Merge(proto::CallMerge {
             set: merge.edit.set_text(),
             remove: merge.edit.remove.clone(),
             salt: merge.salt,
             max_bytes: merge.max_bytes,
             max_total_bytes: merge.max_total_bytes,
         }),
-        _ => unreachable!("no other change has a selection"),
     };
     proto::RunningCall {
         began: Some(encode_position(running.began)),
@@ -47,7 +45,7 @@ pub(super) fn encode(running: &RunningCall) -> proto::RunningCall {
         filter: target.filter.as_ref().map(encode_filter),
         exact_filter: target.filter.as_ref().is_some_and(SessionFilter::is_exact),
         action: Some(action),
-        key: running.call.key.map(|key| Bytes::copy_from_slice(&key)),
+        key: running.call.key.map(|key| Bytes::copy_from_slice(&key.0)),
         after: running.after.map(|id| Bytes::copy_from_slice(&id)),
         written: running.written.iter().map(|id| Bytes::copy_from_slice(id)).collect(),
         has_large_session: running.outcome == Outcome::SessionTooLarge,
@@ -64,15 +62,15 @@ pub(super) fn decode(row: proto::RunningCall) -> Result<RunningCall, DecodeError
         filter: row.filter.map(|text| decode_filter(&text, row.exact_filter)).transpose()?,
     });
     let change = match row.action.ok_or(INVALID)? {
-        Action::Join(join) => Change::JoinMatching { namespace, target, rooms: names(join.rooms) },
+        Action::Join(join) => SlicedChange::Join { namespace, target, rooms: names(join.rooms) },
         Action::Leave(leave) => {
-            Change::LeaveMatching { namespace, target, rooms: names(leave.rooms) }
+            SlicedChange::Leave { namespace, target, rooms: names(leave.rooms) }
         }
         Action::Disconnect(proto::CallDisconnect { close }) => {
-            Change::DisconnectMatching { namespace, target, close }
+            SlicedChange::Disconnect { namespace, target, close }
         }
         Action::Merge(proto::CallMerge { set, remove, salt, max_bytes, max_total_bytes }) => {
-            Change::SessionMerge(Box::new(SessionMerge {
+            SlicedChange::SessionMerge(Box::new(SessionMerge {
                 namespace,
                 target: *target,
                 edit: SessionEdit { set: serde_json::from_str(&set).map_err(|_| INVALID)?, remove },
@@ -82,7 +80,8 @@ pub(super) fn decode(row: proto::RunningCall) -> Result<RunningCall, DecodeError
             }))
         }
     };
-    let key = row.key.map(|key| key[..].try_into()).transpose().map_err(|_| INVALID)?;
+    let key =
+        row.key.map(|key| key[..].try_into().map(CallKey)).transpose().map_err(|_| INVALID)?;
     Ok(RunningCall {
         began: decode_position(row.began),
         call: Arc::new(SlicedCall { change, key }),

@@ -2,6 +2,7 @@
 
 use super::selection::{crowd, targets};
 use super::*;
+use crate::state::open::CallKey;
 
 fn merge(target: Target, value: serde_json::Value) -> Change {
     Change::SessionMerge(Box::new(SessionMerge {
@@ -72,7 +73,7 @@ fn slices_have_the_effects_of_the_whole_change_also_while_a_dead_node_has_rows()
 fn snapshot_keeps_each_kind_of_call_and_another_node_finishes_it() {
     for change in changes(&Target { filter: json!({}).try_into().ok(), ..to(&["half0"]) }) {
         let mut log = Log::with_sockets(3);
-        log.propose(2, change.in_slices(Some([1; 16])));
+        log.propose(2, change.in_slices(Some(CallKey([1; 16]))));
         log.declare_down(1, 2, 0);
         for _ in 0..2 {
             assert!(matches!(log.slice()[..], [_, Effect::CallAdvanced]));
@@ -114,7 +115,7 @@ fn retry_with_the_same_key_waits_for_the_running_call() {
     let mut log = Log::with_sockets(2);
     let call = |log: &mut Log, digest| {
         let once = Once { key: [1; 16], digest, count: 1, max_keys: None };
-        let change = merge(to(&[]), json!({"a": 1})).in_slices(Some(once.key));
+        let change = merge(to(&[]), json!({"a": 1})).in_slices(Some(CallKey(once.key)));
         let applied = log.propose_all(1, 0, vec![Change::Once(once), change]);
         applied.into_iter().flat_map(|it| it.effects).collect::<Vec<_>>()
     };

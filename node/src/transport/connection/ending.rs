@@ -6,6 +6,10 @@
 //!    For a planned cause, `planned_close.rs` first handles the last input. If the client has left,
 //!    `await_admission` first saves its early events.
 //! 3. `end_websocket` or `end_polling` closes the transport. Events that still arrive are counted.
+//!
+//! To find who has closed a connection, search for the logged variant of `CloseCause` or
+//! `ServerCause`. `planned_close.rs` keeps the last events of a client. When many connections end
+//! at once, `end_turns.rs` and `adapter/socket_ends.rs` pace them.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

@@ -1,4 +1,7 @@
 //! WebSockets: the handshake, reading and writing, and the close.
+//!
+//! `deflate.rs` negotiates compression and inflates messages. `adapter/packets/deflated_frames.rs`
+//! compresses a packet once for all recipients.
 
 mod client_window;
 pub(super) mod deflate;

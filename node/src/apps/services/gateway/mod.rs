@@ -16,11 +16,23 @@
 //! An agent calls the router of its own node directly. It has a *channel* to each other router. A
 //! message on a channel is a *notice*.
 //!
-//! The worker protocol calls the WebSocket a "link", and actions "effects". The code avoids these
-//! words, because `peers/` and `state/` use them for other things.
+//! A *link* is the WebSocket of a worker. A worker sends *requests*, and a node sends *questions*.
+//! The worker protocol calls actions "effects", which are another thing in `state/`.
+//!
+//! | To follow | Read |
+//! | --- | --- |
+//! | an event and its ack | `router/clients.rs`, `worker_commands.rs`, `replies.rs`, `router/workers.rs` |
+//! | which worker gets a client | `routing/choice.rs`, or `placing.rs` with a placement key |
+//! | a worker that stops or dies | `router/lost_workers.rs` |
+//! | a worker that moves to another node | `link_moves.rs` |
+//! | the order of `disconnect` and `connection` | `end_order.rs`, and `claim_order.rs` in one worker |
+//! | the order of a worker's emits | `incoming.rs`, `action_order.rs`, `volatile_order.rs` |
+//! | why events wait, or were dropped | `report.rs`, `dropped_events.rs` |
+//! | an older `compatibility` | `gateway/legacy.rs`, `workers/legacy.rs` |
 
 mod clients;
 mod config;
+mod legacy;
 mod placement;
 #[cfg(feature = "planted-bugs")]
 mod planted;
@@ -45,14 +57,14 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::compatibility::Behaviour;
 use crate::metrics::DROPS_EVENT_WORKER;
 use crate::net::ClientTls;
 use crate::server::{Io, ParentNamespace};
 use crate::socketio::Payload;
 use crate::state::{FeatureLevel, NodeId};
 use crate::transport::Pace;
-use clients::{AwaitedEnds, Chooser, RemoteWorkers, Router, WorkerChoice};
+use clients::{EndOrder, Facts, RemoteWorkers, Router, RouterShell, Signals};
+use legacy::Legacy;
 use protocol::{ChannelId, Notice, NoticeContent};
 
 pub(crate) use clients::WorkerNamespaces;
@@ -67,6 +79,10 @@ const FINISH_POLL: Duration = Duration::from_millis(10);
 /// How long a node that stops waits for its workers, after its clients have left. A move and
 /// paced closes extend it.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The seconds between two checks of adoptions. In an *adoption*, a worker takes over a socket that
+/// is already connected. The third check ends it, so the worker has 30 to 45 seconds to accept.
+const ADOPTION_CHECK: u32 = 15;
 
 /// How many emits of one worker may wait for acks of clients.
 const MAX_AWAITED_ACKS: usize = 200_000;
@@ -84,8 +100,9 @@ pub(crate) struct Gateway {
     node: NodeDetails,
     /// The parent of all namespaces that workers serve, except `/`.
     parent: ParentNamespace,
-    router: Mutex<Router>,
-    ends: AwaitedEnds,
+    legacy: Legacy,
+    router: Mutex<RouterShell>,
+    signals: Arc<Signals>,
     /// Locked before `router`, if both are needed.
     remote_workers: Mutex<RemoteWorkers>,
     /// The agents of this node by their ids.
@@ -93,7 +110,7 @@ pub(crate) struct Gateway {
     /// The links of workers that are moving to this node. Locked before `router`.
     arrivals: Mutex<FastMap<u64, Arrival>>,
     /// Has one permit, for the worker that is asked to move to a node with fewer workers.
-    spreading_turn: Arc<Semaphore>,
+    spreading_permit: Arc<Semaphore>,
     /// Whether a client has found no worker in time, since a handshake last found one.
     has_waited_in_vain: AtomicBool,
     waited_in_vain_at: Mutex<Option<Instant>>,
@@ -168,29 +185,23 @@ impl Gateway {
     pub(crate) fn start(io: &Io, config: GatewayConfig, node: NodeDetails) -> Arc<Self> {
         io.prefix_id_rooms();
         let config = Arc::new(config);
-        let choice = match node.prefers_own_workers {
-            None if io.cluster().has(Behaviour::OwnWorkersWhileEven) => WorkerChoice::OwnWhileEven,
-            None if io.cluster().has(Behaviour::EvenWorkers) => WorkerChoice::Even,
-            Some(false) => WorkerChoice::Even,
-            Some(true) | None => WorkerChoice::Own,
-        };
+        let cluster = io.cluster().clone();
+        let legacy = Legacy::new(|behaviour| cluster.has(behaviour), node.prefers_own_workers);
+        let router = Router::new(config.clone(), legacy, EndOrder::new(node.lease), Instant::now());
+        let signals = Arc::<Signals>::default();
         let gateway = Arc::new_cyclic(|gateway: &Weak<Self>| Self {
             io: io.clone(),
             parent: clients::add_parent(io, gateway.clone()),
-            router: Mutex::new(Router::new(
-                gateway.clone(),
-                config.clone(),
-                node.placement.clone(),
-                Chooser::new(choice, io.cluster().has(Behaviour::FailingWorkersAvoided)),
-            )),
-            ends: AwaitedEnds::new(node.lease),
+            legacy,
+            router: RouterShell::new(router, gateway.clone(), cluster, signals.clone()).into(),
+            signals,
             reloaded: ArcSwap::new(config.clone()),
             config,
             node,
             remote_workers: Mutex::default(),
             agents: Mutex::default(),
             arrivals: Mutex::default(),
-            spreading_turn: Arc::new(Semaphore::new(1)),
+            spreading_permit: Arc::new(Semaphore::new(1)),
             has_waited_in_vain: AtomicBool::new(false),
             waited_in_vain_at: Mutex::default(),
             stopping: CancellationToken::new(),
@@ -206,13 +217,28 @@ impl Gateway {
         if gateway.node.placement.is_some() {
             io.cluster().spawn(gateway.clone().place_connections());
         }
-        if io.cluster().has(Behaviour::EndsComeFirst) {
+        if !legacy.connects_overtake_ends {
             io.cluster().spawn(gateway.clone().query_ends());
         }
         io.cluster().spawn(gateway.clone().watch_workers());
         io.cluster().spawn(gateway.clone().report_outboxes());
         io.cluster().spawn(gateway.clone().watch_unreached_workers());
         gateway
+    }
+
+    async fn watch_workers(self: Arc<Self>) {
+        let mut checks = ticks(Duration::from_secs(1));
+        for second in (0..ADOPTION_CHECK).cycle() {
+            checks.tick().await;
+            self.route(Router::handle_second);
+            if second == 0 {
+                self.route(|router, _| router.end_late_adoptions());
+            }
+        }
+    }
+
+    pub(crate) fn worker_namespaces(&self) -> WorkerNamespaces {
+        self.router().workers.namespaces.clone()
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
@@ -231,7 +257,8 @@ impl Gateway {
 
     /// Whether this node has clients for workers, but no worker.
     pub(crate) fn lacks_workers(&self) -> bool {
-        self.router().lacks_workers()
+        let router = self.router();
+        router.workers.unreleased().count() == 0 && router.table.queues().next().is_some()
     }
 
     /// Asks the workers to dial another node, if there is one. Called when this node begins to
@@ -247,7 +274,7 @@ impl Gateway {
         self.stopping.cancel();
         let mut fewest = u64::MAX;
         while self.has_workers_or_events() {
-            let pending = self.router().gauges().worker_pending_frames;
+            let pending = self.router().workers.pending_items();
             if pending < fewest {
                 fewest = pending;
                 self.wait_for_busy_workers();
@@ -270,7 +297,7 @@ impl Gateway {
         let has_arrivals = !lock(&self.arrivals).is_empty();
         let has_agents = has_arrivals || !lock(&self.agents).is_empty();
         let router = self.router();
-        has_agents || router.gauges().worker_pending_frames > 0 || router.unsent_events() > 0
+        has_agents || router.workers.pending_items() > 0 || router.unsent_events() > 0
     }
 
     /// A worker makes progress, so only `drain_timeout` limits the wait for it.
@@ -291,7 +318,7 @@ impl Gateway {
         };
         if let NoticeContent::Ack { socket, ack } = notice.content {
             let answer = Payload { json: notice.text, attachments: notice.attachments };
-            return self.router().answer(socket, ack, &answer);
+            return self.route(|router, _| router.send_ack(socket, ack, answer));
         }
         if matches!(notice.content, NoticeContent::EndsQuery(_) | NoticeContent::EndsReply(_)) {
             return self.handle_about_ends(from, notice);
@@ -334,11 +361,8 @@ impl Gateway {
     fn notify(&self, to: NodeId, channel: ChannelId, received: u64, content: NoticeContent) {
         let cluster = self.io.cluster();
         if cluster.is_connected_to(to) {
-            cluster.send_notice(
-                to,
-                None,
-                Notice::new(channel, received, content).encode(self.level()),
-            );
+            let notice = Notice::new(channel, received, content);
+            cluster.send_notice(to, None, notice.encode(self.level()));
         }
     }
 
@@ -352,7 +376,12 @@ impl Gateway {
         members.into_iter().find(|member| member.node == node).map(|member| member.name)
     }
 
-    fn router(&self) -> MutexGuard<'_, Router> {
+    /// Lets the router decide, and performs its actions.
+    fn route<R>(&self, decide: impl FnOnce(&mut Router, &dyn Facts) -> R) -> R {
+        self.router().run(decide)
+    }
+
+    fn router(&self) -> MutexGuard<'_, RouterShell> {
         lock(&self.router)
     }
 }

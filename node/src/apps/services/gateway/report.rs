@@ -1,11 +1,13 @@
 //! Describes the workers of this node, for `flotilla status` and the gauges.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::clients::Item;
 use super::worker_report::WaitReport;
 use super::{Gateway, MAX_AWAITED_ACKS, WorkerReport, lock};
 use crate::metrics::waits::{LONG_WAIT, long_seconds};
@@ -80,14 +82,20 @@ impl Gateway {
         let mut workers = self.worker_reports();
         workers.sort_by(|one, other| one.name.cmp(&other.name));
         let is_recent = lock(&self.waited_in_vain_at).is_some_and(|at| at.elapsed() < RETRY_TIME);
+        let waits = self.long_waits();
         let router = self.router();
-        let cluster_workers = router.worker_count() as u64;
+        let cluster_workers = router.workers.unreleased().count() as u64;
+        // If `done` is late too, `waits` tells whether the worker or the network is the cause.
+        let timely = router.workers.iter().filter(|worker| !worker.waits.is_done_late());
+        let login_waits = timely.filter_map(|worker| {
+            Some((worker.agent, worker.admissions.iter().map(|it| it.longest_wait()).max()?))
+        });
         GatewayReport {
             workers,
             cluster_workers,
-            waiting_clients: router.waiting_clients().count() as u64,
-            waits: router.long_waits(Instant::now()),
-            login_waits: router.login_waits(),
+            waiting_clients: router.waiting_clients(Instant::now()).len() as u64,
+            waits,
+            login_waits: login_waits.filter(|(_, wait)| *wait >= LONG_WAIT).collect(),
             has_turned_away: is_recent && cluster_workers == 0,
             has_lost_worker: router.has_lost_worker,
         }
@@ -97,17 +105,42 @@ impl Gateway {
     pub(crate) fn gauges(&self) -> NodeGauges {
         let workers = self.worker_reports();
         let overloaded = workers.iter().filter(|it| it.is_overloaded || it.wait >= LONG_WAIT);
+        let backlogs = workers.iter().map(|worker| worker.backlog_bytes);
+        let router = self.router();
+        let own = router.workers.unreleased().filter(|worker| !worker.queue.is_remote).count();
+        let paused = router.table.queues().filter(|queue| queue.is_paused());
         NodeGauges {
+            workers: own as u64,
+            remote_workers: (router.workers.unreleased().count() - own) as u64,
+            worker_sockets: router.table.socket_count() as u64,
+            worker_pending_frames: router.workers.pending_items(),
+            worker_waiting_connections: router.waiting.len() as u64,
+            worker_paused_connections: paused.count() as u64,
             workers_overloaded: overloaded.count() as u64,
-            worker_backlog_bytes: workers
-                .iter()
-                .fold(0, |sum, it| it.backlog_bytes.saturating_add(sum)),
-            ..self.router().gauges()
+            worker_backlog_bytes: backlogs.fold(0, u64::saturating_add),
+            ..NodeGauges::default()
         }
     }
 
+    /// The waits of events that are long enough for a warning.
     pub(crate) fn long_waits(&self) -> Vec<WaitReport> {
-        self.router().long_waits(Instant::now())
+        let router = self.router();
+        let now = Instant::now();
+        let age = |item: &Item| Some(now - item.read_at()?);
+        let mut reports = BTreeMap::new();
+        for worker in router.workers.iter() {
+            let sent = worker.queue.sent().iter().map(|(_, item)| item);
+            let oldest =
+                sent.chain(worker.queue.unsent()).filter_map(age).max().unwrap_or_default();
+            reports.insert(Some(worker.id), worker.waits.report(worker.agent, oldest));
+        }
+        for queue in router.table.queues() {
+            if let Some(buffered) = queue.buffered().find_map(age) {
+                let report = reports.entry(queue.worker()).or_default();
+                report.queued = report.queued.max(buffered);
+            }
+        }
+        reports.into_values().filter(|it| it.queued.max(it.answered) >= LONG_WAIT).collect()
     }
 
     /// The emits that wait for acks, of the worker that has the most.

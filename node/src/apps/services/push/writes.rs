@@ -12,7 +12,7 @@ use crate::compatibility::Behaviour;
 use crate::metrics::CLIENT_LIMITS;
 use crate::metrics::push_metrics::{ErrorCode, REPEATS};
 use crate::server::{room_names, without_duplicates};
-use crate::state::open::{Change, Outcome};
+use crate::state::open::{CallKey, Change, Outcome};
 use crate::state::{
     FeatureLevel, NO_AUDIENCE, Namespace, Once, Packet, ReconnectMode, Rooms, SessionEdit, Target,
 };
@@ -158,7 +158,7 @@ impl Push {
                 format!("{MAX_RUNNING_CALLS} calls for many sockets are running; try again");
             return Err(CallError::new(ErrorCode::Overloaded, problem));
         }
-        Ok(change.in_slices(key))
+        Ok(change.in_slices(key.map(CallKey)))
     }
 
     pub(super) async fn reset_presence(&self) -> Result<Answer, CallError> {

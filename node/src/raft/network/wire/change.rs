@@ -9,7 +9,7 @@ use proto::worker_change::Step;
 use super::WireError;
 use super::presence::{step_from_wire, step_to_wire};
 use crate::socketio::Payload;
-use crate::state::open::Change;
+use crate::state::open::{CallKey, Change};
 use crate::state::{
     AddressedNotice, EmptySpan, FeatureLevel, LogPosition, Login, NodeUp, Once, Packet, Pid,
     ReconnectMode, RecoveryTerms, Revoke, RevokedLogin, SessionEdit, SessionFilter, SessionId,
@@ -106,8 +106,8 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
             Kind::DropEndedSockets(proto::DropEndedSockets { max_dropped: *max_dropped })
         }
         Change::Sliced(call) => Kind::Sliced(Box::new(proto::Sliced {
-            change: Some(Box::new(change_to_wire(&call.change))),
-            key: call.key.map(|key| Bytes::copy_from_slice(&key)),
+            change: Some(Box::new(change_to_wire(&Change::unsliced(call)))),
+            key: call.key.map(|key| Bytes::copy_from_slice(&key.0)),
         })),
         &Change::NextSlice { budget } => Kind::NextSlice(proto::NextSlice { budget }),
         Change::Notice(notice) => Kind::Notice(notice_to_wire(notice)),
@@ -280,7 +280,7 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
             Change::DropEndedSockets { max_dropped }
         }
         Kind::Sliced(call) => {
-            let key = call.key.map(|key| key[..].try_into()).transpose();
+            let key = call.key.map(|key| key[..].try_into().map(CallKey)).transpose();
             let key = key.map_err(|_| WireError::Invalid("idempotency key"))?;
             let change = change_from_wire(*call.change.ok_or(WireError::Missing("change"))?)?;
             change.selection().ok_or(WireError::Invalid("sliced call"))?;
@@ -674,7 +674,7 @@ pub(super) mod tests {
             Change::RaiseFeatureLevel { level: FeatureLevel::LATEST },
             Change::DropEndedSockets { max_dropped: 1 },
             Change::leave_matching("/".into(), Target::default(), ["deck".into()].into())
-                .in_slices(Some([7; 16])),
+                .in_slices(Some(CallKey([7; 16]))),
             Change::NextSlice { budget: u32::MAX },
         ]
     }

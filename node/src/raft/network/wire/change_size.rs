@@ -81,7 +81,7 @@ fn variable_bytes(change: &Change) -> usize {
         Change::Ticket(ticket) => ticket.to_wire().encoded_len(),
         // A varint of 16 bits takes up to three bytes.
         Change::ReleaseBuckets { buckets, .. } => field(3 * buckets.len()),
-        Change::Sliced(call) => max_change_wire_bytes(&call.change),
+        Change::Sliced(call) => max_change_wire_bytes(&Change::unsliced(call)),
         Change::WindowKeys(keys) => texts(keys),
         Change::EmptySpans { spans, .. } => spans.len() * SPAN_BYTES,
         Change::Login(login) => {
@@ -164,7 +164,11 @@ mod tests {
             Change::Worker { step: WorkerStep::Up { application, .. }, .. } => *application = text,
             Change::Ticket(ticket) => ticket.namespace = text,
             Change::WindowKeys(keys) => *keys = vec![text; 64],
-            Change::Sliced(call) => fill(&mut call.change, text, to),
+            Change::Sliced(call) => {
+                let mut whole = Change::unsliced(call);
+                fill(&mut whole, text, to);
+                *change = whole.in_slices(call.key);
+            }
             Change::Login(login) => fill(&mut login.changes[0], text, to),
             Change::Revoke(revoke) => {
                 revoke.login.iter_mut().for_each(|login| login.claim = text.clone());

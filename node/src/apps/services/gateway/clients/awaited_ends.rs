@@ -6,18 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 use tracing::warn;
 
-use super::Router;
-use super::routing::EndSteps;
-use crate::apps::services::gateway::protocol::{
-    ChannelId, ConnectionNumber, Ends, Notice, NoticeContent, RecoveredSocket, SocketNumber,
-};
-use crate::apps::services::gateway::{Gateway, Placement, lock};
-use crate::compatibility::Behaviour;
+use crate::apps::services::gateway::protocol::{ChannelId, Ends, Notice, NoticeContent};
+use crate::apps::services::gateway::{Gateway, lock};
 use crate::limits::WarningLimit;
-use crate::state::{FeatureLevel, NodeId, SocketId};
+use crate::state::{FeatureLevel, NodeId};
 
 /// The pause between two rounds of queries. In a storm, one query has many sockets.
 const POLL: Duration = Duration::from_millis(20);
@@ -30,8 +25,8 @@ const SOCKETS_PER_QUERY: usize = 1024;
 static WARNINGS: WarningLimit = WarningLimit::new();
 
 impl Gateway {
-    fn orders_ends(&self) -> bool {
-        self.io.cluster().has(Behaviour::EndsComeFirst) && self.level() >= FeatureLevel::EIGHTH
+    pub(super) fn orders_ends(&self) -> bool {
+        !self.legacy.connects_overtake_ends && self.level() >= FeatureLevel::EIGHTH
     }
 
     /// Called for a new socket, whose client may have had a socket at a silent node.
@@ -39,44 +34,23 @@ impl Gateway {
         if !self.orders_ends() {
             return;
         }
-        let settled = self.ends.outage_settled.notified();
-        let deadline = {
-            let mut order = lock(&self.ends.order);
-            let now = Instant::now();
-            order.observe(&self.io.cluster().heard_peers(), now);
-            order.begin_wait(now)
-        };
+        let settled = self.signals.outage_settled.notified();
+        let deadline = self.route(|router, facts| {
+            let now = facts.now();
+            router.ends.observe(&self.io.cluster().heard_peers(), now);
+            router.ends.begin_wait(now)
+        });
         let Some(deadline) = deadline else { return };
-        self.ends.wait_begun.notify_one();
+        self.signals.end_query_due.notify_one();
         if timeout_at(deadline, settled).await.is_err() {
             warn_of_overdue_outage();
         }
     }
 
-    /// Returns what tells the router whether a recovered socket must wait.
-    pub(super) fn recovery_wait(
-        &self,
-        id: SocketId,
-        claimed_at: u64,
-    ) -> Option<impl FnOnce(&Router, SocketNumber) -> bool> {
-        let socket = RecoveredSocket { id: id.to_bits(), claimed_at };
-        self.orders_ends().then_some(move |router: &Router, number| {
-            // A worker orders the two connections by itself, if it gets both.
-            if router.workers.len() == 1 || router.placement == Some(Placement::Single) {
-                return false;
-            }
-            let mut order = lock(&self.ends.order);
-            let now = Instant::now();
-            order.observe(&self.io.cluster().heard_peers(), now);
-            self.ends.wait_begun.notify_one();
-            order.add_recovery(socket, number, router.serves_older(socket), now)
-        })
-    }
-
     pub(crate) async fn query_ends(self: Arc<Self>) {
         loop {
             if self.poll_ends() {
-                let _ = timeout(OBSERVE, self.ends.wait_begun.notified()).await;
+                let _ = timeout(OBSERVE, self.signals.end_query_due.notified()).await;
             } else {
                 sleep(POLL).await;
             }
@@ -87,32 +61,29 @@ impl Gateway {
     fn poll_ends(&self) -> bool {
         let channels = self.agents_with_sockets();
         let agents: Vec<_> = channels.iter().map(|channel| channel.agent).collect();
-        let mut router = self.router();
-        let mut order = lock(&self.ends.order);
-        let now = Instant::now();
-        order.observe(&self.io.cluster().heard_peers(), now);
-        let EndSteps { router_queries, agent_queries, released, is_overdue, is_outage_overdue } =
-            order.poll(&agents, |socket| router.serves_older(socket), now);
-        if order.awaited_since().is_none() {
-            self.ends.outage_settled.notify_waiters();
-        }
-        let is_idle = order.is_idle();
-        drop(order);
-        released.into_iter().for_each(|number| router.release_recovery(number));
-        drop(router);
-        if is_outage_overdue {
+        let (steps, is_idle) = self.route(|router, facts| {
+            let now = facts.now();
+            router.ends.observe(&self.io.cluster().heard_peers(), now);
+            let steps = router.ends.poll(&agents, |socket| router.table.serves_older(socket), now);
+            if router.ends.awaited_since().is_none() {
+                self.signals.outage_settled.notify_waiters();
+            }
+            steps.released.iter().for_each(|number| router.release_recovery(*number, facts));
+            (steps, router.ends.is_idle())
+        });
+        if steps.is_outage_overdue {
             warn_of_overdue_outage();
         }
-        if is_overdue && WARNINGS.admit("recovery") {
+        if steps.is_overdue && WARNINGS.admit("recovery") {
             warn!("a recovery goes on before its old socket has ended in a worker");
         }
-        for (node, sockets) in router_queries {
+        for (node, sockets) in steps.router_queries {
             for part in sockets.chunks(SOCKETS_PER_QUERY) {
                 let query = NoticeContent::EndsQuery(Ends::OfSockets(part.to_vec()));
                 self.send_about_ends(node, ChannelId { node, agent: 0, slot: 0 }, query);
             }
         }
-        for (agent, owner) in agent_queries {
+        for (agent, owner) in steps.agent_queries {
             if let Some(channel) = channels.iter().find(|channel| channel.agent == agent) {
                 let query = NoticeContent::EndsQuery(Ends::OfNode(owner));
                 self.send_about_ends(channel.node, *channel, query);
@@ -126,8 +97,7 @@ impl Gateway {
         let raft = self.io.cluster().raft();
         let remote = lock(&self.remote_workers);
         let router = self.router();
-        let serving =
-            router.workers.values().filter(|it| !it.is_released && !it.evidence.has_survived);
+        let serving = router.workers.unreleased().filter(|it| !it.loss.has_survived);
         let channels = serving.map(|worker| {
             let own = ChannelId { node: raft.node_id(), agent: worker.agent, slot: 0 };
             remote.keys().find(|channel| channel.agent == worker.agent).copied().unwrap_or(own)
@@ -152,30 +122,25 @@ impl Gateway {
         match notice.content {
             NoticeContent::EndsQuery(Ends::OfSockets(mut sockets)) => {
                 let router = self.router();
-                sockets.retain(|socket| !router.serves_older(*socket));
+                sockets.retain(|socket| !router.table.serves_older(*socket));
                 drop(router);
-                self.notify(
-                    from,
-                    notice.channel,
-                    0,
-                    NoticeContent::EndsReply(Ends::OfSockets(sockets)),
-                );
+                let reply = NoticeContent::EndsReply(Ends::OfSockets(sockets));
+                self.notify(from, notice.channel, 0, reply);
             }
             NoticeContent::EndsQuery(Ends::OfNode(_)) => {
                 if let Some(agent) = self.agent_queue(notice.channel.agent) {
                     drop(agent.try_send((from, notice)));
                 }
             }
-            NoticeContent::EndsReply(Ends::OfSockets(sockets)) => {
-                let mut router = self.router();
-                let is_open_here = |socket| router.serves_older(socket);
-                let now = Instant::now();
-                let released =
-                    lock(&self.ends.order).handle_router_reply(from, &sockets, is_open_here, now);
-                released.into_iter().for_each(|number| router.release_recovery(number));
-            }
+            NoticeContent::EndsReply(Ends::OfSockets(sockets)) => self.route(|router, facts| {
+                let is_open = |socket| router.table.serves_older(socket);
+                for number in router.ends.handle_router_reply(from, &sockets, is_open, facts.now())
+                {
+                    router.release_recovery(number, facts);
+                }
+            }),
             NoticeContent::EndsReply(Ends::OfNode(owner)) => {
-                lock(&self.ends.order).handle_agent_reply(notice.channel.agent, owner);
+                self.route(|router, _| router.ends.handle_agent_reply(notice.channel.agent, owner))
             }
             _ => {}
         }
@@ -185,31 +150,5 @@ impl Gateway {
 fn warn_of_overdue_outage() {
     if WARNINGS.admit("outage") {
         warn!("new sockets go on before the sockets of a silent node have ended in the workers");
-    }
-}
-
-impl Router {
-    /// Whether a worker has yet to handle the end of an older connection of the socket.
-    fn serves_older(&self, socket: RecoveredSocket) -> bool {
-        let id = SocketId::from_bits(socket.id);
-        let displaced = self.displaced.range((id, SocketNumber(0))..=(id, SocketNumber(u64::MAX)));
-        displaced.map(|(_, number)| number).chain(self.by_id.get(&id)).any(|number| {
-            self.sockets.get(number).is_some_and(|old| old.claimed_at < socket.claimed_at)
-                && !self.lacks_worker(*number)
-        })
-    }
-
-    fn release_recovery(&mut self, socket: SocketNumber) {
-        // A connection has the number of its first socket, which may have ended.
-        let number =
-            self.sockets.get(&socket).map_or(ConnectionNumber(socket.0), |it| it.connection);
-        let Some(connection) = self.connections.get_mut(&number) else { return };
-        connection.queue.end_wait(socket);
-        if connection.queue.worker().is_none() {
-            self.let_wait(number);
-            self.assign_waiting();
-        }
-        self.forward(number);
-        self.announce_checks_beside(socket);
     }
 }

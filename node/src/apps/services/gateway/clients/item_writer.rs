@@ -2,13 +2,10 @@
 
 use std::mem::replace;
 
-use bytestring::ByteString;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::outbox_watches::OutboxWatches;
-use super::routing::{Item, Stage};
-use super::{RoutedConnection, RoutedSocket, WorkerQuestion};
-use crate::apps::services::gateway::FastMap;
+use super::routing::{Facts as _, Item, Router, Stage, WorkerId, WorkerQuestion};
+use super::socket_handle::{SocketHandles, outbox_size};
 use crate::apps::services::gateway::protocol::{
     AgentUpdate, ConnectionNumber, FrameBatch, Frames, Json, RouterSlot, SocketNumber,
     names_for_worker, push_outbox_report,
@@ -17,19 +14,17 @@ use crate::server::Socket;
 
 pub(super) struct ItemWriter<'a> {
     pub(super) batch: &'a mut FrameBatch,
+    pub(super) id: WorkerId,
     pub(super) slot: RouterSlot,
-    pub(super) is_remote: bool,
-    /// `admits` of the hello.
-    pub(super) admits: bool,
-    pub(super) sockets: &'a mut FastMap<SocketNumber, RoutedSocket>,
-    pub(super) connections: &'a FastMap<ConnectionNumber, RoutedConnection>,
-    pub(super) watches: &'a mut OutboxWatches,
+    pub(super) router: &'a mut Router,
+    pub(super) sockets: &'a mut SocketHandles,
 }
 
 impl ItemWriter<'_> {
     /// Some items need no frame.
-    pub(super) fn write(&mut self, connection: ConnectionNumber, item: &Item) {
+    pub(super) fn write(&mut self, of: Option<ConnectionNumber>, item: &Item) -> Option<()> {
         let (FrameBatch { frames, updates, .. }, slot) = (&mut *self.batch, self.slot);
+        let connection = of.map(|number| number.with_slot(slot));
         match item {
             Item::Event { socket, payload, ack, .. } => {
                 let (socket, args, count) =
@@ -37,82 +32,71 @@ impl ItemWriter<'_> {
                 frames.push("event", format_args!("{socket},{args},{count},{ack}"));
                 frames.attach(&payload.attachments);
             }
-            Item::Connect(socket, stage, _) => self.connect(*socket, connection, *stage),
+            Item::Connect(socket, stage, _) => self.connect(*socket, of?, *stage)?,
             Item::Connected(socket) => {
                 frames.push("connected", format_args!("{}", socket.with_slot(slot)));
                 updates.push(AgentUpdate::Connected(socket.with_slot(slot)));
             }
-            Item::Answer { ask, payload } => {
+            Item::Answer { request, payload } => {
                 let count = payload.attachments.len();
-                frames.push("answer", format_args!("{ask},{},{count}", payload.json));
+                frames.push("answer", format_args!("{request},{},{count}", payload.json));
                 frames.attach(&payload.attachments);
             }
             Item::Error(socket, message) => {
                 frames.push("error", format_args!("{},{}", socket.with_slot(slot), Json(message)))
             }
-            &Item::Room(socket, ref room, is_member) => updates.push(AgentUpdate::Room {
-                socket: socket.with_slot(slot),
-                room: room.clone(),
-                is_member,
-            }),
+            &Item::Room(socket, ref room, is_member) => {
+                let socket = socket.with_slot(slot);
+                updates.push(AgentUpdate::Room { socket, room: room.clone(), is_member });
+            }
+            Item::Rooms(socket) | Item::Session(socket) if !self.sockets.is_connected(*socket) => {}
             Item::Rooms(socket) => {
-                let Some(routed) = self.sockets.get_mut(socket) else { return };
-                routed.has_stale_rooms = false;
-                if routed.is_connected() {
-                    updates.push(AgentUpdate::Rooms {
-                        socket: socket.with_slot(slot),
-                        rooms: rooms(&routed.socket),
-                    });
-                }
+                let rooms = self.sockets.get(socket)?.rooms();
+                updates.push(AgentUpdate::Rooms { socket: socket.with_slot(slot), rooms });
             }
             Item::Session(socket) => {
-                let Some(routed) = self.sockets.get_mut(socket) else { return };
-                routed.has_stale_session = false;
-                let (session, revision) = routed.socket.session().text();
-                if routed.is_connected()
-                    && replace(&mut routed.session_revision, revision) != revision
-                {
+                let handle = self.sockets.get_mut(socket)?;
+                let (session, revision) = handle.socket.session().text();
+                if replace(&mut handle.session_revision, revision) != revision {
                     frames.push("session", format_args!("{},{session}", socket.with_slot(slot)));
                 }
             }
             Item::Disconnected(socket, reason) => {
-                frames.push(
-                    "disconnected",
-                    format_args!("{},{}", socket.with_slot(slot), Json(reason)),
-                );
-                if let Some(rooms) =
-                    self.sockets.get(socket).and_then(|it| it.last_rooms.as_deref())
-                {
-                    updates.push(AgentUpdate::Rooms {
-                        socket: socket.with_slot(slot),
-                        rooms: rooms.to_vec(),
-                    });
-                }
-                updates.push(AgentUpdate::Disconnected(socket.with_slot(slot)));
+                let rooms = self.sockets.get(socket).and_then(|it| it.last_rooms.as_deref());
+                let socket = socket.with_slot(slot);
+                frames.push("disconnected", format_args!("{socket},{}", Json(reason)));
+                updates.extend(rooms.map(|it| AgentUpdate::Rooms { socket, rooms: it.to_vec() }));
+                updates.push(AgentUpdate::Disconnected(socket));
             }
             Item::Outbox(socket) => {
-                let size = self.sockets.get(socket).and_then(RoutedSocket::outbox_size);
-                let Some(mark) = self.watches.take_report(*socket, size) else { return };
+                let size = outbox_size(self.sockets, &self.router.table, *socket);
+                let watches = &mut self.router.workers.get_mut(self.id)?.outbox_watches;
+                let mark = watches.take_report(*socket, size)?;
                 push_outbox_report(frames, socket.with_slot(slot), mark, size);
             }
-            Item::Upgraded => frames.push("upgraded", format_args!("{connection},\"websocket\"")),
+            Item::Upgraded => {
+                frames.push("upgraded", format_args!("{},\"websocket\"", connection?))
+            }
             Item::Closed(reason) => {
-                frames.push("closed", format_args!("{connection},{}", Json(reason)));
-                updates.push(AgentUpdate::Closed(connection));
+                frames.push("closed", format_args!("{},{}", connection?, Json(reason)));
+                updates.push(AgentUpdate::Closed(connection?));
             }
             Item::Question { number, question } => {
                 write_question(frames, number.map_or(0, |number| number + slot), question)
             }
-            Item::AwaitEnd(_) | Item::Announce(_) | Item::AgentUpdate(_) => {}
+            Item::AgentUpdate(update) => updates.push((**update).clone()),
+            Item::AwaitEnd(_) | Item::Announce(_) => {}
         }
+        Some(())
     }
 
-    fn connect(&mut self, number: SocketNumber, connection: ConnectionNumber, stage: Stage) {
-        let Some(routed) = self.sockets.get_mut(&number) else { return };
-        let epoch = self.connections.get(&routed.connection).and_then(|routed| routed.epoch);
-        let RoutedSocket { socket, session_revision, claimed_at, rooms_at_end, .. } = routed;
+    fn connect(&mut self, number: SocketNumber, of: ConnectionNumber, stage: Stage) -> Option<()> {
+        let worker = self.router.workers.get(self.id)?;
+        let claimed_at = self.router.table.socket(number)?.details().claimed_at;
+        let handle = self.sockets.get_mut(&number)?;
+        let socket = &handle.socket;
         let (session, revision) = socket.session().text();
-        *session_revision = revision;
+        handle.session_revision = revision;
         let (handshake, conn) = (socket.handshake_details(), socket.conn());
         let details = json!({
             "id": conn.id(),
@@ -125,17 +109,18 @@ impl ItemWriter<'_> {
             "url": handshake.url,
             "headers": handshake.headers,
             "query": handshake.query,
-            "remote": self.is_remote,
-            "epoch": epoch,
+            "remote": worker.queue.is_remote,
+            "epoch": self.router.table.connection(of)?.epoch,
         });
         let number = number.with_slot(self.slot);
+        let connection = of.with_slot(self.slot);
         let (id, namespace) = (socket.id().to_string(), socket.namespace_name().to_owned());
-        let rooms = match rooms_at_end {
-            _ if stage == Stage::Asking => Vec::new(),
+        let rooms = match &handle.rooms_at_end {
+            _ if stage == Stage::Admitting => Vec::new(),
             Some(last) => last.to_vec(),
-            None => rooms(socket),
+            None => handle.rooms(),
         };
-        let login = if self.admits { format!(",{}", login_of(socket)) } else { String::new() };
+        let login = if worker.abilities.admits { login_of(socket) } else { String::new() };
         self.batch.frames.push(
             "connect",
             format_args!(
@@ -147,34 +132,30 @@ impl ItemWriter<'_> {
                 socket.data_text()
             ),
         );
-        self.batch.updates.push(AgentUpdate::Socket {
-            socket: number,
-            connection,
-            id,
-            namespace,
-            rooms,
-            claimed_at: *claimed_at,
-        });
-        if stage != Stage::Asking {
+        let socket = number;
+        let update = AgentUpdate::Socket { socket, connection, id, namespace, rooms, claimed_at };
+        self.batch.updates.push(update);
+        if stage != Stage::Admitting {
             self.batch.updates.push(AgentUpdate::Connected(number));
         }
+        Some(())
     }
 }
 
-/// The last element of `connect`.
-fn login_of(socket: &Socket) -> Value {
+/// The last element of `connect`, with its comma.
+fn login_of(socket: &Socket) -> String {
     let check = if socket.adapter().requires_check() { "required" } else { "optional" };
     let session = socket.session_id().to_string();
     if socket.recipient().is_held() {
-        json!({ "check": check, "holds_emits": true, "session": session })
+        format!(",{}", json!({ "check": check, "holds_emits": true, "session": session }))
     } else {
-        json!({ "check": null, "session": session })
+        format!(",{}", json!({ "check": null, "session": session }))
     }
 }
 
 fn write_question(frames: &mut Frames, number: u64, question: &WorkerQuestion) {
     match question {
-        WorkerQuestion::Request(text) => frames.push("request", format_args!("{number},{text}")),
+        WorkerQuestion::Handshake(text) => frames.push("request", format_args!("{number},{text}")),
         WorkerQuestion::Namespace(text) => {
             frames.push("namespace", format_args!("{number},{text}"))
         }
@@ -184,9 +165,4 @@ fn write_question(frames: &mut Frames, number: u64, question: &WorkerQuestion) {
             frames.push("server_event", format_args!("{text},{number}"))
         }
     }
-}
-
-/// The rooms of a socket, without the one that is named after its id.
-fn rooms(socket: &Socket) -> Vec<ByteString> {
-    socket.adapter().rooms_as_called(socket.id())
 }

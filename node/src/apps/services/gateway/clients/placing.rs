@@ -10,7 +10,6 @@ use tracing::warn;
 
 use super::routing::{BucketUses, KeyStep, UseReport};
 use crate::apps::services::gateway::{Gateway, Placement, ticks};
-use crate::compatibility::Behaviour;
 use crate::limits::WarningLimit;
 use crate::metrics::{Table, TableUsage};
 use crate::state::open::Change;
@@ -27,7 +26,7 @@ static WARNINGS: WarningLimit = WarningLimit::new();
 
 impl Gateway {
     pub(crate) async fn place_connections(self: Arc<Self>) {
-        let (raft, due) = (self.io.cluster().raft(), self.router().placement_due.clone());
+        let raft = self.io.cluster().raft();
         let mut uses = BucketUses::new(raft.node_id());
         let mut answered = Vec::new();
         let mut unlisted = Vec::new();
@@ -44,7 +43,7 @@ impl Gateway {
             }
             let mut commit = None;
             tokio::select! {
-                () = due.notified() => {}
+                () = self.signals.placement_due.notified() => {}
                 Some(first) = commits.next() => commit = Some(first),
                 _ = retries.tick(), if is_waiting || lacks_names || !answered.is_empty() => {
                     for bucket in answered.drain(..) {
@@ -76,13 +75,9 @@ impl Gateway {
         self.has_many_keys() && state.feature_level() >= FeatureLevel::SIXTH
     }
 
-    fn frees_unused_keys(&self) -> bool {
-        self.io.cluster().has(Behaviour::UnusedKeysAreFreed)
-    }
-
     /// `None` if unused keys cannot fill the buckets.
     pub(crate) fn bucket_usage(&self, state: &State) -> Option<TableUsage> {
-        (self.has_many_keys() && !self.frees_unused_keys())
+        (self.has_many_keys() && self.legacy.keeps_unused_keys)
             .then(|| Table::PLACEMENT_GROUPS.usage(state.held_buckets(), BUCKETS as u64))
     }
 
@@ -93,9 +88,9 @@ impl Gateway {
         if !self.reports_uses(&state) || raft.lease_left().is_zero() {
             return Vec::new();
         }
-        let changes = self.router().bucket_counts.take_changes();
+        let changes = self.route(|router, _| router.bucket_counts.take_changes());
         let UseReport { unlisted, unused } = uses.report(&state, changes);
-        let frees_unused = self.frees_unused_keys() && raft.allows_expiry();
+        let frees_unused = !self.legacy.keeps_unused_keys && raft.allows_expiry();
         if !unused.is_empty() || state.needs_bucket_cleanup(raft.cluster_time_ms(), frees_unused) {
             let release = Change::ReleaseBuckets { buckets: unused.into(), frees_unused };
             // If this is refused, the next report proposes it again.
@@ -106,19 +101,17 @@ impl Gateway {
 
     /// Looks up the names of new workers. Returns whether some are not listed yet.
     fn learn_names(&self) -> bool {
-        let agents: Vec<u64> = {
-            let router = self.router();
-            router
-                .workers
-                .values()
-                .filter(|worker| worker.name.is_none())
-                .map(|worker| worker.agent)
-                .collect()
-        };
+        let agents: Vec<u64> = self
+            .router()
+            .workers
+            .iter()
+            .filter(|it| it.name.is_none())
+            .map(|it| it.agent)
+            .collect();
         let mut lacks_names = false;
         for agent in agents {
             match self.io.cluster().raft().read_state(|state| state.name_of_agent(agent)) {
-                Some(name) => self.router().name_worker(agent, name),
+                Some(name) => self.route(|router, _| router.name_worker(agent, name)),
                 None => lacks_names = true,
             }
         }
@@ -135,15 +128,17 @@ impl Gateway {
             let reports_uses = self.reports_uses(state);
             keys.iter().map(|key| uses.step_for(state, *key, reports_uses)).collect()
         });
-        let mut router = self.router();
+        let mut shell = self.router();
         let mut wanted = Vec::new();
         for (key, step) in keys.into_iter().zip(steps) {
             match step {
-                KeyStep::Assign(place) => router.place(key, place),
+                KeyStep::Assign(place) => {
+                    shell.run(|router, facts| router.place(key, place, facts))
+                }
                 KeyStep::AskForBucket => wanted.push(bucket_of(key)),
                 KeyStep::AwaitWorker => {}
             }
         }
-        (wanted, router.waiting.has_keys())
+        (wanted, shell.waiting.has_keys())
     }
 }

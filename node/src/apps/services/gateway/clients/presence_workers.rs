@@ -3,8 +3,9 @@
 use bytestring::ByteString;
 use tokio::sync::oneshot;
 
-use super::{Router, WorkerId, WorkerQuestion};
+use super::WorkerQuestion;
 use crate::apps::services::gateway::placement::SINGLE_KEY;
+use crate::apps::services::gateway::protocol::Verdict;
 use crate::apps::services::gateway::{Gateway, Placement};
 use crate::apps::services::webhook::failure_log::Failure;
 use crate::limits::shorten;
@@ -16,30 +17,20 @@ impl Gateway {
         let active = (self.node.placement == Some(Placement::Single))
             .then(|| self.io.cluster().raft().read_state(|state| state.place_of(SINGLE_KEY)));
         let (sender, answer) = oneshot::channel();
-        let chosen = self.router().take_presence_worker(active.flatten().map(|place| place.agent));
+        let agent = active.flatten().map(|place| place.agent);
+        let chosen = self.route(|router, _| router.workers.choose_for_presence(agent));
         let problem = "no worker can take them: none is active, or their packages are too old";
         let worker = chosen.ok_or_else(|| Failure::no_handler(problem))?;
-        self.router().ask(worker, WorkerQuestion::Presence(events), Some(sender));
+        let question = WorkerQuestion::Presence(events);
+        self.route(|router, _| router.send_question(worker, question, Some(sender)));
         let lost = |_| Failure::new("connection", "its worker has left, or is overloaded");
-        match serde_json::from_str::<Option<String>>(&answer.await.map_err(lost)?) {
-            Ok(None) => {
-                self.router().presence.confirm(worker);
+        match Verdict::parse(&answer.await.map_err(lost)?) {
+            Some(Verdict::Accepted) => {
+                self.route(|router, _| router.workers.presence.confirm(worker));
                 Ok(())
             }
-            Ok(Some(error)) => Err(Failure::new("error", shorten(&error))),
-            Err(_) => Err(Failure::new("error", "its worker has sent an invalid verdict")),
+            Some(Verdict::Refused(error)) => Err(Failure::new("error", shorten(&error))),
+            None => Err(Failure::new("error", "its worker has sent an invalid verdict")),
         }
-    }
-}
-
-impl Router {
-    /// `agent` allows only its worker.
-    fn take_presence_worker(&mut self, agent: Option<u64>) -> Option<WorkerId> {
-        let able = self.workers.iter().filter(|(_, worker)| {
-            agent.is_none_or(|only| worker.agent == only)
-                && worker.abilities.takes_presence
-                && !worker.queue.is_draining()
-        });
-        self.presence.choose(&able.map(|(id, _)| *id).collect::<Vec<_>>())
     }
 }

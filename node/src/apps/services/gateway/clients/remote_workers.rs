@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use tokio::sync::Notify;
-use tokio::time::Instant;
 use tracing::warn;
 
 use super::WorkerId;
 use crate::apps::services::gateway::protocol::{
-    AgentCommand, ChannelId, ChannelLoss, FrameBatch, InOrder, Liveness, Notice, NoticeContent,
-    RouterSlot, SocketNumber, TICK, Unconfirmed, UnsentParts, WorkerCommand, WorkerReply,
+    Abilities, AgentCommand, ChannelId, ChannelLoss, FrameBatch, InOrder, Liveness, Notice,
+    NoticeContent, SocketNumber, TICK, Unconfirmed, UnsentParts, WorkerCommand, WorkerReply,
     parse_message,
 };
 use crate::apps::services::gateway::{FastMap, Gateway, lock, ticks};
@@ -46,6 +45,7 @@ impl Gateway {
         let Some(worker) = workers.get_mut(&channel) else {
             return self.handle_offer(&mut workers, notice);
         };
+        let id = worker.id;
         worker.liveness.handle_notice();
         worker.frames.confirm(notice.received);
         if !worker.parts.is_empty() {
@@ -55,15 +55,16 @@ impl Gateway {
         let mut has_link_ended = false;
         if has_ended && notice.received > 0 {
             let unconfirmed: usize = worker.frames.since(0).map(|(_, (count, _))| count).sum();
-            self.router().handle_given_up(worker.id, unconfirmed + worker.parts.frames());
+            let unreceived = unconfirmed + worker.parts.frames();
+            self.route(|router, facts| router.handle_given_up(id, unreceived, facts));
         } else if has_ended
             && worker.own_incarnation.is_some()
             && worker.own_incarnation != self.io.cluster().raft().incarnation()
         {
-            self.router().drop_doubtful_events(worker.id);
+            self.route(|router, facts| router.drop_unconfirmed_events(id, facts));
         }
         if let NoticeContent::OtherConnections(count) = notice.content {
-            self.router().set_other_connections(worker.id, count);
+            self.route(|router, _| router.workers.set_other_connections(id, count));
         }
         if let NoticeContent::Replies { number, .. } = notice.content {
             worker.replies.insert(number, notice);
@@ -75,31 +76,28 @@ impl Gateway {
             for command in frames.filter_map(|frame| frame.command) {
                 match command {
                     WorkerCommand::Reply(socket, WorkerReply::Ack(_, ack)) if has_failed => {
-                        self.router().withhold_ack(SocketNumber(socket).without_slot(), ack);
+                        let socket = SocketNumber(socket).without_slot();
+                        self.route(|router, _| router.withhold_ack(socket, ack));
                     }
-                    WorkerCommand::OfAgent(AgentCommand::Hold(keys)) => {
-                        self.hold_worker(worker.id, keys)
+                    WorkerCommand::OfAgent(AgentCommand::Suspend(keys)) => {
+                        self.router().suspend_worker(id, keys)
                     }
                     WorkerCommand::OfAgent(AgentCommand::State { arrival, part, is_last }) => {
                         has_ended |= !self.add_state(arrival, &part, is_last);
                     }
-                    command => self.router().handle_command(worker.id, command, Instant::now),
+                    other => self.route(|router, facts| router.handle_command(id, other, facts)),
                 }
             }
             if has_failed {
-                self.router().handle_failure(worker.id);
+                self.route(|router, _| router.handle_failure(id));
             }
             if is_last {
-                self.router().drain_worker(worker.id);
+                self.route(|router, _| router.drain_worker(id));
                 has_link_ended = true;
             }
             if matches!(content, NoticeContent::Replies { needs_confirmation: true, .. }) {
-                self.notify(
-                    channel.node,
-                    channel,
-                    worker.replies.received(),
-                    NoticeContent::Heartbeat,
-                );
+                let received = worker.replies.received();
+                self.notify(channel.node, channel, received, NoticeContent::Heartbeat);
             }
         }
         if has_ended || has_link_ended {
@@ -118,17 +116,10 @@ impl Gateway {
         if !self.io.cluster().is_connected_to(channel.node) {
             return;
         }
-        let ChannelId { node, agent, slot } = channel;
-        let added = if resumes {
-            self.resume_worker(workers, node, agent, slot)
-        } else {
-            Some(self.router().add_worker(agent, slot, abilities))
+        let linked = self.link_worker(workers, channel, abilities, namespaces, resumes);
+        let Some((id, wake)) = linked else {
+            return self.notify(channel.node, channel, 0, NoticeContent::Closed);
         };
-        let Some((id, wake)) = added else {
-            return self.notify(node, channel, 0, NoticeContent::Closed);
-        };
-        self.router().set_abilities(id, abilities);
-        self.router().set_namespaces(id, namespaces);
         let worker = RemoteWorker {
             id,
             liveness: Liveness::of_agent(incarnation),
@@ -142,16 +133,17 @@ impl Gateway {
         self.io.cluster().spawn(self.clone().run_channel(channel, wake));
     }
 
-    /// Gives a held worker to its agent at `node`, and closes the channel to its old agent.
-    pub(super) fn resume_worker(
+    /// Gives a worker to the router. After a move, also closes the channel to its old agent.
+    pub(crate) fn link_worker(
         &self,
         workers: &mut RemoteWorkers,
-        node: NodeId,
-        agent: u64,
-        slot: RouterSlot,
+        channel: ChannelId,
+        abilities: Abilities,
+        namespaces: Vec<String>,
+        has_moved: bool,
     ) -> Option<(WorkerId, Arc<Notify>)> {
-        let is_remote = node != self.io.cluster().raft().node_id();
-        let (id, wake) = self.router().resume_worker(agent, slot, node, is_remote)?;
+        let (id, wake) = self.router().link_worker(channel, abilities, has_moved)?;
+        self.route(|router, _| router.workers.describe(id, abilities, namespaces));
         for (old, _) in workers.extract_if(|_, worker| worker.id == id) {
             self.notify(old.node, old, 0, NoticeContent::Closed);
         }
@@ -163,6 +155,11 @@ impl Gateway {
         lock(&self.remote_workers).keys().find(|channel| channel.agent == agent).copied()
     }
 
+    /// The number of workers at this node that take clients.
+    pub(crate) fn own_worker_count(&self) -> usize {
+        self.router().workers.active().filter(|worker| !worker.queue.is_remote).count()
+    }
+
     pub(crate) fn worker_count_at(&self, node: NodeId) -> usize {
         lock(&self.remote_workers).keys().filter(|channel| channel.node == node).count()
     }
@@ -170,7 +167,7 @@ impl Gateway {
     /// `has_link_ended` says that the agent has lost its worker, and not this node the agent.
     fn close_channel(&self, workers: &mut RemoteWorkers, channel: ChannelId, has_link_ended: bool) {
         if let Some(worker) = workers.remove(&channel) {
-            self.router().remove_worker(worker.id, Instant::now(), has_link_ended);
+            self.route(|router, facts| router.remove_worker(worker.id, has_link_ended, facts));
             self.notify(channel.node, channel, 0, NoticeContent::Closed);
         }
     }
@@ -209,12 +206,8 @@ impl Gateway {
         if frames.count == 0 && updates.is_empty() {
             return;
         }
-        let content = NoticeContent::Frames {
-            number: worker.frames.next_number(),
-            count: frames.count,
-            updates,
-            losses,
-        };
+        let number = worker.frames.next_number();
+        let content = NoticeContent::Frames { number, count: frames.count, updates, losses };
         let notice = Notice::new(channel, worker.replies.received(), content);
         let payload = notice.with(frames.text, frames.attachments).encode(level);
         if has_parts && let Some(parts) = UnsentParts::of(&payload, frames.count) {
@@ -248,8 +241,9 @@ impl Gateway {
         let cluster = self.io.cluster();
         let is_reachable = cluster.is_connected_to(channel.node);
         let is_taken_out = cluster.raft().is_peer_taken_out(channel.node);
-        self.router().set_reachable(worker.id, is_reachable && !is_taken_out);
-        if self.router().has_connections(worker.id) {
+        let takes_clients = is_reachable && !is_taken_out;
+        self.route(|router, facts| router.set_reachable(worker.id, takes_clients, facts));
+        if self.router().workers.get(worker.id).is_some_and(|it| !it.queue.connections.is_empty()) {
             cluster.note_needed(channel.node);
         }
         self.notify(channel.node, channel, worker.replies.received(), NoticeContent::Heartbeat);

@@ -11,14 +11,17 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::routing::{Item, MAX_LOST_WORKERS};
-use super::{VerdictSender, WorkerId, WorkerQuestion};
-use crate::apps::services::gateway::Gateway;
-use crate::apps::services::gateway::protocol::{
-    ConnectionNumber, Json, OLDEST_CLAIM, SocketNumber,
+use super::routing::{
+    Facts, Item, MAX_LOST_WORKERS, Router, SocketStart, WorkerId, WorkerQuestion,
 };
-use crate::compatibility::Behaviour;
+use super::socket_handle::VerdictSender;
+use crate::adapter::Activity;
+use crate::apps::services::gateway::protocol::{
+    ConnectionNumber, Json, OLDEST_CLAIM, SocketNumber, Verdict,
+};
+use crate::apps::services::gateway::{Gateway, Placement};
 use crate::engineio::ServerCause;
+use crate::metrics::DROPS_EVENT_ENDED;
 use crate::metrics::worker_metrics::CLIENTS_TURNED_AWAY;
 use crate::server::{
     ConnectError, EventError, Forbidden, Handshake, HandshakeDetails, Io, NamespaceHandle,
@@ -30,26 +33,11 @@ use crate::transport::HandshakeRefusal;
 #[derive(Clone)]
 struct Unchecked;
 
-/// `None` if the worker allows the handshake or namespace. Otherwise the message of its refusal.
-type RefusalMessage = Option<String>;
-
 /// What a client reads in the 503 if no worker can serve it.
 const NO_BACKEND: &str = "no backend";
 
 /// A question that has failed is repeated after this pause, so that it cannot spin.
-const ASK_AGAIN_PAUSE: Duration = Duration::from_millis(200);
-
-/// Closes the connection of a client that no worker takes. Official clients try again after that,
-/// but never after a CONNECT_ERROR. The returned error does not reach the client: a closed outbox
-/// takes no packets.
-fn turn_away(socket: &Socket) -> ConnectError {
-    CLIENTS_TURNED_AWAY.add(1);
-    if !socket.io().cluster().has(Behaviour::RetryWithoutWorker) {
-        return NoWorker::refusal();
-    }
-    socket.conn().close_because(ServerCause::NoWorker);
-    ConnectError::new(NO_BACKEND)
-}
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Adds the parent that creates a namespace only if a worker says that it exists.
 pub(crate) fn add_parent(io: &Io, gateway: Weak<Gateway>) -> ParentNamespace {
@@ -59,17 +47,17 @@ pub(crate) fn add_parent(io: &Io, gateway: Weak<Gateway>) -> ParentNamespace {
         let question = WorkerQuestion::Namespace(format!("{},{auth}", Json(name)).into());
         async move {
             if let Some(gateway) = gateway
-                && let Ok(refusal) = gateway.verdict(question).await
+                && let Ok(verdict) = gateway.verdict(question).await
             {
-                return Ok(refusal.is_none());
+                return Ok(verdict == Verdict::Accepted);
             }
-            sleep(ASK_AGAIN_PAUSE).await;
+            sleep(RETRY_PAUSE).await;
             Err(NoWorker)
         }
     })
 }
 
-fn request_question(handshake: &Handshake) -> WorkerQuestion {
+fn handshake_question(handshake: &Handshake) -> WorkerQuestion {
     let HandshakeDetails { url, headers, address, secure, .. } =
         HandshakeDetails::new(handshake, Value::Null);
     let request = json!({
@@ -80,18 +68,13 @@ fn request_question(handshake: &Handshake) -> WorkerQuestion {
         "port": handshake.address.port(),
         "secure": secure,
     });
-    WorkerQuestion::Request(request.to_string().into())
-}
-
-/// Whether a client waits for a worker without a limit. A close would also end its other sockets.
-fn must_stay(socket: &Socket) -> bool {
-    socket.cluster().has(Behaviour::RetryWithoutWorker) && socket.conn().has_connected_socket()
+    WorkerQuestion::Handshake(request.to_string().into())
 }
 
 impl RecoveryChecker for Gateway {
     fn prepare(self: Arc<Self>, socket: Socket) -> BoxFuture<'static, Result<(), ConnectError>> {
         Box::pin(async move {
-            if !self.router().any_worker_admits() {
+            if !self.router().workers.unreleased().any(|worker| worker.abilities.admits) {
                 return Ok(());
             }
             socket.recipient().hold_packets();
@@ -101,18 +84,27 @@ impl RecoveryChecker for Gateway {
 
     fn check(self: Arc<Self>, socket: &Socket) {
         let (number, _) = self.add_socket(socket, None);
-        self.router().announce_checks_beside(number);
+        self.route(|router, facts| router.announce_held(number, facts));
     }
 
     fn handle_end(&self, socket: &Socket, reason: &'static str) {
-        let mut router = self.router();
-        if let Some(number) = router.number_of(socket) {
-            router.handle_disconnected(number, reason);
-        }
+        self.route_for(socket, |router, it, facts| router.handle_disconnected(it, reason, facts));
     }
 }
 
 impl Gateway {
+    /// Runs the router with the number of a socket. Returns false if the socket has none.
+    fn route_for(
+        &self,
+        socket: &Socket,
+        decide: impl FnOnce(&mut Router, SocketNumber, &dyn Facts),
+    ) -> bool {
+        self.route(|router, facts| {
+            let number = router.table.with_claim(socket.id(), socket.recipient().claim);
+            number.map(|number| decide(router, number, facts)).is_some()
+        })
+    }
+
     pub(crate) fn add_hooks(self: &Arc<Self>) {
         let gateway = self.clone();
         self.io.engine().check_handshake(Arc::new(move |handshake| {
@@ -138,20 +130,28 @@ impl Gateway {
         });
         let gateway = self.clone();
         namespace.set_sink(Arc::new(move |socket, ack_id, payload| {
-            let (payload, now) = (payload.clone(), Instant::now());
-            gateway.router().handle_event(socket, ack_id, payload, now);
+            let event = payload.clone();
+            let now = Instant::now();
+            if !gateway
+                .route_for(socket, |router, it, _| router.handle_event(it, ack_id, event, now))
+            {
+                DROPS_EVENT_ENDED.add(1);
+                socket.report(Activity::EventDropped(payload, "its socket had ended"));
+            }
         }));
         let gateway = self.clone();
         namespace.on_error(move |socket: Socket, error: EventError| {
-            let mut router = gateway.router();
-            if let Some(number) = router.number_of(&socket) {
-                router.push_for(number, Item::Error(number, error.to_string()));
-            }
+            let text = error.to_string();
+            gateway.route_for(&socket, |router, it, _| router.push_for(it, Item::Error(it, text)));
             ready(())
         });
         let gateway = self.clone();
         namespace.on_disconnecting(move |socket: Socket| {
-            gateway.router().handle_disconnecting(&socket);
+            let mut shell = gateway.router();
+            let number = shell.table.with_claim(socket.id(), socket.recipient().claim);
+            if let Some(it) = number.and_then(|number| shell.sockets.get_mut(&number)) {
+                it.rooms_at_end = it.last_rooms.clone().or_else(|| Some(it.rooms().into()));
+            }
             ready(())
         });
         let gateway = self.clone();
@@ -160,15 +160,20 @@ impl Gateway {
             ready(())
         });
         let gateway = self.clone();
-        namespace
-            .0
-            .adapter
-            .on_session_change(move |socket| gateway.router().handle_session(socket));
+        namespace.0.adapter.on_session_change(move |id| {
+            gateway.route(|router, _| {
+                router.table.newest_with(id).map(|it| router.handle_session(it))
+            });
+        });
         let gateway = self.clone();
-        namespace
-            .0
-            .adapter
-            .on_last_rooms(move |socket, rooms| gateway.router().handle_last_rooms(socket, rooms));
+        // The reports of the last joins and leaves may reach `watch_rooms` too late.
+        namespace.0.adapter.on_last_rooms(move |id, rooms| {
+            let mut shell = gateway.router();
+            if let Some(it) = shell.table.newest_with(id).and_then(|it| shell.sockets.get_mut(&it))
+            {
+                it.last_rooms = Some(rooms.into());
+            }
+        });
         self.watch_rooms(namespace);
     }
 
@@ -181,14 +186,15 @@ impl Gateway {
                 RoomEvent::Created { .. } | RoomEvent::Deleted { .. } => return,
             };
             if room != socket.as_str() {
-                gateway.router().handle_room(socket, Some((room, is_member)));
+                let change = Some((room, is_member));
+                gateway.route(|router, facts| router.handle_room(socket, change, facts));
             }
         };
         let (gateway, watched) = (self.clone(), Arc::downgrade(&namespace.0));
         namespace.0.watch_rooms_and_drops(on_event, move || {
             let Some(namespace) = watched.upgrade().map(NamespaceHandle) else { return };
             for socket in namespace.sockets() {
-                gateway.router().handle_room(socket.id(), None);
+                gateway.route(|router, facts| router.handle_room(socket.id(), None, facts));
             }
         });
     }
@@ -202,11 +208,11 @@ impl Gateway {
         handshake: Handshake,
     ) -> Result<Extensions, HandshakeRefusal> {
         let mut extensions = Extensions::new();
-        let worker = self.router().available_worker();
+        let worker = self.router().workers.available(Instant::now());
         let has_waited = self.has_waited_in_vain.fetch_and(worker.is_none(), Ordering::Relaxed);
         let must_pass = || {
             (self.io.tokens().is_some() && !has_waited)
-                || !self.io.cluster().has(Behaviour::RetryWithoutWorker)
+                || self.legacy.refuses_without_worker
                 || !self.io.has_only_children_of(&self.parent)
         };
         match worker {
@@ -217,9 +223,10 @@ impl Gateway {
             }
             Some(_) | None => {}
         }
-        match self.stopping.run_until_cancelled(self.verdict(request_question(&handshake))).await {
-            Some(Ok(None)) => Ok(extensions),
-            Some(Ok(Some(message))) => {
+        match self.stopping.run_until_cancelled(self.verdict(handshake_question(&handshake))).await
+        {
+            Some(Ok(Verdict::Accepted)) => Ok(extensions),
+            Some(Ok(Verdict::Refused(message))) => {
                 let message = (!message.is_empty()).then_some(message);
                 Err(HandshakeRefusal::Forbidden(Forbidden { message }))
             }
@@ -230,16 +237,32 @@ impl Gateway {
         }
     }
 
+    /// Closes the connection of a client that no worker takes. Official clients try again after that,
+    /// but never after a CONNECT_ERROR. The returned error does not reach the client: a closed outbox
+    /// takes no packets.
+    fn turn_away(&self, socket: &Socket) -> ConnectError {
+        CLIENTS_TURNED_AWAY.add(1);
+        if self.legacy.refuses_without_worker {
+            return NoWorker::refusal();
+        }
+        socket.conn().close_because(ServerCause::NoWorker);
+        ConnectError::new(NO_BACKEND)
+    }
+
+    /// Whether a client waits for a worker without a limit. A close would also end its other sockets.
+    fn must_stay(&self, socket: &Socket) -> bool {
+        !self.legacy.refuses_without_worker && socket.conn().has_connected_socket()
+    }
+
     fn checks_requests(&self, worker: WorkerId) -> bool {
-        self.router().workers.get(&worker).is_none_or(|worker| worker.abilities.checks_requests)
+        self.router().workers.get(worker).is_none_or(|worker| worker.abilities.checks_requests)
     }
 
     async fn wait_for_worker(&self) -> Result<WorkerId, NoWorker> {
-        let available = self.router().worker_available.clone();
         let waiting = async {
             loop {
-                let changed = available.notified();
-                if let Some(worker) = self.router().available_worker() {
+                let changed = self.signals.worker_available.notified();
+                if let Some(worker) = self.router().workers.available(Instant::now()) {
                     return worker;
                 }
                 changed.await;
@@ -253,20 +276,21 @@ impl Gateway {
 
     /// Asks any worker to allow a handshake or a namespace. Asks another if the worker is lost.
     /// A slow worker has as much time as for its middleware.
-    async fn verdict(&self, question: WorkerQuestion) -> Result<RefusalMessage, NoWorker> {
+    async fn verdict(&self, question: WorkerQuestion) -> Result<Verdict, NoWorker> {
         let asking = async {
             let mut lost_workers = 0;
             while lost_workers < MAX_LOST_WORKERS {
                 let worker = self.wait_for_worker().await?;
-                if matches!(question, WorkerQuestion::Request(_)) && !self.checks_requests(worker) {
-                    return Ok(None);
+                if matches!(question, WorkerQuestion::Handshake(_)) && !self.checks_requests(worker)
+                {
+                    return Ok(Verdict::Accepted);
                 }
                 let (sender, answer) = oneshot::channel();
-                if !self.router().ask(worker, question.clone(), Some(sender)) {
-                    sleep(ASK_AGAIN_PAUSE).await;
+                if !self.route(|it, _| it.send_question(worker, question.clone(), Some(sender))) {
+                    sleep(RETRY_PAUSE).await;
                 } else if let Ok(text) = answer.await {
                     // A malformed verdict refuses.
-                    return Ok(serde_json::from_str(&text).unwrap_or_else(|_| Some(String::new())));
+                    return Ok(Verdict::parse(&text).unwrap_or(Verdict::Refused(String::new())));
                 } else {
                     lost_workers += 1;
                 }
@@ -279,23 +303,23 @@ impl Gateway {
 
     /// Lets a worker check the handshake of this socket, if it is [`Unchecked`].
     async fn check_late_handshake(&self, socket: &Socket) -> Result<(), ConnectError> {
-        let refuses = !self.io.cluster().has(Behaviour::RetryWithoutWorker);
+        let refuses = self.legacy.refuses_without_worker;
         let handshake = socket.handshake();
         while handshake.extensions.get::<Unchecked>().is_some()
             && socket.recipient().is_connecting()
         {
-            match self.verdict(request_question(handshake)).await {
-                Ok(None) => break,
-                Ok(Some(message)) if refuses => return Err(ConnectError::new(message)),
+            match self.verdict(handshake_question(handshake)).await {
+                Ok(Verdict::Accepted) => break,
+                Ok(Verdict::Refused(message)) if refuses => return Err(ConnectError::new(message)),
                 // The next handshake of the client gets this refusal, which does not stop it.
-                Ok(Some(message)) => {
+                Ok(Verdict::Refused(message)) => {
                     socket.conn().close_because(ServerCause::WorkerClosed);
                     return Err(ConnectError::new(message));
                 }
-                Err(NoWorker) if must_stay(socket) || socket.recipient().is_held() => {
-                    sleep(ASK_AGAIN_PAUSE).await
+                Err(NoWorker) if self.must_stay(socket) || socket.recipient().is_held() => {
+                    sleep(RETRY_PAUSE).await
                 }
-                Err(NoWorker) => return Err(turn_away(socket)),
+                Err(NoWorker) => return Err(self.turn_away(socket)),
             }
         }
         Ok(())
@@ -305,13 +329,16 @@ impl Gateway {
     /// so this waits for one.
     async fn checks_after_claim(&self, socket: &Socket) -> Result<bool, ConnectError> {
         while self.wait_for_worker().await.is_err() && socket.recipient().is_connecting() {
-            if !must_stay(socket) {
-                return Err(turn_away(socket));
+            if !self.must_stay(socket) {
+                return Err(self.turn_away(socket));
             }
         }
         let has_ended =
             socket.auth_text().is_some_and(|auth| socket.adapter().has_missed_disconnect(&auth));
-        Ok(!has_ended && self.router().all_workers_admit())
+        let router = self.router();
+        let mut abilities = router.workers.active().map(|worker| worker.abilities);
+        // A worker with a kept adapter must check first, so that it can prevent the claim.
+        Ok(!has_ended && abilities.all(|it| it.admits && !it.kept_adapter))
     }
 
     /// The middleware: waits for the verdict of the worker's middleware.
@@ -334,17 +361,17 @@ impl Gateway {
         if let Some(connection) = new_connection
             && let Some(reason) = socket.recipient().outbox.closing()
         {
-            self.router().handle_closed(connection, reason.as_str());
+            self.route(|router, facts| router.handle_closed(connection, reason.as_str(), facts));
         }
         // Slow middleware is no reason to turn a client away, nor is a full worker or a moving key.
         let may_wait = || {
             let router = self.router();
-            !router.lacks_worker(number)
-                || router.available_worker().is_some()
-                || must_stay(&socket)
+            router.table.worker_of(number).is_some()
+                || router.workers.available(Instant::now()).is_some()
+                || self.must_stay(&socket)
         };
         let verdict = loop {
-            match timeout(self.config.no_worker_timeout.max(ASK_AGAIN_PAUSE), &mut answer).await {
+            match timeout(self.config.no_worker_timeout.max(RETRY_PAUSE), &mut answer).await {
                 Ok(Ok(verdict)) => break verdict,
                 // The client has left this namespace, and may still be in others.
                 Ok(Err(_)) | Err(_) if !socket.recipient().is_connecting() => {
@@ -353,26 +380,26 @@ impl Gateway {
                 Err(_) if may_wait() => {}
                 Ok(Err(_)) | Err(_) => {
                     self.note_wait_in_vain();
-                    break Err(turn_away(&socket));
+                    break Err(self.turn_away(&socket));
                 }
             }
         };
         // The worker gets a recovered socket a second time, once its rooms and data are restored.
         if verdict.is_err() || socket.recovered() || !socket.recipient().is_connecting() {
-            self.router().handle_disconnected(number, Reason::SERVER);
+            self.route(|router, facts| router.handle_disconnected(number, Reason::SERVER, facts));
         }
         verdict
     }
 
     fn handle_connected(self: &Arc<Self>, socket: &Socket) {
-        let number = self.router().number_of(socket);
-        match number {
-            // The worker has got this socket for its check.
-            Some(_) if socket.recovered() => {}
-            Some(number) => self.router().handle_connected(number),
-            None => {
-                self.add_socket(socket, None);
+        let is_known = self.route_for(socket, |router, number, _| {
+            // The worker has got a recovered socket as a connected one, for its check.
+            if !socket.recovered() {
+                router.handle_connected(number);
             }
+        });
+        if !is_known {
+            self.add_socket(socket, None);
         }
     }
 
@@ -386,19 +413,28 @@ impl Gateway {
             Some(_) => self.io.cluster().raft().applied_index(),
             None => socket.adapter().claim_holds_at(socket.recipient()).unwrap_or(OLDEST_CLAIM),
         };
-        let has_claimed = socket.recovered() && middleware.is_none();
-        let wait = has_claimed.then(|| self.recovery_wait(socket.id(), claimed_at)).flatten();
+        let placement = self.node.placement.as_ref();
+        let key = placement.and_then(|it| it.key_of(socket.namespace_name(), socket.handshake()));
+        let start = if middleware.is_some() {
+            SocketStart::InMiddleware
+        } else if socket.recovered() && self.orders_ends() && placement != Some(&Placement::Single)
+        {
+            self.route(|it, facts| it.ends.observe(&self.io.cluster().heard_peers(), facts.now()));
+            SocketStart::AfterOlderEnds
+        } else {
+            SocketStart::Connected
+        };
         let (number, new_connection) =
-            self.router().add_socket(socket, claimed_at, middleware, wait);
+            self.router().add_socket(socket, claimed_at, key, start, middleware);
         if let Some(connection) = new_connection {
             let gateway = self.clone();
             socket.conn().on_upgrade(move || {
-                gateway.router().push(connection, Item::Upgraded);
+                gateway.route(|router, _| router.push(connection, Item::Upgraded));
                 ready(())
             });
             let gateway = self.clone();
             socket.conn().on_close(move |Reason(reason): Reason| {
-                gateway.router().handle_closed(connection, reason);
+                gateway.route(|router, facts| router.handle_closed(connection, reason, facts));
                 ready(())
             });
         }

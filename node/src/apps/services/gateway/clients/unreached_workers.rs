@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tracing::warn;
 
-use super::Router;
-use super::routing::Login;
+use super::routing::AdmissionKind;
 use crate::apps::services::gateway::protocol::ConnectionNumber;
 use crate::apps::services::gateway::{Gateway, ticks};
 use crate::engineio::ServerCause;
@@ -35,7 +35,7 @@ impl Gateway {
             let router = self.router();
             let late: Vec<_> = late.filter_map(|(it, _)| router.connections.get(it)).collect();
             for connection in &late {
-                connection.conn.close_because(ServerCause::NoWorker);
+                connection.close_because(ServerCause::NoWorker);
             }
             if let connections @ 1.. = late.len() {
                 SOCKETS_UNSERVED.add(connections as u64);
@@ -47,7 +47,8 @@ impl Gateway {
     /// Names the nodes whose workers new clients need. Each channel names its own node while it
     /// has clients.
     fn note_needed_links(&self) {
-        if self.node.placement.is_none() && self.router().choose_worker(Login::Socket).is_some() {
+        let next_worker = self.router().workers.choose(AdmissionKind::Socket, Instant::now());
+        if self.node.placement.is_none() && next_worker.is_some() {
             return;
         }
         let cluster = self.io.cluster();
@@ -65,8 +66,8 @@ impl Gateway {
             return Vec::new();
         }
         let router = self.router();
-        let waiting: Vec<_> = router.waiting_clients().collect();
-        let agents: Vec<_> = router.workers.values().map(|worker| worker.agent).collect();
+        let waiting = router.waiting_clients(Instant::now());
+        let agents: Vec<_> = router.workers.iter().map(|worker| worker.agent).collect();
         drop(router);
         raft.read_state(|state| {
             let lacks_listed_workers = agents.is_empty() && state.takes_buckets();
@@ -74,21 +75,7 @@ impl Gateway {
                 Some(place) => !agents.contains(&place.agent),
                 None => lacks_listed_workers,
             };
-            waiting.into_iter().filter(|(_, key)| is_unreached(*key)).map(|(it, _)| it).collect()
+            waiting.into_iter().filter(|(key, _)| is_unreached(*key)).map(|(_, it)| it).collect()
         })
-    }
-}
-
-impl Router {
-    /// The open connections without a worker, with their placement keys.
-    pub(crate) fn waiting_clients(&self) -> impl Iterator<Item = (ConnectionNumber, Option<u64>)> {
-        // The short wait for a first verdict is a part of the login.
-        let is_trial = self.choose_worker(Login::Socket).is_some_and(|id| self.is_on_trial(id));
-        self.waiting.iter().filter(move |(key, _)| key.is_some() || !is_trial).filter_map(
-            |(key, number)| {
-                let connection = self.connections.get(&number)?;
-                (!connection.queue.is_closed_without_worker()).then_some((number, key))
-            },
-        )
     }
 }

@@ -124,17 +124,17 @@ pub(crate) enum WorkerCommand {
     Reply(u64, WorkerReply),
     Socket(SocketNumber, SocketAction),
     Selected(Selection, SocketAction),
-    /// With the number that the worker has given to this question: its `ask`.
+    /// With the number that the worker has given to this request. The protocol calls it `ask`.
     Fetch(Selection, u64),
     Members {
         namespace: String,
         rooms: Vec<ByteString>,
-        ask: u64,
+        request: u64,
     },
     ServerEmit {
         namespace: String,
         args: ByteString,
-        ask: u64,
+        request: u64,
     },
     Namespaces(Vec<String>),
     Done(usize),
@@ -151,11 +151,11 @@ pub(crate) enum WorkerCommand {
 #[derive(Debug)]
 pub(crate) enum AgentCommand {
     /// The worker moves. With the keys of its emits that wait for acks.
-    Hold(Vec<u64>),
+    Suspend(Vec<u64>),
     /// A part of the agent's state, for the link that waits at the router's node.
     State { arrival: u64, part: Bytes, is_last: bool },
     /// The worker was lost while it had only the router's oldest unhandled frame.
-    Blame,
+    Poison,
     /// The link has ended, but the worker's process may still run.
     Broken,
     /// The worker of the agent with this id has not crashed.
@@ -212,27 +212,41 @@ pub(crate) enum WorkerReply {
     WatchOutbox(u64),
 }
 
+/// A worker's decision on a handshake, a namespace or a batch of presence events.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Accepted,
+    Refused(String),
+}
+
+impl Verdict {
+    pub(crate) fn parse(json: &str) -> Option<Self> {
+        let refusal: Option<String> = serde_json::from_str(json).ok()?;
+        Some(refusal.map_or(Self::Accepted, Self::Refused))
+    }
+}
+
 /// A `send` of the check of a recovered socket. The client's router carries it out.
 #[derive(Debug)]
 pub(crate) struct CheckEmit {
     pub(crate) event: Payload,
-    pub(crate) ask: u64,
+    pub(crate) request: u64,
     pub(crate) timeout: Duration,
 }
 
 #[derive(Debug)]
 pub(crate) enum SocketAction {
-    Emit { event: Payload, flags: EmitFlags, own_sockets: bool, ask: u64, timeout: Duration },
-    Rooms { rooms: Vec<ByteString>, joins: bool, ask: u64 },
+    Emit { event: Payload, flags: EmitFlags, own_sockets: bool, request: u64, timeout: Duration },
+    Rooms { rooms: Vec<ByteString>, joins: bool, request: u64 },
     Disconnect { close: bool },
     SetSession(Box<SessionEdit>),
 }
 
 impl SocketAction {
     /// 0 if the worker awaits no `answered` frame.
-    pub(crate) fn ask(&self) -> u64 {
+    pub(crate) fn request(&self) -> u64 {
         match self {
-            Self::Emit { ask, .. } | Self::Rooms { ask, .. } => *ask,
+            Self::Emit { request, .. } | Self::Rooms { request, .. } => *request,
             Self::Disconnect { .. } | Self::SetSession(_) => 0,
         }
     }
@@ -246,7 +260,24 @@ pub(crate) struct Selection {
     pub(crate) filter: Option<SessionFilter>,
 }
 
+impl AgentCommand {
+    pub(crate) fn frame(self, text: impl Into<ByteString>) -> WorkerFrame {
+        WorkerFrame::new(text, WorkerCommand::OfAgent(self))
+    }
+}
+
 impl WorkerFrame {
+    pub(crate) fn new(text: impl Into<ByteString>, command: WorkerCommand) -> Self {
+        Self { text: text.into(), command: Some(command) }
+    }
+
+    pub(crate) fn accept(SocketNumber(socket): SocketNumber) -> Self {
+        Self::new(
+            format!(r#"["accept",{socket}]"#),
+            WorkerCommand::Reply(socket, WorkerReply::Accept),
+        )
+    }
+
     pub(crate) fn attachments(&self) -> &[Bytes] {
         match &self.command {
             Some(WorkerCommand::Reply(_, WorkerReply::Ack(payload, _))) => &payload.attachments,
@@ -296,10 +327,10 @@ impl CommandParser<'_> {
             "send" => {
                 let (socket, emit) = (self.socket(), self.emit());
                 match emit? {
-                    (SocketAction::Emit { event, ask, timeout, .. }, bits)
+                    (SocketAction::Emit { event, request, timeout, .. }, bits)
                         if bits & FROM_CHECK != 0 =>
                     {
-                        let emit = Box::new(CheckEmit { event, ask, timeout });
+                        let emit = Box::new(CheckEmit { event, request, timeout });
                         WorkerCommand::Reply(socket?.0, WorkerReply::CheckEmit(emit))
                     }
                     (emit, _) => WorkerCommand::Socket(socket?, emit),
@@ -341,12 +372,12 @@ impl CommandParser<'_> {
             "server_emit" => WorkerCommand::ServerEmit {
                 namespace: self.value()?,
                 args: self.text("[")?,
-                ask: self.number()?,
+                request: self.number()?,
             },
             "members" => WorkerCommand::Members {
                 namespace: self.value()?,
                 rooms: self.value()?,
-                ask: self.number()?,
+                request: self.number()?,
             },
             "namespaces" => WorkerCommand::Namespaces(self.value()?),
             "drain" => WorkerCommand::Drain,
@@ -360,13 +391,13 @@ impl CommandParser<'_> {
                 age: Duration::from_millis(self.amount()?),
                 dropped: self.amount()?,
             }),
-            "hold" => WorkerCommand::OfAgent(AgentCommand::Hold(self.value()?)),
+            "hold" => WorkerCommand::OfAgent(AgentCommand::Suspend(self.value()?)),
             "state" => WorkerCommand::OfAgent(AgentCommand::State {
                 arrival: self.number()?,
                 is_last: self.value()?,
                 part: self.attachments.next()?,
             }),
-            "blame" => WorkerCommand::OfAgent(AgentCommand::Blame),
+            "blame" => WorkerCommand::OfAgent(AgentCommand::Poison),
             "broken" => WorkerCommand::OfAgent(AgentCommand::Broken),
             "survived" => WorkerCommand::OfAgent(AgentCommand::Survived(self.number()?)),
             kind => return self.with_target(kind),
@@ -440,7 +471,7 @@ impl CommandParser<'_> {
     /// Also returns the `flags` of the frame.
     fn emit(&mut self) -> Option<(SocketAction, u64)> {
         let event = self.payload().filter(|event| event.event_name().is_some())?;
-        let (bits, ask) = (self.number()?, self.number()?);
+        let (bits, request) = (self.number()?, self.number()?);
         let flags = EmitFlags {
             volatile: bits & 1 != 0,
             uncompressed: bits & 2 != 0,
@@ -450,7 +481,7 @@ impl CommandParser<'_> {
         let millis = self.number().filter(|millis| *millis > 0);
         let timeout = millis.map_or(Duration::MAX, Duration::from_millis);
         let own_sockets = bits & OWN_SOCKETS != 0;
-        Some((SocketAction::Emit { event, flags, own_sockets, ask, timeout }, bits))
+        Some((SocketAction::Emit { event, flags, own_sockets, request, timeout }, bits))
     }
 
     fn selection(&mut self) -> Option<Selection> {
@@ -466,7 +497,7 @@ impl CommandParser<'_> {
 
     fn change(&mut self, joins: bool) -> Option<SocketAction> {
         let rooms = to_join(self.value()?);
-        Some(SocketAction::Rooms { rooms, joins, ask: self.number().unwrap_or(0) })
+        Some(SocketAction::Rooms { rooms, joins, request: self.number().unwrap_or(0) })
     }
 
     fn disconnect(&mut self) -> Option<SocketAction> {

@@ -13,31 +13,30 @@ use tokio::time::{Instant, Interval};
 use tracing::{debug, info, warn};
 
 use super::WorkerAgent;
+use super::agent_claims::check_claims;
 use super::agent_state::AgentState;
-use super::cores::key_lease::Listing;
 use super::cores::link_phase::LinkStep;
-use super::cores::open_asks::TaskAnswer;
+use super::cores::open_requests::TaskResponse;
+use super::link::Link;
 use super::pending_changes::PendingStep;
+use super::server_events::send_server_event;
 use super::worker_stream::{EndCause, StreamEnd, WorkerMessage, WorkerStream};
 use crate::apps::services::gateway::clients::WorkerId;
 use crate::apps::services::gateway::placement::Placement;
 use crate::apps::services::gateway::protocol::{
-    AgentCommand, FIRST_SLOT, Frames, Hello, Notice, TICK, VERSION, WorkerCommand, WorkerFrame,
-    parse_message,
+    AgentCommand, Frames, Hello, Notice, TICK, VERSION, parse_message,
 };
 use crate::apps::services::gateway::{AgentEntry, Gateway, lock, ticks};
-use crate::compatibility::Behaviour;
 use crate::fairness::yield_to_ready;
 use crate::metrics::worker_metrics::LINKS_REFUSED;
-use crate::raft::Status;
 use crate::state::{FeatureLevel, NodeId};
 
 /// How many notices may wait for an agent. Further ones are dropped, and their routers repeat
 /// them.
 const QUEUED_NOTICES: usize = 4096;
 
-/// How many answers may wait for an agent. The tasks with further ones wait.
-const QUEUED_ANSWERS: usize = 64;
+/// How many responses may wait for an agent. The tasks with further ones wait.
+const QUEUED_RESPONSES: usize = 64;
 
 /// The agent stops reading from a worker that has this many pending changes. Otherwise a fast
 /// worker would fill the proposal queue and lose emits.
@@ -53,7 +52,7 @@ const SILENCE_MARGIN: Duration = Duration::from_secs(2);
 pub(super) struct AgentInputs {
     pub(super) router: Arc<Notify>,
     pub(super) notices: mpsc::Receiver<(NodeId, Notice)>,
-    pub(super) answers: mpsc::Receiver<TaskAnswer>,
+    pub(super) responses: mpsc::Receiver<TaskResponse>,
     pub(super) ticks: Interval,
 }
 
@@ -78,14 +77,14 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
         }
     }
     let (notice_sender, notices) = mpsc::channel(QUEUED_NOTICES);
-    let (answer_sender, answers) = mpsc::channel(QUEUED_ANSWERS);
-    let mut agent = WorkerAgent::new(gateway.clone(), hello, answer_sender);
-    let mut inputs = AgentInputs { router: Arc::default(), notices, answers, ticks: ticks(TICK) };
+    let (response_sender, responses) = mpsc::channel(QUEUED_RESPONSES);
+    let mut agent = WorkerAgent::new(gateway.clone(), hello, response_sender);
+    let mut inputs = AgentInputs { router: Arc::default(), notices, responses, ticks: ticks(TICK) };
     match agent.start(state).await {
         Ok(wake) => inputs.router = wake,
         Err(end) => {
             LINKS_REFUSED.add(1);
-            warn!(worker = agent.hello.name, reason = %end, "worker cannot connect");
+            warn!(worker = agent.link.hello.name, reason = %end, "worker cannot connect");
             tokio::join!(stream.close(end), agent.finish(inputs, EndCause::Other));
             return;
         }
@@ -97,17 +96,18 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
         #[cfg(feature = "planted-bugs")]
         leftovers: Vec::new(),
     };
-    lock(&gateway.agents).insert(agent.id, entry);
+    lock(&gateway.agents).insert(agent.link.id, entry);
     drop(arrival);
-    agent.report_load(Duration::ZERO);
-    agent.renew_lease();
-    agent.check_channels();
-    agent.follow_call_of(replaced);
+    let report = agent.load.report_load(&agent.link, &agent.incoming, Duration::ZERO);
+    agent.publish(Some(report));
+    agent.listing.renew_lease(&mut agent.link);
+    agent.channels.check_channels(&mut agent.link, &mut agent.requests);
+    agent.incoming.follow_call_of(&agent.link, replaced);
     if let Some(previous) = replaced {
-        agent.report_survivor(previous);
+        agent.channels.report_survivor(&mut agent.link, previous);
     }
     let served = agent.serve(&mut stream, &mut inputs).await;
-    let has_left = agent.link.is(LinkStep::Releasing);
+    let has_left = agent.link.phase.is(LinkStep::Releasing);
     let moving = match served {
         Ok(()) => agent.end_old_link(&mut stream, &mut inputs).await,
         Err(end) => Err(end),
@@ -120,21 +120,21 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
                 agent.complete_move(state, &mut inputs)
             );
             if let Err(end) = moved {
-                warn!(worker = agent.hello.name, reason = %end, "worker is lost");
+                warn!(worker = agent.link.hello.name, reason = %end, "worker is lost");
             }
             agent.finish(inputs, EndCause::Other).await;
         }
         Err(end) => {
             if has_left {
-                info!(worker = agent.hello.name, "worker has left");
+                info!(worker = agent.link.hello.name, "worker has left");
             } else {
-                warn!(worker = agent.hello.name, reason = %end, "worker is lost");
+                warn!(worker = agent.link.hello.name, reason = %end, "worker is lost");
             }
             let cause = end.cause();
             tokio::join!(stream.close(end), agent.finish(inputs, cause));
         }
     }
-    lock(&gateway.agents).remove(&agent.id);
+    lock(&gateway.agents).remove(&agent.link.id);
 }
 
 impl Gateway {
@@ -174,7 +174,7 @@ impl Gateway {
             "placement": node.placement.as_ref().map(Placement::kind),
             "settings": node.settings_for(namespaces),
         });
-        if self.io.cluster().has(Behaviour::SilentNodeIsLeft) {
+        if !self.legacy.stays_at_silent_node {
             welcome["silence_ms"] = ((node.lease + SILENCE_MARGIN).as_millis() as u64).into();
         }
         welcome
@@ -188,44 +188,44 @@ impl WorkerAgent {
         let has_moved = state.is_some();
         if let Some(state) = state {
             self.import_state(state);
-            if self.hello.lease && self.gateway.node.placement.is_some() {
+            if self.link.hello.lease && self.link.gateway.node.placement.is_some() {
                 // The worker may still have the longest lease, from its previous node.
-                self.keys.renew(Duration::MAX, Instant::now());
+                self.listing.keys.renew(Duration::MAX, Instant::now());
             }
         }
-        self.list().await?;
-        let (id, wake) = if has_moved {
-            let resumed = self.gateway.resume_own_worker(self.id, self.routers.own_slot());
-            resumed.ok_or(StreamEnd::MoveFailed)?
-        } else {
-            let welcome = self.gateway.welcome(self.id, &self.hello.namespaces);
-            self.outgoing.queue_frame("welcome", format_args!("{welcome}"));
-            self.gateway.router().add_worker(self.id, FIRST_SLOT, self.hello.abilities())
-        };
-        self.worker = id;
-        self.gateway.router().set_abilities(id, self.hello.abilities());
-        self.gateway.router().set_namespaces(id, self.hello.namespaces.clone());
-        info!(worker = self.hello.name, has_moved, "worker has connected");
+        self.listing.list(&self.link).await?;
+        let channel = self.channels.channel_id(&self.link);
+        let Link { gateway, hello, worker, outgoing, .. } = &mut self.link;
+        let names = hello.namespaces.clone();
+        if !has_moved {
+            let welcome = gateway.welcome(channel.agent, &names);
+            outgoing.queue_frame("welcome", format_args!("{welcome}"));
+        }
+        let mut remote = lock(&gateway.remote_workers);
+        let linked = gateway.link_worker(&mut remote, channel, hello.abilities(), names, has_moved);
+        let (id, wake) = linked.ok_or(StreamEnd::MoveFailed)?;
+        *worker = id;
+        info!(worker = hello.name, has_moved, "worker has connected");
         Ok(wake)
     }
 
-    /// Returns `Ok` when the worker moves, and all routers hold it.
+    /// Returns `Ok` when the worker moves, and all routers have suspended it.
     async fn serve(
         &mut self,
         stream: &mut WorkerStream,
         inputs: &mut AgentInputs,
     ) -> Result<(), StreamEnd> {
-        let mut pings = ticks(self.gateway.config.heartbeat());
-        let mut stopping = pin!(self.gateway.stopping.clone().cancelled_owned().fuse());
-        while !self.link.is_held() {
-            if self.outage.has_node_ended() {
+        let mut pings = ticks(self.link.gateway.config.heartbeat());
+        let mut stopping = pin!(self.link.gateway.stopping.clone().cancelled_owned().fuse());
+        while !self.link.phase.is_suspended() {
+            if self.link.outage.has_node_ended() {
                 return Err(StreamEnd::NodeEnded);
             }
             if self.is_replaced {
                 return Err(StreamEnd::Replaced);
             }
             self.check_arrival();
-            let has_capacity = self.outgoing.has_capacity();
+            let has_capacity = self.link.outgoing.has_capacity();
             tokio::select! {
                 progress = poll_fn(|context| self.poll_worker(context, stream, has_capacity)) => {
                     progress?;
@@ -236,27 +236,29 @@ impl WorkerAgent {
                     self.take_from_own_router();
                 }
                 Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
-                Some(answer) = inputs.answers.recv(), if has_capacity => {
-                    self.asks.handle_answer(answer, &mut self.outgoing);
+                Some(response) = inputs.responses.recv(), if has_capacity => {
+                    self.requests.open.handle_response(response, &mut self.link.outgoing);
                 }
                 _ = inputs.ticks.tick() => {
                     self.handle_tick();
                     self.check_link()?;
-                    self.renew_lease();
-                    self.check_claims();
-                    self.outgoing.handle_tick(self.may_read() && self.may_write());
+                    self.listing.renew_lease(&mut self.link);
+                    check_claims(&mut self.link, &mut self.channels);
+                    self.link.outgoing.handle_tick(self.may_read() && self.link.may_write());
                     self.run_incoming();
-                    self.check_move(stream);
-                    self.report_load(self.gateway.config.heartbeat() * stream.late_pongs());
-                    self.list().await?;
+                    self.moves.check_move(&mut self.link, &self.channels, stream);
+                    let delay = self.link.gateway.config.heartbeat() * stream.late_pongs();
+                    let report = self.load.report_load(&self.link, &self.incoming, delay);
+                    self.publish(Some(report));
+                    self.listing.list(&self.link).await?;
                 }
                 _ = pings.tick() => {
-                    stream.ping(self.may_read(), self.gateway.config.pings_until_lost())?;
+                    stream.ping(self.may_read(), self.link.gateway.config.pings_until_lost())?;
                 }
                 () = &mut stopping => {
                     // A node that has just started must get its offer, so that it can take the worker.
-                    self.check_channels();
-                    self.ask_to_leave();
+                    self.channels.check_channels(&mut self.link, &mut self.requests);
+                    self.moves.request_leave(&mut self.link, &self.channels);
                 }
             }
         }
@@ -265,11 +267,11 @@ impl WorkerAgent {
 
     /// Fails if this node must not keep the link.
     pub(super) fn check_link(&self) -> Result<(), StreamEnd> {
-        if self.outage.has_node_ended() {
+        if self.link.outage.has_node_ended() {
             Err(StreamEnd::NodeEnded)
         } else if self.is_replaced {
             Err(StreamEnd::Replaced)
-        } else if self.gateway.io.cluster().raft().is_out_of_service() {
+        } else if self.link.cluster.raft().is_out_of_service() {
             Err(StreamEnd::OutOfService)
         } else {
             Ok(())
@@ -277,12 +279,12 @@ impl WorkerAgent {
     }
 
     pub(super) fn handle_tick(&mut self) {
-        self.has_node_ended();
+        self.link.has_node_ended();
         self.check_quorum();
-        self.follow_call_of(self.calling_agent);
-        self.pending.order.handle_tick();
-        self.retry_unlisting();
-        self.check_channels();
+        self.incoming.follow_call_of(&self.link, self.incoming.calling_agent);
+        self.link.pending.order.handle_tick();
+        self.listing.retry_unlisting(&mut self.link);
+        self.channels.check_channels(&mut self.link, &mut self.requests);
     }
 
     /// Writes to the worker, and carries out its next message. Ready after a message. Also ready
@@ -294,39 +296,34 @@ impl WorkerAgent {
         has_capacity: bool,
     ) -> Poll<Result<(), StreamEnd>> {
         self.finish_steps(context);
-        self.poll_closes(context);
-        while !self.emits.is_empty()
-            && self.outgoing.has_capacity()
-            && let Poll::Ready(Some((frames, rest))) = self.emits.poll_next_unpin(context)
-        {
-            self.outgoing.queue(None, frames);
-            self.emits.extend(rest);
-        }
-        let was_full = !self.outgoing.has_capacity();
+        self.quiet_timer.poll_closes(&mut self.link, &mut self.channels, context);
+        self.requests.poll_emits(&mut self.link, context);
+        let was_full = !self.link.outgoing.has_capacity();
         // After a failed write, the last messages of the worker are still read. Then the read
         // fails.
-        let _ = if self.may_write() {
-            stream.poll_write(context, self.outgoing.message())
+        let _ = if self.link.may_write() {
+            stream.poll_write(context, self.link.outgoing.message())
         } else {
             stream.poll_write(context, &mut Frames::default())
         };
-        if self.outage.has_node_ended() {
+        if self.link.outage.has_node_ended() {
             return Poll::Ready(Err(StreamEnd::NodeEnded));
         }
         if self.may_read()
             && let Poll::Ready(message) = stream.poll_message(context)
         {
             let WorkerMessage { text, attachments, .. } = message?;
-            self.incoming.extend(parse_message(&text, attachments).ok_or(StreamEnd::Malformed)?);
+            let frames = parse_message(&text, attachments).ok_or(StreamEnd::Malformed)?;
+            self.incoming.frames.extend(frames);
             self.run_incoming();
             return Poll::Ready(Ok(()));
         }
         // The write may have made room for answers that were not polled above.
-        let has_stalled = was_full && self.outgoing.has_capacity();
-        let is_idle = !self.sockets.queue_stale_rooms(&mut self.outgoing)
-            && has_capacity == self.outgoing.has_capacity()
+        let has_stalled = was_full && self.link.outgoing.has_capacity();
+        let is_idle = !self.link.sockets.queue_stale_rooms(&mut self.link.outgoing)
+            && has_capacity == self.link.outgoing.has_capacity()
             && !has_stalled
-            && !self.link.is_held();
+            && !self.link.phase.is_suspended();
         if is_idle { Poll::Pending } else { Poll::Ready(Ok(())) }
     }
 
@@ -334,80 +331,53 @@ impl WorkerAgent {
     /// answers to `send` that have arrived.
     pub(super) fn finish_steps(&mut self, context: &mut Context<'_>) {
         loop {
-            if let Poll::Ready((step, outcome)) = self.pending.poll_next(context) {
+            if let Poll::Ready((step, outcome)) = self.link.pending.poll_next(context) {
                 self.finish_step(step, outcome);
-            } else if !self.server_events.is_empty()
-                && let Poll::Ready(Some(frame)) = self.server_events.poll_next_unpin(context)
+            } else if !self.server_events.waiting.is_empty()
+                && let Poll::Ready(Some(frame)) =
+                    self.server_events.waiting.poll_next_unpin(context)
             {
-                self.send_server_event(frame);
+                send_server_event(&mut self.link, &mut self.channels, &mut self.requests, frame);
             } else {
                 break;
             }
             self.run_incoming();
         }
-        while !self.sends.is_empty()
-            && let Poll::Ready(Some((frames, rest))) = self.sends.poll_next_unpin(context)
-        {
-            self.outgoing.queue(None, frames);
-            self.sends.extend(rest);
-        }
-    }
-
-    /// Repeats `drain` when the closes have stopped making progress. The routers then wait no more.
-    fn poll_closes(&mut self, context: &mut Context<'_>) {
-        let has_passed = |deadline| {
-            self.close_timer.as_mut().reset(deadline);
-            self.close_timer.poll_unpin(context).is_ready()
-        };
-        if self.link.take_quiet(has_passed) {
-            let drain =
-                WorkerFrame { text: r#"["drain"]"#.into(), command: Some(WorkerCommand::Drain) };
-            self.persistently(|agent| {
-                agent.pass_to_all(drain);
-                agent.flush_replies();
-            });
-        }
+        self.requests.poll_sends(&mut self.link, context);
     }
 
     /// Counts a tick. Gives the pending changes up if the quorum is gone.
     fn check_quorum(&mut self) {
-        self.outage.handle_tick(self.gateway.io.cluster().raft().proposals().is_fenced());
-        if self.outage.waits_for_quorum() || self.pending.is_empty() {
+        self.link.outage.handle_tick(self.link.cluster.raft().proposals().is_fenced());
+        if self.link.outage.waits_for_quorum() || self.link.pending.is_empty() {
             return;
         }
         // Without the incarnation, the routers give the events to the next worker.
-        if self.has_node_ended() {
-            self.outage.handle_loss(Some(true));
+        if self.link.has_node_ended() {
+            self.link.outage.handle_loss(Some(true));
         }
-        self.pending.give_up();
-        self.routers.iter_mut().for_each(|channel| channel.fail_unsent());
-        self.pending.push(None, PendingStep::Failure);
-    }
-
-    /// With placement, a node without a lease gives its workers no events. Their keys may belong
-    /// to other workers already.
-    fn may_write(&self) -> bool {
-        let status = || self.gateway.io.cluster().raft().current_status();
-        self.gateway.node.placement.is_none() || !matches!(status(), Status::Fenced | Status::Down)
+        self.link.pending.give_up();
+        self.channels.routers.iter_mut().for_each(|channel| channel.fail_unsent());
+        self.link.pending.push(None, PendingStep::Failure);
     }
 
     fn may_read(&self) -> bool {
         let proposed_bytes = || {
-            let (_changes, bytes) = self.gateway.io.cluster().raft().proposals().queued();
+            let (_changes, bytes) = self.link.cluster.raft().proposals().queued();
             bytes
         };
-        self.incoming.is_empty()
-            && self.link.may_act()
+        self.incoming.frames.is_empty()
+            && self.link.phase.may_act()
             && self.open_steps() < MAX_PENDING_CHANGES
-            && (self.pending.is_empty() || proposed_bytes() < MAX_PROPOSED_BYTES)
+            && (self.link.pending.is_empty() || proposed_bytes() < MAX_PROPOSED_BYTES)
     }
 
     /// Completes the worker's actions, so that those of the next worker follow them. Then tells
     /// all routers that the worker is gone, until they confirm it or are lost.
     async fn finish(&mut self, mut inputs: AgentInputs, cause: EndCause) {
-        inputs.answers.close();
-        self.outgoing.discard_waiting();
-        self.gateway.router().drain_worker(self.worker);
+        inputs.responses.close();
+        self.link.outgoing.discard_waiting();
+        self.link.gateway.route(|router, _| router.drain_worker(self.link.worker));
         while self.open_steps() > 0 {
             let finished = poll_fn(|context| {
                 self.finish_steps(context);
@@ -418,36 +388,10 @@ impl WorkerAgent {
                 _ = inputs.ticks.tick() => self.check_quorum(),
             }
         }
-        let may_have_crashed = cause != EndCause::Other;
-        if let Some(slot) = self.outgoing.isolated().filter(|_| may_have_crashed) {
-            self.pass_on(slot, evidence(r#"["blame"]"#, AgentCommand::Blame));
-        }
-        if cause != EndCause::Worker {
-            self.pass_to_all(evidence(r#"["broken"]"#, AgentCommand::Broken));
-        }
-        // After a move, the next agent has the same id, and its link has not ended.
-        if !may_have_crashed && self.worker != WorkerId::NONE {
-            self.report_survivor(self.id);
-        }
-        // After `moved`, the worker sends its `done` to the next agent.
-        let has_doubts = self.moves.target().is_some() && self.has_node_ended();
+        self.report_loss(cause);
+        while self.channels.routers.iter().len() > 0
+            || self.listing.must_retry_unlisting(&self.link)
         {
-            let mut router = self.gateway.router();
-            if has_doubts {
-                router.drop_doubtful_events(self.worker);
-            }
-            router.remove_worker(self.worker, Instant::now(), may_have_crashed);
-        }
-        self.link.begin(LinkStep::Releasing, []);
-        self.routers.forget_lost();
-        self.unlist(false);
-        self.retry_unlisting();
-        // Otherwise each router sees the end of this node in its log, behind the last replies.
-        if !self.has_node_ended() {
-            self.persistently(Self::finish_channels);
-        }
-        self.routers.withdraw_offers();
-        while self.routers.iter().len() > 0 || self.must_retry_unlisting() {
             tokio::select! {
                 Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
                 _ = inputs.ticks.tick() => self.handle_tick(),
@@ -455,21 +399,35 @@ impl WorkerAgent {
         }
     }
 
-    fn report_survivor(&mut self, agent: u64) {
-        self.pass_to_all(evidence(
-            &format!(r#"["survived",{agent}]"#),
-            AgentCommand::Survived(agent),
-        ));
+    fn report_loss(&mut self, cause: EndCause) {
+        let Self { link, channels, listing, moves, .. } = self;
+        let may_have_crashed = cause != EndCause::Other;
+        if let Some(slot) = link.outgoing.isolated().filter(|_| may_have_crashed) {
+            channels.pass_on(link, slot, AgentCommand::Poison.frame(r#"["blame"]"#));
+        }
+        if cause != EndCause::Worker {
+            channels.pass_to_all(link, AgentCommand::Broken.frame(r#"["broken"]"#));
+        }
+        // After a move, the next agent has the same id, and its link has not ended.
+        if !may_have_crashed && link.worker != WorkerId::NONE {
+            channels.report_survivor(link, link.id);
+        }
+        // After `moved`, the worker sends its `done` to the next agent.
+        let may_miss_done = moves.plan.target().is_some() && link.has_node_ended();
+        link.gateway.route(|router, facts| {
+            if may_miss_done {
+                router.drop_unconfirmed_events(link.worker, facts);
+            }
+            router.remove_worker(link.worker, may_have_crashed, facts);
+        });
+        link.phase.begin(LinkStep::Releasing, []);
+        channels.routers.forget_lost();
+        listing.unlist(link, false);
+        listing.retry_unlisting(link);
+        // Otherwise each router sees the end of this node in its log, behind the last replies.
+        if !link.has_node_ended() {
+            link.one_entry().run(|| channels.finish_channels(link));
+        }
+        channels.routers.withdraw_offers();
     }
-
-    /// The end of a node that stops frees the keys of its workers, too.
-    fn must_retry_unlisting(&self) -> bool {
-        matches!(self.keys.listing(), Listing::Leaving { .. })
-            && !self.gateway.stopping.is_cancelled()
-    }
-}
-
-/// Tells a router why a link has ended: see `clients/suspects.rs`.
-fn evidence(text: &str, command: AgentCommand) -> WorkerFrame {
-    WorkerFrame { text: text.into(), command: Some(WorkerCommand::OfAgent(command)) }
 }

@@ -23,7 +23,7 @@ use crate::socketio::Payload;
 pub(super) struct AwaitedAcks(Option<Wait>);
 
 struct Wait {
-    ask: u64,
+    request: u64,
     answers: AnswersFuture,
     deadline: Option<Pin<Box<Sleep>>>,
     namespace: Arc<UsedNamespace>,
@@ -36,7 +36,8 @@ struct Wait {
 /// An [`AwaitedAcks`] on its way to the worker's next agent.
 #[derive(Serialize, Deserialize)]
 pub(super) struct MovedAcks {
-    ask: u64,
+    #[serde(rename = "ask")]
+    request: u64,
     collector: MovedCollector,
     time_left: Option<Duration>,
     namespace: String,
@@ -48,14 +49,14 @@ pub(super) struct MovedAcks {
 
 impl AwaitedAcks {
     pub(super) fn new(
-        ask: u64,
+        request: u64,
         answers: AnswersFuture,
         timeout: Duration,
         namespace: Arc<UsedNamespace>,
     ) -> Self {
         let now = Instant::now();
         let deadline = now.checked_add(timeout).map(|at| Box::pin(sleep_until(at)));
-        Self(Some(Wait { ask, answers, deadline, namespace, socket: None, since: Some(now) }))
+        Self(Some(Wait { request, answers, deadline, namespace, socket: None, since: Some(now) }))
     }
 
     pub(super) fn for_socket(self, socket: SocketNumber) -> Self {
@@ -71,7 +72,7 @@ impl AwaitedAcks {
         self.0.as_ref()?.since
     }
 
-    /// The next poll ends the ask as incomplete.
+    /// The next poll ends the request as incomplete.
     pub(super) fn give_up(&mut self) {
         if let Some(wait) = &mut self.0 {
             wait.since = None;
@@ -89,25 +90,26 @@ impl AwaitedAcks {
 
     /// Returns the frames for the answers that have come, and the wait for the others.
     pub(super) fn export(self) -> (Frames, Option<MovedAcks>) {
-        let Some(Wait { ask, answers, deadline, namespace, socket, since }) = self.0 else {
+        let Some(Wait { request, answers, deadline, namespace, socket, since }) = self.0 else {
             return (Frames::default(), None);
         };
         let (answers, collector) = answers.export();
-        let mut frames = answer_frames(ask, answers.answers);
+        let mut frames = answer_frames(request, answers.answers);
         let Some(collector) = collector else {
-            frames.append(answered(ask, answers.is_complete));
+            frames.append(answered(request, answers.is_complete));
             return (frames, None);
         };
         let time_left = deadline.map(|it| it.deadline().saturating_duration_since(Instant::now()));
         let namespace = namespace.adapter.name().to_string();
         let age = since.map_or(Duration::ZERO, |since| since.elapsed());
-        (frames, Some(MovedAcks { ask, collector, time_left, namespace, socket, age }))
+        (frames, Some(MovedAcks { request, collector, time_left, namespace, socket, age }))
     }
 
     pub(super) fn import(gateway: &Gateway, moved: &MovedAcks) -> Self {
         let answers = gateway.io.cluster().import_acks(&moved.collector);
         let timeout = moved.time_left.unwrap_or(Duration::MAX);
-        let new = Self::new(moved.ask, answers, timeout, gateway.use_namespace(&moved.namespace));
+        let new =
+            Self::new(moved.request, answers, timeout, gateway.use_namespace(&moved.namespace));
         let since = Instant::now().checked_sub(moved.age);
         Self(new.0.map(|wait| Wait { socket: moved.socket, since: since.or(wait.since), ..wait }))
     }
@@ -128,32 +130,33 @@ impl AwaitedAcks {
         let wait = self.0.as_mut().expect("a future is not polled after its end");
         match wait.answers.poll_more(context) {
             Poll::Ready(ControlFlow::Continue(answers)) => {
-                Poll::Ready((answer_frames(wait.ask, answers), Some(Self(self.0.take()))))
+                Poll::Ready((answer_frames(wait.request, answers), Some(Self(self.0.take()))))
             }
             Poll::Ready(ControlFlow::Break(last)) => {
-                let mut frames = answer_frames(wait.ask, last.answers);
-                frames.append(answered(wait.ask, last.is_complete));
+                let mut frames = answer_frames(wait.request, last.answers);
+                frames.append(answered(wait.request, last.is_complete));
                 Poll::Ready((frames, None))
             }
             Poll::Pending => {
                 let Some(deadline) = &mut wait.deadline else { return Poll::Pending };
                 ready!(deadline.poll_unpin(context));
                 // The last answer may have come since the poll above.
-                let Wait { ask, answers, .. } = self.0.take().expect("the wait is polled above");
+                let Wait { request, answers, .. } =
+                    self.0.take().expect("the wait is polled above");
                 let (last, _rest) = answers.export();
-                let mut frames = answer_frames(ask, last.answers);
-                frames.append(answered(ask, last.is_complete));
+                let mut frames = answer_frames(request, last.answers);
+                frames.append(answered(request, last.is_complete));
                 Poll::Ready((frames, None))
             }
         }
     }
 }
 
-fn answer_frames(ask: u64, answers: Vec<Payload>) -> Frames {
+fn answer_frames(request: u64, answers: Vec<Payload>) -> Frames {
     let mut frames = Frames::default();
     for answer in answers {
         let count = answer.attachments.len();
-        frames.push("answer", format_args!("{ask},{},{count}", answer.json));
+        frames.push("answer", format_args!("{request},{},{count}", answer.json));
         frames.attach(&answer.attachments);
     }
     frames

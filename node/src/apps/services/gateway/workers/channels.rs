@@ -4,17 +4,16 @@ use std::ops::Range;
 
 use tracing::warn;
 
-use super::WorkerAgent;
 use super::cores::action_order::Mark;
 use super::cores::link_phase::LinkStep;
 use super::cores::router_channel::{Route, RouterChannel};
+use super::cores::routers::Routers;
+use super::link::Link;
 use super::pending_changes::{Confirmation, PendingChanges, PendingStep};
+use super::requests::Requests;
 use crate::adapter::Cluster;
 use crate::apps::services::gateway::Gateway;
-use crate::apps::services::gateway::protocol::{
-    ChannelLoss, Ends, Notice, NoticeContent, RouterSlot,
-};
-use crate::compatibility::Behaviour;
+use crate::apps::services::gateway::protocol::{ChannelId, ChannelLoss, NoticeContent, RouterSlot};
 use crate::state::{FeatureLevel, NodeId, Owner};
 
 /// Sends the replies, behind the pending changes.
@@ -54,119 +53,97 @@ fn send(channel: &RouterChannel, cluster: &Cluster, numbers: Range<u64>) {
     }
 }
 
-fn notify(channel: &RouterChannel, gateway: &Gateway, content: NoticeContent) {
+pub(super) fn notify(channel: &RouterChannel, gateway: &Gateway, content: NoticeContent) {
     gateway.notify(channel.node(), channel.id(), channel.received(), content);
 }
 
-impl WorkerAgent {
+/// The agent's ends of its channels. `replies.rs` fills them.
+#[derive(Default)]
+pub(super) struct Channels {
+    pub(super) routers: Routers,
+}
+
+impl Channels {
+    pub(super) fn channel_id(&self, link: &Link) -> ChannelId {
+        let slot = self.routers.own_slot();
+        ChannelId { node: link.cluster.raft().node_id(), agent: link.id, slot }
+    }
+
     /// Sends the replies for other nodes, so that the next direct packet cannot overtake them.
-    pub(super) fn flush_replies(&mut self) {
+    pub(super) fn flush_replies(&mut self, link: &mut Link) {
         for channel in self.routers.iter_mut() {
-            flush(channel, self.gateway.io.cluster(), &mut self.pending);
+            flush(channel, &link.cluster, &mut link.pending);
         }
-        self.pending.order.note_flush();
+        link.pending.order.note_flush();
     }
 
     /// Proposes the replies for other nodes, so that the next change cannot overtake them.
-    pub(super) fn flush_replies_to_log(&mut self) {
+    pub(super) fn flush_replies_to_log(&mut self, link: &mut Link) {
         for channel in self.routers.iter_mut() {
-            flush_to_log(channel, self.gateway.io.cluster(), &mut self.pending);
+            flush_to_log(channel, &link.cluster, &mut link.pending);
         }
-        self.pending.order.note_flush();
+        link.pending.order.note_flush();
     }
 
     /// Tells the routers that the worker is gone. No change may be pending.
-    pub(super) fn finish_channels(&mut self) {
-        let cluster = self.gateway.io.cluster();
+    pub(super) fn finish_channels(&mut self, link: &mut Link) {
+        let cluster = &link.cluster;
         for channel in self.routers.iter_mut() {
             let number = channel.seal(true);
             send_now(channel, cluster, number);
             // The stream to the router may be what is broken.
             if channel.is_open() && cluster.raft().is_out_of_service() {
-                flush_to_log(channel, cluster, &mut self.pending);
+                flush_to_log(channel, cluster, &mut link.pending);
             }
         }
     }
 
     /// Sends the replies so far, and asks their routers to confirm them at once.
-    pub(super) fn confirm_replies(&mut self) -> Vec<Confirmation> {
-        let ask = |channel: &mut RouterChannel| {
+    pub(super) fn confirm_replies(&mut self, link: &mut Link) -> Vec<Confirmation> {
+        let request = |channel: &mut RouterChannel| {
             let confirmation = channel.ask_for_confirmation()?;
-            flush(channel, self.gateway.io.cluster(), &mut self.pending);
+            flush(channel, &link.cluster, &mut link.pending);
             Some(confirmation)
         };
-        self.routers.iter_mut().filter_map(ask).collect()
-    }
-
-    pub(super) fn handle_notice(&mut self, from: NodeId, notice: Notice) {
-        if notice.content == NoticeContent::Replaced {
-            self.is_replaced = true;
-            return;
-        }
-        if let NoticeContent::EndsQuery(ends @ Ends::OfNode(owner)) = &notice.content {
-            if self.has_ended_sockets_of(*owner) {
-                let reply = NoticeContent::EndsReply(ends.clone());
-                self.gateway.send_about_ends(from, notice.channel, reply);
-            }
-            return;
-        }
-        let slot = notice.channel.slot;
-        let is_closed = notice.content == NoticeContent::Closed;
-        let Some(channel) = self.routers.get(slot).filter(|it| it.node() == from) else {
-            if !is_closed {
-                let received = self.routers.last_received(slot, from);
-                self.gateway.notify(from, notice.channel, received, NoticeContent::Closed);
-            }
-            return;
-        };
-        let was_open = channel.is_open();
-        // Replies such as `namespaces` have waited until the router knows the channel.
-        let must_flush = !was_open && channel.replies().count > 0;
-        channel.handle_notice(notice);
-        if is_closed {
-            self.close_channel(slot, None);
-        }
-        if must_flush {
-            self.persistently(Self::flush_replies);
-        }
-        while let Some(channel) = self.routers.get(slot)
-            && let Some(batch) =
-                channel.next_batch(|it| notify(it, &self.gateway, NoticeContent::Heartbeat))
-        {
-            self.handle_batch(slot, batch);
-        }
-        if !was_open {
-            // A `moved` may have waited for this channel.
-            self.run_incoming();
-        }
+        self.routers.iter_mut().filter_map(request).collect()
     }
 
     /// Whether the worker has handled the ends of all sockets of a silent node.
-    fn has_ended_sockets_of(&mut self, owner: Owner) -> bool {
+    pub(super) fn has_ended_sockets_of(
+        &mut self,
+        link: &mut Link,
+        requests: &mut Requests,
+        owner: Owner,
+    ) -> bool {
         let channel = self.routers.iter().find(|channel| channel.owner() == owner);
         if let Some((slot, has_connections)) =
             channel.map(|it| (it.id().slot, it.has_connections()))
         {
-            let alive = self.gateway.io.cluster().raft().read_state(|it| it.alive(owner.node));
-            if alive != Some(owner.incarnation) && self.link.stays() {
+            let alive = link.cluster.raft().read_state(|it| it.alive(owner.node));
+            if alive != Some(owner.incarnation) && link.phase.stays() {
                 // Clients wait, so this does not wait for the next tick.
-                self.close_channel(slot, Some((owner.node, ChannelLoss::NodeEnded)));
-            } else if has_connections || self.outgoing.has_frames_of(slot) {
+                self.close_channel(
+                    link,
+                    requests,
+                    slot,
+                    Some((owner.node, ChannelLoss::NodeEnded)),
+                );
+            } else if has_connections || link.outgoing.has_frames_of(slot) {
                 return false;
             }
         }
-        !self.outgoing.has_frames_of_lost_router()
+        !link.outgoing.has_frames_of_lost_router()
     }
 
     /// Offers the worker to new nodes, sends heartbeats, and repeats lost notices.
-    pub(super) fn check_channels(&mut self) {
-        let cluster = self.gateway.io.cluster();
+    pub(super) fn check_channels(&mut self, link: &mut Link, requests: &mut Requests) {
+        let cluster = &link.cluster;
         let raft = cluster.raft();
         let alive = |node| raft.read_state(|state| state.alive(node));
-        if self.link.stays() && !self.outage.has_node_ended() {
+        if link.phase.stays() && !link.outage.has_node_ended() {
             for node in cluster.other_nodes() {
                 let Some(incarnation) = alive(node) else { continue };
-                self.routers.add(self.channel_id(), node, incarnation);
+                self.routers.add(self.channel_id(link), node, incarnation);
             }
         }
         let has_lease = !raft.lease_left().is_zero();
@@ -180,79 +157,88 @@ impl WorkerAgent {
             }
             if !channel.is_open() {
                 let offer = NoticeContent::Offer {
-                    incarnation: self.outage.incarnation(),
-                    abilities: self.hello.abilities(),
-                    namespaces: self.hello.namespaces.clone(),
+                    incarnation: link.outage.incarnation(),
+                    abilities: link.hello.abilities(),
+                    namespaces: link.hello.namespaces.clone(),
                     resumes: channel.awaits_resume(),
                 };
-                notify(channel, &self.gateway, offer);
+                notify(channel, &link.gateway, offer);
             }
             let is_up = cluster.is_connected_to(node);
             let is_receiving = cluster.may_have_backlog_from(node);
             let repeats = channel.due_repeats(is_up, is_receiving, cluster.has_backlog_to(node));
             send(channel, cluster, repeats);
         }
-        lost.into_iter().for_each(|(slot, loss)| self.close_channel(slot, Some(loss)));
-        self.send_heartbeats(self.count_connections());
+        lost.into_iter()
+            .for_each(|(slot, loss)| self.close_channel(link, requests, slot, Some(loss)));
+        self.send_heartbeats(link, self.count_connections(link));
     }
 
     /// In a wave of connects, the next heartbeat would tell the routers too late.
-    pub(super) fn report_changed_connections(&mut self) {
-        if self.gateway.io.cluster().has(Behaviour::OwnWorkersWhileEven)
-            && let Some(total) = self.count_connections()
+    pub(super) fn report_changed_connections(&mut self, link: &Link) {
+        if !link.gateway.legacy.reports_load_late
+            && let Some(total) = self.count_connections(link)
             && self.routers.is_report_due(total)
         {
-            self.send_heartbeats(Some(total));
+            self.send_heartbeats(link, Some(total));
         }
     }
 
     /// Tells this node's router of the worker's other connections, and returns the total. `None`
     /// while some agents may not report.
-    fn count_connections(&self) -> Option<usize> {
+    fn count_connections(&self, link: &Link) -> Option<usize> {
         let others = self.routers.connections();
-        (self.gateway.level() >= FeatureLevel::SEVENTH)
-            .then(|| others + self.gateway.router().set_other_connections(self.worker, others))
+        (link.gateway.level() >= FeatureLevel::SEVENTH).then(|| {
+            others
+                + link.gateway.route(|it, _| it.workers.set_other_connections(link.worker, others))
+        })
     }
 
-    fn send_heartbeats(&mut self, connections: Option<usize>) {
+    fn send_heartbeats(&mut self, link: &Link, connections: Option<usize>) {
         if let Some(total) = connections {
             for (channel, others) in self.routers.report(total) {
-                notify(channel, &self.gateway, NoticeContent::OtherConnections(others));
+                notify(channel, &link.gateway, NoticeContent::OtherConnections(others));
             }
         } else {
             for channel in self.routers.iter().filter(|channel| channel.is_open()) {
-                notify(channel, &self.gateway, NoticeContent::Heartbeat);
+                notify(channel, &link.gateway, NoticeContent::Heartbeat);
             }
         }
     }
 
     /// Removes the channel to a lost router, and tells the worker that its clients there are gone.
     /// Without a `loss`, the router has closed the channel.
-    fn close_channel(&mut self, slot: RouterSlot, loss: Option<(NodeId, ChannelLoss)>) {
-        let is_served = !self.link.is(LinkStep::Releasing);
+    pub(super) fn close_channel(
+        &mut self,
+        link: &mut Link,
+        requests: &mut Requests,
+        slot: RouterSlot,
+        loss: Option<(NodeId, ChannelLoss)>,
+    ) {
+        let is_served = !link.phase.is(LinkStep::Releasing);
         let closed = self.routers.remove(slot, is_served && loss.is_some());
         if let (Some((peer, cause)), connections @ 1..) = (loss, closed.len()) {
-            let peer_name = self.gateway.peer_name(peer);
+            let peer_name = link.gateway.peer_name(peer);
             warn!(peer, peer_name, connections, %cause, "a worker lost the clients of a node");
         }
-        let numbers = self.sockets.iter().map(|(number, _)| *number);
+        let numbers = link.sockets.iter().map(|(number, _)| *number);
         let sockets: Vec<_> = numbers.filter(|number| number.slot() == slot).collect();
-        sockets.iter().for_each(|number| self.sockets.remove(*number, &mut self.outgoing));
+        sockets.iter().for_each(|number| link.sockets.remove(*number, &mut link.outgoing));
         if is_served {
-            let has_ends = !sockets.is_empty() || self.outgoing.has_frames_of(slot);
+            let has_ends = !sockets.is_empty() || link.outgoing.has_frames_of(slot);
             for socket in sockets {
-                self.outgoing
+                link.outgoing
                     .queue_frame("disconnected", format_args!("{socket},\"transport close\""));
             }
             if has_ends {
-                self.outgoing.note_lost_router();
+                link.outgoing.note_lost_router();
             }
-            self.asks.handle_lost_router(slot, &mut self.outgoing);
+            requests.open.handle_lost_router(slot, &mut link.outgoing);
             for connection in closed {
-                self.outgoing
+                link.outgoing
                     .queue_frame("closed", format_args!("{connection},\"transport close\""));
             }
         }
-        self.link.confirm(slot, &mut self.outgoing);
+        link.phase.confirm(slot, &mut link.outgoing);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Mutex, mpsc};
 
-use super::cores::open_asks::TaskAnswer;
+use super::cores::open_requests::TaskResponse;
 use crate::adapter::Adapter;
 use crate::apps::services::gateway::protocol::{Frames, Json, name_for_worker};
 use crate::server::{Details, DetailsReader, Operator};
@@ -15,11 +15,11 @@ use crate::state::{MANY_SOCKETS, NodeId, SessionId, SocketId, SocketView, State,
 const PART_BYTES: usize = 128 << 10;
 
 pub(super) struct Fetch {
-    pub(super) ask: u64,
+    pub(super) request: u64,
     pub(super) operator: Operator,
     pub(super) adapter: Arc<Adapter>,
     /// Takes the frames `sockets_part`. `None` if the worker needs all rows in one frame.
-    pub(super) parts: Option<mpsc::Sender<TaskAnswer>>,
+    pub(super) parts: Option<mpsc::Sender<TaskResponse>>,
     pub(super) large_fetch: Arc<Mutex<()>>,
 }
 
@@ -34,11 +34,11 @@ struct Selected {
 impl Fetch {
     /// Returns the frame `sockets`. `None` stands for an incomplete one without rows.
     pub(super) async fn run(self) -> Option<Frames> {
-        let (ask, adapter, target) =
-            (self.ask, self.adapter.clone(), self.operator.target().clone());
+        let (request, adapter, target) =
+            (self.request, self.adapter.clone(), self.operator.target().clone());
         let is_large = adapter.view().selection_cost(adapter.name(), &target) >= MANY_SOCKETS;
         let select = move || select(&adapter.view(), adapter.name(), &target);
-        let (_turn, selected) = if is_large {
+        let (_permit, selected) = if is_large {
             (Some(self.large_fetch.lock().await), tokio::task::spawn_blocking(select).await.ok()?)
         } else {
             (None, select())
@@ -64,13 +64,13 @@ impl Fetch {
                     Details::Unknown => is_complete = false,
                 }
                 if let Some(parts) = self.parts.as_ref().filter(|_| rows.len() >= PART_BYTES) {
-                    let frame = Frames::one("sockets_part", format_args!("{ask},[{rows}]"));
+                    let frame = Frames::one("sockets_part", format_args!("{request},[{rows}]"));
                     parts.send((frame, None)).await.ok()?;
                     rows.clear();
                 }
             }
         }
-        Some(Frames::one("sockets", format_args!("{ask},[{rows}],{is_complete}")))
+        Some(Frames::one("sockets", format_args!("{request},[{rows}],{is_complete}")))
     }
 }
 

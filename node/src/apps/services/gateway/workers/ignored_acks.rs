@@ -1,13 +1,14 @@
-//! Gives up the emits that wait for acks beyond the limit. `cores/open_asks.rs` chooses them.
+//! Gives up the emits that wait for acks beyond the limit. `cores/open_requests.rs` chooses them.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::WorkerAgent;
 use super::awaited_acks::AwaitedAcks;
-use super::cores::open_asks::{BATCH, Candidate, most_ignored};
+use super::cores::open_requests::{BATCH, Candidate, most_ignored};
+use super::link::Link;
+use super::requests::Requests;
 use super::warnings::{Refused, code};
 use crate::apps::services::gateway::MAX_AWAITED_ACKS;
 use crate::limits::{WarningLimit, shorten};
@@ -15,14 +16,14 @@ use crate::metrics::ACKS_GIVEN_UP_WORKER;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 
-impl WorkerAgent {
+impl Requests {
     pub(super) fn awaited_acks(&self) -> usize {
         self.sends.len() + self.emits.len()
     }
 
     /// Makes room for one more emit that waits for acks.
-    pub(super) fn limit_awaited_acks(&mut self) {
-        if !self.asks.must_give_up(self.awaited_acks()) {
+    pub(super) fn limit_awaited_acks(&mut self, link: &mut Link) {
+        if !self.open.must_give_up(self.awaited_acks()) {
             return;
         }
         let all = self.sends.iter_mut().chain(self.emits.iter_mut());
@@ -35,18 +36,18 @@ impl WorkerAgent {
         let count = (waiting.len() + BATCH).saturating_sub(MAX_AWAITED_ACKS);
         let chosen = most_ignored(&candidates.collect::<Vec<_>>(), count);
         let Some(&first) = chosen.first() else { return };
-        let socket = waiting[first].socket().and_then(|number| self.sockets.get(number));
+        let socket = waiting[first].socket().and_then(|number| link.sockets.get(number));
         let socket = socket.map(|socket| socket.id.to_string());
         chosen.iter().for_each(|index| waiting[*index].give_up());
         ACKS_GIVEN_UP_WORKER.add(chosen.len() as u64);
-        if WARNINGS.admit(&self.id.to_string()) {
-            let worker = shorten(&self.hello.name);
+        if WARNINGS.admit(&link.id.to_string()) {
+            let worker = shorten(&link.hello.name);
             warn!(worker, socket, "giving up the oldest acks that clients of a worker ignore");
             let problem = format!(
                 "{MAX_AWAITED_ACKS} emits wait for acks of clients, so the node gives up the oldest \
                  ignored ones; emit with a timeout, or without a callback"
             );
-            self.warn(Refused::Frame, code::ACKS_GIVEN_UP, &problem);
+            link.warn(Refused::Frame, code::ACKS_GIVEN_UP, &problem);
         }
     }
 }

@@ -3,7 +3,7 @@
 //! 1. The agent sends `move` with a *ticket*. The worker opens a second link with it, and the new
 //!    node lets that link wait as an *arrival* (`arrivals.rs`).
 //! 2. The worker sends `moved`, and writes to the new link from then on.
-//! 3. The agent completes the worker's changes, and tells all routers to *hold* the worker.
+//! 3. The agent completes the worker's changes, and tells all routers to *suspend* the worker.
 //! 4. After their last frames, the agent sends `moved`, and the worker closes the old link.
 //! 5. The agent sends its state to the new node (`agent_state.rs`). An agent there continues with
 //!    the same id and slots, so all numbers stay valid. Its offers let the routers *resume*.
@@ -12,26 +12,29 @@
 
 use std::future::poll_fn;
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 use tracing::info;
 
 use super::WorkerAgent;
+use super::agent_claims::settle_claims;
+use super::agent_state::AgentState;
 use super::agent_task::AgentInputs;
 use super::awaited_acks::AwaitedAcks;
 use super::channels::flush;
 use super::cores::link_phase::LinkStep;
-use super::cores::move_plan::{ANSWER_TICKS, StopStep, WorkerCounts};
+use super::cores::open_requests::OpenRequests;
+use super::cores::outgoing::Outgoing;
+use super::cores::router_channel::{MovedRouter, RouterChannel};
+use super::cores::routers::Routers;
 use super::worker_stream::{StreamEnd, WorkerStream};
-use crate::apps::services::gateway::clients::WorkerId;
-use crate::apps::services::gateway::protocol::{
-    ArrivalToken, Json, LONGEST_CLOSE_DELAY, MoveTicket, TICK,
-};
+use crate::apps::services::gateway::clients::{Item, WorkerId};
+#[cfg(feature = "planted-bugs")]
+use crate::apps::services::gateway::planted::GatewayBug;
+use crate::apps::services::gateway::protocol::{ArrivalToken, Json, TICK};
 use crate::apps::services::gateway::ticks;
 use crate::metrics::worker_metrics::LINK_MOVES;
-use crate::state::FeatureLevel;
 
 /// How long the routers may take to resume the worker. The new node must list it first.
 const RESUME_TICKS: u32 = 24;
@@ -40,140 +43,27 @@ const RESUME_TICKS: u32 = 24;
 const STATE_PART_BYTES: usize = 1 << 20;
 
 impl WorkerAgent {
-    /// Called with each tick.
-    pub(super) fn check_move(&mut self, stream: &WorkerStream) {
-        // The answer to `move` or `stopping` may wait behind the worker's events.
-        if stream.is_heard() && !self.outgoing.wait().is_zero() {
-            self.gateway.wait_for_busy_workers();
-        } else {
-            self.moves.handle_tick();
-        }
-        if self.gateway.stopping.is_cancelled() {
-            return self.ask_to_leave();
-        }
-        if !self.can_move() {
-            return;
-        }
-        let limit = self.counts_for_spreading().and_then(|counts| counts.spreading_limit());
-        if !self.moves.is_asked() {
-            self.spreading_turn = None;
-        }
-        if self.moves.is_spreading_due(limit.is_some())
-            && let Some(limit) = limit
-            && let Ok(permit) = self.gateway.spreading_turn.clone().try_acquire_owned()
-        {
-            self.spreading_turn = Some(permit);
-            self.moves.start_spreading();
-            self.ask_to_move(limit);
-        }
-    }
-
-    /// Takes the next step that gets the worker away from a node that stops.
-    pub(super) fn ask_to_leave(&mut self) {
-        if self.link.is(LinkStep::Moving) {
-            return;
-        }
-        let others = self.routers.iter().map(|it| self.gateway.worker_count_at(it.node()));
-        let counts =
-            WorkerCounts { own: self.gateway.own_worker_count(), others: others.collect() };
-        let counts = Some(&counts).filter(|it| self.can_move() && !it.others.is_empty());
-        match self.moves.next_at_stop(counts) {
-            StopStep::Wait => {}
-            StopStep::Move(limit) => {
-                self.gateway.wait_for_workers_until(Instant::now() + TICK * ANSWER_TICKS);
-                self.ask_to_move(limit);
-            }
-            StopStep::HandOver => {
-                let clients = self.sockets.iter().len();
-                // Some workers would drop a client's events during its delay.
-                let longest = if self.hello.reads_after_close() {
-                    LONGEST_CLOSE_DELAY
-                } else {
-                    Duration::ZERO
-                };
-                let window = self.gateway.node.drain_pace.window(clients).min(longest);
-                self.link.pace_closes(clients, window, Instant::now());
-                self.outgoing.queue_frame("stopping", format_args!(""));
-            }
-        }
-    }
-
-    fn can_move(&self) -> bool {
-        self.hello.moves && self.link.stays() && self.gateway.level() >= FeatureLevel::SIXTH
-    }
-
-    /// `None` while a node is out of reach, because a move would make all clients wait for it.
-    fn counts_for_spreading(&self) -> Option<WorkerCounts> {
-        let cluster = self.gateway.io.cluster();
-        let open = self.routers.iter().filter(|channel| channel.is_open());
-        let count_at =
-            |node| cluster.is_connected_to(node).then(|| self.gateway.worker_count_at(node));
-        let others = open.map(|channel| count_at(channel.node())).collect::<Option<_>>()?;
-        Some(WorkerCounts { own: self.gateway.own_worker_count(), others })
-    }
-
-    fn ask_to_move(&mut self, limit: usize) {
-        let ticket = MoveTicket { agent: self.id, limit };
-        self.outgoing.queue_frame("move", format_args!("\"{ticket}\""));
-    }
-
-    /// Whether `moved` must wait: until the node of this arrival has answered the offer, and until
-    /// the delivery tasks have told each emit which nodes will answer it.
-    pub(super) fn must_delay_move(&self, target: ArrivalToken) -> bool {
-        let mut awaited = self.sends.iter().chain(&self.emits);
-        self.routers.iter().any(|channel| channel.node() == target.node && !channel.is_open())
-            || (self.moves.is_asked() && !awaited.all(AwaitedAcks::is_sent))
-    }
-
     /// Handles the worker's `moved`. No change may be pending.
     pub(super) fn handle_moved(&mut self, target: Option<ArrivalToken>) {
-        self.moves.handle_answer(target);
+        let Self { link, channels, requests, incoming, moves, .. } = self;
+        moves.plan.handle_answer(target);
         if target.is_none() {
-            self.spreading_turn = None;
-            if self.gateway.stopping.is_cancelled() {
-                self.ask_to_leave();
+            moves.spreading_permit = None;
+            if link.gateway.stopping.is_cancelled() {
+                moves.request_leave(link, channels);
             }
             return;
         }
-        self.incoming.clear();
-        self.outgoing.end_isolation();
-        let awaited = self.sends.iter().chain(&self.emits);
+        incoming.frames.clear();
+        link.outgoing.end_isolation();
+        let awaited = requests.sends.iter().chain(&requests.emits);
         let ack_keys: Vec<_> = awaited.filter_map(AwaitedAcks::key).collect();
-        for channel in self.routers.iter_mut() {
+        for channel in channels.routers.iter_mut() {
             channel.replies().push("hold", format_args!("{}", Json(&ack_keys)));
         }
-        self.gateway.hold_worker(self.worker, ack_keys);
-        self.link.begin(LinkStep::Moving, self.routers.withdraw_offers());
-        self.gateway.wait_for_workers_until(Instant::now() + TICK * RESUME_TICKS);
-    }
-
-    /// Passes the worker to its next agent. After an error, the routers that still hold the worker
-    /// must be told that it is lost.
-    pub(super) async fn complete_move(
-        &mut self,
-        state: Bytes,
-        inputs: &mut AgentInputs,
-    ) -> Result<(), StreamEnd> {
-        self.publish(None);
-        self.send_state(state)?;
-        let resumed = self.await_resume(inputs).await;
-        self.spreading_turn = None;
-        let worker = self.worker;
-        // Under one lock, so that the router does not resume a worker that this agent then removes.
-        {
-            let mut router = self.gateway.router();
-            if router.is_own_worker(worker) {
-                router.drain_worker(worker);
-            } else {
-                self.worker = WorkerId::NONE;
-            }
-        }
-        resumed?;
-        LINK_MOVES.add(1);
-        info!(worker = self.hello.name, "worker has moved to another node");
-        self.keys.handle_left();
-        self.forward_answers(worker, inputs).await;
-        Ok(())
+        link.gateway.router().suspend_worker(link.worker, ack_keys);
+        link.phase.begin(LinkStep::Moving, channels.routers.withdraw_offers());
+        link.gateway.wait_for_workers_until(Instant::now() + TICK * RESUME_TICKS);
     }
 
     /// Writes the last frames, and returns the state for the next agent when the worker has read
@@ -184,12 +74,12 @@ impl WorkerAgent {
         inputs: &mut AgentInputs,
     ) -> Result<Bytes, StreamEnd> {
         let state = self.export_state();
-        self.link.begin(LinkStep::Releasing, []);
-        let mut pings = ticks(self.gateway.config.heartbeat());
+        self.link.phase.begin(LinkStep::Releasing, []);
+        let mut pings = ticks(self.link.gateway.config.heartbeat());
         loop {
             let message = poll_fn(|context| {
                 // If the write fails, so does the read.
-                let _: Poll<_> = stream.poll_write(context, self.outgoing.message());
+                let _: Poll<_> = stream.poll_write(context, self.link.outgoing.message());
                 stream.poll_message(context)
             });
             tokio::select! {
@@ -203,23 +93,83 @@ impl WorkerAgent {
                     self.handle_tick();
                     self.check_link()?;
                     if stream.is_heard() {
-                        self.gateway.wait_for_busy_workers();
+                        self.link.gateway.wait_for_busy_workers();
                     }
                 }
-                _ = pings.tick() => stream.ping(true, self.gateway.config.pings_until_lost())?,
+                _ = pings.tick() => stream.ping(true, self.link.gateway.config.pings_until_lost())?,
             }
         }
     }
 
+    /// Queues the last frames for the worker, and takes the state from this agent.
+    fn export_state(&mut self) -> Bytes {
+        let Self { link, channels, requests, .. } = self;
+        let [sends, emits] = requests.export_acks(link);
+        link.outgoing.queue_frame("moved", format_args!(""));
+
+        let connections =
+            link.gateway.router().workers.get(link.worker).map(|it| it.queue.export_connections());
+        let own_router = MovedRouter {
+            slot: channels.routers.own_slot(),
+            node: link.cluster.raft().node_id(),
+            incarnation: link.outage.incarnation(),
+            connections: connections.unwrap_or_default(),
+        };
+        let (sockets, claims, stale_rooms) = link.sockets.export();
+        let routers = channels.routers.iter_mut().map(RouterChannel::export);
+        let state = AgentState {
+            id: link.id,
+            routers: routers.chain([own_router]).collect(),
+            last_slot: channels.routers.last_slot(),
+            sockets,
+            claims,
+            stale_rooms,
+            origins: link.outgoing.export(),
+            sends,
+            emits,
+            forwarded_asks: requests.open.export(channels.routers.own_slot()),
+        };
+        serde_json::to_vec(&state).expect("the state has only plain values").into()
+    }
+
+    /// Passes the worker to its next agent. After an error, the routers that have not resumed
+    /// the worker must be told that it is lost.
+    pub(super) async fn complete_move(
+        &mut self,
+        state: Bytes,
+        inputs: &mut AgentInputs,
+    ) -> Result<(), StreamEnd> {
+        self.publish(None);
+        self.send_state(state)?;
+        let resumed = self.await_resume(inputs).await;
+        self.moves.spreading_permit = None;
+        let worker = self.link.worker;
+        // Under one lock, so that the router does not resume a worker that this agent then removes.
+        self.link.gateway.route(|router, _| {
+            if router.workers.is_own(worker) {
+                router.drain_worker(worker);
+            } else {
+                self.link.worker = WorkerId::NONE;
+            }
+        });
+        resumed?;
+        LINK_MOVES.add(1);
+        info!(worker = self.link.hello.name, "worker has moved to another node");
+        self.listing.keys.handle_left();
+        self.forward_responses(worker, inputs).await;
+        Ok(())
+    }
+
     fn send_state(&mut self, mut state: Bytes) -> Result<(), StreamEnd> {
-        let ArrivalToken { node, id } = self.moves.target().ok_or(StreamEnd::MoveFailed)?;
-        let channel = self.routers.iter_mut().find(|channel| channel.node() == node);
+        let Self { link, channels, moves, .. } = self;
+        let ArrivalToken { node, id } = moves.plan.target().ok_or(StreamEnd::MoveFailed)?;
+        let channel = channels.routers.iter_mut().find(|channel| channel.node() == node);
         let channel = channel.ok_or(StreamEnd::MoveFailed)?;
         while !state.is_empty() {
             let part = state.split_to(state.len().min(STATE_PART_BYTES));
             channel.replies().push("state", format_args!("{id},{}", state.is_empty()));
             channel.replies().attach(&[part]);
-            flush(channel, self.gateway.io.cluster(), &mut self.pending);
+            flush(channel, &link.cluster, &mut link.pending);
         }
         Ok(())
     }
@@ -227,8 +177,10 @@ impl WorkerAgent {
     /// A router that resumes the worker closes its channel to this agent.
     async fn await_resume(&mut self, inputs: &mut AgentInputs) -> Result<(), StreamEnd> {
         let mut ticks_left = RESUME_TICKS;
-        self.gateway.wait_for_workers_until(Instant::now() + TICK * RESUME_TICKS);
-        while self.routers.iter().len() > 0 || self.gateway.router().is_own_worker(self.worker) {
+        self.link.gateway.wait_for_workers_until(Instant::now() + TICK * RESUME_TICKS);
+        while self.channels.routers.iter().len() > 0
+            || self.link.gateway.router().workers.is_own(self.link.worker)
+        {
             tokio::select! {
                 () = inputs.router.notified() => {}
                 Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
@@ -242,16 +194,56 @@ impl WorkerAgent {
         Ok(())
     }
 
-    /// Stays for the tasks of `asks.rs`. Each of them has a timeout.
-    async fn forward_answers(&mut self, worker: WorkerId, inputs: &mut AgentInputs) {
-        while self.answers.strong_count() > 1 || !inputs.answers.is_empty() {
+    /// Stays for the tasks of `requests.rs`. Each of them has a timeout.
+    async fn forward_responses(&mut self, worker: WorkerId, inputs: &mut AgentInputs) {
+        while self.requests.responses.strong_count() > 1 || !inputs.responses.is_empty() {
             tokio::select! {
-                Some((frames, _)) = inputs.answers.recv() => {
-                    self.gateway.router().forward_answers(worker, &frames);
+                Some((frames, _)) = inputs.responses.recv() => {
+                    let items = frames.split().into_iter().map(Item::frame);
+                    self.link.gateway.route(|router, _| items.for_each(|it| router.push_to(worker, it)));
                 }
                 Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
                 _ = inputs.ticks.tick() => {}
             }
         }
+    }
+
+    /// Continues where the worker's old agent has stopped. The channels are not open yet.
+    pub(super) fn import_state(&mut self, state: AgentState) {
+        let Self { link, channels, requests, .. } = self;
+        let own_node = link.cluster.raft().node_id();
+        link.id = state.id;
+        let sockets = (state.sockets, state.claims, state.stale_rooms);
+        link.sockets.import(sockets, |name| link.gateway.use_namespace(name));
+        link.outgoing = Outgoing::import(state.origins);
+        requests.open = OpenRequests::import(state.forwarded_asks);
+        let import = |moved| AwaitedAcks::import(&link.gateway, moved);
+        requests.sends = state.sends.iter().map(import).collect();
+        #[cfg(feature = "planted-bugs")]
+        if GatewayBug::MoveForgetsAsks.is_planted() {
+            requests.sends.clear();
+        }
+        requests.emits = state.emits.iter().map(import).collect();
+        if let Some(own) = state.routers.iter().find(|router| router.node == own_node) {
+            link.outgoing.queue_frame("resumed", format_args!("{}", Json(&own.connections)));
+        }
+        channels.routers =
+            Routers::import(channels.channel_id(link), state.routers, state.last_slot);
+        link.phase.begin(LinkStep::Arriving, []);
+    }
+
+    /// Ends the arrival once each router has resumed the worker or is lost.
+    pub(super) fn check_arrival(&mut self) {
+        if !self.link.phase.is(LinkStep::Arriving)
+            || self.channels.routers.iter().any(RouterChannel::awaits_resume)
+        {
+            return;
+        }
+        self.link.phase.begin(LinkStep::Serving, []);
+        let waiting = self.link.sockets.iter().filter(|(_, it)| it.phase().is_connected());
+        for number in waiting.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.run_deferred(number);
+        }
+        settle_claims(&mut self.link, &mut self.channels);
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::WorkerAgent;
-use super::cores::key_lease::Listing;
+use super::cores::key_lease::{KeyLease, Listing};
+use super::link::Link;
 use super::worker_stream::StreamEnd;
 use crate::apps::services::gateway::placement::{Placement, SINGLE_KEY, hash_of};
 use crate::apps::services::gateway::protocol::Frames;
@@ -18,15 +18,20 @@ use crate::state::{FeatureLevel, WorkerStep, bucket_of};
 /// How long a new worker waits for the cluster. Then it tries another node.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl WorkerAgent {
+#[derive(Default)]
+pub(super) struct WorkerListing {
+    pub(super) keys: KeyLease,
+}
+
+impl WorkerListing {
     /// Lists the worker, unless it is listed or the cluster has no level 3 yet.
-    pub(super) async fn list(&mut self) -> Result<(), StreamEnd> {
-        if self.keys.listing() != Listing::Unlisted || self.gateway.level() < FeatureLevel::THIRD {
+    pub(super) async fn list(&mut self, link: &Link) -> Result<(), StreamEnd> {
+        if self.keys.listing() != Listing::Unlisted || link.gateway.level() < FeatureLevel::THIRD {
             return Ok(());
         }
-        let name = if self.hello.name.is_empty() { self.id } else { hash_of(&self.hello.name) };
-        let application = self.hello.application.as_str().into();
-        let receipt = self.propose_step(WorkerStep::Up { name, application });
+        let name = if link.hello.name.is_empty() { link.id } else { hash_of(&link.hello.name) };
+        let application = link.hello.application.as_str().into();
+        let receipt = propose_step(link, WorkerStep::Up { name, application });
         self.keys.handle_listed();
         match tokio::time::timeout(LISTING_TIMEOUT, receipt.result()).await {
             Ok(Ok(Outcome::OtherApplication(other))) => Err(StreamEnd::OtherApplication(other)),
@@ -36,49 +41,47 @@ impl WorkerAgent {
     }
 
     /// If this change fails, keys that the worker gets meanwhile wait until it has left.
-    pub(super) fn list_as_draining(&self) {
+    pub(super) fn list_as_draining(&self, link: &Link) {
         if self.keys.listing() == Listing::Listed {
-            self.gateway.io.cluster().raft().proposals().enqueue(self.change(WorkerStep::Draining));
+            link.cluster.raft().proposals().enqueue(change(link, WorkerStep::Draining));
         }
     }
 
     /// Frees the keys of the worker. It must have no pending changes, and get no more events.
     /// [`retry_unlisting`](Self::retry_unlisting) must follow.
-    pub(super) fn unlist(&mut self, has_released: bool) {
+    pub(super) fn unlist(&mut self, link: &Link, has_released: bool) {
         // A worker that its node sends away dials another one.
-        self.keys.leave(has_released, self.gateway.stopping.is_cancelled(), Instant::now());
+        self.keys.leave(has_released, link.gateway.stopping.is_cancelled(), Instant::now());
     }
 
-    pub(super) fn retry_unlisting(&mut self) {
+    pub(super) fn retry_unlisting(&mut self, link: &mut Link) {
         let Listing::Leaving { may_return, not_before } = self.keys.listing() else { return };
         if Instant::now() < not_before {
             return;
         }
-        if self.has_node_ended() || !self.propose_step(WorkerStep::Gone { may_return }).has_failed()
+        if link.has_node_ended()
+            || !propose_step(link, WorkerStep::Gone { may_return }).has_failed()
         {
             self.keys.handle_left();
         }
     }
 
-    fn change(&self, step: WorkerStep) -> Change {
-        Change::Worker { agent: self.id, step }
-    }
-
-    fn propose_step(&mut self, step: WorkerStep) -> Receipt {
-        let change = self.change(step);
-        self.persistently(|agent| agent.gateway.io.cluster().raft().proposals().enqueue(change))
+    /// The end of a node that stops frees the keys of its workers, too.
+    pub(super) fn must_retry_unlisting(&self, link: &Link) -> bool {
+        matches!(self.keys.listing(), Listing::Leaving { .. })
+            && !link.gateway.stopping.is_cancelled()
     }
 
     /// Called with each tick.
-    pub(super) fn renew_lease(&mut self) {
-        let Some(placement) = &self.gateway.node.placement else { return };
-        let node_lease = self.gateway.io.cluster().raft().lease_left();
-        if !self.hello.lease || node_lease.is_zero() || self.outage.has_node_ended() {
+    pub(super) fn renew_lease(&mut self, link: &mut Link) {
+        let Some(placement) = &link.gateway.node.placement else { return };
+        let node_lease = link.cluster.raft().lease_left();
+        if !link.hello.lease || node_lease.is_zero() || link.outage.has_node_ended() {
             return;
         }
         let (is_active, epoch) = match placement {
             Placement::Single => {
-                let (is_active, epoch) = self.role();
+                let (is_active, epoch) = self.role(link);
                 (Some(is_active), epoch)
             }
             Placement::Namespace | Placement::Query(_) | Placement::Cookie(_) => (None, None),
@@ -87,13 +90,13 @@ impl WorkerAgent {
         let (ms, is_active, epoch) = (lease.as_millis(), json!(is_active), json!(epoch));
         // Also if the queue is full, or a busy worker would lose its lease. One that reads nothing
         // loses its link after `gateway.worker_timeout`.
-        self.outgoing.write(None, Frames::one("lease", format_args!("{ms},{is_active},{epoch}")));
+        link.outgoing.write(None, Frames::one("lease", format_args!("{ms},{is_active},{epoch}")));
     }
 
     /// Whether this is the active worker of [`Placement::Single`], and its epoch then. If none is
     /// active, the cluster chooses one now, because HTTP requests need it before any client does.
-    fn role(&self) -> (bool, Option<u64>) {
-        let raft = self.gateway.io.cluster().raft();
+    fn role(&self, link: &Link) -> (bool, Option<u64>) {
+        let raft = link.cluster.raft();
         let (place, takes_buckets) =
             raft.read_state(|state| (state.place_of(SINGLE_KEY), state.takes_buckets()));
         if place.is_none() && takes_buckets && self.keys.listing() == Listing::Listed {
@@ -103,7 +106,16 @@ impl WorkerAgent {
                 .enqueue_without_receipt(Change::PlaceBucket(bucket_of(SINGLE_KEY)));
         }
         let own =
-            place.filter(|place| place.agent == self.id && self.keys.listing() == Listing::Listed);
+            place.filter(|place| place.agent == link.id && self.keys.listing() == Listing::Listed);
         (own.is_some(), own.and_then(|place| place.epoch))
     }
+}
+
+fn change(link: &Link, step: WorkerStep) -> Change {
+    Change::Worker { agent: link.id, step }
+}
+
+fn propose_step(link: &Link, step: WorkerStep) -> Receipt {
+    let change = change(link, step);
+    link.one_entry().run(|| link.cluster.raft().proposals().enqueue(change))
 }

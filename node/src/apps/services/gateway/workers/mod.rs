@@ -1,24 +1,30 @@
 //! The agent of one worker. It passes frames between the worker and the routers, and carries out
 //! the actions of the worker. One task owns it: start at `agent_task.rs`.
 //!
-//! `cores/` has its state and its decisions. The other files add streams, receipts and the clock.
+//! This file takes the routers' batches, and `worker_commands.rs` the worker's frames. Each field of
+//! the agent is a part with its own file. The parts keep their decisions in `cores/`, without I/O.
 
 mod agent_claims;
 mod agent_state;
 mod agent_task;
 mod arrivals;
-mod asks;
 mod awaited_acks;
 mod channels;
 mod cores;
 mod fetch;
 mod ignored_acks;
-mod large_calls;
+mod incoming;
+mod legacy;
+mod link;
 mod link_moves;
 mod listing;
 mod metered_stream;
+mod move_requests;
 mod pending_changes;
-mod room_asks;
+mod replies;
+mod requests;
+mod room_changes;
+mod server_events;
 mod used_namespace;
 mod warnings;
 mod worker_actions;
@@ -27,221 +33,209 @@ mod worker_load;
 mod worker_port;
 mod worker_stream;
 
-use std::collections::VecDeque;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use futures_util::future::BoxFuture;
-use futures_util::stream::{FuturesOrdered, FuturesUnordered};
-use tokio::sync::{Mutex, OwnedSemaphorePermit, mpsc};
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 
-use super::Gateway;
-use super::clients::WorkerId;
 #[cfg(feature = "planted-bugs")]
 use super::planted::GatewayBug;
 use super::protocol::{
-    AgentUpdate, ChannelId, FrameBatch, Hello, RouterSlot, SocketNumber, WorkerFrame,
+    AgentUpdate, Ends, FrameBatch, Hello, Notice, NoticeContent, RouterSlot, SocketNumber,
 };
-use crate::adapter::Adapter;
-use crate::compatibility::Behaviour;
-use crate::raft::Persistence;
-use awaited_acks::AwaitedAcks;
-use cores::key_lease::KeyLease;
-use cores::link_phase::{LinkPhase, LinkStep};
-use cores::move_plan::MovePlan;
-use cores::open_asks::{OpenAsks, TaskAnswer};
-use cores::outage::Outage;
-use cores::outgoing::Outgoing;
-use cores::overload::WorkerLoad;
-use cores::routers::Routers;
-use cores::sockets::Sockets;
-use cores::volatile_order::VolatileOrder;
-use pending_changes::PendingChanges;
-use used_namespace::UsedNamespace;
+use super::{Gateway, WorkerReport, lock};
+use crate::state::NodeId;
+use agent_claims::settle_claims;
+use channels::{Channels, notify};
+use cores::link_phase::LinkStep;
+use cores::open_requests::TaskResponse;
+use incoming::Incoming;
+use legacy::QuietTimer;
+use link::Link;
+use listing::WorkerListing;
+use move_requests::MoveRequests;
+use requests::Requests;
+use server_events::ServerEvents;
+use worker_actions::Actions;
+use worker_load::LoadReporter;
 
-/// A worker that returns has not crashed, so its suspects count fewer losses. Otherwise two broken
-/// links would make its whole backlog pass one event at a time.
+/// A worker that returns has not crashed, so its unhandled frames count fewer losses. Otherwise two
+/// broken links would make its whole backlog pass one event at a time.
 const BROKEN_LINKS_PER_LOSS: u32 = 4;
 
 struct WorkerAgent {
-    gateway: Arc<Gateway>,
-    /// Random, so that a restarted node does not use it again. A move keeps it.
-    id: u64,
-    hello: Hello,
-    /// The id of the worker in the router of this node.
-    worker: WorkerId,
-    asks: OpenAsks,
-    routers: Routers,
-    keys: KeyLease,
-    link: LinkPhase,
-    moves: MovePlan,
-    sockets: Sockets<UsedNamespace>,
-    outgoing: Outgoing,
+    link: Link,
+    channels: Channels,
+    requests: Requests,
+    incoming: Incoming,
+    listing: WorkerListing,
+    actions: Actions,
+    server_events: ServerEvents,
+    moves: MoveRequests,
+    load: LoadReporter,
+    quiet_timer: QuietTimer,
     /// The worker has given this link up, and has another one.
     is_replaced: bool,
-    /// The worker's previous agent, while a sliced call of that agent still runs.
-    calling_agent: Option<u64>,
-    load: WorkerLoad,
-    outage: Outage,
-    /// When the worker was last told of a filter with the wrong type.
-    last_hint: Option<Instant>,
-    /// The frames of the worker's last message that are not carried out yet.
-    incoming: VecDeque<WorkerFrame>,
-    pending: PendingChanges,
-    volatile: VolatileOrder,
-    /// The tasks in `asks.rs` send their frames for the worker through clones of this.
-    answers: mpsc::Sender<TaskAnswer>,
-    /// Held during a fetch of many sockets, so that only one of them takes memory.
-    large_fetch: Arc<Mutex<()>>,
-    /// The awaited answers to `send` frames. The agent polls them before it queues a batch, so
-    /// that a client's later events cannot overtake its answer.
-    sends: FuturesUnordered<AwaitedAcks>,
-    /// The same for `emit` frames. The agent polls them while `outgoing` has capacity.
-    emits: FuturesUnordered<AwaitedAcks>,
-    /// The server-side events that wait until other nodes have applied the earlier joins.
-    server_events: FuturesOrdered<BoxFuture<'static, WorkerFrame>>,
-    /// A namespace with direct delivery whose rooms have changed since the last such event.
-    changed_direct_rooms: Option<Arc<Adapter>>,
-    /// Held during a move for spreading, so that the node does not give away too many workers.
-    spreading_turn: Option<OwnedSemaphorePermit>,
-    close_timer: Pin<Box<Sleep>>,
 }
 
 impl WorkerAgent {
-    fn new(gateway: Arc<Gateway>, hello: Hello, answers: mpsc::Sender<TaskAnswer>) -> Self {
-        // No incarnation has the number 0, so the agent then ends at once.
-        let incarnation = gateway.io.cluster().raft().incarnation().unwrap_or(0);
+    fn new(gateway: Arc<Gateway>, hello: Hello, responses: mpsc::Sender<TaskResponse>) -> Self {
         Self {
-            outage: Outage::new(incarnation, gateway.node.lease),
-            gateway,
-            id: crate::random::number(),
-            hello,
-            worker: WorkerId::NONE,
-            asks: OpenAsks::default(),
-            routers: Routers::default(),
-            keys: KeyLease::default(),
-            link: LinkPhase::default(),
-            moves: MovePlan::default(),
-            spreading_turn: None,
-            close_timer: Box::pin(sleep_until(Instant::now())),
-            sockets: Sockets::new(),
-            outgoing: Outgoing::default(),
-            last_hint: None,
-            server_events: FuturesOrdered::new(),
-            changed_direct_rooms: None,
+            link: Link::new(gateway, hello),
+            requests: Requests::new(responses),
+            channels: Channels::default(),
+            incoming: Incoming::default(),
+            listing: WorkerListing::default(),
+            actions: Actions::default(),
+            server_events: ServerEvents::default(),
+            moves: MoveRequests::default(),
+            load: LoadReporter::default(),
+            quiet_timer: QuietTimer(Box::pin(sleep_until(Instant::now()))),
             is_replaced: false,
-            calling_agent: None,
-            load: WorkerLoad::default(),
-            emits: FuturesUnordered::new(),
-            incoming: VecDeque::new(),
-            pending: PendingChanges::default(),
-            volatile: VolatileOrder::default(),
-            answers,
-            large_fetch: Arc::default(),
-            sends: FuturesUnordered::new(),
         }
     }
 
-    fn channel_id(&self) -> ChannelId {
-        let slot = self.routers.own_slot();
-        ChannelId { node: self.gateway.io.cluster().raft().node_id(), agent: self.id, slot }
+    fn take_from_own_router(&mut self) {
+        let mut router = self.link.gateway.router();
+        let batch = router.next_batch(self.link.worker, usize::MAX);
+        let count = router.workers.active().count();
+        drop(router);
+        self.link.outgoing.report_workers(count);
+        self.handle_batch(self.channels.routers.own_slot(), batch);
     }
 
-    fn take_from_own_router(&mut self) {
-        let mut router = self.gateway.router();
-        let batch = router.next_batch(self.worker, usize::MAX);
-        let count = router.active_workers().count();
-        drop(router);
-        self.outgoing.report_workers(count);
-        self.handle_batch(self.routers.own_slot(), batch);
+    fn handle_notice(&mut self, from: NodeId, notice: Notice) {
+        if notice.content == NoticeContent::Replaced {
+            self.is_replaced = true;
+            return;
+        }
+        if let NoticeContent::EndsQuery(ends @ Ends::OfNode(owner)) = &notice.content {
+            if self.channels.has_ended_sockets_of(&mut self.link, &mut self.requests, *owner) {
+                let reply = NoticeContent::EndsReply(ends.clone());
+                self.link.gateway.send_about_ends(from, notice.channel, reply);
+            }
+            return;
+        }
+        let slot = notice.channel.slot;
+        let is_closed = notice.content == NoticeContent::Closed;
+        let Some(channel) = self.channels.routers.get(slot).filter(|it| it.node() == from) else {
+            if !is_closed {
+                let received = self.channels.routers.last_received(slot, from);
+                self.link.gateway.notify(from, notice.channel, received, NoticeContent::Closed);
+            }
+            return;
+        };
+        let was_open = channel.is_open();
+        // Replies such as `namespaces` have waited until the router knows the channel.
+        let must_flush = !was_open && channel.replies().count > 0;
+        channel.handle_notice(notice);
+        if is_closed {
+            self.channels.close_channel(&mut self.link, &mut self.requests, slot, None);
+        }
+        if must_flush {
+            self.link.one_entry().run(|| self.channels.flush_replies(&mut self.link));
+        }
+        while let Some(channel) = self.channels.routers.get(slot)
+            && let Some(batch) =
+                channel.next_batch(|it| notify(it, &self.link.gateway, NoticeContent::Heartbeat))
+        {
+            self.handle_batch(slot, batch);
+        }
+        if !was_open {
+            // A `moved` may have waited for this channel.
+            self.run_incoming();
+        }
     }
 
     fn handle_batch(&mut self, slot: RouterSlot, mut batch: FrameBatch) {
         // Answers that came before these frames go first. No waker is needed, because the task
         // polls again before it sleeps.
         self.finish_steps(&mut Context::from_waker(Waker::noop()));
-        self.sockets.report_last_rooms(&batch.updates, &mut self.outgoing);
-        self.sockets.admit(&mut batch, |name| {
-            let namespace = self.gateway.use_namespace(name);
+        self.link.sockets.report_last_rooms(&batch.updates, &mut self.link.outgoing);
+        self.link.sockets.admit(&mut batch, |name| {
+            let namespace = self.link.gateway.use_namespace(name);
             let has_recovery = namespace.adapter.recovery().is_some();
             (namespace, has_recovery)
         });
         // A worker that moves sends its `done` to the next agent.
-        if batch.losses > 0 && !self.link.is(LinkStep::Moving) {
-            let workers = self.gateway.router().active_workers().count();
-            let share = if self.hello.replaces.is_some() { BROKEN_LINKS_PER_LOSS } else { 1 };
-            self.outgoing.queue_suspect(slot, batch.frames, batch.losses.div_ceil(share), workers);
+        if batch.losses > 0 && !self.link.phase.is(LinkStep::Moving) {
+            let workers = self.link.gateway.router().workers.active().count();
+            let share = if self.link.hello.replaces.is_some() { BROKEN_LINKS_PER_LOSS } else { 1 };
+            let losses = batch.losses.div_ceil(share);
+            self.link.outgoing.queue_isolated(slot, batch.frames, losses, workers);
         } else {
-            self.outgoing.queue(Some(slot), batch.frames);
+            self.link.outgoing.queue(Some(slot), batch.frames);
         }
         if !batch.updates.is_empty() {
             batch.updates.into_iter().for_each(|update| self.handle_update(slot, update));
-            self.report_changed_connections();
+            self.channels.report_changed_connections(&self.link);
         }
-        self.settle_claims();
+        settle_claims(&mut self.link, &mut self.channels);
     }
 
     fn handle_update(&mut self, slot: RouterSlot, update: AgentUpdate) {
-        self.routers.handle_update(slot, &update);
+        let Self { link, channels, .. } = self;
+        channels.routers.handle_update(slot, &update);
         match update {
             AgentUpdate::Socket { .. } => {}
-            AgentUpdate::Connected(number) if self.link.may_act() => self.run_deferred(number),
+            AgentUpdate::Connected(number) if link.phase.may_act() => self.run_deferred(number),
             // During a move, the next agent runs the deferred actions when it has arrived.
             AgentUpdate::Connected(_) => {}
             #[cfg(feature = "planted-bugs")]
             AgentUpdate::Disconnected(number)
                 if GatewayBug::RefusedSocketStays.is_planted()
-                    && self.sockets.get(number).is_some_and(|it| !it.phase().is_accepted()) => {}
-            AgentUpdate::Disconnected(number) => self.sockets.remove(number, &mut self.outgoing),
-            AgentUpdate::Closed(_) => self.link.handle_closed(Instant::now),
+                    && link.sockets.get(number).is_some_and(|it| !it.phase().is_accepted()) => {}
+            AgentUpdate::Disconnected(number) => link.sockets.remove(number, &mut link.outgoing),
+            AgentUpdate::Closed(_) => link.phase.handle_closed(Instant::now),
             AgentUpdate::Room { socket, room, is_member } => {
-                let queued = self.outgoing.message().count;
-                self.sockets.handle_room(socket, &room, is_member, &mut self.outgoing);
+                let queued = link.outgoing.message().count;
+                link.sockets.handle_room(socket, &room, is_member, &mut link.outgoing);
                 // The reports of a sliced call precede the worker's later joins and leaves.
-                if self.outgoing.message().count > queued
-                    && self.gateway.io.cluster().has(Behaviour::LargeCallsHaveSlices)
+                if link.outgoing.message().count > queued && !link.gateway.legacy.has_unsliced_calls
                 {
-                    self.sockets.note_report(socket, &self.outgoing);
+                    link.sockets.note_report(socket, &link.outgoing);
                 }
             }
             AgentUpdate::Rooms { socket, rooms } => {
-                self.sockets.reset_rooms(socket, |known| known.replace(rooms))
+                link.sockets.reset_rooms(socket, |known| known.replace(rooms))
             }
             // A late confirmation of `drain` must not count as one of `release`.
-            AgentUpdate::Drained if self.link.is(LinkStep::Releasing) => {}
+            AgentUpdate::Drained if link.phase.is(LinkStep::Releasing) => {}
             AgentUpdate::Drained | AgentUpdate::Released => {
-                self.link.confirm(slot, &mut self.outgoing)
+                link.phase.confirm(slot, &mut link.outgoing)
             }
         }
     }
 
     /// Carries out the actions that have waited for a socket to connect.
     fn run_deferred(&mut self, number: SocketNumber) {
-        let Some(socket) = self.sockets.get_mut(number) else { return };
+        let Some(socket) = self.link.sockets.get_mut(number) else { return };
         for action in socket.take_deferred() {
-            self.persistently(|agent| {
-                agent.act_on_socket(number, action);
-                agent.flush_message();
+            self.link.one_entry().run(|| {
+                self.actions.act_on_socket(&mut self.link, &mut self.channels, number, action);
+                self.flush_message();
             });
         }
     }
 
-    /// Runs `propose` so that its changes are persistent and share a log entry.
-    fn persistently<R>(&mut self, propose: impl FnOnce(&mut Self) -> R) -> R {
-        let proposals = self.gateway.io.cluster().raft().proposals().clone();
-        let passes_fence = self.outage.waits_for_quorum();
-        let persistence = Persistence { incarnation: self.outage.incarnation(), passes_fence };
-        proposals.in_one_entry(persistence, || propose(self))
-    }
-
-    fn has_node_ended(&mut self) -> bool {
-        self.outage.handle_incarnation(self.gateway.io.cluster().raft().incarnation());
-        self.outage.has_node_ended()
-    }
-
     fn open_steps(&self) -> usize {
-        self.pending.len() + self.server_events.len()
+        self.link.pending.len() + self.server_events.waiting.len()
+    }
+
+    /// `None` when the link has ended.
+    fn publish(&self, report: Option<WorkerReport>) {
+        if let Some(entry) = lock(&self.link.gateway.agents).get_mut(&self.link.id) {
+            entry.report = report;
+            entry.awaited_acks = self.requests.awaited_acks();
+            #[cfg(feature = "planted-bugs")]
+            {
+                entry.leftovers = vec![
+                    ("entries for an agent's sockets", self.link.sockets.leftovers()),
+                    ("connections in channels", self.channels.routers.connections()),
+                    ("asks", self.requests.open.leftovers() + self.requests.awaited_acks()),
+                ];
+            }
+        }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytestring::ByteString;
 use tokio::sync::oneshot;
 
-use super::cores::action_order::{ActionOrder, Mark, Ticket};
+use super::cores::action_order::{ActionOrder, Mark, StepNumber};
 use super::used_namespace::UsedNamespace;
 use crate::adapter::AnswersFuture;
 use crate::apps::services::gateway::protocol::{
@@ -29,15 +29,15 @@ pub(super) enum PendingStep {
     Volatile,
     /// An action that joins or leaves rooms.
     Rooms(RoomChange),
-    /// An ask that waits for the earlier changes. Those with a ticket above `after` were pending.
-    Barrier { ask: u64, namespace: Arc<UsedNamespace>, after: Ticket },
+    /// A request that waits for the earlier changes. The steps behind `after` were pending.
+    Barrier { request: u64, namespace: Arc<UsedNamespace>, after: StepNumber },
     /// An action that ends one socket, and its connection too if the flag is set.
     Disconnect(SocketNumber, bool),
     /// An action that changes a session.
     Session(SocketNumber),
     /// An emit with an ack. If it has succeeded, the agent starts to pass its answers to the
     /// worker.
-    Ask(Box<OpenAsk>),
+    AckRequest(Box<AckRequest>),
     /// A notice with replies for the router of another node. The agent sends it directly if it was
     /// not proposed to the log (`is_logged`), or if the queue has refused it.
     Replies { slot: RouterSlot, number: u64, is_logged: bool },
@@ -53,13 +53,13 @@ pub(super) enum PendingStep {
     Failure,
     /// A `server_emit` or a `server_answer` that waits for earlier joins and leaves.
     ServerEvent(Box<WorkerFrame>),
-    /// A `fetch` with its ask. It waits so that it sees the earlier joins.
+    /// A `fetch` with its request. It waits so that it sees the earlier joins.
     Fetch(Selection, u64, Vec<Confirmation>),
 }
 
 /// An emit whose recipients answer.
-pub(super) struct OpenAsk {
-    pub(super) ask: u64,
+pub(super) struct AckRequest {
+    pub(super) request: u64,
     /// `None` if the emit was refused.
     pub(super) answers: Option<AnswersFuture>,
     pub(super) timeout: Duration,
@@ -70,7 +70,7 @@ pub(super) struct OpenAsk {
 /// A join or a leave.
 pub(super) struct RoomChange {
     /// 0 if the worker does not await its end.
-    pub(super) ask: u64,
+    pub(super) request: u64,
     pub(super) namespace: Arc<UsedNamespace>,
     pub(super) target: ActionTarget,
     /// A room that may exceed the limit of the join's one socket. The state reports that failure
@@ -85,9 +85,17 @@ pub(super) struct RoomChange {
 }
 
 impl RoomChange {
-    pub(super) fn new(ask: u64, namespace: Arc<UsedNamespace>, target: ActionTarget) -> Self {
+    pub(super) fn new(request: u64, namespace: Arc<UsedNamespace>, target: ActionTarget) -> Self {
         let left = Rooms::new();
-        Self { ask, namespace, target, excess_room: None, left, selected: None, is_delayed: false }
+        Self {
+            request,
+            namespace,
+            target,
+            excess_room: None,
+            left,
+            selected: None,
+            is_delayed: false,
+        }
     }
 }
 
@@ -122,20 +130,21 @@ struct Step {
 }
 
 /// Acks for clients of this node that wait for a packet.
-enum HeldAcks {
+enum BufferedAcks {
     Waiting(Vec<(SocketNumber, u64, Payload)>),
     Committed,
     Lost,
 }
 
-impl HeldAcks {
+impl BufferedAcks {
     fn release(&mut self, gateway: &Gateway, is_committed: bool) {
         let outcome = if is_committed { Self::Committed } else { Self::Lost };
         if let Self::Waiting(acks) = std::mem::replace(self, outcome)
             && is_committed
         {
-            let mut router = gateway.router();
-            acks.into_iter().for_each(|(socket, ack, answer)| router.answer(socket, ack, &answer));
+            gateway.route(|router, _| {
+                acks.into_iter().for_each(|(socket, ack, args)| router.send_ack(socket, ack, args))
+            });
         }
     }
 }
@@ -143,7 +152,7 @@ impl HeldAcks {
 /// The last action, if it is a replicated emit.
 struct LastPacket {
     namespace: Namespace,
-    acks: Option<Arc<Mutex<HeldAcks>>>,
+    acks: Option<Arc<Mutex<BufferedAcks>>>,
 }
 
 #[derive(Default)]
@@ -189,15 +198,15 @@ impl PendingChanges {
         self.sliced_call.strong_count() > 0
     }
 
-    /// Whether an ack in this namespace can [wait for the last action](Self::hold_ack).
-    pub(super) fn can_hold_ack(&self, namespace: &Namespace) -> bool {
+    /// Whether an ack in this namespace can [wait for the last action](Self::buffer_ack).
+    pub(super) fn can_buffer_ack(&self, namespace: &Namespace) -> bool {
         self.order.awaits(Mark::Action)
             && self.last_packet.as_ref().is_some_and(|packet| packet.namespace == *namespace)
     }
 
     /// Lets the delivery task send an ack directly behind the last action. This keeps the ack
     /// before later packets, without a change of its own in the log.
-    pub(super) fn hold_ack(
+    pub(super) fn buffer_ack(
         &mut self,
         gateway: &Arc<Gateway>,
         socket: SocketNumber,
@@ -207,17 +216,17 @@ impl PendingChanges {
         let index = self.order.last_with(Mark::Action) - self.order.finished() - 1;
         let step = &mut self.steps[index as usize];
         let Some(packet) = &mut self.last_packet else { return };
-        let held = packet.acks.get_or_insert_with(|| {
-            let held = Arc::new(Mutex::new(HeldAcks::Waiting(Vec::new())));
-            let (acks, gateway) = (held.clone(), gateway.clone());
+        let buffer = packet.acks.get_or_insert_with(|| {
+            let buffer = Arc::new(Mutex::new(BufferedAcks::Waiting(Vec::new())));
+            let (acks, gateway) = (buffer.clone(), gateway.clone());
             let release = move |is_committed| lock(&acks).release(&gateway, is_committed);
             step.change = step.change.take().map(|change| change.inspect(release));
-            held
+            buffer
         });
-        match &mut *lock(held) {
-            HeldAcks::Waiting(acks) => acks.push((socket, ack, answer)),
-            HeldAcks::Committed => gateway.router().answer(socket, ack, &answer),
-            HeldAcks::Lost => {}
+        match &mut *lock(buffer) {
+            BufferedAcks::Waiting(acks) => acks.push((socket, ack, answer)),
+            BufferedAcks::Committed => gateway.route(|it, _| it.send_ack(socket, ack, answer)),
+            BufferedAcks::Lost => {}
         }
     }
 

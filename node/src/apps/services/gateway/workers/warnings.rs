@@ -2,7 +2,7 @@
 
 use tracing::debug;
 
-use super::WorkerAgent;
+use super::link::Link;
 use crate::apps::services::gateway::protocol::{Json, SocketNumber};
 use crate::metrics::worker_metrics::FRAMES_REFUSED;
 use crate::server::ErrorKind;
@@ -11,7 +11,7 @@ use crate::server::ErrorKind;
 pub(super) mod code {
     pub(in super::super) const INVALID_FRAME: &str = "InvalidFrame";
     pub(in super::super) const DATA_TOO_LARGE: &str = "DataTooLarge";
-    pub(in super::super) const TOO_MANY_ASKS: &str = "TooManyAsks";
+    pub(in super::super) const TOO_MANY_REQUESTS: &str = "TooManyAsks";
     pub(in super::super) const ACKS_GIVEN_UP: &str = "AcksGivenUp";
     pub(in super::super) const WORKER_BUSY: &str = "WorkerBusy";
     pub(in super::super) const FILTER_TYPE: &str = "FilterType";
@@ -22,22 +22,23 @@ pub(super) mod code {
 #[derive(Clone, Copy)]
 pub(super) enum Refused {
     Frame,
-    Ask(u64),
+    Request(u64),
     Session(SocketNumber),
 }
 
-impl WorkerAgent {
+impl Link {
     pub(super) fn warn(&mut self, refused: Refused, code: &str, problem: &str) {
         FRAMES_REFUSED.add(1);
         debug!(worker = self.hello.name, code, problem, "frame of a worker refused");
-        let (ask, socket) = match refused {
+        let (request, socket) = match refused {
             Refused::Frame => (0, 0),
-            Refused::Ask(ask) => (ask, 0),
+            Refused::Request(request) => (request, 0),
             Refused::Session(socket) => (0, socket.0),
         };
         if self.outgoing.has_capacity() {
             let (problem, code) = (Json(problem), Json(code));
-            self.outgoing.queue_frame("warning", format_args!("{problem},{code},{ask},{socket}"));
+            self.outgoing
+                .queue_frame("warning", format_args!("{problem},{code},{request},{socket}"));
         }
     }
 

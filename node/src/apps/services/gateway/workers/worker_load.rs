@@ -4,35 +4,45 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use super::WorkerAgent;
 use super::cores::link_phase::LinkStep;
+use super::cores::overload::WorkerLoad;
+use super::incoming::Incoming;
+use super::link::Link;
+use crate::apps::services::gateway::WorkerReport;
 use crate::apps::services::gateway::protocol::{Backlog, DropCause};
-use crate::apps::services::gateway::{WorkerReport, lock};
 use crate::limits::shorten;
 use crate::metrics::worker_metrics::EMITS_DROPPED;
 use crate::metrics::{DROPS_EVENT_UNHANDLED, DROPS_EVENT_WORKER};
 
-impl WorkerAgent {
-    pub(super) fn handle_backlog(&mut self, backlog: Backlog) {
+#[derive(Default)]
+pub(super) struct LoadReporter(WorkerLoad);
+
+impl LoadReporter {
+    pub(super) fn note_backlog(&mut self, backlog: Backlog) {
         EMITS_DROPPED.add(backlog.dropped);
-        self.load.backlog = backlog;
+        self.0.backlog = backlog;
     }
 
-    /// Called with each tick. Updates what `flotilla status` shows of the worker.
-    pub(super) fn report_load(&mut self, pong_delay: Duration) {
+    /// Called with each tick. Returns what `flotilla status` shows of the worker.
+    pub(super) fn report_load(
+        &mut self,
+        link: &Link,
+        incoming: &Incoming,
+        pong_delay: Duration,
+    ) -> WorkerReport {
         // The agent reads no pongs during such a call.
-        let has_changed = !self.awaits_sliced_call() && self.load.update(pong_delay);
+        let has_changed = !incoming.awaits_sliced_call(link) && self.0.update(pong_delay);
         let report = WorkerReport {
-            name: shorten(&self.hello.name).to_owned(),
-            package: self.hello.package.as_deref().map(|package| shorten(package).to_owned()),
-            sockets: self.sockets.iter().len() as u64,
-            unhandled_frames: self.outgoing.unhandled() as u64,
-            backlog_bytes: self.load.backlog.bytes,
-            delay_ms: self.load.delay.as_millis() as u64,
-            agent: self.id,
-            wait: self.outgoing.wait(),
-            is_overloaded: self.load.is_overloaded,
-            is_stopping: self.link.is(LinkStep::Draining) || self.link.is(LinkStep::Releasing),
+            name: shorten(&link.hello.name).to_owned(),
+            package: link.hello.package.as_deref().map(|package| shorten(package).to_owned()),
+            sockets: link.sockets.iter().len() as u64,
+            unhandled_frames: link.outgoing.unhandled() as u64,
+            backlog_bytes: self.0.backlog.bytes,
+            delay_ms: self.0.delay.as_millis() as u64,
+            agent: link.id,
+            wait: link.outgoing.wait(),
+            is_overloaded: self.0.is_overloaded,
+            is_stopping: link.phase.is(LinkStep::Draining) || link.phase.is(LinkStep::Releasing),
         };
         if has_changed && report.is_overloaded {
             warn!(
@@ -45,23 +55,7 @@ impl WorkerAgent {
         } else if has_changed {
             info!(worker = report.name, "worker has caught up");
         }
-        self.publish(Some(report));
-    }
-
-    /// `None` when the link has ended.
-    pub(super) fn publish(&self, report: Option<WorkerReport>) {
-        if let Some(entry) = lock(&self.gateway.agents).get_mut(&self.id) {
-            entry.report = report;
-            entry.awaited_acks = self.awaited_acks();
-            #[cfg(feature = "planted-bugs")]
-            {
-                entry.leftovers = vec![
-                    ("entries for an agent's sockets", self.sockets.leftovers()),
-                    ("connections in channels", self.routers.connections()),
-                    ("asks", self.asks.leftovers() + self.awaited_acks()),
-                ];
-            }
-        }
+        report
     }
 }
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Logins, WorkerId, WorkerQueue};
+use super::admissions::Admissions;
+use super::worker_queue::{WorkerId, WorkerQueue};
 
 /// Which worker gets a new connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,13 +29,13 @@ const BURST_TIME: Duration = Duration::from_millis(500);
 /// The next burst needs this long within the margin, so that a lasting stream spreads.
 const BURST_PAUSE: Duration = Duration::from_secs(2);
 
-/// A worker whose logins fail is chosen once in this many rounds of all workers. Its first
-/// accepted login ends that.
+/// A worker whose admissions fail is chosen once in this many rounds of all workers. Its first
+/// accepted client ends that.
 const ROUNDS_PER_RETRY: u64 = 2;
 
 /// What a worker is chosen for. One can fail while the other works.
 #[derive(Clone, Copy)]
-pub(crate) enum Login {
+pub(crate) enum AdmissionKind {
     Socket,
     Handshake,
 }
@@ -43,7 +44,7 @@ pub(crate) enum Login {
 pub(crate) struct Candidate<'a> {
     pub(crate) id: WorkerId,
     pub(crate) queue: &'a WorkerQueue,
-    pub(crate) logins: &'a Logins,
+    pub(crate) admissions: &'a Admissions,
 }
 
 pub(crate) struct Chooser {
@@ -51,8 +52,8 @@ pub(crate) struct Chooser {
     /// Otherwise a worker that lets nobody in stays the emptiest, and gets every client. This also
     /// selects [`BURST_MARGIN`].
     avoids_failing: bool,
-    /// How many choices were made, for each [`Login`].
-    turns: [u64; 2],
+    /// How many choices were made, for each [`AdmissionKind`].
+    choices: [u64; 2],
     excess: Option<Excess>,
 }
 
@@ -64,18 +65,18 @@ struct Excess {
 
 impl Chooser {
     pub(crate) fn new(choice: WorkerChoice, avoids_failing: bool) -> Self {
-        Self { choice, avoids_failing, turns: [0; 2], excess: None }
+        Self { choice, avoids_failing, choices: [0; 2], excess: None }
     }
 
     pub(crate) fn choose<'a>(
         &self,
         workers: impl Iterator<Item = Candidate<'a>> + Clone,
-        login: Login,
+        kind: AdmissionKind,
         now: Instant,
     ) -> Option<WorkerId> {
         let is_burst = self.avoids_failing && now < self.excess_began(now) + BURST_TIME;
         let margin = if is_burst { OWN_MARGIN + BURST_MARGIN } else { OWN_MARGIN };
-        self.best(workers, login, margin).map(|it| it.id)
+        self.best(workers, kind, margin).map(|it| it.id)
     }
 
     /// Whether only [`BURST_MARGIN`] can keep the next client at this node.
@@ -85,7 +86,9 @@ impl Chooser {
     ) -> bool {
         self.avoids_failing
             && workers.clone().any(|it| !it.queue.is_remote)
-            && self.best(workers, Login::Socket, OWN_MARGIN).is_some_and(|it| it.queue.is_remote)
+            && self
+                .best(workers, AdmissionKind::Socket, OWN_MARGIN)
+                .is_some_and(|it| it.queue.is_remote)
     }
 
     pub(crate) fn note_excess(&mut self, now: Instant) {
@@ -100,7 +103,7 @@ impl Chooser {
     fn best<'a>(
         &self,
         workers: impl Iterator<Item = Candidate<'a>> + Clone,
-        login: Login,
+        kind: AdmissionKind,
         margin: usize,
     ) -> Option<Candidate<'a>> {
         let uses_totals = self.choice == WorkerChoice::OwnWhileEven
@@ -113,37 +116,37 @@ impl Chooser {
                 (true, true) => total + total / 10 + margin,
             }
         };
-        let any_accepts = workers.clone().any(|it| it.logins.has_accepted());
+        let any_accepts = workers.clone().any(|it| it.admissions.has_accepted());
         let pause = ROUNDS_PER_RETRY * workers.clone().count() as u64;
         // If all workers fail, they take turns.
-        let turns_to_skip = |logins: &Logins| {
-            let is_avoided = self.avoids_failing && logins.is_failing(any_accepts);
-            let next_turn = if is_avoided { logins.last_turn + pause } else { 0 };
-            next_turn.saturating_sub(self.turns[login as usize] + 1)
+        let choices_to_skip = |admissions: &Admissions| {
+            let is_avoided = self.avoids_failing && admissions.is_failing(any_accepts);
+            let next_choice = if is_avoided { admissions.last_choice + pause } else { 0 };
+            next_choice.saturating_sub(self.choices[kind as usize] + 1)
         };
-        workers.min_by_key(|Candidate { queue, logins, .. }| {
+        workers.min_by_key(|Candidate { queue, admissions, .. }| {
             let is_second_choice = self.choice == WorkerChoice::Own && queue.is_remote;
             let by_load = (is_second_choice, queue.is_crowded(), load(queue), queue.is_remote);
-            (queue.is_leaving, turns_to_skip(logins), by_load)
+            (queue.is_leaving, choices_to_skip(admissions), by_load)
         })
     }
 
-    /// `logins` are those of the chosen worker.
-    pub(crate) fn note_turn(&mut self, logins: &mut [Logins; 2], login: Login) {
-        self.turns[login as usize] += 1;
-        logins[login as usize].last_turn = self.turns[login as usize];
+    /// `admissions` are those of the chosen worker.
+    pub(crate) fn note_choice(&mut self, admissions: &mut [Admissions; 2], kind: AdmissionKind) {
+        self.choices[kind as usize] += 1;
+        admissions[kind as usize].last_choice = self.choices[kind as usize];
     }
 
-    /// A new worker is the emptiest, so it would get a whole burst before any of its logins has
+    /// A new worker is the emptiest, so it would get a whole burst before any of its admissions has
     /// failed. The burst waits for its first verdict instead, if other workers could serve it.
-    pub(crate) fn is_on_trial<'a>(
+    pub(crate) fn is_half_open<'a>(
         &self,
         id: WorkerId,
         mut workers: impl Iterator<Item = Candidate<'a>> + Clone,
     ) -> bool {
         self.avoids_failing
-            && workers.clone().any(|it| it.id == id && it.logins.awaits_first_verdict())
-            && workers.any(|it| it.logins.has_accepted() && !it.queue.is_leaving)
+            && workers.clone().any(|it| it.id == id && it.admissions.awaits_first_verdict())
+            && workers.any(|it| it.admissions.has_accepted() && !it.queue.is_leaving)
     }
 }
 
@@ -183,18 +186,18 @@ mod tests {
 
     fn candidates<'a>(
         queues: &'a [WorkerQueue],
-        logins: &'a [[Logins; 2]; 3],
+        admissions: &'a [[Admissions; 2]; 3],
     ) -> impl Iterator<Item = Candidate<'a>> + Clone {
-        let all = (0..).map(WorkerId).zip(queues).zip(logins);
-        all.map(|((id, queue), [logins, _])| Candidate { id, queue, logins })
+        let all = (0..).map(WorkerId).zip(queues).zip(admissions);
+        all.map(|((id, queue), [admissions, _])| Candidate { id, queue, admissions })
             .filter(|it| it.queue.takes_clients(&one_frame()))
     }
 
     fn choose(queues: &[WorkerQueue], choice: WorkerChoice) -> Option<WorkerId> {
-        let logins = Default::default();
+        let admissions = Default::default();
         Chooser::new(choice, false).choose(
-            candidates(queues, &logins),
-            Login::Socket,
+            candidates(queues, &admissions),
+            AdmissionKind::Socket,
             Instant::now(),
         )
     }
@@ -203,25 +206,29 @@ mod tests {
         choose(queues, WorkerChoice::Own).map(|id| id.0)
     }
 
-    /// How many of 60 logins each worker gets. The first worker is by far the emptiest.
+    /// How many of 60 admissions each worker gets. The first worker is by far the emptiest.
     fn shares(avoids_failing: bool, fails: [bool; 3]) -> [u32; 3] {
         let mut chooser = Chooser::new(WorkerChoice::Even, avoids_failing);
         let mut queues = [FIRST_SLOT; 3].map(WorkerQueue::new);
         for queue in &mut queues[1..] {
             queue.connections.extend((100..200).map(ConnectionNumber));
         }
-        let mut logins = Default::default();
+        let mut admissions = Default::default();
         let mut shares = [0; 3];
         for number in 0..60 {
-            let id = chooser.choose(candidates(&queues, &logins), Login::Socket, Instant::now());
+            let id = chooser.choose(
+                candidates(&queues, &admissions),
+                AdmissionKind::Socket,
+                Instant::now(),
+            );
             let id = id.unwrap().0 as usize;
             shares[id] += 1;
-            chooser.note_turn(&mut logins[id], Login::Socket);
-            logins[id][0].begin(number);
+            chooser.note_choice(&mut admissions[id], AdmissionKind::Socket);
+            admissions[id][0].begin(number);
             if fails[id] {
-                logins[id][0].handle_failure(number);
+                admissions[id][0].handle_failure(number);
             } else {
-                logins[id][0].handle_verdict(number, true);
+                admissions[id][0].handle_verdict(number, true);
                 queues[id].connections.insert(ConnectionNumber(number));
             }
         }
@@ -240,11 +247,14 @@ mod tests {
     fn burst_waits_for_a_first_verdict_only_beside_a_worker_that_accepts() {
         let chooser = Chooser::new(WorkerChoice::Even, true);
         let queues = [FIRST_SLOT; 2].map(WorkerQueue::new);
-        let mut logins: [[Logins; 2]; 3] = Default::default();
-        logins.iter_mut().for_each(|[it, _]| it.begin(1));
+        let mut admissions: [[Admissions; 2]; 3] = Default::default();
+        admissions.iter_mut().for_each(|[it, _]| it.begin(1));
         for (accepting, expected) in [(2, false), (1, true), (0, false)] {
-            logins[accepting][0].handle_verdict(1, true);
-            assert_eq!(chooser.is_on_trial(WorkerId(0), candidates(&queues, &logins)), expected);
+            admissions[accepting][0].handle_verdict(1, true);
+            assert_eq!(
+                chooser.is_half_open(WorkerId(0), candidates(&queues, &admissions)),
+                expected
+            );
         }
     }
 
@@ -290,12 +300,14 @@ mod tests {
         let mut chooser = Chooser::new(WorkerChoice::OwnWhileEven, true);
         let mut queues = [FIRST_SLOT, 1].map(WorkerQueue::new);
         queues[0].other_connections = Some(0);
-        let logins = Default::default();
+        let admissions = Default::default();
         let start = Instant::now();
         for number in 0..count {
             let now = start + Duration::from_millis(number * gap_ms);
-            let id = chooser.choose(candidates(&queues, &logins), Login::Socket, now).unwrap();
-            if chooser.has_excess(candidates(&queues, &logins)) {
+            let id = chooser
+                .choose(candidates(&queues, &admissions), AdmissionKind::Socket, now)
+                .unwrap();
+            if chooser.has_excess(candidates(&queues, &admissions)) {
                 chooser.note_excess(now);
             }
             queues[id.0 as usize].connections.insert(ConnectionNumber(number));

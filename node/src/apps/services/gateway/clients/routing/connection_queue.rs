@@ -1,10 +1,11 @@
-//! Holds the items of a connection until its worker may get them, and decides when to pause it.
+//! Buffers the items of a connection until its worker may get them, and decides when to pause it.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use super::{Item, Stage, WorkerId};
 use crate::apps::services::gateway::GatewayConfig;
 use crate::apps::services::gateway::protocol::SocketNumber;
+use crate::socketio::Payload;
 
 /// An adoption times out at the third periodic check.
 const MAX_ADOPTION_CHECKS: u32 = 3;
@@ -14,7 +15,7 @@ enum Assignment {
     /// The connection has no worker.
     #[default]
     Waiting,
-    /// The worker got a socket that is already connected. Items are held until its verdict,
+    /// The worker got a socket that is already connected. Items are buffered until its verdict,
     /// because the socket has no listeners before that.
     Adopting {
         worker: WorkerId,
@@ -30,8 +31,8 @@ pub(crate) struct ConnectionQueue {
     /// Further sockets whose verdicts the present adoption waits for.
     also_adopted: BTreeSet<SocketNumber>,
     /// The items that are not yet in the queue of a worker. Pausing the client bounds them.
-    held: VecDeque<Item>,
-    held_bytes: usize,
+    buffered: VecDeque<Item>,
+    buffered_bytes: usize,
     is_paused: bool,
 }
 
@@ -43,7 +44,7 @@ impl ConnectionQueue {
         }
     }
 
-    /// The socket whose verdict the held items wait for.
+    /// The socket whose verdict the buffered items wait for.
     pub(crate) fn adopted_socket(&self) -> Option<SocketNumber> {
         match self.assignment {
             Assignment::Adopting { socket, .. } => Some(socket),
@@ -51,8 +52,8 @@ impl ConnectionQueue {
         }
     }
 
-    pub(crate) fn held(&self) -> impl Iterator<Item = &Item> {
-        self.held.iter()
+    pub(crate) fn buffered(&self) -> impl Iterator<Item = &Item> {
+        self.buffered.iter()
     }
 
     pub(crate) fn is_paused(&self) -> bool {
@@ -60,11 +61,18 @@ impl ConnectionQueue {
     }
 
     pub(crate) fn is_closed_without_worker(&self) -> bool {
-        self.worker().is_none() && matches!(self.held.back(), Some(Item::Closed(_)))
+        self.worker().is_none() && matches!(self.buffered.back(), Some(Item::Closed(_)))
+    }
+
+    pub(crate) fn events(&self) -> impl Iterator<Item = (SocketNumber, &Payload)> {
+        self.buffered.iter().filter_map(|item| match item {
+            Item::Event { socket, payload, .. } => Some((*socket, payload)),
+            _ => None,
+        })
     }
 
     pub(crate) fn has_events_of(&self, number: SocketNumber) -> bool {
-        self.held.iter().any(|item| matches!(item, Item::Event { socket, .. } if *socket == number))
+        self.events().any(|(socket, _)| socket == number)
     }
 
     pub(crate) fn assign(&mut self, worker: WorkerId) {
@@ -73,8 +81,8 @@ impl ConnectionQueue {
     }
 
     pub(crate) fn push(&mut self, item: Item) {
-        self.held_bytes += item.bytes();
-        self.held.push_back(item);
+        self.buffered_bytes += item.bytes();
+        self.buffered.push_back(item);
     }
 
     /// Takes the next item that the worker may get. `announce` replaces or drops each
@@ -85,11 +93,11 @@ impl ConnectionQueue {
     ) -> Option<Item> {
         let Assignment::Forwarding(worker) = self.assignment else { return None };
         loop {
-            if let Item::AwaitEnd(_) = self.held.front()? {
+            if let Item::AwaitEnd(_) = self.buffered.front()? {
                 return None;
             }
-            let item = self.held.pop_front()?;
-            self.held_bytes -= item.bytes();
+            let item = self.buffered.pop_front()?;
+            self.buffered_bytes -= item.bytes();
             let Item::Announce(socket) = item else { return Some(item) };
             let Some(item) = announce(socket) else { continue };
             if let Item::Connect(_, Stage::Connected | Stage::ServedBefore, _) = item {
@@ -100,10 +108,10 @@ impl ConnectionQueue {
     }
 
     pub(crate) fn end_wait(&mut self, number: SocketNumber) {
-        self.held.retain(|item| !matches!(item, Item::AwaitEnd(socket) if *socket == number));
+        self.buffered.retain(|item| !matches!(item, Item::AwaitEnd(socket) if *socket == number));
     }
 
-    /// During an adoption, takes the next announcement ahead of the held events, if `announce`
+    /// During an adoption, takes the next announcement ahead of the buffered events, if `announce`
     /// gives an item for it. It passes no end of a socket, which may have had the same namespace.
     pub(crate) fn adopt_next(
         &mut self,
@@ -113,10 +121,10 @@ impl ConnectionQueue {
         let is_barrier = |item: &Item| {
             matches!(item, Item::AwaitEnd(_) | Item::Announce(_) | Item::Disconnected(..))
         };
-        let index = self.held.iter().position(is_barrier)?;
-        let Item::Announce(socket) = self.held[index] else { return None };
+        let index = self.buffered.iter().position(is_barrier)?;
+        let Item::Announce(socket) = self.buffered[index] else { return None };
         let item = announce(socket)?;
-        self.held.remove(index);
+        self.buffered.remove(index);
         self.also_adopted.insert(socket);
         Some(item)
     }
@@ -125,8 +133,8 @@ impl ConnectionQueue {
     /// [`is_paused`](Self::is_paused) has changed.
     pub(crate) fn update_pause(&mut self, is_worker_full: bool, config: &GatewayConfig) -> bool {
         let must_pause = is_worker_full
-            || self.held.len() >= config.max_waiting_events
-            || self.held_bytes >= config.max_waiting_bytes;
+            || self.buffered.len() >= config.max_waiting_events
+            || self.buffered_bytes >= config.max_waiting_bytes;
         std::mem::replace(&mut self.is_paused, must_pause) != must_pause
     }
 
@@ -158,29 +166,29 @@ impl ConnectionQueue {
 
     /// Removes and returns the announcement, the events and the end of a socket.
     pub(crate) fn withdraw(&mut self, number: SocketNumber) -> VecDeque<Item> {
-        let (own, others) = self.held.drain(..).partition(|item| match *item {
+        let (own, others) = self.buffered.drain(..).partition(|item| match *item {
             Item::AwaitEnd(socket)
             | Item::Announce(socket)
             | Item::Event { socket, .. }
             | Item::Disconnected(socket, _) => socket == number,
             _ => false,
         });
-        self.set_held(others);
+        self.set_buffered(others);
         own
     }
 
     pub(crate) fn take_first(&mut self) -> Option<Item> {
-        self.held.pop_front().inspect(|item| self.held_bytes -= item.bytes())
+        self.buffered.pop_front().inspect(|item| self.buffered_bytes -= item.bytes())
     }
 
-    /// Puts an unhandled item of the previous worker in front of the held items.
+    /// Puts an unhandled item of the previous worker in front of the buffered items.
     pub(crate) fn put_back(&mut self, item: Item) {
         let item = match item {
             Item::Connect(socket, ..) | Item::Connected(socket) => Item::Announce(socket),
             item => item,
         };
-        self.held_bytes += item.bytes();
-        self.held.push_front(item);
+        self.buffered_bytes += item.bytes();
+        self.buffered.push_front(item);
     }
 
     /// Prepares the items for a worker that knows nothing of the connection. `sockets` has each
@@ -190,7 +198,7 @@ impl ConnectionQueue {
         sockets: impl IntoIterator<Item = (SocketNumber, Vec<Item>)>,
     ) {
         let mut announced = BTreeSet::new();
-        self.held.retain(|item| match item {
+        self.buffered.retain(|item| match item {
             Item::Announce(socket) => announced.insert(*socket),
             // The next `connect` frame has the rooms, the session and the transport.
             Item::Room(..) | Item::Rooms(_) | Item::Session(_) | Item::Upgraded => false,
@@ -203,14 +211,14 @@ impl ConnectionQueue {
             }
             items.extend(redelivered);
         }
-        items.append(&mut self.held);
-        self.set_held(items);
+        items.append(&mut self.buffered);
+        self.set_buffered(items);
         self.assignment = Assignment::Waiting;
     }
 
-    fn set_held(&mut self, items: VecDeque<Item>) {
-        self.held_bytes = items.iter().map(Item::bytes).sum();
-        self.held = items;
+    fn set_buffered(&mut self, items: VecDeque<Item>) {
+        self.buffered_bytes = items.iter().map(Item::bytes).sum();
+        self.buffered = items;
     }
 }
 
@@ -219,7 +227,6 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::socketio::Payload;
 
     const SOCKET: SocketNumber = SocketNumber(1024);
 
@@ -254,7 +261,7 @@ mod tests {
         assert!(forwarded(&mut queue).is_empty());
         queue.handle_verdict(SOCKET);
         assert_eq!(forwarded(&mut queue), ["event 1", "event 2", "event 3"]);
-        assert_eq!(queue.held_bytes, 0);
+        assert_eq!(queue.buffered_bytes, 0);
     }
 
     #[test]
@@ -273,9 +280,9 @@ mod tests {
     fn socket_is_announced_once_after_a_handover() {
         let mut queue = ConnectionQueue::default();
         queue.put_back(Item::Connected(SOCKET));
-        queue.put_back(Item::Connect(SOCKET, Stage::Asking, 100));
+        queue.put_back(Item::Connect(SOCKET, Stage::Admitting, 100));
         queue.unassign([(SOCKET, Vec::new())]);
-        assert!(matches!(queue.held.make_contiguous(), [Item::Announce(SOCKET)]));
+        assert!(matches!(queue.buffered.make_contiguous(), [Item::Announce(SOCKET)]));
     }
 
     #[test]

@@ -1,41 +1,59 @@
-//! The decisions of the router, without sockets, channels or a clock.
+//! The [`Router`] is a core: it gets plain data and [`Facts`], and returns [`Action`]s.
 //!
-//! An [`Item`] first waits in the [`ConnectionQueue`] of its client, and then in a [`WorkerQueue`]
-//! until the worker has handled it. [`SocketProgress`] decides how a worker learns of a socket.
+//! Everything that happens to a connection is an [`Item`]. The connection's queue buffers it until
+//! a worker may get it. Then it stays in that worker's queue until the worker has handled it.
+//! Start at `router/mod.rs`. Each other file has one part of the router's state.
 
+mod actions;
+mod admissions;
 mod bucket_uses;
 mod choice;
 mod connection_queue;
-mod doubts;
+mod crashes;
 mod end_order;
-mod logins;
+mod outbox_watches;
+mod pending_acks;
+mod router;
 mod socket_progress;
+mod socket_table;
 mod waiting;
+mod worker_pool;
 mod worker_queue;
+mod worker_waits;
 
 use bytes::Bytes;
 use bytestring::ByteString;
 use tokio::time::Instant;
 
 use crate::apps::services::gateway::protocol::{AgentUpdate, SocketNumber};
-use crate::metrics::waits::{LateAnswers, QueueAge};
 use crate::socketio::Payload;
 
-pub(super) use bucket_uses::{BucketCounts, BucketUses, KeyStep, UseReport};
-pub(super) use choice::{Candidate, Login, PresenceChoice};
-pub(crate) use choice::{Chooser, WorkerChoice};
-pub(super) use connection_queue::ConnectionQueue;
-pub(super) use doubts::{Doubt, Doubts, Evidence};
-pub(super) use end_order::{EndOrder, EndSteps};
-pub(super) use logins::Logins;
-pub(super) use socket_progress::{ConnectPhase, MAX_LOST_WORKERS, NeededFrame, SocketProgress};
-pub(super) use waiting::WaitingConnections;
+pub(crate) use actions::{Action, Facts, SocketStep};
+pub(super) use bucket_uses::{BucketUses, KeyStep, UseReport};
+pub(crate) use choice::{AdmissionKind, Chooser, WorkerChoice};
+pub(crate) use end_order::EndOrder;
+pub(crate) use router::Router;
+pub(super) use socket_progress::{ConnectPhase, MAX_LOST_WORKERS};
+pub(super) use socket_table::{SocketDetails, SocketTable};
+pub(crate) use worker_pool::WorkerNamespaces;
 pub(crate) use worker_queue::WorkerId;
-pub(super) use worker_queue::WorkerQueue;
 
-/// How far a router has come in a move.
+/// The log filters of users may name this target.
+pub(super) const LOG_TARGET: &str = "flotilla::apps::services::gateway::clients::router_workers";
+
+/// In which state the router gets a socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SocketStart {
+    /// The node's middleware waits for the verdict of a worker.
+    InMiddleware,
+    Connected,
+    /// It is recovered, and waits until workers have handled the ends of its older connections.
+    AfterOlderEnds,
+}
+
+/// A router suspends a worker while the worker moves its link to another node.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Hold {
+pub(super) enum Suspension {
     #[default]
     None,
     /// The worker gets no more frames. The next batch tells its agent so.
@@ -55,46 +73,20 @@ pub(super) enum HandoverCause {
     },
 }
 
-/// What speaks against a connected socket. `MAX_LOST_WORKERS` covers a new one.
+/// How often a connected socket may have crashed its worker. `MAX_LOST_WORKERS` covers a new one.
 #[derive(Default)]
-pub(super) struct Suspicion {
+pub(super) struct CrashCounts {
     /// How many workers were lost before they had handled the start or the end of the socket.
     pub(super) losses: u32,
     /// How many workers were lost while their middleware or `connection` handlers ran.
     pub(super) attempts: u8,
 }
 
-const LATE_DONE_SECONDS: u32 = 3;
-
-#[derive(Default)]
-pub(super) struct WorkerWaits {
-    pub(super) sent: QueueAge,
-    /// Whether the queue has been full since the last check.
-    pub(super) was_full: bool,
-    /// Paused clients keep their events, so the queue does not show how old these are.
-    pub(super) full_seconds: u64,
-    pub(super) answers: LateAnswers,
-    seen_done: u64,
-}
-
-impl WorkerWaits {
-    pub(super) fn is_done_late(&self) -> bool {
-        self.sent.ticks() >= LATE_DONE_SECONDS
-    }
-
-    /// Whether the worker is late, but has made progress since the last call.
-    pub(super) fn take_is_behind(&mut self) -> bool {
-        let has_progress =
-            std::mem::replace(&mut self.seen_done, self.sent.taken()) < self.sent.taken();
-        (has_progress && self.is_done_late()) || !self.answers.wait().is_zero()
-    }
-}
-
 /// The `stage` of a `connect` frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// The client waits for the verdict of the worker's middleware.
-    Asking = 0,
+    Admitting = 0,
     /// The socket is connected, but no `connection` handler has seen it.
     Connected = 1,
     /// The worker takes the socket over from another worker, or the client has recovered it.
@@ -121,7 +113,7 @@ pub(crate) enum Item {
     },
     /// The client's ack for an emit of the check of a recovered socket.
     Answer {
-        ask: u64,
+        request: u64,
         payload: Payload,
     },
     Error(SocketNumber, String),
@@ -148,7 +140,7 @@ pub(crate) enum Item {
 /// A question to a worker, with the elements of its frame other than its number.
 #[derive(Clone)]
 pub(crate) enum WorkerQuestion {
-    Request(ByteString),
+    Handshake(ByteString),
     Namespace(ByteString),
     ServerEvent(ByteString),
     Presence(ByteString),
@@ -157,6 +149,26 @@ pub(crate) enum WorkerQuestion {
 }
 
 impl Item {
+    /// A complete frame that needs no answer.
+    pub(crate) fn frame(text: String) -> Self {
+        Self::Question { number: None, question: WorkerQuestion::Forwarded(text.into()) }
+    }
+
+    /// When the node has read the item, if it is an event.
+    pub(crate) fn read_at(&self) -> Option<Instant> {
+        if let Self::Event { read_at, .. } = self { Some(*read_at) } else { None }
+    }
+
+    /// The connected socket whose middleware, `connection` or `disconnect` handlers this item runs.
+    fn lifecycle_of(&self) -> Option<SocketNumber> {
+        match *self {
+            Self::Connect(socket, Stage::Connected | Stage::ServedBefore, _)
+            | Self::Connected(socket)
+            | Self::Disconnected(socket, _) => Some(socket),
+            _ => None,
+        }
+    }
+
     /// Whether the worker runs middleware or `connection` handlers for it.
     pub(crate) fn is_connect(&self) -> bool {
         matches!(self, Self::Connect(..) | Self::Connected(_))
@@ -167,7 +179,7 @@ impl Item {
         match self {
             Self::Event { payload, .. } | Self::Answer { payload, .. } => payload_bytes(payload),
             Self::Question { question, .. } => {
-                let (WorkerQuestion::Request(text)
+                let (WorkerQuestion::Handshake(text)
                 | WorkerQuestion::Namespace(text)
                 | WorkerQuestion::Presence(text)
                 | WorkerQuestion::Forwarded(text)

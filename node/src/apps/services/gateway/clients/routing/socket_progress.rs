@@ -10,7 +10,7 @@ pub(crate) const MAX_LOST_WORKERS: u32 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectPhase {
     /// The node's middleware waits for the verdict of a worker.
-    Asking,
+    Admitting,
     /// The middleware waits no longer, and the socket is not connected.
     Decided,
     Connected,
@@ -22,7 +22,7 @@ pub(crate) enum ConnectPhase {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SentConnect {
     NotYet,
-    AsAsking,
+    AsAdmitting,
     AsConnected,
 }
 
@@ -54,7 +54,7 @@ impl SocketProgress {
 
     /// Whether the socket is past the verdict of its first worker. A refused one ends next.
     pub(crate) fn is_decided(&self) -> bool {
-        self.phase != ConnectPhase::Asking
+        self.phase != ConnectPhase::Admitting
     }
 
     /// Whether a worker has run its `connection` handlers, and it has not ended.
@@ -74,14 +74,16 @@ impl SocketProgress {
     /// Returns the frame that the present worker needs, if it needs one.
     pub(crate) fn announce(&mut self) -> Option<NeededFrame> {
         let (sent_connect, stage) = match (self.sent_connect, self.phase) {
-            (SentConnect::NotYet, ConnectPhase::Asking) => (SentConnect::AsAsking, Stage::Asking),
+            (SentConnect::NotYet, ConnectPhase::Admitting) => {
+                (SentConnect::AsAdmitting, Stage::Admitting)
+            }
             (SentConnect::NotYet, ConnectPhase::Connected) => {
                 (SentConnect::AsConnected, Stage::Connected)
             }
             (SentConnect::NotYet, ConnectPhase::Served) => {
                 (SentConnect::AsConnected, Stage::ServedBefore)
             }
-            (SentConnect::AsAsking, ConnectPhase::Connected) => {
+            (SentConnect::AsAdmitting, ConnectPhase::Connected) => {
                 return Some(NeededFrame::Connected);
             }
             _ => return None,
@@ -93,7 +95,7 @@ impl SocketProgress {
     /// The worker has sent `accept` or `refuse`. Returns the phase before that.
     pub(crate) fn handle_verdict(&mut self) -> ConnectPhase {
         let next = match self.phase {
-            ConnectPhase::Asking | ConnectPhase::Decided => ConnectPhase::Decided,
+            ConnectPhase::Admitting | ConnectPhase::Decided => ConnectPhase::Decided,
             ConnectPhase::Connected | ConnectPhase::Served => ConnectPhase::Served,
         };
         std::mem::replace(&mut self.phase, next)
@@ -110,7 +112,7 @@ impl SocketProgress {
 
     pub(crate) fn handle_end(&mut self) {
         self.has_ended = true;
-        if self.phase == ConnectPhase::Asking {
+        if self.phase == ConnectPhase::Admitting {
             self.phase = ConnectPhase::Decided;
         }
     }
@@ -121,7 +123,7 @@ impl SocketProgress {
 
     /// Returns whether the client must now be refused: see [`MAX_LOST_WORKERS`].
     pub(crate) fn handle_worker_lost(&mut self) -> bool {
-        let was_deciding = self.is_announced() && self.phase == ConnectPhase::Asking;
+        let was_deciding = self.is_announced() && self.phase == ConnectPhase::Admitting;
         self.sent_connect = SentConnect::NotYet;
         self.lost_workers += u32::from(was_deciding);
         let must_refuse = was_deciding && self.lost_workers == MAX_LOST_WORKERS;
@@ -139,9 +141,9 @@ mod tests {
 
     #[test]
     fn next_worker_gets_the_stage_that_the_socket_has_reached() {
-        let mut socket = SocketProgress::new(ConnectPhase::Asking);
-        assert_eq!(socket.announce(), Some(Connect(Stage::Asking)));
-        assert_eq!(socket.handle_verdict(), ConnectPhase::Asking);
+        let mut socket = SocketProgress::new(ConnectPhase::Admitting);
+        assert_eq!(socket.announce(), Some(Connect(Stage::Admitting)));
+        assert_eq!(socket.handle_verdict(), ConnectPhase::Admitting);
         socket.handle_connected();
         assert_eq!(socket.announce(), Some(Connected));
         assert!(!socket.handle_worker_lost());
@@ -154,12 +156,12 @@ mod tests {
 
     #[test]
     fn client_is_refused_after_two_workers_were_lost_while_they_decided() {
-        let mut socket = SocketProgress::new(ConnectPhase::Asking);
+        let mut socket = SocketProgress::new(ConnectPhase::Admitting);
         socket.announce();
         socket.handle_worker_released();
         assert!(!socket.handle_worker_lost(), "this worker never got the socket");
         for must_refuse in [false, true] {
-            assert_eq!(socket.announce(), Some(Connect(Stage::Asking)));
+            assert_eq!(socket.announce(), Some(Connect(Stage::Admitting)));
             assert_eq!(socket.handle_worker_lost(), must_refuse);
         }
         assert_eq!(socket.announce(), None);
@@ -168,7 +170,7 @@ mod tests {
     #[test]
     fn ended_socket_is_announced_only_if_it_was_connected() {
         for (phase, was_connected) in
-            [(ConnectPhase::Asking, false), (ConnectPhase::Connected, true)]
+            [(ConnectPhase::Admitting, false), (ConnectPhase::Connected, true)]
         {
             let mut socket = SocketProgress::new(phase);
             socket.handle_end();

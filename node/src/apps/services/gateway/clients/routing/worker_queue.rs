@@ -18,7 +18,7 @@ const QUESTION_FACTOR: usize = 4;
 const MAX_CONNECTS: usize = 256;
 
 /// Names a worker within one router.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct WorkerId(pub(crate) u64);
 
 impl WorkerId {
@@ -27,7 +27,7 @@ impl WorkerId {
 }
 
 /// An item with its connection. Questions, `Outbox`, `Drained` and `Released` have none.
-type QueuedItem = (Option<ConnectionNumber>, Item);
+pub(crate) type QueuedItem = (Option<ConnectionNumber>, Item);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Availability {
@@ -159,6 +159,14 @@ impl WorkerQueue {
         &self.sent
     }
 
+    /// For the worker's next agent. Omits the connections whose `closed` is sent, because that
+    /// agent would never see their end.
+    pub(crate) fn export_connections(&self) -> BTreeSet<ConnectionNumber> {
+        let closes = self.sent.iter().filter(|(_, item)| matches!(item, Item::Closed(_)));
+        let closed = closes.filter_map(|(number, _)| *number).collect();
+        self.connections.difference(&closed).map(|number| number.with_slot(self.slot)).collect()
+    }
+
     pub(crate) fn sent_mut(&mut self) -> impl Iterator<Item = &mut Item> {
         self.sent.iter_mut().map(|(_, item)| item)
     }
@@ -206,7 +214,7 @@ mod tests {
         let config = GatewayConfig { max_pending_bytes: 10, ..GatewayConfig::default() };
         let mut queue = WorkerQueue::default();
         let socket = SocketNumber(1024);
-        queue.push(None, Item::Connect(socket, super::super::Stage::Asking, 10));
+        queue.push(None, Item::Connect(socket, super::super::Stage::Admitting, 10));
         assert!(queue.is_full(&config));
         assert!(queue.pop_unsent(&config).is_some() && !queue.is_full(&config));
     }

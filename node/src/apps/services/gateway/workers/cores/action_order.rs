@@ -13,7 +13,7 @@ use crate::server::ErrorKind;
 use crate::state::SocketId;
 
 /// The sequence number of a step, counted from 1.
-pub(crate) type Ticket = u64;
+pub(crate) type StepNumber = u64;
 
 /// The kinds of steps that hold others back.
 #[derive(Clone, Copy)]
@@ -34,21 +34,21 @@ const UNREPORTED_TICKS: u32 = 6;
 
 #[derive(Default)]
 pub(crate) struct ActionOrder {
-    last: Ticket,
-    finished: Ticket,
+    last: StepNumber,
+    finished: StepNumber,
     /// The last step with each [`Mark`].
-    marked: [Ticket; Mark::BeforeDirect as usize + 1],
+    marked: [StepNumber; Mark::BeforeDirect as usize + 1],
     /// The last join or leave that has failed, with the cause.
-    failed_rooms: Option<(Ticket, ErrorKind)>,
-    /// A failure of a join or a leave that no ask has reported, with its age in ticks.
+    failed_rooms: Option<(StepNumber, ErrorKind)>,
+    /// A failure of a join or a leave that no request has reported, with its age in ticks.
     unreported: Option<(ErrorKind, u32)>,
     /// No packet is recorded before the worker's first direct emit. Most workers have none.
     is_recording: bool,
-    newest: Ticket,
+    newest: StepNumber,
     /// The last packet to a whole namespace.
-    to_all: Ticket,
+    to_all: StepNumber,
     /// The last packet to each room or socket id, in any namespace.
-    to_rooms: FastMap<ByteString, Ticket>,
+    to_rooms: FastMap<ByteString, StepNumber>,
     /// The sockets of other nodes with an ack in the replies that are not flushed yet.
     unsent_acks: BTreeSet<ByteString>,
 }
@@ -63,11 +63,11 @@ impl ActionOrder {
         self.finished += 1;
     }
 
-    pub(crate) fn last(&self) -> Ticket {
+    pub(crate) fn last(&self) -> StepNumber {
         self.last
     }
 
-    pub(crate) fn finished(&self) -> Ticket {
+    pub(crate) fn finished(&self) -> StepNumber {
         self.finished
     }
 
@@ -76,7 +76,7 @@ impl ActionOrder {
         self.marked[mark as usize] = self.last;
     }
 
-    pub(crate) fn last_with(&self, mark: Mark) -> Ticket {
+    pub(crate) fn last_with(&self, mark: Mark) -> StepNumber {
         self.marked[mark as usize]
     }
 
@@ -84,21 +84,21 @@ impl ActionOrder {
         self.has(self.last_with(mark))
     }
 
-    /// Whether the step with this ticket is still pending.
-    pub(crate) fn has(&self, ticket: Ticket) -> bool {
-        ticket > self.finished
+    /// Whether the step with this step is still pending.
+    pub(crate) fn has(&self, step: StepNumber) -> bool {
+        step > self.finished
     }
 
     /// The step that has just finished was a join or a leave, and has failed.
-    pub(crate) fn fail_rooms(&mut self, error: ErrorKind, has_ask: bool) {
+    pub(crate) fn fail_rooms(&mut self, error: ErrorKind, has_request: bool) {
         self.failed_rooms = Some((self.finished, error));
-        if !has_ask {
+        if !has_request {
             self.unreported = Some((error, 0));
         }
     }
 
     /// The failure for a barrier: of a step behind `after`, or one since the previous barrier.
-    pub(crate) fn take_rooms_failure(&mut self, after: Ticket) -> Option<ErrorKind> {
+    pub(crate) fn take_rooms_failure(&mut self, after: StepNumber) -> Option<ErrorKind> {
         let awaited =
             self.failed_rooms.filter(|(failed, _)| *failed > after).map(|(_, error)| error);
         self.unreported.take().map(|(error, _)| error).or(awaited)
@@ -115,21 +115,21 @@ impl ActionOrder {
     }
 
     /// Records a packet to these rooms, or without rooms to a whole namespace.
-    pub(crate) fn note_packet(&mut self, rooms: &[ByteString], ticket: Ticket) {
+    pub(crate) fn note_packet(&mut self, rooms: &[ByteString], step: StepNumber) {
         if !self.is_recording {
             return;
         }
         // Before the map grows, drop the packets that have arrived.
         if self.to_rooms.len() + rooms.len() > self.to_rooms.capacity() {
-            self.to_rooms.retain(|_, ticket| *ticket > self.finished);
+            self.to_rooms.retain(|_, step| *step > self.finished);
             self.to_rooms.reserve(self.to_rooms.len());
         }
-        self.newest = ticket;
+        self.newest = step;
         if rooms.is_empty() {
-            self.to_all = ticket;
+            self.to_all = step;
         }
         // A room of a frame is a slice of its whole message, which must not stay in memory.
-        self.to_rooms.extend(rooms.iter().map(|room| (ByteString::from(&**room), ticket)));
+        self.to_rooms.extend(rooms.iter().map(|room| (ByteString::from(&**room), step)));
     }
 
     /// Records an ack that reaches its client with the last pending step.
@@ -169,7 +169,7 @@ impl ActionOrder {
             return self.has(self.last);
         }
         self.has(self.to_all)
-            || self.to_rooms.get(room).is_some_and(|ticket| self.has(*ticket))
+            || self.to_rooms.get(room).is_some_and(|step| self.has(*step))
             || (self.unsent_acks.contains(room) && self.awaits(Mark::Action))
     }
 }
@@ -184,14 +184,14 @@ mod tests {
 
     #[test]
     fn barrier_reports_an_earlier_failure_unless_an_ask_has() {
-        for has_ask in [false, true] {
+        for has_request in [false, true] {
             let mut order = ActionOrder::default();
             order.push();
             order.pop();
-            order.fail_rooms(ErrorKind::NoQuorum, has_ask);
+            order.fail_rooms(ErrorKind::NoQuorum, has_request);
             assert_eq!(
                 [1, 1, 0].map(|after| order.take_rooms_failure(after).is_some()),
-                [!has_ask, false, true]
+                [!has_request, false, true]
             );
         }
     }

@@ -55,12 +55,12 @@ pub(crate) struct AgentSocket<N> {
     pub(crate) id: SocketId,
     pub(crate) namespace: Arc<N>,
     pub(crate) rooms: KnownRooms,
-    /// The ticket of the last ack for the socket that goes through the log.
+    /// The step of the last ack for the socket that goes through the log.
     pub(crate) last_ack: u64,
     pub(super) phase: Phase,
     /// The position of its last list of rooms, or correction of one, among all frames of the link.
     pub(crate) listed_at: u64,
-    /// Actions with an ask, which cannot be answered before the socket is connected.
+    /// Actions with a request, which cannot be answered before the socket is connected.
     deferred: Vec<SocketAction>,
     deferred_bytes: usize,
 }
@@ -153,42 +153,46 @@ enum MovedAction {
         uncompressed: bool,
         #[serde(default)]
         direct: bool,
-        ask: u64,
+        #[serde(rename = "ask")]
+        request: u64,
         timeout: Duration,
     },
     Rooms {
         rooms: Vec<ByteString>,
         joins: bool,
-        ask: u64,
+        #[serde(rename = "ask")]
+        request: u64,
     },
 }
 
 impl MovedAction {
     fn new(action: SocketAction) -> Option<Self> {
         match action {
-            SocketAction::Emit { event, flags, ask, timeout, .. } => Some(Self::Emit {
+            SocketAction::Emit { event, flags, request, timeout, .. } => Some(Self::Emit {
                 json: event.json,
                 attachments: event.attachments.into_iter().map(Vec::from).collect(),
                 volatile: flags.volatile,
                 uncompressed: flags.uncompressed,
                 direct: flags.direct,
-                ask,
+                request,
                 timeout,
             }),
-            SocketAction::Rooms { rooms, joins, ask } => Some(Self::Rooms { rooms, joins, ask }),
+            SocketAction::Rooms { rooms, joins, request } => {
+                Some(Self::Rooms { rooms, joins, request })
+            }
             SocketAction::Disconnect { .. } | SocketAction::SetSession(_) => None,
         }
     }
 
     fn into_action(self) -> SocketAction {
         match self {
-            Self::Emit { json, attachments, volatile, uncompressed, direct, ask, timeout } => {
+            Self::Emit { json, attachments, volatile, uncompressed, direct, request, timeout } => {
                 let attachments = attachments.into_iter().map(Bytes::from).collect();
                 let flags = EmitFlags { volatile, uncompressed, direct, ..EmitFlags::default() };
                 let event = Payload { json, attachments };
-                SocketAction::Emit { event, flags, own_sockets: false, ask, timeout }
+                SocketAction::Emit { event, flags, own_sockets: false, request, timeout }
             }
-            Self::Rooms { rooms, joins, ask } => SocketAction::Rooms { rooms, joins, ask },
+            Self::Rooms { rooms, joins, request } => SocketAction::Rooms { rooms, joins, request },
         }
     }
 }

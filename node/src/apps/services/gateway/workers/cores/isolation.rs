@@ -1,28 +1,28 @@
-//! Gives a worker each suspect alone, so that its loss shows the cause.
+//! Gives a worker each possible poison message alone, so that a crash shows its cause.
 //!
-//! `clients/suspects.rs` explains suspects. A suspect waits until the worker has handled all earlier
-//! frames of all routers, and later frames wait for the suspect. The last `done` also shows that the
-//! worker was alive. So workers that are killed together never get a suspect blamed.
+//! `router/lost_workers.rs` marks these frames. A *marked* frame waits until the worker has handled
+//! all earlier frames, and later frames wait for it. The last `done` also shows that the worker was
+//! alive. So workers that are killed together never make a frame look like poison.
 
 use std::collections::VecDeque;
 
 use crate::apps::services::gateway::protocol::{Frames, RouterSlot};
 
-/// A run of suspects holds frames back for this many ticks, because all clients of the worker wait.
-/// The remaining suspects then pass together, and cannot be blamed in this attempt.
+/// A run of marked frames holds frames back for this many ticks, because all clients of the worker wait.
+/// The remaining marked frames then pass together, and cannot count as poison in this attempt.
 const MAX_TICKS: u32 = 6;
 
-/// A suspect that was at this many lost workers is isolated however long that takes.
+/// A marked frame that was at this many lost workers is isolated however long that takes.
 const MAX_LOSSES: u32 = 2;
 
-/// A suspect that has been alone for this many ticks keeps the blame when later frames pass.
+/// A marked frame that has been alone for this many ticks still counts if later frames pass.
 const TICKS_ALONE: u32 = 3;
 
 pub(crate) struct WaitingFrames {
     /// The slot of a router, or `None` for the agent itself.
     pub(crate) origin: Option<RouterSlot>,
     pub(crate) frames: Frames,
-    /// Above 0 for a suspect.
+    /// Above 0 for a marked frame.
     pub(crate) losses: u32,
 }
 
@@ -30,10 +30,10 @@ pub(crate) struct WaitingFrames {
 pub(crate) struct Isolation {
     /// The limits of the routers bound these frames.
     waiting: VecDeque<WaitingFrames>,
-    /// The router of the suspect that the worker has got alone, and has not handled.
+    /// The router of the marked frame that the worker has got alone, and has not handled.
     isolated: Option<RouterSlot>,
-    /// The ticks since the worker got that suspect.
-    suspect_ticks: u32,
+    /// The ticks since the worker got that marked frame.
+    isolated_ticks: u32,
     /// The ticks since frames began to wait.
     ticks: u32,
 }
@@ -45,7 +45,7 @@ impl Isolation {
     }
 
     fn is_overdue(&self) -> bool {
-        self.ticks >= MAX_TICKS && (self.isolated.is_none() || self.suspect_ticks >= TICKS_ALONE)
+        self.ticks >= MAX_TICKS && (self.isolated.is_none() || self.isolated_ticks >= TICKS_ALONE)
     }
 
     pub(crate) fn push(&mut self, frames: WaitingFrames) {
@@ -62,7 +62,7 @@ impl Isolation {
 
     pub(crate) fn handle_tick(&mut self) {
         self.ticks = self.ticks.saturating_add(1);
-        self.suspect_ticks = self.suspect_ticks.saturating_add(1);
+        self.isolated_ticks = self.isolated_ticks.saturating_add(1);
     }
 
     /// Takes the next frames that the worker may get. `is_idle` says that it has just sent `done`,
@@ -75,7 +75,7 @@ impl Isolation {
             }
             if next.losses > 0 {
                 self.isolated = next.origin;
-                self.suspect_ticks = 0;
+                self.isolated_ticks = 0;
             }
         }
         self.waiting.pop_front()
@@ -105,9 +105,13 @@ mod tests {
 
     fn with_frames(frames: &[(RouterSlot, bool)]) -> Isolation {
         let mut isolation = Isolation::default();
-        for &(slot, is_suspect) in frames {
+        for &(slot, is_marked_frame) in frames {
             let frames = Frames::default();
-            isolation.push(WaitingFrames { origin: Some(slot), frames, losses: is_suspect.into() });
+            isolation.push(WaitingFrames {
+                origin: Some(slot),
+                frames,
+                losses: is_marked_frame.into(),
+            });
         }
         isolation
     }
@@ -117,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn suspects_of_two_routers_are_never_at_the_worker_together() {
+    fn marked_frames_of_two_routers_are_never_at_the_worker_together() {
         let mut isolation = with_frames(&[(1, true), (2, true), (3, false)]);
         assert_eq!(next(&mut isolation, false), None);
         for slot in [1, 2] {
@@ -131,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn suspect_that_blocks_keeps_the_blame_when_later_frames_pass() {
+    fn marked_frame_that_blocks_stays_isolated_when_later_frames_pass() {
         let mut isolation = with_frames(&[(1, true), (2, false), (3, true)]);
         next(&mut isolation, true);
         for _ in 0..MAX_TICKS {
@@ -143,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn many_suspects_hold_a_healthy_worker_up_for_a_bounded_time() {
+    fn many_marked_frames_hold_a_healthy_worker_up_for_a_bounded_time() {
         let mut isolation = with_frames(&[(1, true); 100]);
         for _ in 0..MAX_TICKS {
             assert_eq!([(); 2].map(|()| next(&mut isolation, true)), [Some(1), None]);
@@ -155,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn suspect_of_two_lost_workers_is_isolated_however_late_it_is() {
+    fn marked_frame_of_two_lost_workers_is_isolated_however_late_it_is() {
         let mut isolation = with_frames(&[(1, true), (2, true), (3, false)]);
         isolation.waiting[1].losses = MAX_LOSSES;
         (0..MAX_TICKS).for_each(|_| isolation.handle_tick());
@@ -165,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn suspect_is_not_blamed_for_a_worker_that_has_shown_no_life() {
+    fn marked_frame_is_not_isolated_for_a_worker_that_has_shown_no_life() {
         let mut isolation = with_frames(&[(1, true)]);
         (0..MAX_TICKS).for_each(|_| isolation.handle_tick());
         assert_eq!(next(&mut isolation, false), Some(1));

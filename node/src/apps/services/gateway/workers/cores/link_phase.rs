@@ -51,7 +51,7 @@ impl LinkPhase {
     }
 
     /// Whether the worker moves, and all routers have sent their last frames.
-    pub(crate) fn is_held(&self) -> bool {
+    pub(crate) fn is_suspended(&self) -> bool {
         self.is(LinkStep::Moving) && self.awaited.is_empty()
     }
 
@@ -117,10 +117,10 @@ mod tests {
             let mut outgoing = Outgoing::default();
             link.begin(step, [0, 1]);
             [1, 1, 7].into_iter().for_each(|slot| link.confirm(slot, &mut outgoing));
-            assert!(outgoing.unhandled() == 0 && !link.is_held() && !link.stays());
+            assert!(outgoing.unhandled() == 0 && !link.is_suspended() && !link.stays());
             [0, 0].into_iter().for_each(|slot| link.confirm(slot, &mut outgoing));
             assert_eq!(outgoing.message().split().concat(), frame);
-            assert_eq!([link.is_held(), !link.may_act()], [step == LinkStep::Moving; 2]);
+            assert_eq!([link.is_suspended(), !link.may_act()], [step == LinkStep::Moving; 2]);
         }
     }
 

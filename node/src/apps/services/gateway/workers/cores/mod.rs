@@ -8,7 +8,7 @@ pub(super) mod key_lease;
 pub(super) mod known_rooms;
 pub(super) mod link_phase;
 pub(super) mod move_plan;
-pub(super) mod open_asks;
+pub(super) mod open_requests;
 pub(super) mod outage;
 pub(super) mod outgoing;
 pub(super) mod overload;

@@ -10,7 +10,7 @@ use crate::apps::services::gateway::protocol::{Frames, RouterSlot, TICK};
 use crate::metrics::waits::QueueAge;
 
 /// While this many bytes wait to be written to a worker, its agent takes no frames from its own
-/// router or from the tasks in `asks.rs`, and drops warnings. `gateway.max_pending_bytes` limits
+/// router or from the tasks in `requests.rs`, and drops warnings. `gateway.max_pending_bytes` limits
 /// the frames from other routers.
 const MAX_OUTGOING_BYTES: usize = 256 << 10;
 
@@ -62,7 +62,7 @@ impl Outgoing {
     }
 
     /// Queues a frame that the worker must get alone.
-    pub(crate) fn queue_suspect(
+    pub(crate) fn queue_isolated(
         &mut self,
         slot: RouterSlot,
         frames: Frames,
@@ -76,7 +76,7 @@ impl Outgoing {
         self.isolation.push(WaitingFrames { origin: Some(slot), frames, losses });
     }
 
-    /// Adds frames to the next message, ahead of those that wait for a suspect.
+    /// Adds frames to the next message, ahead of those that wait for a marked frame.
     pub(crate) fn write(&mut self, origin: Option<RouterSlot>, frames: Frames) {
         match self.origins.back_mut() {
             _ if frames.count == 0 => return,
@@ -86,14 +86,14 @@ impl Outgoing {
         self.message.append(frames);
     }
 
-    /// Ends an ask without answers, unless it is 0.
-    pub(crate) fn answer(&mut self, ask: u64, is_complete: bool) {
-        if ask != 0 {
-            self.queue(None, answered(ask, is_complete));
+    /// Ends a request without answers, unless it is 0.
+    pub(crate) fn end_request(&mut self, request: u64, is_complete: bool) {
+        if request != 0 {
+            self.queue(None, answered(request, is_complete));
         }
     }
 
-    /// Writes the frames that need not wait any longer for the isolation of a suspect.
+    /// Writes the frames that need not wait any longer for the isolation of a marked frame.
     fn write_waiting(&mut self, follows_done: bool) {
         while self.isolation.is_holding() {
             let is_idle = follows_done && self.origins.iter().all(|(origin, _)| origin.is_none());
@@ -166,12 +166,12 @@ impl Outgoing {
         self.isolation.take_all().into_iter().for_each(|it| self.write(it.origin, it.frames));
     }
 
-    /// The link has ended, so no further suspect can reach the worker.
+    /// The link has ended, so no further marked frame can reach the worker.
     pub(crate) fn discard_waiting(&mut self) {
         self.isolation.discard_waiting();
     }
 
-    /// The router whose suspect is to blame if the worker is lost now.
+    /// The router whose isolated frame counts as poison if the worker is lost now.
     pub(crate) fn isolated(&self) -> Option<RouterSlot> {
         self.isolation.isolated()
     }
@@ -181,8 +181,8 @@ impl Outgoing {
     }
 }
 
-pub(crate) fn answered(ask: u64, is_complete: bool) -> Frames {
-    Frames::one("answered", format_args!("{ask},{is_complete}"))
+pub(crate) fn answered(request: u64, is_complete: bool) -> Frames {
+    Frames::one("answered", format_args!("{request},{is_complete}"))
 }
 
 #[cfg(test)]
@@ -210,15 +210,15 @@ mod tests {
     }
 
     #[test]
-    fn suspect_follows_a_sign_of_life_and_later_frames_follow_its_done() {
+    fn marked_frame_follows_a_sign_of_life_and_later_frames_follow_its_done() {
         let mut outgoing = Outgoing::default();
-        outgoing.queue_suspect(1, frame("suspect"), 1, 3);
+        outgoing.queue_isolated(1, frame("marked_frame"), 1, 3);
         outgoing.queue(Some(2), frame("later"));
-        for (text, blamed) in
-            [(r#"["workers",3]"#, None), (r#"["suspect"]"#, Some(1)), (r#"["later"]"#, None)]
+        for (text, isolated) in
+            [(r#"["workers",3]"#, None), (r#"["marked_frame"]"#, Some(1)), (r#"["later"]"#, None)]
         {
             assert_eq!(std::mem::take(outgoing.message()).split(), [text]);
-            assert_eq!(outgoing.isolated(), blamed);
+            assert_eq!(outgoing.isolated(), isolated);
             done(&mut outgoing, 1);
         }
     }

@@ -127,11 +127,14 @@ impl<N: AsRef<str>> Sockets<N> {
         Some(next)
     }
 
-    /// Also ends the asks that have waited for the socket to connect.
+    /// Also ends the requests that have waited for the socket to connect.
     pub(crate) fn remove(&mut self, number: SocketNumber, outgoing: &mut Outgoing) {
         let Some(mut socket) = self.sockets.remove(&number) else { return };
         self.claims.remove(number);
-        socket.take_deferred().iter().for_each(|action| outgoing.answer(action.ask(), false));
+        socket
+            .take_deferred()
+            .iter()
+            .for_each(|action| outgoing.end_request(action.request(), false));
         self.newest.remove(&number);
         if socket.phase != Phase::Admitting
             && let Some(count @ 2..) = self.served_ids.remove(&socket.id)
@@ -172,7 +175,7 @@ impl<N: AsRef<str>> Sockets<N> {
                 socket.rooms.set(room, *joins);
             }
         }
-        !matches!(action, SocketAction::Emit { ask: 1.., .. })
+        !matches!(action, SocketAction::Emit { request: 1.., .. })
     }
 
     /// Handles a router's report of one room.
@@ -371,7 +374,7 @@ mod tests {
             sockets.get_mut(FIRST).unwrap().defer(SocketAction::Rooms {
                 rooms: Vec::new(),
                 joins: true,
-                ask: 7,
+                request: 7,
             });
             if phase.is_accepted() {
                 sockets.handle_accept(FIRST);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::action_order::{ActionOrder, Mark, Ticket};
+use super::action_order::{ActionOrder, Mark, StepNumber};
 
 /// The limits of the uncommitted volatile packets. Further ones are dropped. The agent stops
 /// reading from its worker at twice these values.
@@ -25,7 +25,7 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 const MAX_CHAIN: Duration = Duration::from_millis(500);
 
 struct Logged {
-    ticket: Ticket,
+    step: StepNumber,
     bytes: usize,
     time: Instant,
 }
@@ -35,7 +35,7 @@ pub(crate) struct VolatileOrder {
     uncommitted: VecDeque<Logged>,
     bytes: usize,
     /// The last action, as of the last volatile packet in the log.
-    last_action: Ticket,
+    last_action: StepNumber,
     /// When a packet last followed another change than a volatile packet.
     chain_start: Option<Instant>,
 }
@@ -43,7 +43,7 @@ pub(crate) struct VolatileOrder {
 impl VolatileOrder {
     /// Whether the next packet may go into the log. Otherwise it must be dropped.
     pub(crate) fn admits(&mut self, order: &ActionOrder, now: Instant) -> bool {
-        while let Some(oldest) = self.uncommitted.front().filter(|it| !order.has(it.ticket)) {
+        while let Some(oldest) = self.uncommitted.front().filter(|it| !order.has(it.step)) {
             self.bytes -= oldest.bytes;
             self.uncommitted.pop_front();
         }
@@ -58,7 +58,7 @@ impl VolatileOrder {
 
     /// The last step of `order` is a volatile packet of this size.
     pub(crate) fn note_logged(&mut self, order: &ActionOrder, bytes: usize, now: Instant) {
-        self.uncommitted.push_back(Logged { ticket: order.last(), bytes, time: now });
+        self.uncommitted.push_back(Logged { step: order.last(), bytes, time: now });
         self.bytes += bytes;
         self.last_action = order.last_with(Mark::Action);
     }

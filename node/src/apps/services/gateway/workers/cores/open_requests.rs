@@ -1,4 +1,4 @@
-//! Tracks the asks that tasks answer, and chooses the emits to give up if too many wait for acks.
+//! Tracks the requests that tasks answer, and chooses the emits to give up if too many wait for acks.
 //!
 //! An emit looks ignored if it is old, and if many newer emits wait for the same client. Neither
 //! sign is enough alone: a user may take minutes to confirm one dialog, and a client that answers
@@ -17,43 +17,46 @@ use crate::apps::services::gateway::{FastMap, MAX_AWAITED_ACKS};
 /// This many emits are given up together, because the choice visits all of them.
 pub(crate) const BATCH: usize = MAX_AWAITED_ACKS / 100;
 
-/// An ask that a task answers.
+/// A request that a task answers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum TaskAsk {
+pub(crate) enum TaskRequest {
     Fetch(u64),
     Other(u64),
 }
 
-/// Frames of a task for the worker, with its ask if they are the last ones.
-pub(crate) type TaskAnswer = (Frames, Option<TaskAsk>);
+/// Frames of a task for the worker, with its request if they are the last ones.
+pub(crate) type TaskResponse = (Frames, Option<TaskRequest>);
 
-impl TaskAsk {
-    /// The frame that ends the ask as incomplete.
+impl TaskRequest {
+    /// The frame that ends the request as incomplete.
     pub(crate) fn failure(self) -> Frames {
         match self {
-            Self::Fetch(ask) => Frames::one("sockets", format_args!("{ask},[],false")),
-            Self::Other(ask) => answered(ask, false),
+            Self::Fetch(request) => Frames::one("sockets", format_args!("{request},[],false")),
+            Self::Other(request) => answered(request, false),
         }
     }
 }
 
 #[derive(Default)]
-pub(crate) struct OpenAsks {
-    tasks: BTreeSet<TaskAsk>,
-    /// The asks whose tasks ran on an earlier node of the worker, with the slot of that node.
-    forwarded: Vec<(RouterSlot, TaskAsk)>,
+pub(crate) struct OpenRequests {
+    tasks: BTreeSet<TaskRequest>,
+    /// The requests whose tasks ran on an earlier node of the worker, with the slot of that node.
+    forwarded: Vec<(RouterSlot, TaskRequest)>,
     /// How many more emits with an ack fit, because the agent has just given up as many.
     freed_acks: usize,
 }
 
-impl OpenAsks {
-    pub(crate) fn import(forwarded: Vec<(RouterSlot, TaskAsk)>) -> Self {
+impl OpenRequests {
+    pub(crate) fn import(forwarded: Vec<(RouterSlot, TaskRequest)>) -> Self {
         Self { forwarded, ..Self::default() }
     }
 
     /// The tasks stay on this node, whose router forwards their answers.
-    pub(crate) fn export(&mut self, own_slot: RouterSlot) -> Vec<(RouterSlot, TaskAsk)> {
-        self.forwarded.drain(..).chain(self.tasks.iter().map(|ask| (own_slot, *ask))).collect()
+    pub(crate) fn export(&mut self, own_slot: RouterSlot) -> Vec<(RouterSlot, TaskRequest)> {
+        self.forwarded
+            .drain(..)
+            .chain(self.tasks.iter().map(|request| (own_slot, *request)))
+            .collect()
     }
 
     #[cfg(feature = "planted-bugs")]
@@ -61,21 +64,25 @@ impl OpenAsks {
         self.tasks.len()
     }
 
-    pub(crate) fn begin(&mut self, ask: TaskAsk) {
-        self.tasks.insert(ask);
+    pub(crate) fn begin(&mut self, request: TaskRequest) {
+        self.tasks.insert(request);
     }
 
-    pub(crate) fn handle_answer(&mut self, (frames, ended): TaskAnswer, outgoing: &mut Outgoing) {
+    pub(crate) fn handle_response(
+        &mut self,
+        (frames, ended): TaskResponse,
+        outgoing: &mut Outgoing,
+    ) {
         outgoing.queue(None, frames);
-        if let Some(ask) = ended {
-            self.tasks.remove(&ask);
+        if let Some(request) = ended {
+            self.tasks.remove(&request);
         }
     }
 
-    /// The worker ignores the end of an ask that is answered already.
+    /// The worker ignores the end of a request that is answered already.
     pub(crate) fn handle_lost_router(&mut self, slot: RouterSlot, outgoing: &mut Outgoing) {
         let lost = self.forwarded.extract_if(.., |(at, _)| *at == slot);
-        lost.for_each(|(_, ask)| outgoing.queue(None, ask.failure()));
+        lost.for_each(|(_, request)| outgoing.queue(None, request.failure()));
     }
 
     /// Counts one more emit with an ack. Returns whether a [`BATCH`] must be given up first. Those
@@ -127,12 +134,12 @@ mod tests {
 
     #[test]
     fn open_ask_fails_once_when_the_node_of_its_task_is_lost() {
-        let mut asks = OpenAsks::default();
+        let mut requests = OpenRequests::default();
         let mut outgoing = Outgoing::default();
-        asks.begin(TaskAsk::Fetch(1));
-        asks.begin(TaskAsk::Other(2));
-        asks.handle_answer((Frames::default(), Some(TaskAsk::Other(2))), &mut outgoing);
-        let mut moved = OpenAsks::import(asks.export(4));
+        requests.begin(TaskRequest::Fetch(1));
+        requests.begin(TaskRequest::Other(2));
+        requests.handle_response((Frames::default(), Some(TaskRequest::Other(2))), &mut outgoing);
+        let mut moved = OpenRequests::import(requests.export(4));
         moved.handle_lost_router(3, &mut outgoing);
         assert_eq!(outgoing.unhandled(), 0);
         (0..2).for_each(|_| moved.handle_lost_router(4, &mut outgoing));
@@ -141,9 +148,9 @@ mod tests {
 
     #[test]
     fn emits_are_given_up_once_for_each_batch() {
-        let mut asks = OpenAsks::default();
-        assert!(!asks.must_give_up(MAX_AWAITED_ACKS - 1));
-        assert!((0..2 * BATCH).filter(|_| asks.must_give_up(MAX_AWAITED_ACKS)).eq([0, BATCH]));
+        let mut requests = OpenRequests::default();
+        assert!(!requests.must_give_up(MAX_AWAITED_ACKS - 1));
+        assert!((0..2 * BATCH).filter(|_| requests.must_give_up(MAX_AWAITED_ACKS)).eq([0, BATCH]));
     }
 
     #[test]

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::routing::payload_bytes;
-use crate::server::Ack;
+use super::payload_bytes;
 use crate::socketio::Payload;
 
 const MAX_EVENTS: usize = 1024;
@@ -19,12 +18,12 @@ const CRASH_WINDOW: Duration = Duration::from_secs(300);
 /// A node that stops waits for these acks, and `gateway.redeliver` repeats these events. At the
 /// limits, the oldest entries are dropped. Their acks still reach the client.
 #[derive(Default)]
-pub(super) struct Unanswered {
-    events: VecDeque<UnansweredEvent>,
+pub(super) struct PendingAcks {
+    events: VecDeque<PendingAck>,
     bytes: usize,
 }
 
-struct UnansweredEvent {
+struct PendingAck {
     ack: u64,
     read_at: Instant,
     /// Only with `gateway.redeliver`, once a worker has handled the event.
@@ -33,33 +32,26 @@ struct UnansweredEvent {
     crashes: u8,
     /// When the present worker got the event.
     given_at: Instant,
-    _keeps_connection_open: Ack,
 }
 
-impl Unanswered {
-    pub(super) fn add(&mut self, ack: u64, read_at: Instant, guard: Ack) {
+impl PendingAcks {
+    /// Returns whether this is the only missing ack.
+    pub(super) fn add(&mut self, ack: u64, read_at: Instant) -> bool {
         if self.events.len() == MAX_EVENTS {
             self.remove_at(0);
         }
-        self.events.push_back(UnansweredEvent {
-            ack,
-            read_at,
-            kept: None,
-            crashes: 0,
-            given_at: read_at,
-            _keeps_connection_open: guard,
-        });
+        let event = PendingAck { ack, read_at, kept: None, crashes: 0, given_at: read_at };
+        self.events.push_back(event);
+        self.events.len() == 1
     }
 
-    /// When the event was read, if it is still remembered.
-    pub(super) fn read_at(&self, ack: u64) -> Option<Instant> {
-        self.events.iter().find(|event| event.ack == ack).map(|event| event.read_at)
+    pub(super) fn is_empty(&self) -> bool {
+        self.events.is_empty()
     }
 
-    pub(super) fn remove(&mut self, ack: u64) {
-        if let Some(position) = self.events.iter().position(|event| event.ack == ack) {
-            self.remove_at(position);
-        }
+    /// Returns when the event was read, if it is still remembered.
+    pub(super) fn remove(&mut self, ack: u64) -> Option<Instant> {
+        self.remove_at(self.events.iter().position(|event| event.ack == ack)?)
     }
 
     /// Keeps a handled event, unless it is answered already.
@@ -102,8 +94,9 @@ impl Unanswered {
             .collect()
     }
 
-    fn remove_at(&mut self, position: usize) {
-        let kept = self.events.remove(position).and_then(|event| event.kept);
-        self.bytes -= kept.as_ref().map_or(0, payload_bytes);
+    fn remove_at(&mut self, position: usize) -> Option<Instant> {
+        let event = self.events.remove(position)?;
+        self.bytes -= event.kept.as_ref().map_or(0, payload_bytes);
+        Some(event.read_at)
     }
 }

@@ -5,52 +5,26 @@
 use std::collections::BTreeMap;
 use std::mem::replace;
 
-use tokio::sync::{oneshot, watch};
-use tokio::task::coop::unconstrained;
+use tokio::sync::oneshot;
 
-use super::routing::WorkerId;
 use crate::adapter::OutboxSize;
 use crate::apps::services::gateway::protocol::SocketNumber;
 
 #[derive(Default)]
-pub(super) struct OutboxWatches(BTreeMap<SocketNumber, OutboxWatch>);
+pub(crate) struct OutboxWatches(BTreeMap<SocketNumber, OutboxWatch>);
 
 struct OutboxWatch {
     /// From the worker's last `watch_outbox`.
     mark: u64,
     is_queued: bool,
     reported: OutboxSize,
-    /// Dropping it ends the [`DrainSignal`].
+    /// Dropping it ends the wait for the outbox's drains.
     _signal: oneshot::Sender<()>,
-}
-
-/// Tells the router when a watched outbox has become empty.
-pub(super) struct DrainSignal {
-    pub(super) worker: WorkerId,
-    pub(super) socket: SocketNumber,
-    pub(super) drains: watch::Receiver<()>,
-    pub(super) end_of_watch: oneshot::Receiver<()>,
-}
-
-impl DrainSignal {
-    /// Waits for the next drain. Returns `None` if the watch or the outbox has ended.
-    pub(super) async fn next(mut self) -> Option<Self> {
-        let changed = async {
-            tokio::select! {
-                biased;
-                _ = &mut self.end_of_watch => None,
-                changed = self.drains.changed() => changed.ok(),
-            }
-        };
-        // Once tokio's budget is spent, a set of signals would poll all ready ones in vain.
-        unconstrained(changed).await?;
-        Some(self)
-    }
 }
 
 impl OutboxWatches {
     /// Sets the mark of a socket. If its watch is new, the result resolves at the end of the watch.
-    pub(super) fn set(&mut self, socket: SocketNumber, mark: u64) -> Option<oneshot::Receiver<()>> {
+    pub(crate) fn set(&mut self, socket: SocketNumber, mark: u64) -> Option<oneshot::Receiver<()>> {
         if let Some(watch) = self.0.get_mut(&socket) {
             watch.mark = mark;
             return None;
@@ -61,23 +35,23 @@ impl OutboxWatches {
         Some(end)
     }
 
-    pub(super) fn remove(&mut self, socket: SocketNumber) {
+    pub(crate) fn remove(&mut self, socket: SocketNumber) {
         self.0.remove(&socket);
     }
 
     /// Returns whether the caller must queue a report.
-    pub(super) fn queue(&mut self, socket: SocketNumber) -> bool {
+    pub(crate) fn queue(&mut self, socket: SocketNumber) -> bool {
         self.0.get_mut(&socket).is_some_and(|watch| !replace(&mut watch.is_queued, true))
     }
 
     /// Returns all sockets. The caller must queue a report for each.
-    pub(super) fn queue_all(&mut self) -> Vec<SocketNumber> {
+    pub(crate) fn queue_all(&mut self) -> Vec<SocketNumber> {
         self.0.values_mut().for_each(|watch| watch.is_queued = true);
         self.0.keys().copied().collect()
     }
 
     /// The sockets whose last report has another size than `size_of` returns now.
-    pub(super) fn outdated(
+    pub(crate) fn outdated(
         &self,
         size_of: impl Fn(SocketNumber) -> Option<OutboxSize>,
     ) -> Vec<SocketNumber> {
@@ -87,7 +61,7 @@ impl OutboxWatches {
     }
 
     /// Records that a report is sent, and returns its mark. Without a `size`, the watch ends.
-    pub(super) fn take_report(
+    pub(crate) fn take_report(
         &mut self,
         socket: SocketNumber,
         size: Option<OutboxSize>,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
+use super::{Item, SocketTable};
 use crate::apps::services::gateway::protocol::ConnectionNumber;
 
 /// A worker has this many checks to return. Packages dial at least once a second.
@@ -15,18 +16,26 @@ const NO_WORKER_FACTOR: u32 = 5;
 /// An event at which this many links have broken is their cause, as when it exceeds a proxy's limit.
 const MAX_BROKEN_LINKS: u32 = 16;
 
+/// How many workers were lost before they had handled the item. Above 0, it may be poison.
+pub(super) fn losses_of(item: &Item, table: &SocketTable) -> u32 {
+    match item {
+        Item::Event { losses, .. } => *losses,
+        _ => item.lifecycle_of().and_then(|it| table.socket(it)).map_or(0, |it| it.crashes.losses),
+    }
+}
+
 /// What agents have said about the end of a worker's link: see `AgentCommand`.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Evidence {
-    pub(crate) is_blamed: bool,
+pub(crate) struct LossReport {
+    pub(crate) has_poison: bool,
     pub(crate) is_broken: bool,
     pub(crate) has_survived: bool,
 }
 
-impl Evidence {
+impl LossReport {
     /// `None` if that depends on the worker's return. `losses` are those of its oldest item.
     pub(crate) fn has_crashed(self, losses: u32) -> Option<bool> {
-        if !self.is_broken || (self.is_blamed && losses >= MAX_BROKEN_LINKS) {
+        if !self.is_broken || (self.has_poison && losses >= MAX_BROKEN_LINKS) {
             return Some(true);
         }
         self.has_survived.then_some(false)
@@ -34,40 +43,40 @@ impl Evidence {
 }
 
 /// The loss of a worker that may have crashed.
-pub(crate) struct Doubt {
+pub(crate) struct UnconfirmedCrash {
     pub(crate) agent: u64,
     pub(crate) at: Instant,
-    /// Its first held event is dropped after a crash.
-    pub(crate) blamed: Option<ConnectionNumber>,
+    /// The connection whose first buffered event is a poison message, if the crash is real.
+    pub(crate) poisoned: Option<ConnectionNumber>,
     /// These wait for the decision.
-    pub(crate) accused: BTreeSet<ConnectionNumber>,
+    pub(crate) quarantined: BTreeSet<ConnectionNumber>,
     /// These go to other workers at once, and count the loss as a crash until the decision.
     pub(crate) others: BTreeSet<ConnectionNumber>,
 }
 
 /// The lost workers that may still return, each with its remaining time of under half a minute.
 #[derive(Default)]
-pub(crate) struct Doubts(Vec<(Doubt, u32)>);
+pub(crate) struct UnconfirmedCrashes(Vec<(UnconfirmedCrash, u32)>);
 
-impl Doubts {
-    pub(crate) fn add(&mut self, doubt: Doubt) {
-        self.0.push((doubt, RETURN_CHECKS * NO_WORKER_FACTOR));
+impl UnconfirmedCrashes {
+    pub(crate) fn add(&mut self, crash: UnconfirmedCrash) {
+        self.0.push((crash, RETURN_CHECKS * NO_WORKER_FACTOR));
     }
 
     /// The worker of this agent has linked again.
-    pub(crate) fn take_survivor(&mut self, agent: u64) -> Option<Doubt> {
-        let index = self.0.iter().position(|(doubt, _)| doubt.agent == agent)?;
+    pub(crate) fn take_survivor(&mut self, agent: u64) -> Option<UnconfirmedCrash> {
+        let index = self.0.iter().position(|(crash, _)| crash.agent == agent)?;
         Some(self.0.remove(index).0)
     }
 
     /// Called once a second. Takes the workers that have not returned in time.
-    pub(crate) fn take_crashed(&mut self, has_workers: bool) -> Vec<Doubt> {
+    pub(crate) fn take_crashed(&mut self, has_workers: bool) -> Vec<UnconfirmedCrash> {
         let step = if has_workers { NO_WORKER_FACTOR } else { 1 };
         let crashed = self.0.extract_if(.., |(_, left)| {
             *left = left.saturating_sub(step);
             *left == 0
         });
-        crashed.map(|(doubt, _)| doubt).collect()
+        crashed.map(|(crash, _)| crash).collect()
     }
 }
 
@@ -75,38 +84,44 @@ impl Doubts {
 mod tests {
     use super::*;
 
-    fn doubts_about(agents: &[u64]) -> Doubts {
-        let mut doubts = Doubts::default();
+    fn crashes_of(agents: &[u64]) -> UnconfirmedCrashes {
+        let mut crashes = UnconfirmedCrashes::default();
         for &agent in agents {
-            let (accused, others) = Default::default();
-            doubts.add(Doubt { agent, at: Instant::now(), blamed: None, accused, others });
+            let (quarantined, others) = Default::default();
+            crashes.add(UnconfirmedCrash {
+                agent,
+                at: Instant::now(),
+                poisoned: None,
+                quarantined,
+                others,
+            });
         }
-        doubts
+        crashes
     }
 
     #[test]
     fn worker_has_more_time_to_return_while_no_other_is_linked() {
         for (has_workers, expected) in [(true, 5), (false, 25)] {
-            let mut doubts = doubts_about(&[7]);
-            let second = (1..99).find(|_| !doubts.take_crashed(has_workers).is_empty());
+            let mut crashes = crashes_of(&[7]);
+            let second = (1..99).find(|_| !crashes.take_crashed(has_workers).is_empty());
             assert_eq!(second, Some(expected));
         }
     }
 
     #[test]
     fn worker_that_returns_has_not_crashed() {
-        let mut doubts = doubts_about(&[7, 8]);
-        assert!(doubts.take_survivor(7).is_some() && doubts.take_survivor(7).is_none());
-        let crashed = (0..99).flat_map(|_| doubts.take_crashed(true));
-        assert_eq!(crashed.map(|doubt| doubt.agent).collect::<Vec<_>>(), [8]);
+        let mut crashes = crashes_of(&[7, 8]);
+        assert!(crashes.take_survivor(7).is_some() && crashes.take_survivor(7).is_none());
+        let crashed = (0..99).flat_map(|_| crashes.take_crashed(true));
+        assert_eq!(crashed.map(|crash| crash.agent).collect::<Vec<_>>(), [8]);
     }
 
     #[test]
     fn broken_link_is_no_crash_unless_one_item_keeps_breaking_links() {
-        assert_eq!(Evidence::default().has_crashed(0), Some(true));
-        let broken = Evidence { is_broken: true, ..Evidence::default() };
+        assert_eq!(LossReport::default().has_crashed(0), Some(true));
+        let broken = LossReport { is_broken: true, ..LossReport::default() };
         assert_eq!(broken.has_crashed(MAX_BROKEN_LINKS), None);
-        let returned = Evidence { is_blamed: true, has_survived: true, ..broken };
+        let returned = LossReport { has_poison: true, has_survived: true, ..broken };
         assert_eq!(returned.has_crashed(MAX_BROKEN_LINKS - 1), Some(false));
         assert_eq!(returned.has_crashed(MAX_BROKEN_LINKS), Some(true));
     }

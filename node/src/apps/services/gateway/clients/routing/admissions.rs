@@ -1,4 +1,4 @@
-//! Tells from its verdicts whether a worker lets clients in.
+//! A circuit breaker: tells from a worker's verdicts whether it lets clients in.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,21 +11,21 @@ const HUNG_CHECKS: u32 = 3;
 
 /// The verdicts of one worker on the sockets of this node, or those on its handshakes.
 #[derive(Default)]
-pub(crate) struct Logins {
+pub(crate) struct Admissions {
     /// The number of each socket or question without a verdict, with `checks` at its start.
     open: BTreeMap<u64, u32>,
     checks: u32,
-    /// The checks in a row with an open login, since the last accepted one.
+    /// The checks in a row with an open admission, since the last accepted one.
     idle_checks: u32,
     has_accepted: bool,
-    /// Since the last accepted login.
+    /// Since the last accepted admission.
     refusals: u32,
     has_failed: bool,
-    /// The turn in which the worker was last chosen.
-    pub(super) last_turn: u64,
+    /// The number of the last choice that fell on this worker.
+    pub(super) last_choice: u64,
 }
 
-impl Logins {
+impl Admissions {
     pub(crate) fn begin(&mut self, number: u64) {
         self.open.insert(number, self.checks);
     }
@@ -44,7 +44,7 @@ impl Logins {
         }
     }
 
-    /// The worker has closed the connection of an open login, as after a temporary failure.
+    /// The worker has closed the connection of an open admission, as after a temporary failure.
     pub(crate) fn handle_failure(&mut self, number: u64) {
         self.has_failed |= self.open.remove(&number).is_some();
     }
@@ -88,13 +88,13 @@ impl Logins {
 mod tests {
     use super::*;
 
-    fn after(verdicts: &[bool]) -> Logins {
-        let mut logins = Logins::default();
+    fn after(verdicts: &[bool]) -> Admissions {
+        let mut admissions = Admissions::default();
         for is_accepted in verdicts {
-            logins.begin(1);
-            logins.handle_verdict(1, *is_accepted);
+            admissions.begin(1);
+            admissions.handle_verdict(1, *is_accepted);
         }
-        logins
+        admissions
     }
 
     #[test]
@@ -107,33 +107,33 @@ mod tests {
 
     #[test]
     fn login_that_its_client_gives_up_counts_as_refused() {
-        let mut logins = after(&[true, false, false]);
-        logins.begin(2);
-        logins.handle_check(|_| false);
-        assert!(logins.is_failing(false));
+        let mut admissions = after(&[true, false, false]);
+        admissions.begin(2);
+        admissions.handle_check(|_| false);
+        assert!(admissions.is_failing(false));
     }
 
     #[test]
     fn accept_behind_a_close_is_a_failure() {
-        let mut logins = after(&[true]);
-        logins.handle_failure(1);
-        assert!(!logins.is_failing(true), "that login had ended");
-        logins.begin(2);
-        logins.handle_failure(2);
-        logins.handle_verdict(2, true);
-        assert!(logins.is_failing(false));
+        let mut admissions = after(&[true]);
+        admissions.handle_failure(1);
+        assert!(!admissions.is_failing(true), "that admission had ended");
+        admissions.begin(2);
+        admissions.handle_failure(2);
+        admissions.handle_verdict(2, true);
+        assert!(admissions.is_failing(false));
     }
 
     #[test]
     fn worker_that_hangs_still_fails_after_its_client_has_left() {
-        let mut logins = after(&[]);
-        logins.begin(1);
+        let mut admissions = after(&[]);
+        admissions.begin(1);
         for _ in 0..HUNG_CHECKS {
-            assert!(logins.awaits_first_verdict());
-            logins.handle_check(|_| true);
+            assert!(admissions.awaits_first_verdict());
+            admissions.handle_check(|_| true);
         }
-        assert!(!logins.awaits_first_verdict() && logins.longest_wait().as_secs() == 3);
-        logins.handle_check(|_| false);
-        assert!(logins.is_failing(false) && logins.longest_wait().is_zero());
+        assert!(!admissions.awaits_first_verdict() && admissions.longest_wait().as_secs() == 3);
+        admissions.handle_check(|_| false);
+        assert!(admissions.is_failing(false) && admissions.longest_wait().is_zero());
     }
 }

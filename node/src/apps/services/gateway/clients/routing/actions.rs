@@ -1,0 +1,86 @@
+//! The router's interface: the facts that it reads, and the actions that it returns.
+
+use std::time::Duration;
+
+use bytestring::ByteString;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::WorkerId;
+use crate::apps::services::gateway::protocol::{
+    CheckEmit, ConnectionNumber, DroppedEvent, SocketAction, SocketNumber,
+};
+use crate::engineio::ServerCause;
+use crate::server::ConnectError;
+use crate::socketio::Payload;
+
+/// The values that change without the router's lock. Each decision reads them again.
+pub(crate) trait Facts {
+    fn now(&self) -> Instant;
+    /// Whether the client has recovered the socket, and no worker has admitted it yet.
+    fn is_held(&self, socket: SocketNumber) -> bool;
+    /// Whether the socket counts as connected for its worker. A held socket does.
+    fn is_connected(&self, socket: SocketNumber) -> bool;
+    /// Whether the log has given the socket to another connection.
+    fn is_superseded(&self, socket: SocketNumber) -> bool;
+}
+
+pub(crate) enum Action {
+    Socket(SocketNumber, SocketStep),
+    /// Sends an emit of the middleware that checks a recovered socket.
+    EmitFromCheck(WorkerId, SocketNumber, Box<CheckEmit>),
+    /// Reports each drain of the socket's outbox to the worker, until the receiver resolves.
+    WatchOutbox(WorkerId, SocketNumber, oneshot::Receiver<()>),
+    /// Stops reading from the client, or continues.
+    Pause(ConnectionNumber, bool),
+    Close(ConnectionNumber, ServerCause),
+    /// Closes the connection of a worker that stops, after this delay.
+    CloseLater(ConnectionNumber, Duration),
+    ForgetSocket(SocketNumber),
+    ForgetConnection(ConnectionNumber),
+    ForgetWorker(WorkerId),
+    /// Wakes the task that takes the worker's batches.
+    WakeWorker(WorkerId),
+    /// Wakes the handshakes that wait for a worker.
+    WakeHandshakes,
+    WakePlacement,
+    WakeEndQueries,
+    /// Passes a worker's answer to the sender of the question.
+    Answer(oneshot::Sender<ByteString>, ByteString),
+}
+
+/// An action for one socket.
+#[derive(Debug)]
+pub(crate) enum SocketStep {
+    /// Whether the client waits for any ack. A planned close waits until it does not.
+    ExpectAcks(bool),
+    SendAck(u64, Payload),
+    /// Passes the verdict on a new socket to the node's middleware.
+    Decide(Result<(), Box<ConnectError>>),
+    /// Ends the middleware's wait without a verdict.
+    CancelAdmission,
+    /// Connects a held socket, and sends its packets.
+    Admit,
+    /// Ends a held socket: for good with a refusal, and otherwise so that its client retries.
+    FailCheck(Option<Box<ConnectError>>),
+    /// Admits a held socket without a check, unless its namespace requires one.
+    SkipCheck,
+    /// Disconnects a connected socket that its next worker has refused.
+    Refuse(Box<ConnectError>),
+    /// Carries out a worker's action that cannot go through the cluster.
+    Act(Box<SocketAction>),
+    SetData(ByteString),
+    SetRecoverable(bool),
+    SeparateSession,
+    /// The worker of this agent serves the socket from now on.
+    SetWorker(u64),
+    /// With true, the worker stops, so its last packets must still reach the socket.
+    LeaveWorker(bool),
+    /// Closes the connection for this cause, and prevents a recovery.
+    Discard(&'static str),
+    /// Drops the event for this cause, and closes the connection.
+    RefuseEvent(Payload, &'static str),
+    CountDrop(Payload, &'static str),
+    ReportNoWorker(Payload),
+    ReportUnhandled(Box<DroppedEvent>),
+}

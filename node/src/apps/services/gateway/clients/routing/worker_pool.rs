@@ -1,0 +1,230 @@
+//! The workers of the cluster as one router knows them, and which of them gets a new client.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytestring::ByteString;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::admissions::Admissions;
+use super::choice::{Candidate, PresenceChoice};
+use super::crashes::LossReport;
+use super::outbox_watches::OutboxWatches;
+use super::worker_queue::WorkerQueue;
+use super::worker_waits::WorkerWaits;
+use super::{Action, AdmissionKind, Chooser, Item, SocketTable, Suspension, WorkerId};
+use crate::apps::services::gateway::protocol::{Abilities, ConnectionNumber, SocketNumber};
+use crate::apps::services::gateway::{FastMap, GatewayConfig};
+
+#[derive(Default)]
+pub(crate) struct Worker {
+    pub(crate) id: WorkerId,
+    /// The id of its agent.
+    pub(crate) agent: u64,
+    /// With placement: the hash of its name, once the state of this node has it.
+    pub(crate) name: Option<u64>,
+    /// When the newest event that the worker has handled was read.
+    pub(super) handled_until: Option<Instant>,
+    /// The value of `handled_until` when actions of the worker last failed. The events up to then
+    /// get no ack, because it would claim effects that they may not have.
+    pub(super) failed_until: Option<Instant>,
+    pub(crate) queue: WorkerQueue,
+    pub(crate) abilities: Abilities,
+    pub(super) namespaces: Vec<String>,
+    /// Where the answer to each open question goes, by the number of the question.
+    pub(crate) questions: FastMap<u64, oneshot::Sender<ByteString>>,
+    /// The connections that the worker has closed as planned, until they have ended.
+    pub(crate) closing: BTreeSet<ConnectionNumber>,
+    /// The worker has sent `drain`, which waits for these connections.
+    pub(super) awaits_closes: bool,
+    /// Whether it has sent `drain`. The queue of a lost worker drains too.
+    pub(super) has_announced_stop: bool,
+    /// The worker has sent `release`. Its link may stay open until its process exits.
+    pub(crate) is_released: bool,
+    pub(super) suspension: Suspension,
+    pub(crate) waits: WorkerWaits,
+    /// For each [`AdmissionKind`].
+    pub(crate) admissions: [Admissions; 2],
+    pub(crate) loss: LossReport,
+    pub(crate) outbox_watches: OutboxWatches,
+}
+
+impl Worker {
+    pub(super) fn push(&mut self, of: Option<ConnectionNumber>, item: Item, out: &mut Vec<Action>) {
+        if !self.queue.has_unsent() {
+            out.push(Action::WakeWorker(self.id));
+        }
+        if let Item::Connect(socket, ..) = item {
+            self.admissions[AdmissionKind::Socket as usize].begin(socket.0);
+        }
+        self.queue.push(of, item);
+    }
+}
+
+/// The namespaces that clients can enter through workers. A key of push for some namespaces must
+/// not reach into the others. While no worker is connected, the last value stays.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) enum WorkerNamespaces {
+    /// This node has not seen a worker yet.
+    #[default]
+    Unknown,
+    Only(Arc<BTreeSet<String>>),
+    Any,
+}
+
+pub(crate) struct WorkerPool {
+    workers: BTreeMap<WorkerId, Worker>,
+    config: Arc<GatewayConfig>,
+    chooser: Chooser,
+    pub(crate) presence: PresenceChoice,
+    pub(crate) namespaces: WorkerNamespaces,
+}
+
+impl WorkerPool {
+    pub(super) fn new(config: Arc<GatewayConfig>, chooser: Chooser) -> Self {
+        let (workers, presence, namespaces) = Default::default();
+        Self { workers, config, chooser, presence, namespaces }
+    }
+
+    pub(super) fn insert(&mut self, worker: Worker) {
+        self.workers.insert(worker.id, worker);
+    }
+
+    pub(super) fn remove(&mut self, id: WorkerId) {
+        self.workers.remove(&id);
+        self.collect_namespaces();
+    }
+
+    pub(crate) fn get(&self, id: WorkerId) -> Option<&Worker> {
+        self.workers.get(&id)
+    }
+
+    pub(crate) fn get_mut(&mut self, id: WorkerId) -> Option<&mut Worker> {
+        self.workers.get_mut(&id)
+    }
+
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Worker> + Clone {
+        self.workers.values()
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Worker> {
+        self.workers.values_mut()
+    }
+
+    /// The workers that are not draining, even if they are full or unreachable.
+    pub(crate) fn active(&self) -> impl Iterator<Item = &Worker> {
+        self.iter().filter(|worker| !worker.queue.is_draining())
+    }
+
+    pub(crate) fn unreleased(&self) -> impl Iterator<Item = &Worker> {
+        self.iter().filter(|worker| !worker.is_released)
+    }
+
+    /// How many items the workers have not handled.
+    pub(crate) fn pending_items(&self) -> u64 {
+        self.iter().map(|worker| worker.queue.pending() as u64).sum()
+    }
+
+    /// Whether the agent of this worker is on this node.
+    pub(crate) fn is_own(&self, id: WorkerId) -> bool {
+        self.get(id).is_some_and(|worker| !worker.queue.is_remote)
+    }
+
+    /// Notes how many connections a worker has from other nodes. Returns those from this one.
+    pub(crate) fn set_other_connections(&mut self, id: WorkerId, count: usize) -> usize {
+        let Some(worker) = self.get_mut(id) else { return 0 };
+        worker.queue.other_connections = Some(count);
+        worker.queue.connections.len()
+    }
+
+    /// Also called after a move, because an older node passes on fewer abilities.
+    pub(crate) fn describe(&mut self, id: WorkerId, abilities: Abilities, names: Vec<String>) {
+        let Some(worker) = self.get_mut(id) else { return };
+        worker.abilities = abilities;
+        self.set_namespaces(id, names);
+    }
+
+    pub(super) fn set_namespaces(&mut self, id: WorkerId, mut names: Vec<String>) {
+        let Some(worker) = self.get_mut(id) else { return };
+        // Packages up to 0.1.3 name no namespaces. Users of 0.1.3, which knows presence, rely on
+        // push refusing restricted keys. Users of older packages rely on push accepting them.
+        if names.is_empty() && worker.abilities.takes_presence {
+            names.push("*".to_owned());
+        }
+        worker.namespaces = names;
+        self.collect_namespaces();
+    }
+
+    fn collect_namespaces(&mut self) {
+        let names: BTreeSet<_> = self.iter().flat_map(|it| &it.namespaces).cloned().collect();
+        if names.contains("*") {
+            self.namespaces = WorkerNamespaces::Any;
+        } else if !self.workers.is_empty() {
+            self.namespaces = WorkerNamespaces::Only(names.into());
+        }
+    }
+
+    fn candidates(&self, kind: AdmissionKind) -> impl Iterator<Item = Candidate<'_>> + Clone {
+        let open = self.iter().filter(|worker| worker.queue.takes_clients(&self.config));
+        open.map(move |it| Candidate {
+            id: it.id,
+            queue: &it.queue,
+            admissions: &it.admissions[kind as usize],
+        })
+    }
+
+    /// A full worker is never chosen, so that its queue stays bounded.
+    pub(crate) fn choose(&self, kind: AdmissionKind, now: Instant) -> Option<WorkerId> {
+        self.chooser.choose(self.candidates(kind), kind, now)
+    }
+
+    /// The worker for a question: the chosen one, or else the full one with the shortest queue.
+    pub(crate) fn available(&self, now: Instant) -> Option<WorkerId> {
+        self.choose(AdmissionKind::Handshake, now).or_else(|| {
+            let available = self.iter().filter(|worker| worker.queue.is_available());
+            available.min_by_key(|worker| worker.queue.pending()).map(|worker| worker.id)
+        })
+    }
+
+    /// With an `agent`, only its worker can be chosen.
+    pub(crate) fn choose_for_presence(&mut self, agent: Option<u64>) -> Option<WorkerId> {
+        let allowed = self.active().filter(|worker| agent.is_none_or(|only| worker.agent == only));
+        let able = allowed.filter(|worker| worker.abilities.takes_presence).map(|worker| worker.id);
+        let able: Vec<_> = able.collect();
+        self.presence.choose(&able)
+    }
+
+    /// Counts a choice of this worker, and returns the worker.
+    pub(super) fn note_choice(&mut self, id: WorkerId, kind: AdmissionKind) -> Option<&mut Worker> {
+        let worker = self.workers.get_mut(&id)?;
+        self.chooser.note_choice(&mut worker.admissions, kind);
+        Some(worker)
+    }
+
+    /// Whether further connections wait for this worker's first verdict.
+    pub(super) fn is_half_open(&self, id: WorkerId) -> bool {
+        self.chooser.is_half_open(id, self.candidates(AdmissionKind::Socket))
+    }
+
+    pub(super) fn takes_next_client(&self, id: WorkerId) -> bool {
+        self.get(id)
+            .is_some_and(|it| it.queue.takes_clients(&self.config) && !it.queue.is_crowded())
+    }
+
+    pub(super) fn check_excess(&mut self, now: Instant) {
+        if self.chooser.has_excess(self.candidates(AdmissionKind::Socket)) {
+            self.chooser.note_excess(now);
+        }
+    }
+
+    pub(super) fn handle_second(&mut self, table: &SocketTable, now: Instant) {
+        self.check_excess(now);
+        for Worker { queue, waits, admissions, questions, .. } in self.workers.values_mut() {
+            waits.handle_second(queue.sent().len(), queue.is_full(&self.config));
+            let [sockets, handshakes] = admissions;
+            sockets.handle_check(|number| table.socket(SocketNumber(number)).is_some());
+            handshakes.handle_check(|it| questions.get(&it).is_some_and(|it| !it.is_closed()));
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Decides whether a worker's next frame must wait, so that its program order holds.
+
+use std::collections::VecDeque;
+
+use bytestring::ByteString;
+
+use super::cores::action_order::Mark;
+use super::legacy::must_list_sockets;
+use super::link::Link;
+use super::used_namespace::UsedNamespace;
+use crate::adapter::{Adapter, EmitFlags};
+use crate::apps::services::gateway::protocol::{
+    RouterSlot, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply, slot_of,
+};
+use crate::state::open::CallKey;
+use crate::state::{FeatureLevel, MANY_SOCKETS, SocketId, State, Target};
+
+/// The changes of a message with more frames do not fit into one log entry anyway.
+const LONG_MESSAGE: usize = 4096;
+
+/// This many joins take about as long as a slice.
+const CHANGES_AT_ONCE: usize = 512;
+
+#[derive(Default)]
+pub(super) struct Incoming {
+    /// The frames of the worker's last message that are not carried out yet.
+    pub(super) frames: VecDeque<WorkerFrame>,
+    /// The worker's previous agent, while a sliced call of that agent still runs.
+    pub(super) calling_agent: Option<u64>,
+}
+
+impl Incoming {
+    /// Whether a frame would overtake pending changes, because it does not go through the log,
+    /// because the agent selects its recipients, or because a change has slices.
+    pub(super) fn must_wait(
+        &self,
+        link: &Link,
+        command: &WorkerCommand,
+        own_slot: RouterSlot,
+    ) -> bool {
+        let order = &link.pending.order;
+        match command {
+            WorkerCommand::Socket(
+                _,
+                SocketAction::Rooms { .. } | SocketAction::Disconnect { .. },
+            ) => self.must_pace_message(link),
+            WorkerCommand::Release | WorkerCommand::Reply(_, WorkerReply::Close { .. }) => {
+                !link.pending.is_empty()
+            }
+            WorkerCommand::Reply(number, WorkerReply::CheckEmit(_)) => {
+                slot_of(*number) == own_slot && has_logged_packet_for(link, SocketNumber(*number))
+            }
+            &WorkerCommand::Socket(number, SocketAction::Emit { flags, .. }) => {
+                let socket = order.awaits(Mark::BeforeDirect).then(|| link.sockets.get(number));
+                (flags.direct && has_logged_packet_for(link, number))
+                    || socket
+                        .flatten()
+                        .is_some_and(|it| waits_as_direct(link, &it.namespace, flags))
+            }
+            &WorkerCommand::Selected(ref to, SocketAction::Emit { flags, own_sockets, .. }) => {
+                let namespace = || link.gateway.use_namespace(&to.namespace);
+                let may_list = own_sockets && order.awaits(Mark::RoomChange);
+                (may_list && must_list_sockets(link, &namespace().adapter))
+                    || (flags.direct && has_logged_packet_in(link, &to.namespace, &to.rooms))
+                    || (order.awaits(Mark::BeforeDirect)
+                        && waits_as_direct(link, &namespace(), flags))
+            }
+            _ => false,
+        }
+    }
+
+    /// Without a quorum, later changes fail, and so overtake nothing. Acks must go on then.
+    pub(super) fn awaits_sliced_call(&self, link: &Link) -> bool {
+        (link.pending.has_sliced_call() || self.calling_agent.is_some())
+            && (link.outage.waits_for_quorum() || !link.cluster.raft().proposals().is_fenced())
+    }
+
+    /// Makes the frames wait, if a call of the worker's previous `agent` still runs.
+    pub(super) fn follow_call_of(&mut self, link: &Link, agent: Option<u64>) {
+        let raft = link.cluster.raft();
+        self.calling_agent = agent.filter(|agent| {
+            raft.read_state(|state| state.running_call_with(CallKey::of_agent(*agent)).is_some())
+        });
+    }
+
+    /// Before a call for a selection, a Node.js worker sends one frame for each of its own sockets.
+    fn must_pace_message(&self, link: &Link) -> bool {
+        self.frames.len() > LONG_MESSAGE
+            && link.pending.len() >= CHANGES_AT_ONCE
+            && !link.gateway.legacy.has_unsliced_calls
+    }
+}
+
+fn waits_as_direct(
+    link: &Link,
+    UsedNamespace { adapter, .. }: &UsedNamespace,
+    flags: EmitFlags,
+) -> bool {
+    adapter.is_direct(flags) && !may_log_volatile(link, adapter, flags)
+}
+
+/// Whether this is a volatile emit that never waits: see `cores/volatile_order.rs`.
+pub(super) fn may_log_volatile(link: &Link, adapter: &Adapter, flags: EmitFlags) -> bool {
+    flags.volatile
+        && !adapter.is_direct(EmitFlags { volatile: false, ..flags })
+        && !link.gateway.legacy.volatile_overtakes
+        && link.gateway.level() >= FeatureLevel::EIGHTH
+}
+
+pub(super) fn has_logged_packet_for(link: &Link, number: SocketNumber) -> bool {
+    let Some(socket) = link.sockets.get(number) else { return false };
+    let raft = link.cluster.raft();
+    // The agent knows of pending joins, and the state of those that others have made.
+    link.pending.order.has_packets()
+        && (socket.rooms.all().iter().any(|room| link.pending.order.has_packet_for(room))
+            || raft.read_state(|state| is_recipient(link, state, socket.id)))
+}
+
+pub(super) fn has_logged_packet_in(link: &Link, namespace: &str, rooms: &[ByteString]) -> bool {
+    if !link.pending.order.has_packets() {
+        return false;
+    }
+    // A pending join of a socket of this node is not in the state yet.
+    if rooms.is_empty()
+        || link.pending.order.awaits(Mark::RoomChange)
+        || rooms.iter().any(|room| link.pending.order.has_packet_for(room))
+    {
+        return true;
+    }
+    let target = Target { rooms: rooms.iter().cloned().collect(), ..Target::default() };
+    link.cluster.raft().read_state(|state| {
+        let members = || state.selected(namespace, &target).into_iter();
+        state.selection_cost(namespace, &target) >= MANY_SOCKETS
+            || members().any(|socket| is_recipient(link, state, socket.id()))
+    })
+}
+
+/// Whether a logged packet names the socket or one of its committed rooms.
+fn is_recipient(link: &Link, state: &State, socket: SocketId) -> bool {
+    let is_named = |room: &str| link.pending.order.has_packet_for(room);
+    is_named(socket.as_str()) || state.socket(socket).is_some_and(|row| row.rooms().any(is_named))
+}

@@ -1,0 +1,80 @@
+//! The state of a worker's link that all parts of its agent share.
+
+use std::sync::Arc;
+
+use super::cores::link_phase::LinkPhase;
+use super::cores::outage::Outage;
+use super::cores::outgoing::Outgoing;
+use super::cores::sockets::Sockets;
+use super::pending_changes::PendingChanges;
+use super::used_namespace::UsedNamespace;
+use crate::adapter::Cluster;
+use crate::apps::services::gateway::Gateway;
+use crate::apps::services::gateway::clients::WorkerId;
+use crate::apps::services::gateway::protocol::{Hello, WorkerCommand};
+use crate::raft::{Persistence, ProposalQueue, Status};
+
+pub(super) struct Link {
+    pub(super) gateway: Arc<Gateway>,
+    pub(super) cluster: Arc<Cluster>,
+    /// The agent's id. Random, so that a restarted node does not use it again. A move keeps it.
+    pub(super) id: u64,
+    pub(super) hello: Hello,
+    /// The id of the worker in the router of this node.
+    pub(super) worker: WorkerId,
+    pub(super) phase: LinkPhase,
+    pub(super) outage: Outage,
+    pub(super) sockets: Sockets<UsedNamespace>,
+    pub(super) outgoing: Outgoing,
+    pub(super) pending: PendingChanges,
+}
+
+/// Makes proposed changes persistent, and puts them into one log entry.
+pub(super) struct OneEntry(ProposalQueue, Persistence);
+
+impl OneEntry {
+    pub(super) fn run<R>(self, propose: impl FnOnce() -> R) -> R {
+        self.0.in_one_entry(self.1, propose)
+    }
+}
+
+impl Link {
+    pub(super) fn new(gateway: Arc<Gateway>, hello: Hello) -> Self {
+        let cluster = gateway.io.cluster().clone();
+        Self {
+            // No incarnation has the number 0, so the agent then ends at once.
+            outage: Outage::new(cluster.raft().incarnation().unwrap_or(0), gateway.node.lease),
+            gateway,
+            cluster,
+            id: crate::random::number(),
+            hello,
+            worker: WorkerId::NONE,
+            phase: LinkPhase::default(),
+            sockets: Sockets::new(),
+            outgoing: Outgoing::default(),
+            pending: PendingChanges::default(),
+        }
+    }
+
+    pub(super) fn one_entry(&self) -> OneEntry {
+        let passes_fence = self.outage.waits_for_quorum();
+        let persistence = Persistence { incarnation: self.outage.incarnation(), passes_fence };
+        OneEntry(self.cluster.raft().proposals().clone(), persistence)
+    }
+
+    pub(super) fn tell_own_router(&self, command: WorkerCommand) {
+        self.gateway.route(|router, facts| router.handle_command(self.worker, command, facts));
+    }
+
+    pub(super) fn has_node_ended(&mut self) -> bool {
+        self.outage.handle_incarnation(self.cluster.raft().incarnation());
+        self.outage.has_node_ended()
+    }
+
+    /// With placement, a node without a lease gives its workers no events. Their keys may belong
+    /// to other workers already.
+    pub(super) fn may_write(&self) -> bool {
+        let status = || self.cluster.raft().current_status();
+        self.gateway.node.placement.is_none() || !matches!(status(), Status::Fenced | Status::Down)
+    }
+}

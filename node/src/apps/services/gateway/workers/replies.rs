@@ -1,0 +1,223 @@
+//! Passes the replies of a worker to the routers of their clients, in order with its actions.
+
+use std::time::Duration;
+
+use bytestring::ByteString;
+use tokio::time::Instant;
+
+use super::channels::{Channels, flush};
+use super::cores::action_order::Mark;
+use super::link::Link;
+use super::pending_changes::PendingStep;
+use super::warnings::{Refused, code};
+use super::worker_load::count_dropped;
+use crate::adapter::EmitFlags;
+use crate::apps::services::gateway::protocol::{
+    AgentCommand, Notice, NoticeContent, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply,
+    slot_of,
+};
+use crate::server::Agreed;
+use crate::socketio::Payload;
+use crate::state::{FeatureLevel, Namespace};
+
+/// After its last close, a worker gets this long to see the connection end, and to hand over.
+const TIME_AFTER_CLOSE: Duration = Duration::from_secs(5);
+
+impl Channels {
+    /// Passes a reply on to its router, unless it must be changed or refused.
+    pub(super) fn handle_reply(&mut self, link: &mut Link, number: u64, frame: WorkerFrame) {
+        let Some(WorkerCommand::Reply(_, reply)) = &frame.command else { return };
+        let socket = SocketNumber(number);
+        match reply {
+            WorkerReply::Data(text) if text.len() > link.gateway.config.max_data_bytes => {
+                let problem = "socket.data exceeds gateway.max_data_bytes, and is not kept";
+                return link.warn(Refused::Frame, code::DATA_TOO_LARGE, problem);
+            }
+            WorkerReply::Data(text) if socket.slot() == self.routers.own_slot() => {
+                return pass_local_data(link, socket, text.clone());
+            }
+            // A worker refuses the socket that it replaces. Its client must not take that as final.
+            WorkerReply::Refuse(_) if link.sockets.is_displaced(socket) => {
+                return self.pass_on(link, number, WorkerFrame::accept(socket));
+            }
+            &WorkerReply::Close { planned_in } => {
+                return self.pass_close(link, number, planned_in.is_some(), frame);
+            }
+            &WorkerReply::WatchOutbox(mark) => return self.watch_outbox(link, socket, mark, frame),
+            WorkerReply::CheckEmit(_) => link.pending.order.start_recording(),
+            WorkerReply::Accept => link.sockets.handle_accept(socket),
+            WorkerReply::Dropped(event) => count_dropped(event.cause),
+            _ => {}
+        }
+        self.pass_on(link, number, frame)
+    }
+
+    /// Passes `close` on, with its delay.
+    fn pass_close(&mut self, link: &mut Link, number: u64, is_marked: bool, frame: WorkerFrame) {
+        // Packages before 0.1.5 mark no close as planned.
+        let is_planned = is_marked || (link.phase.paces_closes() && link.hello.package.is_none());
+        if !is_planned {
+            return self.pass_on(link, number, frame);
+        }
+        let now = Instant::now();
+        let awaits_client = !link.gateway.legacy.abandons_slow_closes;
+        let delay = link.phase.plan_close(awaits_client, now);
+        if link.phase.paces_closes() {
+            link.gateway.wait_for_workers_until(now + delay + TIME_AFTER_CLOSE);
+        }
+        let text = format!(r#"["close",{number},true,{}]"#, delay.as_millis());
+        let command = WorkerCommand::Reply(number, WorkerReply::Close { planned_in: Some(delay) });
+        self.pass_on(link, number, WorkerFrame::new(text, command));
+    }
+
+    /// Passes `watch_outbox` to the client's router, behind the worker's earlier packets.
+    fn watch_outbox(
+        &mut self,
+        link: &mut Link,
+        socket: SocketNumber,
+        mark: u64,
+        frame: WorkerFrame,
+    ) {
+        if socket.slot() == self.routers.own_slot() {
+            let watch = WorkerReply::WatchOutbox(mark);
+            reply_behind_actions(link, WorkerCommand::Reply(socket.0, watch))
+        } else if link.gateway.level() >= FeatureLevel::SIXTH {
+            self.pass_on(link, socket.0, frame)
+        } else if mark != 0 {
+            link.pending.push(None, PendingStep::UnwatchedOutbox(socket, mark));
+        }
+    }
+
+    /// Passes a frame to the router that `number` belongs to.
+    pub(super) fn pass_on(&mut self, link: &mut Link, number: u64, frame: WorkerFrame) {
+        if let Some(channel) = self.routers.get(slot_of(number)) {
+            // These replies must follow the earlier packets of their socket. For `close`, the
+            // lookup finds the connection's first socket, which has the same number.
+            if let Some(WorkerCommand::Reply(_, reply)) = &frame.command
+                && let WorkerReply::Ack(..)
+                | WorkerReply::CheckEmit(_)
+                | WorkerReply::Close { .. }
+                | WorkerReply::WatchOutbox(_) = reply
+                && let Some(socket) = link.sockets.get(SocketNumber(number))
+            {
+                let adapter = &socket.namespace.adapter;
+                let is_direct = adapter.is_direct(EmitFlags::default());
+                if channel.has_other_namespace(adapter.name()) {
+                    flush(channel, adapter.cluster(), &mut link.pending);
+                }
+                channel.set_namespace(adapter.name(), is_direct);
+                if matches!(reply, WorkerReply::Ack(..)) && !is_direct {
+                    link.pending.order.note_unsent_ack(socket.id);
+                }
+            }
+            channel.replies().push_text(&frame.text);
+            channel.replies().attach(frame.attachments());
+        } else if slot_of(number) == self.routers.own_slot()
+            && let Some(command) = frame.command
+        {
+            link.tell_own_router(command);
+        }
+    }
+
+    pub(super) fn pass_to_all(&mut self, link: &mut Link, frame: WorkerFrame) {
+        self.routers.iter_mut().for_each(|channel| channel.replies().push_text(&frame.text));
+        self.pass_on(link, self.routers.own_slot(), frame);
+    }
+
+    pub(super) fn reply_for_worker(&mut self, link: &mut Link, number: u64, reply: WorkerFrame) {
+        link.one_entry().run(|| {
+            self.pass_on(link, number, reply);
+            self.flush_replies(link);
+        });
+    }
+
+    pub(super) fn report_survivor(&mut self, link: &mut Link, agent: u64) {
+        self.pass_to_all(
+            link,
+            AgentCommand::Survived(agent).frame(format!(r#"["survived",{agent}]"#)),
+        );
+    }
+
+    /// Splits a `done` for `left` frames among the routers that have sent these frames.
+    pub(super) fn pass_done(&mut self, link: &mut Link, mut left: usize) {
+        while let Some((slot, done)) = link.outgoing.pop_done(&mut left) {
+            if slot == self.routers.own_slot() {
+                reply_behind_actions(link, WorkerCommand::Done(done));
+            } else if let Some(channel) = self.routers.get(slot) {
+                channel.replies().push("done", format_args!("{done}"));
+            }
+        }
+    }
+
+    /// Answers a client of this node, once the earlier actions are committed. The ack must still
+    /// come before later packets, so the delivery task sends it.
+    pub(super) fn ack_local_client(
+        &self,
+        link: &mut Link,
+        socket: SocketNumber,
+        ack: u64,
+        answer: Payload,
+    ) {
+        let channel = self.channel_id(link);
+        let Some(known) = link.sockets.get_mut(socket) else { return };
+        let socket = socket.without_slot();
+        let adapter = &known.namespace.adapter;
+        let last_action = link.pending.order.last_with(Mark::Action);
+        if link.outage.has_message_failed() {
+            return link.gateway.route(|router, _| router.withhold_ack(socket, ack));
+        }
+        if !link.pending.order.has(last_action.max(known.last_ack)) {
+            return link.gateway.route(|router, _| router.send_ack(socket, ack, answer));
+        }
+        if last_action > known.last_ack && link.pending.can_buffer_ack(adapter.name()) {
+            link.pending.order.note_ack(known.id);
+            return link.pending.buffer_ack(&link.gateway, socket, ack, answer);
+        }
+        let notice = Notice::new(channel, 0, NoticeContent::Ack { socket, ack });
+        let notice = notice.with(answer.json.clone(), answer.attachments.clone());
+        let payload = notice.encode(link.gateway.level());
+        let receipt =
+            adapter.cluster().propose_notice(channel.node, adapter.name().clone(), payload);
+        link.pending.push(Some(receipt.into()), PendingStep::Ack { socket, ack, answer });
+        known.last_ack = link.pending.order.last();
+        link.pending.order.mark(Mark::BeforeDirect);
+    }
+
+    pub(super) fn track_action(
+        &mut self,
+        link: &mut Link,
+        action: Agreed,
+        step: PendingStep,
+        packet_of: Option<&Namespace>,
+    ) {
+        if action.has_failed() {
+            // The acks from here to the end of the message are withheld.
+            link.outage.set_message_failed(true);
+            self.routers.set_failed(true);
+        }
+        link.pending.push_action(action, step, packet_of)
+    }
+}
+
+/// The data of a check must not wait, because its `admit` does not, and lets fetches list the
+/// socket.
+fn pass_local_data(link: &mut Link, socket: SocketNumber, text: ByteString) {
+    let data = WorkerCommand::Reply(socket.0, WorkerReply::Data(text));
+    let is_accepted = link.sockets.get(socket).is_some_and(|it| it.phase().is_accepted());
+    if !is_accepted && link.gateway.route(|_, facts| facts.is_held(socket.without_slot())) {
+        link.tell_own_router(data);
+    } else {
+        reply_behind_actions(link, data);
+    }
+}
+
+/// Passes a reply such as `done` to this node's router, once the earlier actions are committed.
+/// If they are lost, the next worker then gets the event, and the data from before it.
+fn reply_behind_actions(link: &mut Link, reply: WorkerCommand) {
+    if link.pending.order.awaits(Mark::Action) || link.pending.order.awaits(Mark::OwnReply) {
+        link.pending.push(None, PendingStep::OwnReply(Box::new(reply)));
+        link.pending.order.mark(Mark::OwnReply);
+    } else {
+        link.tell_own_router(reply);
+    }
+}
