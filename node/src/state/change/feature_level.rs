@@ -67,8 +67,11 @@ impl FeatureLevel {
     /// Adds `Sliced` and `NextSlice`. Recovery does not keep a packet for the sockets of one worker.
     pub(crate) const EIGHTH: Self = Self(8);
 
+    /// Adds snapshots of format 12. `docs/formats.md` lists its changes and messages.
+    pub(crate) const NINTH: Self = Self(9);
+
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::EIGHTH;
+    pub const LATEST: Self = Self::NINTH;
 
     /// The level with this number. A version without feature levels sends 0, which means level 1.
     pub const fn from_number(number: u32) -> Self {

@@ -33,7 +33,8 @@ use fields::{SESSIONS, SOCKETS, WINDOWS, decode_without, for_each_row};
 /// The format that a node writes at each feature level, so that every member can read it. A new
 /// level does not compile without its entry. The number grows when older versions would misread a
 /// snapshot.
-const FORMAT_OF_LEVEL: [u32; FeatureLevel::LATEST.number() as usize] = [4, 5, 6, 7, 8, 9, 10, 11];
+const FORMAT_OF_LEVEL: [u32; FeatureLevel::LATEST.number() as usize] =
+    [4, 5, 6, 7, 8, 9, 10, 11, 12];
 
 /// The newest format that this version reads.
 const FORMAT: u32 = FORMAT_OF_LEVEL[FORMAT_OF_LEVEL.len() - 1];
