@@ -97,6 +97,13 @@ behaviours! {
     LocalEmitsNotReplayed = [0, 1, 7],
     /// Other tasks and changes pass between the ends of many connections.
     EndsArePaced = [0, 1, 7],
+    /// The `socket.data` of a worker's socket is replicated, so that it outlives the client's node.
+    DataIsCopied = [0, 1, 8],
+    /// When a node refuses connections, workers with the handover `reconnect` do not wait for its
+    /// lease to end.
+    RefusalEndsChannels = [0, 1, 8],
+    /// Other workers take the new clients until a new worker has given its first verdict.
+    ProvenWorkersFirst = [0, 1, 8],
 }
 
 /// The release whose behaviour the application expects.

@@ -246,7 +246,8 @@ declare_counters! {
     /// `other_claims` (a token with fewer rights, or a wrong `pid`), `disconnected` (by the
     /// application), `evicted` (a packet for it is gone: raise `max_bytes`), `unindexed_filter`
     /// (add the filter's key to `session.index`), `history` (too many changes of rooms or session),
-    /// `outbox` (the missed packets exceed `outbox.max_bytes` or `max_packets`).
+    /// `outbox` (the missed packets exceed `outbox.max_bytes` or `max_packets`), `data_lost` (the
+    /// copy of `socket.data` was dropped).
     "flotilla_recoveries_refused_total" by reason {
         /// Why a client has not got its socket back.
         enum RecoveryRefusal {
@@ -257,6 +258,7 @@ declare_counters! {
             UnindexedFilter = "unindexed_filter",
             History = "history",
             Outbox = "outbox",
+            DataLost = "data_lost",
         }
     }
     /// Packets sent to clients that came back, because they had missed them.

@@ -1,6 +1,8 @@
 //! Sends messages to one peer over a gRPC stream, and opens a new stream whenever it breaks.
 
+use std::error::Error;
 use std::future::ready;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -41,6 +43,7 @@ pub(super) struct PeerLink {
     progress: Progress,
     /// Whether clients have needed the link since the last report to the leader.
     is_needed: AtomicBool,
+    is_refused: AtomicBool,
     stop: CancellationToken,
 }
 
@@ -53,7 +56,8 @@ impl PeerLink {
     ) -> Self {
         let (peer_name, queue) = (peer_name.map(str::to_owned), PeerQueue::new(config));
         let is_needed = AtomicBool::new(false);
-        Self { to, peer_name, queue, progress: Progress::default(), is_needed, stop }
+        let is_refused = AtomicBool::new(false);
+        Self { to, peer_name, queue, progress: Progress::default(), is_needed, is_refused, stop }
     }
 
     pub(super) fn to(&self) -> &Member {
@@ -86,6 +90,11 @@ impl PeerLink {
     /// Whether the peer accepts messages now.
     pub(super) fn is_up(&self) -> bool {
         self.stream().is_some()
+    }
+
+    /// Whether the link has worked, and the peer's machine has refused a dial since it broke.
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_refused.load(Ordering::Acquire)
     }
 
     pub(super) fn stream(&self) -> Option<u64> {
@@ -123,8 +132,15 @@ impl PeerLink {
     async fn stay_connected(self: &Arc<Self>, me: &LocalNode, channel: &Channel) {
         let mut pause = FIRST_PAUSE;
         let mut has_warned = false;
+        let mut was_up = false;
         loop {
-            match self.run_stream(me, channel.clone()).await {
+            let outcome = self.run_stream(me, channel.clone()).await;
+            was_up |= outcome.is_ok();
+            let is_refused = was_up && outcome.as_ref().is_err_and(is_refused_dial);
+            if is_refused && !self.is_refused.swap(true, Ordering::AcqRel) {
+                me.refusal.notify_one();
+            }
+            match outcome {
                 Ok(ended) => {
                     warn!(reason = ended.message(), "lost the link to the peer");
                     pause = FIRST_PAUSE;
@@ -161,6 +177,7 @@ impl PeerLink {
         let mut replies = answer?.into_inner();
 
         info!("the link to the peer is up");
+        self.is_refused.store(false, Ordering::Release);
         // This fails only if the stream has ended already, which the loop below notices.
         let _ = accept.send(self.queue.open());
         let ended = loop {
@@ -196,6 +213,12 @@ impl PeerLink {
         );
         stream::once(ready(opening)).chain(frames)
     }
+}
+
+fn is_refused_dial(status: &Status) -> bool {
+    let causes = std::iter::successors(status.source(), |&cause| cause.source());
+    let mut errors = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+    errors.any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 fn frame(messages: Vec<Message>) -> proto::Frame {

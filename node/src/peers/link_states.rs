@@ -22,6 +22,17 @@ impl Peers {
         peers.collect()
     }
 
+    /// Whether the link to `node` has broken, and its machine refuses a new connection. Usually the
+    /// process has died, but a firewall or a proxy can cause this too.
+    pub(crate) fn is_refused_by(&self, node: NodeId) -> bool {
+        self.0.links.load().get(&node).is_some_and(|link| link.is_refused())
+    }
+
+    /// Resolves when a peer begins to refuse connections. Only one task may wait here.
+    pub(crate) async fn next_refusal(&self) {
+        self.0.me.refusal.notified().await
+    }
+
     fn is_receiving(&self, node: NodeId) -> bool {
         self.0.arriving.load().get(&node).is_some_and(|it| it.progress.was_heard_within(SILENCE))
     }

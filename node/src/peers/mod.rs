@@ -21,7 +21,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytestring::ByteString;
 use flotilla_proto::peers::peers_server::PeersServer;
-use tokio::sync::{SetOnce, mpsc};
+use tokio::sync::{Notify, SetOnce, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, info_span};
@@ -139,6 +139,8 @@ struct LocalNode {
     cluster: AtomicU64,
     incarnation: AtomicU64,
     compatibility: OnceLock<Compatibility>,
+    /// Notified when a peer begins to refuse connections.
+    refusal: Notify,
 }
 
 impl LocalNode {
@@ -164,7 +166,13 @@ impl Peers {
     ) -> (Self, mpsc::Receiver<Vec<Inbound>>) {
         let (inbound, receiver) = mpsc::channel(INBOUND_FRAMES);
         let (cluster, incarnation) = (AtomicU64::new(0), AtomicU64::new(0));
-        let me = Arc::new(LocalNode { node, cluster, incarnation, compatibility: OnceLock::new() });
+        let me = Arc::new(LocalNode {
+            node,
+            cluster,
+            incarnation,
+            compatibility: OnceLock::new(),
+            refusal: Notify::new(),
+        });
         let links = ArcSwap::default();
         let changing = Mutex::default();
         let peers_known = SetOnce::new();

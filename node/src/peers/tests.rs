@@ -310,6 +310,7 @@ async fn link_to_another_cluster_sends_no_messages() {
         cluster: AtomicU64::new(CLUSTER),
         incarnation: AtomicU64::new(10),
         compatibility: OnceLock::new(),
+        refusal: Notify::new(),
     };
     let link =
         PeerLink::new(member(2, 11), None, &PeersConfig::default(), CancellationToken::new());

@@ -16,6 +16,7 @@ const { findArrival } = require("./move");
 const { recoverySetting } = require("./node-settings");
 const { SESSIONS_FIX } = require("./options");
 const { PAST_ADAPTER_EVENT, PROBE_EVENT } = require("./server-events");
+const { isDeclaredDead } = require("./death-check");
 const { untilNodeAnswers } = require("./silent-node");
 const { ACTIVE_EVENT } = require("./standby");
 const { Streams } = require("./streams");
@@ -140,6 +141,9 @@ class Dispatcher {
   #move;
   /** @type {AbortController | undefined} ends the search for a node that answers, while the link is silent */
   #inquiry;
+  /** @type {string | null | undefined} of the link's node */
+  #incarnation;
+  #checksDeath = false;
 
   /**
    * @param {import("./worker").Worker} worker
@@ -290,6 +294,7 @@ class Dispatcher {
   /** @param {import("./link").Welcome} welcome of the first node, or of the node to which the link has moved */
   #configure(welcome) {
     this.linkId = welcome.link;
+    this.#incarnation = welcome.incarnation;
     this.features = new Set(welcome.features);
     this.maxDataBytes = welcome.max_data_bytes;
     if (!this.features.has("namespaces")) this.#namespaces = undefined;
@@ -320,8 +325,20 @@ class Dispatcher {
     this.worker.adoptNode(arrival.url, arrival.welcome);
   }
 
+  /** Gives the link up once another node reports that its node is dead. */
+  async #checkDeath() {
+    const incarnation = this.#incarnation;
+    const isNeeded = () => this.link.mayBeDead && this.#incarnation === incarnation;
+    if (!incarnation || this.#checksDeath || !isNeeded()) return;
+    this.#checksDeath = true;
+    const isDead = await isDeclaredDead(this.worker.options, this.url, incarnation, isNeeded);
+    this.#checksDeath = false;
+    if (isDead && isNeeded()) this.link.fail({ reason: "the cluster has declared it dead" });
+  }
+
   /** Gives a silent link up before its timeout, if a node answers. */
   async checkSilence() {
+    this.#checkDeath();
     if (!this.link.isOverdue) {
       this.#inquiry?.abort();
       this.#inquiry = undefined;
@@ -352,6 +369,10 @@ class Dispatcher {
       this.#isChosen = isActive === true;
       if (this.stoppedAt === 0) this.worker.noteRole();
       this.worker.standby.leased();
+    },
+    fenced: () => {
+      this.link.noteFenced();
+      this.#checkDeath();
     },
     workers: ([, count]) => {
       this.worker.workerCount = Math.max(count, 1);

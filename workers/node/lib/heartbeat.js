@@ -6,6 +6,9 @@ const { clearInterval, performance, setInterval } = require("./timers");
 /** A link that ends later than this after a block has another cause. */
 const RECENT_MS = 5000;
 
+/** A node without a lease repeats the frame `fenced` twice in this time. */
+const FENCED_MS = 1000;
+
 /** @param {number} ms */
 const seconds = (ms) => Math.round(ms / 100) / 10;
 
@@ -16,6 +19,7 @@ class Heartbeat {
   #tickedAt = performance.now();
   #blockEndedAt = -Infinity;
   #blockMs = 0;
+  #fencedAt = -Infinity;
   #intervalMs;
   #overdueMs;
   #timeoutMs;
@@ -38,6 +42,15 @@ class Heartbeat {
 
   get isOverdue() {
     return this.#silentMs > this.#overdueMs;
+  }
+
+  /** Whether the node has missed a ping, or has said that it has no lease. */
+  get mayBeDead() {
+    return this.#silentMs > this.#intervalMs || performance.now() - this.#fencedAt < FENCED_MS;
+  }
+
+  noteFenced() {
+    this.#fencedAt = performance.now();
   }
 
   /** @returns {string | undefined} why the link must end */

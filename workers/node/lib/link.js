@@ -21,7 +21,7 @@ const { NO_LISTENER } = require("./websocket");
 /** @import { WebSocketClient } from "./websocket" */
 /**
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, silence_ms?: number, max_message_bytes: number, max_data_bytes: number }} Limits
- * @typedef {Limits & { node: string, link?: string, arrival?: string, port: number, tls: boolean, path: string, proxy_secret?: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
+ * @typedef {Limits & { node: string, link?: string, incarnation?: string | null, arrival?: string, port: number, tls: boolean, path: string, proxy_secret?: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
  * @typedef {import("./websocket").Failure} Failure
  * @typedef {{ receive(frame: any[]): void, isUrgent(frame: any[]): boolean, salvage(backlog: any[][], hasLostLease: boolean): any[][], finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
  */
@@ -229,6 +229,14 @@ class Link {
   /** Whether the node has been silent for so long that the cluster may have given it up. */
   get isOverdue() {
     return Boolean(this.#heartbeat?.isOverdue);
+  }
+
+  get mayBeDead() {
+    return this.#ws.isOpen && !this.isLingering && Boolean(this.#heartbeat?.mayBeDead);
+  }
+
+  noteFenced() {
+    this.#heartbeat?.noteFenced();
   }
 
   #noteBytes() {

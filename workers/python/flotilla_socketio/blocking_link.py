@@ -12,6 +12,7 @@ from websockets.frames import Frame as WireFrame
 from websockets.frames import Opcode
 from websockets.uri import parse_uri
 
+from flotilla_worker.death_check import CHECK_WAIT, DeathCheck, is_check_response
 from flotilla_worker.link_core import LinkCore, Node, OpenReceiver, ends_move
 from flotilla_worker.outbox import Message
 from flotilla_worker.payload import Frame, parse_message, restore_attachments
@@ -73,8 +74,11 @@ def open_websocket(eio: Any, url: str, headers: dict[str, str], seconds: float) 
         return attempt()
     except (OSError, WebSocketException) as error:
         for address in further_addresses(resolve(eio.async_mode, uri.host, uri.port)) if is_unavailable(error) else ():
-            with contextlib.suppress(OSError, WebSocketException):
+            try:
                 return attempt(address)
+            except (OSError, WebSocketException) as further:
+                if is_check_response(further):
+                    raise
         raise
 
 
@@ -282,9 +286,21 @@ class BlockingLink:
             if liveness.note_read(is_partial, time.monotonic()):
                 self._reading.send_pong()
         self._read_began = time.monotonic()
+        if check := liveness.due_death_check(self._read_began):
+            self._eio.start_background_task(self._check_death, check)
         # Frames that go on arriving must not hide the end of the lease.
         if (seconds := liveness.poll_seconds(self._read_began, READ_SECONDS)) != socket.gettimeout():
             socket.settimeout(seconds)
+
+    def _check_death(self, check: DeathCheck) -> None:
+        for url in check.urls(self._nodes.other_urls()):
+            if self._has_ended:
+                return
+            try:
+                open_websocket(self._eio, url, self._nodes.headers, CHECK_WAIT).stream.socket.close()
+            except (OSError, WebSocketException) as error:
+                check.note_response(error)
+            self._eio.sleep(PROBE_PAUSE)
 
     def _probe(self, reads: int) -> None:
         """Looks for a node that responds, as long as the linked one stays silent."""

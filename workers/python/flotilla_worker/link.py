@@ -15,6 +15,7 @@ from websockets.frames import Opcode
 from websockets.protocol import State
 from websockets.uri import parse_uri
 
+from .death_check import CHECK_WAIT, DeathCheck, is_check_response
 from .link_core import LinkCore, Node, OpenReceiver, ends_move
 from .liveness import LEASE_SETTLE, Liveness
 from .outbox import Message
@@ -158,8 +159,11 @@ async def open_websocket(url: str, headers: dict[str, str], seconds: float) -> W
         return await in_time(attempt(), seconds + time.monotonic() - began)
     except (OSError, WebSocketException) as error:
         for host in further_addresses(found) if is_unavailable(error) else ():
-            with contextlib.suppress(OSError, WebSocketException, ValueError):
+            try:
                 return await in_time(attempt(host=host, port=uri.port), seconds)
+            except (OSError, WebSocketException, ValueError) as further:
+                if is_check_response(further):
+                    raise
         raise
 
 
@@ -415,6 +419,16 @@ class Link:
                 liveness.note_silence(began, seconds, has_written=self._writing.unsent_bytes < unsent)
                 if liveness.starts_probe():
                     self._start(self._probe(reads))
+            if check := liveness.due_death_check(time.monotonic()):
+                self._start(self._check_death(check))
+
+    async def _check_death(self, check: DeathCheck) -> None:
+        for url in check.urls(self._nodes.other_urls()):
+            try:
+                (await open_websocket(url, self._nodes.headers, CHECK_WAIT)).transport.abort()
+            except (OSError, WebSocketException) as error:
+                check.note_response(error)
+            await asyncio.sleep(PROBE_PAUSE)
 
     async def _probe(self, reads: int) -> None:
         """Looks for a node that responds, as long as the linked one stays silent."""

@@ -4,6 +4,7 @@ import math
 from typing import Any
 
 from .compatibility import Compatibility
+from .death_check import DeathCheck
 from .payload import Frame
 from .settings import log
 
@@ -41,9 +42,13 @@ class Liveness:
         self._last_chance = (-1, math.inf)
         self._pong_at = now
         self._awake_at = now
+        self._death_check = DeathCheck({})
         self.note_welcome(welcome, compatibility)
 
     def note_welcome(self, welcome: dict[str, Any], compatibility: Compatibility) -> None:
+        # After a move, the check of the previous node ends.
+        self._death_check.is_needed = False
+        self._death_check = DeathCheck(welcome)
         self._heartbeat: float = welcome.get("heartbeat_ms", 0) / 1000
         self._timeout: float = welcome.get("timeout_ms", math.inf) / 1000
         self._doubt_after: float = welcome.get("silence_ms", math.inf) / 1000
@@ -55,6 +60,8 @@ class Liveness:
         for frame in frames:
             if frame[0] == "lease" and self._follows_lease and not self._is_released:
                 self.lease_ends_at = now + frame[1] / 1000
+            elif frame[0] == "fenced":
+                self._death_check.fenced_at = now
             elif frame[0] == "released":
                 self._is_released = True
                 self.lease_ends_at = math.inf
@@ -95,6 +102,11 @@ class Liveness:
             return False
         self._probed_after = self.reads
         return True
+
+    def due_death_check(self, now: float) -> DeathCheck | None:
+        """Returns a check that the caller must run. Raises `TimeoutError` if the link must end."""
+        check = self._death_check
+        return check if check.starts(self._silent_seconds, now) else None
 
     def note_other_node(self, reads: int) -> None:
         """A node has opened a WebSocket for the probe that began at this value of `reads`."""

@@ -229,12 +229,17 @@ impl<'a> Application<'a> {
         self.unsent.push(json!(["ack", socket, arguments, 0, ack]));
     }
 
-    /// Stores a subscriber's number in `socket.data`. The ack has the previous number.
+    /// Stores a subscriber's number in `socket.data`. The ack has the previous number, and 1 if
+    /// the socket has also joined a room.
     fn store(&mut self, socket: u64, event: &Value) {
         let known = self.sockets.get_mut(&socket).expect("the caller has found it");
         let previous = std::mem::replace(&mut known.next_event, number(&event[2][1]));
         self.unsent.push(json!(["data", socket, {"next": known.next_event}]));
-        self.greet(socket, &event[4], &[previous]);
+        let joins = random::number().is_multiple_of(2);
+        if joins {
+            self.unsent.push(json!(["join", socket, [format!("stored {}", known.next_event)]]));
+        }
+        self.greet(socket, &event[4], &[previous, joins.into()]);
     }
 
     pub(super) fn run_job(&mut self) {

@@ -9,6 +9,7 @@ use flotilla::random::{self, Sequence};
 
 use super::application::{CALL_ROOM, Job, OVERTAKING};
 use super::journal::Stage;
+use super::subscribers::DATA_LAG_MS;
 use super::{ClientKind, MACHINES, PATIENCE, Served, Setup, TICK, Trial, WORKERS, lock, simulate};
 use crate::machine::{Machine, name};
 
@@ -81,6 +82,9 @@ pub fn serve_subscribers(seed: u64) -> Served {
 impl Trial<'_> {
     fn run_operation(&mut self, operation: Operation, fault: Fault) -> Result<(), String> {
         let setup = self.setup;
+        if self.draw.below(2) == 0 {
+            self.wait(DATA_LAG_MS)?;
+        }
         let ids = setup.subscribers().all.each_ref().map(|client| client.id.clone());
         setup.subscribers().all.iter_mut().for_each(|client| client.events.clear());
         let worker = self.draw.below(WORKERS.len() as u64) as usize;
@@ -154,7 +158,9 @@ impl Trial<'_> {
             }
             Fault::KillCaller | Fault::KillLeader | Fault::Snapshot => {
                 self.crash_node(victim);
-                self.setup.subscribers().handle_crash(victim);
+                self.setup
+                    .subscribers()
+                    .handle_crash(victim, self.sim.elapsed().as_millis() as u64);
                 self.await_fault_end(fault)?;
                 self.sim.bounce(name(victim));
                 Ok(())
@@ -164,7 +170,13 @@ impl Trial<'_> {
 
     fn isolate(&mut self, machine: usize, fault: Fault) -> Result<(), String> {
         let others = || (0..MACHINES).filter(|other| *other != machine).map(name);
-        self.setup.subscribers().excuse_data_at(machine);
+        let now_ms = self.sim.elapsed().as_millis() as u64;
+        if self.draw.below(2) == 0 {
+            // The clients notice the silence, and recover at other nodes.
+            self.setup.subscribers().handle_crash(machine, now_ms);
+        } else {
+            self.setup.subscribers().excuse_data_at(machine, now_ms);
+        }
         self.setup.user_list().cut_off = Some(machine);
         others().for_each(|other| self.sim.hold(name(machine), other));
         self.await_fault_end(fault)?;

@@ -13,7 +13,7 @@ use tokio::time::{Instant, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::visitor::SIDE;
-use super::{MACHINES, Setup};
+use super::{MACHINES, Setup, now_ms};
 use crate::connection::{Connection, Received};
 
 const SUBSCRIBERS: usize = 24;
@@ -21,6 +21,9 @@ const SUBSCRIBERS: usize = 24;
 /// Short, so that many clients return before the ends of their sockets are committed.
 const RETURN_POLL: Duration = Duration::from_millis(16);
 const ROLL_CALL_POLL: Duration = Duration::from_millis(200);
+
+/// `socket.data` of this age outlives its node.
+pub(super) const DATA_LAG_MS: u64 = 2000;
 
 #[derive(Debug, Default)]
 pub(super) struct Subscriber {
@@ -39,6 +42,8 @@ pub(super) struct Subscriber {
     pub(super) answered: usize,
     /// Whether `socket.data` must have the number `answered`.
     expects_data: bool,
+    /// From this time on, the cluster has a copy of that number.
+    copied_at_ms: u64,
 }
 
 impl Subscriber {
@@ -74,6 +79,8 @@ impl Subscriber {
             Received::Ack(stored, roll_call) => {
                 let has_data = stored[0] == self.answered || stored[0] == roll_call;
                 self.answered = roll_call;
+                let has_joined = stored[1] == 1;
+                self.copied_at_ms = if has_joined { 0 } else { now_ms() + DATA_LAG_MS };
                 if std::mem::replace(&mut self.expects_data, true) && !has_data {
                     return Err(format!("{} has the data {stored} at {roll_call}", self.id));
                 }
@@ -107,16 +114,16 @@ pub(super) struct Subscribers {
 }
 
 impl Subscribers {
-    /// `socket.data` may be lost with the node that has the socket, or that had it until now.
-    pub(super) fn excuse_data_at(&mut self, machine: usize) {
+    /// Recent `socket.data` may be lost with the node that has the socket, or that had it until now.
+    pub(super) fn excuse_data_at(&mut self, machine: usize, now_ms: u64) {
         for client in &mut self.all {
-            client.expects_data &=
-                ![client.machine(), client.previous_machine].contains(&Some(machine));
+            client.expects_data &= client.copied_at_ms <= now_ms
+                || ![client.machine(), client.previous_machine].contains(&Some(machine));
         }
     }
 
-    pub(super) fn handle_crash(&mut self, machine: usize) {
-        self.excuse_data_at(machine);
+    pub(super) fn handle_crash(&mut self, machine: usize, now_ms: u64) {
+        self.excuse_data_at(machine, now_ms);
         let clients = self.all.iter_mut().filter(|client| client.machine() == Some(machine));
         clients.for_each(Subscriber::lose_connection);
     }

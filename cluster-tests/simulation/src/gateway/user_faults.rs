@@ -11,6 +11,7 @@ use super::journal::Stage;
 use super::user_list::RECOVERY_WAIT_MS;
 use super::users::{GUESTS, User};
 use super::{ClientKind, MACHINES, Served, Setup, Trial, WORKERS, lock, simulate};
+use crate::firewall::{Block, Firewall};
 use crate::machine::name;
 
 /// The kinds of faults in a run with users.
@@ -26,6 +27,9 @@ pub enum UserFault {
     FailLogins,
     HangLogins,
     CrashLastWorker,
+    KillLeader,
+    /// A firewall resets and refuses the connections from one live node to another.
+    RefuseLink,
 }
 
 /// Runs one seed with two faults, or `only` with this one. It expects the newest `compatibility`.
@@ -46,6 +50,9 @@ pub fn serve_users(seed: u64, only: Option<UserFault>) -> Served {
     let drawn = [seed, draw.next()].map(|number| kinds[(number % kinds.len() as u64) as usize]);
     let faults = only.map_or_else(|| drawn.to_vec(), |fault| vec![fault]);
     simulate(seed, draw, &setup, |trial| {
+        if faults.contains(&UserFault::RefuseLink) {
+            trial.machines.iter().for_each(|it| _ = it.firewall.get_or_init(Firewall::default));
+        }
         // Otherwise the first worker would get all users.
         trial.await_workers()?;
         trial.wait(600)?;
@@ -66,6 +73,12 @@ impl Trial<'_> {
         self.wait(calm_ms)?;
         match fault {
             UserFault::KillNode => self.kill_node(machine)?,
+            UserFault::KillLeader => {
+                let mut rafts = self.machines.iter().map(|machine| machine.raft());
+                let leader = rafts.position(|it| it.is_some_and(|raft| raft.stats().is_leader));
+                self.kill_node(leader.unwrap_or(machine))?
+            }
+            UserFault::RefuseLink => self.refuse_link(machine)?,
             UserFault::CutOffNode => self.cut_off_users(machine)?,
             UserFault::RestartNode => {
                 self.setup.stalls[worker].notify_one();
@@ -148,6 +161,17 @@ impl Trial<'_> {
         self.wait_for_outage()?;
         others().for_each(|other| self.sim.release(name(machine), other));
         // The node may yet learn that it was declared dead.
+        self.wait(1000)
+    }
+
+    fn refuse_link(&mut self, machine: usize) -> Result<(), String> {
+        let target = (machine + 1 + self.draw.below(MACHINES as u64 - 1) as usize) % MACHINES;
+        let firewall =
+            self.machines[machine].firewall.get().expect("it is set at the start").clone();
+        firewall.rules().insert(name(target), Block::Refuse);
+        self.wait_for_outage()?;
+        firewall.rules().clear();
+        // A node may yet be taken out of service, or declared dead.
         self.wait(1000)
     }
 

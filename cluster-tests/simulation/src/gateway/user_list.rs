@@ -34,9 +34,7 @@ pub(super) struct UserList {
     entries: BTreeMap<(usize, u64), Entry>,
     /// The id and `sent_ms` of all entries so far.
     seen: BTreeSet<(String, u64)>,
-    /// The machine to which each worker is linked.
-    pub(super) machines: [usize; WORKERS.len()],
-    /// The other nodes may lose the workers of this machine, and then do not wait for them.
+    /// This machine takes no users.
     pub(super) cut_off: Option<usize>,
 }
 
@@ -44,10 +42,7 @@ impl UserList {
     /// The handler `connection`.
     pub(super) fn add(&mut self, worker: usize, socket: u64, id: &str, login: Login, now_ms: u64) {
         let is_handover = !self.seen.insert((id.to_owned(), login.sent_ms));
-        for ((holder, _), old) in &mut self.entries {
-            if is_handover || self.cut_off == Some(self.machines[*holder]) {
-                continue;
-            }
+        for old in self.entries.values_mut().filter(|_| !is_handover) {
             let describe =
                 |what| format!("{what} in {} at {now_ms} ms: {login:?}", WORKERS[worker]);
             if old.id == id && now_ms < login.sent_ms + RECOVERY_WAIT_MS {
@@ -64,6 +59,12 @@ impl UserList {
     pub(super) fn remove(&mut self, worker: usize, socket: u64) -> Option<String> {
         let Entry { id, overtaken_by, .. } = self.entries.remove(&(worker, socket))?;
         Some(format!("{} ended {id} after {}", WORKERS[worker], overtaken_by?))
+    }
+
+    /// A worker runs `disconnect` for all its sockets. Returns the violations.
+    pub(super) fn end_all(&mut self, worker: usize) -> Vec<String> {
+        let own: Vec<_> = self.entries.keys().filter(|it| it.0 == worker).copied().collect();
+        own.into_iter().filter_map(|(_, socket)| self.remove(worker, socket)).collect()
     }
 
     /// The sockets of a worker that is lost, or that hands them over, have no order.

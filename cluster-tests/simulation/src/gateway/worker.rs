@@ -9,7 +9,7 @@ use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::{Error, Message};
 use turmoil::net::TcpStream;
 
 use super::application::Application;
@@ -20,7 +20,6 @@ type Stream = WebSocketStream<TcpStream>;
 
 /// A new stream, with the frames of its first message.
 struct Dialed {
-    machine: usize,
     stream: Stream,
     frames: Vec<Value>,
 }
@@ -51,12 +50,11 @@ pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) ->
     let mut lost_link = Value::Null;
     let mut links = 0;
     loop {
-        if let Some(Dialed { stream, frames, .. }) =
+        if let Some(Dialed { stream, frames }) =
             dial(machine, with(&hello, "replaces", &lost_link)).await
         {
             let name = format!("{}.{links}", WORKERS[worker]);
             links += 1;
-            setup.user_list().machines[worker] = machine;
             let mut link = Link {
                 setup: &setup,
                 worker,
@@ -64,6 +62,8 @@ pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) ->
                 application: Application::new(&setup, worker, name.clone()),
                 phase: LinkPhase::Serving,
                 id: Value::Null,
+                incarnation: Value::Null,
+                death_check: Fuse::terminated(),
                 lease_end: None,
                 stream,
                 search: Fuse::terminated(),
@@ -104,7 +104,24 @@ async fn dial(machine: usize, hello: Value) -> Option<Dialed> {
     let (mut stream, _) = timeout(DIAL_TIMEOUT, open).await.ok()??;
     stream.send(hello.to_string().into()).await.ok()?;
     let frames = read(&mut stream).await.ok()?;
-    Some(Dialed { machine, stream, frames })
+    Some(Dialed { stream, frames })
+}
+
+/// Asks the machines for about a second whether this incarnation has ended.
+async fn is_dead(incarnation: Value) -> bool {
+    let token = incarnation.as_str().unwrap_or_default();
+    let url = format!("ws://node/v1/workers?flotilla-incarnation={token}");
+    for machine in (0..MACHINES).cycle().take(4 * MACHINES) {
+        let ask = async {
+            let stream = TcpStream::connect((name(machine), WORKER_PORT)).await.ok()?;
+            tokio_tungstenite::client_async(&url, stream).await.err()
+        };
+        if matches!(ask.await, Some(Error::Http(response)) if response.status() == 410) {
+            return true;
+        }
+        sleep(TICK).await;
+    }
+    false
 }
 
 /// Looks for a node that takes the ticket in `hello`. Some attempts fail.
@@ -140,6 +157,8 @@ struct Link<'a> {
     phase: LinkPhase,
     /// `link` of the last `welcome`.
     id: Value,
+    incarnation: Value,
+    death_check: Fuse<LocalBoxFuture<'static, bool>>,
     lease_end: Option<Instant>,
     stream: Stream,
     search: Fuse<LocalBoxFuture<'static, Option<Dialed>>>,
@@ -158,6 +177,11 @@ impl Link<'_> {
             tokio::select! {
                 biased;
                 frames = read(&mut self.stream) => self.handle_message(&frames?).await?,
+                true = &mut self.death_check => {
+                    let late = self.setup.user_list().end_all(self.worker);
+                    late.into_iter().for_each(|it| self.setup.journal.violate(it));
+                    return Err("its node is dead".into());
+                }
                 found = &mut self.search => self.answer_move(found).await?,
                 () = self.setup.deployments[self.worker].notified(), if may_stop => self.drain(),
                 () = self.setup.stalls[self.worker].notified() => sleep(STALL).await,
@@ -179,7 +203,11 @@ impl Link<'_> {
             match (kind, self.phase) {
                 ("welcome", _) => {
                     self.id = frame[1]["link"].clone();
+                    self.incarnation = frame[1]["incarnation"].clone();
                     self.setup.journal.begin_service(self.worker);
+                }
+                ("fenced", _) => {
+                    self.death_check = is_dead(self.incarnation.clone()).boxed_local().fuse();
                 }
                 ("lease", _) => {
                     let lease = frame[1].as_u64().map(Duration::from_millis);
@@ -243,9 +271,10 @@ impl Link<'_> {
         let arrival = found.as_ref().map(|dialed| &dialed.frames[0][1]["arrival"]);
         self.application.unsent.push(json!(["moved", arrival]));
         self.flush().await?;
-        if let Some(Dialed { machine, stream, frames }) = found {
-            self.setup.user_list().machines[self.worker] = machine;
+        if let Some(Dialed { stream, frames }) = found {
             self.id = frames[0][1]["link"].clone();
+            self.incarnation = frames[0][1]["incarnation"].clone();
+            self.death_check = Fuse::terminated();
             self.next_stream = Some(stream);
             self.setup.journal.note_move();
         }

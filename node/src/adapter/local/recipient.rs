@@ -51,6 +51,10 @@ pub struct Recipient {
     pub(crate) got_missed_disconnect: AtomicBool,
     /// False if its client must get a new socket at each connect, even with recovery.
     is_recoverable: AtomicBool,
+    /// Whether the socket may have `socket.data` that this node copies to the replicated state.
+    pub(crate) copies_data: AtomicBool,
+    /// Whether a recovery has found `socket.data` at the socket's previous connection.
+    pub(crate) has_previous_data: AtomicBool,
     /// The agent of the worker that serves the socket, or 0.
     worker: AtomicU64,
     /// The agent of a worker that has stopped. Its last packets may still be on their way.
@@ -77,6 +81,8 @@ impl Recipient {
             has_outgoing_listeners: AtomicBool::new(false),
             got_missed_disconnect: AtomicBool::new(false),
             is_recoverable: AtomicBool::new(true),
+            copies_data: AtomicBool::new(false),
+            has_previous_data: AtomicBool::new(false),
             worker: AtomicU64::new(0),
             stopped_worker: AtomicU64::new(0),
             pending_acks: Mutex::default(),

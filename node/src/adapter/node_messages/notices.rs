@@ -42,6 +42,14 @@ impl Cluster {
         self.peers.heard()
     }
 
+    pub(crate) fn is_refused_by(&self, node: NodeId) -> bool {
+        self.peers.is_refused_by(node)
+    }
+
+    pub(crate) async fn next_refusal(&self) {
+        self.peers.next_refusal().await
+    }
+
     /// Tells the health check that clients need the link to `node`, because of its workers.
     pub(crate) fn note_needed(&self, node: NodeId) {
         self.peers.note_needed(node);

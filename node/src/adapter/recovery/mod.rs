@@ -33,6 +33,7 @@
 //! | value room: stands for a session key and its value | | `value_rooms.rs` |
 //! | empty span: a part of the log without packets for a socket | `../local/sent_packets.rs` | `socket_history.rs` |
 //! | kept disconnect: waits for a client that was away | `recover_socket.rs` | `disconnects.rs` |
+//! | copy of `socket.data`: outlives the socket's node | `recover_socket.rs` | `data_copy.rs` |
 //! | orphaned, reclaim | `recover_socket.rs` | |
 //! | departed: ended while it had no owner | | `departures.rs` |
 //!

@@ -24,6 +24,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytestring::ByteString;
 use tracing::{info, warn};
 
 use super::Recovery;
@@ -50,8 +51,8 @@ use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::open::{Change, Outcome};
 use crate::state::{
-    Backlog, ClaimKey, EmptySpan, FeatureLevel, KeptPacket, LogPosition, Login, MissedDisconnect,
-    NodeId, Pid, Recovered, SocketClaim, SocketId, State, Target,
+    Backlog, ClaimKey, CopyData, EmptySpan, FeatureLevel, KeptPacket, LogPosition, Login,
+    MissedDisconnect, NodeId, Pid, Recovered, SocketClaim, SocketId, State, Target,
 };
 
 impl Adapter {
@@ -168,8 +169,31 @@ impl Adapter {
             // Like the end itself, this is proposed again if the queue refuses it.
             self.cluster.ends.propose(SocketEnd::EmptySpans { socket, spans }, EndUrgency::Urgent);
         }
-        let data = recipient.handler().and_then(|handler| handler.data()).map(Into::into);
+        let data = recipient.handler().and_then(|handler| handler.data()).map(ByteString::from);
+        // The next claim turns this data into the copy, but only if the socket has one already.
+        if self.copies_data_of(recipient)
+            && self.cluster.raft.read_state(|state| state.data_copy(socket).is_none())
+            && recipient.phase() != Phase::Connecting
+        {
+            self.propose_first_copy(recipient, data.clone());
+        }
         self.end(recipient, SocketEnd::Detached { socket, claim, data });
+    }
+
+    pub(crate) fn copies_data_of(&self, recipient: &Recipient) -> bool {
+        recipient.copies_data.load(Ordering::Acquire)
+            && self.recovery_of(recipient).is_some()
+            && self.cluster.raft.feature_level() >= FeatureLevel::NINTH
+    }
+
+    /// For a socket that begins or is detached. If the queue refuses this, it refuses that too.
+    pub(crate) fn propose_first_copy(&self, recipient: &Recipient, data: Option<ByteString>) {
+        if data.as_deref() != Some("{}") {
+            let raft = &self.cluster.raft;
+            let read_at = Some(raft.applied_index());
+            let write = CopyData { socket: recipient.id, claim: recipient.claim, data, read_at };
+            let _ = raft.proposals().enqueue_without_receipt(Change::CopyData(Box::new(write)));
+        }
     }
 
     /// Restores `socket.data` for a connection that is lost before its claim is delivered. The
@@ -214,9 +238,18 @@ impl Adapter {
         }
         let (missed, fits) = newest_that_fit(&backlog, recipient);
         if !fits {
-            self.give_back(recipient, data.as_deref());
+            self.give_back(recipient, data.as_deref(), RecoveryRefusal::Outbox);
             return OutgoingEvents::default();
         }
+        let has_exact_data = data.is_some() || recipient.has_previous_data.load(Ordering::Acquire);
+        let data = match backlog.data_copy().filter(|_| !has_exact_data) {
+            Some(copy) if copy.text.is_none() => {
+                self.give_back(recipient, None, RecoveryRefusal::DataLost);
+                return OutgoingEvents::default();
+            }
+            Some(copy) => copy.text.clone(),
+            None => data,
+        };
         metrics::RECOVERIES.recovered.add(1);
         self.cluster.observer.tell(|observer| {
             let (session, is_recovered) = (value.as_deref(), true);
@@ -247,13 +280,13 @@ impl Adapter {
 
     /// Refuses a claim that the cluster has granted. The socket is detached again, and ends like any
     /// other whose client does not come back. So the hook for departed sockets runs for it.
-    fn give_back(&self, recipient: &Recipient, data: Option<&str>) {
+    fn give_back(&self, recipient: &Recipient, data: Option<&str>, reason: RecoveryRefusal) {
         let (socket, claim) = (recipient.id, recipient.claim);
         metrics::RECOVERIES.refused.add(1);
-        RecoveryRefusal::Outbox.counter().add(1);
-        let refused = RefusedConnect::recovery(&self.name, socket, None, RecoveryRefusal::Outbox);
+        reason.counter().add(1);
+        let refused = RefusedConnect::recovery(&self.name, socket, None, reason);
         self.cluster.observer.tell(|observer| observer.handle_refusal(refused));
-        tracing::debug!(%socket, reason = RecoveryRefusal::Outbox.as_str(), "recovery refused");
+        tracing::debug!(%socket, reason = reason.as_str(), "recovery refused");
         let detached = SocketEnd::Detached { socket, claim, data: data.map(Into::into) };
         self.cluster.ends.propose(detached, EndUrgency::Unpaced);
         if recipient.advance(Phase::NotRecovered) {

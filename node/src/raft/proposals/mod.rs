@@ -125,6 +125,12 @@ impl ProposalQueue {
         propose()
     }
 
+    /// Like [`in_one_entry`](Self::in_one_entry), but the changes are not persistent.
+    pub(crate) fn together<R>(&self, propose: impl FnOnce() -> R) -> R {
+        let _group = self.queue.group();
+        propose()
+    }
+
     /// Sets the function that may delay each proposal. Only the first call counts.
     pub(crate) fn set_gate(&self, check: GateCheck) {
         self.queue.gate.set(check);

@@ -279,6 +279,19 @@ fn refusal_reason(outcome: &Outcome) -> RecoveryRefusal {
     }
 }
 
+/// Puts the data of a worker's middleware into the log entry of the new socket.
+fn with_data_copy(socket: &Socket, connect: impl FnOnce() -> Receipt) -> Receipt {
+    let adapter = socket.adapter();
+    if !adapter.copies_data_of(socket.recipient()) {
+        return connect();
+    }
+    adapter.cluster().raft().proposals().together(|| {
+        let receipt = connect();
+        adapter.propose_first_copy(socket.recipient(), Some(socket.data_text().into()));
+        receipt
+    })
+}
+
 fn propose_socket(
     socket: &Socket,
     claim: Option<&Claim>,
@@ -297,7 +310,9 @@ fn propose_socket(
             let is_written = socket.io().pending_writes().has(id);
             let session = ConnectSession { id, keep, is_written };
             let binding = login.and_then(|login| login.binding(socket));
-            adapter.connect_bound(recipient, session, rooms.clone(), binding, record)
+            with_data_copy(socket, || {
+                adapter.connect_bound(recipient, session, rooms.clone(), binding, record)
+            })
         }
     };
     // A deferrable change waits a few milliseconds for other changes. The flush spares the

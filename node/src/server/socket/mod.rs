@@ -5,13 +5,15 @@
 //! After a recovery, `socket.data` has two sources. If the cluster knows that the old connection is
 //! lost, the replicated state has a copy of the data (`SocketDetached`). If the client reconnects
 //! before anyone has noticed the loss, only the old owner has the data: this node asks that owner,
-//! and then proposes the claim.
+//! and then proposes the claim. If that owner has failed, a worker's socket has a third source:
+//! `state/recovery/data_copy.rs`.
 
 pub(super) mod companions;
 pub(super) mod conn;
 pub(super) mod socket_listeners;
 
 use std::any::TypeId;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -49,7 +51,7 @@ use conn::Conn;
 const MAX_DATA_BYTES: usize = 16 << 10;
 
 /// How long a recovery waits for the data from the old owner. A live node answers much earlier.
-/// After this time, the client gets its socket without the data.
+/// After this time, the client gets its socket with the replicated copy, or without data.
 const DATA_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a recovery checks whether the old owner has detached the socket.
@@ -316,7 +318,10 @@ impl Socket {
     pub(in crate::server) fn data_to_keep(&self) -> Option<String> {
         let data = self.data();
         if data.is_empty() {
-            return None;
+            // With `None`, an older copy would count. A connecting socket has not read it yet.
+            let replaces_copy = self.adapter().copies_data_of(self.recipient())
+                && self.recipient().phase() != Phase::Connecting;
+            return replaces_copy.then(|| "{}".to_owned());
         }
         let text = serde_json::to_string(&*data).expect("a JSON object can be written");
         if text.len() > MAX_DATA_BYTES {
@@ -357,6 +362,7 @@ impl Socket {
         };
         if let Some(previous) = previous {
             self.change_own(|own| own.previous = Some(previous));
+            self.recipient().has_previous_data.store(true, Ordering::Release);
         }
     }
 

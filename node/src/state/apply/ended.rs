@@ -94,6 +94,7 @@ impl State {
             Change::SocketGone { socket, .. } | Change::SocketDetached { socket, .. } => {
                 self.drop_if_ended(&socket.to_bits());
             }
+            Change::CopyData(write) => self.drop_if_ended(&write.socket.to_bits()),
             Change::SocketClaim(claim) => self.drop_if_ended(&claim.socket.to_bits()),
             Change::JoinMatching { namespace, target, .. }
             | Change::LeaveMatching { namespace, target, .. }

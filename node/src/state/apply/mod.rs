@@ -5,6 +5,7 @@
 //! change once and in order.
 
 mod cost;
+mod data_copies;
 pub(super) mod effect;
 pub(super) mod ended;
 mod logins;
@@ -187,6 +188,7 @@ impl State {
             Change::SocketDetached { socket, claim, data } => {
                 self.socket_detached(context, socket, claim, data.as_deref(), effects)
             }
+            Change::CopyData(write) => self.copy_data(context, &write),
             Change::SocketClaim(claim) => self.socket_claim(context, &claim, effects),
             Change::WindowExpired { namespace } => self.window_expired(context, &namespace),
             Change::HearDeparted => self.add_departure_listener(context),

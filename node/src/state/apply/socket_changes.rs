@@ -91,6 +91,11 @@ impl State {
             return Outcome::UnknownSocket;
         }
         self.detach(&id, context.stamp_ms, data);
+        if data.is_some() {
+            // The copy is only needed if the limit for detached sockets has refused the data.
+            let is_kept = self.history(&id).is_some_and(|history| history.data.is_some());
+            self.update_copy(&id, data.filter(|_| !is_kept));
+        }
         Outcome::Applied
     }
 

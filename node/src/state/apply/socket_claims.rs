@@ -70,6 +70,9 @@ impl State {
         let window = self.windows.get_mut(&claim.namespace).expect("the window was found above");
         let data = Arc::make_mut(window).attach(&id, claim.key);
         self.measure_window(&claim.namespace);
+        if data.is_some() {
+            self.update_copy(&id, data.as_deref());
+        }
         if !is_reclaim && self.rights_of(claim.socket).is_some_and(<[_]>::is_empty) {
             // No `Login` records the claim of a socket without a token.
             self.note_rights(&id, RightsEvent::Claim(&[]));

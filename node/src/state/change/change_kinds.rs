@@ -76,6 +76,7 @@ change_kinds! {
     SharedSocketUp: "shared_socket_up", EIGHTH;
     Sliced: "sliced", EIGHTH;
     NextSlice: "next_slice", EIGHTH;
+    CopyData: "copy_data", NINTH;
 }
 
 impl Change {

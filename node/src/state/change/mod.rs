@@ -1,6 +1,7 @@
 //! The changes that nodes propose.
 
 pub(super) mod change_kinds;
+pub(super) mod copy_data;
 pub(super) mod feature_level;
 pub(super) mod id;
 pub(super) mod level_three;
@@ -229,6 +230,8 @@ pub(crate) enum Change {
     NextSlice {
         budget: u32,
     },
+    /// Replaces the copy of `socket.data` that outlives the socket's node.
+    CopyData(Box<copy_data::CopyData>),
 }
 
 /// Longer lists of rooms are not repeated as the target, or the change could become too large.

@@ -19,7 +19,7 @@ pub(crate) enum SlicedChange {
     SessionMerge(Box<SessionMerge>),
 }
 
-/// Lets a caller find its running call. For a call by HTTP, these are the bytes of its `Once`.
+/// Lets a caller find its running call. For a call by HTTP, this is the key of its `Once`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CallKey(pub(crate) [u8; 16]);
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::data_copy::DataCopy;
 use super::packets::RecoveryWindow;
 use super::socket_history::SocketHistory;
 use super::window_packet::KeptPacket;
@@ -29,6 +30,11 @@ impl Backlog {
             self.window.missed(&self.socket, &self.history, self.from, self.session.as_ref());
         missed.retain(|packet| packet.place < self.until);
         missed
+    }
+
+    /// The copy of `socket.data` at the position of the claim.
+    pub(crate) fn data_copy(&self) -> Option<&DataCopy> {
+        self.history.copy.as_deref()
     }
 
     /// For a planted bug of the simulation: leaves out the first packet.

@@ -17,6 +17,7 @@
 
 pub(super) mod channel;
 pub(super) mod claim_backlog;
+pub(super) mod data_copy;
 pub(super) mod departure_changes;
 pub(super) mod departures;
 pub(super) mod disconnects;
@@ -509,7 +510,7 @@ impl RecoveryWindow {
     /// even after the window has forgotten these rooms.
     fn history_until(&self, socket: &SocketBits, position: LogPosition) -> Option<SocketHistory> {
         let mut history =
-            SocketHistory { data: None, ..SocketHistory::clone(self.history(socket)?) };
+            SocketHistory { data: None, copy: None, ..SocketHistory::clone(self.history(socket)?) };
         history.join(SocketId::from_bits(*socket).as_str().into(), history.start);
         for open in history.intervals.iter_mut().filter(|interval| interval.is_open()) {
             (open.left, open.last) = (position, self.last_packet_in(&open.room, socket));

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet, Vector};
 
 use super::channel::{Evicted, PacketChannel};
+use super::data_copy::DataCopy;
 use super::disconnects::KeptDisconnects;
 use super::exclusions::ExclusionIndex;
 use super::socket_history::SocketHistory;
@@ -51,6 +52,8 @@ pub(in crate::state) struct RecoveryWindow {
     detached: OrdSet<(u64, SocketBits)>,
     /// The total size of `socket.data` of the detached sockets.
     data_bytes: u64,
+    /// The total size of the copies of `socket.data`.
+    copy_bytes: u64,
     /// The latest time that the window has seen. Timestamps of different proposers can be out of
     /// order, but the window's time never goes back.
     latest_ms: u64,
@@ -150,12 +153,14 @@ impl RecoveryWindow {
     pub(in crate::state) fn enter(&mut self, socket: SocketBits, history: SocketHistory) {
         self.detached.extend(history.detached_ms.map(|since| (since, socket)));
         self.data_bytes += data_len(&history);
+        self.copy_bytes += history.copy_len();
         history.value_rooms().for_each(|room| self.values.add_member(room));
         self.sockets.insert(socket, Arc::new(history));
     }
 
     pub(in crate::state) fn remove(&mut self, socket: &SocketBits) {
         let Some(history) = self.sockets.remove(socket) else { return };
+        self.copy_bytes -= history.copy_len();
         history.value_rooms().for_each(|room| self.values.remove_member(room));
         if let Some(since) = history.detached_ms {
             self.detached.remove(&(since, *socket));
@@ -208,6 +213,18 @@ impl RecoveryWindow {
 
     pub(in crate::state) fn data_bytes(&self) -> u64 {
         self.data_bytes
+    }
+
+    pub(in crate::state) fn set_copy(&mut self, socket: &SocketBits, copy: DataCopy) {
+        let Some(history) = self.history_mut(socket) else { return };
+        let before = history.copy_len();
+        history.copy = Some(Box::new(copy));
+        let after = history.copy_len();
+        self.copy_bytes = self.copy_bytes - before + after;
+    }
+
+    pub(in crate::state) fn copy_bytes(&self) -> u64 {
+        self.copy_bytes
     }
 
     pub(in crate::state) fn detached_len(&self) -> usize {

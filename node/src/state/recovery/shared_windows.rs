@@ -13,7 +13,7 @@ use crate::state::change::Namespace;
 /// follows from the windows.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::state) struct SharedWindows {
-    /// Applies to the packets, and separately to the kept `socket.data`. The newest socket sets it.
+    /// Applies separately to each field of [`WindowSize`]. The newest socket sets it.
     pub(in crate::state) max_bytes: u64,
     sizes: OrdMap<Namespace, WindowSize>,
     by_packet_bytes: OrdSet<(u64, Namespace)>,
@@ -24,6 +24,7 @@ pub(in crate::state) struct SharedWindows {
 struct WindowSize {
     packet_bytes: u64,
     data_bytes: u64,
+    copy_bytes: u64,
 }
 
 impl SharedWindows {
@@ -33,9 +34,11 @@ impl SharedWindows {
         namespace: &Namespace,
         window: Option<&RecoveryWindow>,
     ) {
-        let size = window
-            .filter(|window| window.is_shared)
-            .map(|it| WindowSize { packet_bytes: it.bytes(), data_bytes: it.data_bytes() });
+        let size = window.filter(|window| window.is_shared).map(|it| WindowSize {
+            packet_bytes: it.bytes(),
+            data_bytes: it.data_bytes(),
+            copy_bytes: it.copy_bytes(),
+        });
         if self.sizes.get(namespace) == size.as_ref() {
             return;
         }
@@ -43,6 +46,7 @@ impl SharedWindows {
             self.by_packet_bytes.remove(&(before.packet_bytes, name.clone()));
             self.total.packet_bytes -= before.packet_bytes;
             self.total.data_bytes -= before.data_bytes;
+            self.total.copy_bytes -= before.copy_bytes;
             name
         } else {
             // Copied, because a slice would keep its whole log entry in memory.
@@ -52,6 +56,7 @@ impl SharedWindows {
         self.by_packet_bytes.insert((size.packet_bytes, name.clone()));
         self.total.packet_bytes += size.packet_bytes;
         self.total.data_bytes += size.data_bytes;
+        self.total.copy_bytes += size.copy_bytes;
         self.sizes.insert(name, size);
     }
 
@@ -66,6 +71,10 @@ impl SharedWindows {
 
     pub(super) fn packet_bytes(&self) -> u64 {
         self.total.packet_bytes
+    }
+
+    pub(in crate::state) fn copy_bytes(&self) -> u64 {
+        self.total.copy_bytes
     }
 
     pub(super) fn data_bytes(&self) -> u64 {

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use super::data_copy::DataCopy;
 use super::exclusions::ExclusionIndex;
 use super::socket_rights::SocketRights;
 use super::value_rooms::ValueRoom;
@@ -24,6 +25,7 @@ pub(in crate::state) struct SocketHistory {
     pub(in crate::state) detached_ms: Option<u64>,
     /// `socket.data` as a JSON object. Only kept while the socket is detached.
     pub(in crate::state) data: Option<Arc<str>>,
+    pub(in crate::state) copy: Option<Box<DataCopy>>,
     /// The node that had the socket before it was detached.
     pub(in crate::state) node: NodeId,
     /// The application disconnected the socket, so its client cannot recover it.
@@ -75,6 +77,10 @@ impl SocketHistory {
     /// The position after which a client with this offset needs its packets.
     pub(in crate::state) fn resume_after(&self, offset: LogPosition) -> LogPosition {
         EmptySpan::skip(&self.empty_spans, offset.max(self.start))
+    }
+
+    pub(in crate::state) fn copy_len(&self) -> u64 {
+        self.copy.as_ref().and_then(|copy| copy.text.as_ref()).map_or(0, |text| text.len() as u64)
     }
 
     /// The value rooms that the socket is in.

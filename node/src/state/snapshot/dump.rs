@@ -83,6 +83,7 @@ impl State {
                     "bytes": window.bytes(),
                     "detached": window.detached_len(),
                     "data_bytes": window.data_bytes(),
+                    "copy_bytes": window.copy_bytes(),
                     "max_age_ms": window.terms.max_age_ms,
                     "max_bytes": window.terms.max_bytes,
                 })

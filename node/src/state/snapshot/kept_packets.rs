@@ -18,6 +18,7 @@ use crate::state::change::log_position::{EmptySpan, LogPosition};
 use crate::state::change::session_value::SessionValue;
 use crate::state::change::target::{SessionFilter, Target};
 use crate::state::recovery::channel::{Evicted, PacketChannel};
+use crate::state::recovery::data_copy::DataCopy;
 use crate::state::recovery::disconnects::KeptDisconnect;
 use crate::state::recovery::packets::RecoveryWindow;
 use crate::state::recovery::socket_history::{RoomInterval, SocketHistory};
@@ -159,6 +160,10 @@ pub(super) fn encode_socket(id: &SocketBits, history: &SocketHistory) -> proto::
         start: Some(encode_position(history.start)),
         detached_ms: history.detached_ms,
         data: history.data.as_deref().map(str::to_owned),
+        copy: history.copy.as_ref().map(|copy| proto::DataCopy {
+            text: copy.text.as_deref().map(str::to_owned),
+            rooms_index: copy.rooms_index,
+        }),
         node: history.node,
         lost: Some(encode_position(history.incomplete_until)),
         is_over: history.is_disconnected,
@@ -190,6 +195,9 @@ fn decode_socket(socket: proto::KeptSocket) -> Result<SocketHistory, DecodeError
         start: decode_position(socket.start),
         detached_ms: socket.detached_ms,
         data: socket.data.map(Arc::from),
+        copy: socket.copy.map(|proto::DataCopy { text, rooms_index }| {
+            Box::new(DataCopy { text: text.map(Arc::from), rooms_index })
+        }),
         node: socket.node,
         incomplete_until: decode_position(socket.lost),
         is_disconnected: socket.is_over,

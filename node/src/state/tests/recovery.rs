@@ -1,6 +1,7 @@
 //! Connection state recovery: first each rule by example, then all rules against a model. The
 //! model delivers every packet to every socket at once.
 
+mod data_copies;
 mod disconnects;
 mod excluded_rooms;
 mod filters;

@@ -22,6 +22,9 @@ pub(crate) struct Legacy {
     pub(super) uses_failing_workers: bool,
     pub(super) has_unsliced_calls: bool,
     pub(super) replays_local_emits: bool,
+    pub(super) loses_data_at_crash: bool,
+    pub(super) ignores_refusals: bool,
+    pub(super) waits_for_first_verdict: bool,
 }
 
 impl Legacy {
@@ -47,6 +50,9 @@ impl Legacy {
             uses_failing_workers: !has(Behaviour::FailingWorkersAvoided),
             has_unsliced_calls: !has(Behaviour::LargeCallsHaveSlices),
             replays_local_emits: !has(Behaviour::LocalEmitsNotReplayed),
+            loses_data_at_crash: !has(Behaviour::DataIsCopied),
+            ignores_refusals: !has(Behaviour::RefusalEndsChannels),
+            waits_for_first_verdict: !has(Behaviour::ProvenWorkersFirst),
         }
     }
 }

@@ -19,16 +19,18 @@
 //! A *link* is the WebSocket of a worker. A worker sends *requests*, and a node sends *questions*.
 //! The worker protocol calls actions "effects", which are another thing in `state/`.
 //!
-//! | To follow | Read |
-//! | --- | --- |
-//! | an event and its ack | `router/clients.rs`, `worker_commands.rs`, `replies.rs`, `router/workers.rs` |
-//! | which worker gets a client | `routing/choice.rs`, or `placing.rs` with a placement key |
-//! | a worker that stops or dies | `router/lost_workers.rs` |
-//! | a worker that moves to another node | `link_moves.rs` |
-//! | the order of `disconnect` and `connection` | `end_order.rs`, and `claim_order.rs` in one worker |
-//! | the order of a worker's emits | `incoming.rs`, `action_order.rs`, `volatile_order.rs` |
-//! | why events wait, or were dropped | `report.rs`, `dropped_events.rs` |
-//! | an older `compatibility` | `gateway/legacy.rs`, `workers/legacy.rs` |
+//! | To follow | In `clients/` | In `workers/` |
+//! | --- | --- | --- |
+//! | an event and its ack | `routing/router/` | `worker_commands.rs`, `replies.rs` |
+//! | which worker gets a client | `routing/worker_pool.rs`, `routing/choice.rs`, `placing.rs` | |
+//! | a worker that stops or dies | `routing/router/lost_workers.rs` | `agent_task.rs` |
+//! | a node that dies | `remote_workers.rs` | `channels.rs`, `death_checks.rs` |
+//! | a worker that moves to another node | | `link_moves.rs` |
+//! | `disconnect` before `connection` | `awaited_ends.rs` | `end_queries.rs`, `agent_claims.rs` |
+//! | the order of a worker's emits | | `incoming.rs`, `cores/action_order.rs` |
+//! | why an event was dropped | `dropped_events.rs` | |
+//!
+//! `report.rs` says why events wait, and `legacy.rs` what an older `compatibility` changes.
 
 mod clients;
 mod config;
@@ -220,7 +222,9 @@ impl Gateway {
         if !legacy.connects_overtake_ends {
             io.cluster().spawn(gateway.clone().query_ends());
         }
+        io.cluster().spawn(gateway.clone().copy_data());
         io.cluster().spawn(gateway.clone().watch_workers());
+        io.cluster().spawn(gateway.clone().watch_broken_channels());
         io.cluster().spawn(gateway.clone().report_outboxes());
         io.cluster().spawn(gateway.clone().watch_unreached_workers());
         gateway
@@ -364,6 +368,12 @@ impl Gateway {
             let notice = Notice::new(channel, received, content);
             cluster.send_notice(to, None, notice.encode(self.level()));
         }
+    }
+
+    /// Closes a channel through the log. Returns false if the proposal queue refuses that.
+    fn propose_closed(&self, to: NodeId, channel: ChannelId, received: u64) -> bool {
+        let notice = Notice::new(channel, received, NoticeContent::Closed).encode(self.level());
+        !self.io.cluster().propose_notice(to, "/".into(), notice).has_failed()
     }
 
     fn level(&self) -> FeatureLevel {

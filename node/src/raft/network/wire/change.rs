@@ -11,8 +11,8 @@ use super::presence::{step_from_wire, step_to_wire};
 use crate::socketio::Payload;
 use crate::state::open::{CallKey, Change};
 use crate::state::{
-    AddressedNotice, EmptySpan, FeatureLevel, LogPosition, Login, NodeUp, Once, Packet, Pid,
-    ReconnectMode, RecoveryTerms, Revoke, RevokedLogin, SessionEdit, SessionFilter, SessionId,
+    AddressedNotice, CopyData, EmptySpan, FeatureLevel, LogPosition, Login, NodeUp, Once, Packet,
+    Pid, ReconnectMode, RecoveryTerms, Revoke, RevokedLogin, SessionEdit, SessionFilter, SessionId,
     SessionMerge, SocketClaim, SocketId, SocketUp, Target, Ticket, TokenLogin, WorkerStep,
 };
 
@@ -93,6 +93,12 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
             offset_position: claim.offset.position,
             key: claim.key,
             renews: claim.renews,
+        }),
+        Change::CopyData(write) => Kind::CopyData(proto::CopyData {
+            socket: id_to_wire(write.socket.as_str()),
+            claim: write.claim,
+            data: write.data.as_ref().map(text_to_wire),
+            read_at: write.read_at,
         }),
         Change::HearDeparted => Kind::HearDeparted(proto::HearDeparted {}),
         Change::DepartedTold { end } => Kind::DepartedTold(proto::DepartedTold { end: *end }),
@@ -265,6 +271,12 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
             renews: claim.renews,
         })),
         Kind::HearDeparted(proto::HearDeparted {}) => Change::HearDeparted,
+        Kind::CopyData(write) => Change::CopyData(Box::new(CopyData {
+            socket: socket_id(&write.socket)?,
+            claim: write.claim,
+            data: write.data.map(text).transpose()?,
+            read_at: write.read_at,
+        })),
         Kind::DepartedTold(told) => Change::DepartedTold { end: told.end },
         Kind::WindowExpired(expired) => {
             Change::WindowExpired { namespace: text(expired.namespace)? }
@@ -676,6 +688,12 @@ pub(super) mod tests {
             Change::leave_matching("/".into(), Target::default(), ["deck".into()].into())
                 .in_slices(Some(CallKey([7; 16]))),
             Change::NextSlice { budget: u32::MAX },
+            Change::CopyData(Box::new(CopyData {
+                socket: SocketId::from_bits([7; 15]),
+                claim: u64::MAX,
+                data: Some("{}".into()),
+                read_at: Some(u64::MAX),
+            })),
         ]
     }
 

@@ -48,6 +48,7 @@ fn variable_bytes(change: &Change) -> usize {
         | Change::PlaceBucket(_) => 0,
         Change::NodeUp(up) => text(&up.name) + text(&up.address) + text(&up.version),
         Change::SocketDetached { data, .. } => data.as_ref().map_or(0, text),
+        Change::CopyData(write) => write.data.as_ref().map_or(0, text),
         Change::SocketUp(up) | Change::SharedSocketUp(up) => {
             text(&up.namespace) + texts(&up.rooms) + up.recovery.map_or(0, |_| TERMS_BYTES)
         }
@@ -149,6 +150,7 @@ mod tests {
                 (packet.namespace, packet.payload.json, packet.target) = (text.clone(), text, to);
             }
             Change::SocketDetached { data, .. } => *data = Some(text),
+            Change::CopyData(write) => write.data = Some(text),
             Change::SocketClaim(claim) => {
                 (claim.namespace, claim.offset, claim.key) = (text, LogPosition::END, u64::MAX)
             }

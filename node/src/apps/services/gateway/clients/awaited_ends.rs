@@ -59,11 +59,12 @@ impl Gateway {
 
     /// Returns whether no socket waits.
     fn poll_ends(&self) -> bool {
-        let channels = self.agents_with_sockets();
+        let (channels, has_dead_node) = self.agents_with_sockets();
         let agents: Vec<_> = channels.iter().map(|channel| channel.agent).collect();
         let (steps, is_idle) = self.route(|router, facts| {
             let now = facts.now();
             router.ends.observe(&self.io.cluster().heard_peers(), now);
+            router.ends.awaits_worker_of_dead_node = has_dead_node;
             let steps = router.ends.poll(&agents, |socket| router.table.serves_older(socket), now);
             if router.ends.awaited_since().is_none() {
                 self.signals.outage_settled.notify_waiters();
@@ -83,29 +84,36 @@ impl Gateway {
                 self.send_about_ends(node, ChannelId { node, agent: 0, slot: 0 }, query);
             }
         }
-        for (agent, owner) in steps.agent_queries {
-            if let Some(channel) = channels.iter().find(|channel| channel.agent == agent) {
-                let query = NoticeContent::EndsQuery(Ends::OfNode(owner));
-                self.send_about_ends(channel.node, *channel, query);
+        for ((agent, owner), sockets) in steps.agent_queries {
+            let Some(channel) = channels.iter().find(|it| it.agent == agent) else { continue };
+            let claims =
+                sockets.chunks(SOCKETS_PER_QUERY).map(|it| Ends::Claimed(owner, it.into()));
+            for ends in claims.chain(sockets.is_empty().then_some(Ends::OfNode(owner))) {
+                self.send_about_ends(channel.node, *channel, NoticeContent::EndsQuery(ends));
             }
         }
         is_idle
     }
 
     /// Leaves out the workers of dead nodes, and those that have ended their sockets for a new link.
-    fn agents_with_sockets(&self) -> Vec<ChannelId> {
+    /// Also returns whether a worker may not have noticed the death of its node yet.
+    fn agents_with_sockets(&self) -> (Vec<ChannelId>, bool) {
         let raft = self.io.cluster().raft();
         let remote = lock(&self.remote_workers);
         let router = self.router();
         let serving = router.workers.unreleased().filter(|it| !it.loss.has_survived);
-        let channels = serving.map(|worker| {
+        let workers = serving.map(|worker| {
             let own = ChannelId { node: raft.node_id(), agent: worker.agent, slot: 0 };
-            remote.keys().find(|channel| channel.agent == worker.agent).copied().unwrap_or(own)
+            let channel = remote.keys().find(|channel| channel.agent == worker.agent);
+            (channel.copied().unwrap_or(own), worker.loss.is_refused)
         });
-        let mut channels: Vec<_> = channels.collect();
+        let workers: Vec<_> = workers.collect();
         drop((router, remote));
-        raft.read_state(|state| channels.retain(|channel| state.alive(channel.node).is_some()));
-        channels
+        let (live, dead): (Vec<_>, Vec<_>) = raft.read_state(|state| {
+            workers.into_iter().partition(|(channel, _)| state.alive(channel.node).is_some())
+        });
+        let is_unaware = dead.iter().any(|(_, is_refused)| !is_refused);
+        (live.into_iter().map(|(channel, _)| channel).collect(), is_unaware)
     }
 
     /// `to` can be this node.
@@ -127,7 +135,7 @@ impl Gateway {
                 let reply = NoticeContent::EndsReply(Ends::OfSockets(sockets));
                 self.notify(from, notice.channel, 0, reply);
             }
-            NoticeContent::EndsQuery(Ends::OfNode(_)) => {
+            NoticeContent::EndsQuery(Ends::OfNode(_) | Ends::Claimed(..)) => {
                 if let Some(agent) = self.agent_queue(notice.channel.agent) {
                     drop(agent.try_send((from, notice)));
                 }
@@ -142,6 +150,9 @@ impl Gateway {
             NoticeContent::EndsReply(Ends::OfNode(owner)) => {
                 self.route(|router, _| router.ends.handle_agent_reply(notice.channel.agent, owner))
             }
+            NoticeContent::EndsReply(Ends::Claimed(owner, sockets)) => self.route(|router, _| {
+                router.ends.handle_claims_reply(notice.channel.agent, owner, &sockets)
+            }),
             _ => {}
         }
     }

@@ -132,8 +132,17 @@ impl ItemWriter<'_> {
                 socket.data_text()
             ),
         );
+        let copy_claim = handle.copies_data.then(|| socket.recipient().claim);
         let socket = number;
-        let update = AgentUpdate::Socket { socket, connection, id, namespace, rooms, claimed_at };
+        let update = AgentUpdate::Socket {
+            socket,
+            connection,
+            id,
+            namespace,
+            rooms,
+            claimed_at,
+            copy_claim,
+        };
         self.batch.updates.push(update);
         if stage != Stage::Admitting {
             self.batch.updates.push(AgentUpdate::Connected(number));

@@ -35,6 +35,8 @@ pub(crate) struct RemoteWorker {
     parts: UnsentParts,
     replies: InOrder<Notice>,
     wake: Arc<Notify>,
+    /// The router has closed the worker's clients, before the channel has ended.
+    is_abandoned: bool,
 }
 
 impl Gateway {
@@ -128,6 +130,7 @@ impl Gateway {
             parts: UnsentParts::default(),
             replies: InOrder::new(),
             wake: wake.clone(),
+            is_abandoned: false,
         };
         workers.insert(channel, worker);
         self.io.cluster().spawn(self.clone().run_channel(channel, wake));
@@ -143,7 +146,7 @@ impl Gateway {
         has_moved: bool,
     ) -> Option<(WorkerId, Arc<Notify>)> {
         let (id, wake) = self.router().link_worker(channel, abilities, has_moved)?;
-        self.route(|router, _| router.workers.describe(id, abilities, namespaces));
+        self.route(|router, _| router.workers.set_details(id, abilities, namespaces));
         for (old, _) in workers.extract_if(|_, worker| worker.id == id) {
             self.notify(old.node, old, 0, NoticeContent::Closed);
         }
@@ -170,6 +173,35 @@ impl Gateway {
             self.route(|router, facts| router.remove_worker(worker.id, has_link_ended, facts));
             self.notify(channel.node, channel, 0, NoticeContent::Closed);
         }
+    }
+
+    /// Checks the channels at once when a node refuses connections, or a worker has a new link.
+    pub(crate) async fn watch_broken_channels(self: Arc<Self>) {
+        loop {
+            tokio::select! {
+                () = self.io.cluster().next_refusal() => {}
+                () = self.signals.channel_check_due.notified() => {}
+            }
+            for (channel, worker) in &mut *lock(&self.remote_workers) {
+                self.check_stream(*channel, worker);
+            }
+        }
+    }
+
+    /// Returns whether this node can send to the agent.
+    fn check_stream(&self, channel: ChannelId, worker: &mut RemoteWorker) -> bool {
+        let id = worker.id;
+        let cluster = self.io.cluster();
+        let is_up = cluster.is_connected_to(channel.node);
+        let is_refused = cluster.is_refused_by(channel.node);
+        if !is_up && self.route(|it, facts| it.handle_broken_channel(id, is_refused, facts)) {
+            let peer_name = self.peer_name(channel.node);
+            warn!(peer = channel.node, peer_name, "closing the clients of an unreachable worker");
+            worker.is_abandoned = true;
+            // The agent may still live. Without this notice, `check_channel` tells it later.
+            self.propose_closed(channel.node, channel, 0);
+        }
+        is_up
     }
 
     /// Sends frames and heartbeats until the channel ends.
@@ -239,7 +271,10 @@ impl Gateway {
     /// bring actions of the worker, with the `done` for their events.
     fn check_channel(&self, channel: ChannelId, worker: &mut RemoteWorker) -> Option<ChannelLoss> {
         let cluster = self.io.cluster();
-        let is_reachable = cluster.is_connected_to(channel.node);
+        let is_reachable = self.check_stream(channel, worker);
+        if is_reachable && worker.is_abandoned {
+            return Some(ChannelLoss::Refused);
+        }
         let is_taken_out = cluster.raft().is_peer_taken_out(channel.node);
         let takes_clients = is_reachable && !is_taken_out;
         self.route(|router, facts| router.set_reachable(worker.id, takes_clients, facts));

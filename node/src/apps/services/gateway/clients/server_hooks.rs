@@ -424,8 +424,9 @@ impl Gateway {
         } else {
             SocketStart::Connected
         };
+        let copies_data = self.copies_data_of(socket);
         let (number, new_connection) =
-            self.router().add_socket(socket, claimed_at, key, start, middleware);
+            self.router().add_socket(socket, claimed_at, key, start, middleware, copies_data);
         if let Some(connection) = new_connection {
             let gateway = self.clone();
             socket.conn().on_upgrade(move || {

@@ -2,6 +2,7 @@
 
 use std::mem::take;
 use std::ops::Deref;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use tokio::sync::{Notify, oneshot, watch};
@@ -18,16 +19,15 @@ use crate::apps::services::gateway::{FastMap, Gateway};
 use crate::engineio::ServerCause;
 use crate::server::{Conn, Socket};
 
-/// After a large handover, the buffer for actions shrinks to this capacity.
-const KEPT_ACTIONS: usize = 1024;
-
 /// Wakes the tasks that wait for the router.
 #[derive(Default)]
 pub(crate) struct Signals {
     pub(super) worker_available: Notify,
     pub(super) placement_due: Notify,
     pub(super) outbox_watched: Notify,
+    pub(super) data_changed: Notify,
     pub(super) end_query_due: Notify,
+    pub(super) channel_check_due: Notify,
     /// The workers have ended the sockets of all silent nodes.
     pub(super) outage_settled: Notify,
 }
@@ -38,6 +38,15 @@ pub(super) struct DrainSignal {
     pub(super) socket: SocketNumber,
     pub(super) drains: watch::Receiver<()>,
     pub(super) end_of_watch: oneshot::Receiver<()>,
+}
+
+/// A socket whose `socket.data` may differ from its replicated copy.
+pub(super) struct ChangedData {
+    pub(super) socket: Socket,
+    /// The worker has newer data than the socket.
+    pub(super) is_unsaved: bool,
+    /// See `CopyData::read_at`.
+    pub(super) read_at: u64,
 }
 
 /// The router, and the real objects behind its numbers. Queries reach the router through `Deref`.
@@ -54,6 +63,8 @@ pub(crate) struct RouterShell {
     ack_diversions: FastMap<WorkerId, AckDiversion>,
     /// The task in `outbox_reports.rs` takes these.
     pub(super) new_drain_signals: Vec<DrainSignal>,
+    /// The task in `data_copies.rs` takes these.
+    pub(super) changed_data: FastMap<SocketNumber, ChangedData>,
 }
 
 impl Deref for RouterShell {
@@ -81,6 +92,7 @@ impl RouterShell {
             wakers: FastMap::default(),
             ack_diversions: FastMap::default(),
             new_drain_signals: Vec::new(),
+            changed_data: FastMap::default(),
         }
     }
 
@@ -105,7 +117,6 @@ impl RouterShell {
         while !self.router.actions.is_empty() {
             let mut actions = take(&mut self.router.actions);
             actions.drain(..).for_each(|action| _ = self.perform(action));
-            actions.shrink_to(KEPT_ACTIONS);
             actions.append(&mut self.router.actions);
             self.router.actions = actions;
         }
@@ -131,6 +142,12 @@ impl RouterShell {
                     connection.close_because(ServerCause::WorkerHandover);
                 });
             }
+            Action::SetData(number, text) => {
+                if let Some(text) = &text {
+                    self.sockets.get(&number)?.socket.set_data_text(text);
+                }
+                self.note_changed_data(number, text.is_none());
+            }
             Action::ForgetSocket(number) => drop(self.sockets.remove(&number)),
             Action::ForgetConnection(number) => drop(self.connections.remove(&number)),
             Action::ForgetWorker(id) => {
@@ -140,9 +157,21 @@ impl RouterShell {
             Action::WakeHandshakes => self.signals.worker_available.notify_waiters(),
             Action::WakePlacement => self.signals.placement_due.notify_one(),
             Action::WakeEndQueries => self.signals.end_query_due.notify_one(),
+            Action::WakeChannelCheck => self.signals.channel_check_due.notify_one(),
             Action::Answer(sender, text) => sender.send(text).ok()?,
         }
         Some(())
+    }
+
+    fn note_changed_data(&mut self, number: SocketNumber, is_unsaved: bool) {
+        let Some(handle) = self.sockets.get(&number).filter(|it| it.copies_data) else { return };
+        let socket = handle.socket.clone();
+        socket.recipient().copies_data.store(true, Ordering::Release);
+        if self.changed_data.is_empty() {
+            self.signals.data_changed.notify_one();
+        }
+        let read_at = self.cluster.raft().applied_index();
+        self.changed_data.insert(number, ChangedData { socket, is_unsaved, read_at });
     }
 
     fn emit_from_check(&mut self, worker: WorkerId, socket: SocketNumber, emit: CheckEmit) {
@@ -167,6 +196,7 @@ impl RouterShell {
         placement_key: Option<u64>,
         start: SocketStart,
         middleware: Option<VerdictSender>,
+        copies_data: bool,
     ) -> (SocketNumber, Option<ConnectionNumber>) {
         let handshake = socket.handshake();
         let headers = handshake.headers.iter().map(|(name, value)| name.len() + value.len());
@@ -180,7 +210,11 @@ impl RouterShell {
             handshake_bytes: handshake.url.len() + headers.sum::<usize>() + auth_bytes,
         };
         let number = SocketNumber(self.router.next_number());
-        self.sockets.insert(number, SocketHandle::new(socket.clone(), middleware));
+        self.sockets.insert(number, SocketHandle::new(socket.clone(), middleware, copies_data));
+        if socket.recovered() {
+            // The previous owner may have had newer data than the copy.
+            self.note_changed_data(number, false);
+        }
         let key = (handshake.sid.clone(), placement_key);
         let connection = self.router.add_socket(number, key, details, start, &self.sockets);
         self.connections.extend(connection.map(|number| (number, socket.conn())));
@@ -240,7 +274,9 @@ impl RouterShell {
         self.run(|router, facts| {
             too_large.into_iter().for_each(|item| refuse_large(router, item, facts));
             // Items without a frame have left the queue, and no `done` will come for them.
-            router.resume_clients(id, facts);
+            if !router.workers.is_suspended(id) {
+                router.resume_clients(id, facts);
+            }
         });
         batch
     }

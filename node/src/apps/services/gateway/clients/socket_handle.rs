@@ -27,11 +27,13 @@ pub(super) struct SocketHandle {
     /// Set while the node's middleware waits for a verdict.
     middleware: Option<VerdictSender>,
     expects_acks: bool,
+    /// Whether its `socket.data` is copied to the replicated state.
+    pub(super) copies_data: bool,
     /// The revision of the session that the worker has.
     pub(super) session_revision: u64,
     /// Its rooms when the application disconnected it.
     pub(super) last_rooms: Option<Box<[ByteString]>>,
-    /// Its rooms at any end, for a worker that gets the socket only afterwards.
+    /// Its rooms when it ended, for a worker that gets the socket only afterwards.
     pub(super) rooms_at_end: Option<Box<[ByteString]>>,
 }
 
@@ -69,9 +71,21 @@ pub(super) fn outbox_size(
 }
 
 impl SocketHandle {
-    pub(super) fn new(socket: Socket, middleware: Option<VerdictSender>) -> Self {
+    pub(super) fn new(
+        socket: Socket,
+        middleware: Option<VerdictSender>,
+        copies_data: bool,
+    ) -> Self {
         let (expects_acks, session_revision, last_rooms, rooms_at_end) = Default::default();
-        Self { socket, middleware, expects_acks, session_revision, last_rooms, rooms_at_end }
+        Self {
+            socket,
+            middleware,
+            expects_acks,
+            copies_data,
+            session_revision,
+            last_rooms,
+            rooms_at_end,
+        }
     }
 
     /// The rooms of the socket, without the one that is named after its id.
@@ -111,7 +125,6 @@ impl SocketHandle {
                 SocketAction::Disconnect { close } => drop(socket.disconnect(close)),
                 SocketAction::SetSession(edit) => socket.edit_session_early(*edit),
             },
-            SocketStep::SetData(text) => socket.set_data_text(&text),
             SocketStep::SetRecoverable(is_recoverable) => recipient.set_recoverable(is_recoverable),
             SocketStep::SeparateSession => socket.separate_session(),
             SocketStep::SetWorker(agent) => recipient.set_worker(agent),

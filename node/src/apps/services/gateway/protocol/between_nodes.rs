@@ -101,6 +101,9 @@ pub(crate) enum Ends {
     OfSockets(Vec<RecoveredSocket>),
     /// For an agent: the ends of all sockets of this node.
     OfNode(Owner),
+    /// For an agent: the ends of the older connections of these sockets at this node. Up to 0.1.7,
+    /// agents read this as `OfNode`, and reply to that.
+    Claimed(Owner, Vec<RecoveredSocket>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -92,6 +92,13 @@ pub(crate) struct Abilities {
     pub(crate) reconnects: bool,
 }
 
+impl Abilities {
+    /// Whether the loss of the worker costs its clients a reconnect, after which they can recover.
+    pub(crate) fn is_replaced_by_reconnect(self) -> bool {
+        self.reconnects && !self.kept_adapter
+    }
+}
+
 impl Hello {
     pub(crate) fn abilities(&self) -> Abilities {
         Abilities {
@@ -201,6 +208,8 @@ pub(crate) enum WorkerReply {
     CheckEmit(Box<CheckEmit>),
     Refuse(Box<ConnectError>),
     Data(ByteString),
+    /// The worker has newer data than its last `Data`, but cannot send it.
+    DataUnsaved,
     /// The JSON text of a `verdict` or a `server_answer`.
     Answer(ByteString),
     Close {
@@ -354,6 +363,7 @@ impl CommandParser<'_> {
                 WorkerCommand::Socket(socket, SocketAction::SetSession(Box::new(edit)))
             }
             "data" => WorkerCommand::Reply(self.number()?, WorkerReply::Data(self.text("{")?)),
+            "data_unsaved" => WorkerCommand::Reply(self.number()?, WorkerReply::DataUnsaved),
             "accept" => WorkerCommand::Reply(self.number()?, WorkerReply::Accept),
             "admit" => WorkerCommand::Reply(self.number()?, WorkerReply::Admit),
             "refuse" => WorkerCommand::Reply(self.number()?, self.refusal()),

@@ -21,6 +21,8 @@ pub(crate) enum ChannelLoss {
     Silent,
     #[error("this node has had no connection to it for 20 s")]
     Unreachable,
+    #[error("the node refuses connections")]
+    Refused,
     #[error("the node is out of service")]
     TakenOut,
     #[error("the node confirms no frames, although it is reachable")]

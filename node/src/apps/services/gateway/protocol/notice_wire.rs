@@ -119,43 +119,49 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
 }
 
 fn ends_to_wire(ends: &Ends) -> proto::Ends {
-    match *ends {
-        Ends::OfNode(Owner { node, incarnation }) => {
-            proto::Ends { node, incarnation, sockets: Vec::new() }
-        }
-        Ends::OfSockets(ref sockets) => {
-            let sockets = sockets.iter().map(|socket| proto::RecoveredSocket {
-                id: socket.id.to_vec().into(),
-                claimed_at: socket.claimed_at,
-            });
-            proto::Ends { sockets: sockets.collect(), ..proto::Ends::default() }
-        }
-    }
+    let (Owner { node, incarnation }, sockets) = match ends {
+        Ends::OfSockets(sockets) => (Owner { node: 0, incarnation: 0 }, &sockets[..]),
+        Ends::OfNode(owner) => (*owner, &[][..]),
+        Ends::Claimed(owner, sockets) => (*owner, &sockets[..]),
+    };
+    let sockets = sockets.iter().map(|socket| proto::RecoveredSocket {
+        id: socket.id.to_vec().into(),
+        claimed_at: socket.claimed_at,
+    });
+    proto::Ends { node, incarnation, sockets: sockets.collect() }
 }
 
 fn ends_from_wire(proto::Ends { node, incarnation, sockets }: proto::Ends) -> Option<Ends> {
-    if incarnation != 0 {
-        return Some(Ends::OfNode(Owner { node, incarnation }));
-    }
     let sockets = sockets.iter().map(|socket| {
         Some(RecoveredSocket { id: socket.id[..].try_into().ok()?, claimed_at: socket.claimed_at })
     });
-    sockets.collect::<Option<_>>().map(Ends::OfSockets)
+    Some(match sockets.collect::<Option<Vec<_>>>()? {
+        sockets if incarnation == 0 => Ends::OfSockets(sockets),
+        sockets if sockets.is_empty() => Ends::OfNode(Owner { node, incarnation }),
+        sockets => Ends::Claimed(Owner { node, incarnation }, sockets),
+    })
 }
 
 fn update_to_wire(update: &AgentUpdate) -> proto::Update {
     let texts = |rooms: &[ByteString]| rooms.iter().map(ByteString::to_string).collect();
     let kind = match update {
-        AgentUpdate::Socket { socket, connection, id, namespace, rooms, claimed_at } => {
-            Kind::Socket(proto::Socket {
-                socket: socket.0,
-                connection: connection.0,
-                id: id.clone(),
-                namespace: namespace.clone(),
-                rooms: texts(rooms),
-                claimed_at: *claimed_at,
-            })
-        }
+        AgentUpdate::Socket {
+            socket,
+            connection,
+            id,
+            namespace,
+            rooms,
+            claimed_at,
+            copy_claim,
+        } => Kind::Socket(proto::Socket {
+            socket: socket.0,
+            connection: connection.0,
+            id: id.clone(),
+            namespace: namespace.clone(),
+            rooms: texts(rooms),
+            claimed_at: *claimed_at,
+            copy_claim: *copy_claim,
+        }),
         AgentUpdate::Connected(socket) => Kind::Connected(socket.0),
         AgentUpdate::Disconnected(socket) => Kind::Disconnected(socket.0),
         AgentUpdate::Closed(connection) => Kind::Closed(connection.0),
@@ -176,7 +182,15 @@ fn update_to_wire(update: &AgentUpdate) -> proto::Update {
 fn update_from_wire(update: proto::Update) -> Option<AgentUpdate> {
     let texts = |rooms: Vec<String>| rooms.into_iter().map(ByteString::from).collect();
     Some(match update.kind? {
-        Kind::Socket(proto::Socket { socket, connection, id, namespace, rooms, claimed_at }) => {
+        Kind::Socket(proto::Socket {
+            socket,
+            connection,
+            id,
+            namespace,
+            rooms,
+            claimed_at,
+            copy_claim,
+        }) => {
             let (socket, connection) = (SocketNumber(socket), ConnectionNumber(connection));
             AgentUpdate::Socket {
                 socket,
@@ -185,6 +199,7 @@ fn update_from_wire(update: proto::Update) -> Option<AgentUpdate> {
                 namespace,
                 rooms: texts(rooms),
                 claimed_at,
+                copy_claim,
             }
         }
         Kind::Connected(socket) => AgentUpdate::Connected(SocketNumber(socket)),
@@ -230,6 +245,7 @@ mod tests {
                 namespace,
                 rooms: rooms.clone(),
                 claimed_at: 9,
+                copy_claim: Some(0),
             },
             AgentUpdate::Connected(socket),
             AgentUpdate::Disconnected(socket),

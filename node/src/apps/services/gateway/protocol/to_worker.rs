@@ -128,6 +128,10 @@ pub(crate) enum AgentUpdate {
         /// value. Nodes before 0.1.4 send 0.
         #[serde(default)]
         claimed_at: u64,
+        /// The claim key of the connection, if its node copies `socket.data` to the replicated
+        /// state. Only such a node gets the reply `data_unsaved`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        copy_claim: Option<u64>,
     },
     Connected(SocketNumber),
     Disconnected(SocketNumber),

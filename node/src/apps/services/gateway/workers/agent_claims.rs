@@ -13,7 +13,7 @@ use crate::metrics::worker_metrics::SOCKETS_UNSERVED;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 
-/// Acts on the held `connect` frames. If the worker stops, the next one gets their sockets.
+/// Acts on the delayed `connect` frames. If the worker stops, the next one gets their sockets.
 pub(super) fn settle_claims(link: &mut Link, channels: &mut Channels) {
     if !link.phase.stays() {
         return;

@@ -27,5 +27,6 @@ pub(super) struct AgentState {
     pub(super) origins: Origins,
     pub(super) sends: Vec<MovedAcks>,
     pub(super) emits: Vec<MovedAcks>,
-    pub(super) forwarded_asks: Vec<(RouterSlot, TaskRequest)>,
+    #[serde(rename = "forwarded_asks")]
+    pub(super) forwarded_requests: Vec<(RouterSlot, TaskRequest)>,
 }

@@ -17,6 +17,7 @@ use super::agent_claims::check_claims;
 use super::agent_state::AgentState;
 use super::cores::link_phase::LinkStep;
 use super::cores::open_requests::TaskResponse;
+use super::death_checks::{incarnation_token, report_fence};
 use super::link::Link;
 use super::pending_changes::PendingStep;
 use super::server_events::send_server_event;
@@ -156,6 +157,9 @@ impl Gateway {
         if self.level() >= FeatureLevel::SIXTH {
             features.push("kept_adapter");
         }
+        if !self.legacy.loses_data_at_crash {
+            features.push("data_copies");
+        }
         let mut welcome = json!({
             "version": VERSION,
             "node": node.name,
@@ -176,6 +180,7 @@ impl Gateway {
         });
         if !self.legacy.stays_at_silent_node {
             welcome["silence_ms"] = ((node.lease + SILENCE_MARGIN).as_millis() as u64).into();
+            welcome["incarnation"] = incarnation_token(self.io.cluster().raft()).into();
         }
         welcome
     }
@@ -203,6 +208,7 @@ impl WorkerAgent {
         }
         let mut remote = lock(&gateway.remote_workers);
         let linked = gateway.link_worker(&mut remote, channel, hello.abilities(), names, has_moved);
+        drop(remote);
         let (id, wake) = linked.ok_or(StreamEnd::MoveFailed)?;
         *worker = id;
         info!(worker = hello.name, has_moved, "worker has connected");
@@ -243,6 +249,7 @@ impl WorkerAgent {
                     self.handle_tick();
                     self.check_link()?;
                     self.listing.renew_lease(&mut self.link);
+                    report_fence(&mut self.link);
                     check_claims(&mut self.link, &mut self.channels);
                     self.link.outgoing.handle_tick(self.may_read() && self.link.may_write());
                     self.run_incoming();
@@ -283,6 +290,7 @@ impl WorkerAgent {
         self.check_quorum();
         self.incoming.follow_call_of(&self.link, self.incoming.calling_agent);
         self.link.pending.order.handle_tick();
+        self.data.handle_tick(Instant::now());
         self.listing.retry_unlisting(&mut self.link);
         self.channels.check_channels(&mut self.link, &mut self.requests);
     }
@@ -388,7 +396,7 @@ impl WorkerAgent {
                 _ = inputs.ticks.tick() => self.check_quorum(),
             }
         }
-        self.report_loss(cause);
+        self.report_link_end(cause);
         while self.channels.routers.iter().len() > 0
             || self.listing.must_retry_unlisting(&self.link)
         {
@@ -399,7 +407,7 @@ impl WorkerAgent {
         }
     }
 
-    fn report_loss(&mut self, cause: EndCause) {
+    fn report_link_end(&mut self, cause: EndCause) {
         let Self { link, channels, listing, moves, .. } = self;
         let may_have_crashed = cause != EndCause::Other;
         if let Some(slot) = link.outgoing.isolated().filter(|_| may_have_crashed) {

@@ -14,7 +14,7 @@ use super::requests::Requests;
 use crate::adapter::Cluster;
 use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::protocol::{ChannelId, ChannelLoss, NoticeContent, RouterSlot};
-use crate::state::{FeatureLevel, NodeId, Owner};
+use crate::state::{FeatureLevel, NodeId};
 
 /// Sends the replies, behind the pending changes.
 pub(super) fn flush(channel: &mut RouterChannel, cluster: &Cluster, pending: &mut PendingChanges) {
@@ -55,6 +55,20 @@ fn send(channel: &RouterChannel, cluster: &Cluster, numbers: Range<u64>) {
 
 pub(super) fn notify(channel: &RouterChannel, gateway: &Gateway, content: NoticeContent) {
     gateway.notify(channel.node(), channel.id(), channel.received(), content);
+}
+
+/// Returns a loss if the router's node refuses connections. That node may still live, so it gets
+/// `Closed` through the log. It then closes the clients, and skips the frames that the worker has.
+pub(super) fn report_refusal(channel: &RouterChannel, link: &Link) -> Option<ChannelLoss> {
+    if link.gateway.legacy.ignores_refusals {
+        return None;
+    }
+    let is_lost = link.cluster.is_refused_by(channel.node())
+        && channel.has_connections()
+        && link.phase.is(LinkStep::Serving)
+        && link.hello.abilities().is_replaced_by_reconnect();
+    let propose = || link.gateway.propose_closed(channel.node(), channel.id(), channel.received());
+    (is_lost && link.one_entry().run(propose)).then_some(ChannelLoss::Refused)
 }
 
 /// The agent's ends of its channels. `replies.rs` fills them.
@@ -108,33 +122,6 @@ impl Channels {
         self.routers.iter_mut().filter_map(request).collect()
     }
 
-    /// Whether the worker has handled the ends of all sockets of a silent node.
-    pub(super) fn has_ended_sockets_of(
-        &mut self,
-        link: &mut Link,
-        requests: &mut Requests,
-        owner: Owner,
-    ) -> bool {
-        let channel = self.routers.iter().find(|channel| channel.owner() == owner);
-        if let Some((slot, has_connections)) =
-            channel.map(|it| (it.id().slot, it.has_connections()))
-        {
-            let alive = link.cluster.raft().read_state(|it| it.alive(owner.node));
-            if alive != Some(owner.incarnation) && link.phase.stays() {
-                // Clients wait, so this does not wait for the next tick.
-                self.close_channel(
-                    link,
-                    requests,
-                    slot,
-                    Some((owner.node, ChannelLoss::NodeEnded)),
-                );
-            } else if has_connections || link.outgoing.has_frames_of(slot) {
-                return false;
-            }
-        }
-        !link.outgoing.has_frames_of_lost_router()
-    }
-
     /// Offers the worker to new nodes, sends heartbeats, and repeats lost notices.
     pub(super) fn check_channels(&mut self, link: &mut Link, requests: &mut Requests) {
         let cluster = &link.cluster;
@@ -151,7 +138,7 @@ impl Channels {
         for channel in self.routers.iter_mut() {
             let node = channel.node();
             let loss = channel.handle_tick(alive(node), raft.is_peer_taken_out(node), has_lease);
-            if let Some(cause) = loss {
+            if let Some(cause) = loss.or_else(|| report_refusal(channel, link)) {
                 lost.push((channel.id().slot, (node, cause)));
                 continue;
             }

@@ -30,8 +30,8 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    /// Whether a frame would overtake pending changes, because it does not go through the log,
-    /// because the agent selects its recipients, or because a change has slices.
+    /// Whether a frame would overtake pending changes, because it does not go through the log, or
+    /// because the agent selects its recipients. Also paces a long message.
     pub(super) fn must_wait(
         &self,
         link: &Link,

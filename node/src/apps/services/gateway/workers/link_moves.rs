@@ -127,7 +127,7 @@ impl WorkerAgent {
             origins: link.outgoing.export(),
             sends,
             emits,
-            forwarded_asks: requests.open.export(channels.routers.own_slot()),
+            forwarded_requests: requests.open.export(channels.routers.own_slot()),
         };
         serde_json::to_vec(&state).expect("the state has only plain values").into()
     }
@@ -139,7 +139,6 @@ impl WorkerAgent {
         state: Bytes,
         inputs: &mut AgentInputs,
     ) -> Result<(), StreamEnd> {
-        self.publish(None);
         self.send_state(state)?;
         let resumed = self.await_resume(inputs).await;
         self.moves.spreading_permit = None;
@@ -216,7 +215,7 @@ impl WorkerAgent {
         let sockets = (state.sockets, state.claims, state.stale_rooms);
         link.sockets.import(sockets, |name| link.gateway.use_namespace(name));
         link.outgoing = Outgoing::import(state.origins);
-        requests.open = OpenRequests::import(state.forwarded_asks);
+        requests.open = OpenRequests::import(state.forwarded_requests);
         let import = |moved| AwaitedAcks::import(&link.gateway, moved);
         requests.sends = state.sends.iter().map(import).collect();
         #[cfg(feature = "planted-bugs")]

@@ -1,8 +1,9 @@
 //! The agent of one worker. It passes frames between the worker and the routers, and carries out
 //! the actions of the worker. One task owns it: start at `agent_task.rs`.
 //!
-//! This file takes the routers' batches, and `worker_commands.rs` the worker's frames. Each field of
-//! the agent is a part with its own file. The parts keep their decisions in `cores/`, without I/O.
+//! This file takes the routers' batches, and `worker_commands.rs` the worker's frames. The agent's
+//! parts have their own files, and share a `Link`. They keep their decisions in `cores/`, without
+//! I/O.
 
 mod agent_claims;
 mod agent_state;
@@ -11,6 +12,9 @@ mod arrivals;
 mod awaited_acks;
 mod channels;
 mod cores;
+mod data_with_rooms;
+mod death_checks;
+mod end_queries;
 mod fetch;
 mod ignored_acks;
 mod incoming;
@@ -42,7 +46,7 @@ use tokio::time::{Instant, sleep_until};
 #[cfg(feature = "planted-bugs")]
 use super::planted::GatewayBug;
 use super::protocol::{
-    AgentUpdate, Ends, FrameBatch, Hello, Notice, NoticeContent, RouterSlot, SocketNumber,
+    AgentUpdate, FrameBatch, Hello, Notice, NoticeContent, RouterSlot, SocketNumber,
 };
 use super::{Gateway, WorkerReport, lock};
 use crate::state::NodeId;
@@ -50,6 +54,7 @@ use agent_claims::settle_claims;
 use channels::{Channels, notify};
 use cores::link_phase::LinkStep;
 use cores::open_requests::TaskResponse;
+use data_with_rooms::DataWithRooms;
 use incoming::Incoming;
 use legacy::QuietTimer;
 use link::Link;
@@ -71,6 +76,7 @@ struct WorkerAgent {
     incoming: Incoming,
     listing: WorkerListing,
     actions: Actions,
+    data: DataWithRooms,
     server_events: ServerEvents,
     moves: MoveRequests,
     load: LoadReporter,
@@ -88,6 +94,7 @@ impl WorkerAgent {
             incoming: Incoming::default(),
             listing: WorkerListing::default(),
             actions: Actions::default(),
+            data: DataWithRooms::default(),
             server_events: ServerEvents::default(),
             moves: MoveRequests::default(),
             load: LoadReporter::default(),
@@ -110,10 +117,10 @@ impl WorkerAgent {
             self.is_replaced = true;
             return;
         }
-        if let NoticeContent::EndsQuery(ends @ Ends::OfNode(owner)) = &notice.content {
-            if self.channels.has_ended_sockets_of(&mut self.link, &mut self.requests, *owner) {
-                let reply = NoticeContent::EndsReply(ends.clone());
-                self.link.gateway.send_about_ends(from, notice.channel, reply);
+        if let NoticeContent::EndsQuery(query) = notice.content {
+            let Self { link, channels, requests, .. } = self;
+            if let Some(ends) = end_queries::handled_ends(link, channels, requests, query) {
+                link.gateway.send_about_ends(from, notice.channel, NoticeContent::EndsReply(ends));
             }
             return;
         }
@@ -233,7 +240,7 @@ impl WorkerAgent {
                 entry.leftovers = vec![
                     ("entries for an agent's sockets", self.link.sockets.leftovers()),
                     ("connections in channels", self.channels.routers.connections()),
-                    ("asks", self.requests.open.leftovers() + self.requests.awaited_acks()),
+                    ("requests", self.requests.open.leftovers() + self.requests.awaited_acks()),
                 ];
             }
         }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytestring::ByteString;
 use tokio::time::Instant;
 
 use super::channels::{Channels, flush};
@@ -31,10 +30,12 @@ impl Channels {
         match reply {
             WorkerReply::Data(text) if text.len() > link.gateway.config.max_data_bytes => {
                 let problem = "socket.data exceeds gateway.max_data_bytes, and is not kept";
-                return link.warn(Refused::Frame, code::DATA_TOO_LARGE, problem);
+                link.warn(Refused::Frame, code::DATA_TOO_LARGE, problem);
+                return self.pass_unsaved(link, socket);
             }
+            WorkerReply::DataUnsaved => return self.pass_unsaved(link, socket),
             WorkerReply::Data(text) if socket.slot() == self.routers.own_slot() => {
-                return pass_local_data(link, socket, text.clone());
+                return pass_local_data(link, socket, WorkerReply::Data(text.clone()));
             }
             // A worker refuses the socket that it replaces. Its client must not take that as final.
             WorkerReply::Refuse(_) if link.sockets.is_displaced(socket) => {
@@ -50,6 +51,19 @@ impl Channels {
             _ => {}
         }
         self.pass_on(link, number, frame)
+    }
+
+    /// Tells the router that its `socket.data` is outdated, so that it drops the replicated copy.
+    fn pass_unsaved(&mut self, link: &mut Link, socket: SocketNumber) {
+        if link.sockets.get(socket).is_none_or(|it| it.copy_claim.is_none()) {
+            return;
+        }
+        if socket.slot() == self.routers.own_slot() {
+            return pass_local_data(link, socket, WorkerReply::DataUnsaved);
+        }
+        let command = WorkerCommand::Reply(socket.0, WorkerReply::DataUnsaved);
+        let frame = WorkerFrame::new(format!(r#"["data_unsaved",{socket}]"#), command);
+        self.pass_on(link, socket.0, frame);
     }
 
     /// Passes `close` on, with its delay.
@@ -199,12 +213,16 @@ impl Channels {
     }
 }
 
-/// The data of a check must not wait, because its `admit` does not, and lets fetches list the
-/// socket.
-fn pass_local_data(link: &mut Link, socket: SocketNumber, text: ByteString) {
-    let data = WorkerCommand::Reply(socket.0, WorkerReply::Data(text));
-    let is_accepted = link.sockets.get(socket).is_some_and(|it| it.phase().is_accepted());
-    if !is_accepted && link.gateway.route(|_, facts| facts.is_held(socket.without_slot())) {
+/// Sets a held socket's `data` at once. Otherwise `admit` would overtake it, and a fetch would see
+/// old data.
+fn pass_local_data(link: &mut Link, socket: SocketNumber, reply: WorkerReply) {
+    let data = WorkerCommand::Reply(socket.0, reply);
+    let known = link.sockets.get(socket);
+    let is_accepted = known.is_some_and(|it| it.phase().is_accepted());
+    let is_held = || link.gateway.route(|_, facts| facts.is_held(socket.without_slot()));
+    // The copy of a new socket's data goes into the entry of its connect, so it cannot wait either.
+    let is_new = known.is_some_and(|it| it.copy_claim.is_some() && !it.phase().is_connected());
+    if is_new || (!is_accepted && is_held()) {
         link.tell_own_router(data);
     } else {
         reply_behind_actions(link, data);

@@ -22,13 +22,14 @@ use crate::server::ErrorKind;
 /// node dead before that, even if it must elect a leader first.
 pub(super) const LEASES: u32 = 3;
 
-/// The log filters of users may name this target.
+/// The released log target, which the filters of users may name.
 const LOG_TARGET: &str = "flotilla::apps::services::gateway::workers::room_asks";
 
 /// The warning for one failed call names this many of its leaves.
 const MAX_NAMED_LEAVES: usize = 100;
 
-/// Handles a `sockets_join` or `sockets_leave` without rooms, which only has a request.
+/// Handles a `sockets_join` or `sockets_leave` without rooms, which is a barrier for the earlier
+/// ones.
 pub(super) fn confirm_earlier_changes(link: &mut Link, namespace: &str, request: u64) {
     let namespace = link.gateway.use_namespace(namespace);
     let after = link.pending.order.finished();

@@ -35,8 +35,10 @@ impl WorkerAgent {
             while self.has_ready_frame()
                 && let Some(frame) = self.incoming.frames.pop_front()
             {
+                self.data.note_frame(&self.link, &frame);
                 self.run_frame(frame);
             }
+            self.data.finish_entry(&self.link, &self.incoming.frames);
             self.flush_message();
         });
         settle_claims(&mut self.link, &mut self.channels);

@@ -30,7 +30,7 @@ impl LoadReporter {
         incoming: &Incoming,
         pong_delay: Duration,
     ) -> WorkerReport {
-        // The agent reads no pongs during such a call.
+        // The agent reads no pongs during a sliced call.
         let has_changed = !incoming.awaits_sliced_call(link) && self.0.update(pong_delay);
         let report = WorkerReport {
             name: shorten(&link.hello.name).to_owned(),

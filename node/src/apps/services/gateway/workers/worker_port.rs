@@ -20,9 +20,9 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_util::either::Either;
 use tracing::{debug, info, warn};
 
-use super::agent_task;
 use super::metered_stream::MeteredStream;
 use super::worker_stream::{StreamEnd, WorkerStream};
+use super::{agent_task, death_checks};
 use crate::apps::services::gateway::protocol::{Hello, VERSION};
 use crate::apps::services::gateway::{Gateway, lock};
 use crate::limits::{Rate, RateUsage};
@@ -56,6 +56,7 @@ impl Gateway {
                 address,
                 permits: permits.clone(),
                 permit: None,
+                is_death_check: false,
                 warnings: warnings.clone(),
             };
             self.io.cluster().spawn(handshake.serve(stream, admission));
@@ -71,6 +72,7 @@ impl Gateway {
             address,
             permits,
             permit: None,
+            is_death_check: false,
             warnings: Arc::default(),
         };
         if let Ok((stream, Some(hello))) = handshake.upgrade(Either::Right(stream)).await {
@@ -86,6 +88,8 @@ struct WorkerHandshake {
     permits: Arc<Semaphore>,
     /// One of `gateway.max_workers`, once the key is checked.
     permit: Option<OwnedSemaphorePermit>,
+    /// The worker has only asked about its node, and wants no link.
+    is_death_check: bool,
     /// Limits the warnings about refusals, for all streams together.
     warnings: Arc<Mutex<RateUsage>>,
 }
@@ -115,6 +119,7 @@ impl WorkerHandshake {
                 debug!(%address, error = %StreamEnd::Hello, "worker refused");
                 stream.close(StreamEnd::Hello).await;
             }
+            Err(_) if self.is_death_check => {}
             Err(error) => {
                 LINKS_REFUSED.add(1);
                 debug!(%address, %error, "worker refused");
@@ -156,7 +161,10 @@ impl WorkerHandshake {
         Ok((WorkerStream::new(socket, max_bytes), serde_json::from_slice(&hello.into_data()).ok()))
     }
 
-    fn check(&self, request: &Request) -> Result<OwnedSemaphorePermit, (StatusCode, &'static str)> {
+    fn check(
+        &mut self,
+        request: &Request,
+    ) -> Result<OwnedSemaphorePermit, (StatusCode, &'static str)> {
         let (config, headers) = (self.gateway.reloaded.load(), request.headers());
         if request.uri().path() != PATH {
             return Err((StatusCode::NOT_FOUND, "this port is for workers, at /v1/workers"));
@@ -170,6 +178,11 @@ impl WorkerHandshake {
             };
             self.warn_of_refusal(reason);
             return Err((StatusCode::UNAUTHORIZED, reason));
+        }
+        let query = request.uri().query().unwrap_or_default();
+        if let Some(response) = death_checks::respond(self.gateway.io.cluster().raft(), query) {
+            self.is_death_check = true;
+            return Err(response);
         }
         let unavailable = |reason| (StatusCode::SERVICE_UNAVAILABLE, reason);
         if self.gateway.io.cluster().raft().is_out_of_service() {

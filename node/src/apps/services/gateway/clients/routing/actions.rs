@@ -36,6 +36,8 @@ pub(crate) enum Action {
     Close(ConnectionNumber, ServerCause),
     /// Closes the connection of a worker that stops, after this delay.
     CloseLater(ConnectionNumber, Duration),
+    /// `None` if the worker has newer `socket.data` than it can send.
+    SetData(SocketNumber, Option<ByteString>),
     ForgetSocket(SocketNumber),
     ForgetConnection(ConnectionNumber),
     ForgetWorker(WorkerId),
@@ -45,6 +47,8 @@ pub(crate) enum Action {
     WakeHandshakes,
     WakePlacement,
     WakeEndQueries,
+    /// Wakes the task that looks for workers at unreachable nodes.
+    WakeChannelCheck,
     /// Passes a worker's answer to the sender of the question.
     Answer(oneshot::Sender<ByteString>, ByteString),
 }
@@ -61,7 +65,7 @@ pub(crate) enum SocketStep {
     CancelAdmission,
     /// Connects a held socket, and sends its packets.
     Admit,
-    /// Ends a held socket: for good with a refusal, and otherwise so that its client retries.
+    /// Ends a held socket. A refusal is final. With `None`, the client tries again.
     FailCheck(Option<Box<ConnectError>>),
     /// Admits a held socket without a check, unless its namespace requires one.
     SkipCheck,
@@ -69,12 +73,11 @@ pub(crate) enum SocketStep {
     Refuse(Box<ConnectError>),
     /// Carries out a worker's action that cannot go through the cluster.
     Act(Box<SocketAction>),
-    SetData(ByteString),
     SetRecoverable(bool),
     SeparateSession,
     /// The worker of this agent serves the socket from now on.
     SetWorker(u64),
-    /// With true, the worker stops, so its last packets must still reach the socket.
+    /// Takes the socket from its worker. True if that stops: its last packets must still arrive.
     LeaveWorker(bool),
     /// Closes the connection for this cause, and prevents a recovery.
     Discard(&'static str),

@@ -12,7 +12,7 @@ use super::worker_queue::{WorkerId, WorkerQueue};
 pub(crate) enum WorkerChoice {
     /// The worker with the fewest connections of this node.
     Even,
-    /// The same, but the workers of this node come first.
+    /// Like `Even`, but the workers of this node come first.
     Own,
     /// The emptiest worker of this node, unless it has over 10 % plus [`OWN_MARGIN`] connections
     /// more than another one. The connections of all nodes count. Without reports, this is `Even`.
@@ -138,7 +138,7 @@ impl Chooser {
     }
 
     /// A new worker is the emptiest, so it would get a whole burst before any of its admissions has
-    /// failed. The burst waits for its first verdict instead, if other workers could serve it.
+    /// failed. Like a half-open circuit breaker, it gets one client first, if others can serve more.
     pub(crate) fn is_half_open<'a>(
         &self,
         id: WorkerId,
@@ -156,16 +156,16 @@ impl Chooser {
 pub(crate) struct PresenceChoice {
     /// The worker that has confirmed the last batch.
     confirmed: Option<WorkerId>,
-    asked: Option<WorkerId>,
+    last_chosen: Option<WorkerId>,
 }
 
 impl PresenceChoice {
     /// `able` is sorted.
     pub(crate) fn choose(&mut self, able: &[WorkerId]) -> Option<WorkerId> {
         let same = self.confirmed.take().filter(|id| able.contains(id));
-        let next = able.iter().find(|id| Some(**id) > self.asked).or_else(|| able.first());
-        self.asked = same.or_else(|| next.copied());
-        self.asked
+        let next = able.iter().find(|id| Some(**id) > self.last_chosen).or_else(|| able.first());
+        self.last_chosen = same.or_else(|| next.copied());
+        self.last_chosen
     }
 
     pub(crate) fn confirm(&mut self, id: WorkerId) {

@@ -30,6 +30,8 @@ pub(crate) struct LossReport {
     pub(crate) has_poison: bool,
     pub(crate) is_broken: bool,
     pub(crate) has_survived: bool,
+    /// The worker's node refuses connections, so a live worker has seen its link end.
+    pub(crate) is_refused: bool,
 }
 
 impl LossReport {
@@ -48,7 +50,7 @@ pub(crate) struct UnconfirmedCrash {
     pub(crate) at: Instant,
     /// The connection whose first buffered event is a poison message, if the crash is real.
     pub(crate) poisoned: Option<ConnectionNumber>,
-    /// These wait for the decision.
+    /// These connections get no worker until the crash is confirmed or ruled out.
     pub(crate) quarantined: BTreeSet<ConnectionNumber>,
     /// These go to other workers at once, and count the loss as a crash until the decision.
     pub(crate) others: BTreeSet<ConnectionNumber>,

@@ -2,7 +2,8 @@
 //!
 //! A router keeps a socket until its worker has handled the end. So a recovery asks the routers of
 //! all nodes for older connections of its socket. A silent node cannot reply, and its clients may
-//! return with new ids. So all sockets then wait until each agent has ended the sockets of that node.
+//! return with new ids. So a new socket then waits until each agent has ended all sockets of that
+//! node. A recovery waits only until each agent has ended its own older connection there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,6 +27,8 @@ pub(crate) struct EndOrder {
     limit: Duration,
     peers: BTreeMap<Owner, Peer>,
     recoveries: BTreeMap<RecoveredSocket, Recovery>,
+    /// A silent node has just been declared dead, and its worker may not have learned that yet.
+    pub(crate) awaits_worker_of_dead_node: bool,
 }
 
 struct Peer {
@@ -50,13 +53,16 @@ struct Recovery {
     next_query: Instant,
     /// The nodes that have no older connection of the socket.
     cleared: SmallVec<[NodeId; 2]>,
+    /// The agents that have no older connection of the socket from a silent node.
+    cleared_agents: Vec<(u64, Owner)>,
 }
 
 /// The results of [`EndOrder::poll`].
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct EndSteps {
     pub(crate) router_queries: BTreeMap<NodeId, Vec<RecoveredSocket>>,
-    pub(crate) agent_queries: Vec<(u64, Owner)>,
+    /// For each agent and silent node, the recoveries whose next query is due.
+    pub(crate) agent_queries: BTreeMap<(u64, Owner), Vec<RecoveredSocket>>,
     /// These recovered sockets can go to their workers.
     pub(crate) released: Vec<SocketNumber>,
     /// Whether a recovery goes on only because its time is over.
@@ -68,7 +74,12 @@ pub(crate) struct EndSteps {
 impl EndOrder {
     pub(crate) fn new(lease: Duration) -> Self {
         let limit = LONGEST_WAIT.min(lease + LEASE_MARGIN);
-        Self { limit, peers: BTreeMap::new(), recoveries: BTreeMap::new() }
+        Self {
+            limit,
+            peers: BTreeMap::new(),
+            recoveries: BTreeMap::new(),
+            awaits_worker_of_dead_node: false,
+        }
     }
 
     /// `live` has the other live nodes, and whether this node hears each of them.
@@ -124,8 +135,13 @@ impl EndOrder {
         let must_wait =
             (is_open_here || !self.peers.is_empty()) && !self.recoveries.contains_key(&socket);
         if must_wait {
-            let recovery =
-                Recovery { number, since: now, next_query: now, cleared: SmallVec::new() };
+            let recovery = Recovery {
+                number,
+                since: now,
+                next_query: now,
+                cleared: SmallVec::new(),
+                cleared_agents: Vec::new(),
+            };
             self.recoveries.insert(socket, recovery);
         }
         must_wait
@@ -144,13 +160,17 @@ impl EndOrder {
                 *asked_at = None;
             }
         }
+        // During an outage, only `poll` knows which agents are missing.
+        let is_silent =
+            |it: &Peer| matches!(it.phase, PeerPhase::Silent | PeerPhase::Awaited { .. });
+        let has_outage = self.awaits_worker_of_dead_node || self.peers.values().any(is_silent);
         let mut released = Vec::new();
         for socket in sockets {
             let Some(recovery) = self.recoveries.get_mut(socket) else { continue };
             if !recovery.cleared.contains(&node) {
                 recovery.cleared.push(node);
             }
-            if !recovery.awaits_any(&self.peers, now) && !is_open_here(*socket) {
+            if !has_outage && !recovery.awaits_router(&self.peers, now) && !is_open_here(*socket) {
                 released.push(recovery.number);
                 self.recoveries.remove(socket);
             }
@@ -163,6 +183,20 @@ impl EndOrder {
             && let PeerPhase::Awaited { finished, .. } = &mut peer.phase
         {
             finished.insert(agent);
+        }
+    }
+
+    /// The worker of `agent` has ended the older connections of these sockets at a silent node.
+    pub(crate) fn handle_claims_reply(
+        &mut self,
+        agent: u64,
+        at: Owner,
+        sockets: &[RecoveredSocket],
+    ) {
+        for socket in sockets {
+            if let Some(recovery) = self.recoveries.get_mut(socket) {
+                recovery.cleared_agents.push((agent, at));
+            }
         }
     }
 
@@ -180,7 +214,15 @@ impl EndOrder {
         self.poll_silent_nodes(agents, now, &mut steps);
         self.recoveries.retain(|socket, recovery| {
             let age = now - recovery.since;
-            if now >= recovery.next_query {
+            let is_due = now >= recovery.next_query;
+            let mut awaits_agent = self.awaits_worker_of_dead_node;
+            for (agent, sockets) in &mut steps.agent_queries {
+                if !recovery.cleared_agents.contains(agent) {
+                    awaits_agent = true;
+                    sockets.extend(is_due.then_some(*socket));
+                }
+            }
+            if is_due {
                 // The queries for the sockets of a busy worker become rarer.
                 recovery.next_query = now + age / 4;
                 for (Owner { node, .. }, peer) in &mut self.peers {
@@ -192,7 +234,8 @@ impl EndOrder {
                     }
                 }
             }
-            let must_wait = recovery.awaits_any(&self.peers, now) || is_open_here(*socket);
+            let must_wait =
+                awaits_agent || recovery.awaits_router(&self.peers, now) || is_open_here(*socket);
             if must_wait && age < LONGEST_WAIT {
                 return true;
             }
@@ -208,7 +251,7 @@ impl EndOrder {
             let PeerPhase::Awaited { since, finished } = &peer.phase else { continue };
             let mut open = agents.iter().filter(|agent| !finished.contains(agent)).peekable();
             if open.peek().is_some() && now - *since < LONGEST_WAIT {
-                steps.agent_queries.extend(open.map(|agent| (*agent, *owner)));
+                steps.agent_queries.extend(open.map(|agent| ((*agent, *owner), Vec::new())));
             } else {
                 steps.is_outage_overdue |= open.peek().is_some();
                 steps.is_overdue |= open.peek().is_some() && !self.recoveries.is_empty();
@@ -219,13 +262,12 @@ impl EndOrder {
 }
 
 impl Recovery {
-    fn awaits_any(&self, peers: &BTreeMap<Owner, Peer>, now: Instant) -> bool {
+    fn awaits_router(&self, peers: &BTreeMap<Owner, Peer>, now: Instant) -> bool {
         peers.iter().any(|(owner, peer)| match peer.phase {
             PeerPhase::Heard { .. } if self.cleared.contains(&owner.node) => false,
             // A node that never replies must not delay every recovery.
             PeerPhase::Heard { asked_at } => asked_at.is_none_or(|at| now - at < LONGEST_WAIT),
-            PeerPhase::Silent | PeerPhase::Awaited { .. } => true,
-            PeerPhase::Settled => false,
+            PeerPhase::Silent | PeerPhase::Awaited { .. } | PeerPhase::Settled => false,
         })
     }
 }
@@ -285,10 +327,25 @@ mod tests {
         assert_eq!(order.begin_wait(now), Some(now + 4 * SECOND));
         assert_eq!(order.begin_wait(now + 2 * SECOND), Some(now + LONGEST_WAIT));
         order.handle_agent_reply(10, PEER);
-        assert_eq!(order.poll(&[10, 11], |_| false, now).agent_queries, [(11, PEER)]);
+        assert_eq!(
+            order.poll(&[10, 11], |_| false, now).agent_queries,
+            [((11, PEER), vec![SOCKET])].into()
+        );
         order.handle_agent_reply(11, PEER);
         assert_eq!(order.poll(&[10, 11], |_| false, now).released, [NUMBER]);
         assert_eq!(order.begin_wait(now), None);
+    }
+
+    #[test]
+    fn recovery_waits_only_for_the_end_of_its_own_socket_at_a_silent_node() {
+        let (mut order, now) = with_peer(false);
+        order.add_recovery(SOCKET, NUMBER, false, now);
+        for agent in [10, 11] {
+            assert_eq!(order.poll(&[10, 11], |_| false, now).released, []);
+            order.handle_claims_reply(agent, PEER, &[SOCKET]);
+        }
+        assert_eq!(order.poll(&[10, 11], |_| false, now).released, [NUMBER]);
+        assert!(order.begin_wait(now).is_some(), "a new socket still waits");
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(super) use socket_table::{SocketDetails, SocketTable};
 pub(crate) use worker_pool::WorkerNamespaces;
 pub(crate) use worker_queue::WorkerId;
 
-/// The log filters of users may name this target.
+/// The released log target, which the filters of users may name.
 pub(super) const LOG_TARGET: &str = "flotilla::apps::services::gateway::clients::router_workers";
 
 /// In which state the router gets a socket.
@@ -144,7 +144,7 @@ pub(crate) enum WorkerQuestion {
     Namespace(ByteString),
     ServerEvent(ByteString),
     Presence(ByteString),
-    /// No question, but a whole frame of the worker's previous agent.
+    /// A complete frame that needs no answer.
     Forwarded(ByteString),
 }
 

@@ -62,8 +62,8 @@ impl Worker {
     }
 }
 
-/// The namespaces that clients can enter through workers. A key of push for some namespaces must
-/// not reach into the others. While no worker is connected, the last value stays.
+/// The namespaces that clients can enter through workers. The HTTP API keeps a restricted key
+/// within its own. While no worker is connected, the last value stays.
 #[derive(Clone, Default, PartialEq)]
 pub(crate) enum WorkerNamespaces {
     /// This node has not seen a worker yet.
@@ -131,6 +131,10 @@ impl WorkerPool {
         self.get(id).is_some_and(|worker| !worker.queue.is_remote)
     }
 
+    pub(crate) fn is_suspended(&self, id: WorkerId) -> bool {
+        self.get(id).is_some_and(|worker| worker.suspension != Suspension::None)
+    }
+
     /// Notes how many connections a worker has from other nodes. Returns those from this one.
     pub(crate) fn set_other_connections(&mut self, id: WorkerId, count: usize) -> usize {
         let Some(worker) = self.get_mut(id) else { return 0 };
@@ -138,8 +142,8 @@ impl WorkerPool {
         worker.queue.connections.len()
     }
 
-    /// Also called after a move, because an older node passes on fewer abilities.
-    pub(crate) fn describe(&mut self, id: WorkerId, abilities: Abilities, names: Vec<String>) {
+    /// A move repeats this call, because an older node passes on fewer abilities.
+    pub(crate) fn set_details(&mut self, id: WorkerId, abilities: Abilities, names: Vec<String>) {
         let Some(worker) = self.get_mut(id) else { return };
         worker.abilities = abilities;
         self.set_namespaces(id, names);
@@ -179,6 +183,13 @@ impl WorkerPool {
         self.chooser.choose(self.candidates(kind), kind, now)
     }
 
+    /// Chooses among the workers that owe no first verdict.
+    pub(super) fn choose_proven(&self, now: Instant) -> Option<WorkerId> {
+        let all = self.candidates(AdmissionKind::Socket);
+        let proven = all.filter(|worker| !worker.admissions.awaits_first_verdict());
+        self.chooser.choose(proven, AdmissionKind::Socket, now)
+    }
+
     /// The worker for a question: the chosen one, or else the full one with the shortest queue.
     pub(crate) fn available(&self, now: Instant) -> Option<WorkerId> {
         self.choose(AdmissionKind::Handshake, now).or_else(|| {
@@ -202,7 +213,7 @@ impl WorkerPool {
         Some(worker)
     }
 
-    /// Whether further connections wait for this worker's first verdict.
+    /// Whether this worker gets no further connection before its first verdict.
     pub(super) fn is_half_open(&self, id: WorkerId) -> bool {
         self.chooser.is_half_open(id, self.candidates(AdmissionKind::Socket))
     }

@@ -84,7 +84,7 @@ impl ActionOrder {
         self.has(self.last_with(mark))
     }
 
-    /// Whether the step with this step is still pending.
+    /// Whether the step with this number is still pending.
     pub(crate) fn has(&self, step: StepNumber) -> bool {
         step > self.finished
     }

@@ -53,6 +53,8 @@ impl Phase {
 /// `N` keeps the namespace alive, and has its name.
 pub(crate) struct AgentSocket<N> {
     pub(crate) id: SocketId,
+    /// See `AgentUpdate::Socket`.
+    pub(crate) copy_claim: Option<u64>,
     pub(crate) namespace: Arc<N>,
     pub(crate) rooms: KnownRooms,
     /// The step of the last ack for the socket that goes through the log.
@@ -72,6 +74,7 @@ impl<N: AsRef<str>> AgentSocket<N> {
             id,
             namespace,
             rooms,
+            copy_claim: None,
             last_ack: 0,
             listed_at: 0,
             phase,
@@ -119,6 +122,7 @@ impl<N: AsRef<str>> AgentSocket<N> {
             namespace: N::as_ref(&self.namespace).into(),
             is_connected: self.phase.is_connected(),
             is_accepted: self.phase != Phase::Admitting,
+            copy_claim: self.copy_claim,
             rooms: self.rooms,
             deferred: self.deferred.into_iter().filter_map(MovedAction::new).collect(),
         }
@@ -126,6 +130,7 @@ impl<N: AsRef<str>> AgentSocket<N> {
 
     pub(super) fn import(moved: MovedSocket, namespace: Arc<N>) -> Option<(Self, Phase)> {
         let mut socket = Self::new(moved.id.parse().ok()?, namespace, moved.rooms);
+        socket.copy_claim = moved.copy_claim;
         moved.deferred.into_iter().for_each(|action| socket.defer(action.into_action()));
         Some((socket, Phase::new(moved.is_connected, moved.is_accepted)))
     }
@@ -139,6 +144,8 @@ pub(crate) struct MovedSocket {
     is_connected: bool,
     /// Also true for [`Phase::Resuming`]. Only a claim needs the difference, and has it.
     is_accepted: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    copy_claim: Option<u64>,
     rooms: KnownRooms,
     deferred: Vec<MovedAction>,
 }

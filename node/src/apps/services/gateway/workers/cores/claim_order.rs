@@ -162,6 +162,11 @@ impl ClaimOrder {
         self.superseded.remove(&number);
     }
 
+    /// The socket that the worker has for this id.
+    pub(crate) fn present(&self, id: SocketId) -> Option<(SocketNumber, &Claim)> {
+        self.in_worker.get(&id).map(|number| (*number, &self.claims[number]))
+    }
+
     pub(crate) fn has_superseded(&self) -> bool {
         !self.superseded.is_empty()
     }

@@ -1,28 +1,31 @@
 //! Gives a worker each possible poison message alone, so that a crash shows its cause.
 //!
-//! `router/lost_workers.rs` marks these frames. A *marked* frame waits until the worker has handled
-//! all earlier frames, and later frames wait for it. The last `done` also shows that the worker was
-//! alive. So workers that are killed together never make a frame look like poison.
+//! `router/lost_workers.rs` retries the frames of a lost worker. A *retried* frame waits until the
+//! worker has handled all earlier frames, and later frames wait for it. The last `done` also shows
+//! that the worker was alive. So workers that are killed together never make a frame look like
+//! poison.
 
 use std::collections::VecDeque;
 
 use crate::apps::services::gateway::protocol::{Frames, RouterSlot};
 
-/// A run of marked frames holds frames back for this many ticks, because all clients of the worker wait.
-/// The remaining marked frames then pass together, and cannot count as poison in this attempt.
+/// A run of retried frames holds frames back for this many ticks, because all clients of the worker
+/// wait. The remaining retried frames then pass together, and cannot count as poison in this
+/// attempt.
 const MAX_TICKS: u32 = 6;
 
-/// A marked frame that was at this many lost workers is isolated however long that takes.
+/// A retried frame that was at this many lost workers is isolated however long that takes.
 const MAX_LOSSES: u32 = 2;
 
-/// A marked frame that has been alone for this many ticks still counts if later frames pass.
+/// A retried frame that has been alone for this many ticks counts as poison after a crash, even if
+/// later frames have passed.
 const TICKS_ALONE: u32 = 3;
 
 pub(crate) struct WaitingFrames {
     /// The slot of a router, or `None` for the agent itself.
     pub(crate) origin: Option<RouterSlot>,
     pub(crate) frames: Frames,
-    /// Above 0 for a marked frame.
+    /// Above 0 for a retried frame.
     pub(crate) losses: u32,
 }
 
@@ -30,9 +33,9 @@ pub(crate) struct WaitingFrames {
 pub(crate) struct Isolation {
     /// The limits of the routers bound these frames.
     waiting: VecDeque<WaitingFrames>,
-    /// The router of the marked frame that the worker has got alone, and has not handled.
+    /// The router of the retried frame that the worker has got alone, and has not handled.
     isolated: Option<RouterSlot>,
-    /// The ticks since the worker got that marked frame.
+    /// The ticks since the worker got that retried frame.
     isolated_ticks: u32,
     /// The ticks since frames began to wait.
     ticks: u32,
@@ -105,12 +108,12 @@ mod tests {
 
     fn with_frames(frames: &[(RouterSlot, bool)]) -> Isolation {
         let mut isolation = Isolation::default();
-        for &(slot, is_marked_frame) in frames {
+        for &(slot, is_retried_frame) in frames {
             let frames = Frames::default();
             isolation.push(WaitingFrames {
                 origin: Some(slot),
                 frames,
-                losses: is_marked_frame.into(),
+                losses: is_retried_frame.into(),
             });
         }
         isolation
@@ -121,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn marked_frames_of_two_routers_are_never_at_the_worker_together() {
+    fn retried_frames_of_two_routers_are_never_at_the_worker_together() {
         let mut isolation = with_frames(&[(1, true), (2, true), (3, false)]);
         assert_eq!(next(&mut isolation, false), None);
         for slot in [1, 2] {
@@ -135,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn marked_frame_that_blocks_stays_isolated_when_later_frames_pass() {
+    fn retried_frame_that_blocks_stays_isolated_when_later_frames_pass() {
         let mut isolation = with_frames(&[(1, true), (2, false), (3, true)]);
         next(&mut isolation, true);
         for _ in 0..MAX_TICKS {
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn many_marked_frames_hold_a_healthy_worker_up_for_a_bounded_time() {
+    fn many_retried_frames_hold_a_healthy_worker_up_for_a_bounded_time() {
         let mut isolation = with_frames(&[(1, true); 100]);
         for _ in 0..MAX_TICKS {
             assert_eq!([(); 2].map(|()| next(&mut isolation, true)), [Some(1), None]);
@@ -159,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn marked_frame_of_two_lost_workers_is_isolated_however_late_it_is() {
+    fn retried_frame_of_two_lost_workers_is_isolated_however_late_it_is() {
         let mut isolation = with_frames(&[(1, true), (2, true), (3, false)]);
         isolation.waiting[1].losses = MAX_LOSSES;
         (0..MAX_TICKS).for_each(|_| isolation.handle_tick());
@@ -169,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn marked_frame_is_not_isolated_for_a_worker_that_has_shown_no_life() {
+    fn retried_frame_is_not_isolated_for_a_worker_that_has_shown_no_life() {
         let mut isolation = with_frames(&[(1, true)]);
         (0..MAX_TICKS).for_each(|_| isolation.handle_tick());
         assert_eq!(next(&mut isolation, false), Some(1));

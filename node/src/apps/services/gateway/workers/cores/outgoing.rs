@@ -76,7 +76,7 @@ impl Outgoing {
         self.isolation.push(WaitingFrames { origin: Some(slot), frames, losses });
     }
 
-    /// Adds frames to the next message, ahead of those that wait for a marked frame.
+    /// Adds frames to the next message, ahead of those that wait for a retried frame.
     pub(crate) fn write(&mut self, origin: Option<RouterSlot>, frames: Frames) {
         match self.origins.back_mut() {
             _ if frames.count == 0 => return,
@@ -93,7 +93,7 @@ impl Outgoing {
         }
     }
 
-    /// Writes the frames that need not wait any longer for the isolation of a marked frame.
+    /// Writes the frames that need not wait any longer for the isolation of a retried frame.
     fn write_waiting(&mut self, follows_done: bool) {
         while self.isolation.is_holding() {
             let is_idle = follows_done && self.origins.iter().all(|(origin, _)| origin.is_none());
@@ -166,7 +166,7 @@ impl Outgoing {
         self.isolation.take_all().into_iter().for_each(|it| self.write(it.origin, it.frames));
     }
 
-    /// The link has ended, so no further marked frame can reach the worker.
+    /// The link has ended, so no further retried frame can reach the worker.
     pub(crate) fn discard_waiting(&mut self) {
         self.isolation.discard_waiting();
     }
@@ -210,12 +210,12 @@ mod tests {
     }
 
     #[test]
-    fn marked_frame_follows_a_sign_of_life_and_later_frames_follow_its_done() {
+    fn retried_frame_follows_a_sign_of_life_and_later_frames_follow_its_done() {
         let mut outgoing = Outgoing::default();
-        outgoing.queue_isolated(1, frame("marked_frame"), 1, 3);
+        outgoing.queue_isolated(1, frame("retried_frame"), 1, 3);
         outgoing.queue(Some(2), frame("later"));
         for (text, isolated) in
-            [(r#"["workers",3]"#, None), (r#"["marked_frame"]"#, Some(1)), (r#"["later"]"#, None)]
+            [(r#"["workers",3]"#, None), (r#"["retried_frame"]"#, Some(1)), (r#"["later"]"#, None)]
         {
             assert_eq!(std::mem::take(outgoing.message()).split(), [text]);
             assert_eq!(outgoing.isolated(), isolated);

@@ -12,8 +12,8 @@ use super::known_rooms::KnownRooms;
 use super::outgoing::Outgoing;
 use crate::apps::services::gateway::FastMap;
 use crate::apps::services::gateway::protocol::{
-    AgentUpdate, FrameBatch, Json, SocketAction, SocketNumber, UNWANTED_ACK, name_for_worker,
-    names_for_worker,
+    AgentUpdate, FrameBatch, Json, RecoveredSocket, SocketAction, SocketNumber, UNWANTED_ACK,
+    name_for_worker, names_for_worker,
 };
 use crate::socketio::Elements;
 use crate::state::{MANY_SOCKETS, Rooms, SocketId, State, Target};
@@ -70,11 +70,21 @@ impl<N: AsRef<str>> Sockets<N> {
         let mut must_rewrite = self.claims.has_superseded();
         for update in &mut batch.updates {
             match update {
-                AgentUpdate::Socket { socket, connection, id, namespace, rooms, claimed_at } => {
+                AgentUpdate::Socket {
+                    socket,
+                    connection,
+                    id,
+                    namespace,
+                    rooms,
+                    claimed_at,
+                    copy_claim,
+                } => {
                     let Ok(id) = id.parse() else { continue };
                     let (namespace, has_recovery) = enter(namespace);
                     let rooms = KnownRooms::new(take(rooms));
-                    self.sockets.insert(*socket, AgentSocket::new(id, namespace, rooms));
+                    let mut known = AgentSocket::new(id, namespace, rooms);
+                    known.copy_claim = *copy_claim;
+                    self.sockets.insert(*socket, known);
                     if has_recovery {
                         let claim = Claim { id, connection: *connection, claimed_at: *claimed_at };
                         must_rewrite |= self.claims.add(*socket, claim, &phases(&self.sockets));
@@ -146,6 +156,12 @@ impl<N: AsRef<str>> Sockets<N> {
     /// Whether a router has this connected socket, and the worker has another one with its id.
     pub(crate) fn is_displaced(&self, number: SocketNumber) -> bool {
         self.claims.is_superseded(number) && phases(&self.sockets)(number).is_connected()
+    }
+
+    /// The older connection of a recovered socket, if the worker has one.
+    pub(crate) fn older_than(&self, socket: RecoveredSocket) -> Option<SocketNumber> {
+        let (number, claim) = self.claims.present(SocketId::from_bits(socket.id))?;
+        (claim.claimed_at < socket.claimed_at).then_some(number)
     }
 
     pub(crate) fn next_claim_steps(&mut self) -> Vec<ClaimStep> {
@@ -353,6 +369,7 @@ mod tests {
             namespace: "/".to_owned(),
             rooms: Vec::new(),
             claimed_at,
+            copy_claim: None,
         };
         admit(sockets, &format!(r#"["connect",{socket}]"#), Some(update));
     }

@@ -1,14 +1,17 @@
 //! Hands over the connections of a worker that has stopped or died, and finds poison messages.
 //!
-//! The items that the worker has not handled return to their connections, and go to the next worker.
-//! With the handover `reconnect`, the connections of a lost worker are also closed.
+//! The items that the worker has not confirmed with `done` return to their connections, and go to
+//! the next worker. A confirmed event without its ack does so only with `gateway.redeliver`.
+//! Without a next worker, events wait, and a full queue pauses the client. With the handover
+//! `reconnect`, the connections of a lost worker are also closed. `agent_task.rs` and
+//! `remote_workers.rs` report the loss.
 //!
 //! After a crash, each unhandled item may be a *poison message*: one that crashes every worker. So
 //! the next agent gives it to its worker alone (`cores/isolation.rs`). If that worker is lost before
 //! it has handled the item, its agent reports the item as poison, and the router drops it.
 //!
 //! A broken link looks like a crash. So a connection that would lose something is *quarantined*: it
-//! waits for a few seconds, and loses nothing if the worker links again.
+//! waits for 5 seconds, or 25 without any worker, and loses nothing if the worker links again.
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -16,7 +19,9 @@ use std::mem::take;
 use tracing::warn;
 
 use super::super::crashes::{UnconfirmedCrash, losses_of};
-use super::super::{Action, Facts, HandoverCause, Item, LOG_TARGET, SocketStep, WorkerId};
+use super::super::{
+    Action, Facts, HandoverCause, Item, LOG_TARGET, SocketStep, Suspension, WorkerId,
+};
 use super::Router;
 use crate::apps::services::gateway::protocol::{
     AgentCommand, AgentUpdate, ConnectionNumber, SocketNumber,
@@ -72,13 +77,54 @@ impl Router {
         self.report_workers();
     }
 
+    /// This node has no link to the worker's node. Returns true if that ends the worker's service.
+    ///
+    /// With the handover `reconnect`, the clients need not wait for that node's lease, if the worker
+    /// has a new link or the node refuses connections. The worker stays listed until its channel
+    /// ends, so that returning clients still wait for its `disconnect` handlers.
+    pub(crate) fn handle_broken_channel(
+        &mut self,
+        id: WorkerId,
+        is_refused: bool,
+        facts: &dyn Facts,
+    ) -> bool {
+        self.set_reachable(id, false, facts);
+        let Some(worker) = self.workers.get_mut(id) else { return false };
+        worker.loss.is_refused = is_refused;
+        let is_lost = worker.loss.has_survived || (is_refused && !self.legacy.ignores_refusals);
+        let is_serving = !worker.queue.is_draining() && worker.suspension == Suspension::None;
+        if self.legacy.keeps_clients_of_lost_workers
+            || !(is_lost && is_serving && worker.abilities.is_replaced_by_reconnect())
+        {
+            return false;
+        }
+        // The log may still bring the effects of these events, so they must not run again.
+        DROPS_EVENT_WORKER.add(worker.queue.retain_sent_events(|_| false) as u64);
+        MOVES_LOST.add(worker.queue.connections.len() as u64);
+        // For the same reason, no other worker may run these `connection` handlers.
+        for socket in worker.queue.sent().iter().filter_map(|(_, item)| item.lifecycle_of()) {
+            if let Some(routed) =
+                self.table.socket_mut(socket).filter(|it| !it.progress.has_ended())
+            {
+                routed.progress.handle_served();
+            }
+        }
+        worker.questions.clear();
+        self.close_served_connections(id, facts);
+        let connections = self.take_connections(id);
+        let cause = HandoverCause::Lost { at: facts.now(), has_crashed: false };
+        self.reassign(&connections, cause, facts);
+        self.report_workers();
+        true
+    }
+
     /// With the handover `reconnect`, the next worker would close these connections, and drop the
     /// events that have come until then. A client that knows of the close buffers its events.
     fn close_served_connections(&mut self, id: WorkerId, facts: &dyn Facts) {
-        let Some(lost) = self.workers.get(id).filter(|it| it.abilities.reconnects) else { return };
-        if self.legacy.keeps_clients_of_lost_workers || lost.abilities.kept_adapter {
+        let lost = self.workers.get(id).filter(|it| it.abilities.is_replaced_by_reconnect());
+        let Some(lost) = lost.filter(|_| !self.legacy.keeps_clients_of_lost_workers) else {
             return;
-        }
+        };
         for (number, socket) in self.table.sockets_in(&lost.queue.connections) {
             if socket.progress.is_served() && !facts.is_held(number) {
                 self.actions.push(Action::Close(socket.connection(), ServerCause::WorkerLost));
@@ -86,8 +132,8 @@ impl Router {
         }
     }
 
-    /// Nobody stores the packets from outside the cluster. So a client that may have missed some
-    /// must get a new socket.
+    /// The packets of a worker's kept adapter bypass the log, and cannot be replayed. So a client
+    /// that may have missed some must get a new socket.
     pub(super) fn close_for_kept_adapter(&mut self, number: SocketNumber) {
         if let Some(socket) = self.table.socket(number).filter(|it| !it.progress.has_ended()) {
             self.actions.push(Action::Socket(number, SocketStep::SetRecoverable(false)));
@@ -103,7 +149,8 @@ impl Router {
     }
 
     /// This node was declared dead, and the agent has forgotten what its worker has got. The events
-    /// of the closed sockets may have taken effect, so they get no second run, as after a kill.
+    /// of the closed sockets may have taken effect, so the router drops them instead of delivering
+    /// them twice.
     pub(crate) fn drop_unconfirmed_events(&mut self, id: WorkerId, facts: &dyn Facts) {
         let Some(worker) = self.workers.get_mut(id) else { return };
         if let events @ 1.. = worker.queue.retain_sent_events(|it| facts.is_connected(it)) {
@@ -141,7 +188,8 @@ impl Router {
     fn reassign(&mut self, connections: &Connections, cause: HandoverCause, facts: &dyn Facts) {
         for &number in connections {
             let sockets = self.table.sockets_of(number).to_vec();
-            let reset: Vec<_> = sockets.iter().map(|&it| (it, self.reset(it, cause))).collect();
+            let reset: Vec<_> =
+                sockets.iter().map(|&it| (it, self.reset_socket(it, cause))).collect();
             let Some(connection) = self.table.connection_mut(number) else { continue };
             connection.queue.unassign(reset);
             self.let_wait(number);
@@ -159,7 +207,7 @@ impl Router {
 
     /// Prepares a socket for its next worker. Returns the handled events that this worker must get
     /// again: see `gateway.redeliver`.
-    fn reset(&mut self, socket: SocketNumber, cause: HandoverCause) -> Vec<Item> {
+    fn reset_socket(&mut self, socket: SocketNumber, cause: HandoverCause) -> Vec<Item> {
         let Some(routed) = self.table.socket_mut(socket) else { return Vec::new() };
         routed.has_stale_rooms = false;
         routed.has_stale_session = false;
@@ -198,6 +246,7 @@ impl Router {
                 // The new link can be known before the end of the old one.
                 let old = self.workers.iter_mut().filter(|worker| worker.agent == agent);
                 old.for_each(|worker| worker.loss.has_survived = true);
+                self.actions.push(Action::WakeChannelCheck);
                 if let Some(crash) = self.crashes.take_survivor(agent) {
                     self.resolve_crash(crash, false, facts);
                 }

@@ -94,6 +94,8 @@ impl Router {
         for crash in self.crashes.take_crashed(has_workers) {
             self.resolve_crash(crash, true, facts);
         }
+        // A large handover leaves a large buffer behind.
+        self.actions.shrink_to(BATCH_UPDATES);
         self.checked_at = facts.now();
         self.workers.handle_second(&self.table, self.checked_at);
         self.assign_waiting(facts);
@@ -128,7 +130,7 @@ impl Router {
 
     /// The open connections without a worker, with their placement keys.
     pub(crate) fn waiting_clients(&self, now: Instant) -> Vec<(Option<u64>, ConnectionNumber)> {
-        // The short wait for a first verdict is a part of the admission.
+        // Omits the connections that only wait for a new worker's first verdict.
         let next = self.workers.choose(AdmissionKind::Socket, now);
         let is_half_open = next.is_some_and(|id| self.workers.is_half_open(id));
         let open = self.waiting.iter().filter(|(_, number)| self.table.is_open(*number));
@@ -140,16 +142,29 @@ impl Router {
         self.actions.push(Action::WakeHandshakes);
         while let Some(number) = self.waiting.oldest(None)
             && let now = facts.now()
-            && let Some(id) = self.workers.choose(AdmissionKind::Socket, now)
-            // An admitted client has events that wait, so a half-open worker must not delay it.
-            && (self.table.sockets_of(number).iter().any(|it| self.is_admitted(*it, facts))
-                || !self.workers.is_half_open(id))
+            && let Some(id) = self.worker_for(number, now, facts)
             && self.workers.takes_next_client(id)
         {
             self.workers.check_excess(now);
             self.waiting.remove(None, number);
             self.assign(number, id, None, facts);
         }
+    }
+
+    fn worker_for(
+        &self,
+        of: ConnectionNumber,
+        now: Instant,
+        facts: &dyn Facts,
+    ) -> Option<WorkerId> {
+        let id = self.workers.choose(AdmissionKind::Socket, now)?;
+        // A handover assigns all its clients at once, so a new worker must get its share of them.
+        let is_handed_over =
+            || self.table.sockets_of(of).iter().any(|it| self.is_admitted(*it, facts));
+        if !self.workers.is_half_open(id) || is_handed_over() {
+            return Some(id);
+        }
+        self.workers.choose_proven(now).filter(|_| !self.legacy.waits_for_first_verdict)
     }
 
     fn is_admitted(&self, socket: SocketNumber, facts: &dyn Facts) -> bool {
@@ -186,8 +201,9 @@ impl Router {
         }
     }
 
-    /// While no worker had this name, another one may have got it as a key. Closes the connections
-    /// there, so that their clients come to the worker that now has the key.
+    /// Records a worker's name, which is also a placement key. Another worker may have served that
+    /// key so far. Closes the connections there, so that their clients come to the worker that now
+    /// has the key.
     pub(crate) fn name_worker(&mut self, agent: u64, name: u64) {
         let key_of = |number| self.table.connection(number)?.placement_key();
         for worker in self.workers.iter_mut() {

@@ -262,6 +262,40 @@ fn next_worker_gets_the_events_that_a_lost_one_has_not_handled() {
 }
 
 #[test]
+fn refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_event() {
+    for [reconnects, is_refused, has_survived] in
+        (0..8).map(|bits| [1, 2, 4].map(|it| bits & it > 0))
+    {
+        let (mut test, worker, socket) =
+            Test::serving(Abilities { reconnects, ..Abilities::default() });
+        test.event(socket, "sent");
+        test.socket(2, 2, SocketStart::InMiddleware);
+        test.send(worker);
+        let next = test.worker(2);
+        if has_survived {
+            test.command(next, WorkerCommand::OfAgent(AgentCommand::Survived(1)));
+        }
+        let is_lost = test.router.handle_broken_channel(worker, is_refused, &test.facts);
+        assert_eq!(is_lost, reconnects && (is_refused || has_survived));
+        assert_eq!(test.actions() == ["close WorkerLost"], is_lost);
+        assert_eq!(test.handle(next) == ["connect ServedBefore", "connect Admitting"], is_lost);
+        test.reply(next, socket, WorkerReply::Accept);
+        assert_eq!(test.send(next), NOTHING);
+    }
+}
+
+#[test]
+fn proven_worker_takes_new_clients_until_the_first_verdict_of_a_new_one() {
+    let (mut test, proven, _) = Test::serving(Abilities::default());
+    let new = test.worker(2);
+    let [first, ..] = [2, 3, 4, 5].map(|id| test.socket(id, id, SocketStart::InMiddleware));
+    assert_eq!([proven, new].map(|worker| test.send(worker).len()), [3, 1]);
+    test.reply(new, first, WorkerReply::Accept);
+    (6..8).for_each(|id| _ = test.socket(id, id, SocketStart::InMiddleware));
+    assert_eq!(test.send(new).len(), 2);
+}
+
+#[test]
 fn poison_message_is_dropped_unless_its_worker_links_again() {
     for has_survived in [false, true] {
         let (mut test, first, socket) = Test::serving(Abilities::default());

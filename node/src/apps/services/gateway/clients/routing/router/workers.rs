@@ -162,7 +162,8 @@ impl Router {
                 self.act(socket, SocketStep::Admit);
                 self.announce_held(socket, facts);
             }
-            WorkerReply::Data(text) => self.act(socket, SocketStep::SetData(text)),
+            WorkerReply::Data(text) => self.actions.push(Action::SetData(socket, Some(text))),
+            WorkerReply::DataUnsaved => self.actions.push(Action::SetData(socket, None)),
         }
     }
 

@@ -1,0 +1,207 @@
+//! Keeps the replicated copies of `socket.data` current, for the clients of this node.
+//!
+//! This is a reconciliation loop: it compares each changed socket with the replicated state, until
+//! both agree. So it also repairs a lost write, and skips data that `data_with_rooms.rs` has
+//! written. A copy that cannot follow in time is dropped, so that no socket recovers with old data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::{replace, take};
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use super::shell::ChangedData;
+use crate::adapter::Phase;
+use crate::apps::services::gateway::Gateway;
+use crate::apps::services::gateway::protocol::SocketNumber;
+use crate::raft::Raft;
+use crate::server::{Agreed, Socket};
+use crate::state::open::Change;
+use crate::state::{CopyData, FeatureLevel, State};
+
+const TICK: Duration = Duration::from_millis(100);
+
+/// The shortest time between two writes for one socket.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a change may wait for the budget. The manual promises 2 s, which include the commit.
+const MAX_LAG: Duration = Duration::from_millis(1400);
+
+/// The budget of a node: 4 MiB a second, in small parts, so that emits pass between them.
+const BYTES_PER_TICK: usize = (4 << 20) / 10;
+
+/// Each write counts this much more than its data.
+const WRITE_CHARGE: usize = 64;
+
+/// How often a socket with a dropped copy and unchanged data tries again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum DropCause {
+    Unsaved,
+    TotalLimit,
+    Budget,
+}
+
+impl DropCause {
+    fn cure(self) -> &'static str {
+        match self {
+            Self::Unsaved => "keep only JSON in socket.data, within gateway.max_data_bytes",
+            Self::TotalLimit => "raise recovery.max_bytes, or keep less in socket.data",
+            Self::Budget => "keep less in socket.data, change it less often, or add nodes",
+        }
+    }
+}
+
+enum CopyStep {
+    /// The copy is current, or this connection has no recoverable socket.
+    Done,
+    Write(String),
+    Drop(DropCause),
+}
+
+struct TrackedSocket {
+    data: ChangedData,
+    /// The time of the oldest change since the last write.
+    changed_at: Option<Instant>,
+    due_at: Instant,
+    /// The last write, until its outcome is known. A comparison means nothing before that.
+    write: Option<Agreed>,
+}
+
+impl TrackedSocket {
+    fn is_due(&mut self, now: Instant) -> bool {
+        if now < self.due_at {
+            return false;
+        }
+        let context = &mut Context::from_waker(Waker::noop());
+        self.write.take_if(|write| write.poll_detailed(context).is_ready());
+        // A check may have changed the data halfway, and may yet refuse the client.
+        self.write.is_none() && self.data.socket.recipient().phase() == Phase::Connected
+    }
+
+    fn compare(&self, text: String, state: &State) -> CopyStep {
+        let socket = &self.data.socket;
+        let claim = state.newest_claim(socket.adapter().name(), socket.id());
+        let copy = state.data_copy(socket.id()).map_or(Some("{}"), |copy| copy.text.as_deref());
+        if claim != Some(socket.recipient().claim) {
+            CopyStep::Done
+        } else if self.data.is_unsaved {
+            CopyStep::Drop(DropCause::Unsaved)
+        } else if copy == Some(text.as_str()) {
+            CopyStep::Done
+        } else if text.len() as u64 > state.space_for_copy(socket.id()) {
+            CopyStep::Drop(DropCause::TotalLimit)
+        } else {
+            CopyStep::Write(text)
+        }
+    }
+
+    fn propose(&mut self, raft: &Raft, text: Option<String>, now: Instant) {
+        let write = CopyData {
+            socket: self.data.socket.id(),
+            claim: self.data.socket.recipient().claim,
+            data: text.map(Into::into),
+            // If the state ignores this write and no newer data follows, the next write counts.
+            read_at: Some(replace(&mut self.data.read_at, raft.applied_index())),
+        };
+        self.write = Some(raft.proposals().enqueue(Change::CopyData(Box::new(write))).into());
+        self.changed_at = None;
+        self.due_at = now + WRITE_INTERVAL;
+    }
+}
+
+#[derive(Default)]
+struct DataCopies {
+    sockets: BTreeMap<SocketNumber, TrackedSocket>,
+    warned: BTreeSet<DropCause>,
+}
+
+impl DataCopies {
+    fn track(&mut self, number: SocketNumber, data: ChangedData, now: Instant) {
+        if let Some(tracked) = self.sockets.get_mut(&number) {
+            tracked.data = data;
+            tracked.changed_at.get_or_insert(now);
+            tracked.due_at = tracked.due_at.min(now + WRITE_INTERVAL);
+        } else {
+            let tracked = TrackedSocket { data, changed_at: Some(now), due_at: now, write: None };
+            self.sockets.insert(number, tracked);
+        }
+    }
+
+    fn reconcile(&mut self, raft: &Raft, now: Instant) {
+        let may_write =
+            raft.feature_level() >= FeatureLevel::NINTH && !raft.proposals().is_fenced();
+        let mut writes = Vec::new();
+        let mut drops = Vec::new();
+        self.sockets.retain(|number, tracked| {
+            if may_write && tracked.is_due(now) {
+                let text = tracked.data.socket.data_text();
+                match raft.read_state(|state| tracked.compare(text, state)) {
+                    CopyStep::Done => return false,
+                    CopyStep::Write(text) => writes.push((*number, text)),
+                    CopyStep::Drop(cause) => drops.push((*number, cause)),
+                }
+            }
+            !tracked.data.socket.recipient().phase().is_ending()
+        });
+        // Small data first, so that a few large sockets cannot take the budget of all others.
+        writes.sort_by_key(|(_, text)| text.len());
+        let mut spent = 0;
+        for (number, text) in writes {
+            let Some(tracked) = self.sockets.get_mut(&number) else { continue };
+            spent += text.len() + WRITE_CHARGE;
+            if spent <= BYTES_PER_TICK {
+                tracked.propose(raft, Some(text), now);
+            } else if now >= *tracked.changed_at.get_or_insert(now) + MAX_LAG {
+                drops.push((number, DropCause::Budget));
+            }
+        }
+        for (number, cause) in drops {
+            self.drop_copy(raft, number, cause, now);
+        }
+    }
+
+    fn drop_copy(&mut self, raft: &Raft, number: SocketNumber, cause: DropCause, now: Instant) {
+        let Some(tracked) = self.sockets.get_mut(&number) else { return };
+        let socket = tracked.data.socket.id();
+        if self.warned.insert(cause) {
+            warn!(%socket, cure = cause.cure(), "socket.data is not copied, so its client gets a new socket if this node fails");
+        }
+        if raft.read_state(|state| state.data_copy(socket).is_none_or(|it| it.text.is_some())) {
+            tracked.propose(raft, None, now);
+        } else {
+            tracked.changed_at = None;
+            tracked.due_at = now + RETRY_INTERVAL;
+        }
+    }
+}
+
+impl Gateway {
+    /// With any `compatibility`, a copy that another node has begun must stay current.
+    pub(super) fn copies_data_of(&self, socket: &Socket) -> bool {
+        let has_copy = |state: &State| state.data_copy(socket.id()).is_some();
+        socket.adapter().recovery().is_some()
+            && (!self.legacy.loses_data_at_crash
+                || (socket.recovered() && self.io.cluster().raft().read_state(has_copy)))
+    }
+
+    pub(crate) async fn copy_data(self: Arc<Self>) {
+        let mut copies = DataCopies::default();
+        loop {
+            if copies.sockets.is_empty() {
+                self.signals.data_changed.notified().await;
+            }
+            sleep(TICK).await;
+            let now = Instant::now();
+            let changed = take(&mut self.router().changed_data);
+            for (number, data) in changed {
+                copies.track(number, data, now);
+            }
+            copies.reconcile(self.io.cluster().raft(), now);
+        }
+    }
+}

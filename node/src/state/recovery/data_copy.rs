@@ -1,0 +1,16 @@
+//! The replicated copy of a socket's `socket.data`, for a recovery after its node has failed.
+//!
+//! A recovery prefers the data of `SocketDetached`, and then the data at the old owner. Both are
+//! exact, while the copy can lag. `gateway/clients/data_copies.rs` keeps the copy current.
+
+use std::sync::Arc;
+
+/// A socket that has never had data has no copy.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct DataCopy {
+    /// A JSON object. `None` if the copy was dropped: the socket then needs the exact data to
+    /// recover.
+    pub(crate) text: Option<Arc<str>>,
+    /// The log index of the last write that came with a join or a leave.
+    pub(in crate::state) rooms_index: u64,
+}
