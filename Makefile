@@ -550,6 +550,12 @@ fault-table: TOOLS_FOR = faults-test
 fault-table: tools build $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Each lasting fault of a node or a link must do no more harm than kill -9; ROWS=pattern.
 	@$(BUILD) --release --bin programs
 	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(FLOTILLA)} TIMED=1 ROWS="$${ROWS:-.}" node --test-reporter=spec $(JS)/faults/table.test.mjs
+	$(if $(ROWS),,@$(MAKE) --no-print-directory bench-outages)
+
+.PHONY: bench-outages
+bench-outages: build $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## How long users notice a failed node, beside official servers; ROWS=pattern.
+	@command -v redis-server > /dev/null || $(call debian,redis-server)
+	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(FLOTILLA)} node $(JS)/faults/outages.mjs
 
 example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
 	@PORT=$(PORT) FLOTILLA_BIN="$(CURDIR)/target/$(PROFILE)/flotilla" exec node workers/example/run.mjs

@@ -55,8 +55,8 @@ test("a worker whose logins hang gets at most its share, and the status names it
   assert.deepEqual({ problems, degraded }, { problems: [], degraded: false });
 });
 
-test("a healthy new worker gets the whole burst", async (t) => {
-  assert.equal((await burst(t, (_, next) => next())).logins.second, CLIENTS);
+test("with 0.1.7, a burst waits for a healthy new worker", async (t) => {
+  assert.equal((await burst(t, (_, next) => next(), { compatibility: "0.1.7" })).logins.second, CLIENTS);
 });
 
 test("with 0.1.6, the emptiest worker gets each login", async (t) => {

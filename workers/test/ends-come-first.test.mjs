@@ -5,7 +5,6 @@ import { describe, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
-import { failUnlessKnown } from "./lib/known.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";
 import { serve } from "./lib/servers.mjs";
 
@@ -63,11 +62,15 @@ const LEASE_MS = 4000;
 const RIGHT_ORDER = "in,out,in";
 
 /**
- * Kills a node, and moves its clients to another one. Resolves to that node, and the distinct orders of their handlers.
+ * Kills a node, and moves its clients to another one. Resolves to the distinct orders of their handlers.
  * Late clients return shortly before the lease ends, so their wait has seconds to spare.
  */
-async function crashAndReturn(t, { role, kind, isLate, flotilla }) {
-  const cluster = await startThree(t, { ...(kind === "recovered" && RECOVERY), "cluster.lease": `${LEASE_MS}ms` });
+async function crashAndReturn(t, { role, kind, isLate, flotilla, settings }) {
+  const cluster = await startThree(t, {
+    ...(kind === "recovered" && RECOVERY),
+    "cluster.lease": `${LEASE_MS}ms`,
+    ...settings,
+  });
   const { leader } = await cluster.nodes[0].status();
   const victim = cluster.nodes.find((node) => (node.settings["node.name"] === leader) === (role === "leader"));
   const others = cluster.nodes.filter((node) => node !== victim);
@@ -85,7 +88,7 @@ async function crashAndReturn(t, { role, kind, isLate, flotilla }) {
   await Promise.all([...clients.map((client) => next(client, "disconnect")), victim.stop("SIGKILL")]);
   const [node] = others;
   if (isLate) {
-    const names = others.map(({ settings }) => settings["node.name"]);
+    const names = others.map((other) => other.settings["node.name"]);
     await node.until("a live leader", async () => names.includes((await node.status()).leader));
     await delay(LEASE_MS - 1500);
   }
@@ -96,39 +99,30 @@ async function crashAndReturn(t, { role, kind, isLate, flotilla }) {
     () => seen,
   );
   assert.ok(clients.every((client) => Boolean(client.recovered) === (kind === "recovered")));
-  return { node, orders: [...new Set(seen.map((own) => own.join()))] };
-}
-
-/** Whether a socket has come before the end of its old one. The node must then have logged `warning`. */
-async function hasOvertaken({ node, orders }, warning) {
-  const wrong = orders.filter((order) => order !== RIGHT_ORDER);
-  if (wrong.length === 0) return false;
-  assert.deepEqual(wrong, ["in,in,out"]);
-  await node.until("a warning about the wrong order", () => warning.test(node.output));
-  return true;
+  return [...new Set(seen.map((own) => own.join()))];
 }
 
 describe("a node crashes", { concurrency: 2 }, () => {
-  for (const [kind, warning] of Object.entries({ recovered: LATE_RECOVERY, new: LATE_SOCKETS })) {
-    for (const role of ["follower", "leader"]) {
-      test(`after the crash of a ${role}, ${kind} sockets come after the ends of the old ones`, async (t) => {
-        const { orders } = await crashAndReturn(t, { role, kind, isLate: true });
-        assert.deepEqual(orders, [RIGHT_ORDER]);
+  const LONG_LEASE = { "cluster.lease": "1h", "raft.replace_voter_after": "1h" };
+  const CASES = {
+    "the lease ends old sockets before new ones come": { kind: "new", isLate: true },
+    "a refusal ends old sockets before new ones come": {
+      kind: "new",
+      flotilla: { handover: "reconnect" },
+      settings: LONG_LEASE,
+    },
+    "a claim ends the old socket before its recovery": {
+      kind: "recovered",
+      settings: { ...LONG_LEASE, compatibility: "0.1.7" },
+    },
+  };
+  for (const role of ["follower", "leader"]) {
+    for (const [statement, options] of Object.entries(CASES)) {
+      test(`after the crash of a ${role}, ${statement}`, async (t) => {
+        assert.deepEqual(await crashAndReturn(t, { role, ...options }), [RIGHT_ORDER]);
       });
     }
-
-    // This wait has only a second to spare, which a busy machine can use up.
-    test(`${kind} sockets that come at once never overtake the old ones without a warning`, async (t) => {
-      const outcome = await crashAndReturn(t, { role: "follower", kind });
-      if (await hasOvertaken(outcome, warning)) t.diagnostic("the wait has expired");
-    });
   }
-
-  test("new sockets that come during an election wait for the ends of the dead leader's sockets", async (t) => {
-    const outcome = await crashAndReturn(t, { role: "leader", kind: "new", flotilla: { handover: "reconnect" } });
-    if (await hasOvertaken(outcome, LATE_SOCKETS))
-      failUnlessKnown(t, "a socket has overtaken its old one after the wait expired");
-  });
 });
 
 for (const hadClient of [true, false]) {

@@ -28,7 +28,11 @@ function ask({ key, tls }, node, incarnation) {
       resolve(status);
     };
     /** @type {WebSocketClient} */
-    const ws = new WebSocketClient(url, { authorization: `Bearer ${key}`, tls }, { ...NO_LISTENER, open: cancel, close });
+    const ws = new WebSocketClient(
+      url,
+      { authorization: `Bearer ${key}`, tls },
+      { ...NO_LISTENER, open: cancel, close },
+    );
   });
 }
 
@@ -40,7 +44,7 @@ function ask({ key, tls }, node, incarnation) {
  */
 async function isDeclaredDead(options, present, incarnation, isNeeded) {
   const nextUrl = urlsAfter(options.urls, present);
-  for (let url = nextUrl(); ; ) {
+  for (let url = nextUrl(); ;) {
     await delay(PAUSE_MS, undefined, { ref: false });
     if (!isNeeded()) return false;
     const status = await ask(options, url, incarnation);
