@@ -1,5 +1,6 @@
 // Compares a history with docs/guarantees.md and the pages that it names. No I/O and no clock.
 
+import { DATA_RULES } from "./data-checks.mjs";
 import { DEVICE_RULES } from "./device-checks.mjs";
 import { LINGER, revokes, roomsOf, troublesAround } from "./history.mjs";
 import { LIST_RULES } from "./list-checks.mjs";
@@ -182,6 +183,7 @@ export const ALWAYS = {
   ...DEVICE_RULES,
   ...PUBLISH_RULES,
   ...STREAM_RULES,
+  ...DATA_RULES,
   ...WEBHOOK_RULES,
 };
 

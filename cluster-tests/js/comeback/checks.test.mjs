@@ -42,6 +42,13 @@ const CASES = {
     "a note comes again after a recovery": (bad) => [emit(1), got([1]), reconnect("ann"), got(bad ? [1] : [])],
     "a note comes more often than it was tried": (bad) => [say(1), bad ? [] : say(1), got([1, 1])],
   },
+  forgotten: {
+    "a recovery loses the data of a join": (bad) => [ask("join", { room: "doc" }, { count: 1, changesRooms: bad }), reconnect("ann"), ask("echo", {}, { count: 1 })],
+    "a recovery loses old data": (bad) => [
+      [ask("echo", {}, { count: 1 }), event("trouble", { part: "node", at: bad ? 5000 : 1000 })],
+      [event("disconnect", { at: 5001 }), connect("ann", { at: 5002 }), ask("echo", { at: 5003 }, { count: 1, at: 5004 })],
+    ],
+  },
   inverted: {
     "a socket ends after its recovery": (bad) => (bad ? lateEnd : [mark("online", "w1"), mark("offline", "w1"), mark("online", "w2")]),
     "a socket ends late without a warning": (bad) => [lateEnd, bad ? [] : event("exception", { cause: "expired wait" })],
@@ -194,7 +201,7 @@ for (const [rule, name, versions, history] of VERSIONED) {
 for (const [rule, find] of Object.entries(RULES)) {
   for (const [name, history] of Object.entries(CASES[rule])) {
     test(`${rule}: the checker notices that ${name}`, () => {
-      const setup = rule === "stalled" || rule in LIST_RULES ? { ...SETUP, handlers: "node", handover: "reconnect", compatibility: "0.1.7" } : SETUP;
+      const setup = ["stalled", "forgotten"].includes(rule) || rule in LIST_RULES ? { ...SETUP, handlers: "node", handover: "reconnect", compatibility: rule === "forgotten" ? "0.1.8" : "0.1.7" } : SETUP;
       const findings = (bad) => check({ [rule]: find }, read(eventsOf(history(bad))), setup).map(({ text }) => text);
       assert.deepEqual(findings(false), []);
       assert.notDeepEqual(findings(true), []);

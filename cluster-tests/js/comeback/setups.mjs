@@ -19,6 +19,7 @@ const BEHAVIOURS = {
   reconnect_undoes_calls: "0.1.4",
   reconnect_gives_new_socket: "0.1.5",
   ends_come_first: "0.1.7",
+  data_is_copied: "0.1.8",
 };
 
 /** @param {Setup} setup @param {keyof typeof BEHAVIOURS} behaviour */

@@ -129,7 +129,7 @@ class Tab {
 
   onAck(number, answer) {
     const { event, changedRoom, done } = this.#open.get(number) ?? {};
-    done?.({ error: answer?.error?.code ?? answer?.error, worker: answer?.worker });
+    done?.({ error: answer?.error?.code ?? answer?.error, worker: answer?.worker, count: answer?.count, changesRooms: answer?.changesRooms });
     if (!done || answer?.error) return;
     this.#open.delete(number);
     if (changedRoom || event === "echo" || event === "stream") this.#lastTries.delete(changedRoom);

@@ -100,6 +100,14 @@ impl Table {
                  frees unused groups, or replace the old workers",
     };
 
+    pub(crate) const DATA_COPIES: Self = Self {
+        label: "data_copies",
+        is_replicated: true,
+        entries: "bytes of copies of socket.data",
+        advice: "At the limit, clients get new sockets after a node's crash. Raise max_bytes in \
+                 the recovery settings",
+    };
+
     // Further tables go above this line.
 
     pub(crate) fn usage(&'static self, used: u64, limit: u64) -> TableUsage {

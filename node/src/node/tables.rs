@@ -12,6 +12,7 @@ pub(super) fn usage(node: &AdminView) -> Vec<TableUsage> {
     let now_ms = raft.cluster_time_ms();
     let presence = &view.presence().queue;
     let (data_bytes, max_data_bytes) = view.fullest_detached_data();
+    let (copy_bytes, max_copy_bytes) = view.fullest_data_copies();
     let (snapshot_bytes, max_snapshot_bytes) = raft.snapshot_usage();
     let mut tables = vec![
         Table::SESSIONS.usage(view.sessions_bytes(), node.max_session_bytes),
@@ -19,6 +20,7 @@ pub(super) fn usage(node: &AdminView) -> Vec<TableUsage> {
             .usage(view.live_once_keys(now_ms) as u64, node.max_idempotency_keys.into()),
         Table::PRESENCE_EVENTS.usage(presence.len() as u64, presence.capacity()),
         Table::DETACHED_DATA.usage(data_bytes, max_data_bytes),
+        Table::DATA_COPIES.usage(copy_bytes, max_copy_bytes),
         Table::SNAPSHOT.usage(snapshot_bytes, max_snapshot_bytes),
     ];
     if node.has_client_port && system::open_file_limit().is_some() {

@@ -106,6 +106,9 @@ class Dispatcher {
   lastUnackedAt = -Infinity;
   stoppedAt = 0;
   maxDataBytes = Infinity;
+  hasRecovery = false;
+  /** Whether the nodes replicate `socket.data`. */
+  copiesData = false;
   /** @type {Set<string>} the optional parts of the protocol that the node has */
   features = new Set();
   dropsSecondWrites = false;
@@ -297,6 +300,8 @@ class Dispatcher {
     this.#incarnation = welcome.incarnation;
     this.features = new Set(welcome.features);
     this.maxDataBytes = welcome.max_data_bytes;
+    this.hasRecovery = Boolean(welcome.settings?.recovery || recoverySetting(welcome.settings));
+    this.copiesData = this.features.has("data_copies");
     if (!this.features.has("namespaces")) this.#namespaces = undefined;
     this.placement = welcome.placement ?? null;
     const behaviours = (this.worker.behaviours = selectBehaviours(welcome));

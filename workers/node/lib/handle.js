@@ -9,7 +9,7 @@ const { PacketType } = require("./engine");
 const { Cause, Origin, Phase, dropsLateEmit, end, enter, gate } = require("./life-cycle");
 const { encode, payloadBytes } = require("./payload");
 const { PendingAcks } = require("./pending-acks");
-const { SavedData, takeNotes } = require("./saved-data");
+const { SavedData, adviseCopies, takeNotes } = require("./saved-data");
 const { SessionCopy } = require("./session-copy");
 const { applyChanges } = require("./session-values");
 const { atMost } = require("./timers");
@@ -126,6 +126,8 @@ class SocketHandle {
     if (this.hasEnded) return proceed(error ?? new Error("the socket has ended"));
     if (this.origin !== Origin.NEW) return proceed();
     this.#proceed = keepContext(proceed);
+    // At `accept`, the node proposes the socket together with its data.
+    if (this.#isDataUsed && this.dispatcher.copiesData) this.saveData();
     this.accept();
   }
 
@@ -392,8 +394,12 @@ class SocketHandle {
 
   saveData() {
     if (this.hasEnded) return;
-    const json = this.#savedData.update(this.#data);
-    if (json) this.link.write(`["data",${this.number},${json}]`);
+    const { copiesData, hasRecovery } = this.dispatcher;
+    const json = this.#savedData.update(this.#data, copiesData);
+    if (!json) return;
+    this.link.write(`["data",${this.number},${json}]`);
+    if (copiesData && this.#savedData.isOutdated) this.send("data_unsaved");
+    if (hasRecovery && !copiesData && !this.#savedData.isEmpty) adviseCopies();
   }
 
   /** @param {boolean} close whether the connection ends, too */

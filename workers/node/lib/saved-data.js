@@ -1,7 +1,7 @@
 // The nodes' copy of `socket.data`, and the notes that this package keeps in it for other workers.
 "use strict";
 
-const { warnOnce } = require("./warnings");
+const { printWarning, warnOnce } = require("./warnings");
 
 const NOTES_KEY = "$flotilla";
 
@@ -23,7 +23,20 @@ function takeNotes(data) {
   return notes;
 }
 
+let hasAdvised = false;
+
+/** For nodes that have recovery, but keep no copies of `socket.data`. */
+function adviseCopies() {
+  if (hasAdvised) return;
+  hasAdvised = true;
+  printWarning(
+    'If a node crashes, its clients recover without socket.data. To keep it, set compatibility = "0.1.8" on the nodes',
+  );
+}
+
 class SavedData {
+  /** Whether the last `update` has found data that cannot be saved. */
+  isOutdated = false;
   /** The last `data` that could be saved, as JSON text. */
   #text;
   /** @type {Notes | undefined} */
@@ -40,6 +53,10 @@ class SavedData {
     this.#maxBytes = maxBytes;
   }
 
+  get isEmpty() {
+    return this.#text === "{}" && !this.isOutdated;
+  }
+
   /** @param {Notes} notes */
   addNotes(notes) {
     this.#notes = { ...this.#notes, ...notes };
@@ -48,11 +65,15 @@ class SavedData {
 
   /**
    * @param {unknown} data
+   * @param {boolean} [isCopied] whether the node must also learn of each change of `isOutdated`
    * @returns {string | undefined} the text for the node, if it has changed
    */
-  update(data) {
+  update(data, isCopied = false) {
+    const wasOutdated = this.isOutdated;
+    this.isOutdated = false;
     const text = this.#checkedText(data);
-    if (text === this.#text && !this.#hasNewNotes) return undefined;
+    const mustReport = this.#hasNewNotes || (isCopied && this.isOutdated !== wasOutdated);
+    if (text === this.#text && !mustReport) return undefined;
     this.#text = text;
     this.#hasNewNotes = false;
     if (!this.#notes || Object.values(this.#notes).every((note) => note === undefined)) return text;
@@ -77,6 +98,7 @@ class SavedData {
         kind,
         `socket.data is not saved, so other workers and fetchSockets() see its last saved value. ${reason}`,
       );
+      this.isOutdated = true;
       return this.#text;
     };
     let text;
@@ -93,4 +115,4 @@ class SavedData {
   }
 }
 
-module.exports = { NOTES_KEY, SavedData, takeNotes };
+module.exports = { NOTES_KEY, SavedData, adviseCopies, takeNotes };

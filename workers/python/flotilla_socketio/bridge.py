@@ -480,6 +480,8 @@ class Bridge:
             (self.registry.enter if kind == "join" else self.registry.leave)(socket, room)
             if fate(effect, target=socket) is Fate.DROP:
                 return None
+            if socket is current.get() and (event := current_event.get()):
+                event.has_changed_rooms = True
             # The rooms of a new socket take effect together with its connect.
             is_awaited = is_awaited and socket.phase not in (Phase.ADMITTING, *GONE)
             frame = encode_frame(kind, socket.number, [name])

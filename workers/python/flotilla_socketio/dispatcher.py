@@ -11,6 +11,7 @@ from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: 
 from flotilla_worker.auth import is_for_application, visible_auth
 from flotilla_worker.codec import arguments, decode
 from flotilla_worker.connect_frame import Connect
+from flotilla_worker.data_copies import DataCopies
 from flotilla_worker.drains import Drains
 from flotilla_worker.failures import advice, is_temporary_status, should_retry
 from flotilla_worker.life import CONNECTING, HANDOVER, LOST, SERVED, Cause, Origin, Phase
@@ -94,6 +95,7 @@ class Dispatcher:
         self.features: list[str] = welcome.get("features", [])
         self.events.note_welcome(welcome, self._bridge.compatibility)
         self.drains.note_welcome(welcome)
+        self._copies = DataCopies(welcome)
         self._compatibility = self._bridge.compatibility
         self._is_placed = bool(welcome.get("placement")) and self._compatibility.has("disconnect_at_handover")
         # Both came with the same version. Older nodes pass on no events after a `close`.
@@ -316,8 +318,8 @@ class Dispatcher:
             socket.admit()
             socket.share_session()
             self.touch(socket)
-            if socket.number in self.checks.open:
-                # From `admit` on, other workers can fetch the socket.
+            if socket.number in self.checks.open or self._copies.is_enabled:
+                # From `admit` on, other workers can fetch the socket. At `accept`, the node proposes it with its data.
                 self.save_data()
             self.checks.end(socket.number, is_admitted=True)
             if needs_verdict:
@@ -414,6 +416,8 @@ class Dispatcher:
             result = await self._bridge.runner.call(trigger, event, socket.namespace, socket.sid, *args)
             if result is self._server.not_handled or (result is None and lacks_method(self._server, socket, event)):
                 self.events.fail(number, NO_LISTENER)
+            if running.has_changed_rooms and self._copies.is_enabled:
+                self._save_with_rooms(socket)
             if ack and running.gets_ack and result is not self._server.not_handled:
                 answer = self._bridge.encode(arguments(result))
                 self.outbox.write(socket_frame("ack", socket.number, answer, (ack,)))
@@ -426,6 +430,14 @@ class Dispatcher:
             socket.running_handlers.pop()
             self.events.finish(number)
         self.touch(socket)
+
+    def _save_with_rooms(self, socket: Socket) -> None:
+        """A join leaves at once. A join without rooms replicates what its handler has saved since then."""
+        with self._registry.lock:
+            if socket.phase is Phase.OPEN:
+                self.touched.add(socket)
+                self.save_data()
+                socket.send("join", [])
 
     async def _call_back(self, callback: Callable[..., object], args: list[Any]) -> None:
         current.set(None)
@@ -489,9 +501,11 @@ class Dispatcher:
             while self.touched:
                 socket = self.touched.pop()
                 try:
-                    socket.save_data()
+                    socket.save_data(self._copies)
                 except (*JSON_ERRORS, RuntimeError):
                     log.exception("the session of socket %s cannot be saved", socket.sid)
+                    if self._copies.is_enabled:
+                        socket.report_unsaved()
 
     def close_connections(self, waited: float) -> bool:
         """With the handover `reconnect`, closes each connection at a moment when it waits for no handler.

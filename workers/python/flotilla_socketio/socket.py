@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from flotilla_worker.connect_frame import Connect
+from flotilla_worker.data_copies import DataCopies, advise_once
 from flotilla_worker.guests import OwnRoom
 from flotilla_worker.life import SERVED, Effect, Fate, Life, Origin, Phase, fate
 from flotilla_worker.outbox import Outbox
@@ -15,6 +16,7 @@ from flotilla_worker.session import ABSENT, SessionCopy, is_same
 
 from .environ import Environ
 from .sessions import Session, json_of, keys_of, pack, unpack
+from .settings import log
 
 # Keys of `socket.data` beside those of the session.
 FLASK_SESSION, LAST_CONNECTION = "flotilla:flask", "flotilla:connection"
@@ -197,7 +199,7 @@ class Socket(Life):
                 del packed[key]
         return packed
 
-    def save_data(self) -> None:
+    def save_data(self, copies: DataCopies) -> None:
         if self.phase not in SERVED:
             return
         self.share_session()
@@ -211,6 +213,13 @@ class Socket(Life):
         if text != self._saved_data:
             self._saved_data = text
             self.outbox.write(Payload(f'["data",{self.number},{text}]'))
+            if copies.needs_advice and data.keys() - self._shared_keys - {LAST_CONNECTION}:
+                advise_once(log, "the saved session")
+
+    def report_unsaved(self) -> None:
+        """Makes the cluster drop its outdated copy of the data, until the next `save_data` succeeds."""
+        self._saved_data = ""
+        self.send("data_unsaved")
 
 
 def can_recover(connect: Connect) -> bool:
@@ -235,6 +244,8 @@ def as_json(key: str, session: Session) -> object:
 class RunningEvent:
     # False after an outage has failed a join or a leave of the handler. A client with `retries` then sends it again.
     gets_ack = True
+    # Whether the handler has changed the rooms of its own socket.
+    has_changed_rooms = False
 
 
 current_event = contextvars.ContextVar[RunningEvent | None]("flotilla_event", default=None)

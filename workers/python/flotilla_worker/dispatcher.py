@@ -221,6 +221,9 @@ class Dispatcher:
             socket.recovered = True
             # From `admit` on, other workers can fetch the socket.
             self.save_data()
+        elif self.parts.copies.is_enabled:
+            # At `accept`, the node proposes the socket together with its data.
+            self.save_data()
         self.parts.checks.end(socket.number, is_admitted=True)
         self.outbox.send("accept", socket.number)
         is_resuming = socket._life.phase is Phase.RESUMING

@@ -7,12 +7,13 @@ from typing import Any
 
 from .confirmations import Confirmation, Confirmations
 from .connect_frame import Connect
+from .data_copies import DataCopies, advise_once
 from .drains import OLD_NODE_PAUSE, Drains
 from .guests import OwnRoom
 from .late_emits import LateEmits
 from .life import GONE, Effect, Fate, Life, Origin, Phase, fate
 from .outbox import Outbox
-from .payload import DIRECT, Frame, encode_args, encode_frame, room_names, socket_frame, to_json
+from .payload import DIRECT, JSON_ERRORS, Frame, encode_args, encode_frame, room_names, socket_frame, to_json
 from .questions import Questions
 from .recovery_checks import RecoveryChecks
 from .refusals import ClusterError
@@ -32,9 +33,11 @@ class LinkParts:
         # `DIRECT`, or 0 at an old node.
         self.direct_flag = 0
         self.is_placed = False
+        self.copies = DataCopies({})
 
     def note_welcome(self, welcome: dict[str, Any]) -> None:
         self.drains.note_welcome(welcome)
+        self.copies = DataCopies(welcome)
         self.direct_flag = DIRECT if "direct" in welcome.get("features", ()) else 0
 
 
@@ -195,7 +198,16 @@ class Socket:
 
     def save_data(self) -> None:
         """Sends `data` to the node. Needed only for a change outside this socket's handlers."""
-        text = to_json(self.data)
-        if text != self._saved_data:
+        try:
+            text = to_json(self.data)
+            if text == self._saved_data:
+                return
             self._outbox.send("data", self.number, self.data)
-            self._saved_data = text
+        except JSON_ERRORS:
+            if self._link.copies.is_enabled and self._saved_data:
+                self._saved_data = ""
+                self._outbox.send("data_unsaved", self.number)
+            raise
+        self._saved_data = text
+        if self._link.copies.needs_advice:
+            advise_once(log, "socket.data")

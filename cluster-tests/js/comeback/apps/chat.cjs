@@ -11,7 +11,10 @@ const http = createServer((_request, response) => response.end(worker));
 const io = new Server(http, MAX_AGE ? { connectionStateRecovery: { maxDisconnectionDuration: Number(MAX_AGE) } } : {});
 const chat = io.of(NAMESPACE);
 
-const answer = (ack) => ack({ worker });
+const answer = (ack, fields) => ack({ worker, ...fields });
+
+/** Counts the calls of a socket in its data. */
+const countCall = ({ data }) => (data.count = (data.count ?? 0) + 1);
 
 let streams = 0;
 
@@ -59,7 +62,7 @@ chat.on("connection", async (socket) => {
   if (FLOTILLA_SESSION_KEYS) socket.setSession({ user });
   if (!socket.handshake.auth.token) socket.join([team, `user:${user}`]);
   // `@flotilla/client` puts an id before the ack.
-  socket.on("echo", (...rest) => answer(rest.at(-1)));
+  socket.on("echo", (...rest) => answer(rest.at(-1), { count: countCall(socket) }));
   socket.on("stream", (...rest) => stream(socket, user).then(() => answer(rest.at(-1))));
   socket.on("room", (room, message, ...rest) => {
     chat.to(room).emit("msg", { ...message, via: worker });
@@ -67,8 +70,9 @@ chat.on("connection", async (socket) => {
   });
   for (const change of ["join", "leave"]) {
     socket.on(change, (room, ack) => {
+      const changesRooms = socket.rooms.has(room) === (change === "leave");
       socket[change](room);
-      answer(ack);
+      answer(ack, { count: countCall(socket), changesRooms });
     });
   }
   socket.on("disconnect", sendUsers);

@@ -49,8 +49,14 @@ class Chat(socketio.AsyncNamespace):
             await self.enter_room(sid, f"user:{query['user']}")
         await self.emit("joined", query["user"], to="busy")
 
-    async def on_echo(self, _sid: str, _id: str | None = None) -> dict:
-        return {"worker": WORKER}
+    async def count_call(self, sid: str, *, changes_rooms: bool = False) -> dict:
+        """Counts the calls of a socket in its session. Returns the ack."""
+        async with self.session(sid) as session:
+            session["count"] = session.get("count", 0) + 1
+            return {"worker": WORKER, "count": session["count"], "changesRooms": changes_rooms}
+
+    async def on_echo(self, sid: str, _id: str | None = None) -> dict:
+        return await self.count_call(sid)
 
     async def on_room(self, sid: str, room: str, message: dict, _id: str | None = None) -> dict:
         session = await self.get_session(sid)
@@ -69,12 +75,14 @@ class Chat(socketio.AsyncNamespace):
         return {"worker": WORKER}
 
     async def on_join(self, sid: str, room: str) -> dict:
+        ack = await self.count_call(sid, changes_rooms=room not in self.rooms(sid))
         await self.enter_room(sid, room)
-        return {"worker": WORKER}
+        return ack
 
     async def on_leave(self, sid: str, room: str) -> dict:
+        ack = await self.count_call(sid, changes_rooms=room in self.rooms(sid))
         await self.leave_room(sid, room)
-        return {"worker": WORKER}
+        return ack
 
     async def on_disconnect(self, sid: str, reason: str) -> None:
         mark(sid, "offline", reason=reason)

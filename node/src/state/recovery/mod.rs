@@ -94,9 +94,18 @@ impl State {
 
     /// The size of the kept `socket.data` and its limit, in the window that is nearest to it.
     pub(crate) fn fullest_detached_data(&self) -> (u64, u64) {
-        let sizes = self.windows.values().map(|it| (it.data_bytes(), it.terms.max_bytes));
+        self.fullest(RecoveryWindow::data_bytes, self.shared_windows.data_bytes())
+    }
+
+    /// The same for the copies of `socket.data`.
+    pub(crate) fn fullest_data_copies(&self) -> (u64, u64) {
+        self.fullest(RecoveryWindow::copy_bytes, self.shared_windows.copy_bytes())
+    }
+
+    fn fullest(&self, bytes_of: fn(&RecoveryWindow) -> u64, shared_bytes: u64) -> (u64, u64) {
+        let sizes = self.windows.values().map(|it| (bytes_of(it), it.terms.max_bytes));
         let shared = &self.shared_windows;
-        let sizes = sizes.chain(shared.largest().map(|_| (shared.data_bytes(), shared.max_bytes)));
+        let sizes = sizes.chain(shared.largest().map(|_| (shared_bytes, shared.max_bytes)));
         let per_mille = |(used, limit): &(u64, u64)| used.saturating_mul(1000).checked_div(*limit);
         sizes.max_by_key(per_mille).unwrap_or_default()
     }

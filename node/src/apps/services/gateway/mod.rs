@@ -28,6 +28,7 @@
 //! | a worker that moves to another node | | `link_moves.rs` |
 //! | `disconnect` before `connection` | `awaited_ends.rs` | `end_queries.rs`, `agent_claims.rs` |
 //! | the order of a worker's emits | | `incoming.rs`, `cores/action_order.rs` |
+//! | how `socket.data` outlives a node | `data_copies.rs` | `data_with_rooms.rs` |
 //! | why an event was dropped | `dropped_events.rs` | |
 //!
 //! `report.rs` says why events wait, and `legacy.rs` what an older `compatibility` changes.

@@ -11,6 +11,7 @@ use bytestring::ByteString;
 use tokio::time::Instant;
 
 use super::link::Link;
+use super::pending_changes::PendingStep;
 use crate::apps::services::gateway::FastMap;
 use crate::apps::services::gateway::protocol::{
     SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply,
@@ -39,7 +40,23 @@ pub(super) struct DataWithRooms {
 }
 
 impl DataWithRooms {
-    pub(super) fn note_frame(&mut self, link: &Link, frame: &WorkerFrame) {
+    pub(super) fn handle_frame(&mut self, link: &mut Link, frame: &WorkerFrame) {
+        match &frame.command {
+            // Python sends a join at once, before its handler has stored the room. A join without
+            // rooms completes it, so later acks follow this write as they follow the join.
+            Some(WorkerCommand::Socket(number, SocketAction::Rooms { rooms, .. }))
+                if rooms.is_empty() && link.gateway.level() >= FeatureLevel::NINTH =>
+            {
+                let Some(write) = self.take_write(link, *number) else { return };
+                let change = Change::CopyData(Box::new(write));
+                let receipt = link.cluster.raft().proposals().enqueue(change);
+                link.pending.push_action(receipt.into(), PendingStep::Action, None);
+            }
+            _ => self.note_frame(link, frame),
+        }
+    }
+
+    fn note_frame(&mut self, link: &Link, frame: &WorkerFrame) {
         // The data of a new socket is in the entry of its connect.
         let is_copied = |number| {
             let socket = link.sockets.get(number);

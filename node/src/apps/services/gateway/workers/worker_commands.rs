@@ -35,7 +35,7 @@ impl WorkerAgent {
             while self.has_ready_frame()
                 && let Some(frame) = self.incoming.frames.pop_front()
             {
-                self.data.note_frame(&self.link, &frame);
+                self.data.handle_frame(&mut self.link, &frame);
                 self.run_frame(frame);
             }
             self.data.finish_entry(&self.link, &self.incoming.frames);

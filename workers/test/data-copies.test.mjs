@@ -1,0 +1,127 @@
+// `socket.data` and Python's sessions outlive the node of their client.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { ask, connect, next } from "./lib/clients.mjs";
+import { startCluster, untilWorkers } from "./lib/cluster.mjs";
+import { rawWorker } from "./lib/raw-worker.mjs";
+
+const MAX_BYTES = 8192;
+const RECOVERY = { "recovery.skip_middlewares": false, "recovery.max_bytes": MAX_BYTES };
+const ADVICE = /recover without .* compatibility = "0.1.8"/g;
+
+async function start(t, count, settings) {
+  const cluster = await startCluster(t, count, { ...RECOVERY, ...settings });
+  for (const node of cluster.nodes) await node.until("level 9", async () => (await node.status()).feature_level >= 9);
+  return cluster;
+}
+
+const entriesOf = (node) => node.metric("flotilla_raft_applied_index");
+const usageOf = (node) => node.metric('flotilla_table_usage_ratio{table="data_copies"}');
+const bytesOf = async (node) => Math.round((await usageOf(node)) * node.settings["recovery.max_bytes"]);
+const untilBytes = (node, bytes) => node.until(`copies of ${bytes} bytes`, async () => (await bytesOf(node)) === bytes);
+const sizeOf = (...values) => values.reduce((sum, value) => sum + JSON.stringify({ value }).length, 0);
+
+/** The client returns without its first `auth`, so the middleware cannot rebuild the data. */
+function returnTo(client, node, auth = {}) {
+  client.auth = auth;
+  client.io.uri = node.url;
+  client.io.opts = { ...client.io.opts, port: new URL(node.url).port };
+  return next(client.connect(), auth.isBanned ? "connect_error" : "connect");
+}
+
+function cut(client) {
+  const ended = next(client, "disconnect");
+  client.io.engine.close();
+  return ended;
+}
+
+for (const [app, workerDies, emptyData] of [
+  ["stored.js", true, "{}"],
+  ["stored.py", false, '{"flotilla:removed":["value"]}'],
+]) {
+  test(`${app}: a socket recovers whole or not at all after a crash ${workerDies ? "with" : "without"} its worker`, async (t) => {
+    const cluster = await start(t, 3);
+    const [survivor, victim] = cluster.nodes;
+    const worker = await cluster.worker(app, [workerDies ? victim : survivor]);
+    await untilWorkers(cluster.nodes, 1);
+    const logIn = () => connect(t, victim.url, { auth: { value: "login" } });
+    const clients = await Promise.all(Array.from({ length: 6 }, logIn));
+    const [changed, emptied, tooLarge, beyondTotal, shrunk, joined] = clients;
+    await ask(changed, "store", "changed", null);
+    await ask(emptied, "store", null, null);
+    await ask(beyondTotal, "store", "x".repeat(9000), null);
+    for (const client of [tooLarge, shrunk]) await ask(client, "store", "x".repeat(20_000), null);
+    await untilBytes(victim, emptyData.length + sizeOf("changed", "login"));
+    await ask(shrunk, "store", "login", null);
+    await untilBytes(victim, emptyData.length + sizeOf("changed", "login", "login"));
+    // Nothing waits for the data of these two, which is in the entries of the connect and of the join.
+    const [newest] = await Promise.all([logIn(), ask(joined, "store", "joined", "lobby")]);
+    clients.push(newest);
+    const ends = clients.map((client) => next(client, "disconnect"));
+    await Promise.all([victim.stop("SIGKILL"), workerDies && worker.stop("SIGKILL"), ...ends]);
+    if (workerDies) await cluster.worker(app, [survivor]);
+
+    await returnTo(changed, survivor, { isBanned: true });
+    await Promise.all(clients.map((client) => returnTo(client, survivor)));
+    const values = await Promise.all(clients.map((client) => (client.recovered ? ask(client, "load") : "new socket")));
+    assert.deepEqual(values, ["changed", "nothing", "new socket", "new socket", "login", "joined", "login"]);
+    for (const cure of [/gateway.max_data_bytes/g, /raise recovery.max_bytes/g])
+      assert.equal(victim.output.match(cure).length, 1);
+    assert.doesNotMatch(worker.output, ADVICE);
+  });
+
+  test(`${app}: an older compatibility copies nothing, and the worker gives its advice once`, async (t) => {
+    const cluster = await start(t, 1, { compatibility: "0.1.7" });
+    const [node] = cluster.nodes;
+    const worker = await cluster.worker(app);
+    const client = await connect(t, node.url);
+    await ask(client, "load");
+    assert.doesNotMatch(worker.output, ADVICE);
+    for (const value of ["first", "second"]) await ask(client, "store", value, value);
+    assert.equal(await bytesOf(node), 0);
+    await worker.stop("SIGKILL");
+    assert.equal(worker.output.match(ADVICE).length, 1);
+    assert.doesNotMatch(worker.output, /\(node:\d+\)/);
+  });
+}
+
+test("changes are coalesced, and a broken connection restores the exact data", async (t) => {
+  const cluster = await start(t, 1);
+  const [node] = cluster.nodes;
+  await cluster.worker("stored.js");
+  const client = await connect(t, node.url, { auth: { value: "login" } });
+  assert.equal(await bytesOf(node), sizeOf("login"));
+  const before = await entriesOf(node);
+  await ask(client, "store", "joined", "lobby");
+  assert.deepEqual([await bytesOf(node), await entriesOf(node)], [sizeOf("joined"), before + 1]);
+
+  const began = performance.now();
+  for (let count = 1; count <= 50; count += 1) await ask(client, "store", "x".repeat(count), null);
+  await untilBytes(node, sizeOf("x".repeat(50)));
+  // A slow machine only raises this bound.
+  assert.ok((await entriesOf(node)) <= before + 2 + (performance.now() - began) / 1000);
+
+  for (const value of [null, "last"]) {
+    await ask(client, "store", value, null);
+    const expected = await ask(client, "load");
+    await cut(client);
+    await returnTo(client, node);
+    assert.deepEqual([client.recovered, await ask(client, "load")], [true, expected]);
+  }
+});
+
+test("data beyond the node's budget loses its copy, and holds no other data back", async (t) => {
+  const cluster = await start(t, 1, { "gateway.max_data_bytes": 2 ** 19, "recovery.max_bytes": 2 ** 19 });
+  const [node] = cluster.nodes;
+  const onConnect = (number) => [
+    ["data", number, { value: "login" }],
+    ["accept", number],
+  ];
+  const worker = await rawWorker(t, cluster, node, {}, { onConnect });
+  await Promise.all([connect(t, node.url), connect(t, node.url)]);
+  const [large, small] = worker.sockets.values();
+  worker.send(["data", large, { value: "x".repeat(450_000) }], ["data", small, { value: "changed" }]);
+  await untilBytes(node, sizeOf("changed"));
+  await node.until("the cure", () => node.output.includes("change it less often"));
+});
