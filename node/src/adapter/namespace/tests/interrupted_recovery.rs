@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::reclaim::connect;
 use super::*;
+use crate::adapter::socket_end::SocketEnd;
 use crate::adapter::{Claim, Part, Projector, SocketHandler};
 
 /// A new connection of the client that has `pid`.
@@ -40,7 +41,7 @@ async fn data_survives_a_connection_that_is_lost_before_its_claim_is_delivered()
     let node = Node::start(1).await;
     let adapter = node.recoverable();
     let (first, pid) = connect(&adapter).await;
-    let detached = Change::SocketDetached { socket: first.id, claim: 0, data: Some(DATA.into()) };
+    let detached = SocketEnd::Detached { socket: first.id, claim: 0, data: Some(DATA.into()) };
     adapter.end(&first, detached);
     until("the socket to be detached", || adapter.view().window_stats().detached == 1).await;
 
