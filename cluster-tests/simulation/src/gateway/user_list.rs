@@ -34,6 +34,8 @@ pub(super) struct UserList {
     entries: BTreeMap<(usize, u64), Entry>,
     /// The id and `sent_ms` of all entries so far.
     seen: BTreeSet<(String, u64)>,
+    /// The machine to which each worker is linked.
+    pub(super) machines: [usize; WORKERS.len()],
     /// This machine takes no users.
     pub(super) cut_off: Option<usize>,
 }

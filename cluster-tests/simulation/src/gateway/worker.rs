@@ -20,6 +20,7 @@ type Stream = WebSocketStream<TcpStream>;
 
 /// A new stream, with the frames of its first message.
 struct Dialed {
+    machine: usize,
     stream: Stream,
     frames: Vec<Value>,
 }
@@ -50,11 +51,12 @@ pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) ->
     let mut lost_link = Value::Null;
     let mut links = 0;
     loop {
-        if let Some(Dialed { stream, frames }) =
+        if let Some(Dialed { stream, frames, .. }) =
             dial(machine, with(&hello, "replaces", &lost_link)).await
         {
             let name = format!("{}.{links}", WORKERS[worker]);
             links += 1;
+            setup.user_list().machines[worker] = machine;
             let mut link = Link {
                 setup: &setup,
                 worker,
@@ -104,7 +106,7 @@ async fn dial(machine: usize, hello: Value) -> Option<Dialed> {
     let (mut stream, _) = timeout(DIAL_TIMEOUT, open).await.ok()??;
     stream.send(hello.to_string().into()).await.ok()?;
     let frames = read(&mut stream).await.ok()?;
-    Some(Dialed { stream, frames })
+    Some(Dialed { machine, stream, frames })
 }
 
 /// Asks the machines for about a second whether this incarnation has ended.
@@ -271,7 +273,8 @@ impl Link<'_> {
         let arrival = found.as_ref().map(|dialed| &dialed.frames[0][1]["arrival"]);
         self.application.unsent.push(json!(["moved", arrival]));
         self.flush().await?;
-        if let Some(Dialed { stream, frames }) = found {
+        if let Some(Dialed { machine, stream, frames }) = found {
+            self.setup.user_list().machines[self.worker] = machine;
             self.id = frames[0][1]["link"].clone();
             self.incarnation = frames[0][1]["incarnation"].clone();
             self.death_check = Fuse::terminated();
