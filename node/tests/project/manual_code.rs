@@ -25,8 +25,9 @@ const OTHER_PAGES: [&str; 12] = [
 ];
 
 /// Calls of Socket.IO for JavaScript and of socketioxide, which pages set beside ours.
-const FOREIGN: [&str; 9] = [
+const FOREIGN: [&str; 10] = [
     "RemoteSocket::data()",
+    "app.set(\"trust proxy\", process.env.FORWARDED_ALLOW_IPS)",
     "io.attach(httpServer)",
     "io.dyn_ns(\"/chat/{id}\", …)",
     "io.nsps()",

@@ -197,7 +197,7 @@ class Bridge:
         if self.session_keys and not has_sessions(welcome):
             self.warn_once("sessions", "FLOTILLA_SESSION_KEYS has no effect until all nodes run 0.1.2 or later")
         with self.registry.lock:
-            self.compatibility = Compatibility(welcome)
+            self.compatibility = node.compatibility
             self.registry.mirrors_guests = self.compatibility.has("sid_is_a_room")
             self.standby.note_link(welcome, node.local_host)
             self.client_port = ClientPort.of(node.url, welcome, self.compatibility)
@@ -480,6 +480,8 @@ class Bridge:
             (self.registry.enter if kind == "join" else self.registry.leave)(socket, room)
             if fate(effect, target=socket) is Fate.DROP:
                 return None
+            if socket is current.get() and (event := current_event.get()):
+                event.has_changed_rooms = True
             # The rooms of a new socket take effect together with its connect.
             is_awaited = is_awaited and socket.phase not in (Phase.ADMITTING, *GONE)
             frame = encode_frame(kind, socket.number, [name])

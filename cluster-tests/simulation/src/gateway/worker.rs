@@ -9,7 +9,7 @@ use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::{Error, Message};
 use turmoil::net::TcpStream;
 
 use super::application::Application;
@@ -64,6 +64,8 @@ pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) ->
                 application: Application::new(&setup, worker, name.clone()),
                 phase: LinkPhase::Serving,
                 id: Value::Null,
+                incarnation: Value::Null,
+                death_check: Fuse::terminated(),
                 lease_end: None,
                 stream,
                 search: Fuse::terminated(),
@@ -107,6 +109,23 @@ async fn dial(machine: usize, hello: Value) -> Option<Dialed> {
     Some(Dialed { machine, stream, frames })
 }
 
+/// Asks the machines for about a second whether this incarnation has ended.
+async fn is_dead(incarnation: Value) -> bool {
+    let token = incarnation.as_str().unwrap_or_default();
+    let url = format!("ws://node/v1/workers?flotilla-incarnation={token}");
+    for machine in (0..MACHINES).cycle().take(4 * MACHINES) {
+        let ask = async {
+            let stream = TcpStream::connect((name(machine), WORKER_PORT)).await.ok()?;
+            tokio_tungstenite::client_async(&url, stream).await.err()
+        };
+        if matches!(ask.await, Some(Error::Http(response)) if response.status() == 410) {
+            return true;
+        }
+        sleep(TICK).await;
+    }
+    false
+}
+
 /// Looks for a node that takes the ticket in `hello`. Some attempts fail.
 async fn search(hello: Value) -> Option<Dialed> {
     for machine in (0..MACHINES).filter(|_| !random::number().is_multiple_of(3)) {
@@ -140,6 +159,8 @@ struct Link<'a> {
     phase: LinkPhase,
     /// `link` of the last `welcome`.
     id: Value,
+    incarnation: Value,
+    death_check: Fuse<LocalBoxFuture<'static, bool>>,
     lease_end: Option<Instant>,
     stream: Stream,
     search: Fuse<LocalBoxFuture<'static, Option<Dialed>>>,
@@ -158,6 +179,11 @@ impl Link<'_> {
             tokio::select! {
                 biased;
                 frames = read(&mut self.stream) => self.handle_message(&frames?).await?,
+                true = &mut self.death_check => {
+                    let late = self.setup.user_list().end_all(self.worker);
+                    late.into_iter().for_each(|it| self.setup.journal.violate(it));
+                    return Err("its node is dead".into());
+                }
                 found = &mut self.search => self.answer_move(found).await?,
                 () = self.setup.deployments[self.worker].notified(), if may_stop => self.drain(),
                 () = self.setup.stalls[self.worker].notified() => sleep(STALL).await,
@@ -179,7 +205,11 @@ impl Link<'_> {
             match (kind, self.phase) {
                 ("welcome", _) => {
                     self.id = frame[1]["link"].clone();
+                    self.incarnation = frame[1]["incarnation"].clone();
                     self.setup.journal.begin_service(self.worker);
+                }
+                ("fenced", _) => {
+                    self.death_check = is_dead(self.incarnation.clone()).boxed_local().fuse();
                 }
                 ("lease", _) => {
                     let lease = frame[1].as_u64().map(Duration::from_millis);
@@ -246,6 +276,8 @@ impl Link<'_> {
         if let Some(Dialed { machine, stream, frames }) = found {
             self.setup.user_list().machines[self.worker] = machine;
             self.id = frames[0][1]["link"].clone();
+            self.incarnation = frames[0][1]["incarnation"].clone();
+            self.death_check = Fuse::terminated();
             self.next_stream = Some(stream);
             self.setup.journal.note_move();
         }

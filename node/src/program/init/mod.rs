@@ -1,4 +1,6 @@
 //! The command `init`, which writes the settings of an application, and the files for its cluster.
+//!
+//! The scripts in `templates/` must also work with the packages of older releases.
 
 mod files;
 mod folder;

@@ -5,6 +5,7 @@
 //! change once and in order.
 
 mod cost;
+mod data_copies;
 pub(super) mod effect;
 pub(super) mod ended;
 mod logins;
@@ -23,6 +24,7 @@ use super::change::presence::{PresenceStep, WATCH_ROOM};
 use super::change::target::Target;
 use super::change::{Change, ChangeContext, Incarnation, NodeId, NodeUp, Owner, Packet, Proposal};
 use super::nodes::NodeStatus;
+use crate::state::change::sliced_call::CallKey;
 use effect::{Effect, Effects};
 use socket_changes::RoomAction;
 
@@ -186,6 +188,7 @@ impl State {
             Change::SocketDetached { socket, claim, data } => {
                 self.socket_detached(context, socket, claim, data.as_deref(), effects)
             }
+            Change::CopyData(write) => self.copy_data(context, &write),
             Change::SocketClaim(claim) => self.socket_claim(context, &claim, effects),
             Change::WindowExpired { namespace } => self.window_expired(context, &namespace),
             Change::HearDeparted => self.add_departure_listener(context),
@@ -201,7 +204,7 @@ impl State {
                     *refused = once.count.into();
                 }
                 if outcome == (Outcome::KnownKey { digest: once.digest })
-                    && let Some(began) = self.running_call_with(&once.key)
+                    && let Some(began) = self.running_call_with(CallKey(once.key))
                 {
                     effects.push(Effect::CallRuns { began });
                 }

@@ -17,6 +17,7 @@
 
 pub(super) mod channel;
 pub(super) mod claim_backlog;
+pub(super) mod data_copy;
 pub(super) mod departure_changes;
 pub(super) mod departures;
 pub(super) mod disconnects;
@@ -93,9 +94,18 @@ impl State {
 
     /// The size of the kept `socket.data` and its limit, in the window that is nearest to it.
     pub(crate) fn fullest_detached_data(&self) -> (u64, u64) {
-        let sizes = self.windows.values().map(|it| (it.data_bytes(), it.terms.max_bytes));
+        self.fullest(RecoveryWindow::data_bytes, self.shared_windows.data_bytes())
+    }
+
+    /// The same for the copies of `socket.data`.
+    pub(crate) fn fullest_data_copies(&self) -> (u64, u64) {
+        self.fullest(RecoveryWindow::copy_bytes, self.shared_windows.copy_bytes())
+    }
+
+    fn fullest(&self, bytes_of: fn(&RecoveryWindow) -> u64, shared_bytes: u64) -> (u64, u64) {
+        let sizes = self.windows.values().map(|it| (bytes_of(it), it.terms.max_bytes));
         let shared = &self.shared_windows;
-        let sizes = sizes.chain(shared.largest().map(|_| (shared.data_bytes(), shared.max_bytes)));
+        let sizes = sizes.chain(shared.largest().map(|_| (shared_bytes, shared.max_bytes)));
         let per_mille = |(used, limit): &(u64, u64)| used.saturating_mul(1000).checked_div(*limit);
         sizes.max_by_key(per_mille).unwrap_or_default()
     }
@@ -509,7 +519,7 @@ impl RecoveryWindow {
     /// even after the window has forgotten these rooms.
     fn history_until(&self, socket: &SocketBits, position: LogPosition) -> Option<SocketHistory> {
         let mut history =
-            SocketHistory { data: None, ..SocketHistory::clone(self.history(socket)?) };
+            SocketHistory { data: None, copy: None, ..SocketHistory::clone(self.history(socket)?) };
         history.join(SocketId::from_bits(*socket).as_str().into(), history.start);
         for open in history.intervals.iter_mut().filter(|interval| interval.is_open()) {
             (open.left, open.last) = (position, self.last_packet_in(&open.room, socket));

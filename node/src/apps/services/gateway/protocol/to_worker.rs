@@ -110,7 +110,7 @@ pub(crate) struct FrameBatch {
     pub(crate) frames: Frames,
     pub(crate) updates: Vec<AgentUpdate>,
     /// Above 0, the batch has one frame, and so many workers were lost before they had handled it.
-    /// See `clients/suspects.rs`.
+    /// See `router/lost_workers.rs`.
     pub(crate) losses: u32,
 }
 
@@ -128,6 +128,10 @@ pub(crate) enum AgentUpdate {
         /// value. Nodes before 0.1.4 send 0.
         #[serde(default)]
         claimed_at: u64,
+        /// The claim key of the connection, if its node copies `socket.data` to the replicated
+        /// state. Only such a node gets the reply `data_unsaved`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        copy_claim: Option<u64>,
     },
     Connected(SocketNumber),
     Disconnected(SocketNumber),
