@@ -21,7 +21,7 @@ const REBALANCE_STOPS = /^flotilla: .*(sends clients back|too busy|no node answe
 
 /** A busy machine causes faults that no seed has drawn. These lines of the nodes' logs show them. */
 const TROUBLE =
-  /declaring a node dead|was declared dead|lost its lease|leader changed|no leader|lost the node of a worker|lost the clients of a node/;
+  /declaring a node dead|was declared dead|lost its lease|leader changed|no leader|lost the node of a worker|lost the clients of a node|closing the clients of an unreachable worker/;
 
 /** The lines of nodes and workers that show an exception to the order of `disconnect` and `connection`. */
 const EXPIRED_WAIT = /a recovery goes on before its old socket|new sockets go on before the sockets of a silent node/;

@@ -106,6 +106,10 @@ impl Router {
             if let Some(routed) =
                 self.table.socket_mut(socket).filter(|it| !it.progress.has_ended())
             {
+                // The handlers may not have run, and a recovered socket would skip their set-up.
+                if !routed.progress.is_served() {
+                    self.actions.push(Action::Socket(socket, SocketStep::SetRecoverable(false)));
+                }
                 routed.progress.handle_served();
             }
         }

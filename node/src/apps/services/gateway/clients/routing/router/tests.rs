@@ -285,6 +285,23 @@ fn refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_e
 }
 
 #[test]
+fn socket_whose_handlers_may_not_have_run_cannot_recover_after_a_broken_channel() {
+    let (mut test, worker, _) =
+        Test::serving(Abilities { reconnects: true, ..Abilities::default() });
+    let new = test.socket(2, 2, SocketStart::InMiddleware);
+    test.handle(worker);
+    test.reply(worker, new, WorkerReply::Accept);
+    test.router.handle_connected(new);
+    assert_eq!(test.send(worker), ["connected"]);
+    test.router.handle_broken_channel(worker, true, &test.facts);
+    let barred = test.router.actions.drain(..).filter_map(|action| match action {
+        Action::Socket(socket, SocketStep::SetRecoverable(false)) => Some(socket),
+        _ => None,
+    });
+    assert_eq!(barred.collect::<Vec<_>>(), [new]);
+}
+
+#[test]
 fn proven_worker_takes_new_clients_until_the_first_verdict_of_a_new_one() {
     let (mut test, proven, _) = Test::serving(Abilities::default());
     let new = test.worker(2);
