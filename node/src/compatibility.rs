@@ -99,6 +99,8 @@ behaviours! {
     EndsArePaced = [0, 1, 7],
     /// With the placement `single`, the HAProxy of `init` sends pages to the active worker.
     PagesAvoidStandbys = [0, 1, 8],
+    /// The unit of `init` lets the application trust the balancers' `X-Forwarded-*`.
+    PagesTrustBalancers = [0, 1, 8],
     /// The `socket.data` of a worker's socket is replicated, so that it outlives the client's node.
     DataIsCopied = [0, 1, 8],
     /// When a node refuses connections, workers with the handover `reconnect` do not wait for its

@@ -278,6 +278,20 @@ fn pages_avoid_standbys_only_with_the_compatibility_that_has_it() {
 }
 
 #[test]
+fn pages_trust_the_balancers_only_with_the_compatibility_that_has_it() {
+    let project = Project::new();
+    project.init(&["--backend", "python"]);
+    project.init(&CLUSTER);
+    assert_has(&project.read("flotilla-app.service"), "\nEnvironment=FORWARDED_ALLOW_IPS=");
+    assert_has(&project.read("haproxy.cfg"), "del-header SCRIPT_NAME");
+    let older = project.read("settings.toml").replace(env!("CARGO_PKG_VERSION"), "0.1.7");
+    project.write("settings.toml", &older);
+    project.init(&[]);
+    assert!(!project.read("flotilla-app.service").contains("FORWARDED"));
+    assert!(!project.read("haproxy.cfg").contains("SCRIPT_NAME"));
+}
+
+#[test]
 fn overridden_secret_gets_a_notice_with_both_places_and_no_value() {
     let project = Project::new();
     project.init(&CLUSTER);

@@ -149,9 +149,20 @@ fn app_unit(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
         ("VARIABLES", &*variables.join(" ")),
         ("WORKER_URLS", &nodes.list_at(6001, ",", |it| format!("ws://{it}"))),
         ("PUSH_URLS", &nodes.list_at(7001, ",", |it| format!("http://{it}"))),
-        ("BALANCERS", &nodes.list(",", |it| it.to_string())),
+        ("TRUSTED_BALANCERS", &trusted_balancers(nodes, settings)),
     ];
     fill(include_str!("templates/flotilla-app.service"), &values)
+}
+
+fn trusted_balancers(nodes: &Nodes, settings: &FullConfig) -> String {
+    if !settings.selected_release().has(Behaviour::PagesTrustBalancers) {
+        return String::new();
+    }
+    format!(
+        "\n# The balancers. uvicorn and gunicorn trust X-Forwarded-* only from these addresses.\n\
+         Environment=FORWARDED_ALLOW_IPS={},127.0.0.1,::1",
+        nodes.list(",", |it| it.to_string())
+    )
 }
 
 /// Keeps the timers of a standby from sending its empty state to the clients.
@@ -189,12 +200,11 @@ fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
 /// HAProxy's lines for the application's own HTTP requests.
 fn page_options(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
     let mut lines = String::new();
-    if backend == Backend::Python {
+    let release = settings.selected_release();
+    if backend == Backend::Python && release.has(Behaviour::PagesTrustBalancers) {
         lines += include_str!("templates/python-pages.cfg");
     }
-    if settings.placement == Some(Placement::Single)
-        && settings.selected_release().has(Behaviour::PagesAvoidStandbys)
-    {
+    if settings.placement == Some(Placement::Single) && release.has(Behaviour::PagesAvoidStandbys) {
         let path = settings.base.engine.path.trim_end_matches('/');
         let check_path = shell_word(&format!("{path}/active"));
         let loopback = if nodes.are_ipv6() { "[::1]" } else { "127.0.0.1" };

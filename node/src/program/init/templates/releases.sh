@@ -121,7 +121,7 @@ record_good_release() {
     cp --no-dereference /opt/flotilla/current "$record/release"
     if has_workers; then cp "${app_files[@]}" "$record/"; fi
     # After a rollback, both records are equal, so a retry does not return to the bad release.
-    if is_release $good/release && ! has_id $good "$(< "$record/id")" && ! ${is_going_back:-false}; then
+    if is_release $good/release && [[ ! -e $good/never-ready ]] && ! has_id $good "$(< "$record/id")" && ! ${is_going_back:-false}; then
         rm -rf $previous
         mv $good $previous
     fi
@@ -142,7 +142,12 @@ is_release_ready() { if has_workers; then has_own_worker; else responds "$addres
 # A release has no record if it was installed before the cluster had formed, or by an older script.
 adopt_running_release() {
     is_release /opt/flotilla/current || return 0
-    if ! is_release $good/release || is_release_ready; then record_good_release; fi
+    if is_release_ready; then
+        record_good_release
+    elif ! is_release $good/release; then
+        record_good_release
+        touch $good/never-ready
+    fi
 }
 
 # Fails if the application does not become a worker: start_app RELEASE VARIABLES_FILE UNIT_FILE
@@ -168,23 +173,28 @@ replace_app() {
     fi
     say "the application is no worker after $patience s. Does start load Flotilla's package? See journalctl -u flotilla-app" >&2
     is_release $good/release || exit 1
-    start_app "$(readlink $good/release)" $good/app.env $good/flotilla-app.service ||
+    # With --app-only, a new key may be the fault. Otherwise, the node may no longer accept the old one.
+    if [[ $task == --app-only ]]; then cp $good/{app.env,flotilla-app.service} "$stage/"; else stage_record $good; fi
+    start_app "$(readlink $good/release)" "$stage/app.env" "$stage/flotilla-app.service" ||
         fail "went back to the last release on $address, but that is no worker either. See flotilla status"
     delete_unused_releases
     fail "went back to the last good release on $address"
 }
 
-# Prints a recorded file with the cluster's lines of an installed one: with_cluster_lines INSTALLED RECORDED
-with_cluster_lines() {
-    awk -v pattern="$cluster_lines" '
-        { name = match($0, pattern) ? substr($0, 1, RLENGTH) : "" }
-        FILENAME == ARGV[1] { if (name) installed[name] = $0; next }
-        { print (name in installed) ? installed[name] : $0 }' "$@"
+# Writes the files of a record into $stage, with the cluster's lines of the installed files.
+stage_record() {
+    local file
+    for file in "${app_files[@]}"; do
+        awk -v pattern="$cluster_lines" '
+            { name = match($0, pattern) ? substr($0, 1, RLENGTH) : "" }
+            FILENAME == ARGV[1] { if (name) installed[name] = $0; next }
+            { print (name in installed) ? installed[name] : $0 }' "$file" "$1/${file##*/}" > "$stage/${file##*/}"
+    done
 }
 
 # Without an id, it goes to the last good release that is not installed: roll_back ID
 roll_back() {
-    local file record=$previous
+    local record=$previous
     is_release /opt/flotilla/current || fail "this machine has no application. To go back to an older node, deploy its .deb"
     adopt_running_release
     if [[ -n $1 ]]; then
@@ -200,7 +210,7 @@ roll_back() {
     fi
     release=$(readlink $record/release) is_going_back=true
     if has_workers; then
-        for file in "${app_files[@]}"; do with_cluster_lines "$file" "$record/${file##*/}" > "$stage/${file##*/}"; done
+        stage_record $record
         replace_app "$stage/app.env" "$stage/flotilla-app.service"
     else
         program=$release/program node_directory=$release/app run_node /etc/flotilla.env \
