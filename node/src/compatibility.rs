@@ -70,6 +70,10 @@ behaviours! {
     UnusedKeysAreFreed = [0, 1, 5],
     /// Unused empty sessions end early when sessions take half of `session.max_total_bytes`.
     EmptySessionsEndFirst = [0, 1, 5],
+    /// In a Node.js worker, a seamless handover changes neither rooms nor the session.
+    HandoverDropsWrites = [0, 1, 5],
+    /// A Python worker that cannot find its path runs the HTTP middleware at `engine.path`.
+    MiddlewareAtEnginePath = [0, 1, 6],
     /// Session filters compare integers of 64 bits without rounding them.
     ExactIntegers = [0, 1, 6],
     /// A client's `join` of a room that its socket is in succeeds without `may_join`.

@@ -34,6 +34,7 @@ mod spelling;
 mod table;
 mod values;
 mod variables;
+mod weaknesses;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

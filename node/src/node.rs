@@ -168,6 +168,9 @@ impl Node {
                 "node has the behaviour of an older release; a newer value of compatibility exists"
             ),
         }
+        if let Some(weaknesses) = self.config.weaknesses() {
+            info!("{weaknesses}");
+        }
         Ok(())
     }
 

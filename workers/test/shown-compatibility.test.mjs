@@ -1,7 +1,7 @@
 // Nodes and workers show which `compatibility` is in effect.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawnSync } from "node:child_process";
 import { test } from "node:test";
 import { FLOTILLA, path, startCluster } from "./lib/cluster.mjs";
 import { NEWEST_COMPATIBILITY } from "./lib/compatibility.mjs";
@@ -18,6 +18,7 @@ for (const [setting, inEffect] of [
     const cluster = await startCluster(t, 1, { compatibility: setting });
     const [node] = cluster.nodes;
     assert.match(node.output, new RegExp(`INFO.* compatibility=${inEffect}${isOutdated ? ` newest=${NEWEST}` : "\n"}`));
+    if (isOutdated) await node.until("the weaknesses", () => /INFO.* keeps these weaknesses: /.test(node.output));
     const metrics = await (await fetch(`http://${node.addresses.admin}/metrics`)).text();
     assert.ok(metrics.includes(`\nflotilla_compatibility_info{version="${inEffect}"} 1\n`));
     assert.equal(await node.metric("flotilla_compatibility_outdated"), Number(isOutdated));
@@ -44,3 +45,18 @@ for (const [setting, inEffect] of [
     assert.ok(status.includes(`\nCompatibility: ${inEffect}${rest}\n`) && status.endsWith("\nAll is well\n"), status);
   });
 }
+
+test("--check-config names the weaknesses that apply, in one line of standard error", () => {
+  const check = (...settings) => {
+    const flags = ["--check-config", ...settings.map((it) => `--set=${it}`)];
+    const { status, stdout, stderr } = spawnSync(FLOTILLA, flags, { encoding: "utf8", env: {} });
+    assert.deepEqual([status, stdout], [0, "the settings are right\n"], stderr);
+    return stderr;
+  };
+  const recovery = ["apps=gateway", "recovery.max_age=2m"];
+  assert.match(check("apps=gateway"), RegExp(`^.*0.1.4 keeps.*64-bit.*seamless.*set compatibility = "${NEWEST}"\n$`));
+  assert.doesNotMatch(check("apps=gateway", "compatibility=0.1.5"), /seamless|recover/);
+  assert.match(check(...recovery, "compatibility=0.1.7"), /weaknesses: a socket can recover without its data[^;]*$/);
+  for (const settings of [[], ["apps=gateway", "compatibility=0.1.7"], [...recovery, `compatibility=${NEWEST}`]])
+    assert.equal(check(...settings), "");
+});

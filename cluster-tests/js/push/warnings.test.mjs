@@ -36,7 +36,10 @@ test("--check-config names the cause why a key file admits nobody", (t) => {
   const withIssuer = { ...settings, "auth.issuer": "shop", "auth.audience": "web" };
 
   writeFileSync(file, pem(key));
-  assert.deepEqual(checkConfig(settings), { status: 0, output: "the settings are right\n" });
+  assert.deepEqual(checkConfig({ ...settings, compatibility: "0.1.6" }), {
+    status: 0,
+    output: "the settings are right\n",
+  });
   for (const [content, cause, statusWithoutIssuer] of [
     [pem(publicKey("rsa", { modulusLength: 1024 })), /admits nobody.*2048 to 8192 bits/, 0],
     [pem(key).repeat(3000), /admits nobody.*exceed 256 KiB/, 0],

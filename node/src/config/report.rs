@@ -61,6 +61,10 @@ impl SettingsReport {
         &self.notices
     }
 
+    pub(crate) fn weaknesses(&self) -> Option<String> {
+        self.config.weaknesses()
+    }
+
     /// Also describes the unprotected ports, of which a node warns when it has bound them.
     pub(crate) fn warnings_with_ports(&self) -> Vec<String> {
         let of_ports = open_ports(&self.config.base).map(|(key, it)| self.places.warning(key, it));

@@ -264,6 +264,7 @@ fn check_config(settings: &SettingsReport) -> Result<(), Failure> {
     print_warnings(&warnings);
     print_notices(settings.notices());
     settings.check()?;
+    print_notices(settings.weaknesses().as_slice());
     let verdict = if warnings.len() == settings.tolerated_warnings() {
         "the settings are right"
     } else {
