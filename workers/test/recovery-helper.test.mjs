@@ -161,7 +161,7 @@ test("at a node of 0.1.7, the client reloads and forgets its socket", async (t) 
   if (!program) return;
   const cluster = new Cluster([undefined, program]);
   t.after(() => cluster.stop());
-  const settings = { ...RECOVERY, compatibility: "0.1.7" };
+  const settings = { ...RECOVERY, compatibility: "0.1.7", "cluster.max_feature_level": 8 };
   const current = await cluster.addNode(settings);
   const old = await cluster.addNode(settings);
   await startWorker(cluster);
