@@ -396,6 +396,8 @@ $(SUITE_NAMES): %: tools $$(call part_list,$$*,needs) $$(call part_list,$$*,incl
 WITH_NODE = FLOTILLA_BIN="$(CURDIR)/$(PROGRAMS)/flotilla"
 TEST_RUNNER := node --test --test-reporter=spec --test-concurrency=1
 NODE_TEST = $(WITH_NODE) $(TEST_RUNNER) --test-timeout=900000
+TEST_PACKAGES = rm -rf target/$@ && PATH="$(CURDIR)/workers/.venv/bin:$$PATH" deploy/dist.sh $(PROGRAMS)/flotilla target/$@ && \
+	FLOTILLA_DIST=$(CURDIR)/target/$@ $(NODE_TEST) --test-timeout=3000000
 # Generated tests can run for hours, and on another build.
 ENDLESS_TEST = FLOTILLA_BIN=$${FLOTILLA_BIN:-$(abspath $(PROGRAMS))/flotilla} $(TEST_RUNNER)
 NPM_RUN := npm --prefix $(JS) run --silent

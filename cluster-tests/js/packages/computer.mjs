@@ -14,8 +14,8 @@ import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { until } from "../lib/until.mjs";
 
 export const path = (name) => fileURLToPath(new URL(name, import.meta.url));
-// For one block. Installing packages and restarting three machines take a while on a busy machine.
-const PATIENCE = 400_000;
+// For one block, which can restart each of three machines three times, beside other suites.
+const PATIENCE = 1_200_000;
 const UNSHARE = ["--pid", "--fork", "--mount-proc", "--kill-child"];
 
 /** Says why this machine cannot run the test, or returns false. */
