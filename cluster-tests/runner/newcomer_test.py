@@ -152,9 +152,9 @@ class Tiers(Machine):
     def test_other_suites_need_nothing_of_the_quick_build(self) -> None:
         self.empty_the_parts()
         self.assertIn("sim-test", self.suites_of("test-all", "SKIP_DAILY=1", "EXCEPT=slow-unit-test"))
+        self.assertTrue(self.passed().isdisjoint({"test-build", "quick-programs"}))
         rest = self.suites_of("test-all", "EXCEPT=sim-test parity-test")
         self.assertFalse({"sim-search-test", "parity-short-test"}.intersection(rest))
-        self.assertTrue(self.passed().isdisjoint({"test-build", "quick-programs"}))
 
     def test_tests_reach_their_own_servers_beside_a_proxy(self) -> None:
         self.script(self.tree / "target/quick/cluster", 'echo "without proxy: $no_proxy $NO_PROXY"')
