@@ -145,9 +145,10 @@ fn secrets_are_private_and_ignored_by_git() {
 #[test]
 fn later_run_keeps_secrets_edits_and_compatibility_and_updates_the_rest() {
     let project = Project::new();
-    project.init(&CLUSTER);
+    project.init(&[]);
     let settings = project.read("settings.toml").replace(env!("CARGO_PKG_VERSION"), "0.1.5");
     project.write("settings.toml", &settings);
+    project.init(&CLUSTER);
     project.write("haproxy.cfg", &(project.read("haproxy.cfg") + "# mine\n"));
     let before = project.files();
     assert_has(&project.init(&CLUSTER), "Changed no file");

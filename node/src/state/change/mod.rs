@@ -7,6 +7,7 @@ pub(super) mod id;
 pub(super) mod level_three;
 pub(super) mod log_position;
 pub(super) mod login;
+mod names;
 pub(super) mod notice;
 pub(super) mod outcome;
 pub(super) mod presence;
@@ -16,7 +17,6 @@ pub(super) mod target;
 pub(super) mod ticket;
 
 use bytestring::ByteString;
-use smallvec::SmallVec;
 
 use crate::socketio::Payload;
 use feature_level::FeatureLevel;
@@ -24,6 +24,7 @@ use id::{Pid, SessionId, SocketId};
 use level_three::{Once, SessionMerge, WorkerStep};
 use log_position::{EmptySpan, LogPosition};
 use login::{ReconnectMode, Revoke, RightHash, TokenLogin, UserHash};
+pub use names::{Namespace, Rooms};
 use notice::AddressedNotice;
 use presence::PresenceStep;
 use sliced_call::{CallKey, SlicedCall, SlicedChange};
@@ -38,12 +39,6 @@ pub type NodeId = u64;
 /// start gets a new one. A node also gets a new one if it registers again after it was declared
 /// dead.
 pub type Incarnation = u64;
-
-/// A namespace's name, with the leading `/`.
-pub type Namespace = ByteString;
-
-/// The names of rooms to join or leave; in most cases one.
-pub type Rooms = SmallVec<[ByteString; 1]>;
 
 /// Changes that one node proposes as one log entry.
 ///

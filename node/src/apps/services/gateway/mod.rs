@@ -35,6 +35,7 @@
 
 mod clients;
 mod config;
+mod fast_map;
 mod legacy;
 mod placement;
 #[cfg(feature = "planted-bugs")]
@@ -53,7 +54,6 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use hashbrown::HashMap;
 use serde_json::Value;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
@@ -67,6 +67,7 @@ use crate::socketio::Payload;
 use crate::state::{FeatureLevel, NodeId};
 use crate::transport::Pace;
 use clients::{EndOrder, Facts, RemoteWorkers, Router, RouterShell, Signals};
+use fast_map::FastMap;
 use legacy::Legacy;
 use protocol::{ChannelId, Notice, NoticeContent};
 
@@ -89,10 +90,6 @@ const ADOPTION_CHECK: u32 = 15;
 
 /// How many emits of one worker may wait for acks of clients.
 const MAX_AWAITED_ACKS: usize = 200_000;
-
-/// The hash map of the gateway. Its hasher is faster than that of the standard library. The seed
-/// is fixed, because a simulation must repeat the order of its entries. Clients choose no keys.
-type FastMap<K, V> = HashMap<K, V, foldhash::fast::FixedState>;
 
 /// The gateway of one node.
 pub(crate) struct Gateway {
