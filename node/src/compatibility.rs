@@ -110,6 +110,8 @@ behaviours! {
     /// When a node refuses connections, workers with the handover `reconnect` do not wait for its
     /// lease to end.
     RefusalEndsChannels = [0, 1, 8],
+    /// Recoveries wait until the worker of a silent node can have learned of its death.
+    RecoveryAwaitsCutOffWorker = [0, 1, 8],
     /// Other workers take the new clients until a new worker has given its first verdict.
     ProvenWorkersFirst = [0, 1, 8],
 }

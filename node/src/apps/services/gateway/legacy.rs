@@ -24,6 +24,7 @@ pub(crate) struct Legacy {
     pub(super) replays_local_emits: bool,
     pub(super) loses_data_at_crash: bool,
     pub(super) ignores_refusals: bool,
+    pub(super) skips_workers_of_dead_nodes: bool,
     pub(super) waits_for_first_verdict: bool,
 }
 
@@ -52,6 +53,7 @@ impl Legacy {
             replays_local_emits: !has(Behaviour::LocalEmitsNotReplayed),
             loses_data_at_crash: !has(Behaviour::DataIsCopied),
             ignores_refusals: !has(Behaviour::RefusalEndsChannels),
+            skips_workers_of_dead_nodes: !has(Behaviour::RecoveryAwaitsCutOffWorker),
             waits_for_first_verdict: !has(Behaviour::ProvenWorkersFirst),
         }
     }

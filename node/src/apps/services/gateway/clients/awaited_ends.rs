@@ -60,6 +60,7 @@ impl Gateway {
     /// Returns whether no socket waits.
     fn poll_ends(&self) -> bool {
         let (channels, has_dead_node) = self.agents_with_sockets();
+        let has_dead_node = has_dead_node && !self.legacy.skips_workers_of_dead_nodes;
         let agents: Vec<_> = channels.iter().map(|channel| channel.agent).collect();
         let (steps, is_idle) = self.route(|router, facts| {
             let now = facts.now();
