@@ -233,6 +233,16 @@ fn list_of_users_stays_right_and_a_broken_worker_stops_nobody() {
 }
 
 #[test]
+fn users_stay_connected_through_the_leases_of_two_crashed_workers() {
+    // These seeds have placement, leases and `seamless`, and the active worker crashes first.
+    for seed in [10, 150, 170, 180] {
+        let options = ["--user-fault", "crash-last-worker"];
+        let violations = serve_users(env!("CARGO_PKG_VERSION"), seed, &options);
+        assert!(violations.is_empty(), "seed {seed}: {violations:#?}");
+    }
+}
+
+#[test]
 fn late_ends_and_unserved_users_of_0_1_6_are_found() {
     for (fault, symptom) in [
         ("cut-connections", "after its recovery"),

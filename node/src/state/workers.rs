@@ -228,7 +228,8 @@ impl WorkerTable {
         nodes.is_alive(row.owner).then_some(KeyPlace { agent: row.agent, epoch })
     }
 
-    pub(super) fn takes_buckets(&self, nodes: &NodeTable) -> bool {
-        self.rows.iter().any(|row| !row.is_draining && nodes.is_alive(row.owner))
+    pub(super) fn oldest_serving_agent(&self, nodes: &NodeTable) -> Option<u64> {
+        let oldest = self.rows.iter().find(|row| !row.is_draining && nodes.is_alive(row.owner));
+        oldest.map(|row| row.agent)
     }
 }

@@ -275,7 +275,12 @@ impl State {
 
     /// Whether any worker would get a free bucket of placement keys.
     pub(crate) fn takes_buckets(&self) -> bool {
-        self.workers.takes_buckets(&self.nodes)
+        self.oldest_serving_agent().is_some()
+    }
+
+    /// The agent of the oldest listed worker that is not draining, and whose node is alive.
+    pub(crate) fn oldest_serving_agent(&self) -> Option<u64> {
+        self.workers.oldest_serving_agent(&self.nodes)
     }
 
     /// The buckets of placement keys that the live incarnation of a node uses, if there are any.

@@ -19,6 +19,7 @@ use crate::metrics::worker_metrics::SOCKETS_UNSERVED;
 const CHECK: Duration = Duration::from_secs(1);
 
 /// The state lists a lost worker until its lease has ended. This many checks take twice as long.
+/// The count starts again for each worker, because several workers can be lost in a row.
 const CHECKS_UNTIL_CLOSE: u32 = 8;
 
 impl Gateway {
@@ -33,7 +34,7 @@ impl Gateway {
                 unserved.map(|it| (it, waited.get(&it).map_or(1, |checks| checks + 1))).collect();
             let late = waited.iter().filter(|(_, checks)| **checks == CHECKS_UNTIL_CLOSE);
             let router = self.router();
-            let late: Vec<_> = late.filter_map(|(it, _)| router.connections.get(it)).collect();
+            let late: Vec<_> = late.filter_map(|((it, _), _)| router.connections.get(it)).collect();
             for connection in &late {
                 connection.close_because(ServerCause::NoWorker);
             }
@@ -59,7 +60,8 @@ impl Gateway {
         }
     }
 
-    fn clients_of_unreached_workers(&self) -> Vec<ConnectionNumber> {
+    /// Returns each connection with the agent of the worker that it waits for.
+    fn clients_of_unreached_workers(&self) -> Vec<(ConnectionNumber, u64)> {
         let raft = self.io.cluster().raft();
         // Without a lease, the state may list workers that have ended.
         if raft.lease_left().is_zero() {
@@ -70,12 +72,12 @@ impl Gateway {
         let agents: Vec<_> = router.workers.iter().map(|worker| worker.agent).collect();
         drop(router);
         raft.read_state(|state| {
-            let lacks_listed_workers = agents.is_empty() && state.takes_buckets();
-            let is_unreached = |key: Option<u64>| match key.and_then(|key| state.place_of(key)) {
-                Some(place) => !agents.contains(&place.agent),
-                None => lacks_listed_workers,
+            let oldest_unreached = state.oldest_serving_agent().filter(|_| agents.is_empty());
+            let unreached_agent = |key: Option<u64>| match key.and_then(|key| state.place_of(key)) {
+                Some(place) => (!agents.contains(&place.agent)).then_some(place.agent),
+                None => oldest_unreached,
             };
-            waiting.into_iter().filter(|(key, _)| is_unreached(*key)).map(|(_, it)| it).collect()
+            waiting.into_iter().filter_map(|(key, it)| Some((it, unreached_agent(key)?))).collect()
         })
     }
 }
