@@ -91,7 +91,7 @@ impl Router {
         self.set_reachable(id, false, facts);
         let Some(worker) = self.workers.get_mut(id) else { return false };
         worker.loss.is_refused = is_refused;
-        let is_lost = worker.loss.has_survived || (is_refused && !self.legacy.ignores_refusals);
+        let is_lost = !self.legacy.ignores_refusals && (worker.loss.has_survived || is_refused);
         let is_serving = !worker.queue.is_draining() && worker.suspension == Suspension::None;
         if self.legacy.keeps_clients_of_lost_workers
             || !(is_lost && is_serving && worker.abilities.is_replaced_by_reconnect())
