@@ -119,6 +119,31 @@ fn flags_leave_recovery_out_and_choose_one_active_worker_also_in_a_later_run() {
 }
 
 #[test]
+fn only_new_settings_get_the_large_window() {
+    const LARGE: &str = "max_bytes = \"256 MiB\"\n";
+    for line in [LARGE, "max_bytes = \"1 GiB\"\n", "max_bytes = 5000000\n", ""] {
+        let project = Project::new();
+        project.init(&[]);
+        assert_has(&project.read("settings.toml"), LARGE);
+        project.write("settings.toml", &project.read("settings.toml").replace(LARGE, line));
+        project.init(&["--shared-state"]);
+        let text = project.read(if line == LARGE { "settings.toml" } else { "settings.toml.new" });
+        assert_has(&text, "single");
+        let kept: String =
+            text.split_inclusive('\n').filter(|it| it.contains("max_bytes")).collect();
+        assert_eq!(kept, line);
+    }
+}
+
+#[test]
+fn folder_with_the_name_of_a_script_is_kept() {
+    let project = Project::new();
+    fs::create_dir_all(project.0.path().join("flotilla/deploy")).unwrap();
+    assert_has(&project.init(&CLUSTER), "deploy.new");
+    assert!(project.read("deploy.new").starts_with("#!"));
+}
+
+#[test]
 fn secrets_are_private_and_ignored_by_git() {
     let project = Project::new();
     project.init(&CLUSTER);

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use figment::Figment;
+use figment::providers::{Format as _, Toml};
 use regex::{Captures, Regex};
 
 use super::Backend;
@@ -29,11 +31,30 @@ impl SettingsChoices {
         Self { has_recovery: true, has_shared_state: false, has_tokens: false };
 }
 
-pub(super) fn settings(compatibility: &str, choices: SettingsChoices) -> String {
+/// The lines for `recovery.max_bytes`. An existing file keeps its value, or the default, because
+/// its machines may lack the memory for a larger window.
+pub(super) fn window_limit(old: Option<&[u8]>) -> String {
+    let Some(old) = old.map(String::from_utf8_lossy) else {
+        return include_str!("templates/window.toml").to_owned();
+    };
+    let old = Figment::from(Toml::string(old.trim_start_matches('\u{feff}')));
+    let value = old.extract_inner::<serde_json::Value>("recovery.max_bytes");
+    let Ok(line) = value.map(|value| format!("max_bytes = {value}\n")) else {
+        return String::new();
+    };
+    Some(window_limit(None)).filter(|commented| commented.ends_with(&line)).unwrap_or(line)
+}
+
+pub(super) fn settings(
+    compatibility: &str,
+    window_limit: &str,
+    choices: SettingsChoices,
+) -> String {
+    let recovery = fill(include_str!("templates/recovery.toml"), &[("MAX_BYTES", window_limit)]);
     let quoted = serde_json::Value::from(compatibility).to_string();
     let mut text = fill(include_str!("templates/settings.toml"), &[("COMPATIBILITY", &quoted)]);
     let blocks = [
-        (choices.has_recovery, include_str!("templates/recovery.toml")),
+        (choices.has_recovery, &*recovery),
         (choices.has_shared_state, include_str!("templates/shared-state.toml")),
         (choices.has_tokens, include_str!("templates/tokens.toml")),
     ];

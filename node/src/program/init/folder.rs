@@ -68,7 +68,8 @@ impl Folder {
     /// since the last run, it goes into `NAME.new`.
     pub(super) fn write(&mut self, name: &str, text: &str) -> Result<(), Failure> {
         let wanted = hash(text.as_bytes());
-        let bytes = self.read(name)?;
+        // A folder of the user with this name counts as an edited file.
+        let bytes = if self.path(name).is_dir() { Some(Vec::new()) } else { self.read(name)? };
         // Git for Windows changes the line ends. That is no edit.
         let unix_text =
             bytes.as_deref().map(|it| String::from_utf8_lossy(it).replace("\r\n", "\n"));

@@ -137,7 +137,8 @@ fn write_settings(
         let recorded = folder.record.compatibility.clone();
         let kept = old.and_then(|old| old.compatibility).or(recorded);
         let compatibility = kept.as_deref().unwrap_or(env!("CARGO_PKG_VERSION"));
-        folder.write(SETTINGS, &files::settings(compatibility, wanted))?;
+        let window_limit = files::window_limit(folder.read(SETTINGS)?.as_deref());
+        folder.write(SETTINGS, &files::settings(compatibility, &window_limit, wanted))?;
     }
     Ok(FullConfig::of_file(&path)?)
 }

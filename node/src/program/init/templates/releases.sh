@@ -15,8 +15,8 @@ cluster_lines='^(Environment=)?FLOTILLA_(PUSH_)?(KEY|URL)=|^Environment=FORWARDE
 
 check_application() {
     local link
-    # An installed script may work in spite of them.
-    if grep -q $'\r' start && ! cmp --silent start /opt/flotilla/current/start; then
+    # A carriage return does no harm in a comment, and an installed script may work in spite of others.
+    if grep -qE $'^(#!)?[^#]*\r' start && ! cmp --silent start /opt/flotilla/current/start; then
         fail "start has a carriage return, as in the line ends of Windows. Save it with LF. Nothing was replaced"
     fi
     sh -n start || fail "start must be a shell script"
