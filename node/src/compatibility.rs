@@ -114,6 +114,10 @@ behaviours! {
     RecoveryAwaitsCutOffWorker = [0, 1, 8],
     /// Other workers take the new clients until a new worker has given its first verdict.
     ProvenWorkersFirst = [0, 1, 8],
+    /// A `set_session` for many sockets has smaller slices, and so more rounds of replication.
+    SessionSlicesAreSmall = [0, 1, 8],
+    /// A ping may leave up to 50 ms early, together with those of other connections.
+    PingsLeaveTogether = [0, 1, 8],
 }
 
 /// The release whose behaviour the application expects.

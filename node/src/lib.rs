@@ -66,6 +66,7 @@ mod interim_log;
 mod program;
 mod released;
 mod system;
+mod ticks;
 
 // In `server` or `prelude`, these common names would clash with the glob imports of programs.
 pub use errors::ErrorKind;

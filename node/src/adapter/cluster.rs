@@ -225,6 +225,9 @@ impl Cluster {
         if self.has(Behaviour::EndsArePaced) {
             self.ends.start_pacing();
         }
+        if self.has(Behaviour::SessionSlicesAreSmall) {
+            self.raft.use_small_session_slices();
+        }
     }
 
     /// Whether the setting `compatibility` of this node selects `behaviour`.

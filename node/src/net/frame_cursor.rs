@@ -18,7 +18,8 @@ const END_HEADERS: u8 = 4;
 /// The flag of a receipt for bytes of a large message.
 const FOR_LARGE: u8 = 1;
 
-/// A frame with this much data is full, or nearly so. So its message is large.
+/// A frame with this much data belongs to a large message. A frame of the default size is then full,
+/// or nearly so.
 const LARGE_FRAME_BYTES: usize = 16_000;
 
 /// The frame that tells a sender that its bytes arrive.

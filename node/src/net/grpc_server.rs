@@ -25,6 +25,9 @@ const SERVER_MAX_SILENCE: Duration = Duration::from_secs(5);
 /// sender of a large log entry would have to wait for the receiver twice.
 pub(crate) const WINDOW: u32 = 4 << 20;
 
+/// A sender writes each frame with a system call of its own. HTTP/2's default is 16 KiB.
+const MAX_FRAME_BYTES: u32 = 256 << 10;
+
 /// How many streams may be reset by the other node before this one has accepted them. Clients that
 /// go away together end their streams together. If there are more, HTTP/2's protection against
 /// floods closes the connection.
@@ -62,6 +65,7 @@ pub async fn serve(
     let server = Server::builder()
         .initial_stream_window_size(WINDOW)
         .initial_connection_window_size(WINDOW)
+        .max_frame_size(MAX_FRAME_BYTES)
         .http2_keepalive_interval(Some(SERVER_PING_INTERVAL))
         .http2_keepalive_timeout(Some(PONG_TIMEOUT))
         .http2_max_pending_accept_reset_streams(Some(MAX_PENDING_RESETS))

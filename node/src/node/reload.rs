@@ -17,6 +17,7 @@ use crate::config::{ConfigError, FullConfig, Reread};
 use crate::net::Certificates;
 use crate::server::Io;
 use crate::system::Hangups;
+use crate::ticks::sleep_about;
 
 /// How often the certificates are checked. New connections check them too, but nodes keep their
 /// connections to each other for months.
@@ -138,6 +139,6 @@ async fn watch(certificates: Certificates) {
             warn!(%problem, "certificate needs attention");
         }
         logged = warnings;
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        sleep_about(CHECK_INTERVAL).await;
     }
 }

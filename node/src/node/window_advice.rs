@@ -10,6 +10,7 @@ use tracing::warn;
 
 use super::Node;
 use crate::state::{Namespace, ShortWindow};
+use crate::ticks::sleep_about;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -20,7 +21,7 @@ impl Node {
         let watching = async move {
             let mut advice = Advice::default();
             loop {
-                tokio::time::sleep(CHECK_INTERVAL).await;
+                sleep_about(CHECK_INTERVAL).await;
                 let (now_ms, needed_ms) = (raft.cluster_time_ms(), needed.as_millis() as u64);
                 let short = raft.read_state(|state| state.short_windows(now_ms, needed_ms));
                 for ShortWindow { namespace, covered_ms, needed_bytes } in advice.news(short) {

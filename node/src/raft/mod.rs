@@ -31,6 +31,7 @@ mod parcels;
 mod proposals;
 mod storage;
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -45,10 +46,11 @@ use tracing::{error, warn};
 
 use crate::state::open::Change;
 use crate::state::{FeatureLevel, Incarnation, Namespace, NodeId, State};
+use crate::ticks::sleep_about;
 use apply::apply_outputs::PacketFilter;
 use base::failure_cause::FailureCause;
+use base::threads::OwnThreads;
 use lifecycle::service::RaftService;
-use lifecycle::start::threads::OwnThreads;
 use membership::raft_shared::RaftShared;
 use network::transfers::RECENT;
 use parcels::Parcels;
@@ -127,6 +129,11 @@ impl Raft {
     /// The runtime on which consensus runs.
     pub fn handle(&self) -> &Handle {
         &self.handle
+    }
+
+    /// As the leader, this node then proposes smaller slices of calls that write sessions.
+    pub(crate) fn use_small_session_slices(&self) {
+        self.shared.leader_state.has_small_session_slices.store(true, Ordering::Relaxed);
     }
 
     pub fn proposals(&self) -> &ProposalQueue {
@@ -352,7 +359,7 @@ impl Raft {
                 error!(reason, "consensus has failed");
                 return reason;
             }
-            tokio::time::sleep(FAILURE_POLL).await;
+            sleep_about(FAILURE_POLL).await;
         }
     }
 
@@ -374,6 +381,7 @@ impl Raft {
         if let Err(error) = self.shared.consensus.shutdown().await {
             warn!(%error, "could not shut down consensus");
         }
+        self.shared.client_pool.senders.stop();
         if let Some(threads) = self.take_threads() {
             // The tasks that replicate the log end with these threads.
             let ended = tokio::task::spawn_blocking(|| threads.shutdown(STOP_TIMEOUT));
@@ -391,6 +399,7 @@ impl Raft {
     /// Ends consensus at once, as a crash would.
     pub(crate) fn abort(&self) {
         self.stop.cancel();
+        self.shared.client_pool.senders.stop();
         // This may run on an async runtime, where it must not block until the threads end.
         if let Some(threads) = self.take_threads() {
             threads.shutdown_background();

@@ -8,7 +8,7 @@ use super::State;
 use super::change::id::{SessionBits, SocketBits};
 use super::change::log_position::LogPosition;
 use super::change::outcome::Outcome;
-use super::change::sliced_call::{CallKey, SlicedCall};
+use super::change::sliced_call::{CallKey, SlicedCall, SlicedChange};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct RunningCall {
@@ -27,6 +27,11 @@ impl State {
     /// While this is not 0, the leader must propose `Change::NextSlice`.
     pub(crate) fn running_calls(&self) -> usize {
         self.sliced_calls.len()
+    }
+
+    pub(crate) fn next_slice_writes_sessions(&self) -> bool {
+        let first = self.sliced_calls.first();
+        first.is_some_and(|it| matches!(it.call.change, SlicedChange::SessionMerge(_)))
     }
 
     pub(crate) fn running_call_with(&self, key: CallKey) -> Option<LogPosition> {

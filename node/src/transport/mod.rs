@@ -28,7 +28,7 @@ mod websocket;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
@@ -37,6 +37,7 @@ use crate::adapter::{Encoded, OutboxLimits, OutboxSize, TotalCharge};
 use crate::engineio::{CloseReason, CompressionConfig, EngineConfig, ServerCause, TrustProxy};
 use crate::limits::{ConnectionRates, RateLimits};
 use crate::peers::Tunnels;
+use crate::ticks::every;
 use connection::connection_registry::{Connections, disconnect_fullest};
 use http::cors::Cors;
 use http::stream_pacer::StreamPacer;
@@ -175,8 +176,7 @@ impl Transport {
     /// with the fullest outboxes while it is too high. This includes clients whose connection has
     /// ended, and who have not fetched their last packets yet.
     pub async fn bound_outboxes(self: Arc<Self>, max_bytes: usize) {
-        let mut ticks = tokio::time::interval(MEMORY_CHECK_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = every(MEMORY_CHECK_INTERVAL);
         let mut charge = TotalCharge::default();
         while self.stop_accepting.run_until_cancelled(ticks.tick()).await.is_some() {
             let bytes = Encoded::bytes_in_memory() + charge.update(|| self.connections.charge());

@@ -10,7 +10,7 @@ use regex::Regex;
 use super::import_circles::Modules;
 
 /// Top to bottom; a part may use those below it.
-const PARTS: [&str; 28] = [
+const PARTS: [&str; 29] = [
     "released",
     "program",
     "application",
@@ -36,6 +36,7 @@ const PARTS: [&str; 28] = [
     "metrics",
     "random",
     "fairness",
+    "ticks",
     "interim_log",
     "errors",
     "system",

@@ -1,5 +1,6 @@
 //! Puts a packet into the outboxes of this node's sockets that match its target.
 
+use std::cell::LazyCell;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
@@ -73,19 +74,9 @@ impl Adapter {
     /// Delivers a packet to this node's sockets that match its target, or the parts that replace
     /// it.
     pub(in crate::adapter) fn deliver(&self, outgoing: Outgoing<'_>) -> OutgoingEvents {
-        let Outgoing { position, target, payload, requester, .. } = outgoing;
+        let Outgoing { target, payload, requester, .. } = outgoing;
         let projected = if requester.is_none() { self.parts(target, payload) } else { None };
-        let Some((parts, rest)) = projected else {
-            // A packet that expects an ack gets no offset: the client appends the callback to the
-            // arguments, and looks for an offset only in the last one.
-            let stamped = requester.is_none().then(|| self.stamper().stamp(position, payload));
-            let payload = stamped.as_deref().unwrap_or(payload);
-            let listening =
-                self.push_to_sockets(Outgoing { payload, ..outgoing }, outgoing.payload);
-            return OutgoingEvents(
-                listening.into_iter().map(|recipient| (recipient, payload.clone())).collect(),
-            );
-        };
+        let Some((parts, rest)) = projected else { return self.push_to_sockets(outgoing) };
         let mut events = OutgoingEvents::default();
         if !parts.is_empty() {
             events = self.deliver_parts(parts, &rest, outgoing);
@@ -175,26 +166,37 @@ impl Adapter {
     }
 
     /// Pushes a packet to this node's sockets that match `target`. It is encoded once for all of
-    /// them. Returns the recipients that have outgoing listeners.
-    fn push_to_sockets(&self, outgoing: Outgoing<'_>, unstamped: &Payload) -> Vec<Arc<Recipient>> {
-        let Outgoing { target, payload, plane, flags, requester, .. } = outgoing;
+    /// them.
+    fn push_to_sockets(&self, outgoing: Outgoing<'_>) -> OutgoingEvents {
+        let Outgoing { position, target, payload: unstamped, plane, flags, requester } = outgoing;
+        // A packet that expects an ack gets no offset: the client appends the callback to the
+        // arguments, and looks for an offset only in the last one.
+        let stamped = LazyCell::new(|| {
+            requester.is_none().then(|| self.stamper().stamp(position, unstamped))
+        });
+        // In a large cluster, most nodes have no recipient, and so need no stamped copy. But the
+        // stamp of a direct packet takes a lock, which must precede those of the recipients.
+        if position.is_none() {
+            LazyCell::force(&stamped);
+        }
+        let payload = || stamped.as_deref().unwrap_or(unstamped);
         let volatile = flags.volatile;
         let ack_id = requester.map(|_| self.new_ack_id());
         let mut encoded = None;
         let mut padded = None;
-        let needs_padding =
-            ack_id.is_none() && self.stamper().needs_padding(outgoing.position, unstamped);
+        let needs_padding = ack_id.is_none() && self.stamper().needs_padding(position, unstamped);
         let mut sent = 0;
         let mut forgotten = Vec::new();
         let is_observed = self.cluster.observer.is_active();
         // One test for each recipient covers both rare cases.
         let is_reported = is_observed || self.any_outgoing_listeners();
-        let (mut listening, mut observed) = (Vec::new(), Vec::new());
+        let mut listening = OutgoingEvents::default();
+        let mut observed = Vec::new();
         self.local.visit_recipients(target, plane, self.kept_at(outgoing), |recipient| {
             let packet = if needs_padding && recipient.gets_notice() {
-                padded.get_or_insert_with(|| self.encode_padded(payload, flags))
+                padded.get_or_insert_with(|| self.encode_padded(payload(), flags))
             } else {
-                encoded.get_or_insert_with(|| self.encode_event(ack_id, payload, flags))
+                encoded.get_or_insert_with(|| self.encode_event(ack_id, payload(), flags))
             };
             if let (Some(requester), Some(id)) = (requester, ack_id) {
                 self.cluster.ack_budget.add(recipient, id, requester, &mut forgotten);
@@ -210,7 +212,7 @@ impl Adapter {
                     observed.push((recipient.id, pushed));
                 }
                 if recipient.has_outgoing_listeners() {
-                    listening.push(recipient.clone());
+                    listening.add(recipient, payload().clone());
                 }
             }
         });

@@ -5,10 +5,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::engineio::{CloseCause, EngineConfig, Packet, Revision};
+use crate::ticks;
 
 /// How late the server may send a ping without moving the deadline for the pong. If the ping is
 /// later, because the node was stalled, the client gets a new deadline.
 pub(super) const MAX_TIMER_DELAY: Duration = Duration::from_millis(20);
+
+/// From this interval on, a ping may leave up to 50 ms early, together with those of other
+/// connections. Otherwise each idle client wakes its node three times in an interval.
+const MIN_COALESCED_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The heartbeat of an open connection.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +51,9 @@ impl Heartbeat {
     pub(super) fn start(revision: Revision, config: &EngineConfig, now: Instant) -> Self {
         let ping_at = now + config.ping_interval;
         match revision {
+            Revision::V4 if config.ping_interval >= MIN_COALESCED_INTERVAL => {
+                Self::Idle { ping_at: ticks::ping_time(ping_at) }
+            }
             Revision::V4 => Self::Idle { ping_at },
             Revision::V3 => Self::AwaitingPing { ping_by: ping_at + config.ping_timeout },
         }

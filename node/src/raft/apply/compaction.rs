@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftDataMetrics;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::state_machine::Consensus;
@@ -36,6 +36,7 @@ use crate::raft::network::client_pool::ClientPool;
 use crate::raft::storage::log::LogGauge;
 use crate::raft::storage::snapshot_files::Snapshots;
 use crate::random;
+use crate::ticks::every;
 
 /// How often a node checks the length of its log.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -148,8 +149,7 @@ pub(crate) struct Compaction {
 impl Compaction {
     pub(crate) async fn run(self) {
         let metrics = self.consensus.data_metrics();
-        let mut ticks = tokio::time::interval(INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = every(INTERVAL);
         let mut threshold = SnapshotThreshold::draw(self.interval);
         let (mut snapshot, mut earlier) = (None::<LogId>, EarlierSnapshots::default());
         // `length` covers the entries from the end of the snapshot to before the index `counted`.

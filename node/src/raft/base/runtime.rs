@@ -7,7 +7,6 @@ use std::time::Duration;
 use openraft::impls::TokioRuntime;
 use openraft::{AsyncRuntime, OptionalSend};
 use rand::TryRng;
-use tokio::time::MissedTickBehavior;
 
 use crate::random;
 
@@ -99,11 +98,4 @@ impl TryRng for Random {
         random::fill(bytes);
         Ok(())
     }
-}
-
-/// A timer for periodic tasks. It does not make up for ticks that it has missed.
-pub(in crate::raft) fn every(interval: Duration) -> tokio::time::Interval {
-    let mut ticks = tokio::time::interval(interval);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticks
 }

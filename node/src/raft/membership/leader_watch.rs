@@ -47,6 +47,7 @@ pub(in crate::raft) async fn watch_leader(
         });
         client_pool.roles().leader = now.current_leader;
         client_pool.roles().voters = now.membership_config.voter_ids().collect();
+        client_pool.note_members(now.membership_config.nodes().count());
         let is_only_voter = now.membership_config.voter_ids().eq([now.id]);
         let next = KnownLeader { leader, term: now.vote.leader_id.term, is_only_voter };
         let members = now.membership_config.nodes().map(|(node, _)| *node);

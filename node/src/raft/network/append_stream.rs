@@ -9,11 +9,15 @@ use flotilla_proto::raft as proto;
 use futures_util::{Stream, StreamExt as _, stream};
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use proto::raft_client::RaftClient;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tonic::body::Body;
 use tonic::{Status, Streaming};
+use tower::util::MapRequest;
 
-use super::client_pool::NodeClient;
+use super::append_body::append_body;
+use super::client_pool::MemberChannel;
 use super::outgoing::Outgoing;
 use super::wire;
 use crate::net::Progress;
@@ -53,9 +57,9 @@ pub(super) struct AppendReplies {
 }
 
 impl AppendReplies {
-    /// Opens a stream for `requests`. `progress` is that of the client's connection.
+    /// Opens a stream for `requests`. `progress` is that of the channel's connection.
     pub(super) async fn open(
-        mut client: NodeClient,
+        channel: MemberChannel,
         progress: Progress,
         requests: Outgoing<Request>,
     ) -> Result<Self, Status> {
@@ -63,7 +67,10 @@ impl AppendReplies {
             (oneshot::channel(), oneshot::channel());
         let sent = Arc::new(Sent::default());
         let requests = to_wire(requests, &sent, has_fitted, abandoned);
-        let call = timeout(OPEN_TIMEOUT, client.append(requests)).await;
+        let mut body = append_body(requests);
+        let with_body = move |call: http::Request<Body>| call.map(|_| std::mem::take(&mut body));
+        let mut client = RaftClient::new(MapRequest::new(channel, with_body));
+        let call = timeout(OPEN_TIMEOUT, client.append(stream::empty())).await;
         let call = call.map_err(|_elapsed| Status::deadline_exceeded("no answer in time"))?;
         let replies = call?.into_inner();
         Ok(Self { replies, progress, sent, received: 0, fits: Some(fits), _is_wanted })

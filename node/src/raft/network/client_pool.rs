@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use flotilla_proto::parcels::parcels_client::ParcelsClient;
 use flotilla_proto::raft::raft_client::RaftClient;
+use tokio::runtime::Handle;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -16,6 +17,7 @@ use tonic::{Request, Status};
 use super::reply_times::ReplyTimes;
 use super::rivals::Rivals;
 use super::roles::Roles;
+use super::sender_threads::SenderThreads;
 use super::transfers::Transfers;
 use crate::net::{Dialer, Progress};
 use crate::raft::base::agreed_level::AgreedLevel;
@@ -34,9 +36,11 @@ pub(crate) const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// How many channels are kept. When nodes change their addresses, channels to the old ones add up.
 const MAX_CHANNELS: usize = 1024;
 
-pub(crate) type NodeClient = RaftClient<InterceptedService<Channel, CallMetadata>>;
+pub(crate) type MemberChannel = InterceptedService<Channel, CallMetadata>;
 
-pub(crate) type ParcelClient = ParcelsClient<InterceptedService<Channel, CallMetadata>>;
+pub(crate) type NodeClient = RaftClient<MemberChannel>;
+
+pub(crate) type ParcelClient = ParcelsClient<MemberChannel>;
 
 type WatchedChannel = (Channel, Progress);
 
@@ -85,6 +89,7 @@ pub(crate) struct ClientPool {
     reply_times: Mutex<ReplyTimes>,
     rivals: Mutex<Rivals>,
     pub(crate) transfers: Transfers,
+    pub(crate) senders: SenderThreads,
     dialer: Dialer,
     /// Addresses that the nodes themselves reported. They are newer than the membership if a node
     /// has moved.
@@ -103,6 +108,7 @@ impl ClientPool {
             reply_times: Mutex::default(),
             rivals: Mutex::default(),
             transfers: Transfers::new(),
+            senders: SenderThreads::default(),
             dialer,
             addresses: Mutex::default(),
             channels: Mutex::default(),
@@ -136,6 +142,16 @@ impl ClientPool {
 
     pub(crate) fn rivals(&self) -> MutexGuard<'_, Rivals> {
         self.rivals.lock().expect("no code panics under this lock")
+    }
+
+    /// Drops the channels for replication if they must move to or from the sender threads.
+    pub(crate) fn note_members(&self, members: usize) {
+        let mut channels = self.channels.lock().expect("no code panics under this lock");
+        let were_used = self.senders.are_used();
+        self.senders.set_members(members);
+        if self.senders.are_used() != were_used {
+            channels.retain(|(_, kind), _| *kind != ConnectionKind::Replication);
+        }
     }
 
     pub(crate) fn learn(&self, node: NodeId, address: &str) {
@@ -181,12 +197,12 @@ impl ClientPool {
         Ok((ParcelsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES), progress))
     }
 
-    fn member_channel(
+    pub(super) fn member_channel(
         &self,
         node: NodeId,
         address: &str,
         kind: ConnectionKind,
-    ) -> io::Result<(InterceptedService<Channel, CallMetadata>, Progress)> {
+    ) -> io::Result<(MemberChannel, Progress)> {
         if !self.takes_part() {
             return Err(io::Error::other("this node takes no part in its cluster"));
         }
@@ -238,6 +254,9 @@ impl ClientPool {
             | ConnectionKind::Requests
             | ConnectionKind::Health => Progress::default(),
         };
+        // A channel runs its connections and their request streams where it was created.
+        let sender = (kind == ConnectionKind::Replication).then(|| self.senders.assign()).flatten();
+        let _runtime = sender.as_ref().map(Handle::enter);
         let channel = self
             .dialer
             .watched_channel(address, progress.clone())

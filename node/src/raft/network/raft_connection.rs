@@ -205,12 +205,17 @@ impl RaftConnection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        let (client, progress) =
-            self.client_pool.watched_client(self.target, &self.member.address, self.kind)?;
-        let replies = AppendReplies::open(client, progress, self.requests_to_send(input)).await?;
+        let has_sender_thread = self.client_pool.senders.are_used();
+        let (channel, progress) =
+            self.client_pool.member_channel(self.target, &self.member.address, self.kind)?;
+        let replies = AppendReplies::open(channel, progress, self.requests_to_send(input)).await?;
         let state = (replies, self.client_pool.clone());
         let target = self.target;
         let results = stream::unfold(state, move |(mut replies, client_pool)| async move {
+            // The cluster has grown or shrunk. openraft opens a new stream, on the right thread.
+            if client_pool.senders.are_used() != has_sender_thread {
+                return None;
+            }
             let reply = replies.next().await.transpose()?;
             if let Ok(Ok(Some(stored))) = &reply {
                 client_pool.roles().note_stored(target, stored.index);

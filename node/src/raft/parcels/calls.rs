@@ -19,11 +19,11 @@ use super::store::ParcelId;
 use crate::metrics;
 use crate::net::Progress;
 use crate::raft::base::planted::ParcelBug;
-use crate::raft::base::runtime::every;
 use crate::raft::network::client_pool::ParcelClient;
 use crate::raft::network::wire::decode_change;
 use crate::state::open::Effect;
 use crate::state::{Keepers, NodeId, Owner};
+use crate::ticks::every;
 
 /// How often a node that fetches looks at its calls.
 const TICK: Duration = MIN_PATIENCE;

@@ -12,6 +12,7 @@ use tracing::debug;
 use super::log::SyncWaiter;
 use super::mark::Mark;
 use crate::state::NodeId;
+use crate::ticks::sleep_about;
 
 /// Time between two marks. After a crash, a loss of the entries of this time goes unnoticed here.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -81,7 +82,7 @@ pub(in crate::raft) async fn keep_log_mark(
 async fn pause(ends_early: Option<&impl Fn() -> bool>) {
     let steps = if ends_early.is_some() { 20 } else { 1 };
     for _ in 0..steps {
-        tokio::time::sleep(INTERVAL / steps).await;
+        sleep_about(INTERVAL / steps).await;
         if ends_early.is_some_and(|ends| ends()) {
             return;
         }

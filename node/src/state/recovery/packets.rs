@@ -284,9 +284,9 @@ impl RecoveryWindow {
         let number = self.first + self.packets.len() as u64;
         self.latest_ms = self.latest_ms.max(packet.stamp_ms);
         self.bytes += packet.bytes();
+        let may_name_room_twice = packet.target.rooms.len() > 1;
         self.each_channel(&packet.target, packet.place, |channel| {
-            // The target can name a room twice.
-            if channel.kept.last() != Some(&number) {
+            if !may_name_room_twice || channel.kept.last() != Some(&number) {
                 channel.kept.push_back(number);
             }
         });
@@ -311,11 +311,13 @@ impl RecoveryWindow {
             return visit(if target.filter.is_some() { &mut self.filtered } else { &mut self.all });
         }
         for room in &target.rooms {
-            if !self.rooms.contains_key(&**room) {
-                let channel = PacketChannel { since: position, ..PacketChannel::default() };
+            if let Some(channel) = self.rooms.get_mut(&**room) {
+                visit(channel);
+            } else {
+                let mut channel = PacketChannel { since: position, ..PacketChannel::default() };
+                visit(&mut channel);
                 self.rooms.insert((**room).into(), channel);
             }
-            visit(self.rooms.get_mut(&**room).expect("a missing key was inserted above"));
         }
     }
 
@@ -352,19 +354,24 @@ impl RecoveryWindow {
         self.first += 1;
         self.bytes -= packet.bytes();
         let excluded = packet.excluded_socket();
+        let mut has_emptied_channel = false;
         self.each_channel(&packet.target, packet.place, |channel| {
             if channel.kept.front() == Some(&number) {
                 channel.kept.pop_front();
                 channel.evicted.note(packet.place, excluded);
             }
+            has_emptied_channel |= channel.kept.is_empty();
         });
         for room in &packet.target.except {
             self.exclusions.remove(room, packet.place);
         }
-        for room in &packet.target.rooms {
-            self.forget_room(room, &has_members);
+        let value_room = self.values.keys.room_of(&packet.target, packet.place);
+        if has_emptied_channel || value_room.is_some() {
+            for room in &packet.target.rooms {
+                self.forget_room(room, &has_members);
+            }
         }
-        if let Some(room) = self.values.keys.room_of(&packet.target, packet.place) {
+        if let Some(room) = value_room {
             self.values.forget(room);
         }
     }

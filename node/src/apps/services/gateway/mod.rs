@@ -56,7 +56,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use serde_json::Value;
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -65,6 +65,7 @@ use crate::net::ClientTls;
 use crate::server::{Io, ParentNamespace};
 use crate::socketio::Payload;
 use crate::state::{FeatureLevel, NodeId};
+use crate::ticks::every;
 use crate::transport::Pace;
 use clients::{EndOrder, Facts, RemoteWorkers, Router, RouterShell, Signals};
 use fast_map::FastMap;
@@ -229,7 +230,7 @@ impl Gateway {
     }
 
     async fn watch_workers(self: Arc<Self>) {
-        let mut checks = ticks(Duration::from_secs(1));
+        let mut checks = every(Duration::from_secs(1));
         for second in (0..ADOPTION_CHECK).cycle() {
             checks.tick().await;
             self.route(Router::handle_second);
@@ -396,12 +397,4 @@ impl Gateway {
 
 fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
     state.lock().expect("nothing panics while it holds a lock of the gateway")
-}
-
-/// Timeouts are counted in ticks, and missed ticks do not count. So a node that was suspended does
-/// not declare its workers and channels lost when it resumes.
-fn ticks(period: Duration) -> Interval {
-    let mut ticks = tokio::time::interval(period);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticks
 }

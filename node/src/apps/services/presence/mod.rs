@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use serde::Deserialize;
 use tokio::sync::Notify;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 use tracing::{debug, error, warn};
 
 use super::gateway::Gateway;
@@ -27,6 +27,7 @@ use crate::state::{
     Audience, FeatureLevel, NO_AUDIENCE, PresenceRooms, PresenceRules, PresenceStep, Tracker,
     TrackerTime,
 };
+use crate::ticks::every;
 
 pub(crate) use notifier::backlog_problem;
 
@@ -168,8 +169,7 @@ impl PresenceTasks {
         let (mut leader, mut status) = (raft.leader_watch(), raft.status());
         leader.mark_unchanged();
         status.mark_unchanged();
-        let mut ticks = tokio::time::interval(INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = every(INTERVAL);
         loop {
             ticks.tick().await;
             let input = raft.read_state(|state| state.presence_input());

@@ -25,13 +25,14 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use crate::adapter::NodeCall;
 use crate::raft::GroupMember;
 use crate::random;
 use crate::server::Io;
 use crate::state::NodeId;
+use crate::ticks::every;
 use crate::transport::{Pace, Transport};
 use coordinator::Coordinator;
 use run::{CloseOrder, Run, Step, Survey, SurveyError};
@@ -135,8 +136,7 @@ impl Rebalancer {
     }
 
     async fn coordinate(self: Arc<Self>) {
-        let mut ticks = tokio::time::interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = every(TICK);
         loop {
             ticks.tick().await;
             if (self.readiness)().is_err() {

@@ -3,7 +3,6 @@
 pub(super) mod election_timeout;
 pub(super) mod start_openraft;
 pub(in crate::raft) mod start_options;
-pub(in crate::raft) mod threads;
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, Once, OnceLock};
@@ -19,6 +18,7 @@ use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::compaction::Compaction;
 use crate::raft::apply::view::SharedState;
 use crate::raft::base::cluster_clock::ClusterClock;
+use crate::raft::base::threads::OwnThreads;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{Durability, RaftConfig};
 use crate::raft::membership::discovery::findings::Findings;
@@ -38,7 +38,6 @@ use crate::random;
 use crate::state::{FeatureLevel, State};
 use start_openraft::{StartedConsensus, start_consensus};
 use start_options::{Options, RaftStartError, Threads};
-use threads::OwnThreads;
 
 /// Builds the parts of consensus and starts their tasks, on separate threads if the settings say
 /// so.
@@ -52,7 +51,7 @@ async fn start(options: Options) -> Result<Raft, RaftStartError> {
     let own_threads = match threads {
         0 => None,
         threads => {
-            let started = OwnThreads::start(threads);
+            let started = OwnThreads::start("raft", threads);
             Some(started.map_err(|error| RaftStartError::Consensus { reason: error.to_string() })?)
         }
     };
@@ -75,6 +74,11 @@ async fn start(options: Options) -> Result<Raft, RaftStartError> {
             return Err(RaftStartError::Consensus { reason: error.to_string() });
         }
     };
+    // With any other number, replication runs on the threads that the user has chosen.
+    if threads == 1 {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        shared.client_pool.senders.use_cores(cores);
+    }
     // This task runs on the caller's threads, because a hung disk can block those of consensus.
     tasks.spawn(run_until(stop.clone(), watch_health(shared.clone())));
     Ok(Raft { shared, tasks, stop, handle, own_threads: Mutex::new(own_threads) })

@@ -15,6 +15,7 @@ use super::findings::Finding;
 use super::peer_discovery::{ANSWER_TIMEOUT, introduction, query_peer, resolve_seeds};
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::NodeId;
+use crate::ticks::sleep_about;
 
 /// Time between two rounds of the leader. An empty node waits longer than this for a call before
 /// it founds a cluster.
@@ -30,7 +31,7 @@ pub(in crate::raft::membership) async fn survey(shared: &RaftShared) {
     let mut answered: BTreeMap<String, NodeId> = BTreeMap::new();
     let mut next_full = Instant::now();
     loop {
-        tokio::time::sleep(LEADER_INTERVAL).await;
+        sleep_about(LEADER_INTERVAL).await;
         let is_full = Instant::now() >= next_full;
         if is_full {
             next_full = Instant::now() + FULL_INTERVAL;

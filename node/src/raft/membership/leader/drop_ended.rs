@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use crate::raft::base::runtime::every;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::State;
 use crate::state::open::Change;
+use crate::ticks::every;
 
 /// How often the leader checks whether there are such sockets.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use super::drop_ended::PAUSE;
-use crate::raft::base::runtime::every;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::State;
 use crate::state::open::Change;
+use crate::ticks::every;
 
 /// How often the leader looks for expired data. Until then sessions use memory, and clients may
 /// recover for longer than their namespace promises.

@@ -24,6 +24,7 @@ pub(crate) struct LeaderState {
     /// `session.max_total_bytes`.
     max_sessions_bytes: AtomicU64,
     ends_empty_sessions: AtomicBool,
+    pub(in crate::raft) has_small_session_slices: AtomicBool,
     /// Makes the leader check at once whether the membership should change.
     pub(super) membership_review: Notify,
     /// The same for the feature level.
@@ -44,6 +45,7 @@ impl LeaderState {
             grace: Mutex::new(Instant::now()),
             max_sessions_bytes: AtomicU64::new(u64::MAX),
             ends_empty_sessions: AtomicBool::new(false),
+            has_small_session_slices: AtomicBool::new(false),
             membership_review: Notify::new(),
             level_review: Notify::new(),
             membership_change: tokio::sync::Mutex::new(()),

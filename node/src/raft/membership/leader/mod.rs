@@ -26,10 +26,10 @@ use tracing::warn;
 
 use super::member::status::Status;
 use super::raft_shared::RaftShared;
-use crate::raft::base::runtime::every;
 use crate::raft::network::transfers::CatchUp;
 use crate::state::open::Change;
 use crate::state::{FeatureLevel, NodeId, NodeStatus, Owner};
+use crate::ticks::every;
 use broken_links::Renewal;
 use drop_ended::drop_ended_sockets;
 use expiry::{expire_recovery_windows, expire_sessions};

@@ -1,20 +1,24 @@
 //! Proposes the slices of the calls for many sockets (`state/apply/slices.rs`).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use crate::fairness::step_size;
-use crate::raft::base::runtime::every;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::State;
 use crate::state::open::Change;
+use crate::ticks::every;
 
 /// How soon a new leader continues, and a failed slice is proposed again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// About 900 joins, or 500 session writes. They take up to 10 ms to apply.
+/// About 900 joins. They take up to 10 ms to apply.
 const BUDGET: usize = 4500;
+
+/// About 170 session writes. Among a million sockets, they cost more than the state counts for them.
+const SESSION_BUDGET: usize = 1500;
 
 /// After each such time of slices, the leader pauses, so that slower nodes keep up.
 const WORK: Duration = Duration::from_millis(20);
@@ -34,7 +38,10 @@ async fn propose_slices(shared: &RaftShared) {
         }
         let mut since = Instant::now();
         while shared.leads() && shared.view.read_state(State::running_calls) > 0 {
-            let slice = Change::NextSlice { budget: step_size(BUDGET) as u32 };
+            let is_small = shared.leader_state.has_small_session_slices.load(Ordering::Relaxed)
+                && shared.view.read_state(State::next_slice_writes_sessions);
+            let budget = if is_small { SESSION_BUDGET } else { BUDGET };
+            let slice = Change::NextSlice { budget: step_size(budget) as u32 };
             if shared.proposals.enqueue(slice).result().await.is_err() {
                 break;
             }

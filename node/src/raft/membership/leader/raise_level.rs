@@ -12,10 +12,10 @@ use tracing::info;
 
 use super::known_levels::ProposedRaise;
 use crate::errors::ErrorKind;
-use crate::raft::base::runtime::every;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::open::Change;
 use crate::state::{FeatureLevel, NodeId, Owner, State};
+use crate::ticks::every;
 
 /// How often the leader checks whether all members know a higher level.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -14,12 +14,12 @@ use tracing::{info, warn};
 use super::leader_notes::LeaderNotes;
 use super::timekeeping::{keep_time, note_clock};
 use super::voters::{MemberHealth, MembershipChange, VoterPlanner};
-use crate::raft::base::runtime::every;
 use crate::raft::base::types::{MemberInfo, TypeConfig};
 use crate::raft::membership::discovery::peer_discovery::query_member;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::open::Change;
 use crate::state::{NodeId, NodeStatus, Owner, State};
+use crate::ticks::every;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

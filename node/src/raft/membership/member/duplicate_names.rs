@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::raft::base::runtime::every;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{NodeId, State};
+use crate::ticks::every;
 
 /// How long after the end of its lease a replaced node may still count as alive.
 const GRACE: Duration = Duration::from_secs(2);

@@ -12,14 +12,15 @@ use tokio::task::coop::{consume_budget, unconstrained};
 
 use super::shell::DrainSignal;
 use super::socket_handle::outbox_size;
+use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::protocol::TICK;
-use crate::apps::services::gateway::{Gateway, ticks};
+use crate::ticks::every;
 
 impl Gateway {
     /// Reports each drain at once, and other changes with each tick.
     pub(crate) async fn report_outboxes(self: Arc<Self>) {
         let mut signals = FuturesUnordered::new();
-        let mut checks = ticks(TICK);
+        let mut checks = every(TICK);
         loop {
             tokio::select! {
                 () = self.signals.outbox_watched.notified() => {

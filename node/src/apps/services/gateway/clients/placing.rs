@@ -9,11 +9,12 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use tracing::warn;
 
 use super::routing::{BucketUses, KeyStep, UseReport};
-use crate::apps::services::gateway::{Gateway, Placement, ticks};
+use crate::apps::services::gateway::{Gateway, Placement};
 use crate::limits::WarningLimit;
 use crate::metrics::{Table, TableUsage};
 use crate::state::open::Change;
 use crate::state::{BUCKETS, FeatureLevel, State, bucket_of};
+use crate::ticks::every;
 
 /// How often waiting connections are checked. Nothing announces that a worker is no longer full,
 /// or that another node has changed the state. A bucket is asked for at most this often.
@@ -30,8 +31,8 @@ impl Gateway {
         let mut uses = BucketUses::new(raft.node_id());
         let mut answered = Vec::new();
         let mut unlisted = Vec::new();
-        let mut reports = ticks(REPORT_INTERVAL);
-        let (mut commits, mut retries) = (FuturesUnordered::new(), ticks(RETRY));
+        let mut reports = every(REPORT_INTERVAL);
+        let (mut commits, mut retries) = (FuturesUnordered::new(), every(RETRY));
         loop {
             let lacks_names = self.learn_names();
             let (mut wanted, is_waiting) = self.place_known_keys(&uses);

@@ -11,10 +11,11 @@ use crate::apps::services::gateway::protocol::{
     NoticeContent, SocketNumber, TICK, Unconfirmed, UnsentParts, WorkerCommand, WorkerReply,
     parse_message,
 };
-use crate::apps::services::gateway::{FastMap, Gateway, lock, ticks};
+use crate::apps::services::gateway::{FastMap, Gateway, lock};
 use crate::fairness::yield_to_ready;
 use crate::socketio::Payload;
 use crate::state::{FeatureLevel, Incarnation, NodeId};
+use crate::ticks::every;
 
 /// Nodes below feature level 6 take no parts. So an item and its batch must fit into one message.
 const MAX_UNSPLIT_BYTES: usize = 31 << 20;
@@ -206,7 +207,7 @@ impl Gateway {
 
     /// Sends frames and heartbeats until the channel ends.
     async fn run_channel(self: Arc<Self>, channel: ChannelId, wake: Arc<Notify>) {
-        let mut ticks = ticks(TICK);
+        let mut ticks = every(TICK);
         loop {
             let is_tick = tokio::select! {
                 () = wake.notified() => false,

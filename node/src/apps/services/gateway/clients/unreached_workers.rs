@@ -11,10 +11,11 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::routing::AdmissionKind;
+use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::protocol::ConnectionNumber;
-use crate::apps::services::gateway::{Gateway, ticks};
 use crate::engineio::ServerCause;
 use crate::metrics::worker_metrics::SOCKETS_UNSERVED;
+use crate::ticks::every;
 
 const CHECK: Duration = Duration::from_secs(1);
 
@@ -24,7 +25,7 @@ const CHECKS_UNTIL_CLOSE: u32 = 8;
 
 impl Gateway {
     pub(crate) async fn watch_unreached_workers(self: Arc<Self>) {
-        let mut checks = ticks(CHECK);
+        let mut checks = every(CHECK);
         let mut waited = BTreeMap::new();
         loop {
             checks.tick().await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, Interval};
+use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::WorkerAgent;
@@ -27,10 +27,11 @@ use crate::apps::services::gateway::placement::Placement;
 use crate::apps::services::gateway::protocol::{
     AgentCommand, Frames, Hello, Notice, TICK, VERSION, parse_message,
 };
-use crate::apps::services::gateway::{AgentEntry, Gateway, lock, ticks};
+use crate::apps::services::gateway::{AgentEntry, Gateway, lock};
 use crate::fairness::yield_to_ready;
 use crate::metrics::worker_metrics::LINKS_REFUSED;
 use crate::state::{FeatureLevel, NodeId};
+use crate::ticks::{Ticks, every};
 
 /// How many notices may wait for an agent. Further ones are dropped, and their routers repeat
 /// them.
@@ -54,7 +55,7 @@ pub(super) struct AgentInputs {
     pub(super) router: Arc<Notify>,
     pub(super) notices: mpsc::Receiver<(NodeId, Notice)>,
     pub(super) responses: mpsc::Receiver<TaskResponse>,
-    pub(super) ticks: Interval,
+    pub(super) ticks: Ticks,
 }
 
 /// Serves a worker until its stream has ended, and other workers or another agent can take over.
@@ -80,7 +81,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     let (notice_sender, notices) = mpsc::channel(QUEUED_NOTICES);
     let (response_sender, responses) = mpsc::channel(QUEUED_RESPONSES);
     let mut agent = WorkerAgent::new(gateway.clone(), hello, response_sender);
-    let mut inputs = AgentInputs { router: Arc::default(), notices, responses, ticks: ticks(TICK) };
+    let mut inputs = AgentInputs { router: Arc::default(), notices, responses, ticks: every(TICK) };
     match agent.start(state).await {
         Ok(wake) => inputs.router = wake,
         Err(end) => {
@@ -221,7 +222,7 @@ impl WorkerAgent {
         stream: &mut WorkerStream,
         inputs: &mut AgentInputs,
     ) -> Result<(), StreamEnd> {
-        let mut pings = ticks(self.link.gateway.config.heartbeat());
+        let mut pings = every(self.link.gateway.config.heartbeat());
         let mut stopping = pin!(self.link.gateway.stopping.clone().cancelled_owned().fuse());
         while !self.link.phase.is_suspended() {
             if self.link.outage.has_node_ended() {

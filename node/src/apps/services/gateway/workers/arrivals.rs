@@ -11,7 +11,8 @@ use super::agent_state::AgentState;
 use super::cores::move_plan::ANSWER_TICKS;
 use super::worker_stream::{StreamEnd, WorkerStream};
 use crate::apps::services::gateway::protocol::{ArrivalToken, Frames, MoveTicket, TICK};
-use crate::apps::services::gateway::{Arrival, Gateway, lock, ticks};
+use crate::apps::services::gateway::{Arrival, Gateway, lock};
+use crate::ticks::every;
 
 /// Keeps an [`Arrival`] listed, so that it counts as a worker until its agent runs.
 pub(super) struct ListedArrival<'a> {
@@ -67,7 +68,7 @@ impl Gateway {
         stream: &mut WorkerStream,
         mut state: oneshot::Receiver<Vec<u8>>,
     ) -> Result<Vec<u8>, StreamEnd> {
-        let mut pings = ticks(self.config.heartbeat());
+        let mut pings = every(self.config.heartbeat());
         loop {
             let ended = poll_fn(|context| {
                 // If the write fails, so does the read.

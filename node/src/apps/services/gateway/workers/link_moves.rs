@@ -33,8 +33,8 @@ use crate::apps::services::gateway::clients::{Item, WorkerId};
 #[cfg(feature = "planted-bugs")]
 use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::{ArrivalToken, Json, TICK};
-use crate::apps::services::gateway::ticks;
 use crate::metrics::worker_metrics::LINK_MOVES;
+use crate::ticks::every;
 
 /// How long the routers may take to resume the worker. The new node must list it first.
 const RESUME_TICKS: u32 = 24;
@@ -75,7 +75,7 @@ impl WorkerAgent {
     ) -> Result<Bytes, StreamEnd> {
         let state = self.export_state();
         self.link.phase.begin(LinkStep::Releasing, []);
-        let mut pings = ticks(self.link.gateway.config.heartbeat());
+        let mut pings = every(self.link.gateway.config.heartbeat());
         loop {
             let message = poll_fn(|context| {
                 // If the write fails, so does the read.

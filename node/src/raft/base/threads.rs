@@ -7,8 +7,6 @@ use std::{io, thread};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
-const NAME: &str = "raft";
-
 /// A runtime that only consensus uses.
 #[derive(Debug)]
 pub(crate) struct OwnThreads {
@@ -28,11 +26,11 @@ enum RuntimeKind {
 }
 
 impl OwnThreads {
-    pub(crate) fn start(threads: usize) -> io::Result<Self> {
+    pub(crate) fn start(name: &str, threads: usize) -> io::Result<Self> {
         if threads > 1 {
             let runtime = Builder::new_multi_thread()
                 .worker_threads(threads)
-                .thread_name(NAME)
+                .thread_name(name)
                 .enable_all()
                 .build()?;
             return Ok(Self {
@@ -40,10 +38,10 @@ impl OwnThreads {
                 kind: RuntimeKind::Several(runtime),
             });
         }
-        let runtime = Builder::new_current_thread().thread_name(NAME).enable_all().build()?;
+        let runtime = Builder::new_current_thread().thread_name(name).enable_all().build()?;
         let handle = runtime.handle().clone();
         let (end, ended) = oneshot::channel();
-        let thread = thread::Builder::new().name(NAME.to_owned()).spawn(move || {
+        let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
             // If the sender was dropped, do not wait for any task.
             let timeout = runtime.block_on(ended).unwrap_or_default();
             runtime.shutdown_timeout(timeout);
@@ -85,7 +83,7 @@ mod tests {
     #[test]
     fn shutdown_ends_the_tasks() {
         for threads in [1, 2] {
-            let own = OwnThreads::start(threads).unwrap();
+            let own = OwnThreads::start("raft", threads).unwrap();
             let (sender, receiver) = oneshot::channel();
             let (_held, never) = oneshot::channel::<()>();
             let task = async move {
@@ -94,7 +92,7 @@ mod tests {
                 let _ = never.await;
             };
             let task = TaskTracker::new().spawn_on(task, own.handle());
-            assert_eq!(receiver.blocking_recv().unwrap().as_deref(), Some(NAME));
+            assert_eq!(receiver.blocking_recv().unwrap().as_deref(), Some("raft"));
             own.shutdown(Duration::from_secs(60));
             assert!(task.is_finished(), "{threads}");
         }
@@ -102,7 +100,7 @@ mod tests {
 
     #[test]
     fn shutdown_in_the_background_drops_the_tasks() {
-        let own = OwnThreads::start(1).unwrap();
+        let own = OwnThreads::start("raft", 1).unwrap();
         let (held, dropped) = oneshot::channel::<()>();
         let task = async move {
             let _held = held;
