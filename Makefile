@@ -590,10 +590,10 @@ fuzz_limit = $(if $(FUZZ_SECONDS),-max_total_time=$(FUZZ_SECONDS),-runs=$(or $(p
 GROWTH = { command -v ss > /dev/null || $(call debian,iproute2); } && \
 	python3 cluster-tests/compare/growth.py --flotilla $(FLOTILLA) $(GROWTH_ARGS)
 
-bench: build ## Starts a cluster with the local settings and measures deliveries, latencies, losses, server CPU; then bench-growth and bench-storm. Only one load: BENCH_ARGS="--scenario echo"
+bench: build ## Starts a cluster with the local settings and measures deliveries, latencies, losses, server CPU; then the parcels of bench-growth, and bench-storm. Only one load: BENCH_ARGS="--scenario echo"
 	FLOTILLA_RAFT__DURABILITY=os FLOTILLA_NODE__SCHEDULING=batch \
 		target/release/bench --start $(NODES) --flotilla $(FLOTILLA) $(BENCH_ARGS)
-	$(if $(BENCH_ARGS),,@$(GROWTH))
+	$(if $(BENCH_ARGS),,@$(GROWTH) --only parcels)
 	$(if $(BENCH_ARGS),,@$(MAKE) --no-print-directory bench-storm)
 
 .PHONY: bench-storm soak
@@ -608,9 +608,12 @@ soak: build $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## An h
 bench-scale: build $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Memory, and the cost of each call, with 100,000 and a million sockets. SCALE_ARGS="--sizes 10000,100000 --setups plain"
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/scale/benchmark.mjs $(SCALE_ARGS)
 
-.PHONY: bench-changes bench-ends
-bench-changes: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice of a change for a million sockets. CHANGES_ARGS="--sockets 100000"
+.PHONY: bench-changes bench-ends bench-window
+bench-changes: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice of a change for a million sockets, and for 30,000 clients. CHANGES_ARGS="--sockets 100000"
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/scale/changes-benchmark.mjs $(CHANGES_ARGS)
+
+bench-window: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What clients notice of a full recovery window of 256 MiB. WINDOW_ARGS="--bytes 2000"
+	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/scale/window-benchmark.mjs $(WINDOW_ARGS)
 
 bench-ends: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice when 30,000 connections end at once. ENDS_ARGS="--clients 3000"
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/storms/ends-benchmark.mjs $(ENDS_ARGS)
@@ -620,7 +623,8 @@ bench-presence: build $(JS_INSTALLED) ## What presence adds to connects and join
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/presence/benchmark.mjs $(PRESENCE_ARGS)
 
 .PHONY: bench-growth
-bench-growth: build ## What one emit costs each kind of node, on 3 to 15 nodes, with and without parcels. GROWTH_ARGS="--nodes 5,9"
+bench-growth: $(if $(findstring --urls,$(GROWTH_ARGS)),,build) ## What parcels save, and the capacity of 3, 5 and 9 nodes. GROWTH_ARGS="--only capacity"
+	@! hash npm redis-server 2> /dev/null || $(MAKE) --no-print-directory --silent $(COMPARE_INSTALLED) || true
 	@$(GROWTH)
 
 # The releases that the tests build are not optimised.

@@ -17,6 +17,14 @@ STYLE = """
     .name { font-size: 14px; font-weight: bold }
 """
 BLUE, LIGHT_BLUE, GREY, GRID, INK = "#0b6e8f", "#7fc0d6", "#98a4af", "#e4e8ec", "#1b2733"
+CAPACITY_LOADS = {
+    "ack": "Events with acks",
+    "direct": "Direct emits to one client",
+    "all-10x": "Broadcasts to {clients:,} clients",
+    "all": "Broadcasts to {clients:,} clients",
+    "ten": "Emits to rooms of ten, {bytes:,} B",
+    "one": "Emits to one client, {bytes:,} B",
+}
 LEADER_COSTS = {"leader_sent_bytes": "bytes sent", "leader_cpu_micros": "CPU time in µs"}
 
 
@@ -151,9 +159,43 @@ def growth(table: list[dict[str, Any]]) -> str:
     return chart.svg(96 + height * len(sizes))
 
 
+def capacity(table: list[dict[str, Any]]) -> str:
+    """A group of bars for each load: Flotilla's larger sizes, and the largest size of each other system."""
+    smallest, *larger = sorted({row["nodes"] for row in table})
+    if not larger:
+        sys.exit("the file has only one size of cluster")
+    own = table[0]["system"]
+    colours = {(own, count): BLUE if count == larger[-1] else LIGHT_BLUE for count in larger}
+    colours |= {(row["system"], larger[-1]): GREY for row in table if row["system"] != own}
+    costs: dict[str, dict[tuple[str, int], float]] = {}
+    for row in sorted(table, key=lambda row: list(CAPACITY_LOADS).index(row["load"])):
+        costs.setdefault(CAPACITY_LOADS[row["load"]].format(**row), {})[row["system"], row["nodes"]] = row["process"]
+    chart = Chart(
+        f"Capacity, as a multiple of that of {smallest} servers of the same kind",
+        "Calculated from the CPU time of the busiest process. All servers ran on one machine. More is better.",
+        {f"{system}, {count} servers": colour for (system, count), colour in colours.items()},
+    )
+    top, left, bar = 96, 290, 13
+    height = bar * len(colours) + 12
+    bottom = top + height * len(costs)
+    ideal = math.ceil(larger[-1] / smallest)
+    unit = (WIDTH - left - 90) / ideal
+    for multiple in range(ideal + 1):
+        chart.box(left + unit * multiple, top, 1, bottom - top, GREY if multiple == 1 else GRID)
+        chart.text(left + unit * multiple, bottom + 16, f"{multiple}", "middle", "note")
+    for place, (label, cost) in enumerate(costs.items()):
+        chart.text(20, top + height * (place + 0.5) + 4, label)
+        for number, (system, count) in enumerate(key for key in colours if key in cost):
+            ratio = cost[system, smallest] / cost[system, count]
+            y = top + height * place + 6 + bar * number
+            chart.box(left, y, unit * ratio, bar - 2, colours[system, count])
+            chart.text(left + unit * ratio + 5, y + 10, f"{ratio:.1f}")
+    return chart.svg(bottom + 32)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("chart", choices=(*COMPARISONS, "growth"))
+    parser.add_argument("chart", choices=(*COMPARISONS, "growth", "capacity"))
     parser.add_argument("json", type=Path, help="what compare.py or growth.py has written with --json")
     parser.add_argument("svg", type=Path)
     options = parser.parse_args()
@@ -161,7 +203,9 @@ def main() -> None:
         figures = json.loads(options.json.read_text())
     except (OSError, ValueError) as error:
         parser.error(f"{options.json}: {error}")
-    if options.chart in COMPARISONS and isinstance(figures, dict):
+    if options.chart == "capacity" and "capacity" in figures:
+        options.svg.write_text(capacity(figures["capacity"]), encoding="utf-8")
+    elif options.chart in COMPARISONS and isinstance(figures, dict) and "capacity" not in figures:
         options.svg.write_text(comparison(figures, COMPARISONS[options.chart]), encoding="utf-8")
     elif options.chart == "growth" and isinstance(figures, list):
         options.svg.write_text(growth(figures), encoding="utf-8")

@@ -12,7 +12,6 @@ import json
 import os
 import re
 import secrets
-import socket
 import statistics
 import subprocess
 import sys
@@ -21,14 +20,16 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from nodes import environment, flatten, free_port, init_settings, start_nodes, wait_for_page
+import quiet
+from crowd import Cluster
+from nodes import environment, flatten, free_port, has_init, init_settings, start_nodes, wait_for_page
+from processes import HERE, OFFICIAL, start_redis, started
 from summary import BASELINE, FAULTS, RATES, REDIS_PAIRS, RUST_PAIRS, print_summary
 
-HERE = Path(__file__).absolute().parent
 WORKERS = HERE.parent.parent / "workers"
 SCENARIOS = (
     "idle,connect,login,echo,echo-wave,echo-200,lone,bcast,bcast-max,burst,binary,"
-    "room,room-20k,rooms-max,dm,dm-10k,own,ack,join"
+    "room,room-20k,rooms-max,dm,dm-10k,own,ack,join,quiet"
 )
 CORES = sorted(os.sched_getaffinity(0))
 # The loads that are a scenario of `bench` with further options.
@@ -51,9 +52,6 @@ SHORT_START = ("--warm-up", "0.2")
 # A server is warm when two runs in a row cost at least this share of the cheapest run before them.
 FLAT_SHARE = 0.95
 MAX_WARM_UP_RUNS = 10
-# A server has no clients while the others are measured. V8 would then collect the hidden classes of its sockets, and
-# drop the compiled code that depends on them.
-STAY_WARM = ("--no-memory-reducer", "--no-flush-bytecode", "--retain-maps-for-n-gc=1000000")
 DIRECT = ["--namespace", "/relay-direct", "--direct"]
 FSYNC = "raft.durability=fsync"
 NAMESPACES = ("/", "/login")
@@ -82,33 +80,6 @@ HEADLINE = {
     **{name: HEADLINE_LOADS for pair in REDIS_PAIRS.values() for name in pair},
     **{name: "dm,join" for pair in RUST_PAIRS.values() for name in pair},
 }
-
-
-def wait_for(port, process):
-    """Waits until the server listens. Exits if the server ends first."""
-    while process.poll() is None:
-        with contextlib.suppress(OSError):
-            return socket.create_connection(("127.0.0.1", port), 0.2).close()
-        time.sleep(0.05)
-    sys.exit(f"{process.args[0]} has ended with {process.returncode}")
-
-
-@contextlib.contextmanager
-def started(command, port, env):
-    process = subprocess.Popen(command, env=env, stdout=subprocess.DEVNULL)
-    try:
-        wait_for(port, process)
-        yield process.pid
-    finally:
-        process.terminate()
-        process.wait()
-
-
-def start_redis(running: contextlib.ExitStack, port: int, *settings: str) -> int:
-    """Returns the pid. The files are on the same disk as those of the nodes."""
-    folder = running.enter_context(tempfile.TemporaryDirectory(prefix="flotilla-redis-"))
-    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--dir", folder, "--save", "", *settings]
-    return running.enter_context(started(command, port, environment()))
 
 
 def wait_for_replica(port: int) -> None:
@@ -270,7 +241,9 @@ class Init(Gateway):
     def application_settings(self, options: argparse.Namespace) -> list[str]:
         settings = init_settings(options.flotilla, self.flags)
         # A baseline up to 0.1.6 has no `init`, and has recovery only for single namespaces.
-        if self.binary and "recovery" in settings:
+        if self.binary and has_init(self.binary):
+            settings = init_settings(self.binary, self.flags)
+        elif self.binary and "recovery" in settings:
             recovery = settings.pop("recovery")
             settings["namespaces"] = {name: {"recovery": recovery} for name in NAMESPACES}
         # `init` keeps the default scheduling, which `environment` replaces.
@@ -286,7 +259,7 @@ def socketioxide(options):
 
 
 def official(_options):
-    return ["node", *STAY_WARM, str(HERE / "relay.mjs")]
+    return OFFICIAL
 
 
 def python(_options: argparse.Namespace) -> list[str]:
@@ -341,7 +314,8 @@ def cell(rows: list[dict]) -> str:
 def compare(contestants: list[Contestant], options: argparse.Namespace) -> None:
     """Prints one row for each load, and then the summary."""
     reports = {}
-    for scenario in (options.scenario or SCENARIOS).split(","):
+    scenarios = (options.scenario or SCENARIOS).split(",")
+    for scenario in (name for name in scenarios if name != "quiet"):
         loads = {c: options.loads.get(c.name.removesuffix(BASELINE), scenario) for c in contestants}
         chosen = [c for c in contestants if scenario in loads[c].split(",") and c.serves(scenario)]
         if not chosen and options.scenario:
@@ -361,6 +335,24 @@ def compare(contestants: list[Contestant], options: argparse.Namespace) -> None:
         if options.json:
             options.json.write_text(json.dumps(reports))
     print_summary(reports)
+    if "quiet" in scenarios and (options.headline or options.scenario or not options.manual):
+        compare_quiet(contestants, options)
+
+
+def compare_quiet(contestants: list[Contestant], options: argparse.Namespace) -> None:
+    """Measures new processes, because earlier loads would add to the memory."""
+    names = {name for pair in REDIS_PAIRS.values() for name in pair}
+    with contextlib.ExitStack() as running:
+        clusters = {}
+        for contestant in contestants:
+            contestant.stop()
+            if contestant.name.removesuffix(BASELINE) in names:
+                _, urls, _, pids, *_ = contestant.servers(running, options)
+                clusters[contestant.name] = Cluster(urls.split(","), [int(pid) for pid in pids.split(",")])
+        if clusters:
+            quiet.print_table(clusters)
+        elif options.scenario:
+            sys.exit(f"only these columns have the load quiet: {'; '.join(sorted(names))}")
 
 
 def selected_loads(options: argparse.Namespace) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 Three nodes vote. One follower and one learner have clients (of three nodes, both followers), which send bursts.
 The figures are for each emit, less the cost of the idle cluster. They are medians of rounds, in which two clusters
-alternate: one with parcels, and one without them or with another build.
+alternate: one with parcels, and one without them or with another build. Then capacity.py compares the sizes.
 """
 
 import argparse
@@ -17,18 +17,12 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from nodes import Node, start_nodes
+import capacity
+from crowd import UPGRADE, frame
+from nodes import PATIENT, Node, start_nodes
+from processes import cpu_micros
 
-# Long times, so that a busy machine causes no election, and heartbeats disturb the figures less.
-SETTINGS = [
-    "apps=relay",
-    "cluster.lease=20s",
-    "engine.ping_interval=1h",
-    "raft.propose_timeout=20s",
-    "raft.heartbeat_interval=500ms",
-    "raft.election_timeout_min=3s",
-    "raft.election_timeout_max=4s",
-]
+SETTINGS = ["apps=relay", *PATIENT]
 CLIENTS = 20
 MAX_BURST, MAX_BURST_BYTES = 100, 80_000
 WARM_UP_SECONDS, IDLE_SECONDS, PATIENCE_SECONDS = 0.3, 1.5, 30
@@ -56,10 +50,8 @@ def usage(nodes: list[Node]) -> list[Figures]:
 
     def of(node: Node) -> Figures:
         own = "\n".join(line for line in lines if f"pid={node.pid}," in line)
-        # The clock of a whole process, as clock_getcpuclockid(3) names it. /proc counts only hundredths of a second.
-        clock = (~node.pid << 3) | 2
         return {
-            "cpu_micros": time.clock_gettime_ns(clock) / 1000,
+            "cpu_micros": cpu_micros(node.pid),
             "sent_bytes": sum(map(int, re.findall(r"bytes_acked:(\d+)", own))),
             "received_bytes": sum(map(int, re.findall(r"bytes_received:(\d+)", own))),
         }
@@ -69,13 +61,6 @@ def usage(nodes: list[Node]) -> list[Figures]:
 
 def growth_of(before: list[Figures], after: list[Figures]) -> list[Figures]:
     return [{key: end[key] - start[key] for key in start} for start, end in zip(before, after, strict=True)]
-
-
-def frame(packet: str) -> bytes:
-    """A text frame of a client, with a mask of zeros."""
-    size = len(packet)
-    length = bytes([0x80 | size]) if size < 126 else b"\xfe" + size.to_bytes(2)
-    return b"\x81" + length + bytes(4) + packet.encode()
 
 
 @dataclass
@@ -90,10 +75,7 @@ class Client:
     async def connect(node: Node) -> "Client":
         host, _, port = node.addresses["listen"].rpartition(":")
         reader, writer = await asyncio.open_connection(host, int(port), limit=4 * MAX_BURST_BYTES)
-        writer.write(
-            b"GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\n"
-            b"Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
-        )
+        writer.write(UPGRADE)
         await reader.readuntil(b'"pingInterval"')
         writer.write(frame("40"))
         await reader.readuntil(b'40{"sid":"')
@@ -199,22 +181,11 @@ def numbers(text: str) -> list[int]:
     return [int(number) for number in text.split(",")]
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--flotilla", default="target/release/flotilla")
-    parser.add_argument("--baseline", help="another build of the node, measured instead of raft.parcel_bytes = 0")
-    parser.add_argument("--json", type=Path, help="a file for the table")
-    parser.add_argument("--nodes", type=numbers, default="3,5,9,15", help="sizes of clusters, with commas between them")
-    parser.add_argument("--bytes", type=numbers, default="200,2000", help="sizes of messages, likewise")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=1)
-    options = parser.parse_args()
-    if min(options.nodes) < 3:
-        parser.error("--nodes: a cluster needs at least 3 nodes")
-    if not all(1 <= size <= 60_000 for size in options.bytes):
-        parser.error("--bytes: a message has 1 to 60000 bytes")
-    if options.rounds < 1 or options.seconds <= 0:
-        parser.error("--rounds and --seconds must be more than 0")
+def names(text: str) -> list[str]:
+    return text.split(",")
+
+
+def compare_parcels(options: argparse.Namespace) -> None:
     variants = {"with parcels": (options.flotilla, SETTINGS)}
     if options.baseline:
         variants["baseline"] = (options.baseline, SETTINGS)
@@ -223,7 +194,7 @@ def main() -> None:
     print("| Nodes | Message, B | For each emit |", " | ".join(COLUMNS.values()), "|")
     print("|" + " --- |" * (3 + len(COLUMNS)))
     table = []
-    for count in options.nodes:
+    for count in options.nodes or [3, 5, 9, 15]:
         with contextlib.ExitStack() as running:
             clusters = {
                 name: Cluster(start_nodes(running, binary, count, settings))
@@ -236,6 +207,46 @@ def main() -> None:
                     table.append({"nodes": count, "bytes": size, "variant": name, **figures})
         if options.json:
             options.json.write_text(json.dumps(table, indent=1))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--flotilla", default="target/release/flotilla")
+    parser.add_argument("--baseline", help="another build of the node, measured instead of raft.parcel_bytes = 0")
+    parser.add_argument("--json", type=Path, help="a file for the table")
+    parser.add_argument("--nodes", type=numbers, help="sizes of clusters, with commas between them")
+    parser.add_argument("--bytes", type=numbers, default="200,2000", help="sizes of messages, likewise")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=1)
+    parser.add_argument("--only", choices=("parcels", "capacity"), help="measures only this table")
+    group = parser.add_argument_group("capacity")
+    group.add_argument("--loads", type=names, default=",".join(capacity.LOAD_NAMES), help="default: %(default)s")
+    group.add_argument("--clients", type=int, default=1800, help="in a whole cluster")
+    group.add_argument("--urls", type=names, help="loads this running cluster instead: http://host:port,…")
+    group.add_argument("--cgroup", type=Path, help="caps each server, in a new group below this one")
+    group.add_argument("--cap", type=float, default=0.1, help="the cores of each server, with --cgroup")
+    group.add_argument("--capacity-json", type=Path, help="a file for the table")
+    options = parser.parse_args()
+    if not set(options.loads) <= set(capacity.LOAD_NAMES):
+        parser.error(f"--loads: choose from {', '.join(capacity.LOAD_NAMES)}")
+    if options.clients % 10 or options.clients < max(10, len(options.urls or []), *(options.nodes or [])):
+        parser.error("--clients: expected a multiple of 10, with a client for each node")
+    if not all(re.fullmatch(r"http://([\w.-]+|\[[\w:]+])(:\d{1,5})?/?", url) for url in options.urls or []):
+        parser.error("--urls: expected http://host:port for each node, without TLS")
+    if options.urls and options.only == "parcels":
+        parser.error("--urls measures only the capacity; leave out --only")
+    if options.cap < 0.05:
+        parser.error("--cap: a server needs at least 0.05 cores")
+    if options.nodes and min(options.nodes) < 3:
+        parser.error("--nodes: a cluster needs at least 3 nodes")
+    if not all(1 <= size <= 60_000 for size in options.bytes):
+        parser.error("--bytes: a message has 1 to 60000 bytes")
+    if options.rounds < 1 or options.seconds <= 0:
+        parser.error("--rounds and --seconds must be more than 0")
+    if options.only != "capacity" and not options.urls:
+        compare_parcels(options)
+    if options.only != "parcels":
+        capacity.run(options)
 
 
 if __name__ == "__main__":

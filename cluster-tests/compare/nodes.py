@@ -18,6 +18,15 @@ from typing import Any
 MANIFEST = tomllib.loads((Path(__file__).resolve().parents[2] / "Cargo.toml").read_text())
 NEWEST_COMPATIBILITY: str = MANIFEST["workspace"]["package"]["version"]
 MAX_VOTERS = 3
+# Long times, so that a busy machine causes no election, and heartbeats disturb the figures less.
+PATIENT = [
+    "cluster.lease=20s",
+    "engine.ping_interval=1h",
+    "raft.propose_timeout=20s",
+    "raft.heartbeat_interval=500ms",
+    "raft.election_timeout_min=3s",
+    "raft.election_timeout_max=4s",
+]
 RESERVED_PORTS: collections.deque[socket.socket] = collections.deque(maxlen=64)
 WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -35,6 +44,10 @@ def environment() -> dict[str, str]:
     """The settings of `make cluster`: the log is not synced, and a thread that wakes does not preempt another."""
     local = {"FLOTILLA_RAFT__DURABILITY": "os", "FLOTILLA_NODE__SCHEDULING": "batch"}
     return local | {"FLOTILLA_COMPATIBILITY": NEWEST_COMPATIBILITY} | dict(os.environ)
+
+
+def has_init(binary: str) -> bool:
+    return subprocess.run([binary, "init", "--help"], capture_output=True).returncode == 0
 
 
 def init_settings(binary: str, flags: Sequence[str]) -> dict[str, Any]:
@@ -106,10 +119,15 @@ def wait_for_page(node: Node, path: str, text: str) -> None:
 
 
 def start_nodes(
-    running: contextlib.ExitStack, binary: str, count: int, settings: list[str], wrapper: Sequence[str] = ()
+    running: contextlib.ExitStack,
+    binary: str,
+    count: int,
+    settings: list[str],
+    wrapper: Sequence[str] = (),
+    max_voters: int = MAX_VOTERS,
 ) -> list[Node]:
-    """Returns when all nodes are ready. The first three vote."""
-    seeds = [f"127.0.0.1:{free_port()}" for _ in range(min(count, MAX_VOTERS))]
+    """Returns when all nodes are ready. The first ones vote."""
+    seeds = [f"127.0.0.1:{free_port()}" for _ in range(min(count, max_voters))]
     common = [f"cluster.seeds={','.join(seeds)}", f"cluster.bootstrap_expect={len(seeds)}", *settings]
     nodes: list[Node] = []
     for addresses in seeds, ["127.0.0.1:0"] * (count - len(seeds)):

@@ -10,9 +10,9 @@ import { createClient } from "redis";
 const { FLOTILLA_URL, REDIS_URL: url, REDIS_STREAMS_URL, WORKERS = "../../workers" } = process.env;
 const { Server } = await import(FLOTILLA_URL ? `${WORKERS}/node/index.mjs` : "socket.io");
 const http = createServer();
-const options = {};
+const options = { pingInterval: Number(process.env.PING_INTERVAL_MS ?? 25_000) };
 if (url !== undefined) {
-  const publisher = createClient({ url });
+  const publisher = createClient({ url, commandOptions: { timeout: 0 } });
   const subscriber = publisher.duplicate();
   await Promise.all([publisher.connect(), subscriber.connect()]);
   options.adapter = createAdapter(publisher, subscriber);

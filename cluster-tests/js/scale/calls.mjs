@@ -123,12 +123,12 @@ export function wideCalls(site) {
   };
 }
 
-/** Each runs once, in this order. @param {Site} site @returns {Calls} */
-export function changesForAll({ push }) {
+/** Each runs once, in this order. @param {Site} site @param {object} [to] @returns {Calls} */
+export function changesForAll({ push }, to = EVERYONE) {
   return {
-    "join for everybody": () => push("join", { to: EVERYONE, rooms: ["all"] }),
-    "leave for everybody": () => push("leave", { to: EVERYONE, rooms: ["all"] }),
-    "set_session for everybody": () => push("set_session", { to: EVERYONE, set: { theme: "dark" } }),
-    "disconnect everybody": () => push("disconnect", { to: EVERYONE }),
+    "join for everybody": () => push("join", { to, rooms: ["all"] }),
+    "leave for everybody": () => push("leave", { to, rooms: ["all"] }),
+    "set_session for everybody": () => push("set_session", { to, set: { theme: "dark" } }),
+    "disconnect everybody": () => push("disconnect", { to }),
   };
 }

@@ -1,0 +1,99 @@
+"""Starts the processes of the other servers, and reads or limits the CPU time of any process."""
+
+import contextlib
+import resource
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from nodes import environment
+
+HERE = Path(__file__).absolute().parent
+# A server has no clients while the others are measured. V8 would then collect the hidden classes of its sockets, and
+# drop the compiled code that depends on them.
+STAY_WARM = ("--no-memory-reducer", "--no-flush-bytecode", "--retain-maps-for-n-gc=1000000")
+OFFICIAL = ("node", *STAY_WARM, str(HERE / "relay.mjs"))
+CAP_PERIOD_MICROS = 20_000
+
+
+class Thread(NamedTuple):
+    id: int
+    name: str
+
+
+def wait_for(port: int, process: subprocess.Popen[bytes]) -> None:
+    """Waits until the server listens. Exits if the server ends first."""
+    while process.poll() is None:
+        with contextlib.suppress(OSError):
+            return socket.create_connection(("127.0.0.1", port), 0.2).close()
+        time.sleep(0.05)
+    sys.exit(f"{process.args!r} has ended with {process.returncode}")
+
+
+@contextlib.contextmanager
+def started(command: list[str], port: int, env: dict[str, str]) -> Iterator[int]:
+    process = subprocess.Popen(command, env=env, stdout=subprocess.DEVNULL)
+    try:
+        wait_for(port, process)
+        yield process.pid
+    finally:
+        process.terminate()
+        process.wait()
+
+
+def start_redis(running: contextlib.ExitStack, port: int, *settings: str) -> int:
+    """Returns the pid. The files are on the same disk as those of the nodes."""
+    folder = running.enter_context(tempfile.TemporaryDirectory(prefix="flotilla-redis-"))
+    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--dir", folder, "--save", "", *settings]
+    return running.enter_context(started(command, port, environment()))
+
+
+def raise_open_files() -> int:
+    """Returns the new limit of this process."""
+    _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
+    return files
+
+
+def resident_mib(pid: int) -> float:
+    """Leaves out the files of the program, which the processes of one machine share."""
+    return int(Path(f"/proc/{pid}/status").read_text().split("RssAnon:")[1].split()[0]) / 1024
+
+
+def cpu_micros(pid: int) -> float:
+    # The clock of a whole process, as clock_getcpuclockid(3) names it. /proc counts only hundredths of a second.
+    return time.clock_gettime_ns((~pid << 3) | 2) / 1000
+
+
+def thread_micros(pids: list[int]) -> dict[Thread, float]:
+    times = {}
+    for task in (task for pid in pids for task in Path(f"/proc/{pid}/task").iterdir()):
+        # A thread can end meanwhile.
+        with contextlib.suppress(OSError):
+            thread = Thread(int(task.name), (task / "comm").read_text().strip())
+            times[thread] = int((task / "schedstat").read_text().split()[0]) / 1000
+    return times
+
+
+def cap(groups: contextlib.ExitStack, parent: Path, pid: int, cores: float) -> None:
+    """Limits a process to a share of a core, with cgroup v1 or v2. The process must end before `groups` closes."""
+    group = parent / f"flotilla-{pid}"
+    quota = round(cores * CAP_PERIOD_MICROS)
+    try:
+        group.mkdir()
+        groups.callback(group.rmdir)
+        if (group / "cpu.max").exists():
+            (group / "cpu.max").write_text(f"{quota} {CAP_PERIOD_MICROS}")
+        elif (group / "cpu.cfs_quota_us").exists():
+            (group / "cpu.cfs_period_us").write_text(str(CAP_PERIOD_MICROS))
+            (group / "cpu.cfs_quota_us").write_text(str(quota))
+        else:
+            sys.exit(f"--cgroup: {parent} has no CPU controller")
+        (group / "cgroup.procs").write_text(str(pid))
+    except OSError as error:
+        sys.exit(f"--cgroup: {error}. Run this as root, or leave the option out.")

@@ -1,0 +1,53 @@
+// From five nodes on, the leader sends its log on further threads.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { availableParallelism } from "node:os";
+import { test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+import { FLOTILLA, startCluster } from "../../../workers/test/lib/cluster.mjs";
+import { threadsNamed } from "../../../workers/test/lib/usage.mjs";
+import { until } from "../lib/until.mjs";
+import { CONSENSUS_THREAD } from "../storms/setups.mjs";
+
+const GROWTH = fileURLToPath(new URL("../../compare/growth.py", import.meta.url));
+
+/** The benchmark fails if a message is missing or doubled. Its bursts make large log entries. */
+async function benchmark(...flags) {
+  const small = ["--only=capacity", "--clients=100", "--rounds=1", "--bytes=8000"];
+  return (await promisify(execFile)("python3", [GROWTH, ...small, ...flags])).stdout;
+}
+
+test("six nodes deliver large entries, also after their leader has stopped or crashed", async (t) => {
+  const settings = { ...CONSENSUS_THREAD, apps: "relay", "recovery.max_age": "2m" };
+  const cluster = await startCluster(t, 3, settings);
+  while (cluster.nodes.length < 6) await cluster.addNode(settings);
+  let nodes = [...cluster.nodes];
+  async function findLeader() {
+    for (const node of nodes) if (await node.metric("flotilla_raft_is_leader")) return node;
+  }
+  async function load() {
+    const output = await benchmark("--loads=ten,one", `--urls=${nodes.map(({ url }) => url)}`);
+    assert.match(output, /\| one \| 8000 \| [1-9]/);
+  }
+  for (const signal of ["SIGTERM", "SIGKILL"]) {
+    await load();
+    const leader = await until("a leader", findLeader);
+    // The cluster has grown node by node, so the first followers had to move to these threads.
+    const threads = availableParallelism() > 1 ? 2 : 0;
+    assert.ok(threadsNamed(leader, "raft-send").length >= threads);
+    await leader.stop(signal);
+    assert.doesNotMatch(leader.output, /not closed in time|panicked/);
+    nodes = nodes.filter((node) => node !== leader);
+    await until("the next leader", findLeader);
+    // The next fault needs three voters again.
+    nodes.push(await cluster.resume(leader, {}));
+  }
+  await load();
+});
+
+test("the benchmark compares sizes of clusters", async () => {
+  const output = await benchmark(`--flotilla=${FLOTILLA}`, "--nodes=3,5", "--loads=ack,direct,all");
+  assert.equal(output.match(/^\| Flotilla .*\(1\.00 \/ \d/gm).length, 3);
+});
