@@ -43,12 +43,12 @@ fn first_seeds(short: u64, long: u64) -> RangeInclusive<u64> {
 }
 
 fn run(seed: u64, options: &[&str]) -> Report {
-    run_by(&optimised().unwrap_or_else(|| PLAIN.into()), seed, options)
+    run_by(&mut Command::new(optimised().unwrap_or_else(|| PLAIN.into())), seed, options)
 }
 
 /// Runs a simulation to its end, in a process of its own.
-fn run_by(program: &OsStr, seed: u64, options: &[&str]) -> Report {
-    let output = Command::new(program)
+fn run_by(program: &mut Command, seed: u64, options: &[&str]) -> Report {
+    let output = program
         .args(["--seed", &seed.to_string()])
         .args(options)
         .stderr(Stdio::inherit())
@@ -165,10 +165,16 @@ fn large_packets_on_slow_links_cause_only_delay() {
 fn seed_repeats_its_history() {
     let seed = *seeds().start();
     let dir = tempfile::tempdir().expect("there is room for histories");
+    let frozen_clock = dir.path().join("frozen_clock.so");
+    let flags = ["-shared", "-fPIC", "tests/frozen_clock.c", "-o"];
+    let compiled = Command::new("cc").args(flags).arg(&frozen_clock).status();
+    assert!(compiled.expect("a C compiler is installed").success());
     let run_to = |program: &OsStr, name: &str, seed| {
         let path = dir.path().join(name);
         let path = path.to_str().expect("it is named in ASCII");
-        let report = run_by(program, seed, &["--trouble-seconds", "10", "--history", path]);
+        let mut command = Command::new(program);
+        command.env("LD_PRELOAD", &frozen_clock);
+        let report = run_by(&mut command, seed, &["--trouble-seconds", "10", "--history", path]);
         (report.hash, fs::read_to_string(path).expect("the history was written"))
     };
     // The plain and the optimised build must write the same history.
