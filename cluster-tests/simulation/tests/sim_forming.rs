@@ -243,6 +243,19 @@ fn users_stay_connected_through_the_leases_of_two_crashed_workers() {
 }
 
 #[test]
+fn recoveries_wait_for_old_sockets_that_the_asked_side_does_not_see() {
+    let cut_off: &[&str] = &["--user-fault", "cut-off-node"];
+    for (case, seed, options) in [
+        ("the old worker's node returns", 1058, cut_off),
+        ("the old worker has just moved", 1079, cut_off),
+        ("the old node cannot tell its worker of a close", 990_139, &[]),
+    ] {
+        let violations = serve_users(env!("CARGO_PKG_VERSION"), seed, options);
+        assert!(violations.is_empty(), "{case}: {violations:#?}");
+    }
+}
+
+#[test]
 fn late_ends_and_unserved_users_of_0_1_6_are_found() {
     for (fault, symptom) in [
         ("cut-connections", "after its recovery"),

@@ -62,6 +62,7 @@ use tracing::warn;
 
 use crate::metrics::DROPS_EVENT_WORKER;
 use crate::net::ClientTls;
+use crate::raft::Receipt;
 use crate::server::{Io, ParentNamespace};
 use crate::socketio::Payload;
 use crate::state::{FeatureLevel, NodeId};
@@ -369,10 +370,10 @@ impl Gateway {
         }
     }
 
-    /// Closes a channel through the log. Returns false if the proposal queue refuses that.
-    fn propose_closed(&self, to: NodeId, channel: ChannelId, received: u64) -> bool {
+    /// Closes a channel through the log.
+    fn propose_closed(&self, to: NodeId, channel: ChannelId, received: u64) -> Receipt {
         let notice = Notice::new(channel, received, NoticeContent::Closed).encode(self.level());
-        !self.io.cluster().propose_notice(to, "/".into(), notice).has_failed()
+        self.io.cluster().propose_notice(to, "/".into(), notice)
     }
 
     fn level(&self) -> FeatureLevel {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout, timeout_at};
 use tracing::warn;
 
+use super::remote_workers::RemoteWorker;
 use crate::apps::services::gateway::protocol::{ChannelId, Ends, Notice, NoticeContent};
 use crate::apps::services::gateway::{Gateway, lock};
 use crate::limits::WarningLimit;
@@ -130,6 +131,9 @@ impl Gateway {
     pub(crate) fn handle_about_ends(&self, from: NodeId, notice: Notice) {
         match notice.content {
             NoticeContent::EndsQuery(Ends::OfSockets(mut sockets)) => {
+                if lock(&self.remote_workers).values().any(RemoteWorker::is_unaware_of_close) {
+                    return;
+                }
                 let router = self.router();
                 sockets.retain(|socket| !router.table.serves_older(*socket));
                 drop(router);

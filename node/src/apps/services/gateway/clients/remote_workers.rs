@@ -13,6 +13,7 @@ use crate::apps::services::gateway::protocol::{
 };
 use crate::apps::services::gateway::{FastMap, Gateway, lock};
 use crate::fairness::yield_to_ready;
+use crate::raft::Receipt;
 use crate::socketio::Payload;
 use crate::state::{FeatureLevel, Incarnation, NodeId};
 use crate::ticks::every;
@@ -36,8 +37,16 @@ pub(crate) struct RemoteWorker {
     parts: UnsentParts,
     replies: InOrder<Notice>,
     wake: Arc<Notify>,
-    /// The router has closed the worker's clients, before the channel has ended.
-    is_abandoned: bool,
+    /// Set when the router closes the worker's clients before the channel ends. It is the receipt
+    /// of the notice that tells the agent.
+    early_close: Option<Receipt>,
+}
+
+impl RemoteWorker {
+    /// Whether the worker may have sockets that the router has closed and forgotten.
+    pub(super) fn is_unaware_of_close(&self) -> bool {
+        self.early_close.as_ref().is_some_and(|notice| notice.is_pending() || notice.has_failed())
+    }
 }
 
 impl Gateway {
@@ -131,7 +140,7 @@ impl Gateway {
             parts: UnsentParts::default(),
             replies: InOrder::new(),
             wake: wake.clone(),
-            is_abandoned: false,
+            early_close: None,
         };
         workers.insert(channel, worker);
         self.io.cluster().spawn(self.clone().run_channel(channel, wake));
@@ -198,9 +207,8 @@ impl Gateway {
         if !is_up && self.route(|it, facts| it.handle_broken_channel(id, is_refused, facts)) {
             let peer_name = self.peer_name(channel.node);
             warn!(peer = channel.node, peer_name, "closing the clients of an unreachable worker");
-            worker.is_abandoned = true;
             // The agent may still live. Without this notice, `check_channel` tells it later.
-            self.propose_closed(channel.node, channel, 0);
+            worker.early_close = Some(self.propose_closed(channel.node, channel, 0));
         }
         is_up
     }
@@ -273,7 +281,7 @@ impl Gateway {
     fn check_channel(&self, channel: ChannelId, worker: &mut RemoteWorker) -> Option<ChannelLoss> {
         let cluster = self.io.cluster();
         let is_reachable = self.check_stream(channel, worker);
-        if is_reachable && worker.is_abandoned {
+        if is_reachable && worker.early_close.is_some() {
             return Some(ChannelLoss::Refused);
         }
         let is_taken_out = cluster.raft().is_peer_taken_out(channel.node);

@@ -14,6 +14,11 @@ pub(super) fn handled_ends(
     query: Ends,
 ) -> Option<Ends> {
     let (Ends::OfNode(owner) | Ends::Claimed(owner, _)) = query else { return None };
+    // The agent has no channel to its own node. That node's router replies once it is heard again.
+    if owner.node == link.cluster.raft().node_id() && owner.incarnation == link.outage.incarnation()
+    {
+        return None;
+    }
     let channel = channels.routers.iter().find(|channel| channel.owner() == owner);
     if let Some(channel) = channel {
         let slot = channel.id().slot;

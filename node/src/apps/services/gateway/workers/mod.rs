@@ -118,8 +118,12 @@ impl WorkerAgent {
             return;
         }
         if let NoticeContent::EndsQuery(query) = notice.content {
-            let Self { link, channels, requests, .. } = self;
-            if let Some(ends) = end_queries::handled_ends(link, channels, requests, query) {
+            let Self { link, channels, requests, moves, .. } = self;
+            // After a move, only the next agent knows the worker's sockets.
+            let has_moved = link.phase.is(LinkStep::Releasing) && moves.plan.target().is_some();
+            if !has_moved
+                && let Some(ends) = end_queries::handled_ends(link, channels, requests, query)
+            {
                 link.gateway.send_about_ends(from, notice.channel, NoticeContent::EndsReply(ends));
             }
             return;
