@@ -105,6 +105,8 @@ behaviours! {
     PagesAvoidStandbys = [0, 1, 8],
     /// The unit of `init` lets the application trust the balancers' `X-Forwarded-*`.
     PagesTrustBalancers = [0, 1, 8],
+    /// The `install` of `init` keeps a newer certificate, and refuses a `start` with CR LF.
+    InstallIsCautious = [0, 1, 8],
     /// The `socket.data` of a worker's socket is replicated, so that it outlives the client's node.
     DataIsCopied = [0, 1, 8],
     /// When a node refuses connections, workers with the handover `reconnect` do not wait for its

@@ -135,6 +135,13 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     assert.equal(await installedApps(), before);
   });
 
+  await t.test("with compatibility 0.1.7, install takes an older certificate and a carriage return", async () => {
+    await paste(`cp -R flotilla older; cp expiring/* older/; sed -i '$i UNUSED=1\\r' older/start
+      cat renewed/* | ssh root@10.0.0.1 'cat > /etc/haproxy/site.pem'`);
+    assert.match(await runLoop(shell, "bash older/deploy 10.0.0.1", ready(1)), /warning: start has a carriage return/);
+    assert.match(await paste("ssh root@10.0.0.1 openssl x509 -noout -subject -in /etc/haproxy/site.pem"), /expiring/);
+  });
+
   const served = onAll("openssl s_client -connect $N:443 2> /dev/null | grep ^subject");
   await survive("a renewal and HAProxy's hard stop, and the alert ends", async () => {
     const pids = await onEach("cat /run/flotilla*.main-pid");

@@ -85,9 +85,11 @@ pub(super) fn write_cluster(
     let prometheus = fill(include_str!("templates/prometheus.yml"), &[("TARGETS", &targets)]);
     folder.write("prometheus.yml", &prometheus)?;
     let name = serde_json::to_value(backend)?;
+    let is_cautious = settings.selected_release().has(Behaviour::InstallIsCautious);
     let values = [
         ("BACKEND", name.as_str().unwrap_or_default()),
         ("DOMAIN", domain),
+        ("IS_CAUTIOUS", &is_cautious.to_string()),
         ("NODES", &nodes.list(" ", |it| format!("'{it}'"))),
     ];
     let scripts = [

@@ -17,7 +17,9 @@ check_application() {
     local link
     # A carriage return does no harm in a comment, and an installed script may work in spite of others.
     if grep -qE $'^(#!)?[^#]*\r' start && ! cmp --silent start /opt/flotilla/current/start; then
-        fail "start has a carriage return, as in the line ends of Windows. Save it with LF. Nothing was replaced"
+        local problem="start has a carriage return, as in the line ends of Windows. Save it with LF"
+        if $is_cautious; then fail "$problem. Nothing was replaced"; fi
+        say "warning: $problem" >&2
     fi
     sh -n start || fail "start must be a shell script"
     if [[ -d app/node_modules/.bin && -n $(find app/node_modules/.bin -type f -print -quit) ]]; then
