@@ -42,9 +42,11 @@ def output(*command: str) -> str:
 def linked_crates(target: str) -> list[Crate]:
     """The crates of others in the program for this target. Macros and build tools do not become part of it."""
     options = ["--locked", "--package=flotilla", "--edges=normal,no-proc-macro", "--prefix=none"]
-    tree = output("cargo", "tree", *options, f"--target={target}")
+    tree = output("cargo", "--quiet", "tree", *options, f"--target={target}")
     linked = set(re.findall(r"^(\S+) v(\S+)", tree, re.MULTILINE))
-    metadata = json.loads(output("cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={target}"))
+    metadata = json.loads(
+        output("cargo", "--quiet", "metadata", "--locked", "--format-version=1", f"--filter-platform={target}")
+    )
     others = (crate for crate in metadata["packages"] if crate["id"] not in metadata["workspace_members"])
     return [crate for crate in others if (crate["name"], crate["version"]) in linked]
 
