@@ -24,6 +24,7 @@ let lastCheck = 0;
 
 export class Player {
   #system;
+  #verdicts;
   #namespaces;
   /** @type {Map<string, Client>} by label, also those that have ended */
   #clients = new Map();
@@ -32,8 +33,9 @@ export class Player {
   #lastRound = "";
 
   /** @param {import("./system.mjs").System} system */
-  constructor(system, delivery) {
+  constructor(system, delivery, verdicts) {
     this.#system = system;
+    this.#verdicts = verdicts;
     this.#namespaces = { main: delivery === "direct" ? "/direct" : "/", dynamic: `/team-${++lastProgram}` };
   }
 
@@ -94,6 +96,7 @@ export class Player {
       client.packets = client.packets.filter(({ event }) => event !== "disconnect");
       const hasEnded = (reports) => !reports.some(({ sockets }) => sockets.includes(client.id));
       await this.#untilReports(`the end of ${label} in its worker`, hasEnded);
+      await this.#verdicts?.untilOffline(client);
     },
     recover: async ({ label, place, via, check }) => {
       if (this.#system.isOfficial) return;

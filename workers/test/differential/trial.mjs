@@ -59,7 +59,7 @@ export class Trial {
   /** @returns {Promise<{ report: string, steps: number } | undefined>} a failure, and the number of steps up to it */
   async run(program, maxSteps = Infinity) {
     if (this.#systems.length === 0) await this.start();
-    const players = this.#systems.map((system) => new Player(system, program.delivery));
+    const players = this.#systems.map((system) => new Player(system, program.delivery, this.#verdicts));
     const plan = new Plan(this.setup, program);
     const lines = [`With ${program.delivery} delivery in the main namespace:`];
     let steps = 0;

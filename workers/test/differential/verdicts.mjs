@@ -1,6 +1,7 @@
 // Compares what `flotilla watch` says about each emit with the packets that clients have received.
 
 import { randomInt } from "node:crypto";
+import { until } from "../lib/until.mjs";
 import { isWorker } from "./setups.mjs";
 
 /** @import { Observation } from "./player.mjs" */
@@ -63,6 +64,17 @@ export class Verdicts {
   async beginProgram() {
     this.#subject = undefined;
     await this.#all.poll();
+  }
+
+  /** A worker can learn of a lost connection before the log has it. Until then, `watch` counts the socket. */
+  async untilOffline({ id, namespace, label }) {
+    const body = JSON.stringify({ to: JSON.stringify({ namespace, everyone: true }), subject: { socket: id } });
+    await until(`the end of ${label} in the log`, async () => {
+      const url = `http://${this.#system.firstNode.addresses.admin}/explain`;
+      const response = await fetch(url, { method: "POST", body });
+      if (!response.ok) throw new Error(`explain has failed: ${await response.text()}`);
+      return (await response.json()).reached === false;
+    });
   }
 
   get hasSocket() {
