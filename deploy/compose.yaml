@@ -14,7 +14,7 @@ x-node: &node
 
 x-settings: &settings
   # The newest behaviour. The nodes pass it on to the workers.
-  FLOTILLA_COMPATIBILITY: "0.1.8"
+  FLOTILLA_COMPATIBILITY: "0.1.9"
   # A client that reconnects misses no emit, and the application's login checks it again.
   FLOTILLA_RECOVERY__MAX_AGE: 2m
   FLOTILLA_RECOVERY__SKIP_MIDDLEWARES: "false"

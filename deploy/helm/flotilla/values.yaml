@@ -24,7 +24,7 @@ voters: 3
 # Settings of docs/settings.md, nested or with dots in their keys. The chart itself sets node.name and the addresses.
 # It writes secret settings, such as session.secrets, into a Secret. Workers of the chart get `compatibility`, too.
 # Put identifiers such as auth.audience in quotes: Helm rounds long numbers, and reads 0123 as an octal number.
-#   compatibility: "0.1.8"   the newest behaviour, for a new application: docs/upgrading.md#compatibility
+#   compatibility: "0.1.9"   the newest behaviour, for a new application: docs/upgrading.md#compatibility
 #   apps: push      for a backend that uses HTTP
 #   apps: gateway   for workers that you deploy yourself
 #   presence: {rooms: ["user:*"], notify: webhook}      for who is online: docs/kubernetes.md#presence
