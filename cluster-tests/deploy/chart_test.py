@@ -322,6 +322,9 @@ class Chart(unittest.TestCase):
     def test_values_of_0_1_7_give_the_same_settings_and_immutable_fields(self):
         self.compare_with_release("0.1.7", {"existingSecret": "mine", "workers": WORKERS, "settings": {"compatibility": "0.1.7"}})
 
+    def test_values_of_0_1_8_give_the_same_settings_and_immutable_fields(self):
+        self.compare_with_release("0.1.8", {"existingSecret": "mine", "workers": WORKERS, "settings": {"compatibility": "0.1.8"}})
+
     def test_unchanged_values_install_the_pods_of_0_1_4(self):
         self.compare_pods_with_release("0.1.4")
 
@@ -333,6 +336,9 @@ class Chart(unittest.TestCase):
 
     def test_unchanged_values_install_the_pods_of_0_1_7(self):
         self.compare_pods_with_release("0.1.7")
+
+    def test_unchanged_values_install_the_pods_of_0_1_8(self):
+        self.compare_pods_with_release("0.1.8")
 
     def compare_pods_with_release(self, version):
         chart = released_chart(version, self.enterContext(tempfile.TemporaryDirectory()))

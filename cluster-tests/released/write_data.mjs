@@ -41,13 +41,33 @@ async function startNode(/** @type {string[]} */ settings) {
   return { ...addresses, kill };
 }
 
-// The gateway cannot run beside the relay. So an earlier run of the node records a worker and its epoch.
-const earlier = await startNode(["apps=gateway", "gateway.address=127.0.0.1:0", "gateway.placement=namespace"]);
+const isInLog = (/** @type {string} */ text) => readdirSync(`${data}/log`).some((file) => readFileSync(`${data}/log/${file}`).includes(text));
+
+/** Two clients get copies of `socket.data`: one from middleware and then with a join, and one that is dropped for its size. */
+async function copyData(/** @type {any} */ server, /** @type {{listen: string, admin: string}} */ at, /** @type {string} */ name) {
+  const copies = server.of("/copies").use((/** @type {any} */ socket, /** @type {() => void} */ next) => {
+    socket.data.user = name;
+    socket.on("store", (/** @type {string} */ value, /** @type {() => void} */ done) => {
+      socket.data.value = value;
+      socket.join("galley");
+      done();
+    });
+    next();
+  });
+  const usage = async () => /table="data_copies"} (.*)/.exec(await (await fetch(`http://${at.admin}/metrics`)).text())?.[1];
+  const [small, large] = [0, 1].map(() => io(`http://${at.listen}/copies`, { forceNew: true, reconnection: false }));
+  await until("two sockets at the worker", () => copies.sockets.size === 2);
+  await small.emitWithAck("store", `value of ${name}`);
+  await until("the copy in the log", () => isInLog(`value of ${name}`));
+  const before = await usage();
+  await large.emitWithAck("store", "x".repeat(20_000));
+  await until("the dropped copy", async () => Number(await usage()) < Number(before));
+}
+
+// The gateway cannot run beside the relay. So an earlier run of the node records a worker, its epoch and its sockets' data.
+const earlier = await startNode(["apps=gateway", "gateway.address=127.0.0.1:0", "gateway.placement=namespace", "recovery.max_age=2m"]);
 const worker = new Server({ flotilla: { url: `ws://${earlier.gateway}` } }).listen(0);
-const placed = io(`http://${earlier.listen}`);
-await once(placed, "connect");
-placed.disconnect();
-await worker.close();
+await copyData(worker, earlier, "uma");
 await earlier.kill();
 
 // The backend accepts only the first request, so that later events of presence stay in the queue.
@@ -131,10 +151,11 @@ async function missInSharedWindow() {
   await call("emit", { to: { rooms: ["deck"] }, event: "missed" });
 }
 
-/** A last run of the node logs a worker's emits that are not replayed. It writes no snapshot, so each reader applies them. */
+/** A last run of the node logs copies, and a worker's emits that are not replayed. It writes no snapshot, so each reader applies them. */
 async function emitWithoutReplay() {
   const last = await startNode(["apps=gateway", "gateway.address=127.0.0.1:0", "gateway.placement=namespace", "raft.snapshot_interval=1000000", ...settings]);
   const server = new Server({ flotilla: { url: `ws://${last.gateway}` } }).listen(0);
+  await copyData(server, last, "vic");
   const socket = io(`http://${last.listen}`, { transports: ["websocket"] });
   await until("a socket at the worker", () => server.sockets.sockets.size > 0);
   // A volatile emit enters the log only behind an uncommitted emit. The worker would drop it behind an emit to the same socket.
@@ -142,13 +163,11 @@ async function emitWithoutReplay() {
     server.to("deck").emit("kept");
     server.volatile.emit("volatile");
     server.local.emit("local");
-    return readdirSync(`${data}/log`).some((file) => readFileSync(`${data}/log/${file}`).includes('["volatile"]'));
+    return isInLog('["volatile"]');
   });
   // `inspect` leaves out the last entry, because no later one records its commit.
   server.emit("last");
   await once(socket, "last");
-  socket.disconnect();
-  await server.close();
   await last.kill();
 }
 
@@ -188,3 +207,5 @@ await emitWithoutReplay();
 backend.close();
 writeFileSync(path(`${commit}/state.json`), execFileSync(program, ["inspect", "--data-dir", data]));
 rmSync(`${data}/log/lock`, { force: true });
+// The workers and clients would keep looking for their nodes.
+process.exit();

@@ -19,6 +19,7 @@ pub const V0_1_4: Release = Release { commit: "18187299", level: 5 };
 pub const V0_1_5: Release = Release { commit: "489b8fb5", level: 6 };
 pub const V0_1_6: Release = Release { commit: "b7ceb755", level: 7 };
 pub const V0_1_7: Release = Release { commit: "2bd671e3", level: 8 };
+pub const V0_1_8: Release = Release { commit: "064c9540", level: 9 };
 
 /// The releases for a test that takes each in turn. `FLOTILLA_RELEASES=last` leaves only the last.
 pub fn selected(releases: &[Release]) -> &[Release] {

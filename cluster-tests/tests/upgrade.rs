@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
 use cluster_tests::released::{
-    Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7,
+    Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8,
 };
 use cluster_tests::{traffic, wait};
 use flotilla::raft::state::FeatureLevel;
@@ -76,14 +76,14 @@ impl Upgrade {
 }
 
 #[tokio::test]
-async fn cluster_of_0_1_7_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing() {
-    LocalSet::new().run_until(story_with(V0_1_7, Route::WithRollback, "0.1.7")).await;
+async fn cluster_of_0_1_8_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing() {
+    LocalSet::new().run_until(story_with(V0_1_8, Route::WithRollback, "0.1.8")).await;
 }
 
 #[tokio::test]
 #[ignore = "`make upgrades-test` runs it"]
-async fn cluster_of_0_1_7_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_7, Route::WithRollback)).await;
+async fn cluster_of_0_1_8_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(V0_1_8, Route::WithRollback)).await;
 }
 
 /// A rollback more than doubles the restarts. So `make test-all` rolls back only to the oldest and
@@ -123,8 +123,8 @@ async fn story_with(release: Release, route: Route, compatibility: &str) {
 }
 
 #[tokio::test]
-async fn cluster_of_0_1_7_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-    LocalSet::new().run_until(story_with_parcels(V0_1_7)).await;
+async fn cluster_of_0_1_8_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+    LocalSet::new().run_until(story_with_parcels(V0_1_8)).await;
 }
 
 async fn story_with_parcels(release: Release) {
@@ -289,6 +289,11 @@ async fn data_of_0_1_7_opens_whole() {
     data_opens_whole(V0_1_7).await;
 }
 
+#[tokio::test]
+async fn data_of_0_1_8_opens_whole() {
+    data_opens_whole(V0_1_8).await;
+}
+
 async fn data_opens_whole(release: Release) {
     let kept = release.folder();
     let mut cluster = Cluster::builder(1).prepare().unwrap();
@@ -375,6 +380,12 @@ mod older_releases {
     }
 
     #[tokio::test]
+    async fn cluster_of_0_1_6_is_upgraded_with_its_compatibility_and_loses_nothing() {
+        LocalSet::new().run_until(story_with(V0_1_6, Route::Direct, "0.1.6")).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_6_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing()
     {
         LocalSet::new().run_until(story_with(V0_1_6, Route::WithRollback, "0.1.6")).await;
@@ -384,6 +395,18 @@ mod older_releases {
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_6_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
         LocalSet::new().run_until(story(V0_1_6, Route::WithRollback)).await;
+    }
+
+    #[tokio::test]
+    async fn cluster_of_0_1_7_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing()
+    {
+        LocalSet::new().run_until(story_with(V0_1_7, Route::WithRollback, "0.1.7")).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_7_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+        LocalSet::new().run_until(story(V0_1_7, Route::WithRollback)).await;
     }
 
     #[tokio::test]
@@ -411,7 +434,13 @@ mod older_releases {
     }
 
     #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_6_is_upgraded_with_parcels_in_use_and_loses_nothing() {
         LocalSet::new().run_until(story_with_parcels(V0_1_6)).await;
+    }
+
+    #[tokio::test]
+    async fn cluster_of_0_1_7_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+        LocalSet::new().run_until(story_with_parcels(V0_1_7)).await;
     }
 }

@@ -21,10 +21,10 @@ function isPossible(wanted, setup = {}) {
   return (values.length > 0 ? values : [undefined]).some((value) => (wanted[name] ?? value) === value && isPossible(wanted, { ...setup, [name]: value }));
 }
 
-test("the first 50 seeds of a long run have each pair of choices that can go together", () => {
+test("the first 60 seeds of a long run have each pair of choices that can go together", () => {
   const pairs = ALL_CHOICES.flatMap((one, at) => ALL_CHOICES.slice(at + 1).map((other) => Object.fromEntries([one, other])));
   const seeds = longRun(1);
-  const drawn = range(50).flatMap(() => pairsOf(drawSetup(seeds.next().value)));
+  const drawn = range(60).flatMap(() => pairsOf(drawSetup(seeds.next().value)));
   assert.deepEqual(new Set(drawn), new Set(pairs.filter((pair) => isPossible(pair)).flatMap(pairsOf)));
 });
 

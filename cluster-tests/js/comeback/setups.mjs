@@ -76,7 +76,7 @@ export const CHOICES = {
   isolation: { values: SWITCH, settings: () => ({ "cluster.isolation_timeout": "10s" }) },
   // An operator selects the newest behaviour after the upgrade of the last node.
   compatibility: {
-    values: [false, "0.1.2", "0.1.3", "0.1.5", "0.1.6", "0.1.7", NEWEST_COMPATIBILITY],
+    values: [false, "0.1.2", "0.1.3", "0.1.5", "0.1.6", "0.1.7", "0.1.8", NEWEST_COMPATIBILITY],
     fits: ({ releasedNodes }, version) => !releasedNodes || version !== NEWEST_COMPATIBILITY,
   },
   namespace: { values: ["/", "/recoverable"] },

@@ -252,11 +252,11 @@ export class JavaScriptTab extends SocketTab {
   }
 }
 
-/** A client in the process of `clients.py`. It recovers with the helper of docs/native-recovery.md, which needs current nodes and prefers WebSocket. */
+/** A client in the process of `clients.py`. It recovers with the helper of docs/native-recovery.md, which prefers WebSocket. */
 export class PythonTab extends Tab {
   /** @param {Round} round @param {Profile} profile @param {(line: string) => void} write */
   constructor(round, profile, write) {
-    const usesHelper = round.setup.recovery && !round.setup.releasedNodes && profile.transports.includes("websocket");
+    const usesHelper = round.setup.recovery && profile.transports.includes("websocket");
     super(round, profile, usesHelper);
     this.usesHelper = usesHelper;
     this.write = write;

@@ -1,4 +1,5 @@
-// Pastes the commands of docs/second-month.md into a shell, unchanged. The last release has set up the machines.
+// Pastes the commands of docs/second-month.md into a shell, unchanged. The machines run the last release.
+// Their files are from the `init` of 0.1.7, whose scripts and `compatibility` differ most from today's.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -18,14 +19,14 @@ const ready = (count) => Array(count).fill("is ready");
 const stepsIn = (printed) => printed.split("The machines have changed")[1].match(/(?<=^ {2}).*/gm);
 
 /** Leaves the new program in the `PATH`, and the new package in the project's folder. */
-async function installRelease(shell, program) {
+async function installRelease(shell, program, initProgram) {
   const { paste, write } = shell;
   write("app.js", blocks("node", "js")[0]);
   await paste("npm init --yes");
   await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
   // The machines' caches must lack these.
   await paste("npm install --save-optional ./flotilla-node-*.tgz");
-  await paste(`${INIT.replace("flotilla", program)}${ADD_APP}
+  await paste(`${INIT.replace("flotilla", initProgram)}${ADD_APP}
     dpkg-deb --raw-extract flotilla/*.deb released; rm flotilla/*.deb
     strip -o released/usr/bin/flotilla ${program}
     sed -i 's/^Version: .*/Version: ${NEWEST_RELEASE}/' released/DEBIAN/control
@@ -36,7 +37,8 @@ async function installRelease(shell, program) {
 
 test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) => {
   const program = releasedProgram(t, NEWEST_RELEASE);
-  if (!program) return;
+  const initProgram = program && releasedProgram(t, "0.1.7");
+  if (!initProgram) return;
   const shell = openShell(t);
   const { paste, eventually } = shell;
   const onEach = (command) => paste(onAll(`ssh root@$N '${command}'`));
@@ -44,7 +46,7 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     onEach("readlink /opt/flotilla/current; cat /etc/flotilla/app.env /etc/systemd/system/flotilla-app.service");
   const members = async (field) => (await status(shell)).members.map((member) => member[field]).sort();
 
-  await installRelease(shell, program);
+  await installRelease(shell, program, initProgram);
   // Clients trust all certificates from their start on, and try the machine that will die first.
   await paste(`certify() {
       mkdir $1

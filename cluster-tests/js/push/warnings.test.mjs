@@ -109,6 +109,7 @@ for (const [release, level, compatibility, expected] of [
   ["0.1.5", 6, "0.1.6", /^n2 .* 0\.1\.5, .* 0\.1\.6/],
   ["0.1.6", 7, "0.1.7", /^n2 .* 0\.1\.6, .* 0\.1\.7/],
   ["0.1.7", 8, "0.1.8", /^n2 .* 0\.1\.7, .* 0\.1\.8/],
+  ["0.1.8", 9, "0.1.9", /^n2 .* 0\.1\.8, .* 0\.1\.9/],
 ]) {
   test(`the status names a node of ${release}, which is too old for the selected behaviour`, async (t) => {
     const program = releasedProgram(t, release);

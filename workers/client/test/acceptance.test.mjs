@@ -149,7 +149,11 @@ describe("the package on nodes", { concurrency: true }, () => {
   before(async () => (browser = await launch()));
   after(() => browser?.close());
 
-  const releases = ["0.1.3", ...(IS_TIMED || process.env.LONG ? ["0.1.4", "0.1.5", "0.1.6"] : []), NEWEST_RELEASE];
+  const releases = [
+    "0.1.3",
+    ...(IS_TIMED || process.env.LONG ? ["0.1.4", "0.1.5", "0.1.6", "0.1.7"] : []),
+    NEWEST_RELEASE,
+  ];
   for (const release of [undefined, ...releases.filter(isSelected)]) {
     test(`of ${release ?? "this version"}`, { concurrency: true }, async (t) => {
       const program = release ? releasedProgram(t, release) : FLOTILLA;

@@ -15,6 +15,7 @@ export const RELEASES = {
   "0.1.5": "489b8fb5",
   "0.1.6": "b7ceb755",
   "0.1.7": "2bd671e3",
+  "0.1.8": "064c9540",
 };
 
 export const NEWEST_RELEASE = Object.keys(RELEASES).at(-1);
