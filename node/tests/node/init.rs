@@ -119,6 +119,67 @@ fn flags_leave_recovery_out_and_choose_one_active_worker_also_in_a_later_run() {
 }
 
 #[test]
+fn recovery_flag_writes_the_large_window_and_changes_nothing_else() {
+    let (project, reference) = (Project::new(), Project::new());
+    let choices = ["--backend=python", "--shared-state"];
+    reference.init(&choices);
+    assert_has(&project.init(&[&choices[..], &["--no-recovery"]].concat()), "add --recovery");
+    let older = project.read("settings.toml");
+    assert_has(&project.init(&CLUSTER), "Recovery is off");
+    let before = project.files();
+    assert_eq!(before["settings.toml"], older);
+
+    assert_has(&project.init(&["--recovery"]), "Wrote into flotilla: settings.toml\n");
+    assert_eq!(project.read("settings.toml"), reference.read("settings.toml"));
+    assert_has(&project.read("settings.toml"), "max_bytes = \"256 MiB\"");
+    assert_has(&project.node_settings(), "\nrecovery.skip_middlewares = false");
+    for flags in [&[][..], &["--recovery"]] {
+        assert_has(&project.init(flags), "Changed no file");
+    }
+    project.init(&["--no-recovery"]);
+    assert_eq!(project.files(), before);
+}
+
+#[test]
+fn recovery_flag_keeps_edited_settings_and_repeats_a_discarded_proposal() {
+    let project = Project::new();
+    project.init(&["--no-recovery"]);
+    let edited = project.read("settings.toml").replace(env!("CARGO_PKG_VERSION"), "0.1.7");
+    project.write("settings.toml", &edited);
+    for _ in 0..2 {
+        let printed = project.init(&["--recovery"]);
+        assert_has(&printed, "from settings.toml.new");
+        assert_has(&printed, "Recovery is off");
+        assert_eq!(project.read("settings.toml"), edited);
+        let proposal = project.read("settings.toml.new");
+        assert_has(&proposal, "compatibility = \"0.1.7\"");
+        assert_has(&proposal, "max_bytes = \"256 MiB\"");
+        fs::remove_file(project.0.path().join("flotilla/settings.toml.new")).unwrap();
+    }
+    project.write("settings.toml", &(edited + "[recovery]\nmax_bytes = \"1 GiB\"\n"));
+    let printed = project.init(&["--recovery"]);
+    assert_has(&printed, "Recovery is on");
+    assert!(!printed.contains(".new"), "{printed}");
+}
+
+#[test]
+fn quick_starts_leave_recovery_out_and_the_production_guide_keeps_the_choice() {
+    let run_page = |project: &Project, page: &str| {
+        let text = fs::read_to_string(format!("{}/../{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        let lines = text.lines().map(|line| line.trim_start().trim_start_matches("npx "));
+        for flags in lines.filter_map(|line| line.strip_prefix("flotilla init")) {
+            project.init(&Vec::from_iter(flags.split_whitespace().take_while(|it| *it != "#")));
+        }
+        project.read("settings.toml").contains("[recovery]")
+    };
+    for quick_start in ["README.md", "docs/node.md", "docs/python.md"] {
+        let project = Project::new();
+        let pages = [quick_start, "docs/production.md", "docs/recovery.md", "docs/production.md"];
+        assert_eq!(pages.map(|page| run_page(&project, page)), [false, false, true, true]);
+    }
+}
+
+#[test]
 fn only_new_settings_get_the_large_window() {
     const LARGE: &str = "max_bytes = \"256 MiB\"\n";
     for line in [LARGE, "max_bytes = \"1 GiB\"\n", "max_bytes = 5000000\n", ""] {
@@ -246,6 +307,7 @@ fn bad_flags_name_the_fix_and_write_nothing() {
         ([nodes, "--domain="], "a DNS name"),
         ([nodes, "--no-recovery"], "needs --domain"),
         ([domain, "--no-recovery"], "needs --nodes"),
+        (["--recovery", "--no-recovery"], "cannot be used with"),
         (["--backend=http", "--shared-state"], "is for workers"),
     ] {
         let project = Project::new();

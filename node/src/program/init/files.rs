@@ -31,8 +31,8 @@ impl SettingsChoices {
         Self { has_recovery: true, has_shared_state: false, has_tokens: false };
 }
 
-/// The lines for `recovery.max_bytes`. An existing file keeps its value, or the default, because
-/// its machines may lack the memory for a larger window.
+/// The lines for `recovery.max_bytes`. `old` is a file that has recovery already. It keeps its value,
+/// or the default, because its machines may lack the memory for a larger window.
 pub(super) fn window_limit(old: Option<&[u8]>) -> String {
     let Some(old) = old.map(String::from_utf8_lossy) else {
         return include_str!("templates/window.toml").to_owned();

@@ -88,6 +88,13 @@ impl Folder {
         Ok(())
     }
 
+    /// Lets [`write`](Self::write) propose `text` for an edited file again.
+    pub(super) fn forget_proposal(&mut self, name: &str, text: &str) {
+        if self.record.files.get(name) == Some(&hash(text.as_bytes())) {
+            self.record.files.remove(name);
+        }
+    }
+
     /// Writes a file only if it does not exist. Only its owner may read it.
     pub(super) fn write_secret(&mut self, name: &str, text: &str) -> Result<(), Failure> {
         if self.path(name).symlink_metadata().is_ok() {

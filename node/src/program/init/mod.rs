@@ -27,9 +27,13 @@ pub(super) struct InitFlags {
     #[arg(long, value_enum)]
     backend: Option<Backend>,
 
-    /// Leave recovery out, for code that it disturbs (docs/checklist.md), or beside a Redis adapter
+    /// Leave recovery out, to run an existing application unchanged, or beside a Redis adapter
     #[arg(long)]
     no_recovery: bool,
+
+    /// Turn recovery on in an existing folder, after docs/checklist.md. New folders have it
+    #[arg(long, conflicts_with = "no_recovery")]
+    recovery: bool,
 
     /// Give all clients to one worker, for an application that keeps shared state in memory
     #[arg(long)]
@@ -129,7 +133,7 @@ fn write_settings(
     });
     let was_http = folder.record.backend == Backend::Http;
     let wanted = SettingsChoices {
-        has_recovery: found.has_recovery && !flags.no_recovery,
+        has_recovery: flags.recovery || (found.has_recovery && !flags.no_recovery),
         has_shared_state: (found.has_shared_state || flags.shared_state) && backend.has_workers(),
         has_tokens: backend == Backend::Http || (found.has_tokens && !was_http),
     };
@@ -137,8 +141,14 @@ fn write_settings(
         let recorded = folder.record.compatibility.clone();
         let kept = old.and_then(|old| old.compatibility).or(recorded);
         let compatibility = kept.as_deref().unwrap_or(env!("CARGO_PKG_VERSION"));
-        let window_limit = files::window_limit(folder.read(SETTINGS)?.as_deref());
-        folder.write(SETTINGS, &files::settings(compatibility, &window_limit, wanted))?;
+        let old_text = folder.read(SETTINGS)?.filter(|_| found.has_recovery);
+        let window_limit = files::window_limit(old_text.as_deref());
+        let text = files::settings(compatibility, &window_limit, wanted);
+        if wanted.has_recovery != found.has_recovery {
+            // The flag must get its proposal, even if the user has discarded the same one before.
+            folder.forget_proposal(SETTINGS, &text);
+        }
+        folder.write(SETTINGS, &text)?;
     }
     Ok(FullConfig::of_file(&path)?)
 }

@@ -16,6 +16,10 @@ returning client keeps its id and rooms. Both can break ordinary code, also in J
 with docs/checklist.md. Recovery does not work beside a kept Redis adapter.
 To leave it out, add --no-recovery.";
 
+const NO_RECOVERY: &str = "\
+Recovery is off, so a client that reconnects gets a new socket, and misses the emits in between.
+To turn it on, check your code with docs/checklist.md, and add --recovery.";
+
 const SHARED_STATE: &str = "\
 Workers share no memory. If your clients share state in variables, add --shared-state.
 Each worker runs your timers and feeds, and each machine has its own files: docs/checklist.md.";
@@ -44,7 +48,11 @@ pub(super) fn describe(folder: &Folder, settings: &FullConfig, before: Option<&N
              make this its first line: compatibility = \"{version}\""
         ));
     }
-    parts.extend(settings.recovery.is_some().then(|| RECOVERY.to_owned()));
+    if settings.recovery.is_some() {
+        parts.push(RECOVERY.to_owned());
+    } else if settings.base.namespaces.values().all(|it| it.recovery.is_none()) {
+        parts.push(NO_RECOVERY.to_owned());
+    }
     let may_lack_placement = backend.has_workers() && settings.placement.is_none();
     parts.extend(may_lack_placement.then(|| SHARED_STATE.to_owned()));
     parts.push(development(folder, settings));
