@@ -18,7 +18,6 @@ mod end_queries;
 mod fetch;
 mod ignored_acks;
 mod incoming;
-mod last_changes;
 mod legacy;
 mod link;
 mod link_moves;
@@ -50,7 +49,7 @@ use super::protocol::{
     AgentUpdate, FrameBatch, Hello, Notice, NoticeContent, RouterSlot, SocketNumber,
 };
 use super::{Gateway, WorkerReport, lock};
-use crate::state::{FeatureLevel, NodeId};
+use crate::state::NodeId;
 use agent_claims::settle_claims;
 use channels::{Channels, notify};
 use cores::link_phase::LinkStep;
@@ -201,12 +200,7 @@ impl WorkerAgent {
             AgentUpdate::Disconnected(number)
                 if GatewayBug::RefusedSocketStays.is_planted()
                     && link.sockets.get(number).is_some_and(|it| !it.phase().is_accepted()) => {}
-            AgentUpdate::Disconnected(number) => {
-                if link.gateway.level() >= FeatureLevel::TENTH {
-                    link.sockets.note_end(number, &link.outgoing);
-                }
-                link.sockets.remove(number, &mut link.outgoing)
-            }
+            AgentUpdate::Disconnected(number) => link.sockets.remove(number, &mut link.outgoing),
             AgentUpdate::Closed(_) => link.phase.handle_closed(Instant::now),
             AgentUpdate::Room { socket, room, is_member } => {
                 let queued = link.outgoing.message().count;
