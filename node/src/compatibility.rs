@@ -120,6 +120,9 @@ behaviours! {
     SessionSlicesAreSmall = [0, 1, 8],
     /// A ping may leave up to 50 ms early, together with those of other connections.
     PingsLeaveTogether = [0, 1, 8],
+    /// A client whose worker could not save its newest `socket.data` gets a new socket at each
+    /// reconnect and handover, and not only after a crash.
+    UnsavedDataEndsSocket = [0, 1, 9],
 }
 
 /// The release whose behaviour the application expects.

@@ -1,10 +1,13 @@
 // `socket.data` and Python's sessions outlive the node of their client.
 
 import assert from "node:assert/strict";
+import { readdirSync, statSync } from "node:fs";
+import { join } from "node:path";
 import { test } from "node:test";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { startCluster, untilWorkers } from "./lib/cluster.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";
+import { cut, returnTo } from "./lib/returns.mjs";
 
 const MAX_BYTES = 8192;
 const RECOVERY = { "recovery.skip_middlewares": false, "recovery.max_bytes": MAX_BYTES };
@@ -12,7 +15,7 @@ const ADVICE = /recover without .* compatibility = "0.1.8"/g;
 
 async function start(t, count, settings) {
   const cluster = await startCluster(t, count, { ...RECOVERY, ...settings });
-  for (const node of cluster.nodes) await node.until("level 9", async () => (await node.status()).feature_level >= 9);
+  for (const node of cluster.nodes) await node.until("level 10", async () => (await node.status()).feature_level >= 10);
   return cluster;
 }
 
@@ -21,20 +24,6 @@ const usageOf = (node) => node.metric('flotilla_table_usage_ratio{table="data_co
 const bytesOf = async (node) => Math.round((await usageOf(node)) * node.settings["recovery.max_bytes"]);
 const untilBytes = (node, bytes) => node.until(`copies of ${bytes} bytes`, async () => (await bytesOf(node)) === bytes);
 const sizeOf = (...values) => values.reduce((sum, value) => sum + JSON.stringify({ value }).length, 0);
-
-/** The client returns without its first `auth`, so the middleware cannot rebuild the data. */
-function returnTo(client, node, auth = {}) {
-  client.auth = auth;
-  client.io.uri = node.url;
-  client.io.opts = { ...client.io.opts, port: new URL(node.url).port };
-  return next(client.connect(), auth.isBanned ? "connect_error" : "connect");
-}
-
-function cut(client) {
-  const ended = next(client, "disconnect");
-  client.io.engine.close();
-  return ended;
-}
 
 for (const [app, workerDies, emptyData] of [
   ["stored.js", true, "{}"],
@@ -124,4 +113,38 @@ test("data beyond the node's budget loses its copy, and holds no other data back
   worker.send(["data", large, { value: "x".repeat(450_000) }], ["data", small, { value: "changed" }]);
   await untilBytes(node, sizeOf("changed"));
   await node.until("the cure", () => node.output.includes("change it less often"));
+
+  const warnings = async () => (await node.status()).warnings.filter((text) => text.includes("is not copied"));
+  await node.until("a warning of the status", async () => (await warnings()).length > 0);
+  assert.match((await warnings())[0], /for 1 sockets of n1.*change it less often/);
+  assert.equal((await node.status()).degraded, false);
+  worker.send(["data", large, { value: "small" }]);
+  await node.until("the end of the warning", async () => (await warnings()).length === 0);
+});
+
+test("a small change of large data writes little, also if its reply goes through the log", async (t) => {
+  const cluster = await start(t, 3, { "raft.durability": "os", "recovery.max_bytes": 2 ** 20 });
+  const [ofWorker, ofClient, other] = cluster.nodes;
+  await cluster.worker("stored.js", [ofWorker]);
+  await untilWorkers(cluster.nodes, 1);
+  const value = Array.from({ length: 2000 }, (_, number) => number).join();
+  const client = await connect(t, ofClient.url, { auth: { value } });
+  const folder = other.settings.data_dir;
+  const files = () => readdirSync(folder, { recursive: true }).filter((name) => name.endsWith(".wal"));
+  const logBytes = () => files().reduce((sum, name) => sum + statSync(join(folder, name)).size, 0);
+  const touch = async () => {
+    const before = await bytesOf(ofClient);
+    await ask(client, "touch");
+    await other.until("a write of the copy", async () => (await bytesOf(other)) > before);
+  };
+  await touch();
+  const before = logBytes();
+  await touch();
+  await touch();
+  const written = logBytes() - before;
+  assert.ok(written > 0 && written < value.length / 2, `${written} bytes`);
+
+  await Promise.all([ofClient.stop("SIGKILL"), next(client, "disconnect")]);
+  await returnTo(client, other);
+  assert.deepEqual([client.recovered, await ask(client, "load")], [true, value]);
 });

@@ -130,6 +130,8 @@ export class Site extends Deployment {
       // It acts only with `single`, and must never cost a client an emit of the active worker.
       FLOTILLA_STANDBY_EMITS: "local",
       ...(setup.recovery && { MAX_AGE }),
+      // Releases restore only JSON.
+      ...(!setup.releasedWorkers && !setup.releasedNodes && { TYPED_DATA: "1" }),
       ...(setup.presence && !setup.tokens && { FLOTILLA_SESSION_KEYS: "user" }),
     };
     const env = { NAMESPACE: setup.namespace, ...(setup.production ? workerEnvironment() : drawn) };

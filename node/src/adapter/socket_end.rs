@@ -3,7 +3,7 @@
 use bytestring::ByteString;
 
 use crate::state::open::Change;
-use crate::state::{ClaimKey, EmptySpan, SocketId};
+use crate::state::{ClaimKey, CopyData, EmptySpan, SocketId};
 
 /// Each variant becomes the [`Change`] with the same fields.
 #[derive(Clone, Debug, PartialEq)]
@@ -11,13 +11,15 @@ pub(super) enum SocketEnd {
     Gone { socket: SocketId, claim: ClaimKey },
     Detached { socket: SocketId, claim: ClaimKey, data: Option<ByteString> },
     EmptySpans { socket: SocketId, spans: Box<[EmptySpan]> },
+    CopyData { socket: SocketId, claim: ClaimKey, data: Option<ByteString> },
 }
 
 impl SocketEnd {
     pub(super) fn socket(&self) -> SocketId {
         let (Self::Gone { socket, .. }
         | Self::Detached { socket, .. }
-        | Self::EmptySpans { socket, .. }) = self;
+        | Self::EmptySpans { socket, .. }
+        | Self::CopyData { socket, .. }) = self;
         *socket
     }
 
@@ -28,6 +30,10 @@ impl SocketEnd {
                 Change::SocketDetached { socket, claim, data }
             }
             Self::EmptySpans { socket, spans } => Change::EmptySpans { socket, spans },
+            Self::CopyData { socket, claim, data } => {
+                let write = CopyData { socket, claim, data: data.into(), read_at: None };
+                Change::CopyData(Box::new(write))
+            }
         }
     }
 }

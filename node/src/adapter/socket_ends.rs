@@ -70,7 +70,7 @@ impl SocketEnds {
         self.enqueue_all(paced.take_oldest(usize::MAX));
     }
 
-    /// Proposes a change that ends or detaches a socket, or its `EmptySpans`.
+    /// Proposes a change that ends or detaches a socket, or its `EmptySpans` or last data.
     pub(super) fn propose(self: &Arc<Self>, end: SocketEnd, urgency: EndUrgency) {
         let socket = end.socket();
         let mut paced = self.paced();

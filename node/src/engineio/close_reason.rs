@@ -219,6 +219,8 @@ pub(crate) enum ServerCause {
     /// The worker had the handover `reconnect`.
     #[error("its worker was lost")]
     WorkerLost,
+    #[error("its worker has left, and could not save its socket.data for the next one")]
+    DataUnsaved,
     #[error("no worker can take an event or a socket; a warning of this node names it")]
     Undeliverable,
     #[error("no worker has taken a new socket")]
@@ -290,6 +292,7 @@ impl ServerCause {
             | Self::WorkerClosed
             | Self::WorkerHandover
             | Self::WorkerLost
+            | Self::DataUnsaved
             | Self::KeptAdapter => CloseReason::ForcedClose,
             Self::Disconnected
             | Self::SocketRecovered

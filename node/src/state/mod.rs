@@ -36,7 +36,7 @@ pub use apply::effect::Recovered;
 pub(crate) use apply::effect::{CloseMotive, MissedDisconnect, ReconnectCall};
 pub(crate) use apply::socket_changes::RoomAction;
 pub(crate) use change::Login;
-pub(crate) use change::copy_data::CopyData;
+pub(crate) use change::copy_data::{CopyData, NewData};
 pub use change::feature_level::FeatureLevel;
 pub use change::id::{InvalidId, Pid, SessionId, SocketId};
 pub(crate) use change::level_three::{Once, SessionEdit, SessionMerge, WorkerStep};
@@ -54,6 +54,7 @@ pub(crate) use change::presence::{
 pub use change::session_value::SessionValue;
 pub(crate) use change::target::{FIELD_HEADER_BYTES, GUESTS_PREFIX, large_integer};
 pub use change::target::{FilterError, SessionFilter, Target};
+pub(crate) use change::text_patch::{PatchPiece, TextPatch};
 pub(crate) use change::ticket::{Keepers, TargetHash, Ticket, node_hash, room_hash};
 pub use change::{
     ClaimKey, Incarnation, NO_CLAIM, Namespace, NodeId, NodeUp, Owner, Packet, RecoveryTerms,

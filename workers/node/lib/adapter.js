@@ -25,7 +25,9 @@ const OWN_SOCKETS = 4;
 
 /** @param {any} details a row of the frame `sockets` */
 function remoteDetails(details) {
-  Object.assign(details.handshake, takeNotes(details.data)?.handshake);
+  // An older worker passes on the notes that a client has put into `socket.data`.
+  for (const [key, value] of Object.entries(takeNotes(details.data)?.handshake ?? {}))
+    if (key !== "__proto__") details.handshake[key] = value;
   sessionsByHandshake.set(details.handshake, details.session ?? {});
   return details;
 }

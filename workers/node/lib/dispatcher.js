@@ -43,8 +43,11 @@ const MAX_NAMED_NAMESPACES = 32;
 const SOCKET_FRAMES = {
   event: (handle, frame) => handle.receive(frame[2], frame[4]),
   connected: (handle) => handle.open(),
-  disconnected: (handle, [, , reason]) =>
-    end(handle, Cause.DISCONNECTED, { reason: handle.connection.closeReason ?? reason }),
+  disconnected: (handle, [, , reason]) => {
+    // The socket's last event can be in the same message, and the client may recover.
+    if (handle.dispatcher.touched.has(handle)) handle.saveData();
+    end(handle, Cause.DISCONNECTED, { reason: handle.connection.closeReason ?? reason });
+  },
   error: ({ socket }, [, , text]) => socket?._onerror(new Error(text.charAt(0).toUpperCase() + text.slice(1))),
   room: ({ socket, id }, [, , room, isMember]) => socket?.adapter.mirrorRoom(id, room, isMember),
   rooms: ({ socket, id }, [, , rooms]) => socket?.adapter.mirrorRooms(id, rooms),
@@ -163,6 +166,7 @@ class Dispatcher {
     const namespaces = (this.#namespaces = namespacesOf(worker.server));
     const abilities = {
       admits: true,
+      last_changes: true,
       lease: true,
       presence: true,
       sockets_parts: true,
@@ -185,6 +189,10 @@ class Dispatcher {
 
   get behaviours() {
     return this.worker.behaviours;
+  }
+
+  get restoresData() {
+    return this.hasRecovery || this.worker.options.handover === "seamless";
   }
 
   /** @returns {import("./request").LocalEnd} */

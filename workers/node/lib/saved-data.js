@@ -1,15 +1,20 @@
 // The nodes' copy of `socket.data`, and the notes that this package keeps in it for other workers.
 "use strict";
 
+const { checkRoot, encodeField, fitTypes, savedField, textOf } = require("./data-fields");
+const { UNSAVABLE, isPlain, restoreTypes } = require("./typed-values");
 const { printWarning, warnOnce } = require("./warnings");
 
 const NOTES_KEY = "$flotilla";
+/** The bytes that the note `types` needs besides its items, if it is the only note. */
+const TYPES_BYTES = `"${NOTES_KEY}":{"types":[]},`.length;
 
 /**
  * @typedef {object} Notes
  * @property {object} [handshake] the fields of the handshake that middleware has changed
  * @property {string} [connection] the connection on which a worker has served the socket
  * @property {boolean} [isConnecting] whether the first run of the `connection` handlers is unfinished
+ * @property {unknown} [types] a list of `TypeNote`, for the values that JSON has changed
  */
 
 /**
@@ -39,18 +44,26 @@ class SavedData {
   isOutdated = false;
   /** The last `data` that could be saved, as JSON text. */
   #text;
-  /** @type {Notes | undefined} */
+  /** The note `types` for that text as JSON, or "". */
+  #types;
+  /** @type {Map<string, import("./data-fields").Field | undefined> | undefined} the last values of unsavable keys */
+  #keptFields;
+  /** @type {Notes | undefined} all but `types` */
   #notes;
   #hasNewNotes = false;
-  #maxBytes;
+  #rules;
 
   /**
-   * @param {unknown} data as the node has it, without the notes
-   * @param {number} maxBytes
+   * Restores the types of the values in `data`.
+   * @param {object} data as the node has it, without the notes
+   * @param {import("./data-fields").DataRules} rules
+   * @param {unknown} [types] the note
    */
-  constructor(data, maxBytes) {
+  constructor(data, rules, types) {
     this.#text = JSON.stringify(data);
-    this.#maxBytes = maxBytes;
+    this.#types = Array.isArray(types) ? JSON.stringify(types) : "";
+    this.#rules = rules;
+    restoreTypes(data, types);
   }
 
   get isEmpty() {
@@ -70,48 +83,129 @@ class SavedData {
    */
   update(data, isCopied = false) {
     const wasOutdated = this.isOutdated;
+    const oldText = this.#text;
+    const oldTypes = this.#types;
     this.isOutdated = false;
-    const text = this.#checkedText(data);
-    const mustReport = this.#hasNewNotes || (isCopied && this.isOutdated !== wasOutdated);
-    if (text === this.#text && !mustReport) return undefined;
-    this.#text = text;
-    this.#hasNewNotes = false;
-    if (!this.#notes || Object.values(this.#notes).every((note) => note === undefined)) return text;
-    // The application's data comes first.
-    for (const notes of [this.#notes, { ...this.#notes, handshake: undefined }]) {
-      const all = `{"${NOTES_KEY}":${JSON.stringify(notes)}${text === "{}" ? "" : ","}${text.slice(1)}`;
-      if (Buffer.byteLength(all) <= this.#maxBytes) return all;
-      if (!notes.handshake) continue;
-      warnOnce(
-        "handshake",
-        `Other workers do not see what middleware wrote into socket.handshake. With socket.data, it exceeds gateway.max_data_bytes (${this.#maxBytes})`,
-      );
+    try {
+      this.#encode(data ?? {});
+    } catch (error) {
+      this.#keepLast("data: JSON", `Keep only JSON in it: ${error}`);
     }
-    return text;
+    const mustReport = this.#hasNewNotes || (isCopied && this.isOutdated !== wasOutdated);
+    if (this.#text === oldText && this.#types === oldTypes && !mustReport) return undefined;
+    this.#hasNewNotes = false;
+    return this.#withNotes(this.#text, this.#types);
   }
 
-  /** @param {unknown} data */
-  #checkedText(data) {
-    /** @type {(kind: string, reason: string) => string} */
-    const keepLast = (kind, reason) => {
-      warnOnce(
-        kind,
-        `socket.data is not saved, so other workers and fetchSockets() see its last saved value. ${reason}`,
-      );
-      this.isOutdated = true;
-      return this.#text;
-    };
-    let text;
-    try {
-      text = JSON.stringify(data ?? {});
-    } catch (error) {
-      return keepLast("data: JSON", `Keep only JSON in it: ${error}`);
+  /**
+   * Sets `#text` and `#types`, or else `isOutdated`.
+   * @param {any} data
+   */
+  #encode(data) {
+    const json = typeof data.toJSON === "function" ? data.toJSON("") : data;
+    if (typeof json !== "object" || json === null || Array.isArray(json))
+      return this.#keepLast("data: type", "It must be an object");
+    const plain = json === data ? plainText(data) : undefined;
+    if (plain !== undefined) {
+      this.#keptFields = undefined;
+      if (plain !== this.#text && !this.#fits(plain)) return;
+      this.#text = plain;
+      this.#types = "";
+      return;
     }
-    if (text === this.#text) return text;
-    if (!text?.startsWith("{")) return keepLast("data: type", "It must be an object");
+    checkRoot(data, this.#rules);
+    const fields = this.#encodeFields(json);
+    const whole = textOf(fields);
+    if (!this.#fits(whole)) return;
+    const room = this.#rules.maxDataBytes - Buffer.byteLength(this.#withNotes(whole, "")) - TYPES_BYTES;
+    const { text, types } = fitTypes(fields, room, this.#rules);
+    this.#text = text;
+    this.#types = types;
+  }
+
+  /** @param {object} data */
+  #encodeFields(data) {
+    const keptBefore = this.#keptFields;
+    this.#keptFields = undefined;
+    const fields = [];
+    for (const key of Object.keys(data)) {
+      // A client's input must not pass for the notes of this package.
+      let field = key === NOTES_KEY ? undefined : encodeField(data, key, this.#rules);
+      if (field === UNSAVABLE) {
+        if (this.#rules.behaviours.has("unsavable_keys_are_missing")) continue;
+        field = keptBefore?.has(key) ? keptBefore.get(key) : savedField(key, this.#text, this.#types);
+        (this.#keptFields ??= new Map()).set(key, field);
+      }
+      if (field) fields.push(field);
+    }
+    return fields;
+  }
+
+  /** @param {string} text */
+  #fits(text) {
+    const { maxDataBytes } = this.#rules;
+    if (isWithin(text, maxDataBytes)) return true;
     const bytes = Buffer.byteLength(text);
-    if (bytes <= this.#maxBytes) return text;
-    return keepLast("data: size", `It has ${bytes} bytes, and gateway.max_data_bytes is ${this.#maxBytes}`);
+    this.#keepLast("data: size", `It has ${bytes} bytes, and gateway.max_data_bytes is ${maxDataBytes}`);
+    return false;
+  }
+
+  /**
+   * @param {string} kind
+   * @param {string} reason
+   */
+  #keepLast(kind, reason) {
+    warnOnce(
+      kind,
+      `socket.data is not saved, so other workers and fetchSockets() see its last saved value, and a recovery can fail. ${reason}`,
+    );
+    this.isOutdated = true;
+  }
+
+  /**
+   * @param {string} text
+   * @param {string} types
+   */
+  #withNotes(text, types) {
+    const { maxDataBytes } = this.#rules;
+    const hasNotes = this.#notes && Object.values(this.#notes).some((note) => note !== undefined);
+    if (!hasNotes && !types) return text;
+    /** @param {Notes | undefined} notes */
+    const join = (notes) => {
+      let json = JSON.stringify(notes ?? {});
+      if (types) json = `${json.slice(0, -1)}${json === "{}" ? "" : ","}"types":${types}}`;
+      return `{"${NOTES_KEY}":${json}${text === "{}" ? "" : ","}${text.slice(1)}`;
+    };
+    // The application's data comes first.
+    for (const notes of [this.#notes, { ...this.#notes, handshake: undefined }]) {
+      const all = join(notes);
+      if (isWithin(all, maxDataBytes)) return all;
+      if (!notes?.handshake) continue;
+      warnOnce(
+        "handshake",
+        `Other workers do not see what middleware wrote into socket.handshake. With socket.data, it exceeds gateway.max_data_bytes (${maxDataBytes})`,
+      );
+    }
+    return types ? join(undefined) : text;
+  }
+}
+
+/**
+ * A code unit takes at most three bytes. Counting the bytes would cost as much as `isPlain`.
+ * @type {(text: string, maxBytes: number) => boolean}
+ */
+const isWithin = (text, maxBytes) => text.length * 3 <= maxBytes || Buffer.byteLength(text) <= maxBytes;
+
+/**
+ * The fast path. Encoding plain data key by key would take several times as long.
+ * @param {object} data
+ */
+function plainText(data) {
+  try {
+    return isPlain(data) && !(NOTES_KEY in data) ? JSON.stringify(data) : undefined;
+  } catch {
+    // A getter has thrown. `encodeField` names its key.
+    return undefined;
   }
 }
 

@@ -468,6 +468,9 @@ class Dispatcher:
     async def run_last_handler(self, socket: Socket, reason: str) -> None:
         """Does so once. The socket keeps its rooms and its session until the handler ends."""
         with self._registry.lock:
+            if socket.cause is Cause.DISCONNECTED and socket in self.touched:
+                # The socket's last event can be in the same message, and the client may recover.
+                self.save_data()
             if not socket.begin_ending():
                 return
             socket.release_held()

@@ -80,6 +80,7 @@ class Dispatcher:
         self.parts.is_placed = bool(welcome.get("placement")) and self.compatibility.has("disconnect_at_handover")
         self.events.note_welcome(welcome, self.compatibility)
         self.parts.note_welcome(welcome)
+        self.parts.leaves_keys_out = self.compatibility.has("unsavable_keys_are_missing")
         self._confirmations.note_link(welcome, self.outbox)
         self._presence.note_link(welcome)
         self._members.note_link(welcome, self.outbox)
@@ -167,6 +168,8 @@ class Dispatcher:
                 socket._life.open()
                 self._spawn(self._handle(socket, "connection", []))
             case ["disconnected", _, reason, *_]:
+                # The socket's last event can be in the same message, and the client may recover.
+                self.save_data()
                 self._end_socket(socket, Cause.DISCONNECTED, reason)
             case ["room", _, room, joined, *_] if room == socket.id:
                 socket.own_room.note(joined)
@@ -280,7 +283,9 @@ class Dispatcher:
             try:
                 socket.save_data()
             except JSON_ERRORS:
-                log.exception("the data of socket %s cannot be saved. Keep only JSON in it", socket.id)
+                # Of a dictionary, the other keys are saved, and the log names each unsavable key once.
+                if not isinstance(socket.data, dict):
+                    log.exception("the data of socket %s cannot be saved. Keep only JSON in it", socket.id)
 
     def close_connections(self, _waited: float) -> bool:
         return True

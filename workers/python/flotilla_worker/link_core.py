@@ -227,12 +227,17 @@ class LinkCore:
         self._report_at = self._clock() + REPORT_SECONDS
         limit, self._turn_frames = self._turn_frames, TURN_FRAMES
         previous = "connected"
+        has_events = False
         for _ in range(min(limit, len(self._inbox))):
             kind = self._inbox[0][0]
             # This frame releases a greeting at once, which must not leave with the `done` of an earlier frame.
             if kind == "connected" and previous != "connected":
                 return
+            # The handler of a socket's last event must run while the socket can still leave a room.
+            if kind == "disconnected" and has_events:
+                return
             previous = kind
+            has_events |= kind == "event"
             self._turn.append(self._host.submitted_jobs)
             if kind in ("drained", "released"):
                 self._steps.add(kind)

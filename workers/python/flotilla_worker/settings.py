@@ -148,6 +148,7 @@ class Nodes:
             "application": os.environ.get("FLOTILLA_APPLICATION", ""),
             "package": f"python {VERSION}",
             "admits": True,
+            "last_changes": True,
             "lease": True,
             "moves": True,
             "presence": True,

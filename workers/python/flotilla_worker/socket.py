@@ -11,14 +11,15 @@ from .data_copies import DataCopies, advise_once
 from .drains import OLD_NODE_PAUSE, Drains
 from .guests import OwnRoom
 from .late_emits import LateEmits
-from .life import GONE, Effect, Fate, Life, Origin, Phase, fate
+from .life import GONE, Cause, Effect, Fate, Life, Origin, Phase, fate
 from .outbox import Outbox
-from .payload import DIRECT, JSON_ERRORS, Frame, encode_args, encode_frame, room_names, socket_frame, to_json
+from .payload import DIRECT, JSON_ERRORS, Frame, Payload, encode_args, encode_frame, room_names, socket_frame, to_json
 from .questions import Questions
 from .recovery_checks import RecoveryChecks
 from .refusals import ClusterError
 from .session import SessionCopy, require_sessions
 from .settings import log
+from .unsavable_keys import savable_text
 
 
 class LinkParts:
@@ -34,6 +35,7 @@ class LinkParts:
         self.direct_flag = 0
         self.is_placed = False
         self.copies = DataCopies({})
+        self.leaves_keys_out = False
 
     def note_welcome(self, welcome: dict[str, Any]) -> None:
         self.drains.note_welcome(welcome)
@@ -197,17 +199,25 @@ class Socket:
             self._outbox.send("disconnect", self.number, close)
 
     def save_data(self) -> None:
-        """Sends `data` to the node. Needed only for a change outside this socket's handlers."""
+        """Sends `data` to the node. Needed only for a change outside this socket's handlers.
+
+        If a value is not JSON, this sends the other keys, and then raises the error of the encoder.
+        """
         try:
-            text = to_json(self.data)
-            if text == self._saved_data:
-                return
-            self._outbox.send("data", self.number, self.data)
+            self._send_data(to_json(self.data))
         except JSON_ERRORS:
-            if self._link.copies.is_enabled and self._saved_data:
+            if isinstance(self.data, dict):
+                self._send_data(savable_text(self.data, self._saved_data, self._link.leaves_keys_out))
+            elif self._link.copies.is_enabled and self._saved_data:
                 self._saved_data = ""
                 self._outbox.send("data_unsaved", self.number)
             raise
+
+    def _send_data(self, text: str) -> None:
+        # A recovery must not restore what a `disconnect` handler has changed.
+        if text == self._saved_data or self._life.cause is Cause.DISCONNECTED:
+            return
+        self._outbox.write(Payload(f'["data",{self.number},{text}]'))
         self._saved_data = text
         if self._link.copies.needs_advice:
             advise_once(log, "socket.data")

@@ -15,6 +15,21 @@ io.on("connection", (socket) => {
     socket.data.value = value ?? undefined;
     ack();
   });
+  socket.on("move", (from, to) => {
+    if (from) socket.leave(from);
+    if (from) socket.join(to);
+    socket.data.value = to;
+  });
+  socket.on("rooms", (ack) => ack([...socket.rooms].filter((room) => room !== socket.id)));
+  socket.on("touch", (ack) => {
+    socket.data.touches = `${socket.data.touches ?? ""}.`;
+    socket.emit("touched");
+    ack();
+  });
+  socket.on("disconnecting", () => {
+    for (const room of socket.rooms) socket.leave(room);
+    socket.data.value = "ended";
+  });
   socket.on("load", (ack) => ack(socket.data.value ?? "nothing"));
 });
 io.start().then(() => console.log("ready"));

@@ -22,6 +22,25 @@ async def store(sid: str, value: str | None, room: str | None) -> None:
 
 
 @sio.event
+async def move(sid: str, old: str | None, new: str) -> None:
+    if old:
+        await sio.leave_room(sid, old)
+    await store(sid, new, old and new)
+
+
+@sio.event
+async def rooms(sid: str) -> list[str]:
+    return [room for room in sio.rooms(sid) if room != sid]
+
+
+@sio.event
+async def disconnect(sid: str, _reason: str) -> None:
+    for room in sio.rooms(sid):
+        await sio.leave_room(sid, room)
+    await sio.save_session(sid, {"value": "ended"})
+
+
+@sio.event
 async def load(sid: str) -> str:
     return (await sio.get_session(sid)).get("value", "nothing")
 

@@ -15,6 +15,8 @@ export class System {
   /** @type {App[]} */
   apps = [];
   barrier = new Barrier(this);
+  /** Whether Node.js keeps drawn values in `socket.data` also in a `Set` and a `Map`. Releases restore only JSON. */
+  hasTypedData = false;
   #cluster = new Cluster();
   #cleanups = [];
   #redis;
@@ -69,7 +71,12 @@ export class System {
 
   #startApp(place) {
     const { language, system, handlers, routing } = this.setup;
-    const env = { PLACE: place, REDIS: this.#redis?.url, HANDLERS: handlers };
+    const env = {
+      PLACE: place,
+      REDIS: this.#redis?.url,
+      HANDLERS: handlers,
+      TYPED_DATA: this.hasTypedData || undefined,
+    };
     if (!isWorker(this.setup, place)) return new App().start(this.#cluster, language, undefined, env);
     const node = this.#cluster.nodes[place];
     const moved = {

@@ -52,6 +52,7 @@ export class Trial {
   async start() {
     const reference = this.release ? this.setup : { ...this.setup, system: "official" };
     this.#systems = [new System(reference, this.release), new System(this.setup, this.tested)];
+    for (const system of this.#systems) system.hasTypedData = !this.release && !this.tested && !process.env.PACKAGES;
     await both(this.#systems.map((system) => system.start()));
     if (!this.release) this.#verdicts = new Verdicts(this.#systems[1], this.verdictCounts);
   }

@@ -6,7 +6,7 @@ const { createServer } = require("node:http");
 const { setTimeout: delay } = require("node:timers/promises");
 const { Server } = require("socket.io");
 
-const { MAX_AGE, NAMESPACE, PORT, FLOTILLA_SESSION_KEYS, FLOTILLA_WORKER_NAME: worker } = process.env;
+const { MAX_AGE, NAMESPACE, PORT, TYPED_DATA, FLOTILLA_SESSION_KEYS, FLOTILLA_WORKER_NAME: worker } = process.env;
 const http = createServer((_request, response) => response.end(worker));
 const io = new Server(http, MAX_AGE ? { connectionStateRecovery: { maxDisconnectionDuration: Number(MAX_AGE) } } : {});
 const chat = io.of(NAMESPACE);
@@ -14,7 +14,20 @@ const chat = io.of(NAMESPACE);
 const answer = (ack, fields) => ack({ worker, ...fields });
 
 /** Counts the calls of a socket in its data. */
-const countCall = ({ data }) => (data.count = (data.count ?? 0) + 1);
+const countCall = ({ data }) => (data.count = TYPED_DATA ? countInTypes(data) : (data.count ?? 0) + 1);
+
+const PROFILE = `${Array.from({ length: 200 }, (_, number) => number).join()}\ud83d`;
+
+/** Throws unless the values have returned as they were. The profile makes the data large enough for patches. */
+function countInTypes(data) {
+  data.timer ??= setTimeout(() => {}, 600_000).unref();
+  data.calls ??= { profile: PROFILE, totals: new Map([["all", 0n]]), times: new Set(), last: new Date(), key: Buffer.from("k") };
+  const { profile, totals, times, last, key } = data.calls;
+  if (profile !== PROFILE || key.toString() !== "k") throw new Error("socket.data has changed");
+  times.clear();
+  times.add(last.setTime(Date.now()));
+  return Number(totals.set("all", totals.get("all") + 1n).get("all"));
+}
 
 let streams = 0;
 

@@ -90,6 +90,12 @@ fn number(value: &Value) -> u64 {
     value.as_u64().expect("the protocol has a number here")
 }
 
+/// The data is large enough for patches, and changes at both ends.
+fn data_with(next: u64) -> Value {
+    let profile: String = (100..200).map(|number| format!("{number}ä")).collect();
+    json!({"next": next, "profile": profile, "check": next})
+}
+
 impl<'a> Application<'a> {
     pub(super) fn new(setup: &'a Setup, worker: usize, link: String) -> Self {
         let (sockets, connections, unsent) = Default::default();
@@ -180,6 +186,9 @@ impl<'a> Application<'a> {
             self.mark_offline(old);
         }
         let next_event = frame[9]["next"].as_u64().unwrap_or(0);
+        if frame[9] != json!({}) && frame[9] != data_with(next_event) {
+            self.journal.violate(format!("{} got damaged data in {frame}", self.link));
+        }
         let phase = SocketPhase::Admitting;
         let connect = frame.clone();
         self.sockets.insert(socket, Socket { connect, phase, next_event, is_replaced: false });
@@ -234,7 +243,7 @@ impl<'a> Application<'a> {
     fn store(&mut self, socket: u64, event: &Value) {
         let known = self.sockets.get_mut(&socket).expect("the caller has found it");
         let previous = std::mem::replace(&mut known.next_event, number(&event[2][1]));
-        self.unsent.push(json!(["data", socket, {"next": known.next_event}]));
+        self.unsent.push(json!(["data", socket, data_with(known.next_event)]));
         let joins = random::number().is_multiple_of(2);
         if joins {
             self.unsent.push(json!(["join", socket, [format!("stored {}", known.next_event)]]));
@@ -284,7 +293,7 @@ impl<'a> Application<'a> {
         self.unsent.extend([
             json!(["emit", "/", ["all"], [], ["said", label, self.link], 0, 0, 0, 0]),
             json!(["ack", socket, [], 0, event[4]]),
-            json!(["data", socket, {"next": next}]),
+            json!(["data", socket, data_with(next)]),
         ]);
         if next.is_multiple_of(4) {
             let ask = self.ask("send");

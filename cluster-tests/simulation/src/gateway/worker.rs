@@ -46,7 +46,7 @@ enum LinkPhase {
 pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) -> turmoil::Result {
     let hello = json!({
         "version": 1, "name": WORKERS[worker], "moves": true, "admits": true, "lease": setup.has_leases,
-        "reconnects": !setup.is_seamless,
+        "reconnects": !setup.is_seamless, "last_changes": true,
     });
     let mut lost_link = Value::Null;
     let mut links = 0;

@@ -58,6 +58,12 @@ pub struct Recipient {
     pub(crate) copies_data: AtomicBool,
     /// Whether a recovery has found `socket.data` at the socket's previous connection.
     pub(crate) has_previous_data: AtomicBool,
+    /// Whether the socket's worker has newer `socket.data` than it can send.
+    pub(in crate::adapter) is_data_unsaved: AtomicBool,
+    /// Whether `socket.data` has changed since it was read for the socket's end.
+    pub(in crate::adapter) has_new_data: AtomicBool,
+    /// Whether this node has proposed the socket's `SocketDetached`.
+    pub(in crate::adapter) is_detached: AtomicBool,
     /// The agent of the worker that serves the socket, or 0.
     worker: AtomicU64,
     /// The agent of a worker that has stopped. Its last packets may still be on their way.
@@ -87,6 +93,9 @@ impl Recipient {
             is_recoverable: AtomicBool::new(true),
             copies_data: AtomicBool::new(false),
             has_previous_data: AtomicBool::new(false),
+            is_data_unsaved: AtomicBool::new(false),
+            has_new_data: AtomicBool::new(false),
+            is_detached: AtomicBool::new(false),
             worker: AtomicU64::new(0),
             stopped_worker: AtomicU64::new(0),
             pending_acks: Mutex::default(),

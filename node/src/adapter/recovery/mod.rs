@@ -34,7 +34,7 @@
 //! | value room: stands for a session key and its value | | `value_rooms.rs` |
 //! | empty span: a part of the log without packets for a socket | `../local/sent_packets.rs` | `socket_history.rs` |
 //! | kept disconnect: waits for a client that was away | `recover_socket.rs` | `disconnects.rs` |
-//! | copy of `socket.data`: outlives the socket's node | `recover_socket.rs` | `data_copy.rs` |
+//! | copy of `socket.data`: outlives the socket's node | `last_data.rs` | `data_copy.rs` |
 //! | orphaned, reclaim | `recover_socket.rs` | |
 //! | departed: ended while it had no owner | | `departures.rs` |
 //!
@@ -46,6 +46,7 @@
 
 mod checked_socket;
 pub(super) mod claim;
+mod last_data;
 pub(super) mod notice;
 pub(super) mod offsets;
 pub(super) mod part_marks;

@@ -24,7 +24,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytestring::ByteString;
 use tracing::{info, warn};
 
 use super::Recovery;
@@ -51,8 +50,8 @@ use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::open::{Change, Outcome};
 use crate::state::{
-    Backlog, ClaimKey, CopyData, EmptySpan, FeatureLevel, KeptPacket, LogPosition, Login,
-    MissedDisconnect, NodeId, Pid, Recovered, SocketClaim, SocketId, State, Target,
+    Backlog, ClaimKey, EmptySpan, FeatureLevel, KeptPacket, LogPosition, Login, MissedDisconnect,
+    NodeId, Pid, Recovered, SocketClaim, SocketId, State, Target,
 };
 
 impl Adapter {
@@ -169,31 +168,7 @@ impl Adapter {
             // Like the end itself, this is proposed again if the queue refuses it.
             self.cluster.ends.propose(SocketEnd::EmptySpans { socket, spans }, EndUrgency::Urgent);
         }
-        let data = recipient.handler().and_then(|handler| handler.data()).map(ByteString::from);
-        // The next claim turns this data into the copy, but only if the socket has one already.
-        if self.copies_data_of(recipient)
-            && self.cluster.raft.read_state(|state| state.data_copy(socket).is_none())
-            && recipient.phase() != Phase::Connecting
-        {
-            self.propose_first_copy(recipient, data.clone());
-        }
-        self.end(recipient, SocketEnd::Detached { socket, claim, data });
-    }
-
-    pub(crate) fn copies_data_of(&self, recipient: &Recipient) -> bool {
-        recipient.copies_data.load(Ordering::Acquire)
-            && self.recovery_of(recipient).is_some()
-            && self.cluster.raft.feature_level() >= FeatureLevel::NINTH
-    }
-
-    /// For a socket that begins or is detached. If the queue refuses this, it refuses that too.
-    pub(crate) fn propose_first_copy(&self, recipient: &Recipient, data: Option<ByteString>) {
-        if data.as_deref() != Some("{}") {
-            let raft = &self.cluster.raft;
-            let read_at = Some(raft.applied_index());
-            let write = CopyData { socket: recipient.id, claim: recipient.claim, data, read_at };
-            let _ = raft.proposals().enqueue_without_receipt(Change::CopyData(Box::new(write)));
-        }
+        self.detach(recipient);
     }
 
     /// Restores `socket.data` for a connection that is lost before its claim is delivered. The

@@ -207,9 +207,18 @@ struct DetailsRow(String, HandshakeDetails, Map<String, Value>);
 #[derive(Serialize, Deserialize)]
 struct SpanRow(u64, u32, u64, u32);
 
+/// What a recovery needs to know about a socket's data, besides its parsed form.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct ExactData {
+    /// A JSON text inside a string, so that no node parses it.
+    text: Option<Arc<str>>,
+    is_outdated: bool,
+}
+
 /// Answers another node's question for details. If it asks for one socket, a client may want to
-/// recover it there. So the answer then includes a held socket, and has two further arguments,
-/// which older versions ignore: the socket's empty spans, and whether it is held.
+/// recover it there. So the answer then includes a held socket, and has further arguments,
+/// which older versions ignore: the socket's empty spans, whether it is held, and [`ExactData`].
 pub(in crate::server) fn answer(
     adapter: Option<&Adapter>,
     sockets: &[SocketId],
@@ -220,20 +229,27 @@ pub(in crate::server) fn answer(
     let is_held = single.as_ref().is_some_and(|(_, recipient)| recipient.is_held());
     // A dynamic namespace may have been removed with the last of these sockets.
     let details = adapter.map_or_else(Vec::new, |adapter| local_details(adapter, sockets, is_held));
+    let recoverable = single.as_ref().filter(|(adapter, _)| adapter.recovery().is_some());
+    let exact = recoverable.map(|(adapter, recipient)| ExactData {
+        text: Socket::of(recipient).and_then(|socket| socket.exact_data()),
+        is_outdated: adapter.has_outdated_data(recipient),
+    });
     let spans = single.map(|(adapter, recipient)| adapter.empty_spans(&recipient));
     let row = |EmptySpan { after, through }: &EmptySpan| {
         SpanRow(after.index, after.position, through.index, through.position)
     };
     let spans: Vec<_> = spans.iter().flatten().map(row).collect();
-    to_payload(None, &(details, spans, is_held)).ok()
+    to_payload(None, &(details, spans, is_held, exact)).ok()
 }
 
 /// What a node knows about a socket that another node is about to claim.
 pub(in crate::server) enum OwnerAnswer {
     Connected {
-        data: Map<String, Value>,
+        data: Arc<str>,
         spans: Vec<EmptySpan>,
     },
+    /// The socket's worker has newer data than it could save.
+    Outdated,
     /// The node has just proposed the end of the socket, or that it is detached.
     Left,
     Silent,
@@ -247,9 +263,15 @@ pub(in crate::server) async fn ask_owner(
 ) -> OwnerAnswer {
     let question = vec![(owner, Question::Details(vec![socket]))];
     let answers = adapter.cluster().ask_nodes(adapter.name(), question).answers(timeout).await;
-    let answer = answers.answers.first().map(from_ack::<(Vec<DetailsRow>, Option<Vec<SpanRow>>)>);
-    let Some(Ok((mut details, spans))) = answer else { return OwnerAnswer::Silent };
-    let Some(DetailsRow(_, _, data)) = details.pop() else { return OwnerAnswer::Left };
+    type Answer = (Vec<DetailsRow>, Option<Vec<SpanRow>>, Option<bool>, Option<ExactData>);
+    let answer = answers.answers.first().map(from_ack::<Answer>);
+    let Some(Ok((mut details, spans, _, exact))) = answer else { return OwnerAnswer::Silent };
+    let Some(DetailsRow(_, _, parsed)) = details.pop() else { return OwnerAnswer::Left };
+    let ExactData { text, is_outdated } = exact.unwrap_or_default();
+    if is_outdated {
+        return OwnerAnswer::Outdated;
+    }
+    let data = text.unwrap_or_else(|| Value::Object(parsed).to_string().into());
     let span = |SpanRow(index, position, through_index, through_position)| EmptySpan {
         after: LogPosition { index, position },
         through: LogPosition { index: through_index, position: through_position },

@@ -205,7 +205,10 @@ async fn register_socket(
         return refuse_recovery(socket, RecoveryRefusal::UnknownSocket);
     }
     let rooms = if let Some(claim) = &mut claim {
-        turn.aside(socket.find_previous_socket(claim), ready(())).await;
+        let found = turn.aside(socket.find_previous_socket(claim), ready(())).await;
+        if let Err(reason) = found {
+            return refuse_recovery(socket, reason);
+        }
         Rooms::new()
     } else {
         socket.take_middleware_rooms().joined
@@ -287,7 +290,7 @@ fn with_data_copy(socket: &Socket, connect: impl FnOnce() -> Receipt) -> Receipt
     }
     adapter.cluster().raft().proposals().together(|| {
         let receipt = connect();
-        adapter.propose_first_copy(socket.recipient(), Some(socket.data_text().into()));
+        adapter.propose_first_copy(socket.recipient(), Some((*socket.data_text()).into()));
         receipt
     })
 }

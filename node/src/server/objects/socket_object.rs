@@ -1,12 +1,13 @@
 //! The data of a socket, and the data that the sockets of one connection share.
 
 use std::any::{Any, TypeId};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytestring::ByteString;
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use tokio::task::coop::unconstrained;
@@ -349,27 +350,52 @@ pub(crate) struct OwnState {
     pub(in crate::server) middleware: Vec<BoxEventMiddleware>,
     pub(in crate::server) extensions: HashMap<TypeId, Arc<dyn Any + Send + Sync>>,
     pub(in crate::server) data: Arc<Map<String, Value>>,
-    /// If set, this JSON text is newer than `data`. It is parsed only when someone reads the data.
-    pub(in crate::server) data_text: Option<String>,
+    /// If set, this JSON text is the exact data. It is parsed only when someone reads the data.
+    /// Parsing can lose something, such as half a surrogate pair, so the text stays until a write.
+    pub(in crate::server) data_text: Option<Arc<str>>,
+    /// Whether `data` is the parsed form of `data_text`.
+    pub(in crate::server) is_text_parsed: bool,
     /// Set while the client recovers a socket that another connection still has.
     pub(in crate::server) previous: Option<PreviousSocket>,
 }
 
 impl OwnState {
-    pub(crate) fn current_data(&mut self) -> &mut Arc<Map<String, Value>> {
-        if let Some(text) = self.data_text.take() {
-            self.data = Arc::new(serde_json::from_str(&to_well_formed(&text)).unwrap_or_default());
+    pub(crate) fn current_data(&mut self) -> &Arc<Map<String, Value>> {
+        if let Some(text) = self.data_text.as_ref().filter(|_| !self.is_text_parsed) {
+            self.data = Arc::new(parse_data(text));
+            self.is_text_parsed = true;
         }
-        &mut self.data
+        &self.data
     }
+
+    pub(in crate::server) fn data_mut(&mut self) -> &mut Map<String, Value> {
+        self.current_data();
+        self.data_text = None;
+        Arc::make_mut(&mut self.data)
+    }
+
+    pub(in crate::server) fn set_data_text(&mut self, text: Arc<str>) {
+        self.data_text = Some(text);
+        self.is_text_parsed = false;
+    }
+}
+
+/// Leaves out the keys whose values are nested too deeply for the parser.
+fn parse_data(text: &str) -> Map<String, Value> {
+    let text = to_well_formed(text);
+    serde_json::from_str(&text).unwrap_or_else(|_| {
+        let keys: BTreeMap<String, &RawValue> = serde_json::from_str(&text).unwrap_or_default();
+        let parse = |(key, raw): (_, &RawValue)| Some((key, serde_json::from_str(raw.get()).ok()?));
+        keys.into_iter().filter_map(parse).collect()
+    })
 }
 
 /// The socket that a client recovers, if another connection still has it.
 pub(crate) enum PreviousSocket {
     /// The old connection is on this node. Its data is read when the recovery is committed.
     Here(Socket),
-    /// The old connection is on another node, which has sent this data.
-    Elsewhere(Map<String, Value>),
+    /// The old connection is on another node, which has sent this JSON text.
+    Elsewhere(Arc<str>),
 }
 
 /// The data that all sockets of one connection share.

@@ -39,16 +39,20 @@ use super::objects::socket_object::{
 use crate::adapter::{Activity, Claim, Phase, SocketHandler};
 use crate::engineio::Revision;
 use crate::errors::ErrorKind;
-use crate::metrics;
+use crate::metrics::{self, RecoveryRefusal};
 use crate::raft::Receipt;
 use crate::socketio::codec::Kind;
 use crate::socketio::{Payload, to_payload};
-use crate::state::{MAX_ROOMS, NodeId, Rooms, Target};
+use crate::state::{FeatureLevel, MAX_ROOMS, NodeId, Rooms, Target};
 use conn::Conn;
 
 /// The longest data, as JSON text, that is kept while a client is away. Each node keeps a copy,
 /// and so does the log.
 const MAX_DATA_BYTES: usize = 16 << 10;
+
+/// The same for a socket whose data is copied, which `gateway.max_data_bytes` limits already. A
+/// change must fit into a log entry.
+const MAX_COPIED_BYTES: usize = 1 << 20;
 
 /// How long a recovery waits for the data from the old owner. A live node answers much earlier.
 /// After this time, the client gets its socket with the replicated copy, or without data.
@@ -280,18 +284,26 @@ impl Socket {
     ///
     /// `change` must not use this socket, because the socket is locked meanwhile.
     pub fn update_data<R>(&self, change: impl FnOnce(&mut Map<String, Value>) -> R) -> R {
-        self.change_own(|own| change(Arc::make_mut(own.current_data())))
+        self.change_own(|own| change(own.data_mut()))
     }
 
     /// Replaces the [data](Self::data) by the text of a JSON object, without parsing it.
-    pub(crate) fn set_data_text(&self, text: &str) {
-        self.change_own(|own| text.clone_into(own.data_text.get_or_insert_default()));
+    pub(crate) fn set_data_text(&self, text: Arc<str>) {
+        self.change_own(|own| own.set_data_text(text));
     }
 
     /// Returns the [data](Self::data) as JSON text.
-    pub(crate) fn data_text(&self) -> String {
-        let text = self.own().and_then(|own| own.data_text.clone());
-        text.unwrap_or_else(|| serde_json::to_string(&*self.data()).expect("an object is JSON"))
+    pub(crate) fn data_text(&self) -> Arc<str> {
+        self.exact_data().unwrap_or_else(|| self.serialize_data().into())
+    }
+
+    /// The text that a worker or a recovery has set, unless Rust code has changed the data since.
+    pub(in crate::server) fn exact_data(&self) -> Option<Arc<str>> {
+        self.own()?.data_text.clone()
+    }
+
+    fn serialize_data(&self) -> String {
+        serde_json::to_string(&*self.data()).expect("an object is JSON")
     }
 
     /// Stores a Rust value in the socket, one for each type. Returns the previous value of this
@@ -315,14 +327,24 @@ impl Socket {
     /// Returns the [`data`](Self::data) that the cluster keeps while the client is away, as JSON
     /// text. `None` if it is empty or too long.
     pub(in crate::server) fn data_to_keep(&self) -> Option<String> {
-        let data = self.data();
-        if data.is_empty() {
+        let raft = self.cluster().raft();
+        let is_copied = self.adapter().copies_data_of(self.recipient());
+        // Older nodes would take a text that they cannot parse for empty data.
+        let exact = self.exact_data().filter(|_| raft.feature_level() >= FeatureLevel::TENTH);
+        if let Some(text) = exact.filter(|text| &**text != "{}") {
+            let copy = || raft.read_state(|state| state.data_copy(self.id())?.text.clone());
+            // The copy can lag, so it replaces large data only if it is current.
+            let needs_large = || is_copied && copy().as_ref() != Some(&text);
+            if text.len() <= MAX_DATA_BYTES || (text.len() <= MAX_COPIED_BYTES && needs_large()) {
+                return Some(text.to_string());
+            }
+        }
+        if self.data().is_empty() {
             // With `None`, an older copy would count. A connecting socket has not read it yet.
-            let replaces_copy = self.adapter().copies_data_of(self.recipient())
-                && self.recipient().phase() != Phase::Connecting;
+            let replaces_copy = is_copied && self.recipient().phase() != Phase::Connecting;
             return replaces_copy.then(|| "{}".to_owned());
         }
-        let text = serde_json::to_string(&*data).expect("a JSON object can be written");
+        let text = self.serialize_data();
         if text.len() > MAX_DATA_BYTES {
             metrics::RECOVERIES.data_left_out.add(1);
             let (sid, bytes) = (&self.handshake().sid, text.len());
@@ -333,14 +355,21 @@ impl Socket {
     }
 
     /// Gets the data and the empty spans of the claimed socket from its old owner, if a connection
-    /// still has the socket.
-    pub(in crate::server) async fn find_previous_socket(&self, claim: &mut Claim) {
+    /// still has the socket. Fails if the socket's worker could not save its newest data.
+    pub(in crate::server) async fn find_previous_socket(
+        &self,
+        claim: &mut Claim,
+    ) -> Result<(), RecoveryRefusal> {
         let adapter = self.adapter();
-        let Some(owner) = adapter.owner_of(claim) else { return };
+        let Some(owner) = adapter.owner_of(claim) else { return Ok(()) };
         let previous = if owner == adapter.node_id() {
             let Some(recipient) = adapter.local_recipient(&claim.socket) else {
-                return adapter.cluster().ends.bring_forward(claim.socket);
+                adapter.cluster().ends.bring_forward(claim.socket);
+                return Ok(());
             };
+            if adapter.has_outdated_data(&recipient) {
+                return Err(RecoveryRefusal::DataLost);
+            }
             claim.skip(&adapter.empty_spans(&recipient));
             Self::of(&recipient).map(PreviousSocket::Here)
         } else if adapter.cluster().is_connected_to(owner) {
@@ -349,6 +378,7 @@ impl Socket {
                     claim.skip(&spans);
                     Some(PreviousSocket::Elsewhere(data))
                 }
+                OwnerAnswer::Outdated => return Err(RecoveryRefusal::DataLost),
                 OwnerAnswer::Left => {
                     // Both are on their way into the log, and the claim must not overtake them.
                     self.wait_for_detach(claim, owner).await;
@@ -363,6 +393,7 @@ impl Socket {
             self.change_own(|own| own.previous = Some(previous));
             self.recipient().has_previous_data.store(true, Ordering::Release);
         }
+        Ok(())
     }
 
     /// While the log stands still, as in an election, the claim could not succeed either.
@@ -387,21 +418,20 @@ impl Socket {
     /// middleware has written in the meantime are not overwritten.
     pub(in crate::server) fn restore_data(&self, kept: Option<&str>) {
         let previous = self.own().and_then(|mut own| own.previous.take());
-        let data = match (kept, previous) {
-            // The text is an object, unless a node of a later version has written it.
-            (Some(text), _) => serde_json::from_str(text).map(Arc::new).unwrap_or_default(),
-            (None, Some(PreviousSocket::Here(socket))) => socket.data(),
-            (None, Some(PreviousSocket::Elsewhere(data))) => Arc::new(data),
+        let text = match (kept, previous) {
+            (Some(text), _) => text.into(),
+            (None, Some(PreviousSocket::Here(socket))) => socket.data_text(),
+            (None, Some(PreviousSocket::Elsewhere(text))) => text,
             (None, None) => return,
         };
-        if data.is_empty() {
+        if &*text == "{}" {
             return;
         }
         self.change_own(|own| {
-            let written = std::mem::replace(own.current_data(), data);
+            let written = std::mem::take(own.data_mut());
+            own.set_data_text(text);
             if !written.is_empty() {
-                let written = Arc::unwrap_or_clone(written);
-                Arc::make_mut(&mut own.data).extend(written);
+                own.data_mut().extend(written);
             }
         });
     }

@@ -281,6 +281,7 @@ impl OwnState {
             extensions: take(&mut self.extensions),
             data: take(&mut self.data),
             data_text: self.data_text.take(),
+            is_text_parsed: self.is_text_parsed,
             ..Self::default()
         };
         std::mem::replace(self, values)

@@ -5,13 +5,16 @@ use std::sync::Arc;
 use crate::state::change::ChangeContext;
 use crate::state::change::id::SocketBits;
 use crate::state::change::outcome::Outcome;
-use crate::state::{CopyData, DataCopy, SocketId, State};
+use crate::state::recovery::packets::RecoveryWindow;
+use crate::state::{CopyData, DataCopy, FeatureLevel, NewData, SocketId, State};
 
 impl State {
     pub(super) fn copy_data(&mut self, context: ChangeContext, write: &CopyData) -> Outcome {
         let id = write.socket.to_bits();
         let Some(history) = self.history(&id) else { return Outcome::UnknownSocket };
-        if history.claim != write.claim || history.data.is_some() {
+        let replaces_detached =
+            write.read_at.is_none() && self.feature_level >= FeatureLevel::TENTH;
+        if history.claim != write.claim || (history.data.is_some() && !replaces_detached) {
             return Outcome::UnknownSocket;
         }
         let previous = history.copy.as_ref().map_or(0, |copy| copy.rooms_index);
@@ -20,7 +23,20 @@ impl State {
             Some(index) if index >= previous && self.owns(context, &id) => previous,
             Some(_) => return Outcome::UnknownSocket,
         };
-        self.store_copy(&id, write.data.as_deref(), rooms_index);
+        match &write.data {
+            NewData::Whole(text) => self.store_copy(&id, Some(text), rooms_index),
+            NewData::Dropped => self.store_copy(&id, None, rooms_index),
+            NewData::Patch { base, patch } => {
+                let copy = history.copy.as_ref().filter(|copy| copy.version == *base);
+                let Some(old) = copy.and_then(|copy| copy.text.as_deref()) else {
+                    return Outcome::UnknownSocket;
+                };
+                let space = self.space_for_copy(write.socket).try_into().unwrap_or(usize::MAX);
+                let text = patch.apply(old, space);
+                self.store_copy(&id, text.as_deref(), rooms_index);
+            }
+        }
+        self.forget_detached_data(&id);
         Outcome::Applied
     }
 
@@ -35,10 +51,23 @@ impl State {
     fn store_copy(&mut self, id: &SocketBits, data: Option<&str>, rooms_index: u64) {
         let space = self.space_for_copy(SocketId::from_bits(*id));
         let text = data.filter(|data| data.len() as u64 <= space).map(Arc::from);
+        let previous = self.data_copy(SocketId::from_bits(*id)).map_or(0, |copy| copy.version);
+        let version = previous + u64::from(self.feature_level >= FeatureLevel::TENTH);
+        self.edit_window_of(id, |it| it.set_copy(id, DataCopy { text, version, rooms_index }));
+    }
+
+    /// A claim would prefer the data of `SocketDetached` to the newer copy.
+    fn forget_detached_data(&mut self, id: &SocketBits) {
+        if self.history(id).is_some_and(|history| history.data.is_some()) {
+            self.edit_window_of(id, |window| window.forget_data(id));
+        }
+    }
+
+    fn edit_window_of(&mut self, id: &SocketBits, edit: impl FnOnce(&mut RecoveryWindow)) {
         let Some(row) = self.sockets.get(id) else { return };
         let Some(window) = self.windows.get_mut(&row.scope.namespace) else { return };
         let window = Arc::make_mut(window);
-        window.set_copy(id, DataCopy { text, rooms_index });
+        edit(window);
         self.shared_windows.measure(&row.scope.namespace, Some(window));
     }
 

@@ -1,6 +1,7 @@
 //! The properties of each kind of change: its name, number, feature level and cost.
 
 use super::Change;
+use super::copy_data::NewData;
 use super::feature_level::FeatureLevel;
 use super::login::ReconnectMode;
 
@@ -102,6 +103,9 @@ impl Change {
             Self::Login(login) if login.login.is_some() => FeatureLevel::SIXTH,
             Self::Revoke(revoke) if revoke.login.is_some() => FeatureLevel::SIXTH,
             Self::RevocationsExpired { keep_ms: Some(_) } => FeatureLevel::SIXTH,
+            Self::CopyData(write) if matches!(write.data, NewData::Patch { .. }) => {
+                FeatureLevel::TENTH
+            }
             _ => self.kind_since(),
         }
     }

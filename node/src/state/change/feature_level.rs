@@ -70,8 +70,12 @@ impl FeatureLevel {
     /// Adds snapshots of format 12. `docs/formats.md` lists its changes and messages.
     pub(crate) const NINTH: Self = Self(9);
 
+    /// Adds snapshots of format 13. `CopyData` can be a patch, and can replace the data of a
+    /// detached socket.
+    pub(crate) const TENTH: Self = Self(10);
+
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::NINTH;
+    pub const LATEST: Self = Self::TENTH;
 
     /// The level with this number. A version without feature levels sends 0, which means level 1.
     pub const fn from_number(number: u32) -> Self {

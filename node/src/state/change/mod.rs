@@ -14,6 +14,7 @@ pub(super) mod presence;
 pub(super) mod session_value;
 pub(super) mod sliced_call;
 pub(super) mod target;
+pub(super) mod text_patch;
 pub(super) mod ticket;
 
 use bytestring::ByteString;

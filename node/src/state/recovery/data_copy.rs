@@ -11,6 +11,8 @@ pub(crate) struct DataCopy {
     /// A JSON object. `None` if the copy was dropped: the socket then needs the exact data to
     /// recover.
     pub(crate) text: Option<Arc<str>>,
-    /// The log index of the last write that came with a join or a leave.
+    /// Counts the writes from level 10 on. A patch names the version that it is based on.
+    pub(crate) version: u64,
+    /// The log index of the last write that had no `CopyData::read_at`.
     pub(in crate::state) rooms_index: u64,
 }

@@ -215,6 +215,12 @@ impl RecoveryWindow {
         self.data_bytes
     }
 
+    /// Drops the data that was kept while the socket is detached.
+    pub(in crate::state) fn forget_data(&mut self, socket: &SocketBits) {
+        let data = self.history_mut(socket).and_then(|history| history.data.take());
+        self.data_bytes -= data.map_or(0, |data| data.len() as u64);
+    }
+
     pub(in crate::state) fn set_copy(&mut self, socket: &SocketBits, copy: DataCopy) {
         let Some(history) = self.history_mut(socket) else { return };
         let before = history.copy_len();

@@ -163,6 +163,7 @@ pub(super) fn encode_socket(id: &SocketBits, history: &SocketHistory) -> proto::
         copy: history.copy.as_ref().map(|copy| proto::DataCopy {
             text: copy.text.as_deref().map(str::to_owned),
             rooms_index: copy.rooms_index,
+            version: copy.version,
         }),
         node: history.node,
         lost: Some(encode_position(history.incomplete_until)),
@@ -195,8 +196,8 @@ fn decode_socket(socket: proto::KeptSocket) -> Result<SocketHistory, DecodeError
         start: decode_position(socket.start),
         detached_ms: socket.detached_ms,
         data: socket.data.map(Arc::from),
-        copy: socket.copy.map(|proto::DataCopy { text, rooms_index }| {
-            Box::new(DataCopy { text: text.map(Arc::from), rooms_index })
+        copy: socket.copy.map(|proto::DataCopy { text, rooms_index, version }| {
+            Box::new(DataCopy { text: text.map(Arc::from), version, rooms_index })
         }),
         node: socket.node,
         incomplete_until: decode_position(socket.lost),

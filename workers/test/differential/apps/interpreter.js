@@ -5,9 +5,10 @@ const { once } = require("node:events");
 const { createServer } = require("node:http");
 const { connect } = require("node:net");
 const { createInterface } = require("node:readline");
+const { inspect } = require("node:util");
 const { Server } = require("socket.io");
 
-const { CONTROL_PORT, REDIS, PLACE, PACKAGES, FLOTILLA_URL, JOB_COMPATIBILITY } = process.env;
+const { CONTROL_PORT, REDIS, PLACE, PACKAGES, FLOTILLA_URL, JOB_COMPATIBILITY, TYPED_DATA } = process.env;
 const WITNESSES = ["/witness", "/direct-witness"];
 const ACK_TIMEOUT_MS = 20_000;
 const ROOM_CHANGES = ["join", "leave", "socketsJoin", "socketsLeave"];
@@ -48,10 +49,18 @@ function decode(value, socket) {
 
 const describe = ({ id, rooms, data, handshake }) => ({ id, rooms: [...rooms], data, label: handshake.auth.label });
 
+/** The Redis adapter sends `data` as JSON. So only a collection can hold a BigInt, or half a surrogate pair. */
+const withTypes = (value) => ({
+  value,
+  at: new Date(0),
+  set: new Set([value, 1n, "\ud83d"]),
+  map: new Map([[value, Buffer.from("1")]]),
+});
+
 /** The calls that are more than one method of Socket.IO, or whose result needs a conversion. */
 const METHODS = {
   confirmRooms: () => io.confirmRooms?.(),
-  setData: (socket, key, value) => void (socket.data[key] = value),
+  setData: (socket, key, value) => void (socket.data[key] = TYPED_DATA && key === "y" ? withTypes(value) : value),
   deleteData: (socket, key) => void delete socket.data[key],
   replaceData: (socket, data) => void (socket.data = data),
   emitWithAck(target, ...args) {
@@ -166,7 +175,9 @@ function serve(socket) {
     else note(label, "run", "done");
   });
   socket.on("echo", (...args) => args.pop()(...args));
-  socket.on("state", (ack) => ack(describe(socket)));
+  socket.on("state", (ack) =>
+    ack({ ...describe(socket), types: TYPED_DATA && inspect(socket.data, { depth: null, sorted: true }) }),
+  );
   socket.on("going offline", (ack) => {
     willRecover = true;
     ack();

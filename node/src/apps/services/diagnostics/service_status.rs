@@ -62,7 +62,7 @@ struct NodeServices {
     wait_warnings: Vec<String>,
     /// How long the oldest event has waited for the webhook, if that is too long.
     webhook_backlog_seconds: Option<u64>,
-    /// About the tables that are not replicated, and about slow peers.
+    /// About the tables that are not replicated, slow peers, and dropped copies of data.
     table_warnings: Vec<String>,
 }
 
@@ -135,6 +135,7 @@ impl ServiceMonitor {
             table_warnings: [
                 self.table_warnings(|usage| !usage.is_replicated()),
                 self.cluster.lag_warnings(&self.node_name),
+                self.gateway.iter().flat_map(|it| it.copy_warnings(&self.node_name)).collect(),
             ]
             .concat(),
         }

@@ -11,9 +11,10 @@ use super::presence::{step_from_wire, step_to_wire};
 use crate::socketio::Payload;
 use crate::state::open::{CallKey, Change};
 use crate::state::{
-    AddressedNotice, CopyData, EmptySpan, FeatureLevel, LogPosition, Login, NodeUp, Once, Packet,
-    Pid, ReconnectMode, RecoveryTerms, Revoke, RevokedLogin, SessionEdit, SessionFilter, SessionId,
-    SessionMerge, SocketClaim, SocketId, SocketUp, Target, Ticket, TokenLogin, WorkerStep,
+    AddressedNotice, CopyData, EmptySpan, FeatureLevel, LogPosition, Login, NewData, NodeUp, Once,
+    Packet, PatchPiece, Pid, ReconnectMode, RecoveryTerms, Revoke, RevokedLogin, SessionEdit,
+    SessionFilter, SessionId, SessionMerge, SocketClaim, SocketId, SocketUp, Target, TextPatch,
+    Ticket, TokenLogin, WorkerStep,
 };
 
 pub(super) fn change_to_wire(change: &Change) -> proto::Change {
@@ -94,12 +95,7 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
             key: claim.key,
             renews: claim.renews,
         }),
-        Change::CopyData(write) => Kind::CopyData(proto::CopyData {
-            socket: id_to_wire(write.socket.as_str()),
-            claim: write.claim,
-            data: write.data.as_ref().map(text_to_wire),
-            read_at: write.read_at,
-        }),
+        Change::CopyData(write) => Kind::CopyData(copy_to_wire(write)),
         Change::HearDeparted => Kind::HearDeparted(proto::HearDeparted {}),
         Change::DepartedTold { end } => Kind::DepartedTold(proto::DepartedTold { end: *end }),
         Change::WindowExpired { namespace } => {
@@ -271,12 +267,7 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
             renews: claim.renews,
         })),
         Kind::HearDeparted(proto::HearDeparted {}) => Change::HearDeparted,
-        Kind::CopyData(write) => Change::CopyData(Box::new(CopyData {
-            socket: socket_id(&write.socket)?,
-            claim: write.claim,
-            data: write.data.map(text).transpose()?,
-            read_at: write.read_at,
-        })),
+        Kind::CopyData(write) => Change::CopyData(Box::new(copy_from_wire(write)?)),
         Kind::DepartedTold(told) => Change::DepartedTold { end: told.end },
         Kind::WindowExpired(expired) => {
             Change::WindowExpired { namespace: text(expired.namespace)? }
@@ -402,6 +393,32 @@ fn worker_from_wire(worker: proto::WorkerChange) -> Result<Change, WireError> {
         Step::Gone(proto::WorkerGone { may_return }) => WorkerStep::Gone { may_return },
     };
     Ok(Change::Worker { agent: worker.agent, step })
+}
+
+fn copy_to_wire(write: &CopyData) -> proto::CopyData {
+    let (data, patch) = match &write.data {
+        NewData::Whole(text) => (Some(text_to_wire(text)), None),
+        NewData::Patch { base, patch } => {
+            let piece = |PatchPiece(insert, start, len)| proto::PatchPiece { insert, start, len };
+            let pieces = patch.0.iter().cloned().map(piece).collect();
+            (None, Some(proto::DataPatch { base: *base, pieces }))
+        }
+        NewData::Dropped => (None, None),
+    };
+    let socket = id_to_wire(write.socket.as_str());
+    proto::CopyData { socket, claim: write.claim, data, read_at: write.read_at, patch }
+}
+
+fn copy_from_wire(write: proto::CopyData) -> Result<CopyData, WireError> {
+    let data = match write.patch {
+        Some(proto::DataPatch { base, pieces }) => {
+            let piece = |proto::PatchPiece { insert, start, len }| PatchPiece(insert, start, len);
+            NewData::Patch { base, patch: TextPatch(pieces.into_iter().map(piece).collect()) }
+        }
+        None => write.data.map(text).transpose()?.into(),
+    };
+    let socket = socket_id(&write.socket)?;
+    Ok(CopyData { socket, claim: write.claim, data, read_at: write.read_at })
 }
 
 fn socket_up_to_wire(up: &SocketUp) -> proto::SocketUp {
@@ -691,7 +708,16 @@ pub(super) mod tests {
             Change::CopyData(Box::new(CopyData {
                 socket: SocketId::from_bits([7; 15]),
                 claim: u64::MAX,
-                data: Some("{}".into()),
+                data: NewData::Whole("{}".into()),
+                read_at: Some(u64::MAX),
+            })),
+            Change::CopyData(Box::new(CopyData {
+                socket: SocketId::from_bits([7; 15]),
+                claim: u64::MAX,
+                data: NewData::Patch {
+                    base: u64::MAX,
+                    patch: TextPatch(vec![PatchPiece("ü".into(), u32::MAX, u32::MAX)]),
+                },
                 read_at: Some(u64::MAX),
             })),
         ]

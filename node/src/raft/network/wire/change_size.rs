@@ -4,7 +4,7 @@ use bytestring::ByteString;
 use prost::Message as _;
 
 use crate::state::open::Change;
-use crate::state::{FIELD_HEADER_BYTES, WorkerStep};
+use crate::state::{FIELD_HEADER_BYTES, NewData, WorkerStep};
 
 /// The maximum size of a change without its [`variable_bytes`].
 const CHANGE_BYTES: usize = 96;
@@ -48,7 +48,11 @@ fn variable_bytes(change: &Change) -> usize {
         | Change::PlaceBucket(_) => 0,
         Change::NodeUp(up) => text(&up.name) + text(&up.address) + text(&up.version),
         Change::SocketDetached { data, .. } => data.as_ref().map_or(0, text),
-        Change::CopyData(write) => write.data.as_ref().map_or(0, text),
+        Change::CopyData(write) => match &write.data {
+            NewData::Whole(whole) => text(whole),
+            NewData::Patch { patch, .. } => field(patch.max_bytes()),
+            NewData::Dropped => 0,
+        },
         Change::SocketUp(up) | Change::SharedSocketUp(up) => {
             text(&up.namespace) + texts(&up.rooms) + up.recovery.map_or(0, |_| TERMS_BYTES)
         }
@@ -110,7 +114,7 @@ mod tests {
     use crate::raft::network::wire::change::tests::every_change;
     use crate::raft::network::wire::encode_proposal;
     use crate::state::open::Proposal;
-    use crate::state::{LogPosition, RecoveryTerms, SessionFilter, Target};
+    use crate::state::{LogPosition, PatchPiece, RecoveryTerms, SessionFilter, Target};
 
     fn a_text() -> impl Strategy<Value = ByteString> {
         (r#"[\x00-\x1f"\\aü]{0,4}"#, 0..100_usize).prop_map(|(text, n)| text.repeat(n).into())
@@ -150,7 +154,12 @@ mod tests {
                 (packet.namespace, packet.payload.json, packet.target) = (text.clone(), text, to);
             }
             Change::SocketDetached { data, .. } => *data = Some(text),
-            Change::CopyData(write) => write.data = Some(text),
+            Change::CopyData(write) => match &mut write.data {
+                NewData::Patch { patch, .. } => {
+                    patch.0 = vec![PatchPiece(text.to_string(), u32::MAX, u32::MAX); 20]
+                }
+                data => *data = NewData::Whole(text),
+            },
             Change::SocketClaim(claim) => {
                 (claim.namespace, claim.offset, claim.key) = (text, LogPosition::END, u64::MAX)
             }

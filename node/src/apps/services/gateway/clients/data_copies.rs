@@ -20,7 +20,7 @@ use crate::apps::services::gateway::protocol::SocketNumber;
 use crate::raft::Raft;
 use crate::server::{Agreed, Socket};
 use crate::state::open::Change;
-use crate::state::{CopyData, FeatureLevel, State};
+use crate::state::{CopyData, FeatureLevel, NewData, State, TextPatch};
 
 const TICK: Duration = Duration::from_millis(100);
 
@@ -35,6 +35,9 @@ const BYTES_PER_TICK: usize = (4 << 20) / 10;
 
 /// Each write counts this much more than its data.
 const WRITE_CHARGE: usize = 64;
+
+/// A patch also counts this fraction of its result, because each node builds the whole text.
+const PATCHED_SHARE: usize = 16;
 
 /// How often a socket with a dropped copy and unchanged data tries again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
@@ -59,7 +62,7 @@ impl DropCause {
 enum CopyStep {
     /// The copy is current, or this connection has no recoverable socket.
     Done,
-    Write(String),
+    Write(Arc<str>),
     Drop(DropCause),
 }
 
@@ -70,6 +73,7 @@ struct TrackedSocket {
     due_at: Instant,
     /// The last write, until its outcome is known. A comparison means nothing before that.
     write: Option<Agreed>,
+    dropped_for: Option<DropCause>,
 }
 
 impl TrackedSocket {
@@ -83,7 +87,7 @@ impl TrackedSocket {
         self.write.is_none() && self.data.socket.recipient().phase() == Phase::Connected
     }
 
-    fn compare(&self, text: String, state: &State) -> CopyStep {
+    fn compare(&self, text: Arc<str>, state: &State) -> CopyStep {
         let socket = &self.data.socket;
         let claim = state.newest_claim(socket.adapter().name(), socket.id());
         let copy = state.data_copy(socket.id()).map_or(Some("{}"), |copy| copy.text.as_deref());
@@ -91,7 +95,7 @@ impl TrackedSocket {
             CopyStep::Done
         } else if self.data.is_unsaved {
             CopyStep::Drop(DropCause::Unsaved)
-        } else if copy == Some(text.as_str()) {
+        } else if copy == Some(&*text) {
             CopyStep::Done
         } else if text.len() as u64 > state.space_for_copy(socket.id()) {
             CopyStep::Drop(DropCause::TotalLimit)
@@ -100,11 +104,25 @@ impl TrackedSocket {
         }
     }
 
-    fn propose(&mut self, raft: &Raft, text: Option<String>, now: Instant) {
+    /// Returns the smallest write that gives the copy this text, and its share of the budget.
+    fn write_of(&self, raft: &Raft, text: &str) -> (NewData, usize) {
+        let copy = raft.read_state(|state| state.data_copy(self.data.socket.id()).cloned());
+        let base = copy.filter(|_| raft.feature_level() >= FeatureLevel::TENTH);
+        let patch = base.and_then(|it| Some((it.version, TextPatch::between(&it.text?, text)?)));
+        match patch {
+            Some((base, patch)) => {
+                let bytes = patch.max_bytes() + text.len() / PATCHED_SHARE;
+                (NewData::Patch { base, patch }, bytes + WRITE_CHARGE)
+            }
+            None => (NewData::Whole(text.into()), text.len() + WRITE_CHARGE),
+        }
+    }
+
+    fn propose(&mut self, raft: &Raft, data: NewData, now: Instant) {
         let write = CopyData {
             socket: self.data.socket.id(),
             claim: self.data.socket.recipient().claim,
-            data: text.map(Into::into),
+            data,
             // If the state ignores this write and no newer data follows, the next write counts.
             read_at: Some(replace(&mut self.data.read_at, raft.applied_index())),
         };
@@ -127,7 +145,13 @@ impl DataCopies {
             tracked.changed_at.get_or_insert(now);
             tracked.due_at = tracked.due_at.min(now + WRITE_INTERVAL);
         } else {
-            let tracked = TrackedSocket { data, changed_at: Some(now), due_at: now, write: None };
+            let tracked = TrackedSocket {
+                data,
+                changed_at: Some(now),
+                due_at: now,
+                write: None,
+                dropped_for: None,
+            };
             self.sockets.insert(number, tracked);
         }
     }
@@ -153,9 +177,11 @@ impl DataCopies {
         let mut spent = 0;
         for (number, text) in writes {
             let Some(tracked) = self.sockets.get_mut(&number) else { continue };
-            spent += text.len() + WRITE_CHARGE;
-            if spent <= BYTES_PER_TICK {
-                tracked.propose(raft, Some(text), now);
+            let write = (spent <= BYTES_PER_TICK).then(|| tracked.write_of(raft, &text));
+            spent += write.as_ref().map_or(0, |(_, bytes)| *bytes);
+            if let Some((data, _)) = write.filter(|_| spent <= BYTES_PER_TICK) {
+                tracked.dropped_for = None;
+                tracked.propose(raft, data, now);
             } else if now >= *tracked.changed_at.get_or_insert(now) + MAX_LAG {
                 drops.push((number, DropCause::Budget));
             }
@@ -168,15 +194,24 @@ impl DataCopies {
     fn drop_copy(&mut self, raft: &Raft, number: SocketNumber, cause: DropCause, now: Instant) {
         let Some(tracked) = self.sockets.get_mut(&number) else { return };
         let socket = tracked.data.socket.id();
+        tracked.dropped_for = Some(cause);
         if self.warned.insert(cause) {
             warn!(%socket, cure = cause.cure(), "socket.data is not copied, so its client gets a new socket if this node fails");
         }
         if raft.read_state(|state| state.data_copy(socket).is_none_or(|it| it.text.is_some())) {
-            tracked.propose(raft, None, now);
+            tracked.propose(raft, NewData::Dropped, now);
         } else {
             tracked.changed_at = None;
             tracked.due_at = now + RETRY_INTERVAL;
         }
+    }
+
+    fn count_dropped(&self) -> BTreeMap<&'static str, usize> {
+        let mut counts = BTreeMap::new();
+        for cause in self.sockets.values().filter_map(|tracked| tracked.dropped_for) {
+            *counts.entry(cause.cure()).or_default() += 1;
+        }
+        counts
     }
 }
 
@@ -202,6 +237,19 @@ impl Gateway {
                 copies.track(number, data, now);
             }
             copies.reconcile(self.io.cluster().raft(), now);
+            let dropped = copies.count_dropped();
+            self.router().dropped_copies = dropped;
         }
+    }
+
+    /// The sentences for `flotilla status`. `node` is the name of this node.
+    pub(crate) fn copy_warnings(&self, node: &str) -> Vec<String> {
+        let warning = |(cure, count)| {
+            format!(
+                "socket.data is not copied for {count} sockets of {node}, so their clients get \
+                 new sockets if {node} fails: {cure}"
+            )
+        };
+        self.router().dropped_copies.iter().map(warning).collect()
     }
 }

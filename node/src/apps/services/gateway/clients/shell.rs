@@ -1,5 +1,6 @@
 //! Runs the router under the gateway's lock, and performs its actions before the lock is released.
 
+use std::collections::BTreeMap;
 use std::mem::take;
 use std::ops::Deref;
 use std::sync::atomic::Ordering;
@@ -65,6 +66,8 @@ pub(crate) struct RouterShell {
     pub(super) new_drain_signals: Vec<DrainSignal>,
     /// The task in `data_copies.rs` takes these.
     pub(super) changed_data: FastMap<SocketNumber, ChangedData>,
+    /// How many sockets have no copy of their data, by the cure. That task counts them.
+    pub(super) dropped_copies: BTreeMap<&'static str, usize>,
 }
 
 impl Deref for RouterShell {
@@ -93,6 +96,7 @@ impl RouterShell {
             ack_diversions: FastMap::default(),
             new_drain_signals: Vec::new(),
             changed_data: FastMap::default(),
+            dropped_copies: BTreeMap::new(),
         }
     }
 
@@ -142,11 +146,12 @@ impl RouterShell {
                     connection.close_because(ServerCause::WorkerHandover);
                 });
             }
-            Action::SetData(number, text) => {
-                if let Some(text) = &text {
-                    self.sockets.get(&number)?.socket.set_data_text(text);
-                }
-                self.note_changed_data(number, text.is_none());
+            Action::SetData(number, text) => self.set_data(number, text.as_deref().map(Arc::from)),
+            Action::PatchData(number, base, patch) => {
+                let old = self.sockets.get(&number)?.reported_data.as_deref();
+                let old = old.filter(|old| crc32fast::hash(old.as_bytes()) == base);
+                let text = old.and_then(|old| patch.apply(old, usize::MAX));
+                self.set_data(number, text.map(Arc::from));
             }
             Action::ForgetSocket(number) => drop(self.sockets.remove(&number)),
             Action::ForgetConnection(number) => drop(self.connections.remove(&number)),
@@ -161,6 +166,19 @@ impl RouterShell {
             Action::Answer(sender, text) => sender.send(text).ok()?,
         }
         Some(())
+    }
+
+    /// `None` if the worker has newer data than this node can get.
+    fn set_data(&mut self, number: SocketNumber, text: Option<Arc<str>>) {
+        let Some(handle) = self.sockets.get_mut(&number) else { return };
+        let is_unsaved = text.is_none();
+        if let Some(text) = text {
+            handle.socket.set_data_text(text.clone());
+            handle.reported_data = Some(text);
+        }
+        let socket = handle.socket.clone();
+        self.note_changed_data(number, is_unsaved);
+        socket.adapter().note_new_data(socket.recipient(), is_unsaved);
     }
 
     fn note_changed_data(&mut self, number: SocketNumber, is_unsaved: bool) {

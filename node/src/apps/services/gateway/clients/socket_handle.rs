@@ -1,6 +1,7 @@
 //! The real socket behind a number of the router: reads its facts, and performs its actions.
 
 use std::mem::replace;
+use std::sync::Arc;
 
 use bytestring::ByteString;
 use tokio::sync::oneshot;
@@ -29,6 +30,8 @@ pub(super) struct SocketHandle {
     expects_acks: bool,
     /// Whether its `socket.data` is copied to the replicated state.
     pub(super) copies_data: bool,
+    /// The worker's last `data`, which is the base of the next patch from its agent.
+    pub(super) reported_data: Option<Arc<str>>,
     /// The revision of the session that the worker has.
     pub(super) session_revision: u64,
     /// Its rooms when the application disconnected it.
@@ -82,6 +85,7 @@ impl SocketHandle {
             middleware,
             expects_acks,
             copies_data,
+            reported_data: None,
             session_revision,
             last_rooms,
             rooms_at_end,
@@ -128,7 +132,12 @@ impl SocketHandle {
             SocketStep::SetRecoverable(is_recoverable) => recipient.set_recoverable(is_recoverable),
             SocketStep::SeparateSession => socket.separate_session(),
             SocketStep::SetWorker(agent) => recipient.set_worker(agent),
-            SocketStep::LeaveWorker(worker_stops) => recipient.leave_worker(worker_stops),
+            SocketStep::LeaveWorker(worker_stops) => {
+                recipient.leave_worker(worker_stops);
+                if socket.adapter().has_outdated_data(recipient) && socket.is_connected() {
+                    recipient.outbox.close_because(ServerCause::DataUnsaved);
+                }
+            }
             SocketStep::Discard(cause) => discard(socket, cause),
             SocketStep::RefuseEvent(event, cause) => refuse_event(socket, &event, cause),
             SocketStep::CountDrop(event, cause) => count_drop(socket, &event, cause),

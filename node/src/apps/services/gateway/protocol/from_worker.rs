@@ -14,7 +14,7 @@ use crate::adapter::EmitFlags;
 use crate::server::ConnectError;
 use crate::server::room_names::{name_for_worker, to_join, to_select};
 use crate::socketio::{Elements, Payload, to_well_formed};
-use crate::state::{SessionEdit, SessionFilter};
+use crate::state::{SessionEdit, SessionFilter, TextPatch};
 
 /// A flag of `emit`: only the sockets of this worker get the packet.
 const OWN_SOCKETS: u64 = 4;
@@ -59,6 +59,9 @@ pub(crate) struct Hello {
     /// Whether the worker sends `admit` for a recovered socket.
     #[serde(default)]
     pub(crate) admits: bool,
+    /// Whether the worker sends no `leave` for a socket after it has handled `disconnected`.
+    #[serde(default)]
+    pub(crate) last_changes: bool,
     /// Whether the worker's framework has a session for each socket, and not for each connection.
     #[serde(default)]
     pub(crate) separate_sessions: bool,
@@ -167,6 +170,8 @@ pub(crate) enum AgentCommand {
     Broken,
     /// The worker of the agent with this id has not crashed.
     Survived(u64),
+    /// In place of a `data`. `base` is the CRC-32 of the socket's previous `data`.
+    PatchData { socket: SocketNumber, base: u32, patch: Box<TextPatch> },
 }
 
 /// What waits inside a worker for its node.
@@ -406,6 +411,11 @@ impl CommandParser<'_> {
                 arrival: self.number()?,
                 is_last: self.value()?,
                 part: self.attachments.next()?,
+            }),
+            "data_patch" => WorkerCommand::OfAgent(AgentCommand::PatchData {
+                socket: self.socket()?,
+                base: self.value()?,
+                patch: self.value()?,
             }),
             "blame" => WorkerCommand::OfAgent(AgentCommand::Poison),
             "broken" => WorkerCommand::OfAgent(AgentCommand::Broken),

@@ -24,6 +24,8 @@ use super::server_events::send_server_event;
 use super::worker_stream::{EndCause, StreamEnd, WorkerMessage, WorkerStream};
 use crate::apps::services::gateway::clients::WorkerId;
 use crate::apps::services::gateway::placement::Placement;
+#[cfg(feature = "planted-bugs")]
+use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::{
     AgentCommand, Frames, Hello, Notice, TICK, VERSION, parse_message,
 };
@@ -292,6 +294,7 @@ impl WorkerAgent {
         self.incoming.follow_call_of(&self.link, self.incoming.calling_agent);
         self.link.pending.order.handle_tick();
         self.data.handle_tick(Instant::now());
+        self.link.sockets.forget_ended(&self.link.outgoing);
         self.listing.retry_unlisting(&mut self.link);
         self.channels.check_channels(&mut self.link, &mut self.requests);
     }
@@ -423,6 +426,8 @@ impl WorkerAgent {
         }
         // After `moved`, the worker sends its `done` to the next agent.
         let may_miss_done = moves.plan.target().is_some() && link.has_node_ended();
+        #[cfg(feature = "planted-bugs")]
+        let may_miss_done = may_miss_done && !GatewayBug::MoveRepeatsEvents.is_planted();
         link.gateway.route(|router, facts| {
             if may_miss_done {
                 router.drop_unconfirmed_events(link.worker, facts);

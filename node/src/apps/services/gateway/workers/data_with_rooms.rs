@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytestring::ByteString;
 use tokio::time::Instant;
 
+use super::last_changes::changeable;
 use super::link::Link;
 use super::pending_changes::PendingStep;
 use crate::apps::services::gateway::FastMap;
@@ -17,12 +18,14 @@ use crate::apps::services::gateway::protocol::{
     SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply,
 };
 use crate::state::open::Change;
-use crate::state::{CopyData, FeatureLevel, State};
+use crate::state::{CopyData, FeatureLevel, SocketId, State};
 
 /// After this time, the client's node has written the data.
 const KEEP: Duration = Duration::from_secs(2);
 
 struct RecentData {
+    socket: SocketId,
+    claim: u64,
     /// `None` if it cannot be stored.
     text: Option<ByteString>,
     reported_at: Instant,
@@ -57,18 +60,16 @@ impl DataWithRooms {
     }
 
     fn note_frame(&mut self, link: &Link, frame: &WorkerFrame) {
-        // The data of a new socket is in the entry of its connect.
-        let is_copied = |number| {
-            let socket = link.sockets.get(number);
-            socket.is_some_and(|it| it.copy_claim.is_some() && it.phase().is_connected())
-        };
         if let Some(WorkerCommand::Socket(number, SocketAction::Rooms { .. })) = frame.command {
-            self.changed_rooms.extend(is_copied(number).then_some(number));
-        } else if let Some((number, text)) = data_of(frame).filter(|it| is_copied(it.0)) {
+            self.changed_rooms.extend(copied_socket(link, number).map(|_| number));
+        } else if let Some((number, text)) = data_of(frame)
+            && let Some((socket, claim)) = copied_socket(link, number)
+        {
             let text = text.filter(|text| text.len() <= link.gateway.config.max_data_bytes);
             // Copied, because a slice would keep the worker's whole message in memory.
             let text = text.map(ByteString::from);
-            let data = RecentData { text, reported_at: Instant::now(), entry: self.entry };
+            let data =
+                RecentData { socket, claim, text, reported_at: Instant::now(), entry: self.entry };
             self.recent.insert(number, data);
         }
     }
@@ -92,19 +93,30 @@ impl DataWithRooms {
     }
 
     fn take_write(&mut self, link: &Link, number: SocketNumber) -> Option<CopyData> {
-        let RecentData { text, entry, .. } = self.recent.remove(&number)?;
-        let socket = link.sockets.get(number)?;
+        let RecentData { socket, claim, text, entry, .. } = self.recent.remove(&number)?;
         let is_written = |state: &State| {
-            state.data_copy(socket.id).is_some_and(|copy| copy.text.as_deref() == text.as_deref())
+            state.data_copy(socket).is_some_and(|copy| copy.text.as_deref() == text.as_deref())
         };
         if entry != self.entry && link.cluster.raft().read_state(is_written) {
             return None;
         }
-        Some(CopyData { socket: socket.id, claim: socket.copy_claim?, data: text, read_at: None })
+        Some(CopyData { socket, claim, data: text.into(), read_at: None })
     }
 
     pub(super) fn handle_tick(&mut self, now: Instant) {
         self.recent.retain(|_, data| now < data.reported_at + KEEP);
+    }
+}
+
+/// The id and the claim of a socket whose data is copied. The data of a new socket is in the entry
+/// of its connect.
+fn copied_socket(link: &Link, number: SocketNumber) -> Option<(SocketId, u64)> {
+    match link.sockets.get(number) {
+        Some(socket) => socket
+            .copy_claim
+            .filter(|_| socket.phase().is_connected())
+            .map(|claim| (socket.id, claim)),
+        None => changeable(link, number).map(|socket| (socket.id, socket.claim)),
     }
 }
 

@@ -18,6 +18,7 @@ mod end_queries;
 mod fetch;
 mod ignored_acks;
 mod incoming;
+mod last_changes;
 mod legacy;
 mod link;
 mod link_moves;
@@ -49,7 +50,7 @@ use super::protocol::{
     AgentUpdate, FrameBatch, Hello, Notice, NoticeContent, RouterSlot, SocketNumber,
 };
 use super::{Gateway, WorkerReport, lock};
-use crate::state::NodeId;
+use crate::state::{FeatureLevel, NodeId};
 use agent_claims::settle_claims;
 use channels::{Channels, notify};
 use cores::link_phase::LinkStep;
@@ -200,7 +201,12 @@ impl WorkerAgent {
             AgentUpdate::Disconnected(number)
                 if GatewayBug::RefusedSocketStays.is_planted()
                     && link.sockets.get(number).is_some_and(|it| !it.phase().is_accepted()) => {}
-            AgentUpdate::Disconnected(number) => link.sockets.remove(number, &mut link.outgoing),
+            AgentUpdate::Disconnected(number) => {
+                if link.gateway.level() >= FeatureLevel::TENTH {
+                    link.sockets.note_end(number, &link.outgoing);
+                }
+                link.sockets.remove(number, &mut link.outgoing)
+            }
             AgentUpdate::Closed(_) => link.phase.handle_closed(Instant::now),
             AgentUpdate::Room { socket, room, is_member } => {
                 let queued = link.outgoing.message().count;

@@ -1,26 +1,31 @@
 //! Passes the replies of a worker to the routers of their clients, in order with its actions.
 
+use std::mem::replace;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::channels::{Channels, flush};
 use super::cores::action_order::Mark;
+use super::last_changes::ignores_data;
 use super::link::Link;
 use super::pending_changes::PendingStep;
 use super::warnings::{Refused, code};
 use super::worker_load::count_dropped;
 use crate::adapter::EmitFlags;
 use crate::apps::services::gateway::protocol::{
-    AgentCommand, Notice, NoticeContent, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply,
-    slot_of,
+    AgentCommand, Json, Notice, NoticeContent, SocketNumber, WorkerCommand, WorkerFrame,
+    WorkerReply, slot_of,
 };
 use crate::server::Agreed;
 use crate::socketio::Payload;
-use crate::state::{FeatureLevel, Namespace};
+use crate::state::{FeatureLevel, Namespace, TextPatch};
 
 /// After its last close, a worker gets this long to see the connection end, and to hand over.
 const TIME_AFTER_CLOSE: Duration = Duration::from_secs(5);
+
+/// Smaller data is not worth the agent's memory for the base of a patch.
+const MIN_PATCHED_BYTES: usize = 256;
 
 impl Channels {
     /// Passes a reply on to its router, unless it must be changed or refused.
@@ -28,6 +33,7 @@ impl Channels {
         let Some(WorkerCommand::Reply(_, reply)) = &frame.command else { return };
         let socket = SocketNumber(number);
         match reply {
+            WorkerReply::Data(_) | WorkerReply::DataUnsaved if ignores_data(link, socket) => return,
             WorkerReply::Data(text) if text.len() > link.gateway.config.max_data_bytes => {
                 let problem = "socket.data exceeds gateway.max_data_bytes, and is not kept";
                 link.warn(Refused::Frame, code::DATA_TOO_LARGE, problem);
@@ -36,6 +42,10 @@ impl Channels {
             WorkerReply::DataUnsaved => return self.pass_unsaved(link, socket),
             WorkerReply::Data(text) if socket.slot() == self.routers.own_slot() => {
                 return pass_local_data(link, socket, WorkerReply::Data(text.clone()));
+            }
+            WorkerReply::Data(text) => {
+                let frame = patch_for_router(link, socket, text).unwrap_or(frame);
+                return self.pass_on(link, number, frame);
             }
             // A worker refuses the socket that it replaces. Its client must not take that as final.
             WorkerReply::Refuse(_) if link.sockets.is_displaced(socket) => {
@@ -53,9 +63,11 @@ impl Channels {
         self.pass_on(link, number, frame)
     }
 
-    /// Tells the router that its `socket.data` is outdated, so that it drops the replicated copy.
+    /// Tells the router that its `socket.data` is outdated, so that no socket lives on with it.
     fn pass_unsaved(&mut self, link: &mut Link, socket: SocketNumber) {
-        if link.sockets.get(socket).is_none_or(|it| it.copy_claim.is_none()) {
+        if link.gateway.level() < FeatureLevel::NINTH
+            && link.sockets.get(socket).is_none_or(|it| it.copy_claim.is_none())
+        {
             return;
         }
         if socket.slot() == self.routers.own_slot() {
@@ -211,6 +223,18 @@ impl Channels {
         }
         link.pending.push_action(action, step, packet_of)
     }
+}
+
+/// Returns the difference to the socket's previous `data`, if that is much smaller than `text`.
+/// Replies go through the log whenever their handler emits, so every node would store the text.
+fn patch_for_router(link: &mut Link, socket: SocketNumber, text: &str) -> Option<WorkerFrame> {
+    let is_patched = text.len() >= MIN_PATCHED_BYTES && link.gateway.level() >= FeatureLevel::TENTH;
+    let known = link.sockets.get_mut(socket)?;
+    let old = replace(&mut known.passed_data, is_patched.then(|| text.into()))?;
+    let patch = Box::new(TextPatch::between(&old, text)?);
+    let base = crc32fast::hash(old.as_bytes());
+    let frame = format!(r#"["data_patch",{socket},{base},{}]"#, Json(&patch));
+    Some(AgentCommand::PatchData { socket, base, patch }.frame(frame))
 }
 
 /// Sets a held socket's `data` at once. Otherwise `admit` would overtake it, and a fetch would see

@@ -11,6 +11,7 @@ use super::channels::Channels;
 use super::cores::action_order::Mark;
 use super::cores::volatile_order::VolatileOrder;
 use super::incoming::{has_logged_packet_for, has_logged_packet_in, may_log_volatile};
+use super::last_changes::{changeable, is_detached_here};
 use super::legacy::{list_own_sockets, must_list_sockets};
 use super::link::Link;
 use super::pending_changes::{AckRequest, ActionTarget, PendingStep, RoomChange};
@@ -47,17 +48,19 @@ impl Actions {
         mut action: SocketAction,
         text: ByteString,
     ) {
-        match (&mut action, link.sockets.get(number)) {
+        let namespace = link.sockets.get(number).map(|socket| &socket.namespace);
+        let namespace = namespace.or_else(|| Some(&changeable(link, number)?.namespace));
+        match (&mut action, namespace) {
             // The agent keeps the names of a socket's rooms, too.
-            (SocketAction::Rooms { rooms, joins, request }, Some(socket)) => {
-                if *joins && !socket.namespace.adapter.admits_room_names(rooms) {
+            (SocketAction::Rooms { rooms, joins, request }, Some(namespace)) => {
+                if *joins && !namespace.adapter.admits_room_names(rooms) {
                     let error = ErrorKind::RoomNameTooLong;
                     let problem = "a join has failed, because the name of a room is too long";
                     link.warn(Refused::Request(*request), error.as_str(), problem);
                     link.pending.order.fail_rooms(error, *request != 0);
                     return link.outgoing.end_request(*request, false);
                 }
-                rooms.retain(|room| socket.namespace.adapter.may_have_members(room));
+                rooms.retain(|room| namespace.adapter.may_have_members(room));
             }
             (SocketAction::SetSession(edit), _)
                 if edit.set_text().len() > link.gateway.io.max_session_bytes() =>
@@ -101,7 +104,7 @@ impl Actions {
                 link.warn(Refused::Request(action.request()), code::TOO_MANY_REQUESTS, problem);
                 return link.outgoing.end_request(action.request(), false);
             }
-            None => return link.outgoing.end_request(action.request(), false),
+            None => return self.act_on_ended(link, channels, number, action),
         };
         let (id, namespace) = (socket.id, socket.namespace.clone());
         if let SocketAction::Rooms { rooms, joins, request } = &mut action {
@@ -119,7 +122,8 @@ impl Actions {
         match action {
             // The direct emits of this node see such a change at once, so they need not wait.
             SocketAction::Rooms { rooms, joins, request }
-                if number.slot() == channels.routers.own_slot() =>
+                if number.slot() == channels.routers.own_slot()
+                    && !is_detached_here(link, number) =>
             {
                 let is_visible = !link.gateway.legacy.acks_after_direct_joins
                     && is_visible_before_commit(adapter, &rooms);
@@ -148,6 +152,28 @@ impl Actions {
                 self.act(link, channels, operator, namespace, action, ActionTarget::Socket(number))
             }
         }
+    }
+
+    /// Only joins and leaves take effect: see `last_changes.rs`.
+    fn act_on_ended(
+        &mut self,
+        link: &mut Link,
+        channels: &mut Channels,
+        number: SocketNumber,
+        mut action: SocketAction,
+    ) {
+        let (Some(socket), SocketAction::Rooms { rooms, request, .. }) =
+            (changeable(link, number), &mut action)
+        else {
+            return link.outgoing.end_request(action.request(), false);
+        };
+        let (id, namespace) = (socket.id, socket.namespace.clone());
+        rooms.retain(|room| name_for_worker(room) != id.as_str());
+        if rooms.is_empty() {
+            return link.outgoing.end_request(*request, true);
+        }
+        let operator = Operator::for_socket(namespace.adapter.clone(), id);
+        self.act(link, channels, operator, namespace, action, ActionTarget::Socket(number))
     }
 
     pub(super) fn act_on_selection(

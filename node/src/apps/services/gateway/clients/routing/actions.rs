@@ -13,6 +13,7 @@ use crate::apps::services::gateway::protocol::{
 use crate::engineio::ServerCause;
 use crate::server::ConnectError;
 use crate::socketio::Payload;
+use crate::state::TextPatch;
 
 /// The values that change without the router's lock. Each decision reads them again.
 pub(crate) trait Facts {
@@ -38,6 +39,8 @@ pub(crate) enum Action {
     CloseLater(ConnectionNumber, Duration),
     /// `None` if the worker has newer `socket.data` than it can send.
     SetData(SocketNumber, Option<ByteString>),
+    /// Like `SetData`, with the fields of `AgentCommand::PatchData`.
+    PatchData(SocketNumber, u32, Box<TextPatch>),
     ForgetSocket(SocketNumber),
     ForgetConnection(ConnectionNumber),
     ForgetWorker(WorkerId),

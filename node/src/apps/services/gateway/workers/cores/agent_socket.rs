@@ -55,6 +55,8 @@ pub(crate) struct AgentSocket<N> {
     pub(crate) id: SocketId,
     /// See `AgentUpdate::Socket`.
     pub(crate) copy_claim: Option<u64>,
+    /// The last large `data` that has gone to another node's router: the base of the next patch.
+    pub(crate) passed_data: Option<Box<str>>,
     pub(crate) namespace: Arc<N>,
     pub(crate) rooms: KnownRooms,
     /// The step of the last ack for the socket that goes through the log.
@@ -75,6 +77,7 @@ impl<N: AsRef<str>> AgentSocket<N> {
             namespace,
             rooms,
             copy_claim: None,
+            passed_data: None,
             last_ack: 0,
             listed_at: 0,
             phase,

@@ -30,6 +30,16 @@ pub(crate) struct Sockets<N> {
     claims: ClaimOrder,
     /// The worker gets a `rooms` frame for these as soon as its queue has capacity.
     stale_rooms: BTreeSet<SocketNumber>,
+    ended: FastMap<SocketNumber, EndedSocket<N>>,
+}
+
+/// A socket whose client may recover it. The worker may still handle its last events.
+pub(crate) struct EndedSocket<N> {
+    pub(crate) id: SocketId,
+    pub(crate) claim: u64,
+    pub(crate) namespace: Arc<N>,
+    /// The position of its `disconnected`, among all frames of the link.
+    ended_at: u64,
 }
 
 fn phases<N>(sockets: &ByNumber<N>) -> impl Fn(SocketNumber) -> Phase {
@@ -38,8 +48,8 @@ fn phases<N>(sockets: &ByNumber<N>) -> impl Fn(SocketNumber) -> Phase {
 
 impl<N: AsRef<str>> Sockets<N> {
     pub(crate) fn new() -> Self {
-        let (sockets, served_ids, newest, claims, stale_rooms) = Default::default();
-        Self { sockets, served_ids, newest, claims, stale_rooms }
+        let (sockets, served_ids, newest, claims, stale_rooms, ended) = Default::default();
+        Self { sockets, served_ids, newest, claims, stale_rooms, ended }
     }
 
     #[cfg(feature = "planted-bugs")]
@@ -48,6 +58,7 @@ impl<N: AsRef<str>> Sockets<N> {
             + self.served_ids.len()
             + self.newest.len()
             + self.stale_rooms.len()
+            + self.ended.len()
             + self.claims.leftovers()
     }
 
@@ -151,6 +162,30 @@ impl<N: AsRef<str>> Sockets<N> {
         {
             self.served_ids.insert(socket.id, count - 1);
         }
+    }
+
+    /// Remembers a socket with copied data until the worker has handled the frames so far.
+    pub(crate) fn note_end(&mut self, number: SocketNumber, outgoing: &Outgoing) {
+        if let Some(socket) = self.get(number).filter(|it| it.phase.is_connected())
+            && let Some(claim) = socket.copy_claim
+        {
+            let ended_at = outgoing.handled() + outgoing.unhandled() as u64;
+            let namespace = socket.namespace.clone();
+            self.ended.insert(number, EndedSocket { id: socket.id, claim, namespace, ended_at });
+        }
+    }
+
+    /// Returns `None` once the worker has handled the socket's `disconnected`.
+    pub(crate) fn ended(
+        &self,
+        number: SocketNumber,
+        outgoing: &Outgoing,
+    ) -> Option<&EndedSocket<N>> {
+        self.ended.get(&number).filter(|socket| socket.ended_at > outgoing.handled())
+    }
+
+    pub(crate) fn forget_ended(&mut self, outgoing: &Outgoing) {
+        self.ended.retain(|_, socket| socket.ended_at > outgoing.handled());
     }
 
     /// Whether a router has this connected socket, and the worker has another one with its id.

@@ -14,8 +14,8 @@ use super::super::{
 };
 use super::Router;
 use crate::apps::services::gateway::protocol::{
-    Abilities, AgentUpdate, ConnectionNumber, LONGEST_CLOSE_DELAY, RouterSlot, SocketNumber,
-    UNWANTED_ACK, Verdict, WorkerCommand, WorkerReply, without_slot,
+    Abilities, AgentCommand, AgentUpdate, ConnectionNumber, LONGEST_CLOSE_DELAY, RouterSlot,
+    SocketNumber, UNWANTED_ACK, Verdict, WorkerCommand, WorkerReply, without_slot,
 };
 use crate::engineio::ServerCause;
 use crate::metrics::waits::LONG_WAIT;
@@ -120,6 +120,11 @@ impl Router {
             WorkerCommand::Namespaces(names) => self.workers.set_namespaces(id, names),
             WorkerCommand::Drain => self.drain_after_closes(id),
             WorkerCommand::Release => self.release_worker(id, facts),
+            WorkerCommand::OfAgent(AgentCommand::PatchData { socket, base, patch })
+                if self.serves(id, socket.without_slot()) =>
+            {
+                self.actions.push(Action::PatchData(socket.without_slot(), base, patch))
+            }
             WorkerCommand::OfAgent(command) => self.handle_loss_report(id, &command, facts),
             // The agent carries out all other commands.
             _ => {}

@@ -1,0 +1,38 @@
+//! Lets the last events of a lost connection change the rooms and the data of its socket.
+//!
+//! A client can send an event and lose its connection before the worker has handled that event.
+//! The socket is detached by then. Its client must recover with all of these changes, or with none.
+
+use super::cores::sockets::EndedSocket;
+use super::link::Link;
+use super::used_namespace::UsedNamespace;
+use crate::apps::services::gateway::protocol::SocketNumber;
+use crate::state::{FeatureLevel, SocketId};
+
+/// An ended socket whose worker still handles earlier events, and whose client has not returned.
+pub(super) fn changeable(link: &Link, number: SocketNumber) -> Option<&EndedSocket<UsedNamespace>> {
+    // Another worker might leave all rooms in its `disconnect` handler.
+    let socket = link.sockets.ended(number, &link.outgoing).filter(|_| link.hello.last_changes)?;
+    has_claim(link, &socket.namespace, socket.id, socket.claim).then_some(socket)
+}
+
+/// Whether the socket has ended and ignores joins, so that it must ignore new data too.
+pub(super) fn ignores_data(link: &Link, number: SocketNumber) -> bool {
+    !link.hello.last_changes && link.sockets.ended(number, &link.outgoing).is_some()
+}
+
+/// Whether this node has detached a socket of its own, which its router has not reported yet.
+pub(super) fn is_detached_here(link: &Link, number: SocketNumber) -> bool {
+    let Some(socket) = link.sockets.get(number) else { return false };
+    socket.copy_claim.is_some_and(|claim| {
+        let recipient = socket.namespace.adapter.local_recipient(&socket.id);
+        recipient.is_none_or(|recipient| recipient.phase().is_ending())
+            && link.gateway.level() >= FeatureLevel::TENTH
+            && has_claim(link, &socket.namespace, socket.id, claim)
+    })
+}
+
+fn has_claim(link: &Link, namespace: &UsedNamespace, id: SocketId, claim: u64) -> bool {
+    let name = namespace.adapter.name();
+    link.cluster.raft().read_state(|state| state.newest_claim(name, id)) == Some(claim)
+}

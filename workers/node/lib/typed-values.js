@@ -1,0 +1,239 @@
+// Describes the values of `socket.data` that JSON would change, and restores them from that description.
+"use strict";
+
+const { isBoxedPrimitive, isDate, isMap, isSet } = require("node:util").types;
+
+/**
+ * The place of a value in the JSON, its type, and what the JSON lacks. For a `Set` or a `Map`, that is an array of its
+ * items, and the notes for this array. The type "missing" removes the value.
+ * @typedef {[path: (string | number)[], type: string, contents?: any, notes?: TypeNote[]]} TypeNote
+ */
+
+const MISSING = "missing";
+/** `isPlain` has no check for cycles, and leaves deeper values to `Encoder`. */
+const MAX_PLAIN_DEPTH = 32;
+/** Ends a walk. This is no `Error`, because a stack trace for each event would be expensive. */
+const UNSAVABLE = Symbol("unsavable");
+
+/**
+ * Whether JSON returns the object as it is. This runs for each event, so it allocates nothing.
+ * @param {any} object
+ * @returns {boolean}
+ */
+function isPlain(object, depth = 0) {
+  if (depth > MAX_PLAIN_DEPTH) return false;
+  if (Array.isArray(object)) {
+    for (let index = 0; index < object.length; index += 1) if (!isPlainItem(object[index], depth)) return false;
+    return true;
+  }
+  if (object.constructor !== Object && !isLiteral(object)) return false;
+  for (const key in object) if (!isPlainItem(object[key], depth)) return false;
+  return true;
+}
+
+/** @type {(item: unknown, depth: number) => boolean} */
+function isPlainItem(item, depth) {
+  if (typeof item === "object") return item === null || isPlain(item, depth + 1);
+  return typeof item === "number" ? Number.isFinite(item) : typeof item !== "bigint";
+}
+
+/**
+ * Also true for an object of another realm, as in Jest.
+ * @param {object} value
+ */
+function isLiteral(value) {
+  const prototype = Object.getPrototypeOf(value);
+  return prototype === null || Object.getPrototypeOf(prototype) === null;
+}
+
+/** @param {object} value */
+const classOf = (value) =>
+  Array.isArray(value) || isLiteral(value) ? undefined : String(value.constructor?.name || "a class");
+
+/** Turns one value into what `JSON.stringify` would write, and notes what that loses. */
+class Encoder {
+  /** @type {TypeNote[]} */
+  notes = [];
+  /** @type {string | undefined} the first class whose methods are lost */
+  className;
+  /** @type {(string | number)[]} */
+  #path = [];
+  /** @type {Set<object>} */
+  #ancestors = new Set();
+  /** Only the contents of collections count, because JSON does not limit them. It is a lower bound. */
+  #bytesLeft;
+  #isInCollection = false;
+  #keepsEndedTimers;
+
+  /**
+   * @param {number} maxBytes
+   * @param {boolean} keepsEndedTimers whether a timer that is no longer circular returns as its fields
+   */
+  constructor(maxBytes, keepsEndedTimers) {
+    this.#bytesLeft = maxBytes;
+    this.#keepsEndedTimers = keepsEndedTimers;
+  }
+
+  /**
+   * Throws for a timer, a cycle, and the exception of a getter or of `toJSON`.
+   * @param {any} value
+   * @param {string | number} key
+   * @returns {unknown}
+   */
+  encode(value, key) {
+    this.#path.push(key);
+    const json = typeof value === "object" && value !== null ? this.#object(value, key) : this.#primitive(value);
+    this.#path.pop();
+    return json;
+  }
+
+  /** @param {any} value */
+  #primitive(value) {
+    this.#charge(typeof value === "string" ? value.length + 2 : 1);
+    if (typeof value === "number" && !Number.isFinite(value)) this.#note("Number", String(value));
+    if (typeof value === "function") return value.toJSON?.();
+    if (typeof value !== "bigint") return value;
+    this.#note("BigInt", String(value));
+    // Applications add this method, because `JSON.stringify` throws without it.
+    return /** @type {any} */ (value).toJSON?.() ?? String(value);
+  }
+
+  /**
+   * @param {any} value
+   * @param {string | number} key
+   */
+  #object(value, key) {
+    this.#charge(ArrayBuffer.isView(value) ? value.byteLength : 2);
+    const className = classOf(value);
+    const type = className && typeOf(value);
+    if (type !== className) this.className ??= className;
+    if (type === "Timer" && !(value._destroyed && this.#keepsEndedTimers)) throw UNSAVABLE;
+    if (this.#ancestors.has(value)) throw UNSAVABLE;
+    if (type === "Set" || type === "Map") this.#collection(value, type);
+    else if (type === "Date") this.#note(type, value.getTime());
+    else if (type === "Buffer") this.#note(type);
+    if (type && type !== "Timer") return value;
+
+    const json = typeof value.toJSON === "function" ? value.toJSON(String(key)) : value;
+    if (typeof json !== "object" || json === null || isBoxedPrimitive(json)) return json;
+    this.#ancestors.add(value);
+    /** @type {any} without a prototype, so that `__proto__` is an ordinary key */
+    const copy = Array.isArray(json) ? [] : Object.create(null);
+    for (const name of Array.isArray(json) ? json.keys() : Object.keys(json))
+      copy[name] = this.encode(json[name], name);
+    this.#ancestors.delete(value);
+    return copy;
+  }
+
+  /**
+   * JSON has none of the items. So an item that cannot be saved costs only its collection.
+   * @param {Set<unknown> | Map<unknown, unknown>} collection
+   * @param {"Set" | "Map"} type
+   */
+  #collection(collection, type) {
+    const outer = { notes: this.notes, path: this.#path, ancestors: this.#ancestors, isNested: this.#isInCollection };
+    /** @type {TypeNote} */
+    let note = [[...outer.path], MISSING];
+    this.notes = [];
+    this.#path = [];
+    this.#ancestors = new Set(outer.ancestors).add(collection);
+    this.#isInCollection = true;
+    try {
+      this.#charge(collection.size);
+      const items = [...collection];
+      if ((type === "Map" ? items.flat() : items).some(isLostInArray)) throw UNSAVABLE;
+      const contents = items.map((item, index) => this.encode(item, index));
+      note = this.notes.length > 0 ? [note[0], type, contents, this.notes] : [note[0], type, contents];
+    } catch (error) {
+      if (outer.isNested) throw error;
+    } finally {
+      this.notes = outer.notes;
+      this.#path = outer.path;
+      this.#ancestors = outer.ancestors;
+      this.#isInCollection = outer.isNested;
+    }
+    this.notes.push(note);
+  }
+
+  /** @param {number} bytes */
+  #charge(bytes) {
+    if (this.#isInCollection && (this.#bytesLeft -= bytes) < 0) throw UNSAVABLE;
+  }
+
+  /**
+   * @param {string} type
+   * @param {unknown} [contents]
+   */
+  #note(type, contents) {
+    this.notes.push(contents === undefined ? [[...this.#path], type] : [[...this.#path], type, contents]);
+  }
+}
+
+/** @param {unknown} item JSON would write `null` for these, and a handler would then call `null` */
+const isLostInArray = (item) => typeof item === "function" || typeof item === "symbol";
+
+/** @param {any} value an instance of a class */
+function typeOf(value) {
+  if (isDate(value)) return "Date";
+  if (isSet(value)) return "Set";
+  if (isMap(value)) return "Map";
+  if (Buffer.isBuffer(value)) return "Buffer";
+  return typeof value.hasRef === "function" && "_destroyed" in value ? "Timer" : undefined;
+}
+
+/** @param {TypeNote} note whether JSON has nothing of its value */
+const isCollection = ([, type]) => type === "Set" || type === "Map" || type === MISSING;
+
+/**
+ * Each returns nothing if the note does not fit the JSON at its place.
+ * @type {Map<unknown, (json: any, contents: any) => unknown>}
+ */
+const RESTORERS = new Map([
+  ["Set", (_, items) => (Array.isArray(items) ? new Set(items) : undefined)],
+  [
+    "Map",
+    (_, pairs) =>
+      Array.isArray(pairs) && pairs.every(Array.isArray) ? new Map(/** @type {any} */ (pairs)) : undefined,
+  ],
+  ["Date", (_, time) => new Date(typeof time === "number" ? time : NaN)],
+  ["Buffer", (json) => (Array.isArray(json?.data) ? Buffer.from(json.data) : undefined)],
+  ["BigInt", (_, digits) => (typeof digits === "string" ? BigInt(digits) : undefined)],
+  ["Number", (json, name) => (json === null && typeof name === "string" ? Number(name) : undefined)],
+]);
+
+/**
+ * Applications copy the input of clients into `socket.data`, so anything can stand in place of the notes.
+ * @param {object} json is changed, and shares values with the notes afterwards
+ * @param {unknown} notes
+ */
+function restoreTypes(json, notes) {
+  if (!Array.isArray(notes)) return;
+  for (const note of notes) {
+    try {
+      restoreValue(json, note);
+    } catch {
+      // The note is malformed, so the value stays JSON.
+    }
+  }
+}
+
+/**
+ * @param {object} json
+ * @param {TypeNote} note
+ */
+function restoreValue(json, [path, type, contents, notes]) {
+  /** @type {any} */
+  let [owner, value] = [undefined, json];
+  for (const key of path) {
+    if (typeof key === "object" || key === "__proto__" || classOf(value) || !Object.hasOwn(value, key)) return;
+    if (Array.isArray(value) && typeof key !== "number") return;
+    [owner, value] = [value, value[key]];
+  }
+  const key = path[path.length - 1];
+  if (type === MISSING) return void delete owner[key];
+  if (Array.isArray(contents)) restoreTypes(contents, notes);
+  const restored = RESTORERS.get(type)?.(value, contents);
+  if (restored !== undefined) owner[key] = restored;
+}
+
+module.exports = { Encoder, MISSING, UNSAVABLE, classOf, isCollection, isPlain, restoreTypes };
