@@ -12,6 +12,18 @@ pub enum GatewayBug {
     MoveForgetsAsks,
     /// An agent keeps the sockets that its worker has not accepted.
     RefusedSocketStays,
+    /// A node that is declared dead during a move passes the worker's last events on again.
+    MoveRepeatsEvents,
+    /// An agent reports that the sockets of its own node have ended.
+    AgentDeniesOwnNode,
+    /// An agent that has passed its worker on reports that the worker's sockets have ended.
+    AgentDeniesAfterMove,
+    /// A router reports that its closed sockets have ended, before it has told their worker.
+    RouterDeniesUntoldClose,
+    /// A client's waits for several unreached workers count towards one limit.
+    WaitsForWorkersAddUp,
+    /// An agent that has passed its worker on reports that the worker has a new link.
+    MoveCountsAsNewLink,
 }
 
 thread_local! {

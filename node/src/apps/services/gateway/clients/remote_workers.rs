@@ -6,6 +6,8 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use super::WorkerId;
+#[cfg(feature = "planted-bugs")]
+use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::{
     Abilities, AgentCommand, ChannelId, ChannelLoss, FrameBatch, InOrder, Liveness, Notice,
     NoticeContent, SocketNumber, TICK, Unconfirmed, UnsentParts, WorkerCommand, WorkerReply,
@@ -45,6 +47,10 @@ pub(crate) struct RemoteWorker {
 impl RemoteWorker {
     /// Whether the worker may have sockets that the router has closed and forgotten.
     pub(super) fn is_unaware_of_close(&self) -> bool {
+        #[cfg(feature = "planted-bugs")]
+        if GatewayBug::RouterDeniesUntoldClose.is_planted() {
+            return false;
+        }
         self.early_close.as_ref().is_some_and(|notice| notice.is_pending() || notice.has_failed())
     }
 }

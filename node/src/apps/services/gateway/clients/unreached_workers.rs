@@ -12,6 +12,8 @@ use tracing::warn;
 
 use super::routing::AdmissionKind;
 use crate::apps::services::gateway::Gateway;
+#[cfg(feature = "planted-bugs")]
+use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::ConnectionNumber;
 use crate::engineio::ServerCause;
 use crate::metrics::worker_metrics::SOCKETS_UNSERVED;
@@ -31,6 +33,10 @@ impl Gateway {
             checks.tick().await;
             self.note_needed_links();
             let unserved = self.clients_of_unreached_workers().into_iter();
+            #[cfg(feature = "planted-bugs")]
+            let unserved = unserved.map(|(connection, agent)| {
+                (connection, if GatewayBug::WaitsForWorkersAddUp.is_planted() { 0 } else { agent })
+            });
             waited =
                 unserved.map(|it| (it, waited.get(&it).map_or(1, |checks| checks + 1))).collect();
             let late = waited.iter().filter(|(_, checks)| **checks == CHECKS_UNTIL_CLOSE);

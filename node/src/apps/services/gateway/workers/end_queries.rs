@@ -4,6 +4,8 @@ use super::channels::{Channels, report_refusal};
 use super::cores::agent_socket::Phase;
 use super::link::Link;
 use super::requests::Requests;
+#[cfg(feature = "planted-bugs")]
+use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::{ChannelLoss, Ends, RecoveredSocket, RouterSlot};
 
 /// Returns the ends that the worker has handled. The router repeats its query for the others.
@@ -15,8 +17,11 @@ pub(super) fn handled_ends(
 ) -> Option<Ends> {
     let (Ends::OfNode(owner) | Ends::Claimed(owner, _)) = query else { return None };
     // The agent has no channel to its own node. That node's router replies once it is heard again.
-    if owner.node == link.cluster.raft().node_id() && owner.incarnation == link.outage.incarnation()
-    {
+    let is_own_node = owner.node == link.cluster.raft().node_id()
+        && owner.incarnation == link.outage.incarnation();
+    #[cfg(feature = "planted-bugs")]
+    let is_own_node = is_own_node && !GatewayBug::AgentDeniesOwnNode.is_planted();
+    if is_own_node {
         return None;
     }
     let channel = channels.routers.iter().find(|channel| channel.owner() == owner);

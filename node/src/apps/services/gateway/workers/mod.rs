@@ -122,6 +122,8 @@ impl WorkerAgent {
             let Self { link, channels, requests, moves, .. } = self;
             // After a move, only the next agent knows the worker's sockets.
             let has_moved = link.phase.is(LinkStep::Releasing) && moves.plan.target().is_some();
+            #[cfg(feature = "planted-bugs")]
+            let has_moved = has_moved && !GatewayBug::AgentDeniesAfterMove.is_planted();
             if !has_moved
                 && let Some(ends) = end_queries::handled_ends(link, channels, requests, query)
             {
