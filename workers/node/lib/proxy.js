@@ -4,7 +4,7 @@
 const http = require("node:http");
 const https = require("node:https");
 const cors = require("cors");
-const { setTimeout } = require("./timers");
+const { clearInterval, setInterval, setTimeout } = require("./timers");
 
 /** @import { Duplex } from "node:stream" */
 /** @import { AttachOptions, ServerOptions } from "engine.io" */
@@ -21,6 +21,8 @@ const ORIGINAL_PREFIX = "flotilla-original-";
 
 /** How long the last packets may take to pass through when the server closes. */
 const CLOSE_GRACE_MS = 250;
+/** A server has no event for the start of its `close()`, so a stopping worker looks for that in this interval. */
+const CLOSE_CHECK_MS = 50;
 
 /** Below the path of Socket.IO: the check for load balancers. */
 const CHECK_PATH = "active";
@@ -128,9 +130,28 @@ function relayUpgrade(upstream, client, head) {
   upstream.end();
 }
 
+/** @param {(Duplex | http.ServerResponse)[]} streams */
+function destroyAfterGrace(streams) {
+  setTimeout(() => streams.forEach((stream) => stream.destroy()), CLOSE_GRACE_MS).unref();
+}
+
+/**
+ * Node.js would keep the connection open after the response, also on a closed server.
+ * @param {Duplex | http.ServerResponse} client
+ */
+function endKeepAlive(client) {
+  if (client instanceof http.ServerResponse) client.shouldKeepAlive = false;
+}
+
 class ClientProxy {
   /** @type {Set<Duplex | http.ServerResponse>} */
   #open = new Set();
+  /** @type {Map<Duplex | http.ServerResponse, http.Server>} the streams of `#open` that only their client would end */
+  #lasting = new Map();
+  /** @type {WeakSet<http.Server>} The server in a child of @socket.io/sticky has connections, but never listens. */
+  #listeners = new WeakSet();
+  /** @type {NodeJS.Timeout | undefined} */
+  #closeChecks;
   #worker;
 
   /** @param {import("./worker").Worker} worker */
@@ -225,6 +246,7 @@ class ClientProxy {
     };
     standby.openRequests += 1;
     this.#track(client);
+    if (head) this.#trackLasting(request, client);
     client.on("close", finish);
     if (head) client.on("error", () => client.destroy());
     const route = await standby.route(request);
@@ -232,7 +254,7 @@ class ClientProxy {
     if (head || route === "here") finish();
     // In a tick, an error of the application is an uncaught exception, as it is without this package.
     if (route === "here") {
-      this.#open.delete(client);
+      this.#untrack(client);
       return process.nextTick(answerHere);
     }
     const giveUp = () => (head ? refuse(client, 503) : client.writeHead(503).end(NO_ACTIVE_WORKER));
@@ -254,13 +276,50 @@ class ClientProxy {
   /** @param {Duplex | http.ServerResponse} client */
   #track(client) {
     this.#open.add(client);
-    client.on("close", () => this.#open.delete(client));
+    client.on("close", () => this.#untrack(client));
+  }
+
+  /**
+   * @param {http.IncomingMessage} request
+   * @param {Duplex | http.ServerResponse} client
+   */
+  #trackLasting({ socket }, client) {
+    const { server } = /** @type {{ server?: http.Server }} */ (socket);
+    if (server?.listening) this.#listeners.add(server);
+    if (server && this.#listeners.has(server)) this.#lasting.set(client, server);
+    if (this.#worker.isStopped) this.endClientsOfClosedServers();
+  }
+
+  /** @param {Duplex | http.ServerResponse} client */
+  #untrack(client) {
+    this.#open.delete(client);
+    this.#lasting.delete(client);
+  }
+
+  /**
+   * Called at a stop and at a signal. Shutdown code cannot disconnect the clients of other workers, so its
+   * `server.close()` would wait for them for ever. Pages that a standby has passed on may finish.
+   */
+  endClientsOfClosedServers() {
+    this.#closeChecks ??= setInterval(() => {
+      const { engine, isExiting, isStarted, isStopped } = this.#worker;
+      const needsChecks = isStarted ? isExiting || isStopped : this.#lasting.size > 0;
+      if (!needsChecks) this.#closeChecks = void clearInterval(this.#closeChecks);
+      // Until the handover ends, the worker's own clients may need these connections.
+      if (!needsChecks || (isStarted && engine.clientsCount > 0)) return;
+      const clients = [...this.#lasting].filter(([, server]) => !server.listening).map(([client]) => client);
+      for (const client of clients) {
+        this.#lasting.delete(client);
+        endKeepAlive(client);
+      }
+      if (clients.length > 0) destroyAfterGrace(clients);
+    }, CLOSE_CHECK_MS).unref();
   }
 
   /** Ends the requests in progress, which would keep the HTTP server from closing. */
   close() {
-    const streams = [...this.#open];
-    setTimeout(() => streams.forEach((stream) => stream.destroy()), CLOSE_GRACE_MS).unref();
+    for (const client of this.#open) endKeepAlive(client);
+    destroyAfterGrace([...this.#open]);
   }
 
   /**
@@ -271,7 +330,10 @@ class ClientProxy {
    */
   async #forward(request, rest, client) {
     this.#track(client);
+    this.#trackLasting(request, client);
     const address = await this.#worker.clientAddress();
+    // The client's retries would reach this worker again, and keep its server from closing.
+    if (!address && this.#worker.isStopped) endKeepAlive(client);
     if (!address || !this.#open.has(client)) return undefined;
     const target = { server: address.node, path: `${address.path}/${rest}`, secret: address.secret };
     const upstream = this.#repeat(request, target, client);

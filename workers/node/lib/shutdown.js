@@ -39,6 +39,7 @@ function noteSignal() {
   for (const worker of workers) {
     worker.isExiting = true;
     exiting.add(worker);
+    worker.proxy.endClientsOfClosedServers();
   }
 }
 

@@ -183,6 +183,7 @@ class Worker {
 
   async stop() {
     this.isStopped = true;
+    this.proxy.endClientsOfClosedServers();
     this.#run?.stop.abort();
     await Promise.allSettled([this.#run?.ended, this.dispatcher?.handOver(), this.jobCalls.flush()]);
     this.#endCalls();
