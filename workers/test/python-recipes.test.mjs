@@ -1,11 +1,11 @@
 // Common set-ups of Python applications work as with python-socketio.
 
 import assert from "node:assert/strict";
-import { writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { ask, connect } from "./lib/clients.mjs";
-import { path, startCluster, within } from "./lib/cluster.mjs";
+import { path, startCluster, untilWorkers, within } from "./lib/cluster.mjs";
 import { launch } from "./lib/launch.mjs";
 
 const ASGI_WITH_COOKIE = `
@@ -105,3 +105,53 @@ for (const mode of ["threading", "gevent"]) {
     );
   });
 }
+
+const REFERENCE = readFileSync(path("../docs/reference-python.md"), "utf8");
+
+const SHOP = `
+import logging
+from flask import Flask, request, url_for
+from flotilla_socketio.flask import SocketIO
+app = Flask(__name__)
+sio = SocketIO(app, async_mode="threading")
+class Reporter(logging.Handler):
+    def emit(self, record):
+        print(f"reported {record.exc_info[1]}")
+logging.getLogger("${/as errors to the logger `(.*?)`/.exec(REFERENCE)[1]}").addHandler(Reporter(logging.ERROR))
+@sio.event
+def connect(auth):
+    if auth.get("fails"):
+        raise ValueError("connect")
+    if auth.get("hasPrefix"):
+        ${/set `(request.environ.*?)` in `connect`/.exec(REFERENCE)[1]}
+@sio.event
+def order():
+    raise ValueError("order")
+@sio.event
+def disconnect(reason):
+    raise ValueError("disconnect")
+sio.on_event("link", lambda: url_for("static", filename="a.pdf"))`;
+
+test("Flask below gunicorn's prefix", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const [{ url }] = cluster.nodes;
+  writeFileSync(join(cluster.directory, "shop.py"), SHOP);
+  const env = { SCRIPT_NAME: "/shop", PYTHONPATH: `${path("python")}:${cluster.directory}` };
+  const app = launch(t, "gunicorn --no-control-socket --threads 2 -b 127.0.0.1:0 shop:app", env, cluster);
+  await untilWorkers(cluster.nodes, 1);
+
+  await t.test("the manual's logger gets each exception of a handler once", async (t) => {
+    await assert.rejects(connect(t, url, { auth: { fails: true } }));
+    const client = await connect(t, url, { auth: { fails: false } });
+    client.emit("order");
+    await app.says(/reported order/);
+    client.close();
+    await app.says(/reported disconnect/);
+    assert.deepEqual(app.output.match(/(?<=reported )[a-z]+/g), ["connect", "order", "disconnect"]);
+  });
+
+  await t.test("url_for has the prefix only with the manual's line", async (t) => {
+    const link = async (hasPrefix) => ask(await connect(t, url, { auth: { hasPrefix } }), "link");
+    assert.deepEqual([await link(false), await link(true)], ["/static/a.pdf", "/shop/static/a.pdf"]);
+  });
+});
