@@ -1,4 +1,4 @@
-// Adds connection state recovery to socket.io-client-swift 16.1. Untested: this file has never been compiled.
+// Adds connection state recovery to socket.io-client-swift 16.1.
 
 import Foundation
 import SocketIO

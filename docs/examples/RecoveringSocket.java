@@ -11,6 +11,9 @@ import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.TimeUnit;
+import okhttp3.Call;
+import okhttp3.OkHttpClient;
 import org.json.JSONArray;
 import org.json.JSONObject;
 
@@ -34,6 +37,8 @@ public final class RecoveringSocket {
         options.forceNew = true;
         socket = IO.socket(uri, options);
         options.auth = given; // The next login may use the same options.
+        // The library has filled in its default by now, and reads this field at each connect.
+        options.callFactory = withoutRetries(options.callFactory);
 
         socket.io().on(Manager.EVENT_OPEN, args -> earlyEvents.clear());
         socket.io().on(Manager.EVENT_PACKET, args -> handlePacket((Packet<?>) args[0]));
@@ -73,6 +78,14 @@ public final class RecoveringSocket {
     public void disconnect() {
         socket.disconnect();
         EventThread.exec(this::forget);
+    }
+
+    /** OkHttp would silently retry a broken poll, and the events of that poll would be lost. */
+    private static Call.Factory withoutRetries(Call.Factory factory) {
+        // The timeout must exceed the ping interval, for which a poll can stay open.
+        if (factory == null) factory = new OkHttpClient.Builder().readTimeout(1, TimeUnit.MINUTES).build();
+        if (!(factory instanceof OkHttpClient)) return factory;
+        return ((OkHttpClient) factory).newBuilder().retryOnConnectionFailure(false).build();
     }
 
     private void forget() {

@@ -1,4 +1,4 @@
-"""Adds connection state recovery to the `AsyncClient` of python-socketio 5."""
+"""Adds connection state recovery to the `AsyncClient` of python-socketio 5.11 or newer."""
 
 import asyncio
 from typing import Any
@@ -58,6 +58,8 @@ class RecoveringClient(socketio.AsyncClient):  # type: ignore[misc]
         if packet.packet_type == socketio.packet.CONNECT:
             packet.data = {**packet.data, **self._claims.get(packet.namespace, {}), RECOVERY: True}
             self._early_events[packet.namespace] = []
+            # aiohttp would silently retry a broken poll, and the events of that poll would be lost.
+            self.eio.http._retry_connection = False
         await super()._send_packet(packet)
 
     async def _handle_connect(self, namespace: str | None, data: dict[str, Any]) -> None:
@@ -96,10 +98,16 @@ class RecoveringClient(socketio.AsyncClient):  # type: ignore[misc]
         await self._attempt_ended.wait()
         await super()._handle_disconnect(namespace)
 
-    async def _handle_eio_disconnect(self, reason: str) -> None:
+    async def _handle_eio_disconnect(self, *reason: str) -> None:
+        """The library passes a reason from 5.12 on."""
         if not self.connected:
             # Fails the attempt now, instead of after `wait_timeout`.
             self.namespaces.clear()
             self.failed_namespaces = list(self.connection_namespaces)
             self._connect_event.set()
-        await super()._handle_eio_disconnect(reason)
+        reconnecting = self._reconnect_task
+        await super()._handle_eio_disconnect(*reason)
+        if reconnecting and self._reconnect_task and self._reconnect_task is not reconnecting:
+            # Older versions start a second task when an attempt of the first one breaks.
+            self._reconnect_task.cancel()
+            self._reconnect_task = reconnecting

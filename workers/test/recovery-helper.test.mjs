@@ -1,24 +1,27 @@
-// Runs the Python helper of docs/native-recovery.md.
+// Runs the helpers of docs/native-recovery.md. PHONE_PYTHON names an interpreter with another python-socketio.
+// The Java helper needs JAVA_CLIENT: a class path with socket.io-client and its dependencies.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { createInterface } from "node:readline";
 import { test } from "node:test";
 import { ask, connect } from "./lib/clients.mjs";
-import { Cluster, Process, path, startCluster, untilWorkers } from "./lib/cluster.mjs";
+import { Cluster, Process, path, startCluster, until, untilWorkers } from "./lib/cluster.mjs";
 import { startNetwork } from "./lib/network.mjs";
 import { releasedProgram } from "./lib/releases.mjs";
 
 const RECOVERY = { "namespaces./.recovery.skip_middlewares": false };
 const APP = path("test/apps/phones.cjs");
+const { JAVA_CLIENT, PHONE_PYTHON = path("../cluster-tests/py/.venv/bin/python") } = process.env;
 const SHAPES = [[], ["text"], ["0123456789abcdef-1-0"], [7], [{ a: "b" }], [null], ["text", null]];
 const numbers = (from, to) => Array.from({ length: to - from }, (_, at) => String(from + at));
 
-async function startPhone(t, node, user, { namespace = "/", transport = "websocket", parser = "default" } = {}) {
+async function startPhone(t, node, user, options = {}) {
+  const { namespace = "/", transport = "websocket", parser = "default" } = options;
   const network = await startNetwork(t, node);
   const args = [network.url, namespace, transport, parser];
-  const env = { PYTHONPATH: path("../docs/examples"), PYTHONDONTWRITEBYTECODE: "1" };
-  const python = path("../cluster-tests/py/.venv/bin/python");
-  const process = new Process(python, [path("test/apps/phone.py"), ...args], env, { stdio: "pipe" });
+  const env = { PYTHONPATH: path("../docs/examples"), PYTHONDONTWRITEBYTECODE: "1", ...options.env };
+  const process = new Process(PHONE_PYTHON, [path("test/apps/phone.py"), ...args], env, { stdio: "pipe" });
   t.after(() => process.stop("SIGKILL"));
   const events = [];
   createInterface(process.child.stdout).on("line", (line) => events.push(JSON.parse(line)));
@@ -134,8 +137,55 @@ test("on one node", async (t) => {
     await ask(sender, "kick", "bob");
     await phone.next("disconnect", () => phone.network.leadTo(node));
     assert.deepEqual(phone.all("said").at(-1), ["bye"]);
-    assert.match(phone.all("disconnect").at(-1)[0], /server disconnect/);
+    // Before 5.12, python-socketio passes no reason.
+    for (const reason of phone.all("disconnect").at(-1)) assert.match(reason, /server disconnect/);
   });
+
+  for (const [library, env] of Object.entries({ "today's library": {}, "the calls of 5.11": { OLD_CALLS: "1" } })) {
+    await t.test(`with ${library}, a client recovers although its first attempt breaks`, async (t) => {
+      const phone = await startPhone(t, node, library, { env });
+      await phone.goOffline();
+      await ask(sender, "tell", library, ["missed"]);
+      phone.network.lose('"pid"');
+      await phone.returnTo(node);
+      await phone.goOffline();
+      await phone.returnTo(node);
+      assert.deepEqual([phone.all("said"), phone.all("reload").length, phone.sockets()], [[["missed"]], 1, 1]);
+    });
+  }
+
+  /** Resolves when the client has the event that follows the lost one. */
+  async function losePoll(network, user, hasEvent) {
+    network.lose("lost");
+    await ask(sender, "tell", user, ["lost"]);
+    await until("the broken poll", () => !network.isLosing());
+    await ask(sender, "tell", user, ["later"]);
+    await until("the later event", () => hasEvent("later"));
+  }
+
+  await t.test("the events of a broken poll are replayed", async (t) => {
+    const phone = await startPhone(t, node, "poller", { transport: "polling" });
+    await losePoll(phone.network, "poller", (text) => phone.all("said").flat().includes(text));
+    assert.deepEqual([phone.all("said").flat(), phone.all("reload").length], [["lost", "later"], 1]);
+  });
+
+  await t.test(
+    "in Java, too, with each source of its HTTP client",
+    { skip: !JAVA_CLIENT && "no JAVA_CLIENT" },
+    async (t) => {
+      const sources = [path("test/apps/Phone.java"), path("../docs/examples/RecoveringSocket.java")];
+      execFileSync("javac", ["-cp", JAVA_CLIENT, "-d", cluster.directory, ...sources]);
+      for (const source of ["none", "option", "default"]) {
+        const network = await startNetwork(t, node);
+        const phone = new Process("java", ["-cp", `${cluster.directory}:${JAVA_CLIENT}`, "Phone", network.url, source]);
+        t.after(() => phone.stop("SIGKILL"));
+        await phone.until("the welcome", () => phone.output.includes("welcome"));
+        await losePoll(network, source, (text) => phone.output.includes(text));
+        assert.deepEqual(phone.output.match(/reload|lost|later/g), ["reload", "lost", "later"]);
+        assert.equal(phone.output.includes("own client"), source !== "none");
+      }
+    },
+  );
 
   await t.test("without recovery, no argument is removed, and each connect reloads", async (t) => {
     const plain = await startPhone(t, node, "eve", { namespace: "/plain" });

@@ -3,13 +3,28 @@
 import asyncio
 import functools
 import json
+import os
 import sys
+from typing import Any
 
+import socketio  # type: ignore[import-untyped]
 from recovering_client import RecoveringClient
 
 
 def report(*event: object) -> None:
     print(json.dumps(event), flush=True)
+
+
+def imitate_old_calls() -> None:
+    """In python-socketio 5.11, the end of a connection has no reason, and always starts a task that reconnects."""
+    handle = socketio.AsyncClient._handle_eio_disconnect
+
+    async def handle_without_reason(client: Any) -> None:
+        running, client._reconnect_task = client._reconnect_task, None
+        await handle(client, "transport error")
+        client._reconnect_task = client._reconnect_task or running
+
+    socketio.AsyncClient._handle_eio_disconnect = handle_without_reason
 
 
 async def main(url: str, namespace: str, transport: str, parser: str) -> None:
@@ -29,4 +44,6 @@ async def main(url: str, namespace: str, transport: str, parser: str) -> None:
         report("done")
 
 
+if os.environ.get("OLD_CALLS") and hasattr(socketio.AsyncClient, "reason"):
+    imitate_old_calls()
 asyncio.run(main(*sys.argv[1:]))
