@@ -1,4 +1,4 @@
-//! Tests the router without a node.
+//! Tests the router without a node, with three values of `compatibility`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,10 +10,39 @@ use super::*;
 use crate::apps::services::gateway::protocol::{
     Abilities, AgentCommand, FIRST_SLOT, RecoveredSocket, UNWANTED_ACK, WorkerCommand, WorkerReply,
 };
+use crate::compatibility::{Behaviour, Compatibility};
 use crate::socketio::Payload;
 use crate::state::SocketId;
 
 const NOTHING: [&str; 0] = [];
+const NEWEST: &str = env!("CARGO_PKG_VERSION");
+
+fn of(version: &str) -> Compatibility {
+    Compatibility::parse(version).unwrap()
+}
+
+/// Makes three tests of each function. Only 0.1.7 closes the clients of a lost worker, but ignores
+/// refusals.
+macro_rules! test_each_compatibility {
+    ($($name:ident),* $(,)?) => {$(
+        mod $name {
+            #[test]
+            fn default() {
+                super::$name(super::Compatibility::default());
+            }
+
+            #[test]
+            fn v0_1_7() {
+                super::$name(super::of("0.1.7"));
+            }
+
+            #[test]
+            fn newest() {
+                super::$name(super::of(super::NEWEST));
+            }
+        }
+    )*};
+}
 
 struct TestFacts {
     now: Instant,
@@ -45,10 +74,11 @@ struct Test {
 }
 
 impl Test {
-    fn new() -> Self {
+    fn new(release: Compatibility) -> Self {
         let now = Instant::now();
         let ends = EndOrder::new(Duration::from_secs(3));
-        let router = Router::new(Arc::default(), Legacy::new(|_| true, None), ends, now);
+        let legacy = Legacy::new(|behaviour| release.has(behaviour), None);
+        let router = Router::new(Arc::default(), legacy, ends, now);
         Self {
             router,
             facts: TestFacts { now, held: BTreeSet::new(), superseded: BTreeSet::new() },
@@ -56,8 +86,8 @@ impl Test {
     }
 
     /// A router with one worker, which serves one socket.
-    fn serving(abilities: Abilities) -> (Self, WorkerId, SocketNumber) {
-        let mut test = Self::new();
+    fn serving(release: Compatibility, abilities: Abilities) -> (Self, WorkerId, SocketNumber) {
+        let mut test = Self::new(release);
         let worker = test.router.add_worker(1, FIRST_SLOT, abilities, &test.facts);
         let socket = test.socket(1, 1, SocketStart::InMiddleware);
         test.reply(worker, socket, WorkerReply::Accept);
@@ -160,9 +190,8 @@ impl Test {
     }
 }
 
-#[test]
-fn new_socket_waits_for_a_worker_and_its_verdict() {
-    let mut test = Test::new();
+fn new_socket_waits_for_a_worker_and_its_verdict(release: Compatibility) {
+    let mut test = Test::new(release);
     let socket = test.socket(1, 1, SocketStart::InMiddleware);
     let [worker, other] = [1, 2].map(|agent| test.worker(agent));
     assert_eq!(test.handle(worker), ["connect Admitting"]);
@@ -177,9 +206,8 @@ fn new_socket_waits_for_a_worker_and_its_verdict() {
     assert_eq!(test.router.table.leftovers(), 0);
 }
 
-#[test]
-fn client_counts_as_waiting_until_its_last_ack_is_queued() {
-    let (mut test, _, socket) = Test::serving(Abilities::default());
+fn client_counts_as_waiting_until_its_last_ack_is_queued(release: Compatibility) {
+    let (mut test, _, socket) = Test::serving(release, Abilities::default());
     ["a", "b"].iter().for_each(|name| test.event(socket, name));
     (0..2).for_each(|_| test.router.send_ack(socket, 1, Payload::default()));
     let steps = test.router.actions.iter().filter_map(|action| match action {
@@ -190,9 +218,8 @@ fn client_counts_as_waiting_until_its_last_ack_is_queued() {
     assert_eq!(steps.collect::<Vec<_>>(), [Some(true), None, None, Some(false)]);
 }
 
-#[test]
-fn recovered_socket_inherits_the_events_that_no_worker_has_got() {
-    let (mut test, worker, old) = Test::serving(Abilities::default());
+fn recovered_socket_inherits_the_events_that_no_worker_has_got(release: Compatibility) {
+    let (mut test, worker, old) = Test::serving(release, Abilities::default());
     test.crash(worker);
     test.event(old, "a");
     test.close(old);
@@ -202,10 +229,9 @@ fn recovered_socket_inherits_the_events_that_no_worker_has_got() {
     assert_eq!(test.adopt(next, new), ["a without ack", "b"]);
 }
 
-#[test]
-fn superseded_socket_reaches_the_next_worker_only_with_events() {
+fn superseded_socket_reaches_the_next_worker_only_with_events(release: Compatibility) {
     for (is_superseded, has_event) in [(false, false), (true, true), (true, false)] {
-        let (mut test, worker, socket) = Test::serving(Abilities::default());
+        let (mut test, worker, socket) = Test::serving(release, Abilities::default());
         test.crash(worker);
         if has_event {
             test.event(socket, "a");
@@ -219,9 +245,8 @@ fn superseded_socket_reaches_the_next_worker_only_with_events() {
     }
 }
 
-#[test]
-fn recovery_waits_until_the_older_worker_has_handled_the_end() {
-    let (mut test, older, old) = Test::serving(Abilities::default());
+fn recovery_waits_until_the_older_worker_has_handled_the_end(release: Compatibility) {
+    let (mut test, older, old) = Test::serving(release, Abilities::default());
     let other = test.worker(2);
     let new = test.socket(2, 1, SocketStart::AfterOlderEnds);
     let recovered = RecoveredSocket { id: [1; 15], claimed_at: new.0 };
@@ -234,10 +259,10 @@ fn recovery_waits_until_the_older_worker_has_handled_the_end() {
     assert_eq!([test.send(older), test.send(other)].concat(), ["connect ServedBefore"]);
 }
 
-#[test]
-fn held_socket_skips_its_check_only_at_a_worker_of_an_older_release() {
+fn held_socket_skips_its_check_only_at_a_worker_of_an_older_release(release: Compatibility) {
     for admits in [false, true] {
-        let (mut test, worker, _) = Test::serving(Abilities { admits, ..Abilities::default() });
+        let (mut test, worker, _) =
+            Test::serving(release, Abilities { admits, ..Abilities::default() });
         let socket = test.socket(2, 2, SocketStart::Connected);
         test.facts.held.insert(socket);
         test.send(worker);
@@ -245,29 +270,30 @@ fn held_socket_skips_its_check_only_at_a_worker_of_an_older_release() {
     }
 }
 
-#[test]
-fn next_worker_gets_the_events_that_a_lost_one_has_not_handled() {
+fn next_worker_gets_the_events_that_a_lost_one_has_not_handled(release: Compatibility) {
     for reconnects in [false, true] {
         let (mut test, worker, socket) =
-            Test::serving(Abilities { reconnects, ..Abilities::default() });
+            Test::serving(release, Abilities { reconnects, ..Abilities::default() });
         ["handled", "sent"].iter().for_each(|name| test.event(socket, name));
         test.send(worker);
         test.command(worker, WorkerCommand::Done(1));
         test.event(socket, "queued");
         let next = test.worker(2);
         test.crash(worker);
-        assert_eq!(test.actions() == ["close WorkerLost"], reconnects);
+        let closes = reconnects && release.has(Behaviour::LostWorkerCloses);
+        assert_eq!(test.actions() == ["close WorkerLost"], closes);
         assert_eq!(test.adopt(next, socket), ["sent!", "queued"]);
     }
 }
 
-#[test]
-fn refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_event() {
+fn refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_event(
+    release: Compatibility,
+) {
     for [reconnects, is_refused, has_survived] in
         (0..8).map(|bits| [1, 2, 4].map(|it| bits & it > 0))
     {
         let (mut test, worker, socket) =
-            Test::serving(Abilities { reconnects, ..Abilities::default() });
+            Test::serving(release, Abilities { reconnects, ..Abilities::default() });
         test.event(socket, "sent");
         test.socket(2, 2, SocketStart::InMiddleware);
         test.send(worker);
@@ -276,7 +302,8 @@ fn refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_e
             test.command(next, WorkerCommand::OfAgent(AgentCommand::Survived(1)));
         }
         let is_lost = test.router.handle_broken_channel(worker, is_refused, &test.facts);
-        assert_eq!(is_lost, reconnects && (is_refused || has_survived));
+        let ends_early = reconnects && release.has(Behaviour::RefusalEndsChannels);
+        assert_eq!(is_lost, ends_early && (is_refused || has_survived));
         assert_eq!(test.actions() == ["close WorkerLost"], is_lost);
         assert_eq!(test.handle(next) == ["connect ServedBefore", "connect Admitting"], is_lost);
         test.reply(next, socket, WorkerReply::Accept);
@@ -284,10 +311,11 @@ fn refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_e
     }
 }
 
-#[test]
-fn socket_whose_handlers_may_not_have_run_cannot_recover_after_a_broken_channel() {
+fn socket_whose_handlers_may_not_have_run_cannot_recover_after_a_broken_channel(
+    release: Compatibility,
+) {
     let (mut test, worker, _) =
-        Test::serving(Abilities { reconnects: true, ..Abilities::default() });
+        Test::serving(release, Abilities { reconnects: true, ..Abilities::default() });
     let new = test.socket(2, 2, SocketStart::InMiddleware);
     test.handle(worker);
     test.reply(worker, new, WorkerReply::Accept);
@@ -298,24 +326,31 @@ fn socket_whose_handlers_may_not_have_run_cannot_recover_after_a_broken_channel(
         Action::Socket(socket, SocketStep::SetRecoverable(false)) => Some(socket),
         _ => None,
     });
-    assert_eq!(barred.collect::<Vec<_>>(), [new]);
+    let expected = release.has(Behaviour::RefusalEndsChannels).then_some(new);
+    assert_eq!(barred.collect::<Vec<_>>(), expected.as_slice());
 }
 
-#[test]
-fn proven_worker_takes_new_clients_until_the_first_verdict_of_a_new_one() {
-    let (mut test, proven, _) = Test::serving(Abilities::default());
+fn proven_worker_takes_new_clients_until_the_first_verdict_of_a_new_one(release: Compatibility) {
+    let (mut test, proven, _) = Test::serving(release, Abilities::default());
     let new = test.worker(2);
     let [first, ..] = [2, 3, 4, 5].map(|id| test.socket(id, id, SocketStart::InMiddleware));
-    assert_eq!([proven, new].map(|worker| test.send(worker).len()), [3, 1]);
+    let (before_verdict, after_verdict) = if release.has(Behaviour::ProvenWorkersFirst) {
+        ([3, 1], 2)
+    } else if release.has(Behaviour::FailingWorkersAvoided) {
+        // Two clients wait for the verdict.
+        ([1, 1], 2)
+    } else {
+        ([2, 2], 1)
+    };
+    assert_eq!([proven, new].map(|worker| test.send(worker).len()), before_verdict);
     test.reply(new, first, WorkerReply::Accept);
     (6..8).for_each(|id| _ = test.socket(id, id, SocketStart::InMiddleware));
-    assert_eq!(test.send(new).len(), 2);
+    assert_eq!(test.send(new).len(), after_verdict);
 }
 
-#[test]
-fn poison_message_is_dropped_unless_its_worker_links_again() {
+fn poison_message_is_dropped_unless_its_worker_links_again(release: Compatibility) {
     for has_survived in [false, true] {
-        let (mut test, first, socket) = Test::serving(Abilities::default());
+        let (mut test, first, socket) = Test::serving(release, Abilities::default());
         test.event(socket, "poison");
         test.send(first);
         let second = test.worker(2);
@@ -335,9 +370,8 @@ fn poison_message_is_dropped_unless_its_worker_links_again() {
     }
 }
 
-#[test]
-fn handover_keeps_the_connection_its_events_and_the_last_acks() {
-    let (mut test, worker, socket) = Test::serving(Abilities::default());
+fn handover_keeps_the_connection_its_events_and_the_last_acks(release: Compatibility) {
+    let (mut test, worker, socket) = Test::serving(release, Abilities::default());
     let next = test.worker(2);
     test.event(socket, "before");
     test.command(worker, WorkerCommand::Drain);
@@ -350,12 +384,39 @@ fn handover_keeps_the_connection_its_events_and_the_last_acks() {
     assert_eq!(test.actions(), ["ack 0"]);
 }
 
+fn moved_worker_takes_no_connection_whose_close_it_has_got(release: Compatibility) {
+    let (mut test, worker, socket) = Test::serving(release, Abilities::default());
+    let exported =
+        |test: &Test| test.router.workers.get(worker).unwrap().queue.export_connections();
+    test.close(socket);
+    assert_eq!(exported(&test).len(), 1);
+    assert_eq!(test.send(worker), ["disconnected", "closed"]);
+    assert_eq!(exported(&test).len(), 0);
+}
+
+test_each_compatibility!(
+    new_socket_waits_for_a_worker_and_its_verdict,
+    client_counts_as_waiting_until_its_last_ack_is_queued,
+    recovered_socket_inherits_the_events_that_no_worker_has_got,
+    superseded_socket_reaches_the_next_worker_only_with_events,
+    recovery_waits_until_the_older_worker_has_handled_the_end,
+    held_socket_skips_its_check_only_at_a_worker_of_an_older_release,
+    next_worker_gets_the_events_that_a_lost_one_has_not_handled,
+    refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_event,
+    socket_whose_handlers_may_not_have_run_cannot_recover_after_a_broken_channel,
+    proven_worker_takes_new_clients_until_the_first_verdict_of_a_new_one,
+    poison_message_is_dropped_unless_its_worker_links_again,
+    handover_keeps_the_connection_its_events_and_the_last_acks,
+    moved_worker_takes_no_connection_whose_close_it_has_got,
+);
+
 proptest! {
     #[test]
     fn maps_of_the_table_agree_and_end_empty(
         steps in prop::collection::vec((0..12u8, 0..4u8, 0..3u8), 0..120),
+        release in prop::sample::select(vec![Compatibility::default(), of("0.1.7"), of(NEWEST)]),
     ) {
-        let (mut test, worker, socket) = Test::serving(Abilities::default());
+        let (mut test, worker, socket) = Test::serving(release, Abilities::default());
         let mut workers = vec![worker];
         let mut sockets = vec![socket];
         for (step, first, second) in steps {
