@@ -6,9 +6,10 @@ use std::time::Duration;
 use super::harness::{Machines, TestNode, eventually, leader, packet};
 use crate::net::Dialer;
 use crate::raft::config::Durability;
+use crate::raft::membership::leader::timekeeping::keep_time;
 use crate::raft::{Options, RemoveError, last_entry};
 use crate::raft::{inspect, recover};
-use crate::state::{Change, Outcome, SessionId};
+use crate::state::{Change, Outcome, SessionId, State};
 
 fn session_put(session: SessionId) -> Change {
     Change::SessionPut { session, expected: 0, salt: 0, value: r#"{"a":1}"#.into() }
@@ -181,6 +182,19 @@ async fn one_wrong_clock_does_not_change_the_cluster_time() {
         differences.map(is_ahead).eq([false, true, false])
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_clock_of_three_voters_does_not_start_the_time_before_the_others_have_registered() {
+    let mut machines = Machines::new(3, 3).await;
+    for node in machines.start_all().await {
+        node.kill().await;
+    }
+    let node = machines.start(0).await;
+    eventually("it knows the voters", || node.raft.voters().len() == 3).await;
+    // The first leader of a new cluster has such a state.
+    keep_time(&node.raft.shared, &State::default());
+    assert!(!node.raft.shared.clock.is_known());
 }
 
 #[tokio::test(flavor = "multi_thread")]

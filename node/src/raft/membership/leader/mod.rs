@@ -11,7 +11,7 @@ pub(super) mod leader_state;
 pub(super) mod leases;
 mod next_slices;
 pub(super) mod raise_level;
-mod timekeeping;
+pub(in crate::raft) mod timekeeping;
 pub(super) mod voters;
 pub(super) mod voters_task;
 

@@ -74,7 +74,7 @@ pub(super) fn note_clock(shared: &RaftShared, node: NodeId, clock_ms: u64) {
 }
 
 /// Starts or corrects the cluster's time, and reports the clocks that differ from it.
-pub(super) fn keep_time(shared: &RaftShared, view: &State) {
+pub(in crate::raft) fn keep_time(shared: &RaftShared, view: &State) {
     let clock = &shared.clock;
     note_clock(shared, shared.me, clock.system_ms());
     // The voters count before they have registered. Otherwise the first leader of a new cluster
