@@ -116,7 +116,7 @@ test("data beyond the node's budget loses its copy, and holds no other data back
 
   const warnings = async () => (await node.status()).warnings.filter((text) => text.includes("is not copied"));
   await node.until("a warning of the status", async () => (await warnings()).length > 0);
-  assert.match((await warnings())[0], /for 1 sockets of n1.*change it less often/);
+  assert.match((await warnings())[0], /for 1 of the sockets of n1.*change it less often/);
   assert.equal((await node.status()).degraded, false);
   worker.send(["data", large, { value: "small" }]);
   await node.until("the end of the warning", async () => (await warnings()).length === 0);

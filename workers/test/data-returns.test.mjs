@@ -136,7 +136,8 @@ for (const app of ["stored.js", "stored.py"]) {
     }
 
     const [closed, kept] = [await withValues(other, tooLarge), await withValues(other, large)];
-    await cluster.worker(app, [own], SEAMLESS);
+    // A change of the next worker must not make the old data count as current.
+    await cluster.worker(app, [own], { ...SEAMLESS, MARKS_SOCKETS: "1" });
     await untilWorkers(cluster.nodes, 2);
     await Promise.all([next(closed, "disconnect"), worker.stop("SIGTERM")]);
     await returnTo(closed, own);
@@ -163,4 +164,27 @@ test("flotilla_worker saves the other keys beside a value that is not JSON, and 
   await returnTo(client, cluster.nodes[0]);
   assert.deepEqual([client.recovered, await ask(client, "load")], [true, "guest"]);
   assert.equal(worker.output.match(/socket.data\['other'\] is not saved/g).length, 1);
+});
+
+test("the newest data returns at each depth near the limit of the node's parser, and when it is large", async (t) => {
+  const cluster = await start(t, 3, { "gateway.max_data_bytes": 30_000 });
+  const [first, second] = cluster.nodes;
+  const worker = await rawWorker(t, cluster, first);
+  await untilWorkers(cluster.nodes, 1);
+  const nested = (depth) => JSON.parse("[".repeat(depth) + "]".repeat(depth));
+  const cases = [124, 125, 126, 127, 128].map((depth) => [{ deep: nested(depth) }, (client) => abandon(t, client)]);
+  // The node's own JSON of this value would be small enough for a detached socket.
+  cases.push([{ deep: nested(200), name: "\ud83d".repeat(3000) }, cut]);
+  for (const [values, lose] of cases) {
+    const client = await connect(t, second.url);
+    const { 1: number } = await worker.take("connect");
+    for (const role of ["admin", "guest"]) {
+      worker.send(["data", number, { ...values, role }], ["join", number, ["all"]], ["send", number, ["set"], 0, 0, 0]);
+      await next(client, "set");
+    }
+    await lose(client);
+    await returnTo(client, first);
+    const { 9: data } = await worker.take("connect");
+    assert.equal(JSON.stringify(data), JSON.stringify({ ...values, role: "guest" }));
+  }
 });

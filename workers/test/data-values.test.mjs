@@ -5,7 +5,9 @@ import { createRequire } from "node:module";
 import { test } from "node:test";
 import fc from "fast-check";
 
-const { SavedData, takeNotes } = createRequire(import.meta.url)("../node/lib/saved-data.js");
+const require = createRequire(import.meta.url);
+const { SavedData, takeNotes } = require("../node/lib/saved-data.js");
+const { Encoder } = require("../node/lib/typed-values.js");
 
 const NEW = new Set(["unsavable_keys_are_missing"]);
 const OLD = new Set();
@@ -13,7 +15,6 @@ const rulesOf = (behaviours, maxDataBytes = 2000) => ({
   behaviours,
   maxDataBytes,
   hasRecovery: true,
-  restoresData: true,
 });
 
 /** What the next worker makes of a text, and what `fetchSockets()` shows. */
@@ -192,4 +193,31 @@ test("the input of a client neither passes for notes nor reaches a prototype", (
     assert.equal(Object.getPrototypeOf(restored), Object.prototype);
   }
   assert.equal(String({}), "[object Object]");
+});
+
+test("undefined returns in a collection, and a collection with toJSON returns as its result", (t) => {
+  warningsOf(t);
+  class Roles extends Map {
+    toJSON() {
+      return Object.fromEntries(this);
+    }
+  }
+  const holes = [new Set([undefined]), new Map([["a", undefined]])];
+  const { restored } = roundTrip({ holes, roles: new Roles([["ann", "admin"]]) });
+  assert.deepEqual(restored, { holes, roles: { ann: "admin" } });
+});
+
+test("the notes of a client's input stop at the limit", () => {
+  const encoder = new Encoder(16_000, false);
+  encoder.encode(JSON.parse(`{"${"k".repeat(8000)}":[${Array(1000).fill("1e999")}]}`), "input");
+  assert.deepEqual([encoder.notes.length, encoder.hasLostNotes], [2, true]);
+});
+
+test("data that no worker will restore is saved without types", (t) => {
+  warningsOf(t);
+  const saved = new SavedData({}, rulesOf(NEW), undefined, false);
+  assert.equal(saved.update({ ids: new Set([1]) }), '{"ids":{}}');
+  const circle = [];
+  circle.push(circle);
+  assert.equal(saved.update({ ids: new Set([1]), circle, total: 1n }), '{"ids":{},"total":"1"}');
 });

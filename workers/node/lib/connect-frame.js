@@ -27,6 +27,8 @@ class Connect {
     this.session = session ?? {};
     /** @type {"optional" | "required" | null | undefined} set if the node waits for `admit` at a recovery */
     this.check = details?.check;
+    /** Whether the client's node has recovery for this namespace. Older nodes do not say it. */
+    this.hasRecovery = details?.recovery === true;
     /** The node uses one stage for a recovery and for a handover. */
     this.recovered = stage === Stage.RECOVERED;
     this.origin = this.#originAt(stage);

@@ -12,13 +12,13 @@ const { printWarning } = require("./warnings");
  * @property {string} key
  * @property {string} text the key and its value as JSON
  * @property {TypeNote[]} notes
+ * @property {boolean} [hasLostNotes]
  */
 
 /**
  * @typedef {object} DataRules
  * @property {number} maxDataBytes
  * @property {boolean} hasRecovery
- * @property {boolean} restoresData whether there is recovery, or a seamless handover
  * @property {ReadonlySet<string>} behaviours
  */
 
@@ -59,11 +59,12 @@ const lostMethods = (name) =>
  * @param {any} data
  * @param {string} key
  * @param {DataRules} rules
+ * @param {boolean} needsTypes
  * @returns {Field | undefined | typeof UNSAVABLE} nothing if JSON leaves the value out
  */
-function encodeField(data, key, { maxDataBytes, hasRecovery, behaviours }) {
+function encodeField(data, key, { maxDataBytes, hasRecovery, behaviours }, needsTypes) {
   const isLeftOut = behaviours.has("unsavable_keys_are_missing");
-  const encoder = new Encoder(maxDataBytes, !isLeftOut);
+  const encoder = new Encoder(needsTypes ? maxDataBytes : 0, !isLeftOut);
   let json;
   try {
     json = JSON.stringify(encoder.encode(data[key], key));
@@ -78,7 +79,7 @@ function encodeField(data, key, { maxDataBytes, hasRecovery, behaviours }) {
   }
   if (json === undefined) return undefined;
   if (hasRecovery && encoder.className) warnOfKey("class", key, () => `has ${lostMethods(encoder.className)}`);
-  return { key, text: `${JSON.stringify(key)}:${json}`, notes: encoder.notes };
+  return { key, text: `${JSON.stringify(key)}:${json}`, notes: encoder.notes, hasLostNotes: encoder.hasLostNotes };
 }
 
 /**
@@ -102,7 +103,7 @@ const textOf = (fields) => `{${fields.map(({ text }) => text).join()}}`;
 /** @param {TypeNote[]} notes */
 const listOf = (notes) => JSON.stringify(notes).slice(1, -1);
 
-/** @param {string} list with its comma */
+/** @param {string} list takes one more byte, for a comma */
 const sizeOf = (list) => (list ? Buffer.byteLength(list) + 1 : 0);
 
 /**
@@ -112,14 +113,15 @@ const sizeOf = (list) => (list ? Buffer.byteLength(list) + 1 : 0);
  * @param {DataRules} rules
  * @returns {{ text: string, types: string }} `types` is the JSON of the notes, or ""
  */
-function fitTypes(fields, room, { behaviours, restoresData }) {
+function fitTypes(fields, room, { behaviours }) {
   const isLeftOut = behaviours.has("unsavable_keys_are_missing");
-  /** @type {(field: Field) => TypeNote[]} older programs may use the other parts of such a key */
+  // With an older compatibility, a program may use the other values below the key. So only its collections go.
+  /** @type {(field: Field) => TypeNote[]} */
   const removals = ({ key, notes }) =>
     isLeftOut ? [[[key], MISSING]] : notes.filter(isCollection).map(([path]) => [path, MISSING]);
   const typed = fields.filter(({ notes }) => notes.length > 0);
   const choices = typed.map((field) => {
-    const isWhole = !field.notes.some(([, type]) => type === MISSING);
+    const isWhole = !field.hasLostNotes && !field.notes.some(([, type]) => type === MISSING);
     const removal = listOf(removals(field));
     return { field, isWhole, removal, list: isWhole || !isLeftOut ? listOf(field.notes) : removal };
   });
@@ -138,7 +140,7 @@ function fitTypes(fields, room, { behaviours, restoresData }) {
       choice.list = "";
       if (removals(choice.field).some(([path]) => path.length === 1)) leftOut.add(choice.field);
     }
-    if (!choice.isWhole && restoresData) warnOfKey("contents", choice.field.key, () => lostContents(isLeftOut));
+    if (!choice.isWhole) warnOfKey("contents", choice.field.key, () => lostContents(isLeftOut));
   }
   const lists = choices.map(({ list }) => list).filter(Boolean);
   const text = textOf(leftOut.size > 0 ? fields.filter((field) => !leftOut.has(field)) : fields);

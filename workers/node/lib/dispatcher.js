@@ -191,10 +191,6 @@ class Dispatcher {
     return this.worker.behaviours;
   }
 
-  get restoresData() {
-    return this.hasRecovery || this.worker.options.handover === "seamless";
-  }
-
   /** @returns {import("./request").LocalEnd} */
   get localEnd() {
     return { server: this.worker.server.httpServer, address: this.link.localAddress };

@@ -82,7 +82,8 @@ class SocketHandle {
     this.session = new SessionCopy(session);
     this.#data = data ?? {};
     const notes = takeNotes(data);
-    this.#savedData = new SavedData(this.#data, dispatcher, notes?.types);
+    const mayReturn = connect.hasRecovery || dispatcher.hasRecovery || this.worker.options.handover === "seamless";
+    this.#savedData = new SavedData(this.#data, dispatcher, notes?.types, mayReturn);
     // The changes of the handshake are dropped, because the middleware of this worker makes its own.
     if (notes) this.#savedData.addNotes({ connection: notes.connection });
     this.#canRecover = Boolean(auth?.pid);

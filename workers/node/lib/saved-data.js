@@ -52,17 +52,20 @@ class SavedData {
   #notes;
   #hasNewNotes = false;
   #rules;
+  #needsTypes;
 
   /**
    * Restores the types of the values in `data`.
    * @param {object} data as the node has it, without the notes
    * @param {import("./data-fields").DataRules} rules
    * @param {unknown} [types] the note
+   * @param {boolean} [needsTypes] false if no worker will restore the data, so that only its JSON is read
    */
-  constructor(data, rules, types) {
+  constructor(data, rules, types, needsTypes = true) {
     this.#text = JSON.stringify(data);
     this.#types = Array.isArray(types) ? JSON.stringify(types) : "";
     this.#rules = rules;
+    this.#needsTypes = needsTypes;
     restoreTypes(data, types);
   }
 
@@ -105,7 +108,7 @@ class SavedData {
     const json = typeof data.toJSON === "function" ? data.toJSON("") : data;
     if (typeof json !== "object" || json === null || Array.isArray(json))
       return this.#keepLast("data: type", "It must be an object");
-    const plain = json === data ? plainText(data) : undefined;
+    const plain = json === data ? plainText(data, this.#needsTypes) : undefined;
     if (plain !== undefined) {
       this.#keptFields = undefined;
       if (plain !== this.#text && !this.#fits(plain)) return;
@@ -118,7 +121,7 @@ class SavedData {
     const whole = textOf(fields);
     if (!this.#fits(whole)) return;
     const room = this.#rules.maxDataBytes - Buffer.byteLength(this.#withNotes(whole, "")) - TYPES_BYTES;
-    const { text, types } = fitTypes(fields, room, this.#rules);
+    const { text, types } = this.#needsTypes ? fitTypes(fields, room, this.#rules) : { text: whole, types: "" };
     this.#text = text;
     this.#types = types;
   }
@@ -130,7 +133,7 @@ class SavedData {
     const fields = [];
     for (const key of Object.keys(data)) {
       // A client's input must not pass for the notes of this package.
-      let field = key === NOTES_KEY ? undefined : encodeField(data, key, this.#rules);
+      let field = key === NOTES_KEY ? undefined : encodeField(data, key, this.#rules, this.#needsTypes);
       if (field === UNSAVABLE) {
         if (this.#rules.behaviours.has("unsavable_keys_are_missing")) continue;
         field = keptBefore?.has(key) ? keptBefore.get(key) : savedField(key, this.#text, this.#types);
@@ -199,12 +202,13 @@ const isWithin = (text, maxBytes) => text.length * 3 <= maxBytes || Buffer.byteL
 /**
  * The fast path. Encoding plain data key by key would take several times as long.
  * @param {object} data
+ * @param {boolean} needsTypes
  */
-function plainText(data) {
+function plainText(data, needsTypes) {
   try {
-    return isPlain(data) && !(NOTES_KEY in data) ? JSON.stringify(data) : undefined;
+    return (!needsTypes || isPlain(data)) && !(NOTES_KEY in data) ? JSON.stringify(data) : undefined;
   } catch {
-    // A getter has thrown. `encodeField` names its key.
+    // `encodeField` finds the key that cannot be saved.
     return undefined;
   }
 }

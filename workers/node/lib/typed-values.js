@@ -12,6 +12,8 @@ const { isBoxedPrimitive, isDate, isMap, isSet } = require("node:util").types;
 const MISSING = "missing";
 /** `isPlain` has no check for cycles, and leaves deeper values to `Encoder`. */
 const MAX_PLAIN_DEPTH = 32;
+/** A note takes at least this much, besides its path. */
+const NOTE_BYTES = 10;
 /** Ends a walk. This is no `Error`, because a stack trace for each event would be expensive. */
 const UNSAVABLE = Symbol("unsavable");
 
@@ -56,17 +58,19 @@ class Encoder {
   notes = [];
   /** @type {string | undefined} the first class whose methods are lost */
   className;
+  /** Whether `notes` lacks a value, because the notes would not fit. */
+  hasLostNotes = false;
   /** @type {(string | number)[]} */
   #path = [];
   /** @type {Set<object>} */
   #ancestors = new Set();
-  /** Only the contents of collections count, because JSON does not limit them. It is a lower bound. */
+  /** For the notes: their paths, and the contents of collections. The walk charges less than their real size. */
   #bytesLeft;
   #isInCollection = false;
   #keepsEndedTimers;
 
   /**
-   * @param {number} maxBytes
+   * @param {number} maxBytes of the notes
    * @param {boolean} keepsEndedTimers whether a timer that is no longer circular returns as its fields
    */
   constructor(maxBytes, keepsEndedTimers) {
@@ -91,6 +95,8 @@ class Encoder {
   #primitive(value) {
     this.#charge(typeof value === "string" ? value.length + 2 : 1);
     if (typeof value === "number" && !Number.isFinite(value)) this.#note("Number", String(value));
+    // JSON would write `null`.
+    if (value === undefined && this.#isInCollection && typeof this.#path.at(-1) === "number") this.#note("undefined");
     if (typeof value === "function") return value.toJSON?.();
     if (typeof value !== "bigint") return value;
     this.#note("BigInt", String(value));
@@ -131,7 +137,14 @@ class Encoder {
    * @param {"Set" | "Map"} type
    */
   #collection(collection, type) {
-    const outer = { notes: this.notes, path: this.#path, ancestors: this.#ancestors, isNested: this.#isInCollection };
+    if (!this.#chargePath()) return;
+    const outer = {
+      notes: this.notes,
+      path: this.#path,
+      ancestors: this.#ancestors,
+      isNested: this.#isInCollection,
+      bytesLeft: this.#bytesLeft,
+    };
     /** @type {TypeNote} */
     let note = [[...outer.path], MISSING];
     this.notes = [];
@@ -146,6 +159,8 @@ class Encoder {
       note = this.notes.length > 0 ? [note[0], type, contents, this.notes] : [note[0], type, contents];
     } catch (error) {
       if (outer.isNested) throw error;
+      // The next collection of this key needs at least its note "missing".
+      this.#bytesLeft = Math.max(this.#bytesLeft, Math.floor(outer.bytesLeft / 2));
     } finally {
       this.notes = outer.notes;
       this.#path = outer.path;
@@ -153,6 +168,17 @@ class Encoder {
       this.#isInCollection = outer.isNested;
     }
     this.notes.push(note);
+  }
+
+  /** Returns whether a further note may fit. Without this limit, a client's input could cost quadratic time. */
+  #chargePath() {
+    if (this.#bytesLeft <= 0) {
+      if (this.#isInCollection) throw UNSAVABLE;
+      this.hasLostNotes = true;
+      return false;
+    }
+    this.#bytesLeft -= this.#path.join().length + NOTE_BYTES;
+    return true;
   }
 
   /** @param {number} bytes */
@@ -165,6 +191,7 @@ class Encoder {
    * @param {unknown} [contents]
    */
   #note(type, contents) {
+    if (!this.#chargePath()) return;
     this.notes.push(contents === undefined ? [[...this.#path], type] : [[...this.#path], type, contents]);
   }
 }
@@ -175,8 +202,9 @@ const isLostInArray = (item) => typeof item === "function" || typeof item === "s
 /** @param {any} value an instance of a class */
 function typeOf(value) {
   if (isDate(value)) return "Date";
-  if (isSet(value)) return "Set";
-  if (isMap(value)) return "Map";
+  // A program that adds `toJSON` to a collection expects its result after a recovery.
+  if (isSet(value) && !("toJSON" in value)) return "Set";
+  if (isMap(value) && !("toJSON" in value)) return "Map";
   if (Buffer.isBuffer(value)) return "Buffer";
   return typeof value.hasRef === "function" && "_destroyed" in value ? "Timer" : undefined;
 }
@@ -186,20 +214,16 @@ const isCollection = ([, type]) => type === "Set" || type === "Map" || type === 
 
 /**
  * Each returns nothing if the note does not fit the JSON at its place.
- * @type {Map<unknown, (json: any, contents: any) => unknown>}
+ * @type {Record<string, (json: any, contents: any) => unknown>}
  */
-const RESTORERS = new Map([
-  ["Set", (_, items) => (Array.isArray(items) ? new Set(items) : undefined)],
-  [
-    "Map",
-    (_, pairs) =>
-      Array.isArray(pairs) && pairs.every(Array.isArray) ? new Map(/** @type {any} */ (pairs)) : undefined,
-  ],
-  ["Date", (_, time) => new Date(typeof time === "number" ? time : NaN)],
-  ["Buffer", (json) => (Array.isArray(json?.data) ? Buffer.from(json.data) : undefined)],
-  ["BigInt", (_, digits) => (typeof digits === "string" ? BigInt(digits) : undefined)],
-  ["Number", (json, name) => (json === null && typeof name === "string" ? Number(name) : undefined)],
-]);
+const RESTORERS = {
+  Set: (_, items) => (Array.isArray(items) ? new Set(items) : undefined),
+  Map: (_, pairs) => (Array.isArray(pairs) ? new Map(pairs) : undefined),
+  Date: (_, time) => new Date(typeof time === "number" ? time : NaN),
+  Buffer: (json) => (Array.isArray(json?.data) ? Buffer.from(json.data) : undefined),
+  BigInt: (_, digits) => (typeof digits === "string" ? BigInt(digits) : undefined),
+  Number: (json, name) => (json === null && typeof name === "string" ? Number(name) : undefined),
+};
 
 /**
  * Applications copy the input of clients into `socket.data`, so anything can stand in place of the notes.
@@ -231,8 +255,9 @@ function restoreValue(json, [path, type, contents, notes]) {
   }
   const key = path[path.length - 1];
   if (type === MISSING) return void delete owner[key];
+  if (type === "undefined" && value === null) return void (owner[key] = undefined);
   if (Array.isArray(contents)) restoreTypes(contents, notes);
-  const restored = RESTORERS.get(type)?.(value, contents);
+  const restored = Object.hasOwn(RESTORERS, type) ? RESTORERS[type](value, contents) : undefined;
   if (restored !== undefined) owner[key] = restored;
 }
 

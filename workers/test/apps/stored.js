@@ -10,6 +10,7 @@ io.use((socket, next) => {
   next(isBanned ? new Error("banned") : undefined);
 });
 io.on("connection", (socket) => {
+  if (process.env.MARKS_SOCKETS) socket.data.worker = process.pid;
   socket.on("store", (value, room, ack) => {
     if (room) socket.join(room);
     socket.data.value = value ?? undefined;

@@ -26,7 +26,8 @@ impl Adapter {
             && self.cluster.has(Behaviour::UnsavedDataEndsSocket)
     }
 
-    /// For a socket that begins or is detached. If the queue refuses this, it refuses that too.
+    /// For a socket that begins or is detached. A queue that refuses this write also refuses the
+    /// `SocketUp` or the `SocketDetached` beside it.
     pub(crate) fn propose_first_copy(&self, recipient: &Recipient, data: Option<ByteString>) {
         if data.as_deref() != Some("{}") {
             let raft = &self.cluster.raft;
@@ -65,8 +66,8 @@ impl Adapter {
         }
     }
 
-    /// Both callers set their flag before they read the other one. So if the data changes during
-    /// `detach`, one of them proposes it, and does so behind the `SocketDetached`.
+    /// `detach` sets `is_detached` before it reads `has_new_data`, and `note_new_data` does the
+    /// reverse. So one of them proposes data that changes meanwhile, behind the `SocketDetached`.
     fn propose_late_data(&self, recipient: &Recipient) {
         if !recipient.has_new_data.swap(false, Ordering::SeqCst)
             || !self.copies_data_of(recipient)

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
@@ -18,7 +19,7 @@ use crate::peers::Question;
 use crate::raft::MAX_EXTENSION;
 use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::objects::socket_object::Socket;
-use crate::socketio::{Payload, from_ack, to_payload};
+use crate::socketio::{Payload, to_payload};
 use crate::state::{EmptySpan, LogPosition, NodeId, SocketId};
 
 /// The details of a socket that only its own node knows.
@@ -263,20 +264,26 @@ pub(in crate::server) async fn ask_owner(
 ) -> OwnerAnswer {
     let question = vec![(owner, Question::Details(vec![socket]))];
     let answers = adapter.cluster().ask_nodes(adapter.name(), question).answers(timeout).await;
-    type Answer = (Vec<DetailsRow>, Option<Vec<SpanRow>>, Option<bool>, Option<ExactData>);
-    let answer = answers.answers.first().map(from_ack::<Answer>);
-    let Some(Ok((mut details, spans, _, exact))) = answer else { return OwnerAnswer::Silent };
-    let Some(DetailsRow(_, _, parsed)) = details.pop() else { return OwnerAnswer::Left };
-    let ExactData { text, is_outdated } = exact.unwrap_or_default();
+    let Some(answer) = answers.answers.first() else { return OwnerAnswer::Silent };
+    let arguments: Vec<_> = answer.elements().collect();
+    let argument = |index: usize| arguments.get(index).copied().unwrap_or("null");
+    // The data stays text, because the arrays around it could exceed the parser's depth.
+    let Ok(rows) = serde_json::from_str::<Vec<(IgnoredAny, IgnoredAny, &RawValue)>>(argument(0))
+    else {
+        return OwnerAnswer::Silent;
+    };
+    let Some((_, _, parsed)) = rows.last() else { return OwnerAnswer::Left };
+    let spans: Vec<SpanRow> = serde_json::from_str(argument(1)).unwrap_or_default();
+    let ExactData { text, is_outdated } = serde_json::from_str(argument(3)).unwrap_or_default();
     if is_outdated {
         return OwnerAnswer::Outdated;
     }
-    let data = text.unwrap_or_else(|| Value::Object(parsed).to_string().into());
+    let data = text.unwrap_or_else(|| parsed.get().into());
     let span = |SpanRow(index, position, through_index, through_position)| EmptySpan {
         after: LogPosition { index, position },
         through: LogPosition { index: through_index, position: through_position },
     };
-    OwnerAnswer::Connected { data, spans: spans.into_iter().flatten().map(span).collect() }
+    OwnerAnswer::Connected { data, spans: spans.into_iter().map(span).collect() }
 }
 
 /// Returns the details of those `sockets` that are connected to this node. A held socket may be

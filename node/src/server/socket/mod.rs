@@ -333,10 +333,12 @@ impl Socket {
         let exact = self.exact_data().filter(|_| raft.feature_level() >= FeatureLevel::TENTH);
         if let Some(text) = exact.filter(|text| &**text != "{}") {
             let copy = || raft.read_state(|state| state.data_copy(self.id())?.text.clone());
-            // The copy can lag, so it replaces large data only if it is current.
-            let needs_large = || is_copied && copy().as_ref() != Some(&text);
-            if text.len() <= MAX_DATA_BYTES || (text.len() <= MAX_COPIED_BYTES && needs_large()) {
+            if text.len() <= MAX_DATA_BYTES {
                 return Some(text.to_string());
+            }
+            // The copy can lag, so it replaces large data only if it is current.
+            if is_copied && text.len() <= MAX_COPIED_BYTES {
+                return (copy().as_ref() != Some(&text)).then(|| text.to_string());
             }
         }
         if self.data().is_empty() {

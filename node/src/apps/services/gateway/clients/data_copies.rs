@@ -246,8 +246,8 @@ impl Gateway {
     pub(crate) fn copy_warnings(&self, node: &str) -> Vec<String> {
         let warning = |(cure, count)| {
             format!(
-                "socket.data is not copied for {count} sockets of {node}, so their clients get \
-                 new sockets if {node} fails: {cure}"
+                "socket.data is not copied for {count} of the sockets of {node}, so their clients \
+                 get new sockets if {node} fails: {cure}"
             )
         };
         self.router().dropped_copies.iter().map(warning).collect()

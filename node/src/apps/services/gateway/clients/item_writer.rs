@@ -155,11 +155,16 @@ impl ItemWriter<'_> {
 fn login_of(socket: &Socket) -> String {
     let check = if socket.adapter().requires_check() { "required" } else { "optional" };
     let session = socket.session_id().to_string();
-    if socket.recipient().is_held() {
-        format!(",{}", json!({ "check": check, "holds_emits": true, "session": session }))
+    let mut login = if socket.recipient().is_held() {
+        json!({ "check": check, "holds_emits": true, "session": session })
     } else {
-        format!(",{}", json!({ "check": null, "session": session }))
+        json!({ "check": null, "session": session })
+    };
+    // While an operator turns recovery on, the `welcome` of the worker's node may not show it.
+    if socket.adapter().recovery().is_some() {
+        login["recovery"] = true.into();
     }
+    format!(",{login}")
 }
 
 fn write_question(frames: &mut Frames, number: u64, question: &WorkerQuestion) {

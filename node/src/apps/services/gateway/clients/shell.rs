@@ -66,7 +66,7 @@ pub(crate) struct RouterShell {
     pub(super) new_drain_signals: Vec<DrainSignal>,
     /// The task in `data_copies.rs` takes these.
     pub(super) changed_data: FastMap<SocketNumber, ChangedData>,
-    /// How many sockets have no copy of their data, by the cure. That task counts them.
+    /// How many sockets have no copy of their data, for each cure. `copy_data` updates this.
     pub(super) dropped_copies: BTreeMap<&'static str, usize>,
 }
 

@@ -134,8 +134,12 @@ impl SocketHandle {
             SocketStep::SetWorker(agent) => recipient.set_worker(agent),
             SocketStep::LeaveWorker(worker_stops) => {
                 recipient.leave_worker(worker_stops);
-                if socket.adapter().has_outdated_data(recipient) && socket.is_connected() {
-                    recipient.outbox.close_because(ServerCause::DataUnsaved);
+                if socket.adapter().has_outdated_data(recipient) {
+                    // The next worker gets the old data, and could report it as the newest.
+                    recipient.set_recoverable(false);
+                    if socket.is_connected() {
+                        recipient.outbox.close_because(ServerCause::DataUnsaved);
+                    }
                 }
             }
             SocketStep::Discard(cause) => discard(socket, cause),

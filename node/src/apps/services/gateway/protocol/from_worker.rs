@@ -59,7 +59,7 @@ pub(crate) struct Hello {
     /// Whether the worker sends `admit` for a recovered socket.
     #[serde(default)]
     pub(crate) admits: bool,
-    /// Whether the worker sends no `leave` for a socket after it has handled `disconnected`.
+    /// Whether the worker sends no `leave` or `data` for a socket after it has handled `disconnected`.
     #[serde(default)]
     pub(crate) last_changes: bool,
     /// Whether the worker's framework has a session for each socket, and not for each connection.

@@ -1,7 +1,10 @@
 //! Lets the last events of a lost connection change the rooms and the data of its socket.
 //!
 //! A client can send an event and lose its connection before the worker has handled that event.
-//! The socket is detached by then. Its client must recover with all of these changes, or with none.
+//! The socket is detached by then. The changes count until the worker has handled `disconnected`.
+//!
+//! A join or leave names no claim. So if the client's claim is committed just before it, the
+//! recovered socket gets the rooms without the data.
 
 use super::cores::sockets::EndedSocket;
 use super::link::Link;
