@@ -1,6 +1,8 @@
 // Official clients of the guides' chat, which get numbered emits from the HTTP API and from the application.
 // A request to port 9000 waits until all clients have received further emits, and returns their gaps and connects.
+// A gap `isInOneSocket` if the client had the same socket before and after it.
 
+import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { setTimeout as delay } from "node:timers/promises";
@@ -9,16 +11,26 @@ import { io } from "socket.io-client";
 const URL = "https://chat.example.com";
 const TRANSPORTS = [["polling", "websocket"], ["websocket"], ["websocket"], ["polling"]];
 const PAUSE_MS = Number(process.argv[2]);
+// The cluster still knows the idempotency keys of an earlier run.
+const RUN = randomUUID();
 const sent = { api: 0, app: 0 };
 const gaps = [];
 let connects = 0;
+let recoveries = 0;
 
 const clients = [...TRANSPORTS, ...TRANSPORTS].map((transports, index) => {
   const socket = io(URL, { transports, forceNew: true, query: { flotilla_close: "client" } });
   const last = { api: -1, app: -1 };
-  socket.on("connect", () => (connects += 1));
+  const lastId = {};
+  socket.on("connect", () => {
+    connects += 1;
+    if (socket.recovered) recoveries += 1;
+  });
   socket.on("said", ({ source, number }) => {
-    if (number > last[source] + 1) gaps.push({ client: index, source, after: last[source], got: number });
+    const isInOneSocket = lastId[source] === socket.id;
+    if (number > last[source] + 1)
+      gaps.push({ client: index, source, after: last[source], got: number, isInOneSocket });
+    lastId[source] = socket.id;
     last[source] = Math.max(last[source], number);
   });
   return { socket, last };
@@ -31,7 +43,7 @@ const pushKey = () => /^FLOTILLA_PUSH_KEY=(.*)/m.exec(readFileSync("flotilla/app
 
 async function emitByApi(number, key) {
   const body = JSON.stringify({ to: { rooms: ["lobby"] }, event: "said", args: [{ source: "api", number }] });
-  const headers = { Authorization: `Bearer ${pushKey()}`, "Idempotency-Key": key };
+  const headers = { Authorization: `Bearer ${pushKey()}`, "Idempotency-Key": `${RUN}-${key}` };
   const request = fetch(`${URL}:8443/v1/emit`, { method: "POST", headers, body, signal: AbortSignal.timeout(10_000) });
   return request.then(async (response) => (await response.text()) && response.ok).catch(() => false);
 }
@@ -62,5 +74,6 @@ void sendByApp();
 createServer(async (_request, response) => {
   const { api, app } = sent;
   while (!haveAll("api", api + 5) || !haveAll("app", app + 5)) await delay(50);
-  response.end(JSON.stringify({ gaps, connects }));
+  const recoverable = clients.map(({ socket }) => Boolean(socket._pid));
+  response.end(JSON.stringify({ gaps, recoveries, recoverable, connects }));
 }).listen(9000, "127.0.0.1");

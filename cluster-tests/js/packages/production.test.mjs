@@ -19,11 +19,12 @@ import {
 const [INIT, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, PUSH, DEPLOY, ADD_RUST] = blocks("production", "sh");
 const THREE_ALIVE = /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m;
 const CLIENT = `require('${path("../node_modules/socket.io-client")}')`;
-/** The code in the guide's text that begins with `start`. */
-const inlineCode = (start) =>
-  page("production")
+/** The code in the text of a page that begins with `start`. */
+const inlineCode = (start, name = "production") =>
+  page(name)
     .split("`")
     .find((code) => code.startsWith(start));
+const TURN_RECOVERY_ON = /(?<=^ +)flotilla init.*/m.exec(page("recovery"))[0];
 const WHO_AM_I = "curl -s https://chat.example.com/who -H 'X-Forwarded-For: 192.0.2.1' -H 'SCRIPT_NAME: /forged'";
 
 async function installFirst(shell) {
@@ -68,6 +69,21 @@ async function assertNoGaps(t, shell, change) {
   await paste("kill $!");
 }
 
+/** Runs `init` and one `deploy`, while clients may get new sockets. Resolves to the number of their recoveries. */
+async function switchRecovery(t, shell, init, isOn) {
+  const { report } = await watchClients(t, shell);
+  assert.deepEqual(new Set((await report()).recoverable), new Set([!isOn]));
+  await runLoop(shell, `${init}\n${inlineCode("bash flotilla/deploy", "recovery")}`);
+  const { gaps, recoveries, recoverable } = await report();
+  await shell.paste("kill $!; wait $! || true");
+  assert.deepEqual(new Set(recoverable), new Set([isOn]));
+  assert.deepEqual(
+    gaps.filter((gap) => gap.isInOneSocket),
+    [],
+  );
+  return recoveries;
+}
+
 describe(
   "docs/production.md leads from three empty machines to production",
   { skip: obstacle(), concurrency: 2 },
@@ -88,6 +104,13 @@ describe(
       });
 
       await installFirst(shell);
+      await t.test("one deploy turns recovery off, and no client recovers with a gap", async () => {
+        const recoveries = await switchRecovery(t, shell, inlineCode("flotilla init --no", "recovery"), false);
+        assert.ok(recoveries > 0, "no client has recovered beside a node without recovery");
+      });
+      await t.test("one deploy turns recovery on, and no client recovers with a gap", () =>
+        switchRecovery(t, shell, TURN_RECOVERY_ON, true),
+      );
       await assertNoGaps(t, shell, `echo '// second-version' >> app.js\n${ADD_NODE_APP}`);
 
       await t.test("each port refuses a caller without its key", async () => {
