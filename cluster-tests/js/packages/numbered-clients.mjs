@@ -1,6 +1,6 @@
 // Official clients of the guides' chat, which get numbered emits from the HTTP API and from the application.
 // A request to port 9000 waits until all clients have received further emits, and returns their gaps and connects.
-// A gap `isInOneSocket` if the client had the same socket before and after it.
+// A gap `isInOneSocket` if the client's present socket was in the room before a missing number was first sent.
 
 import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
@@ -21,16 +21,17 @@ let recoveries = 0;
 const clients = [...TRANSPORTS, ...TRANSPORTS].map((transports, index) => {
   const socket = io(URL, { transports, forceNew: true, query: { flotilla_close: "client" } });
   const last = { api: -1, app: -1 };
-  const lastId = {};
+  let joined = {};
   socket.on("connect", () => {
     connects += 1;
     if (socket.recovered) recoveries += 1;
   });
   socket.on("said", ({ source, number }) => {
-    const isInOneSocket = lastId[source] === socket.id;
+    // The application's numbers can be repeated late, so a new socket can begin with an old one.
+    if (joined.id !== socket.id) joined = { id: socket.id, sent: { ...sent } };
+    const isInOneSocket = number - 1 > joined.sent[source] + 1;
     if (number > last[source] + 1)
       gaps.push({ client: index, source, after: last[source], got: number, isInOneSocket });
-    lastId[source] = socket.id;
     last[source] = Math.max(last[source], number);
   });
   return { socket, last };
