@@ -30,7 +30,7 @@ pub use faults::{Fault, FaultKind};
 pub use flotilla::apps::gateway::simulated::GatewayBug;
 pub use flotilla::raft::{ParcelBug, PlantedBug};
 pub use forming::{Formed, Forming};
-pub use gateway::{Served, UserFault, serve_clients, serve_subscribers, serve_users};
+pub use gateway::{EXCUSED_END, Served, UserFault, serve_clients, serve_subscribers, serve_users};
 pub use history::{Aim, Alteration, Answer, At, ClientId, Event, History, Label};
 pub use lag::{Lag, Lagged, slow_down};
 pub use machine::choose_compatibility;

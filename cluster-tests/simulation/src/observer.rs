@@ -31,12 +31,14 @@ pub(super) struct Observer {
     pub(super) states_compared: usize,
     pub(super) fences_checked: usize,
     pub(super) deaths_checked: usize,
+    pub(super) slow_successions: usize,
     /// The index that each machine was last seen at.
     seen: Vec<u64>,
     /// For each machine, since when it has had no link to a running peer.
     lonely_since: Vec<Option<u64>>,
     /// Incarnations that died, and when their sockets must be gone if nothing else happens.
-    dead: Vec<(Owner, u64)>,
+    /// The last number is the further time for a leader on slow links.
+    dead: Vec<(Owner, u64, u64)>,
     pub(super) violations: Vec<Violation>,
 }
 
@@ -47,6 +49,7 @@ impl Observer {
             states_compared: 0,
             fences_checked: 0,
             deaths_checked: 0,
+            slow_successions: 0,
             seen: vec![0; machines],
             lonely_since: vec![None; machines],
             dead: Vec::new(),
@@ -113,7 +116,7 @@ impl Observer {
         if let Some(incarnation) = raft.incarnation() {
             let owner = Owner { node: raft.node_id(), incarnation };
             let round_trips = if raft.stats().is_leader { SUCCESSION_ROUND_TRIPS } else { 0 };
-            self.dead.push((owner, ms + GHOSTS_GONE_MS + round_trips * round_trip_ms));
+            self.dead.push((owner, ms + GHOSTS_GONE_MS, round_trips * round_trip_ms));
         }
     }
 
@@ -124,8 +127,13 @@ impl Observer {
     }
 
     fn check_ghosts(&mut self, ms: u64, rafts: &[Option<Arc<Raft>>]) {
-        let Some(at) = self.dead.iter().position(|(_, due)| *due <= ms) else { return };
-        let (dead, _) = self.dead.remove(at);
+        let Some(at) = self.dead.iter().position(|(_, due, _)| *due <= ms) else { return };
+        let (dead, due, further_ms) = self.dead.remove(at);
+        let has_ghosts = |raft: &Raft| raft.view().sockets().any(|socket| socket.owner() == dead);
+        if further_ms > 0 {
+            self.slow_successions += usize::from(rafts.iter().flatten().any(|it| has_ghosts(it)));
+            return self.dead.push((dead, due + further_ms, 0));
+        }
         for (machine, raft) in rafts.iter().enumerate() {
             // Skip a node that has just started, because its state is not current yet.
             let Some(raft) = raft else { continue };
@@ -133,7 +141,7 @@ impl Observer {
                 continue;
             }
             self.deaths_checked += 1;
-            if raft.view().sockets().any(|socket| socket.owner() == dead) {
+            if has_ghosts(raft) {
                 self.violate(Violation::Ghosts { machine, ms });
             }
         }

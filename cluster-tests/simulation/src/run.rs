@@ -90,6 +90,8 @@ pub struct Coverage {
     pub fences_checked: usize,
     /// Checks that a dead node's sockets were gone.
     pub deaths_checked: usize,
+    /// Dead leaders whose sockets needed the further time that slow links allow.
+    pub slow_successions: usize,
     /// Tickets in the log.
     pub tickets: u64,
     /// Faults that hit a sender or its keepers just after a parcel.
@@ -107,6 +109,7 @@ impl Coverage {
         self.writes_lost += other.writes_lost;
         self.fences_checked += other.fences_checked;
         self.deaths_checked += other.deaths_checked;
+        self.slow_successions += other.slow_successions;
         self.tickets += other.tickets;
         self.parcels_hit += other.parcels_hit;
         self.large_packets += other.large_packets;
@@ -482,6 +485,7 @@ impl World {
         coverage.states_compared = observer.states_compared;
         coverage.fences_checked = observer.fences_checked;
         coverage.deaths_checked = observer.deaths_checked;
+        coverage.slow_successions = observer.slow_successions;
         Outcome { history, violations, coverage }
     }
 }

@@ -149,9 +149,13 @@ fn promises_hold_on_slow_links() {
 #[test]
 fn sockets_of_a_dead_leader_leave_on_the_slowest_links() {
     let options = ["--scenario", "slow-faults", "--only", "kill-leader", "--trouble-seconds", "1"];
-    let report = run(1016, &options);
-    assert_eq!(report.violations, []);
-    assert!(report.coverage.deaths_checked > 0);
+    // Every fifth seed has these links. About half of them need more than the usual 5 s.
+    let has_occurred = (1..100).step_by(5).any(|seed| {
+        let Report { violations, coverage, .. } = run(seed, &options);
+        assert_eq!(violations, [], "seed {seed}");
+        coverage.slow_successions > 0 && coverage.deaths_checked > 0
+    });
+    assert!(has_occurred, "no leader's sockets have stayed for more than 5 s");
 }
 
 #[test]

@@ -13,7 +13,8 @@ use std::thread;
 use clap::ValueEnum as _;
 use serde::de::DeserializeOwned;
 use simulation::{
-    Ailment, FIREWALL_SEEDS, Formed, Lag, Lagged, Restarted, Served, UserFault, Violation,
+    Ailment, EXCUSED_END, FIREWALL_SEEDS, Formed, Lag, Lagged, Restarted, Served, UserFault,
+    Violation,
 };
 
 /// Each takes a fifth of a second.
@@ -194,12 +195,29 @@ fn workers_keep_their_promises_with_every_kind_of_frame() {
     }
 }
 
+/// Searches for a seed in which the planted `bug` shows, and so proves that its case has occurred.
+/// Without the bug, that seed runs the same way up to the case, and must break no promise.
+fn assert_case_is_handled(
+    mut seeds: impl Iterator<Item = u64>,
+    arguments: &[&str],
+    bug: &str,
+    symptom: &str,
+) {
+    let (kind, options) = (arguments[0], &arguments[1..]);
+    let run = |seed, planted: &[&str]| {
+        let mut program = program();
+        program.env("FLOTILLA_COMPATIBILITY", env!("CARGO_PKG_VERSION"));
+        simulate_by::<Served>(&mut program, kind, seed, &[options, planted].concat()).violations
+    };
+    let shows = |seed: &u64| run(*seed, &["--gateway-bug", bug]).concat().contains(symptom);
+    let seed = seeds.find(shows).unwrap_or_else(|| panic!("the case of {bug} has not occurred"));
+    let violations = run(seed, &[]);
+    assert!(violations.is_empty(), "{kind} --seed {seed} {options:?}: {violations:#?}");
+}
+
 #[test]
-fn a_move_keeps_no_closed_connection_and_repeats_no_event_of_a_dead_node() {
-    for seed in [18, 29] {
-        let served: Served = simulate("--workers", seed, &[]);
-        assert!(served.violations.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {served:#?}");
-    }
+fn node_that_dies_during_a_move_repeats_no_event() {
+    assert_case_is_handled(SEEDS, &["--workers", "--cut-move"], "move-repeats-events", "twice");
 }
 
 #[test]
@@ -226,7 +244,7 @@ fn serve_users(compatibility: &str, seed: u64, options: &[&str]) -> Vec<String> 
 #[test]
 fn list_of_users_stays_right_and_a_broken_worker_stops_nobody() {
     // Each kind of fault comes first with each handover.
-    for seed in first_seeds(2 * UserFault::value_variants().len(), usize::MAX) {
+    for seed in first_seeds(2 * UserFault::drawn().len(), usize::MAX) {
         let violations = serve_users(env!("CARGO_PKG_VERSION"), seed, &[]);
         assert!(violations.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {violations:#?}");
     }
@@ -234,25 +252,36 @@ fn list_of_users_stays_right_and_a_broken_worker_stops_nobody() {
 
 #[test]
 fn users_stay_connected_through_the_leases_of_two_crashed_workers() {
-    // These seeds have placement, leases and `seamless`, and the active worker crashes first.
-    for seed in [10, 150, 170, 180] {
-        let options = ["--user-fault", "crash-last-worker"];
-        let violations = serve_users(env!("CARGO_PKG_VERSION"), seed, &options);
-        assert!(violations.is_empty(), "seed {seed}: {violations:#?}");
-    }
+    // Every tenth seed has placement and `seamless`.
+    let seeds = SEEDS.map(|seed| 10 * seed);
+    let arguments = ["--users", "--user-fault", "crash-last-worker"];
+    assert_case_is_handled(seeds, &arguments, "waits-for-workers-add-up", "has lost its socket");
 }
 
 #[test]
 fn recoveries_wait_for_old_sockets_that_the_asked_side_does_not_see() {
-    let cut_off: &[&str] = &["--user-fault", "cut-off-node"];
-    for (case, seed, options) in [
-        ("the old worker's node returns", 1058, cut_off),
-        ("the old worker has just moved", 1079, cut_off),
-        ("the old node cannot tell its worker of a close", 990_139, &[]),
+    for (fault, bug) in [
+        ("cut-off-worker", "agent-denies-own-node"),
+        ("cut-off-during-move", "agent-denies-after-move"),
+        ("refuse-worker", "router-denies-untold-close"),
     ] {
-        let violations = serve_users(env!("CARGO_PKG_VERSION"), seed, options);
-        assert!(violations.is_empty(), "{case}: {violations:#?}");
+        assert_case_is_handled(SEEDS, &["--users", "--user-fault", fault], bug, "its recovery");
     }
+}
+
+/// If this case no longer occurs, remove the excuse, and the limit in `docs/reference-workers.md`.
+#[test]
+fn only_a_refused_leader_lets_an_end_follow_its_recovery() {
+    // The odd seeds have the handover `reconnect`.
+    let has_occurred = (1..200).step_by(2).any(|seed| {
+        let mut program = program();
+        program.env_remove("FLOTILLA_COMPATIBILITY");
+        let Served { coverage, violations, .. } =
+            simulate_by(&mut program, "--users", seed, &["--user-fault", "refuse-worker"]);
+        assert!(violations.is_empty(), "seed {seed}: {violations:#?}");
+        coverage.contains_key(EXCUSED_END)
+    });
+    assert!(has_occurred, "no end came late");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Parser, ValueEnum};
+use clap::{ArgGroup, Parser, ValueEnum};
 use simulation::{
     Ailment, At, FaultKind, Forming, GatewayBug, Lag, ParcelBug, PlantedBug, Report, Run, Scenario,
     UserFault, choose_compatibility, restart_all, serve_clients, serve_subscribers, serve_users,
@@ -16,7 +16,7 @@ use simulation::{
 
 /// Simulates a cluster with faults, and prints the result as one line of JSON.
 #[derive(Debug, Parser)]
-#[command(name = "simulate")]
+#[command(name = "simulate", group = ArgGroup::new("gateway").args(["workers", "users"]))]
 struct Arguments {
     #[arg(long)]
     seed: u64,
@@ -32,6 +32,9 @@ struct Arguments {
     /// Simulates the gateway with workers, through a deployment, a restart and two outages.
     #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "restarts", "bug"])]
     workers: bool,
+    /// Injects only one fault: a node is cut off while its worker moves away.
+    #[arg(long, requires = "workers")]
+    cut_move: bool,
     /// Simulates one long fault that kills no machine, and checks which nodes let their clients go.
     #[arg(long, conflicts_with_all = ["trouble_seconds", "history", "forming", "restarts", "workers", "bug"])]
     sick: Option<Ailment>,
@@ -57,7 +60,7 @@ struct Arguments {
     #[arg(long)]
     parcel_bug: Option<BugOfParcels>,
     /// The same for the gateway.
-    #[arg(long, requires = "workers")]
+    #[arg(long, requires = "gateway")]
     gateway_bug: Option<GatewayBug>,
     /// Injects only faults of this kind.
     #[arg(long, value_name = "KIND")]
@@ -118,7 +121,8 @@ fn main() -> io::Result<()> {
         return Ok(());
     }
     if arguments.users {
-        println!("{}", serde_json::to_string(&serve_users(seed, arguments.user_fault))?);
+        let served = serve_users(seed, arguments.user_fault, arguments.gateway_bug);
+        println!("{}", serde_json::to_string(&served)?);
         return Ok(());
     }
     if arguments.forming {
@@ -138,7 +142,8 @@ fn main() -> io::Result<()> {
         return Ok(());
     }
     if arguments.workers {
-        println!("{}", serde_json::to_string(&serve_clients(seed, arguments.gateway_bug))?);
+        let served = serve_clients(seed, arguments.cut_move, arguments.gateway_bug);
+        println!("{}", serde_json::to_string(&served)?);
         return Ok(());
     }
     let trouble = Duration::from_secs(arguments.trouble_seconds);

@@ -22,6 +22,9 @@ const ACK_TIMEOUT_MS: u64 = 1000;
 /// The prefix of the rooms that [`Job::ChangeRooms`] joins.
 pub(super) const CALL_ROOM: &str = "call";
 
+/// The prefix of the rooms that the event `store` joins.
+const STORED: &str = "stored ";
+
 /// The prefix of the events that reach a client only if they overtake a join or a leave.
 pub(super) const OVERTAKING: &str = "overtaking";
 
@@ -94,6 +97,20 @@ fn number(value: &Value) -> u64 {
 fn data_with(next: u64) -> Value {
     let profile: String = (100..200).map(|number| format!("{number}ä")).collect();
     json!({"next": next, "profile": profile, "check": next})
+}
+
+/// Whether the event `store` with this number also joins a room. Half of them do.
+fn joins_at(id: &Value, stored: u64) -> bool {
+    let sum: u64 = id.to_string().bytes().map(u64::from).sum();
+    stored > 0 && (sum + stored).is_multiple_of(2)
+}
+
+/// Whether a subscriber's `connect` has both or neither of the join and the data of each `store`.
+fn has_rooms_of_data(connect: &Value, stored: u64) -> bool {
+    let rooms = connect[8].as_array().expect("the protocol has a list here");
+    let joined = rooms.iter().filter_map(|room| room.as_str()?.strip_prefix(STORED)?.parse().ok());
+    let newest = joined.max().unwrap_or(0);
+    if joins_at(&connect[3], stored) { newest == stored } else { newest <= stored }
 }
 
 impl<'a> Application<'a> {
@@ -189,6 +206,9 @@ impl<'a> Application<'a> {
         if frame[9] != json!({}) && frame[9] != data_with(next_event) {
             self.journal.violate(format!("{} got damaged data in {frame}", self.link));
         }
+        if self.setup.clients == ClientKind::Subscribers && !has_rooms_of_data(frame, next_event) {
+            self.journal.violate(format!("{} got half of a store in {frame}", self.link));
+        }
         let phase = SocketPhase::Admitting;
         let connect = frame.clone();
         self.sockets.insert(socket, Socket { connect, phase, next_event, is_replaced: false });
@@ -244,9 +264,9 @@ impl<'a> Application<'a> {
         let known = self.sockets.get_mut(&socket).expect("the caller has found it");
         let previous = std::mem::replace(&mut known.next_event, number(&event[2][1]));
         self.unsent.push(json!(["data", socket, data_with(known.next_event)]));
-        let joins = random::number().is_multiple_of(2);
+        let joins = joins_at(&known.connect[3], known.next_event);
         if joins {
-            self.unsent.push(json!(["join", socket, [format!("stored {}", known.next_event)]]));
+            self.unsent.push(json!(["join", socket, [format!("{STORED}{}", known.next_event)]]));
         }
         self.greet(socket, &event[4], &[previous, joins.into()]);
     }

@@ -40,7 +40,7 @@ use application::{Job, LoginFault};
 use journal::{Journal, Stage};
 pub use slices::serve_subscribers;
 use subscribers::Subscribers;
-pub use user_faults::{UserFault, serve_users};
+pub use user_faults::{EXCUSED_END, UserFault, serve_users};
 use user_list::UserList;
 use users::Users;
 
@@ -63,7 +63,7 @@ pub struct Served {
     pub sent: BTreeMap<String, usize>,
     /// The frames for the workers, by kind.
     pub received: BTreeMap<String, usize>,
-    /// How often each situation came up in a run with slices.
+    /// How often each situation came up in a run with users or slices.
     pub coverage: BTreeMap<String, usize>,
     pub violations: Vec<String>,
 }
@@ -86,6 +86,8 @@ struct Setup {
     is_seamless: bool,
     /// Otherwise the workers find no node to move to, and hand over when their node stops.
     workers_move: bool,
+    /// Both workers begin at the first machine, and stay there while this is set.
+    postpones_move: AtomicBool,
     /// Talkers send fast, so that events are under way at each step of a handover.
     is_busy: AtomicBool,
     skips_middlewares: bool,
@@ -124,8 +126,8 @@ fn now_ms() -> u64 {
     turmoil::sim_elapsed().expect("a host calls this").as_millis() as u64
 }
 
-/// Runs one seed.
-pub fn serve_clients(seed: u64, bug: Option<GatewayBug>) -> Served {
+/// Runs one seed. With `cuts_move`, the only fault cuts off a node whose worker is just leaving it.
+pub fn serve_clients(seed: u64, cuts_move: bool, bug: Option<GatewayBug>) -> Served {
     let _seeded = random::seed_thread(seed);
     GatewayBug::plant(bug);
     let mut draw = Sequence::new(seed);
@@ -134,11 +136,12 @@ pub fn serve_clients(seed: u64, bug: Option<GatewayBug>) -> Served {
         has_placement: seed.is_multiple_of(3),
         has_leases: seed.is_multiple_of(2),
         is_seamless: !seed.is_multiple_of(4),
-        workers_move: !seed.is_multiple_of(7),
+        workers_move: !seed.is_multiple_of(7) || cuts_move,
+        postpones_move: cuts_move.into(),
         skips_middlewares: draw.below(2) == 0,
         ..Setup::default()
     });
-    simulate(seed, draw, &setup, Trial::run)
+    simulate(seed, draw, &setup, if cuts_move { Trial::cut_move } else { Trial::run })
 }
 
 /// Starts the nodes and the workers, and runs `script`.
@@ -156,7 +159,8 @@ fn simulate<'a>(
         machine.skip_released_version();
         sim.host(name(machine.number), move || process::run(setup.clone(), machine.clone()));
     }
-    for (worker, first_machine) in [0, draw.below(2) as usize].into_iter().enumerate() {
+    let are_apart = draw.below(2) == 1 && !setup.postpones_move.load(Ordering::Relaxed);
+    for (worker, first_machine) in [0, usize::from(are_apart)].into_iter().enumerate() {
         let setup = setup.clone();
         sim.host(WORKERS[worker], move || worker::run(setup.clone(), worker, first_machine));
     }
@@ -198,7 +202,30 @@ impl Trial<'_> {
             self.cut_off(victim)?;
             self.serve_all()?;
         }
+        self.check_talkers()
+    }
 
+    fn cut_move(&mut self) -> Result<(), String> {
+        self.serve_all()?;
+        self.setup.journal.enter(Stage::Faults);
+        self.setup.postpones_move.store(false, Ordering::Relaxed);
+        self.await_frame("move")?;
+        self.setup.is_busy.store(true, Ordering::Relaxed);
+        self.await_frame("moved")?;
+        self.setup.is_busy.store(false, Ordering::Relaxed);
+        // The next agent gets the worker, but the old node's router does not learn that.
+        (1..MACHINES).for_each(|other| self.sim.partition_oneway(name(other), name(0)));
+        self.wait(100)?;
+        (1..MACHINES).for_each(|other| self.sim.partition(name(0), name(other)));
+        self.wait(2 * ClusterConfig::default().lease.as_millis() as u64)?;
+        (1..MACHINES).for_each(|other| self.sim.repair(name(0), name(other)));
+        self.wait(1000)?;
+        self.serve_all()?;
+        self.check_talkers()
+    }
+
+    fn check_talkers(&mut self) -> Result<(), String> {
+        let journal = &self.setup.journal;
         journal.enter(Stage::Quiet);
         self.wait_until("the last acks", || journal.has_all_acks())?;
         self.wait(1000)?;
@@ -230,6 +257,13 @@ impl Trial<'_> {
         let last = journal.last_ask();
         self.wait_until("the end of an ask", || journal.open_ask(last).is_none())
             .map_err(|error| format!("{error}: {:?}", journal.open_ask(last)))
+    }
+
+    /// Returns in the tick in which a worker gets a frame of this kind.
+    fn await_frame(&mut self, kind: &str) -> Result<(), String> {
+        let journal = &self.setup.journal;
+        let before = journal.received(kind);
+        self.poll_until(TICK.as_millis() as u64, kind, || journal.received(kind) > before)
     }
 
     fn deploy(&mut self) {
@@ -288,12 +322,16 @@ impl Trial<'_> {
     }
 
     fn wait_until(&mut self, what: &str, holds: impl Fn() -> bool) -> Result<(), String> {
+        self.poll_until(100, what, holds)
+    }
+
+    fn poll_until(&mut self, ms: u64, what: &str, holds: impl Fn() -> bool) -> Result<(), String> {
         let deadline = self.sim.elapsed() + PATIENCE;
         while !holds() {
             if self.sim.elapsed() > deadline {
                 return Err(format!("waited in vain for {what}"));
             }
-            self.wait(100)?;
+            self.wait(ms)?;
         }
         Ok(())
     }

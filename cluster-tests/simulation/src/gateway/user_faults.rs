@@ -1,18 +1,24 @@
 //! Injects faults while users stay. After each one, the workers' list must equal the users.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use clap::ValueEnum;
+use flotilla::apps::gateway::simulated::GatewayBug;
 use flotilla::raft::config::ClusterConfig;
 use flotilla::random::{self, Sequence};
 
-use super::application::LoginFault;
+use super::application::{Job, LoginFault};
 use super::journal::Stage;
-use super::user_list::RECOVERY_WAIT_MS;
+use super::user_list::{RECOVERY_WAIT_MS, RefusedLeader};
 use super::users::{GUESTS, User};
-use super::{ClientKind, MACHINES, Served, Setup, Trial, WORKERS, lock, simulate};
+use super::{ClientKind, MACHINES, Served, Setup, TICK, Trial, WORKERS, lock, simulate};
 use crate::firewall::{Block, Firewall};
 use crate::machine::name;
+
+/// The key in `coverage` for a socket that ends late behind a firewall that refuses the leader.
+pub const EXCUSED_END: &str = "late end behind a refused leader";
 
 /// The kinds of faults in a run with users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -30,27 +36,43 @@ pub enum UserFault {
     KillLeader,
     /// A firewall resets and refuses the connections from one live node to another.
     RefuseLink,
+    /// `RefuseLink`, from a node with all users to one with a worker. One of them is the leader.
+    RefuseWorker,
+    /// `CutOffNode`, for less than the lease. The node has a worker, which is busy afterwards.
+    CutOffWorker,
+    /// `CutOffNode`, for the leader, just when a worker has left another node.
+    CutOffDuringMove,
+}
+
+impl UserFault {
+    /// The kinds that seeds draw. The others force a rare case of one of these.
+    pub fn drawn() -> &'static [Self] {
+        &Self::value_variants()[..=Self::RefuseLink as usize]
+    }
 }
 
 /// Runs one seed with two faults, or `only` with this one. It expects the newest `compatibility`.
-pub fn serve_users(seed: u64, only: Option<UserFault>) -> Served {
+pub fn serve_users(seed: u64, only: Option<UserFault>, bug: Option<GatewayBug>) -> Served {
     let _seeded = random::seed_thread(seed);
+    GatewayBug::plant(bug);
     let mut draw = Sequence::new(seed);
     let setup = Arc::new(Setup {
+        has_bug: bug.is_some(),
         clients: ClientKind::Users,
         has_placement: seed.is_multiple_of(5),
         has_leases: draw.below(2) == 0,
         is_seamless: seed.is_multiple_of(2),
-        workers_move: draw.below(4) > 0,
+        workers_move: draw.below(4) > 0 || only == Some(UserFault::CutOffDuringMove),
         skips_middlewares: draw.below(2) == 0,
+        postpones_move: (only == Some(UserFault::CutOffDuringMove)).into(),
         ..Setup::default()
     });
-    let kinds = UserFault::value_variants();
+    let kinds = UserFault::drawn();
     // Consecutive seeds begin with each kind.
     let drawn = [seed, draw.next()].map(|number| kinds[(number % kinds.len() as u64) as usize]);
     let faults = only.map_or_else(|| drawn.to_vec(), |fault| vec![fault]);
     simulate(seed, draw, &setup, |trial| {
-        if faults.contains(&UserFault::RefuseLink) {
+        if faults.iter().any(|it| matches!(it, UserFault::RefuseLink | UserFault::RefuseWorker)) {
             trial.machines.iter().for_each(|it| _ = it.firewall.get_or_init(Firewall::default));
         }
         // Otherwise the first worker would get all users.
@@ -61,6 +83,7 @@ pub fn serve_users(seed: u64, only: Option<UserFault>) -> Served {
         for fault in faults {
             trial.inject(fault).map_err(|error| format!("{fault:?}: {error}"))?;
         }
+        (0..setup.user_list().excused_ends).for_each(|_| setup.journal.cover(EXCUSED_END.into()));
         trial.let_clients_leave()
     })
 }
@@ -73,13 +96,28 @@ impl Trial<'_> {
         self.wait(calm_ms)?;
         match fault {
             UserFault::KillNode => self.kill_node(machine)?,
-            UserFault::KillLeader => {
-                let mut rafts = self.machines.iter().map(|machine| machine.raft());
-                let leader = rafts.position(|it| it.is_some_and(|raft| raft.stats().is_leader));
-                self.kill_node(leader.unwrap_or(machine))?
+            UserFault::KillLeader => self.kill_node(self.leader().unwrap_or(machine))?,
+            UserFault::RefuseLink => {
+                let distance = 1 + self.draw.below(MACHINES as u64 - 1) as usize;
+                let outage_ms = self.draw_outage();
+                self.refuse_link(machine, (machine + distance) % MACHINES, outage_ms)?
             }
-            UserFault::RefuseLink => self.refuse_link(machine)?,
-            UserFault::CutOffNode => self.cut_off_users(machine)?,
+            UserFault::RefuseWorker => self.refuse_worker(worker)?,
+            UserFault::CutOffNode => self.cut_off_users(machine, Self::wait_for_outage)?,
+            UserFault::CutOffWorker => {
+                let machine = self.setup.user_list().machines[worker];
+                self.cut_off_users(machine, |trial| {
+                    let outage_ms = 1500 + trial.draw.below(1200);
+                    trial.wait(outage_ms)?;
+                    trial.setup.stalls[worker].notify_one();
+                    Ok(())
+                })?
+            }
+            UserFault::CutOffDuringMove => {
+                self.setup.postpones_move.store(false, Ordering::Relaxed);
+                self.await_frame("moved")?;
+                self.cut_off_users(self.leader().unwrap_or(machine), Self::wait_for_outage)?
+            }
             UserFault::RestartNode => {
                 self.setup.stalls[worker].notify_one();
                 self.setup.node_stops[machine].notify_one();
@@ -97,6 +135,10 @@ impl Trial<'_> {
             return Err(format!("the seed chose {} and {}", name(machine), WORKERS[worker]));
         }
         Ok(())
+    }
+
+    fn leader(&self) -> Option<usize> {
+        self.machines.iter().position(|it| it.raft().is_some_and(|raft| raft.stats().is_leader))
     }
 
     /// Waits until all nodes are ready, each user has got a further ack, and the list is right.
@@ -153,34 +195,77 @@ impl Trial<'_> {
         Ok(())
     }
 
-    fn cut_off_users(&mut self, machine: usize) -> Result<(), String> {
+    fn cut_off_users(
+        &mut self,
+        machine: usize,
+        outage: impl FnOnce(&mut Self) -> Result<(), String>,
+    ) -> Result<(), String> {
         let others = || (0..MACHINES).filter(|other| *other != machine).map(name);
         self.setup.user_list().cut_off = Some(machine);
         others().for_each(|other| self.sim.hold(name(machine), other));
         self.cut_connections(|user| user.machine == Some(machine) && user.can_recover(), 0);
-        self.wait_for_outage()?;
+        outage(self)?;
         others().for_each(|other| self.sim.release(name(machine), other));
         // The node may yet learn that it was declared dead.
         self.wait(1000)
     }
 
-    fn refuse_link(&mut self, machine: usize) -> Result<(), String> {
-        let target = (machine + 1 + self.draw.below(MACHINES as u64 - 1) as usize) % MACHINES;
+    fn refuse_worker(&mut self, worker: usize) -> Result<(), String> {
+        // Workers that began at the same node have spread by then.
+        self.wait(1500)?;
+        let used = self.setup.user_list().machines;
+        let leader = self.leader().ok_or("no node leads")?;
+        let unused = (0..MACHINES).find(|it| !used.contains(it)).expect("one is left");
+        let (source, target) =
+            if used.contains(&leader) { (unused, leader) } else { (leader, used[worker]) };
+        self.setup.users().only_machine = Some(source);
+        self.cut_connections(|user| user.machine != Some(source), 0);
+        self.settle()?;
+        self.setup.users().only_machine = None;
+        // While the log stands still, a recovery waits for the old node for longer than the lease.
+        *lock(&self.setup.jobs) = [Some(Job::Emit); WORKERS.len()];
+        self.refuse_link(source, target, 2800)?;
+        *lock(&self.setup.jobs) = Default::default();
+        Ok(())
+    }
+
+    fn refuse_link(&mut self, machine: usize, target: usize, outage_ms: u64) -> Result<(), String> {
         let firewall =
             self.machines[machine].firewall.get().expect("it is set at the start").clone();
         firewall.rules().insert(name(target), Block::Refuse);
-        self.wait_for_outage()?;
-        firewall.rules().clear();
+        let rafts = [machine, target].map(|it| self.machines[it].raft());
+        let [Some(source), Some(unreached)] = rafts else { return Err("a node is down".into()) };
+        // The last entry that the source has applied as the leader, while the rule was in force.
+        let mut withheld = 0;
+        let end = self.sim.elapsed() + Duration::from_millis(outage_ms);
         // A node may yet be taken out of service, or declared dead.
-        self.wait(1000)
+        while self.sim.elapsed() < end + Duration::from_secs(1) {
+            if self.sim.elapsed() >= end {
+                firewall.rules().clear();
+            } else if source.stats().is_leader {
+                withheld = source.applied_index();
+            }
+            // With the handover `seamless`, the leader closes no client early.
+            let is_untold = unreached.applied_index() < withheld && !self.setup.is_seamless;
+            self.setup.user_list().refused_leader =
+                is_untold.then_some(RefusedLeader { leader: machine, unreached: target });
+            self.wait(TICK.as_millis() as u64)?;
+        }
+        self.setup.user_list().refused_leader = None;
+        Ok(())
     }
 
     pub(super) fn wait_for_outage(&mut self) -> Result<(), String> {
+        let outage_ms = self.draw_outage();
+        self.wait(outage_ms)
+    }
+
+    fn draw_outage(&mut self) -> u64 {
         // After a short outage, the process is back before its users.
         let longest_ms = if self.draw.below(3) == 0 { 500 } else { 5000 };
         let outage_ms = 100 + self.draw.below(longest_ms);
         self.outages_ms.push(outage_ms);
-        self.wait(outage_ms)
+        outage_ms
     }
 
     fn crash_worker(&mut self, worker: usize) {

@@ -64,8 +64,10 @@ impl User {
     }
 
     fn auth(&self, number: usize) -> Value {
-        let mut auth =
-            json!({"user": number, "sent_ms": now_ms(), "waits_until_ms": self.waits_until_ms});
+        let mut auth = json!({
+            "user": number, "machine": self.machine, "sent_ms": now_ms(),
+            "waits_until_ms": self.waits_until_ms,
+        });
         if self.can_recover() {
             auth["pid"] = self.pid.clone();
             auth["offset"] = self.offset.clone();
@@ -79,6 +81,8 @@ pub(super) struct Users {
     pub(super) all: [User; USERS],
     /// Each user sends an event when this number rises, and after each connect. Nobody comes at 0.
     pub(super) roll_call: usize,
+    /// If this is set, users connect to no other machine.
+    pub(super) only_machine: Option<usize>,
     /// The machines that must begin the logins of their guests.
     pub(super) expects_guests: [bool; MACHINES],
     /// How many guests got in, for each machine that has finished.
@@ -112,6 +116,7 @@ pub(super) async fn run(
             _ = polls.tick() => {}
         }
         if setup.users().roll_call == 0
+            || setup.users().only_machine.is_some_and(|only| only != machine)
             || io.ready().is_err()
             || setup.user_list().cut_off == Some(machine)
         {

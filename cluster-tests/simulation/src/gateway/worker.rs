@@ -1,6 +1,7 @@
 //! Simulates the link of a worker: dials, moves to other nodes, and hands its clients over.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla::random;
@@ -164,8 +165,8 @@ struct Link<'a> {
     lease_end: Option<Instant>,
     stream: Stream,
     search: Fuse<LocalBoxFuture<'static, Option<Dialed>>>,
-    /// During a move, the worker writes here, and still reads `stream`.
-    next_stream: Option<Stream>,
+    /// During a move, the worker writes here, and still reads `stream`. The number is its machine.
+    next_stream: Option<(usize, Stream)>,
 }
 
 impl Link<'_> {
@@ -198,6 +199,10 @@ impl Link<'_> {
         self.phase == LinkPhase::Serving && self.next_stream.is_none()
     }
 
+    fn may_move(&self) -> bool {
+        self.setup.workers_move && !self.setup.postpones_move.load(Ordering::Relaxed)
+    }
+
     async fn handle_message(&mut self, frames: &[Value]) -> turmoil::Result {
         for frame in frames {
             let kind = frame[0].as_str().ok_or("a frame has no kind")?;
@@ -215,7 +220,7 @@ impl Link<'_> {
                     let lease = frame[1].as_u64().map(Duration::from_millis);
                     self.lease_end = lease.map(|lease| Instant::now() + lease);
                 }
-                ("move", _) if self.may_stop() && !self.setup.workers_move => {
+                ("move", _) if self.may_stop() && !self.may_move() => {
                     self.answer_move(None).await?
                 }
                 ("move", _) if self.may_stop() => {
@@ -224,7 +229,9 @@ impl Link<'_> {
                 }
                 ("moved", _) => {
                     close(&mut self.stream).await;
-                    self.stream = self.next_stream.take().ok_or("moved unasked")?;
+                    let (machine, stream) = self.next_stream.take().ok_or("moved unasked")?;
+                    self.setup.user_list().machines[self.worker] = machine;
+                    self.stream = stream;
                 }
                 ("stopping", _) if self.may_stop() => self.drain(),
                 ("drained", LinkPhase::Draining) => self.phase = LinkPhase::Drained,
@@ -274,11 +281,10 @@ impl Link<'_> {
         self.application.unsent.push(json!(["moved", arrival]));
         self.flush().await?;
         if let Some(Dialed { machine, stream, frames }) = found {
-            self.setup.user_list().machines[self.worker] = machine;
             self.id = frames[0][1]["link"].clone();
             self.incarnation = frames[0][1]["incarnation"].clone();
             self.death_check = Fuse::terminated();
-            self.next_stream = Some(stream);
+            self.next_stream = Some((machine, stream));
             self.setup.journal.note_move();
         }
         Ok(())
@@ -291,7 +297,7 @@ impl Link<'_> {
         }
         self.setup.journal.count_sent(frames);
         let message: Value = [json!(0)].into_iter().chain(frames.drain(..)).collect();
-        let stream = self.next_stream.as_mut().unwrap_or(&mut self.stream);
+        let stream = self.next_stream.as_mut().map_or(&mut self.stream, |(_, stream)| stream);
         Ok(stream.send(message.to_string().into()).await?)
     }
 }

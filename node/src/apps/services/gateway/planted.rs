@@ -22,8 +22,6 @@ pub enum GatewayBug {
     RouterDeniesUntoldClose,
     /// A client's waits for several unreached workers count towards one limit.
     WaitsForWorkersAddUp,
-    /// An agent that has passed its worker on reports that the worker has a new link.
-    MoveCountsAsNewLink,
 }
 
 thread_local! {

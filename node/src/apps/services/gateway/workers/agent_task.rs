@@ -421,10 +421,7 @@ impl WorkerAgent {
             channels.pass_to_all(link, AgentCommand::Broken.frame(r#"["broken"]"#));
         }
         // After a move, the next agent has the same id, and its link has not ended.
-        let has_moved = link.worker == WorkerId::NONE;
-        #[cfg(feature = "planted-bugs")]
-        let has_moved = has_moved && !GatewayBug::MoveCountsAsNewLink.is_planted();
-        if !may_have_crashed && !has_moved {
+        if !may_have_crashed && link.worker != WorkerId::NONE {
             channels.report_survivor(link, link.id);
         }
         // After `moved`, the worker sends its `done` to the next agent.
