@@ -17,8 +17,9 @@ with docs/checklist.md. Recovery does not work beside a kept Redis adapter.
 To leave it out, add --no-recovery.";
 
 const NO_RECOVERY: &str = "\
-Recovery is off, so a client that reconnects gets a new socket, and misses the emits in between.
-To turn it on, check your code with docs/checklist.md, and add --recovery.";
+Recovery is off, so a client that reconnects gets a new socket, and misses the emits in between.";
+
+const TURN_ON: &str = "To turn it on, check your code with docs/checklist.md, and add --recovery.";
 
 const SHARED_STATE: &str = "\
 Workers share no memory. If your clients share state in variables, add --shared-state.
@@ -51,7 +52,13 @@ pub(super) fn describe(folder: &Folder, settings: &FullConfig, before: Option<&N
     if settings.recovery.is_some() {
         parts.push(RECOVERY.to_owned());
     } else if settings.base.namespaces.values().all(|it| it.recovery.is_none()) {
-        parts.push(NO_RECOVERY.to_owned());
+        // The user may just have added the flag, and then has to merge the new file.
+        let is_proposed = folder.path(&format!("{SETTINGS}.new")).exists();
+        parts.push(if is_proposed {
+            NO_RECOVERY.to_owned()
+        } else {
+            [NO_RECOVERY, TURN_ON].join("\n")
+        });
     }
     let may_lack_placement = backend.has_workers() && settings.placement.is_none();
     parts.extend(may_lack_placement.then(|| SHARED_STATE.to_owned()));
