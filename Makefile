@@ -1,4 +1,4 @@
-# Every command of the project. `make help` lists them; cluster-tests/runner/parts.toml has those of the suites.
+# Builds, installs and runs the project. `make help` lists the commands. The suites are in cluster-tests/runner/parts.toml.
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
@@ -78,8 +78,6 @@ endif
 
 # The commits of the releases, the oldest first.
 RELEASES := $(shell sed -n 's/^"[0-9.]*" = "\([0-9a-f]*\)"$$/\1/p' cluster-tests/released/suites/suites.toml 2> /dev/null)
-RELEASED_VERSIONS = $(shell sed -n 's/^"\([0-9.]*\)" = "[0-9a-f]*"$$/\1/p' cluster-tests/released/suites/suites.toml)
-LAST_VERSION = $(lastword $(RELEASED_VERSIONS))
 # With this, a test fails instead of being skipped if its release is not available.
 ifdef CI
 export FLOTILLA_REQUIRE_RELEASES ?= 1
@@ -103,8 +101,7 @@ endif
 JS := cluster-tests/js
 # npm writes this file last, so its timestamp marks the end of the installation.
 JS_INSTALLED := $(JS)/node_modules/.package-lock.json
-PY := cluster-tests/py
-PY_INSTALLED := $(PY)/.venv/installed
+PY_INSTALLED := cluster-tests/py/.venv/installed
 WORKERS_INSTALLED := workers/node_modules/.package-lock.json
 CLIENT_INSTALLED := workers/client/node_modules/.package-lock.json
 CLIENT_BUILT := workers/client/dist/index.js
@@ -113,10 +110,7 @@ LAUNCHERS_INSTALLED := workers/.venv/launchers/installed
 LEAN_IMPORTS := workers/.venv/lean-imports
 COMPARE_INSTALLED := cluster-tests/compare/node_modules/.package-lock.json
 COMPARE_PY_INSTALLED := cluster-tests/compare/.venv/installed
-WEB := node/web
-WEB_INSTALLED := $(WEB)/node_modules/.package-lock.json
-CLIENT_DIR := $(WEB)/node_modules/socket.io-client/dist
-ADMIN_UI_DIR := $(WEB)/node_modules/@socket.io/admin-ui/ui/dist
+WEB_INSTALLED := node/web/node_modules/.package-lock.json
 CHROMIUM ?= /usr/bin/chromium
 export CHROMIUM
 HAPROXY ?= /usr/sbin/haproxy
@@ -132,48 +126,57 @@ CLUSTER = target/$(PROFILE)/cluster --nodes $(NODES) --port $(PORT) --dir target
 # replace the programs in target/debug at the same time. The suites of `make test` run the programs of `make cluster`.
 PROGRAMS := target/programs
 ONE_BUILD := $(filter dev,$(PROFILE))
-ifndef ONE_BUILD
-%-daily-test: private PROGRAMS := target/quick
-differential-test: private PROGRAMS := target/quick
+# Only on the command line does PROGRAMS also select the programs of the daily suites.
+ifeq ($(origin PROGRAMS),file)
+unexport PROGRAMS
 endif
-NODES_OF = $(PROGRAMS)/cluster --nodes $(NODES) --client-dir $(CLIENT_DIR) --config deploy/local.toml --flotilla $(PROGRAMS)/$(1) --dir target/$@
-TEST_CLUSTER = $(call NODES_OF,flotilla) --delivery $(DELIVERY)
 
-# Long timeouts for suites that test no node failures, so that no node is declared dead when the machine stalls briefly.
-CALM := FLOTILLA_CLUSTER__LEASE=20s FLOTILLA_RAFT__PROPOSE_TIMEOUT=20s
+# Gives a recipe the functions that it shares with the suites.
+SHARED = . cluster-tests/runner/commands.sh; part=$@;
 
-.PHONY: help setup web build dev cluster run dist check format quick test test-all test-long test-build programs part-test fuzz-build bench reference
+# A target whose name is no path is a command.
+.PHONY: $(shell sed -n 's/^\([a-z-]*\):.*/\1/p' Makefile)
 
-PART_TABLE := cluster-tests/runner/parts.toml
-# Prints `name: help` for each suite. This uses sed, because `make help` and `make cluster` need no Python.
-LIST_SUITES := sed -n -e '/^\[parts\./h' -e '/^help = /{H;g;s/^\[parts\.\(.*\)\]\nhelp = "\(.*\)"/\1: \2/p;}' $(PART_TABLE)
+# Prints the heading $(1), and the text after `##` of each command in $(2). This needs no Python.
+HELP_LINES := sed -n 's/^example-%/example-NAME/; s/^[\# ]*\([a-zA-Z-]*\):.*\#\# /\1 /p' Makefile
+help_group = printf '$(1)\n'; for name in $(2); do $(HELP_LINES) | sed -n "s/^$$name //p" | \
+	{ read -r text; printf '  make %-22s %s\n' $$name "$$text"; }; done
+HELP_FIRST := cluster test cluster-test comeback-test faults-test sim-test
+HELP_DEVELOP := setup dev part-test types check quick test-ci test-all test-long
+HELP_BUILD := build dist site example-NAME bench
+# cluster-test: ## Tests clusters of real nodes with faults: kills, pauses, partitions, full disks.
+# comeback-test: ## Tests real applications and clients through random faults; MINUTES=30 runs longer.
+# faults-test: ## Tests that a hung disk or a cut link does no more harm than kill -9.
+# sim-test: ## Tests simulated clusters with faults. A seed repeats its run exactly.
 
-# Prints a heading, and the commands whose names match a pattern but not a second one.
-help_group = { sed -n 's/^\([a-z%-]*\):.*\#\# /\1: /p' $(MAKEFILE_LIST); $(LIST_SUITES); } | \
-	awk -F ': ' 'BEGIN { print "$(1)" } { name = $$1; sub("%", "NAME", name); sub("^[^:]*: ", ""); \
-	if (name ~ /^($(2))$$/ && name !~ /^($(3))$$/) printf "  make %-20s %s\n", name, $$0 }'
-HELP_DAILY := setup|cluster|dev|build|check|types|quick|test|test-all|part-test
-HELP_USE := run|example-.*|site|dist|dist-all
-HELP_TEST := .*-test|.*-check|test-.*|released-suites|fault-table|reference
-HELP_MEASURE := bench.*|compare|soak
+help:
+	@$(call help_group,Run and test,$(HELP_FIRST))
+	@$(call help_group,\nDevelop,$(HELP_DEVELOP))
+	@$(call help_group,\nBuild and measure,$(HELP_BUILD))
+ifeq ($(ALL),1)
+	@$(call help_group,\nOther commands,$(sort $(filter-out $(HELP_FIRST) $(HELP_DEVELOP) $(HELP_BUILD),$(shell $(HELP_LINES) | cut -d ' ' -f 1))))
+	@$(RUNNER) --list
+else
+	@printf '\n  make %-22s %s\n' 'help ALL=1' 'Lists all other commands and suites.'
+endif
 
-help: ## Lists these commands.
-	@$(call help_group,Every day,$(HELP_DAILY),none)
-	@$(call help_group,\nRun and build,$(HELP_USE),none)
-	@$(call help_group,\nTest suites,$(HELP_TEST),$(HELP_DAILY))
-	@$(call help_group,\nMeasure,$(HELP_MEASURE),none)
-	@$(call help_group,\nOther,.*,$(HELP_DAILY)|$(HELP_USE)|$(HELP_TEST)|$(HELP_MEASURE))
-
-.PHONY: tools npm-packages pip-workers pip-packages kubernetes
 setup: tools web npm-packages pip-packages kubernetes ## Installs what the tests need. Without root, prints one command for the packages of the system.
 
-RUNNER := python3 -c 'import sys; sys.version_info < (3, 11) and sys.exit("the tests need Python 3.11 or newer as python3")' && \
-	exec cluster-tests/runner/run_parts.py
+RUNNER := python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2> /dev/null || \
+	{ echo "the tests need Python 3.11 or newer as python3. make help lists the commands" >&2; exit 1; }; exec cluster-tests/runner/run_parts.py
 
 # Checks the tools of all goals at once, before anything is built. parts.toml says which tools a suite needs.
 TOOLS_FOR = $(or $(PARTS),$(MAKECMDGOALS))
 tools:
 	@$(RUNNER) --tools $(TOOLS_FOR)
+
+# Any other target is a suite, or a mistake. The runner knows which.
+.DEFAULT:
+	@$(RUNNER) --direct $@ $(TOOLS_FOR)
+
+# The runner asks for a suite's builds here, so that make does not report each one that is up to date.
+needed-builds: $(NEEDED_BUILDS)
+	@:
 
 web: $(WEB_INSTALLED)
 npm-packages: $(JS_INSTALLED) $(WORKERS_INSTALLED) $(CLIENT_BUILT)
@@ -213,8 +216,7 @@ $(LAUNCHERS_INSTALLED): workers/test/apps/launched/requirements.txt $(WORKERS_PY
 debian = { [ "$$(id -u)" = 0 ] || { echo "this needs: sudo apt-get install $(1)" >&2; exit 1; }; \
 	apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1); }
 
-# Builds the node and the tools. The node embeds the browser client and the admin UI, if npm has installed them.
-EMBED_WEB = if [ -f $(WEB_INSTALLED) ]; then export FLOTILLA_CLIENT_DIR="$(CURDIR)/$(CLIENT_DIR)" FLOTILLA_ADMIN_UI_DIR="$(CURDIR)/$(ADMIN_UI_DIR)"; fi
+EMBED_WEB = $(SHARED) embed_web
 BUILD = $(EMBED_WEB); cargo build --locked --package flotilla --package cluster-tests
 WEB_IF_NPM := $(if $(shell command -v npm),$(WEB_INSTALLED))
 
@@ -231,22 +233,20 @@ own_program = $$(set -- $(1)/$$(uname -m)-unknown-linux-*/flotilla; echo "$$1")
 # Packs the programs in the folder $(1) into the folder $(2).
 pack_all = rm -rf $(2) && CROSS_PROGRAMS=$(1) deploy/dist.sh $(own_program) $(2)
 
-.PHONY: cross-programs dist-all
 cross-programs: web
 	@$(EMBED_WEB); deploy/cross/programs.py $(CROSS)
 
-dist-all: cross-programs $(CLIENT_BUILT) ## The same for Linux, macOS and Windows, in target/dist-all. Needs Linux and MinGW.
+dist-all: cross-programs $(CLIENT_BUILT) ## Packs the node for Linux, macOS and Windows, in target/dist-all. Needs Linux and MinGW.
 	@$(call pack_all,$(CROSS),target/$@)
 
 IS_FOR_ALL = $(filter 1,$(ALL_SYSTEMS))
 PUBLISHED := target/release-programs
-.PHONY: release release-programs versions audit
 release-programs: web $(JS_INSTALLED) $(WORKERS_INSTALLED) $(COMPARE_INSTALLED) ## Builds only the programs of make release. That of this machine gets profile-guided optimisation.
 	@$(QUICK_BUILD) --bin bench
 	@rm -rf $(PUBLISHED); $(EMBED_WEB); \
 		deploy/cross/programs.py $(PUBLISHED) --bench target/quick/bench $(if $(IS_FOR_ALL),,--targets $$(uname -m)-unknown-linux-gnu)
-	$(CALM) target/quick/cluster --config deploy/local.toml --flotilla $(call own_program,$(PUBLISHED)) --dir target/$@-test \
-		--exec $(TEST_RUNNER) --test-timeout=900000 $(call named_files,$(JS)/client,$(DAILY_CLIENT))
+	$(SHARED) calm target/quick/cluster --config deploy/local.toml --flotilla $(call own_program,$(PUBLISHED)) --dir target/$@-test \
+		--exec "$${test_runner[@]}" --test-timeout=900000 $(JS)/client/{rooms,sessions}.test.mjs
 
 release: versions release-programs site $(CLIENT_BUILT) $(WORKERS_PY_INSTALLED) ## Builds all that a release publishes, in target/publish; ALL_SYSTEMS=1.
 	@export PATH="$(CURDIR)/workers/.venv/bin:$$PATH:$(CURDIR)/target/helm/bin:$(CURDIR)/target/release-tools/bin"; \
@@ -267,23 +267,18 @@ audit: ## Checks the dependencies for known advisories, and fails if it cannot. 
 		target/pip-audit/bin/pip install --quiet --disable-pip-version-check 'pip-audit>=2.10,<3'; }
 	deploy/audit.py $(ONLY)
 
-# Runs the command $(1) of cargo on the quick build, which leaves out jemalloc. With another wrapper or other variables,
-# cargo would compile our crates again. The packages $(2) must give the dependencies the same features as the workspace.
-quick_cargo = $(EMBED_WEB); RUSTC_WORKSPACE_WRAPPER="$(CURDIR)/cluster-tests/runner/clippy.sh" \
-	cargo $(1) --locked --profile quick --no-default-features $(or $(2),--workspace --features cluster-tests/suites)
 # Only with an example or a test does cargo give the dependencies the features that the tests need.
-QUICK_BUILD = $(call quick_cargo,build) --example chat --bin cluster
+QUICK_BUILD = $(SHARED) quick_cargo build --example chat --bin cluster
 LOCAL_BUILD = $(if $(filter quick,$(PROFILE)),$(QUICK_BUILD),$(BUILD) --profile $(PROFILE) --bin cluster)
 
 # A cluster also runs without these files. The runner and the page then say what is missing.
-.PHONY: web-if-possible local-build
 web-if-possible:
 	@$(if $(WEB_IF_NPM),$(MAKE) --no-print-directory --silent $(WEB_INSTALLED) || echo "npm has failed; building without the files for browsers",true)
 
 local-build: web-if-possible
 	@$(LOCAL_BUILD) --bin flotilla
 
-cluster: local-build ## Starts a local cluster with the demo until Ctrl-C; NODES=3 PORT=3001 DELIVERY=replicated RESTART=8 PROFILE=quick.
+cluster: local-build ## Runs a local cluster with the demo until Ctrl-C; NODES=3 PORT=3001 DELIVERY=replicated RESTART=8 PROFILE=quick.
 	@cat deploy/local.toml deploy/demo.toml > target/demo.toml
 	@exec $(CLUSTER) --config target/demo.toml --flotilla target/$(PROFILE)/flotilla --delivery $(DELIVERY) --admin-ui --push
 
@@ -297,44 +292,40 @@ CHECKS := format rust-check js-check python-check shell-check packages-check pro
 check: TOOLS_FOR = $(CHECKS)
 check: tools $(CHECKS) ## Format and lints; a warning is an error.
 
-# Names in earlier releases.
-.PHONY: workers-check cluster-daily-test libraries
-workers-check: js-check python-check
-cluster-daily-test: cluster-test
+workers-check: js-check python-check ## An earlier name of js-check and python-check.
+# An earlier name.
 libraries: test-build
 
-.PHONY: types cross-types smoke workflow-lint
 types: ## Only checks the types of the Rust workspace, with its tests and examples.
 	cargo check --locked --workspace --all-targets --keep-going
 
 # Cargo skips the build script of a C library that has settings. So the check needs no C compiler for the other system.
 C_LIBRARIES = jemalloc ring_core_$(shell grep -A 1 '^name = "ring"' Cargo.lock | tail -n 1 | cut -d '"' -f 2 | tr . _)_
 
-cross-types: ## The same for macOS and Linux on Arm. Needs Rust's standard library for each of SYSTEMS.
+cross-types: ## Checks the types for macOS and Linux on Arm. Needs Rust's standard library for each of SYSTEMS.
 	cargo check --locked --workspace --all-targets --keep-going \
 		$(foreach system,$(SYSTEMS),--target $(system) $(C_LIBRARIES:%=--config 'target.$(system).%.rustc-cfg=[]'))
+
+windows-check: tools ## Checks the types of the node's library and program for Windows. Installs Rust's library with micromamba or rustup.
+	cluster-tests/runner/windows_types.sh $(C_LIBRARIES)
 
 # The packages that `make long-systems` tests. Only the targets in OPTIMISED get an optimised build.
 # A target that does not build is left out, so that only its own tests fail.
 OPTIMISED ?= x86_64-unknown-linux-gnu x86_64-unknown-linux-musl
 SYSTEMS_TEST := target/long-systems
-.PHONY: systems-packages
 systems-packages: tools web npm-packages pip-workers
 	@$(EMBED_WEB); deploy/cross/programs.py $(SYSTEMS_TEST)/programs --tests --allow-failures --optimised $(OPTIMISED)
 	@export PATH="$(CURDIR)/workers/.venv/bin:$$PATH"; \
 		$(call pack_all,$(SYSTEMS_TEST)/programs,$(SYSTEMS_TEST)/dist) | tee $(SYSTEMS_TEST)/printed
 
 smoke: local-build $(JS_INSTALLED) ## Tests rooms on the nodes of make cluster. Unlike make test, it does not need Linux.
-	$(CALM) target/$(PROFILE)/cluster --config deploy/local.toml --flotilla target/$(PROFILE)/flotilla --dir target/$@ \
+	$(SHARED) calm target/$(PROFILE)/cluster --config deploy/local.toml --flotilla target/$(PROFILE)/flotilla --dir target/$@ \
 		--exec node --test --test-reporter=spec --test-timeout=900000 $(JS)/client/rooms.test.mjs
 
 workflow-lint: export PATH := $(PATH):$(CURDIR)/target/actionlint/bin
 workflow-lint: ## Checks the workflow for GitHub Actions. Needs actionlint, or micromamba to install it.
 	@$(call conda,actionlint,actionlint,actionlint)
 	actionlint
-
-format: tools
-	cargo fmt --all --check
 
 # The summary repeats the variables that change what the parts test.
 VARIANT = $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAULTS ROWS MINUTES PLAIN LONG PROFILE FLOTILLA_RELEASES,$(if $(filter-out file undefined,$(origin $(name))),$(name)="$($(name))")))
@@ -344,16 +335,15 @@ RUN_PARTS = $(RUNNER) --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) 
 quick: ## The check before a commit. It ends by naming the further suites that the changes need; SINCE=HEAD.
 	@$(RUN_PARTS) --advise '$(SINCE)' format rust-check unit-test differential-test
 
-test: ## The daily tests; SKIP_PASSED=1 skips what has passed on this tree; PARTS="push-test sim-test" runs only these.
+test: ## Runs the daily tests; SKIP_PASSED=1 skips what has passed on this tree; PARTS="push-test sim-test" runs only these.
 	@$(RUN_PARTS) $(if $(SHARD),,--tiers=daily) $(PARTS)
 
 RUN_ALL = $(RUN_PARTS) $(if $(filter 1,$(SKIP_DAILY)),--tiers=full) $(EXCEPT:%=--except %)
-test-all: ## All suites, with the same options. They also need a browser, servers and the Git history.
+test-all: ## All suites, with the options of make test. They also need a browser, servers and the Git history.
 	@$(RUN_ALL) $(PARTS)
 
 # The parts inherit these variables, and the summary repeats them.
 AS_IN_CI = exec $(MAKE) --no-print-directory PROFILE=dev FLOTILLA_RELEASES=last
-.PHONY: test-ci test-group rotation test-seeds test-release test-variants test-older
 test-ci: ## What CI runs: the parts of every run and one rotating group, on one build; CI_GROUP=2.
 	@$(AS_IN_CI) rotation FIXED_GROUPS=always
 
@@ -364,7 +354,7 @@ test-group: ## Only one rotating group of CI; CI_GROUP=2.
 rotation:
 	@$(RUN_ALL) $(if $(PARTS),,--except slow-unit-test) --groups='$(FIXED_GROUPS)' --rotate='$(CI_GROUP)' $(PARTS)
 
-RUN_LONG = [[ "$(LONG_MINUTES)" =~ ^[1-9][0-9]*$$ ]] || { echo "MINUTES must be a whole number from 1" >&2; exit 1; }; \
+RUN_LONG = [[ "$(or $(MINUTES),180)" =~ ^[1-9][0-9]*$$ ]] || { echo "MINUTES must be a whole number from 1" >&2; exit 1; }; \
 	$(RUN_PARTS) --no-deadlines --tiers=long $(LONG_GROUP:%=--groups=%)
 test-long: ## The nightly job: new seeds for MINUTES=180 in all, and then the fault table and the suites of the releases.
 	@$(RUN_LONG) $(PARTS)
@@ -382,84 +372,16 @@ test-variants: ## From test-long: the long variants of the simulation, and of th
 test-older: ## From test-long: the suites and programs of the releases before the last one.
 	@$(RUN_LONG) --groups=older $(PARTS)
 
-# The rule of each suite in parts.toml.
-SUITE_NAMES := $(shell $(LIST_SUITES) 2> /dev/null | sed 's/:.*//')
-# Words such as `site.needs=rustdoc+kubernetes`. Each call of make reads these, so one process prints them all.
-PART_LISTS := $(shell sed -nE -e '/^\[parts\./h' -e '/^(needs|includes) = /{G;s/[]" []//g;s/,/+/g;s/(.*)\nparts\.(.*)/\2.\1/p;}' $(PART_TABLE) 2> /dev/null)
-part_list = $(subst +, ,$(patsubst $(1).$(2)=%,%,$(filter $(1).$(2)=%,$(PART_LISTS))))
-.PHONY: $(SUITE_NAMES)
-.SECONDEXPANSION:
-$(SUITE_NAMES): %: tools $$(call part_list,$$*,needs) $$(call part_list,$$*,includes)
-	$(eval commands = $(or $(shell $(RUNNER) --commands $@),false))$(commands)
-
-# For the commands in parts.toml.
-WITH_NODE = FLOTILLA_BIN="$(CURDIR)/$(PROGRAMS)/flotilla"
-TEST_RUNNER := node --test --test-reporter=spec --test-concurrency=1
-NODE_TEST = $(WITH_NODE) $(TEST_RUNNER) --test-timeout=900000
-TEST_PACKAGES = rm -rf target/$@ && PATH="$(CURDIR)/workers/.venv/bin:$$PATH" deploy/dist.sh $(PROGRAMS)/flotilla target/$@ && \
-	FLOTILLA_DIST=$(CURDIR)/target/$@ $(NODE_TEST) --test-timeout=3000000
-# Generated tests can run for hours, and on another build.
-ENDLESS_TEST = FLOTILLA_BIN=$${FLOTILLA_BIN:-$(abspath $(PROGRAMS))/flotilla} $(TEST_RUNNER)
-NPM_RUN := npm --prefix $(JS) run --silent
-ON_CLUSTER = $(CALM) $(TEST_CLUSTER) --exec
-# Nodes that serve only the application of the given program, and none of the built-in ones.
-on_dialect = $(CALM) FLOTILLA_APPS='[]' $(call NODES_OF,$(1)) --exec
-# Each test starts several nodes, and a busy machine can look like a lost lease. So at most two tests run at once.
-# They start without cargo, which would wait for other builds.
-STORIES = cd cluster-tests && ../$(PROGRAMS)/stories --test-threads=2
-
-# `make test` runs these files of three large suites. They need no browser, no Redis and no release, and put little load on a node.
-DAILY_CLIENT := rooms sessions
-DAILY_WORKERS := api python python-socketio
-DAILY_PUSH := calls recovery
-# The test files of the folder $(1) with the names $(2), and all its others. The folder is in $(3).
-named_files = $(2:%=$(1)/%.test.mjs)
-other_files = $(filter-out $(named_files),$(patsubst $(3)/%,%,$(wildcard $(3)/$(1)/*.test.mjs)))
-
-LONG_MINUTES = $(or $(MINUTES),180)
-LONG_MAKE = $(MAKE) --no-print-directory PARTS= MINUTES=
-# One in $(1) of these minutes, rounded up.
-share = $$((($(LONG_MINUTES) + $(1) - 1) / $(1)))
-# Repeats the command $(2) with a new `seed` for a share of the minutes.
-with_new_seeds = while ((SECONDS < 60 * $(share))); do $(DRAW_SEED) && $(2) || exit 1; done
-
-CHOSEN_VERSIONS = $(or $(RELEASE),$(RELEASED_VERSIONS))
-suites_of = $(if $(1),$(LONG_MAKE) released-suites RELEASE="$(1)",true)
-
-# The builds for `make test-all` compile with this wrapper, and select the whole workspace with the dependencies of its tests. With another
-# wrapper, cargo would compile our crates again. With another selection, it would also compile dependencies again.
-CARGO := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/cluster-tests/runner/compile.sh cargo
-TEST := $(CARGO) test --locked --workspace --no-fail-fast
-
-# Only libraries and tests/ hold tests.
-QUICK_TEST = $(if $(ONE_BUILD),$(TEST),$(call quick_cargo,test) --no-fail-fast) --config 'target."cfg(unix)".runner="cluster-tests/runner/each_test.py"'
-UNIT_TESTS = $(QUICK_TEST) --lib --test node --test whole_process
-# The unit tests share one process, and some of them start several nodes.
-PREPARE_TESTS = $(DRAW_SEED) && export PROPTEST_RNG_SEED=$$seed && { ulimit -Sn "$$(ulimit -Hn)" 2> /dev/null || true; }
-# Without optimisation, these tests compute for many seconds. `make slow-unit-test` runs them, and all inputs of the property tests.
-SLOW_LIBRARY_TESTS := raft::tests::restarts:: raft::tests::storage::compaction:: config::values_tests:: net::tls::certificate_tests::
-SLOW_NODE_TESTS := protocols::fuzz_short:: project::import_circles:: project::public_items:: project::architecture::only_released \
-	project::manual_code:: server::compiler_messages::
-FEW_INPUTS = $(if $(ONLY)$(ONE_BUILD),,export PROPTEST_CASES=16 &&)
-NOT_SLOW = $(if $(ONE_BUILD),,$(addprefix --skip=,$(SLOW_LIBRARY_TESTS) $(SLOW_NODE_TESTS)))
-
-# The optimised `simulate` runs the seeds. With PLAIN=1, cargo also builds a plain one, which must write the same history.
-SIM_TEST = FLOTILLA_SIMULATE=$(CURDIR)/$(PROGRAMS)/simulate $(if $(filter 1,$(PLAIN)),cargo,$(CARGO)) test --locked --workspace --no-fail-fast --test "sim*" --
-
 REFUSE_SPACE = $(if $(word 2,$(CURDIR)),$(error jemalloc does not compile in a path with a space. Move the project, or run only make test))
 
-.PHONY: quick-programs sim-build
 test-build: tools web ## Builds the unit tests and the tests of one node, without optimisation.
-	@$(if $(ONE_BUILD),$(REFUSE_SPACE))$(UNIT_TESTS) --no-run
+	@$(if $(ONE_BUILD),$(REFUSE_SPACE))$(SHARED) unit_tests --no-run
 
 quick-programs: tools web
 	@$(if $(ONE_BUILD),$(BUILD_PROGRAMS),$(QUICK_BUILD) --bin flotilla)
 
 sim-build: tools
-	$(TEST) --no-run --test 'sim*'
-
-# The examples that have a web page and a test suite.
-EXAMPLES := api controllers routes mixed
+	$(SHARED) full_test --no-run --test 'sim*'
 
 # Links the programs that cargo's messages in the file $(1) name into the folder $(2), without the hash in their names.
 # A program that has not changed stays in place, because a suite may be using it.
@@ -468,65 +390,33 @@ link_programs = mkdir -p $(2)/examples && grep -oP '"executable":"\K[^"]+' $(1) 
 	[ "$$built" -ef "$$link" ] || ln -f "$$built" "$$link"; done
 
 BUILD_PROGRAMS = $(REFUSE_SPACE)mkdir -p target; \
-	$(CARGO) build --locked --workspace --bins --examples --test stories --message-format=json-render-diagnostics > $(PROGRAMS).json; \
+	$(SHARED) full_cargo build --locked --workspace --bins --examples --test stories --message-format=json-render-diagnostics > $(PROGRAMS).json; \
 	$(call link_programs,$(PROGRAMS).json,$(PROGRAMS))
 
 programs: tools web ## Builds the programs that the suites of make test-all run.
 	@$(BUILD_PROGRAMS)
 
-CORES := $$(nproc 2> /dev/null || getconf _NPROCESSORS_ONLN)
-# Sets the shell's variable `seed` to SEED or to a random number, and prints it.
-DRAW_SEED = seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM + 1))) && echo "SEED=$$seed repeats the random inputs of make $@"
-
-# Most tests spend most of their time waiting, so three threads per core halve the run time. All threads share the limit
-# of open files, and a test of three nodes needs up to 128.
-SIDE_BY_SIDE := --test-threads=$$(by_cores=$$((3 * $(CORES))); by_files=$$(($$(ulimit -Hn | sed s/unlimited/65536/) / 128)); \
-	echo $$((by_cores < by_files ? by_cores : by_files)))
-
 NODE_ALONE := --package flotilla --package flotilla-macros --features flotilla/planted-bugs
 part-test: web-if-possible ## The fast loop: the unit tests of one part of the node, PART=raft, or by name, ONLY=dropped_poll.
-	@$(PREPARE_TESTS) && $(call quick_cargo,test,$(NODE_ALONE)) --lib -- $(SIDE_BY_SIDE) $(or $(ONLY),$(PART)::)
+	@$(SHARED) packages=($(NODE_ALONE)); prepare_tests; quick_cargo test --lib -- $$(side_by_side) $(or $(ONLY),$(PART)::)
 
-.PHONY: released-binaries released-build
 # Builds the newest release. The tests also use each older one whose program is there.
 BUILT_RELEASES = $(if $(filter 1,$(FLOTILLA_REQUIRE_RELEASES)),$(RELEASES),$(lastword $(RELEASES)))
 released-binaries: ## Builds the newest release for the tests; FLOTILLA_REQUIRE_RELEASES=1 builds all.
 	@for commit in $(BUILT_RELEASES); do cluster-tests/released/binary.sh --or-skip "$$commit"; done
 
-released-suites upgrades-test: export FLOTILLA_REQUIRE_RELEASES = 1
-
 released-build: programs
 	cluster-tests/released/programs.py build
 
-.PHONY: released-suites upgrades-test
-RELEASED_SUITES := cluster-tests/released/suites
-
-released-suites: export PATH := $(PATH):$(CURDIR)/target/helm/bin
-released-suites: programs setup released-binaries ## All JavaScript and Python suites of the releases, unchanged, on this version. Only some: RELEASE=0.1.2 SUITE=push ONLY=tokens
-	$(RELEASED_SUITES)/run.py --programs $(PROGRAMS) --jobs $(or $(SUITES),2) --releases $(RELEASE) --suites $(SUITE) --files $(ONLY)
-
-upgrades-test: TOOLS_FOR = cluster-test npm-packages pip-packages
-upgrades-test: programs released-binaries $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## The long rounds of upgrades, rollbacks and mixed workers, for every release. Not part of make test-all.
-	$(STORIES) --include-ignored upgrade:: prepared_log::releases_
-	ALL_TURNS=1 $(NODE_TEST) workers/test/releases.test.mjs
-
 # Debian has no packages of Helm and of Kubernetes' servers. Without them and without micromamba, the tests of the chart are skipped.
-kubernetes deploy-test: export PATH := $(PATH):$(CURDIR)/target/helm/bin
+kubernetes: export PATH := $(PATH):$(CURDIR)/target/helm/bin
 kubernetes:
 	@hash helm etcd kube-apiserver kube-controller-manager 2> /dev/null || ! command -v micromamba > /dev/null || \
 		micromamba create --quiet --yes --prefix $(CURDIR)/target/helm --channel conda-forge kubernetes-helm kubernetes-server etcd
 
 # A separate package with its own target directory, because the crate under test depends on a TLS library.
-.PHONY: rust-client
 rust-client: tools
-	$(CARGO) build --locked --manifest-path cluster-tests/rust-client/Cargo.toml --target-dir target/rust-client
-
-.PHONY: example-node
-.PHONY: images-test
-images-test: $(JS_INSTALLED) ## Builds both Dockerfiles with buildah, from stand-ins for their base images, and runs them. Not part of make test-all.
-	@hash buildah mmdebstrap pgrep 2> /dev/null || $(call debian,buildah mmdebstrap procps)
-	$(JS)/images/build.sh target/images
-	FLOTILLA_IMAGES=$(CURDIR)/target/images node --test --test-reporter=spec $(JS)/images/images.test.mjs
+	$(SHARED) full_cargo build --locked --manifest-path cluster-tests/rust-client/Cargo.toml --target-dir target/rust-client
 
 # Debian has no package of mdBook. The files in deploy/site depend on the markup of this version.
 MDBOOK_VERSION := 0.5.2
@@ -539,30 +429,19 @@ $(MDBOOK):
 	else cargo install --locked --root $(MDBOOK_ROOT) mdbook@$(MDBOOK_VERSION); fi
 
 # Runs no tests. The script takes the place of rustdoc, and so can use the dependencies that the tests have built.
-.PHONY: rustdoc site
 rustdoc:
 	@rm -rf target/$@
-	RUSTDOC=$(CURDIR)/deploy/site/rustdoc.sh RUSTDOC_OUTPUT=$(CURDIR)/target/$@ $(TEST) --doc
+	$(SHARED) RUSTDOC=$(CURDIR)/deploy/site/rustdoc.sh RUSTDOC_OUTPUT=$(CURDIR)/target/$@ full_test --doc
 
 site: $(MDBOOK) rustdoc ## Builds the manual as a site with search, with rustdoc and the reference of the HTTP API, in target/site.
 	MDBOOK=$(MDBOOK) deploy/site/build.py target/rustdoc target/$@
 
-.PHONY: fault-table
-fault-table: TOOLS_FOR = faults-test
-fault-table: tools build $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Each lasting fault of a node or a link must do no more harm than kill -9; ROWS=pattern.
+fault-programs: build
 	@$(BUILD) --release --bin programs
-	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(FLOTILLA)} TIMED=1 ROWS="$${ROWS:-.}" node --test-reporter=spec $(JS)/faults/table.test.mjs
-	$(if $(ROWS),,@$(MAKE) --no-print-directory bench-outages)
-
-.PHONY: bench-outages
-bench-outages: build $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## How long users notice a failed node, beside official servers; ROWS=pattern.
-	@command -v redis-server > /dev/null || $(call debian,redis-server)
-	FLOTILLA_BIN=$${FLOTILLA_BIN:-$(CURDIR)/$(FLOTILLA)} node $(JS)/faults/outages.mjs
 
 example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two processes on three nodes until Ctrl-C.
 	@PORT=$(PORT) FLOTILLA_BIN="$(CURDIR)/target/$(PROFILE)/flotilla" exec node workers/example/run.mjs
 
-.PHONY: example-react
 example-react: local-build $(CLIENT_BUILT) ## Runs a React chat with a Python backend on three nodes until Ctrl-C.
 	@PORT=$(PORT) RESTART=$(RESTART) FLOTILLA_BIN="$(CURDIR)/target/$(PROFILE)/flotilla" exec node workers/client/example/run.mjs
 
@@ -573,9 +452,6 @@ example-%: web-if-possible ## Runs an example of node/examples on three nodes un
 # Fuzzing uses no sanitizer: there is no unsafe code to check, and the stable compiler is then enough. The fuzzer writes
 # new inputs to the first corpus folder, outside the sources. The second folder holds selected inputs.
 FUZZ_TARGETS := $(basename $(notdir $(wildcard node/fuzz/fuzz_targets/*.rs)))
-
-# The number of inputs does not depend on the load of the machine. Each target takes about 10 s of a core; long runs use FUZZ_SECONDS.
-FUZZ_RUNS := client=375000 engineio=425000 msgpack=375000 push=1650000 query=27500 socketio=1550000
 FUZZERS := target/fuzzers
 
 # As tests, the targets get the same dependencies as all other tests. Only libFuzzer and our own crates are compiled.
@@ -585,30 +461,22 @@ fuzz-build: tools
 		--no-run $(FUZZ_TARGETS:%=--bin fuzz-%) --message-format=json-render-diagnostics > $(FUZZERS).json
 	@$(call link_programs,$(FUZZERS).json,$(FUZZERS))
 
-fuzz_limit = $(if $(FUZZ_SECONDS),-max_total_time=$(FUZZ_SECONDS),-runs=$(or $(patsubst $(1)=%,%,$(filter $(1)=%,$(FUZZ_RUNS))),100000))
-
 GROWTH = { command -v ss > /dev/null || $(call debian,iproute2); } && \
 	python3 cluster-tests/compare/growth.py --flotilla $(FLOTILLA) $(GROWTH_ARGS)
 
-bench: build ## Starts a cluster with the local settings and measures deliveries, latencies, losses, server CPU; then the parcels of bench-growth, and bench-storm. Only one load: BENCH_ARGS="--scenario echo"
+bench: build ## Measures deliveries, latencies, losses, CPU time, parcels and a storm on a local cluster. Only one load: BENCH_ARGS="--scenario echo"
 	FLOTILLA_RAFT__DURABILITY=os FLOTILLA_NODE__SCHEDULING=batch \
 		target/release/bench --start $(NODES) --flotilla $(FLOTILLA) $(BENCH_ARGS)
 	$(if $(BENCH_ARGS),,@$(GROWTH) --only parcels)
 	$(if $(BENCH_ARGS),,@$(MAKE) --no-print-directory bench-storm)
 
-.PHONY: bench-storm soak
 bench-storm: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice when those of a dead node come back. STORM_ARGS="--clients 54000 --setups plain"
 	@hash openssl redis-server 2> /dev/null || $(call debian,openssl redis-server)
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/storms/benchmark.mjs $(STORM_ARGS)
 
-soak: build $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## An hour of load and restarts; fails unless memory, files and disk are flat, and nothing stays of the clients. MINUTES=60
-	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) MINUTES=$(MINUTES) node $(JS)/storms/soak.mjs
-
-.PHONY: bench-scale
 bench-scale: build $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Memory, and the cost of each call, with 100,000 and a million sockets. SCALE_ARGS="--sizes 10000,100000 --setups plain"
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/scale/benchmark.mjs $(SCALE_ARGS)
 
-.PHONY: bench-changes bench-ends bench-window
 bench-changes: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice of a change for a million sockets, and for 30,000 clients. CHANGES_ARGS="--sockets 100000"
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/scale/changes-benchmark.mjs $(CHANGES_ARGS)
 
@@ -618,11 +486,9 @@ bench-window: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What clients notice 
 bench-ends: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice when 30,000 connections end at once. ENDS_ARGS="--clients 3000"
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/storms/ends-benchmark.mjs $(ENDS_ARGS)
 
-.PHONY: bench-presence
 bench-presence: build $(JS_INSTALLED) ## What presence adds to connects and joins, and what 100,000 members cost the leader.
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/presence/benchmark.mjs $(PRESENCE_ARGS)
 
-.PHONY: bench-growth
 bench-growth: $(if $(findstring --urls,$(GROWTH_ARGS)),,build) ## What parcels save, and the capacity of 3, 5 and 9 nodes. GROWTH_ARGS="--only capacity"
 	@! hash npm redis-server 2> /dev/null || $(MAKE) --no-print-directory --silent $(COMPARE_INSTALLED) || true
 	@$(GROWTH)
@@ -633,27 +499,19 @@ target/released/%/optimised:
 	cd $@-source && cargo build --locked --release --package flotilla --bin flotilla --target-dir target
 	cp $@-source/target/release/flotilla $@ && rm -rf $@-source
 
-.PHONY: bench-counts
 bench-counts: build $(BASELINES) ## Instructions and system calls of connects, joins, emits and events for workers, beside the last release or BASELINES. COUNTS_ARGS="--nodes 1"
 	@command -v valgrind > /dev/null && command -v strace > /dev/null || $(call debian,valgrind strace)
 	python3 cluster-tests/compare/counts.py $(BASELINES) $(FLOTILLA) $(COUNTS_ARGS)
 
-.PHONY: bench-push
 bench-push: build $(JS_INSTALLED) ## CPU time of a publish by HTTP, beside nchan, and of a connect with a token.
 	@command -v wrk > /dev/null && [ -f /usr/lib/nginx/modules/ngx_nchan_module.so ] || $(call debian,wrk nginx libnginx-mod-nchan)
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/push/benchmark.mjs
 
-.PHONY: bench-compression
 bench-compression: build $(JS_INSTALLED) ## CPU time, bytes and memory with compressed WebSocket messages, beside the official server.
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/options/compression-benchmark.mjs
 
 # A separate package, like rust-client.
-.PHONY: compare
 compare: build $(WORKERS_INSTALLED) $(COMPARE_INSTALLED) $(COMPARE_PY_INSTALLED) ## The same load on socketioxide, the official server and python-socketio, with Redis: COMPARE_ARGS="--scenario join"
 	@command -v redis-server > /dev/null || $(call debian,redis-server)
 	cargo build --locked --release --manifest-path cluster-tests/compare/Cargo.toml --target-dir target/compare
 	@python3 cluster-tests/compare/compare.py $(COMPARE_ARGS)
-
-reference: TOOLS_FOR = matrix-test
-reference: rust-client $(JS_INSTALLED) $(PY_INSTALLED) ## Validates the client suites by running them against the official server.
-	npm --prefix $(JS) run --silent reference

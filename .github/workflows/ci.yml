@@ -88,7 +88,7 @@ jobs:
           name: logs-test-${{ strategy.job-index }}
           path: |
             target/parts/*.log
-            target/*-test/**/*.log
+            target/*-test*/**/*.log
             target/fuzz-corpus/*-crash-*
 
   check:
@@ -207,5 +207,5 @@ jobs:
           name: logs-long-${{ strategy.job-index }}
           path: |
             target/parts/*.log
-            target/*-test/**/*.log
+            target/*-test*/**/*.log
             target/fuzz-corpus/*-crash-*

@@ -20,14 +20,13 @@ COPIED = [
     "cluster-tests/released/binary.sh",
     "cluster-tests/released/suites/suites.toml",
 ]
-REAL = "bash sh env make sed mkdir dirname flock"
+REAL = "bash sh env make sed mkdir dirname flock cat touch nproc"
 FAKE = """cargo cc c++ node npm chromium haproxy nginx redis-server openssl pkg-config prometheus promtool php go git
     curl jq ip lintian shellcheck x86_64-w64-mingw32-gcc wine qemu-aarch64 dpkg micromamba"""
-# What these tests do not run. With --old-file, make takes them as done.
-BUILT = ["--old-file=programs", "--old-file=npm-packages"]
 IN_EVERY_RUN = """rust-check js-check python-check shell-check unit-test sim-test cluster-test client-test
-    workers-daily-test workers-test push-daily-test push-test presence-test comeback-short-test parity-short-test
-    api-check"""
+    workers-test.daily workers-test push-test.daily push-test presence-test comeback-test.daily parity-test.daily
+    api-check files-check"""
+BUILDS = list(tomllib.loads((HERE / "parts.toml").read_text())["builds"])
 
 
 class Machine(unittest.TestCase):
@@ -65,15 +64,17 @@ class Machine(unittest.TestCase):
         self.output = done.stdout
         return done.returncode
 
+    def empty_the_builds(self, *names: str) -> None:
+        makefile = self.tree / "Makefile"
+        rules = rf"(?m)^({'|'.join(names or BUILDS)}):(?! export).*\n(\t.*\n)*"
+        makefile.write_text(re.sub(rules, r"\1: ; @:\n", makefile.read_text()))
+
     def empty_the_parts(self) -> None:
         """Only `tools` and the commands that call the runner keep their recipes."""
-        makefile = self.tree / "Makefile"
-        names = "|".join(tomllib.loads((HERE / "parts.toml").read_text())["parts"])
-        makefile.write_text(
-            re.sub(rf"(?m)^({names}):(?! export| private).*\n(\t.*\n)*", r"\1: ; @:\n", makefile.read_text())
-        )
+        self.empty_the_builds()
         table = self.tree / "cluster-tests/runner/parts.toml"
-        table.write_text(re.sub(r"(?ms)^run = \[.*?\]$", 'run = ["true"]', table.read_text()))
+        commands = r'''(?s)\brun = \[(\s*(""".*?"""|\'[^\']*\'),?)+\s*\]'''
+        table.write_text(re.sub(commands, 'run = ["true"]', table.read_text()))
 
     def install_commands(self) -> set[str]:
         return set(re.findall(r"(?m)^ *(.*apt-get install.*)$", self.output))
@@ -141,12 +142,12 @@ class Tools(Machine):
 class Tiers(Machine):
     def suites_of(self, *arguments: str) -> set[str]:
         self.assertEqual(self.make(*arguments), 0, self.output)
-        return {name for name in self.passed() if name.endswith(("-test", "-check")) or name.startswith("long-")}
+        return self.passed() - set(BUILDS) | self.passed() & {"windows-check"}
 
     def test_daily_tests_need_no_server_no_browser_and_no_git(self) -> None:
         self.remove(*set(FAKE.split()) - {"cargo", "cc", "node", "npm", "openssl"})
         self.empty_the_parts()
-        self.assertLessEqual({"js-check", "rust-check", "unit-test", "workers-daily-test"}, self.suites_of("test"))
+        self.assertLessEqual({"js-check", "rust-check", "unit-test", "workers-test.daily"}, self.suites_of("test"))
         self.assertTrue(self.passed().isdisjoint({"released-binaries", "programs"}))
 
     def test_other_suites_need_nothing_of_the_quick_build(self) -> None:
@@ -154,14 +155,14 @@ class Tiers(Machine):
         self.assertIn("sim-test", self.suites_of("test-all", "SKIP_DAILY=1", "EXCEPT=slow-unit-test"))
         self.assertTrue(self.passed().isdisjoint({"test-build", "quick-programs"}))
         rest = self.suites_of("test-all", "EXCEPT=sim-test parity-test")
-        self.assertFalse({"sim-search-test", "parity-short-test"}.intersection(rest))
+        self.assertFalse({"sim-search-test", "parity-test.daily"}.intersection(rest))
 
     def test_tests_reach_their_own_servers_beside_a_proxy(self) -> None:
         self.script(self.tree / "target/quick/cluster", 'echo "without proxy: $no_proxy $NO_PROXY"')
-        built = ["--old-file=quick-programs", "--old-file=npm-packages"]
-        self.assertEqual(self.make(*built, "client-daily-test", no_proxy="intranet"), 0, self.output)
+        self.empty_the_builds()
+        self.assertEqual(self.make("client-daily-test", no_proxy="intranet"), 0, self.output)
         self.assertRegex(self.output, r"without proxy: (localhost,127\.0\.0\.1,\S+,intranet) \1\n")
-        self.assertEqual(self.make(*built, "client-daily-test", no_proxy="*"), 0, self.output)
+        self.assertEqual(self.make("client-daily-test", no_proxy="*"), 0, self.output)
         self.assertIn("without proxy: * \n", self.output)
 
     def test_all_runs_each_suite_once_and_the_daily_tests_name_the_rest(self) -> None:
@@ -181,13 +182,13 @@ class Tiers(Machine):
         left_out = ["fuzz-test", "released-suites-test", "slow-unit-test"]
         rotating = [name for group in groups for name in group]
         self.assertCountEqual([*always, *rotating, *left_out], self.suites_of("test-all"))
-        long = ["long-faults", "long-upgrades", "long-readme"]
+        long = ["faults-test.long", "upgrades-test.long", "long-readme"]
         self.assertCountEqual([*rotating, *left_out[:2], *long], self.suites_of("test-release"))
 
     def test_shorter_commands_have_each_long_part_once(self) -> None:
         self.empty_the_parts()
         commands = ["test-seeds", "test-release", "test-variants", "test-older"]
-        ran = [name for command in commands for name in self.suites_of(command) if name.startswith("long-")]
+        ran = [name for command in commands for name in self.suites_of(command) if "long" in name]
         self.assertCountEqual([*ran, "long-systems"], self.suites_of("test-long"))
 
     def test_other_systems_learn_at_once_what_to_run_instead(self) -> None:
@@ -200,21 +201,61 @@ class Tiers(Machine):
 
     def test_named_suite_includes_its_daily_part(self) -> None:
         self.empty_the_parts()
-        self.assertEqual(self.suites_of("test", "PARTS=push-test"), {"push-test", "push-daily-test"})
+        self.assertEqual(self.suites_of("test", "PARTS=push-test"), {"push-test", "push-test.daily"})
         self.assertEqual(self.suites_of("test", "PARTS=cluster-daily-test"), {"cluster-test"})
 
     def test_suite_gets_its_variables_and_goes_on_after_a_failed_command(self) -> None:
-        self.script(self.tree / "target/programs/cluster", 'echo "ran $*"; case "$*" in *raw) exit 1;; esac')
+        self.script(self.tree / "target/programs/cluster", 'echo "ran $*"; case "$*" in *raw/*) exit 1;; esac')
         for name in ("timers", "msgpack"):
             self.script(self.tree / "cluster-tests/js" / name / "settings.sh")
-        self.assertEqual(self.make(*BUILT, "client-test", "NODES=5"), 2)
-        ran = re.findall(r"(?m)^ran --nodes 5 .* (\w+)$", self.output)
+        self.empty_the_builds()
+        self.assertEqual(self.make("client-test", "NODES=5"), 2)
+        ran = re.findall(r"(?m)^ran --nodes 5 .* (\w+)/\S+$", self.output)
         self.assertEqual(ran, ["timers", "msgpack", "client", "raw", "grpc"])
+
+    def test_mistyped_target_fails_before_anything_is_built(self) -> None:
+        self.assertEqual(self.make("pusch-test"), 2)
+        self.assertTrue(self.output.startswith("there is no command pusch-test. Did you mean push-test?"), self.output)
+        self.assertEqual(self.make("push-test.long"), 2)
+        self.assertNotIn("ran ", self.output)
+
+    def test_cluster_and_help_need_no_python(self) -> None:
+        self.remove("python3", "npm")
+        self.script(self.tree / "target/quick/cluster", 'echo "ran cluster"')
+        for name in ("local", "demo"):
+            self.script(self.tree / f"deploy/{name}.toml")
+        self.assertEqual(self.make("help"), 0, self.output)
+        self.assertEqual(self.make("cluster"), 0, self.output)
+        self.assertIn("ran cluster", self.output)
+
+    def cargo_calls(self, *arguments: str) -> list[str]:
+        """Goes on after the commands that fail because they have no program."""
+        self.script(self.bin / "cargo", 'echo "cargo with $RUSTC_WORKSPACE_WRAPPER $*"')
+        for name in ("flotilla", "cluster"):
+            self.script(self.tree / "target/programs" / name, 'echo "ran $0"')
+        self.make("--keep-going", *arguments)
+        return re.findall(r"(?m)^cargo with (\S* (?:build|test) .*)", self.output)
+
+    def test_cluster_and_daily_tests_share_one_build(self) -> None:
+        self.empty_the_builds("web", "web-if-possible", "npm-packages")
+        for target in ("cluster", "part-test", "rust-check", "unit-test", "differential-test"):
+            calls = self.cargo_calls(target)
+            self.assertTrue(calls, self.output)
+            for call in calls:
+                self.assertRegex(call, r"^\S+/clippy.sh \w+ --locked --profile quick --no-default-features", target)
+
+    def test_ci_has_one_build_and_runs_all_unit_tests_on_it(self) -> None:
+        self.empty_the_builds("web", "npm-packages", "quick-programs")
+        calls = self.cargo_calls("PROFILE=dev", "rust-check", "unit-test", "differential-test")
+        self.assertEqual({call.split()[0] for call in calls}, {f"{self.tree}/cluster-tests/runner/compile.sh"})
+        self.assertIn("ran target/programs/cluster", self.output)
+        self.assertNotRegex(self.output, "--profile quick|target/quick|--skip")
 
 
 class Releases(Machine):
     def test_suite_starts_without_history_and_says_which_release_it_lacks(self) -> None:
-        self.assertEqual(self.make(*BUILT, "presence-test"), 0, self.output)
+        self.empty_the_builds("programs", "npm-packages")
+        self.assertEqual(self.make("presence-test"), 0, self.output)
         self.assertRegex(self.output, rf"(?m)^skipped 'the release {RELEASES[-1]} .*Git history")
         self.assertIn("ran node --test", self.output)
 

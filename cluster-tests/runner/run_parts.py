@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""Runs targets of the Makefile side by side, as parts.toml allows, and prints a summary.
+"""Runs the builds and suites of parts.toml side by side, and prints a summary. It calls make only for the builds.
 
 A part that fails, or that lacks a tool, stops only the parts that need it. Its output is printed when it ends.
 """
 
 import argparse
 import contextlib
+import difflib
 import hashlib
 import os
 import re
@@ -20,6 +21,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from fnmatch import fnmatch
 from pathlib import Path
+from typing import Any, NoReturn
 
 import tools
 from project_files import git, is_clone, project_files
@@ -36,6 +38,10 @@ SKIPPED_NAME = re.compile(r"^.*?( # |ignored, |skipped ['\"](\S+::\S+ )?)")
 SEED = re.compile(r"SEED=\[?\d")
 # The part that installs packages of the system. It runs only if one is missing, and root can install it.
 INSTALLER = "tools"
+SIZES = ("daily", "full", "long")
+MAKE = ["make", "--no-print-directory"]
+BASH = ["bash", "-O", "extglob", "-uo", "pipefail", "-c"]
+COMMANDS = Path(__file__).with_name("commands.sh")
 ROTATING_GROUPS = ("1", "2", "3", "4")
 # With more cores, the longest suite decides how long a run takes.
 MAX_CORES = 8
@@ -54,6 +60,7 @@ class Part:
     cpu: int | None = None
     help: str | None = None
     run: list[str] = field(default_factory=list)
+    env: dict[str, str] = field(default_factory=dict)
     includes: list[str] = field(default_factory=list)
     needs: list[str] = field(default_factory=list)
     tools: list[str] = field(default_factory=list)
@@ -76,9 +83,20 @@ class Part:
         """The CPU seconds above the usual ones."""
         return 0 if self.cpu is None else max(0, round(cpu_seconds) - self.cpu)
 
-    def recipe(self) -> str:
-        """One line for make that runs all commands, and fails if one of them does."""
-        return "; ".join(["failed=0", *(f"( {command} ) || failed=1" for command in self.run), "exit $$failed"])
+    def script(self) -> str:
+        """A script for Bash that runs all commands, and fails if one of them does."""
+        is_quick = self.tier == "daily" and os.environ.get("PROFILE") != "dev"
+        programs = os.environ.get("PROGRAMS") or ("target/quick" if is_quick else "target/programs")
+        lines = [f". {shlex.quote(str(COMMANDS))}", f"part={self.name} programs={shlex.quote(programs)} failed=0"]
+        if self.tier == "long":
+            lines.append("long_minutes=${MINUTES:-180}; export MINUTES=")
+        # Tests handle Ctrl-C and exit as usual. Without the trap, Bash would start the next command.
+        lines += ["trap 'exit 130' INT", *(f"( {command} ) || failed=1" for command in self.run), "exit $failed"]
+        return "\n".join(lines)
+
+    def excludes(self, other: "Part") -> bool:
+        """Whether this part runs alone, and the other one would disturb it. A part without `run` is a build."""
+        return (self.alone or self.tier == "long") and not (other.background and other.run)
 
     def excerpt(self) -> list[str]:
         """The lines of the log that name the first failed test and its reason, or else the last ones."""
@@ -105,6 +123,31 @@ class Running:
     part: Part
     process: subprocess.Popen[bytes]
     started: float
+
+
+def sizes_of(name: str, entry: dict[str, Any]) -> list[Part]:
+    """The parts of a suite. The one with the suite's own commands has the suite's name."""
+    if "daily" in entry or "full" in entry:
+        entry = {"takes": {"suite": 1, "heavy": 1}} | entry
+    own: dict[str, Any] = {"tier": "named"} | {key: value for key, value in entry.items() if key not in SIZES}
+    inherited = {key: entry[key] for key in ("needs", "tools", "takes") if key in entry}
+    others = []
+    for size in filter(entry.__contains__, SIZES):
+        fields = {"tier": size} | entry[size]
+        if "run" in fields:
+            others.append(Part(f"{name}.{size}", **({"needs": ["programs"]} if size == "long" else inherited) | fields))
+        else:
+            own |= fields
+    # The daily size starts first, because it is short.
+    return sorted([Part(name, **own), *others], key=lambda part: part.tier != "daily")
+
+
+def read_parts(table: dict[str, Any]) -> tuple[dict[str, Part], dict[str, str]]:
+    """Returns the parts, and their other names."""
+    parts = [Part(name, **fields) for name, fields in table["builds"].items()]
+    parts += [part for name, entry in table["suites"].items() for part in sizes_of(name, entry)]
+    sizes = {f"{part.name}.{part.tier}": part.name for part in parts if part.help and part.tier in SIZES}
+    return {part.name: part for part in parts}, sizes | table.get("aliases", {})
 
 
 def descendants(root: int) -> list[int]:
@@ -155,10 +198,14 @@ def with_needs(parts: dict[str, Part], names: list[str]) -> set[str]:
     return set(names).union(*(with_needs(parts, parts[name].needs) for name in names))
 
 
+def with_includes(parts: dict[str, Part], names: list[str]) -> list[str]:
+    return list(dict.fromkeys(each for name in names for each in [*parts[name].includes, name]))
+
+
 def with_portions(parts: dict[str, Part], names: list[str]) -> set[str]:
-    """Adds the parts that run a portion of these suites, except for the daily ones."""
-    included = {each for name in names for each in parts[name].includes if parts[each].tier != "daily"}
-    return {*names, *included, *(name.replace("-test", "-short-test") for name in names)}
+    """Adds the parts that run a portion of these suites, except for those of `make test`."""
+    portions = [*with_includes(parts, names), *(f"{name}.daily" for name in names)]
+    return {*names, *(name for name in portions if name in parts and parts[name].tier != "daily")}
 
 
 def tools_of(parts: dict[str, Part], names: list[str]) -> set[str]:
@@ -174,6 +221,25 @@ def provide_tools(table: Path, names: set[str]) -> int:
     if missing:
         print(tools.advice(missing), file=sys.stderr)
     return 1 if missing else 0
+
+
+def run_directly(parts: dict[str, Part], name: str) -> NoReturn:
+    """Becomes a shell that runs a suite after its builds. So the suite has the terminal and its signals."""
+    suites = [parts[each] for each in with_includes(parts, [name])]
+    builds = " ".join(need for suite in reversed(suites) for need in suite.needs)
+    commands = [[*MAKE, f"--old-file={INSTALLER}", "needed-builds", f"NEEDED_BUILDS={builds}"]] if builds else []
+    commands += [[*BASH, suite.script()] for suite in suites]
+    # Python ignores this signal, and the suite would inherit that.
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    os.execvpe("bash", [*BASH, " && ".join(map(shlex.join, commands))], parts[name].env | os.environ)
+
+
+def print_suites(table: dict[str, Any]) -> None:
+    print("\nSuites, with their sizes. `make NAME.long` runs that size")
+    for name, entry in sorted(table["suites"].items()):
+        sizes = ", ".join(size for size in SIZES if size in entry)
+        print(f"  make {name:22} {entry['help']}", *([f"[{sizes}]"] if sizes else []))
+    print("\nEarlier names", *(f"  make {old:22} {new}" for old, new in table["aliases"].items()), sep="\n")
 
 
 def shard(parts: dict[str, Part], names: list[str], number: int, count: int) -> list[str]:
@@ -260,8 +326,7 @@ class Run:
         taken = sum((Counter(each.part.takes) for each in self.running.values()), Counter[str]())
         # A part that takes more slots than there are gets all of them.
         fits = all(taken[kind] == 0 or taken[kind] + count <= self.slots[kind] for kind, count in part.takes.items())
-        foreground = [each for each in (part, *(it.part for it in self.running.values())) if not each.background]
-        if len(foreground) > 1 and any(each.alone for each in foreground):
+        if any(part.excludes(each.part) or each.part.excludes(part) for each in self.running.values()):
             return False
         return fits and all(name in self.passed for name in part.needs) and not self.lacking(part)
 
@@ -269,16 +334,18 @@ class Run:
         print(f"== {part.name} starts; its output is in {part.log}", flush=True)
         part.stamp.unlink(missing_ok=True)
         # These have just been made. To make them again would wait for cargo, and replace programs that are in use.
-        made = [f"--old-file={name}" for name in sorted(with_needs(self.parts, part.needs)) + part.includes]
+        made = [f"--old-file={name}" for name in sorted(with_needs(self.parts, part.needs))]
         if part.name == INSTALLER:
             options = [f"PARTS={' '.join(self.installed_for)}"]
         else:
             options = [*made, f"--old-file={INSTALLER}"]
         priority = ["nice", "-n", "19"] if part.background else []
-        command = [*priority, "make", "--no-print-directory", *options, part.name]
+        command = priority + ([*BASH, part.script()] if part.run else [*MAKE, *options, part.name])
         with part.log.open("w") as log:
             # A process group, but no session: Linux would share the processor evenly among sessions.
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0)
+            process = subprocess.Popen(
+                command, env=part.env | os.environ, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0
+            )
         self.running[process.pid] = Running(part, process, time.monotonic())
 
     def kill_overdue(self) -> None:
@@ -355,7 +422,7 @@ class Run:
             print(tools.advice(self.missing))
 
 
-def print_advice(parts: list[Part], since: str) -> None:
+def print_advice(parts: dict[str, Part], done: list[str], since: str) -> None:
     if not is_clone() or not shutil.which("git"):
         print("Without Git, it is unknown which further suites the changes need. `make test-all` runs all of them.")
         return
@@ -364,27 +431,28 @@ def print_advice(parts: list[Part], since: str) -> None:
     except subprocess.CalledProcessError as error:
         print(f"Git cannot tell what has changed since {since}: {error.stderr.strip()}")
         return
-    needed = [part.name for part in parts if any(fnmatch(path, each) for each in part.paths for path in changed)]
-    included = {name for part in parts if part.name in needed for name in part.includes}
-    if rotating := [part.name for part in parts if part.group != "always" and part.name in {*needed, *included}]:
+    others = [part for part in parts.values() if part.name not in done]
+    needed = [part.name for part in others if any(fnmatch(path, each) for each in part.paths for path in changed)]
+    due = [part for part in others if part.name in with_needs(parts, with_includes(parts, needed))]
+    if rotating := [part.name for part in due if part.group != "always" and part.name in with_includes(parts, needed)]:
         print(f"These parts rotate, so CI may not run them on your commit: {' '.join(rotating)}")
+    if needed:
+        suites = sum(part.cpu or 0 for part in due if part.run)
+        builds = sum(part.cpu or 0 for part in due if not part.run)
+        print(f"The further suites take about {suites:,} CPU seconds, and their builds up to {builds:,} more.")
     advice = f'also need: make test PARTS="{" ".join(needed)}"' if needed else "need no further suite."
     print(f"The changes since {since} {advice}")
 
 
-def current_name(part: str) -> str:
-    """Earlier releases had other names for some parts."""
-    return {"cluster-daily-test": "cluster-test", "libraries": "test-build"}.get(part, part)
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("parts", nargs="*", type=current_name, help="by default those of the tiers")
+    parser.add_argument("parts", nargs="*", help="by default those of the tiers")
     parser.add_argument("--tiers", default="daily,full", help="daily, full or long, with commas")
     parser.add_argument("--groups", help="only these groups of the tiers, with commas")
     parser.add_argument("--rotate", type=parse_rotation, help="a further group. If empty, the commit selects it")
     parser.add_argument("--except", dest="excepted", action="append", default=[], help="a part to leave out")
-    parser.add_argument("--commands", action="store_true", help="only prints the recipe of a part, for make")
+    parser.add_argument("--direct", metavar="SUITE", help="runs it in the terminal, if `parts` also have their tools")
+    parser.add_argument("--list", action="store_true", help="only prints the suites")
     parser.add_argument("--table", type=Path, default=Path(__file__).with_name("parts.toml"))
     parser.add_argument("--suites", type=int, help="how many suites may run at once")
     parser.add_argument("--tools", action="store_true", help="only installs or names the missing tools of the parts")
@@ -397,29 +465,37 @@ def main() -> int:
     options = parser.parse_args()
 
     table = tomllib.loads(options.table.read_text())
-    parts = {name: Part(name, **fields) for name, fields in table["parts"].items()}
-    unknown = [name for name in options.parts + options.excepted if name not in parts]
+    if options.list:
+        print_suites(table)
+        return 0
+    parts, aliases = read_parts(table)
+    names = [aliases.get(name, name) for name in options.parts]
+    excepted = [aliases.get(name, name) for name in options.excepted]
+    unknown = [name for name in names + excepted if name not in parts]
     tools_table = options.table.with_name("tools.toml")
-    if options.tools:
+    direct = aliases.get(options.direct, options.direct)
+    if direct and not (direct in parts and parts[direct].run):
+        close = difflib.get_close_matches(direct, parts, n=1, cutoff=0.8)
+        similar = f"Did you mean {close[0]}? " if close else ""
+        parser.exit(2, f"there is no command {direct}. {similar}`make help ALL=1` lists all commands\n")
+    if options.tools or direct:
         # A target that is no part, such as `setup`, needs the tools of `make test-all`.
-        usual = [name for name, part in parts.items() if part.tier != "long"]
-        names = options.parts if options.parts and not unknown else usual
-        return provide_tools(tools_table, tools_of(parts, names))
+        usual = [name for name, part in parts.items() if part.tier in ("daily", "full")]
+        goals = (usual if unknown or not (names or direct) else names) + ([direct] if direct else [])
+        status = provide_tools(tools_table, tools_of(parts, goals))
+        return run_directly(parts, direct) if direct and status == 0 else status
     if unknown:
         parser.error(f"there is no part {' '.join(unknown)}. The parts are: {' '.join(parts)}")
-    if options.commands:
-        print(parts[options.parts[0]].recipe())
-        return 0
     slots = count_slots(table["slots-per-core"], options.suites)
 
     LOGS.mkdir(parents=True, exist_ok=True)
     run = Run(parts, slots, options.variant, has_deadlines=not options.no_deadlines)
     run.must_be_complete |= options.complete
-    named = list(dict.fromkeys(each for name in options.parts for each in [*parts[name].includes, name]))
+    named = with_includes(parts, names)
     wanted = named or [name for name, part in parts.items() if part.tier in options.tiers.split(",")]
     if options.groups is not None and not named:
         wanted = [name for name in wanted if parts[name].group in [*options.groups.split(","), options.rotate]]
-    wanted = [name for name in wanted if name not in with_portions(parts, options.excepted)]
+    wanted = [name for name in wanted if name not in with_portions(parts, excepted)]
     if options.shard:
         wanted = shard(parts, wanted, *options.shard)
     waiting = run.check_tools(tools_table, run.choose(wanted, options.skip_passed and not is_ci()))
@@ -431,14 +507,15 @@ def main() -> int:
         run.interrupt()
     run.print_summary(waiting)
     if options.tiers == "daily" and not named:
-        left_out = [name for name, part in parts.items() if part.tier == "full" and part.run]
+        full = [part for part in parts.values() if part.tier == "full"]
+        left_out = [part.name for part in full if part.run or part.name.endswith("-check")]
         print(f"LEFT OUT, and run by `make test-all`: {' '.join(left_out)}")
     if options.rotate and not named:
         rotating = [name for name in wanted if parts[name].group == options.rotate]
         print(f"GROUP {options.rotate} of {len(ROTATING_GROUPS)}: {' '.join(rotating)}")
         print(f"Repeat the group with: make test-group CI_GROUP={options.rotate}")
     if options.advise:
-        print_advice([part for name, part in parts.items() if name not in run.passed + run.failed], options.advise)
+        print_advice(parts, run.passed + run.failed, options.advise)
     return 1 if run.failed or waiting else 0
 
 

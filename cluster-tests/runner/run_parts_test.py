@@ -4,6 +4,7 @@ import contextlib
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -15,7 +16,7 @@ from pathlib import Path
 from unittest import mock
 
 from project_files import project_files
-from run_parts import count_slots
+from run_parts import count_slots, read_parts, with_needs
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -25,6 +26,7 @@ MAKEFILE = """
 .PHONY: build good bad after-bad left right alone endless stuck brief whole lonely costly
 note = @echo $@ >> target/ran
 wait_for = timeout 60 sh -c 'until grep -qx $(1) target/ran; do sleep 0.01; done'
+needed-builds: $(NEEDED_BUILDS) ; @:
 build: ; $(note)
 good: build ; $(note)
 bad: build ; $(note); cat target/said; test -e target/repaired
@@ -41,11 +43,11 @@ whole: ; @cat target/said
 """
 
 TABLE = """
-slots-per-core = { suite = 2 }
-[parts]
+slots-per-core = { suite = 2, heavy = 2 }
+[builds]
 build = { cpu = 1000 }
 bad = { needs = ["build"], takes = { suite = 2 } }
-after-bad = { group = "1", needs = ["bad"], paths = ["docs/*"] }
+after-bad = { group = "1", cpu = 20, needs = ["bad"], paths = ["docs/*"] }
 good = { needs = ["build"], takes = { suite = 2 }, background = true }
 left = { takes = { suite = 1 }, paths = ["src/*"] }
 right = { takes = { suite = 1 }, paths = ["other/*"] }
@@ -56,6 +58,25 @@ endless = {}
 stuck = { minutes = 0.02, takes = { suite = 2 } }
 brief = { minutes = 0.0001 }
 whole = { complete_in_ci = true }
+
+[suites.sized]
+help = "A suite with all sizes."
+run = ["echo $part >> target/ran; exit 1", "echo second >> target/ran"]
+needs = ["build"]
+daily = { cpu = 200, run = ["echo $part >> target/ran"] }
+full = { cpu = 1000, includes = ["sized.daily"], paths = ["sized/*"] }
+long = { group = "seeds", run = ["echo $part $(share 9) >> target/ran"], needs = [] }
+
+[suites.lint]
+run = ["until grep -qx lonely target/ran; do sleep 0.01; done"]
+background = true
+
+[suites.patient]
+run = ["trap 'exit 0' INT; echo waits; read -r line; echo $line; while :; do sleep 0.01; done", "echo second"]
+minutes = 0.0001
+
+[aliases]
+old-name = "sized.daily"
 """
 
 
@@ -114,6 +135,41 @@ class Runner(unittest.TestCase):
     def test_part_that_runs_alone_waits_even_for_parts_with_other_slots(self) -> None:
         self.run_parts("left", "right", "lonely")
         self.assertRegex(self.output, r"(?s)has passed.*has passed.*== lonely starts")
+
+    def test_part_that_runs_alone_waits_for_builds_in_the_background_but_not_for_suites(self) -> None:
+        self.write("parts.toml", TABLE.replace("brief = { minutes = 0.0001 }", "brief = { background = true }"))
+        self.run_parts("brief", "lonely")
+        self.assertRegex(self.output, r"(?s)lonely has passed.*== brief starts")
+        self.write("parts.toml", TABLE.replace("build = { cpu = 1000 }", "build = { background = true }"))
+        self.assertEqual(self.run_parts("build", "lonely", "lint"), (0, ["build", "lonely"]))
+        self.assertRegex(self.output, r"(?s)== lint starts.*build has passed.*== lonely starts")
+
+    def test_size_is_selected_by_its_tier_its_name_or_an_earlier_name(self) -> None:
+        for arguments in (["--tiers=daily"], ["sized.daily"], ["old-name"], ["--direct=old-name"]):
+            self.assertEqual(self.run_parts(*arguments), (0, ["build", "sized.daily"]))
+        self.assertEqual(self.run_parts("--direct=sized.full"), (1, ["build", "sized.daily", "sized", "second"]))
+        self.environment["MINUTES"] = "19"
+        self.assertEqual(self.run_parts("--tiers=long"), (0, ["sized.long", "3"]))
+
+    def test_named_suite_has_the_terminal_and_no_deadline_and_stops_at_ctrl_c(self) -> None:
+        command = [sys.executable, str(HERE / "run_parts.py"), "--table=parts.toml", "--direct=patient"]
+        options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "process_group": 0}
+        # A shell starts a job in the background with SIGINT ignored, and Bash cannot trap an ignored signal.
+        self.addCleanup(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.default_int_handler))
+        with subprocess.Popen(command, cwd=self.root, env=self.environment, **options) as suite:
+            self.assertEqual(suite.stdout.readline(), "waits\n")
+            print("typed", file=suite.stdin, flush=True)
+            self.assertEqual(suite.stdout.readline(), "typed\n")
+            os.killpg(suite.pid, signal.SIGINT)
+            self.assertEqual(suite.communicate(timeout=60)[0], "")
+        self.assertNotEqual(suite.returncode, 0)
+
+    def test_advice_has_the_cost_of_the_parts_that_have_not_run(self) -> None:
+        self.write("sized/file")
+        self.run_parts("alone", "--advise=HEAD")
+        self.assertIn("about 1,200 CPU seconds, and their builds up to 1,000 more.\n", self.output)
+        self.run_parts("sized.daily", "--advise=HEAD")
+        self.assertIn("about 1,000 CPU seconds, and their builds up to 0 more.\n", self.output)
 
     def test_excess_of_cpu_time_is_reported_and_fails_nothing(self) -> None:
         self.assertEqual(self.run_parts("build", "costly")[0], 0)
@@ -226,76 +282,61 @@ class Runner(unittest.TestCase):
 class Table(unittest.TestCase):
     def setUp(self) -> None:
         self.table = tomllib.loads((HERE / "parts.toml").read_text())
-        self.parts = self.table["parts"]
-        rules = re.findall(r"(?m)^([a-z-]+):(?!=| export)([^#\n]*)", (ROOT / "Makefile").read_text())
+        self.parts, self.aliases = read_parts(self.table)
+        rules = re.findall(r"(?m)^([a-z%-]+):(?!=| export)([^#\n]*)", (ROOT / "Makefile").read_text())
         self.rules = {name: prerequisites.split() for name, prerequisites in rules}
-        self.suites = {name for name, part in self.parts.items() if "run" in part}
+        self.commands = {*self.rules, *self.parts, *self.aliases}
 
     def needs(self, name: str) -> set[str]:
-        direct = self.parts[name].get("needs", [])
-        return set(direct).union(*map(self.needs, direct))
-
-    def test_each_suite_of_the_makefile_is_a_part(self) -> None:
-        suites = {name for name in self.rules if name.endswith(("-test", "-check"))}
-        earlier_names = {"workers-check", "cluster-daily-test"}
-        self.assertEqual(suites - set(self.parts), {"part-test", "images-test", "upgrades-test"} | earlier_names)
-
-    def test_parts_need_what_their_rules_need(self) -> None:
-        installers = ["web", "npm-packages", "pip-packages", "pip-workers"]
-        installer_of = {file: name for name in installers for file in self.rules[name]}
-        for name in set(self.parts) - set(installers) - self.suites:
-            for prerequisite in set(self.rules[name]) - {"tools", "$(MDBOOK)"}:
-                self.assertIn(installer_of.get(prerequisite, prerequisite), self.needs(name), name)
+        return with_needs(self.parts, self.parts[name].needs)
 
     def make(self, *arguments: str) -> str:
         return subprocess.check_output(["make", *arguments], cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True)
 
-    def test_make_reads_the_suites_and_their_needs_from_the_table(self) -> None:
-        rules = dict(re.findall(r"(?m)^([a-z-]+): tools(.*)", self.make("--print-data-base", "help")))
-        for name in self.suites:
-            needs = self.parts[name].get("needs", [])
-            self.assertEqual(rules[name].split(), needs + self.parts[name].get("includes", []), name)
+    def test_make_has_the_builds_and_the_runner_has_the_suites(self) -> None:
+        builds = set(self.table["builds"])
+        self.assertEqual(set(self.parts) & set(self.rules), builds)
+        self.assertEqual({name for name in self.rules if name.endswith("-test")}, {"part-test"})
+        self.assertLessEqual(set(self.aliases.values()), set(self.parts))
+        for name, part in self.parts.items():
+            self.assertLessEqual(self.needs(name), builds, name)
+            self.assertNotRegex(" ".join(part.run), r"\b(make|npm)\b", name)
 
-    def test_help_begins_with_ten_commands_and_names_each_suite_once(self) -> None:
-        groups = [re.findall(r"(?m)^  make (\S+)", group) for group in self.make("help").split("\n\n")]
-        self.assertEqual(len(groups[0]), 10)
-        self.assertCountEqual([name for group in groups for name in group if name in self.suites], self.suites)
+    def test_builds_need_what_their_rules_need(self) -> None:
+        installers = ["web", "npm-packages", "pip-packages", "pip-workers"]
+        installer_of = {file: name for name in installers for file in self.rules[name]} | {"$(WEB_IF_NPM)": "web"}
+        for name in set(self.table["builds"]) - set(installers):
+            for prerequisite in set(self.rules[name]) - {"tools", "$(MDBOOK)"}:
+                self.assertIn(installer_of.get(prerequisite, prerequisite), self.needs(name), name)
 
-    def test_daily_part_and_its_suite_run_each_file_once(self) -> None:
-        for name, folder in {
-            "workers-test": ROOT / "workers/test",
-            "push-test": ROOT / "cluster-tests/js/push",
-        }.items():
-            files = re.findall(r"\S+\.test\.mjs", self.make("--just-print", name))
-            self.assertCountEqual([folder.parent / file for file in files], folder.glob("*.test.mjs"))
-
-    def test_cluster_and_daily_tests_share_one_build(self) -> None:
-        for target in [
-            "cluster",
-            "part-test",
-            *(name for name in self.suites if self.parts[name].get("tier") == "daily"),
-        ]:
-            for command in re.findall(r"cargo (?:build|test) .*", self.make("--just-print", target)):
-                self.assertIn("--profile quick --no-default-features", command, target)
-
-    def test_ci_has_one_build_and_runs_all_unit_tests_on_it(self) -> None:
-        daily = [name for name, part in self.parts.items() if part.get("tier") == "daily"]
-        commands = self.make("--just-print", "PROFILE=dev", *daily)
-        self.assertIn("target/programs/flotilla", commands)
-        self.assertNotRegex(commands, "--profile quick|target/quick|--skip|PROPTEST_CASES")
+    def test_help_fits_on_one_screen_and_all_names_the_other_commands(self) -> None:
+        first = re.findall(r"(?m)^  make (\S+)(?: ALL=1)? +\w", self.make("help"))
+        self.assertEqual(first[:3], ["cluster", "test", "cluster-test"])
+        self.assertLessEqual(len(first), 25)
+        listed = {
+            name.replace("NAME", "%") for name in re.findall(r"(?m)^  make (\S+) +\S", self.make("help", "ALL=1"))
+        }
+        described = re.findall(r"(?m)^([a-z%-]+):.*## ", (ROOT / "Makefile").read_text())
+        self.assertEqual(listed, {*described, *self.table["suites"], *self.table["aliases"]})
 
     def test_each_part_of_test_all_has_its_usual_cpu_time(self) -> None:
-        lacking = [name for name, part in self.parts.items() if part.get("tier") != "long" and "cpu" not in part]
+        lacking = [name for name, part in self.parts.items() if part.tier in ("daily", "full") and part.cpu is None]
         self.assertEqual(lacking, [])
 
     def test_no_part_needs_one_of_another_rotating_group(self) -> None:
         for name, part in self.parts.items():
-            for need in self.needs(name):
-                self.assertIn(self.parts[need].get("group"), (None, part.get("group")), name)
+            for need in self.needs(name) if part.tier != "named" else []:
+                self.assertIn(self.parts[need].group, ("always", part.group), name)
 
     def test_part_test_gives_the_dependencies_the_features_of_the_workspace(self) -> None:
+        tools = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (tools / "cargo").write_text('#!/bin/sh\necho "$@"\n')
+        (tools / "cargo").chmod(0o755)
+
         def features(target: str) -> set[str]:
-            selection = re.findall(r"--no-default-features .*?--features \S+", self.make("--just-print", target))[0]
+            installed = [f"--old-file={name}" for name in ("tools", "web", "web-if-possible")]
+            printed = self.make(*installed, f"PATH={tools}:{os.environ['PATH']}", target)
+            selection = re.findall(r"--no-default-features .*?--features \S+", printed)[0]
             command = ["cargo", "tree", "--locked", "--prefix=none", "--format={p} {f}", *selection.split()]
             return set(subprocess.check_output(command, cwd=ROOT, text=True).replace(" (*)", "").splitlines())
 
@@ -308,12 +349,16 @@ class Table(unittest.TestCase):
             shown = subprocess.run(["git", "show", f"{commit}:Makefile"], cwd=ROOT, capture_output=True, text=True)
             if shown.returncode != 0:
                 self.skipTest("needs the Git history")
-            for then, now in {r"([a-z%-]+):.*## ": r"([a-z%-]+):", r"(\w+) \?=": r"(\w+) :?="}.items():
-                lost = set(re.findall(f"(?m)^{then}", shown.stdout)) - set(re.findall(f"(?m)^{now}", today))
-                self.assertEqual(lost, set(), commit)
+            table = ["git", "show", f"{commit}:cluster-tests/runner/parts.toml"]
+            parts = subprocess.run(table, cwd=ROOT, capture_output=True, text=True).stdout
+            commands = re.findall(r"(?m)^([a-z%-]+):.*## ", shown.stdout)
+            commands += re.findall(r"(?m)^\[(?:parts|suites)\.(.*)\]", parts)
+            self.assertEqual(set(commands) - self.commands, set(), commit)
+            lost = set(re.findall(r"(?m)^(\w+) \?=", shown.stdout)) - set(re.findall(r"(?m)^(\w+) :?=", today))
+            self.assertEqual(lost, set(), commit)
 
     def test_each_tool_is_declared_and_used(self) -> None:
-        used = {tool for part in self.parts.values() for tool in part.get("tools", [])}
+        used = {tool for part in self.parts.values() for tool in part.tools}
         self.assertEqual(used, set(tomllib.loads((HERE / "tools.toml").read_text())))
 
     def test_number_of_suites_follows_the_cores(self) -> None:
@@ -331,12 +376,12 @@ class Table(unittest.TestCase):
         with contextlib.chdir(ROOT):
             files = project_files()
         for name, part in self.parts.items():
-            for pattern in part.get("paths", []):
+            for pattern in part.paths:
                 self.assertTrue(any(fnmatch(file, pattern) for file in files), f"{name}: {pattern}")
 
     def test_workflow_calls_existing_targets_and_all_shards(self) -> None:
         workflow = WORKFLOW.read_text()
-        self.assertLessEqual(set(re.findall(r"\bmake ([a-z-]+)", workflow)), set(self.rules))
+        self.assertLessEqual(set(re.findall(r"\bmake ([a-z-]+)", workflow)), self.commands)
         for listed in re.findall(r"shard: \[(.*)\]", workflow):
             shards = listed.split(", ")
             self.assertEqual(shards, [f"{number + 1}/{len(shards)}" for number in range(len(shards))])

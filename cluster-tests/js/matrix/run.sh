@@ -5,8 +5,9 @@ cd "$(dirname "$0")/.."
 parser=${FLOTILLA_SOCKETIO__PARSER:-default}
 status=0
 
-npm run --silent matrix || status=1
-npm run --silent matrix-browser || status=1
+for file in matrix/matrix.test.mjs matrix/browser.test.mjs; do
+  node --test --test-reporter=spec --test-concurrency=1 --test-timeout=900000 "$file" || status=1
+done
 ../py/.venv/bin/python ../py/matrix.py || status=1
 # The crate knows the default parser alone.
 if [ "$parser" = default ]; then
