@@ -19,17 +19,25 @@
 //! A *link* is the WebSocket of a worker. A worker sends *requests*, and a node sends *questions*.
 //! The worker protocol calls actions "effects", which are another thing in `state/`.
 //!
+//! A socket is *served* once a worker has run its `connection` handlers. Its *end* is the item that
+//! makes the worker run `disconnect`. A recovered socket *inherits* the events of its old connection
+//! that no worker has got. A worker with a *kept adapter* also sends its clients packets from outside
+//! the cluster.
+//!
 //! | To follow | In `clients/` | In `workers/` |
 //! | --- | --- | --- |
 //! | an event and its ack | `routing/router/` | `worker_commands.rs`, `replies.rs` |
-//! | which worker gets a client | `routing/worker_pool.rs`, `routing/choice.rs`, `placing.rs` | |
+//! | which worker gets a client | `routing/worker_pool.rs`, `routing/choice.rs`, `placing.rs`; `../legacy.rs` selects the `WorkerChoice` | |
 //! | a worker that stops or dies | `routing/router/lost_workers.rs` | `agent_task.rs` |
 //! | a node that dies | `remote_workers.rs` | `channels.rs`, `death_checks.rs` |
 //! | a worker that moves to another node | | `link_moves.rs` |
-//! | `disconnect` before `connection` | `awaited_ends.rs` | `end_queries.rs`, `agent_claims.rs` |
+//! | `disconnect` before `connection` | `server_hooks.rs` starts the wait, `routing/end_order.rs` decides, `awaited_ends.rs` asks | `end_queries.rs`, `agent_claims.rs` |
 //! | the order of a worker's emits | | `incoming.rs`, `cores/action_order.rs` |
-//! | how `socket.data` outlives a node | `data_copies.rs` | `data_with_rooms.rs` |
+//! | the copy of `socket.data` that outlives a node | `data_copies.rs` | `data_with_rooms.rs` |
 //! | why an event was dropped | `dropped_events.rs` | |
+//!
+//! Outside the gateway, `server/connection/connect.rs` and `adapter/recovery/recover_socket.rs` write
+//! a socket's first copy of `socket.data`. The latter also restores the copy at a recovery.
 //!
 //! `report.rs` says why events wait, and `legacy.rs` what an older `compatibility` changes.
 

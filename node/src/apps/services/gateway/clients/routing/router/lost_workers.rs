@@ -1,10 +1,16 @@
 //! Hands over the connections of a worker that has stopped or died, and finds poison messages.
 //!
-//! The items that the worker has not confirmed with `done` return to their connections, and go to
-//! the next worker. A confirmed event without its ack does so only with `gateway.redeliver`.
-//! Without a next worker, events wait, and a full queue pauses the client. With the handover
-//! `reconnect`, the connections of a lost worker are also closed. `agent_task.rs` and
-//! `remote_workers.rs` report the loss.
+//! The result for a dead worker's events depends on its handover:
+//!
+//! - `reconnect`, the default for unchanged applications: the events are lost. The router closes
+//!   the connections that the worker has served, and their clients reconnect. A `reconnect` worker
+//!   that takes over such a connection closes it too, and drops its events.
+//! - `seamless`: the clients stay connected. The events that the worker has not confirmed with
+//!   `done` go to the next worker. A confirmed event without its ack does so only with
+//!   `gateway.redeliver`.
+//!
+//! In both cases, unconfirmed items first return to their connections. Without a next worker, they
+//! wait, and a full queue pauses the client. `agent_task.rs` and `remote_workers.rs` report the loss.
 //!
 //! After a crash, each unhandled item may be a *poison message*: one that crashes every worker. So
 //! the next agent gives it to its worker alone (`cores/isolation.rs`). If that worker is lost before
