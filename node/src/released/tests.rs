@@ -6,7 +6,8 @@ use super::changes::{Change, Proposal};
 use super::effects::{Effect, Outcome};
 use crate::errors::ErrorKind;
 use crate::raft::{ProposeError, Receipt};
-use crate::state::{FeatureLevel, NodeUp, Owner, SessionId, State, open};
+use crate::socketio::Payload;
+use crate::state::{FeatureLevel, NodeUp, Owner, Packet, SessionId, State, Target, open};
 
 #[test]
 fn kinds_keep_their_names_numbers_and_levels() {
@@ -35,6 +36,31 @@ fn state_takes_and_returns_the_closed_types() {
     let Outcome::Written { revision } = applied[2].outcome else { panic!("{applied:?}") };
     let expired: Vec<Change> = state.expired_sessions(u64::MAX).collect();
     assert_eq!(expired, [Change::SessionExpired { session, revision }]);
+}
+
+#[test]
+fn state_returns_one_effect_for_each_packet() {
+    let (mut state, mut applied) = (State::default(), Vec::new());
+    let up = NodeUp { boot: 1, name: "n".into(), address: "a:1".into(), version: "0".into() };
+    let packets = ["a", "b", "c"].map(|room| {
+        Box::new(Packet {
+            namespace: "/".into(),
+            target: Target { rooms: [room.into()].into(), ..Target::default() },
+            payload: Payload::event(room, "", Vec::new()),
+            ack: None,
+            uncompressed: false,
+        })
+    });
+    for (incarnation, changes) in
+        [(0, vec![Change::NodeUp(Box::new(up))]), (1, packets.clone().map(Change::Packet).into())]
+    {
+        applied.clear();
+        let proposal = Proposal { node: 1, incarnation, first_seq: 1, stamp_ms: 0, changes };
+        state.apply(incarnation + 1, proposal, &mut applied);
+    }
+    let sender = Owner { node: 1, incarnation: 1 };
+    let expected = (1..).zip(packets.map(|packet| vec![Effect::Packet(packet, sender)]));
+    assert!(applied.iter().map(|it| (it.seq, it.effects.to_vec())).eq(expected), "{applied:?}");
 }
 
 #[test]

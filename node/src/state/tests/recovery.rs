@@ -2,6 +2,7 @@
 //! model delivers every packet to every socket at once.
 
 mod data_copies;
+mod digests;
 mod disconnects;
 mod excluded_rooms;
 mod filters;
