@@ -205,7 +205,7 @@ impl State {
     }
 
     fn shrink_shared_windows(&mut self) {
-        while let Some(namespace) = self.shared_windows.next_to_shrink() {
+        while let Some(namespace) = self.shared_windows.next_to_shrink().cloned() {
             let window = self.windows.get_mut(&namespace).expect("only windows have a size");
             let sockets = &self.sockets;
             Arc::make_mut(window).evict(|room| sockets.room(&namespace, room).is_some());
@@ -296,11 +296,19 @@ impl State {
         let Some(window) = self.windows.get_mut(&packet.namespace) else { return };
         let sockets = &self.sockets;
         let has_members = |room: &str| sockets.room(&packet.namespace, room).is_some();
-        Arc::make_mut(window).push(context.position, context.stamp_ms, packet, has_members);
-        if window.is_shared {
-            self.measure_window(&packet.namespace);
-            self.shrink_shared_windows();
+        let window = Arc::make_mut(window);
+        window.push(context.position, context.stamp_ms, packet, has_members);
+        if !window.is_shared {
+            return;
         }
+        let shared = &mut self.shared_windows;
+        shared.measure(&packet.namespace, Some(window));
+        // Usually this window is the largest one, and then no window needs to be looked up.
+        while shared.next_to_shrink() == Some(&packet.namespace) {
+            window.evict(has_members);
+            shared.measure(&packet.namespace, Some(window));
+        }
+        self.shrink_shared_windows();
     }
 
     /// Packets have passed beside the log, so no client can recover from an earlier position. A

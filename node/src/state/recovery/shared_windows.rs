@@ -4,6 +4,9 @@
 //! the memory. The largest window shrinks first, so that a busy namespace does not take the packets
 //! of quiet ones.
 
+use std::collections::BTreeMap;
+use std::mem;
+
 use imbl::{OrdMap, OrdSet};
 
 use super::packets::RecoveryWindow;
@@ -11,10 +14,13 @@ use crate::state::change::Namespace;
 
 /// The sizes of the windows that share the limit. A snapshot has only the limit, because the rest
 /// follows from the windows.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub(in crate::state) struct SharedWindows {
     /// Applies separately to each field of [`WindowSize`]. The newest socket sets it.
     pub(in crate::state) max_bytes: u64,
+    /// The window whose size changed last. It is not in the two trees, so that consecutive packets
+    /// of one namespace change no tree.
+    recent: Option<(Namespace, WindowSize)>,
     sizes: OrdMap<Namespace, WindowSize>,
     by_packet_bytes: OrdSet<(u64, Namespace)>,
     total: WindowSize,
@@ -39,34 +45,50 @@ impl SharedWindows {
             data_bytes: it.data_bytes(),
             copy_bytes: it.copy_bytes(),
         });
-        if self.sizes.get(namespace) == size.as_ref() {
-            return;
+        if self.recent.as_ref().is_none_or(|(name, _)| name != namespace) {
+            if self.sizes.get(namespace) == size.as_ref() {
+                return;
+            }
+            self.make_recent(namespace);
         }
-        let name = if let Some((name, before)) = self.sizes.remove_with_key(namespace) {
-            self.by_packet_bytes.remove(&(before.packet_bytes, name.clone()));
-            self.total.packet_bytes -= before.packet_bytes;
-            self.total.data_bytes -= before.data_bytes;
-            self.total.copy_bytes -= before.copy_bytes;
-            name
-        } else {
+        let (_, recent) = self.recent.as_mut().expect("the window was made the recent one");
+        let now = size.unwrap_or_default();
+        let before = mem::replace(recent, now);
+        self.total.packet_bytes = self.total.packet_bytes - before.packet_bytes + now.packet_bytes;
+        self.total.data_bytes = self.total.data_bytes - before.data_bytes + now.data_bytes;
+        self.total.copy_bytes = self.total.copy_bytes - before.copy_bytes + now.copy_bytes;
+        if size.is_none() {
+            self.recent = None;
+        }
+    }
+
+    /// Takes a window out of the trees, and puts the previous recent one back. A new window starts
+    /// empty.
+    fn make_recent(&mut self, namespace: &Namespace) {
+        if let Some((name, size)) = self.recent.take() {
+            self.by_packet_bytes.insert((size.packet_bytes, name.clone()));
+            self.sizes.insert(name, size);
+        }
+        self.recent = Some(match self.sizes.remove_with_key(namespace) {
+            Some((name, size)) => {
+                self.by_packet_bytes.remove(&(size.packet_bytes, name.clone()));
+                (name, size)
+            }
             // Copied, because a slice would keep its whole log entry in memory.
-            namespace.to_string().into()
-        };
-        let Some(size) = size else { return };
-        self.by_packet_bytes.insert((size.packet_bytes, name.clone()));
-        self.total.packet_bytes += size.packet_bytes;
-        self.total.data_bytes += size.data_bytes;
-        self.total.copy_bytes += size.copy_bytes;
-        self.sizes.insert(name, size);
+            None => (namespace.to_string().into(), WindowSize::default()),
+        });
     }
 
     /// The namespace that must lose its oldest packet, if the windows exceed the limit.
-    pub(super) fn next_to_shrink(&self) -> Option<Namespace> {
-        (self.total.packet_bytes > self.max_bytes).then(|| self.largest().cloned()).flatten()
+    pub(super) fn next_to_shrink(&self) -> Option<&Namespace> {
+        (self.total.packet_bytes > self.max_bytes).then(|| self.largest()).flatten()
     }
 
+    /// Among windows of equal size, the one with the greatest name.
     pub(super) fn largest(&self) -> Option<&Namespace> {
-        self.by_packet_bytes.get_max().map(|(_, namespace)| namespace)
+        let recent = self.recent.as_ref().map(|(name, size)| (size.packet_bytes, name));
+        let other = self.by_packet_bytes.get_max().map(|(bytes, name)| (*bytes, name));
+        recent.max(other).map(|(_, name)| name)
     }
 
     pub(super) fn packet_bytes(&self) -> u64 {
@@ -79,5 +101,19 @@ impl SharedWindows {
 
     pub(super) fn data_bytes(&self) -> u64 {
         self.total.data_bytes
+    }
+
+    fn all_sizes(&self) -> BTreeMap<&Namespace, &WindowSize> {
+        self.sizes.iter().chain(self.recent.as_ref().map(|(name, size)| (name, size))).collect()
+    }
+}
+
+/// It does not count which window is the recent one. A snapshot does not say that.
+impl PartialEq for SharedWindows {
+    fn eq(&self, other: &Self) -> bool {
+        self.max_bytes == other.max_bytes
+            && self.total == other.total
+            && self.largest() == other.largest()
+            && self.all_sizes() == other.all_sizes()
     }
 }
