@@ -73,6 +73,7 @@ pub use recovery::WindowStats;
 pub use recovery::claim_backlog::Backlog;
 pub(crate) use recovery::data_copy::DataCopy;
 pub use recovery::departures::{Departed, Departure};
+pub(crate) use recovery::window_packet::WindowPacket;
 pub use recovery::window_packet::{KEPT_PACKET_BYTES, KeptPacket};
 pub(crate) use revocations::MAX_REVOCATIONS;
 pub use sessions::key_index::{IndexEntry, SessionKeys};

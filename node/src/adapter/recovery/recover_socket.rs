@@ -50,8 +50,8 @@ use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::open::{Change, Outcome};
 use crate::state::{
-    Backlog, ClaimKey, EmptySpan, FeatureLevel, KeptPacket, LogPosition, Login, MissedDisconnect,
-    NodeId, Pid, Recovered, SocketClaim, SocketId, State, Target,
+    Backlog, ClaimKey, EmptySpan, FeatureLevel, LogPosition, Login, MissedDisconnect, NodeId, Pid,
+    Recovered, SocketClaim, SocketId, State, Target, WindowPacket,
 };
 
 impl Adapter {
@@ -314,8 +314,8 @@ impl Adapter {
 
 /// The newest packets of a backlog that fit into the socket's outbox together with a CONNECT and a
 /// DISCONNECT, and whether these are all. A kept packet counts for more than its frames.
-fn newest_that_fit(backlog: &Backlog, recipient: &Recipient) -> (Vec<Arc<KeptPacket>>, bool) {
-    let (mut missed, limits) = (backlog.packets(), recipient.outbox.limits());
+fn newest_that_fit(backlog: &Backlog, recipient: &Recipient) -> (Vec<Arc<WindowPacket>>, bool) {
+    let (mut missed, limits) = (backlog.window_packets(), recipient.outbox.limits());
     let mut queued = recipient.outbox.size();
     if let Some((packets, bytes)) = recipient.deferred_events().map(|deferred| deferred.size()) {
         // The notice is a further packet.
@@ -325,7 +325,7 @@ fn newest_that_fit(backlog: &Backlog, recipient: &Recipient) -> (Vec<Arc<KeptPac
     let mut bytes = queued.bytes as u64;
     let newest = missed.iter().rev().take(limits.max_packets.saturating_sub(queued.packets + 2));
     let fitting = newest.take_while(|packet| {
-        bytes += packet.bytes();
+        bytes += packet.bytes;
         bytes <= limits.max_bytes as u64
     });
     let excess = missed.len() - fitting.count();
@@ -359,22 +359,24 @@ impl Adapter {
         &self,
         recipient: &Arc<Recipient>,
         backlog: &Backlog,
-        missed: Vec<Arc<KeptPacket>>,
+        missed: Vec<Arc<WindowPacket>>,
         partial_packet: Option<(LogPosition, u32)>,
     ) -> Replayed {
         metrics::RECOVERIES.replayed.add(missed.len() as u64);
         let has_listeners = recipient.has_outgoing_listeners();
         let (mut events, mut range) = (OutgoingEvents::default(), None::<PacketRange>);
         for packet in missed {
-            let position = packet.place;
+            let position = packet.position;
             let partial = partial_packet.filter(|(partial, _)| *partial == position);
             let last_key = partial.map(|(_, key)| key);
             let MissedParts { parts, gets_packet } =
                 self.missed_parts(recipient.id, &packet, backlog, last_key);
             if gets_packet || !parts.is_empty() {
                 range = Some((range.map_or(position, |(first, _)| first), position));
-                let replayed = Activity::Replayed(&packet.payload);
-                self.cluster.observer.tell(|it| it.handle_activity(recipient.id, replayed));
+                self.cluster.observer.tell(|observer| {
+                    let payload = packet.to_payload();
+                    observer.handle_activity(recipient.id, Activity::Replayed(&payload));
+                });
             }
             for part in parts {
                 recipient.push_missed(self.encode(Kind::Event, None, &part));
@@ -385,7 +387,8 @@ impl Adapter {
             if gets_packet {
                 recipient.push_missed(self.replay_frames(&packet, recipient));
                 if has_listeners {
-                    events.add(recipient, self.stamper().with_offset(&packet.payload, position));
+                    let payload = self.stamper().with_offset(&packet.to_payload(), position);
+                    events.add(recipient, payload);
                 }
             }
         }
@@ -393,10 +396,10 @@ impl Adapter {
     }
 
     /// The frames of a missed packet with its offset, encoded once for all clients that missed it.
-    fn replay_frames(&self, packet: &KeptPacket, recipient: &Recipient) -> Arc<Encoded> {
-        let position = packet.place;
+    fn replay_frames(&self, packet: &WindowPacket, recipient: &Recipient) -> Arc<Encoded> {
+        let position = packet.position;
         let encode = || {
-            let payload = self.stamper().with_offset(&packet.payload, position);
+            let payload = self.stamper().with_offset(&packet.to_payload(), position);
             self.encode(Kind::Event, None, &payload).into_replay()
         };
         let Some(Recovery { replays, .. }) = &self.recovery else { return encode() };
@@ -412,7 +415,7 @@ impl Adapter {
     fn missed_parts(
         &self,
         socket: SocketId,
-        packet: &KeptPacket,
+        packet: &WindowPacket,
         backlog: &Backlog,
         last_key: Option<u32>,
     ) -> MissedParts {
@@ -420,20 +423,20 @@ impl Adapter {
         if projections.is_empty() {
             return MissedParts { parts: Vec::new(), gets_packet: true };
         }
-        let position = packet.place;
+        let position = packet.position;
         let rooms = backlog.rooms_at(position);
         let mut parts = Vec::new();
         let (mut is_projected, mut is_in_plain_room) = (false, false);
-        for room in packet.target.rooms.iter().filter(|room| rooms.contains(&&***room)) {
+        for room in packet.rooms().filter(|room| rooms.contains(room)) {
             let of_room = |projection: &&Arc<Projection>| room.starts_with(&*projection.prefix);
             if let Some(projection) = projections.iter().find(of_room) {
                 is_projected = true;
-                parts.extend(projection.projector.project_for(room, &packet.payload, &rooms));
+                parts.extend(projection.projector.project_for(room, &packet.to_payload(), &rooms));
             } else {
                 is_in_plain_room = true;
             }
         }
-        let is_named = packet.target.rooms.iter().any(|room| &**room == socket.as_str());
+        let is_named = packet.rooms().any(|room| room == socket.as_str());
         let gets_packet = is_in_plain_room || is_named || !is_projected;
         parts.sort_by_key(|part| part.key);
         parts.retain(|part| last_key.is_none_or(|last_key| part.key > last_key));

@@ -131,7 +131,7 @@ impl State {
         let Some(kept) = window.disconnects.get(&id) else { return false };
         let from = kept.history.resume_after(offset);
         let missed = window.missed(&id, &kept.history, from, kept.session.as_ref());
-        kept.is_unsent || missed.iter().any(|packet| packet.place < kept.position)
+        kept.is_unsent || missed.iter().any(|packet| packet.position < kept.position)
     }
 
     /// The `socket.data` that the state keeps for the socket of `claim`. None if the claim's `pid`

@@ -94,8 +94,13 @@ impl Target {
 
     /// The rooms whose members the target leaves out.
     pub(crate) fn excluded_rooms(&self) -> &[ByteString] {
-        let start = usize::from(self.except.first().is_some_and(|first| is_marker(first)));
+        let start = usize::from(self.begins_with_marker());
         &self.except[start..self.except.len() - usize::from(self.is_volatile())]
+    }
+
+    /// Whether the first element of `except` is a reserved name, and no room.
+    pub(in crate::state) fn begins_with_marker(&self) -> bool {
+        self.except.first().is_some_and(|first| is_marker(first))
     }
 
     /// Whether a recovery window can tell for certain who missed a packet with this target, after

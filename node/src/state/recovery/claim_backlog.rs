@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::data_copy::DataCopy;
 use super::packets::RecoveryWindow;
 use super::socket_history::SocketHistory;
-use super::window_packet::KeptPacket;
+use super::window_packet::{KeptPacket, WindowPacket};
 use crate::state::change::id::SocketBits;
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::session_value::SessionValue;
@@ -26,9 +26,14 @@ pub struct Backlog {
 impl Backlog {
     /// The missed packets, in order.
     pub fn packets(&self) -> Vec<Arc<KeptPacket>> {
+        self.window_packets().iter().map(|packet| Arc::new(packet.to_kept())).collect()
+    }
+
+    /// The same without copies: all clients that missed a packet share it with the window.
+    pub(crate) fn window_packets(&self) -> Vec<Arc<WindowPacket>> {
         let mut missed =
             self.window.missed(&self.socket, &self.history, self.from, self.session.as_ref());
-        missed.retain(|packet| packet.place < self.until);
+        missed.retain(|packet| packet.position < self.until);
         missed
     }
 
@@ -39,7 +44,7 @@ impl Backlog {
 
     /// For a planted bug of the simulation: leaves out the first packet.
     pub(crate) fn skip_first_packet(&mut self) {
-        self.from = self.packets().first().map_or(self.from, |packet| packet.place);
+        self.from = self.window_packets().first().map_or(self.from, |packet| packet.position);
     }
 
     /// For a planted bug of the simulation: repeats the packet before the first one.

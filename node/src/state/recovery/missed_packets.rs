@@ -7,7 +7,7 @@ use super::channel::PacketChannel;
 use super::packets::RecoveryWindow;
 use super::socket_history::{RoomInterval, SocketHistory};
 use super::value_rooms::ValueRoom;
-use super::window_packet::KeptPacket;
+use super::window_packet::WindowPacket;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::outcome::ClaimRefusal;
@@ -39,8 +39,8 @@ impl RecoveryWindow {
             .take(MAX_EXCLUDING)
             .find(|packet| packet.excluded_socket().as_ref() != Some(socket));
         match (meant, channel.kept.last()) {
-            (Some(packet), _) => packet.place,
-            (None, Some(last)) if latest.next().is_some() => self.packet(*last).place,
+            (Some(packet), _) => packet.position,
+            (None, Some(last)) if latest.next().is_some() => self.packet(*last).position,
             (None, _) => channel.evicted.missed_by(socket),
         }
     }
@@ -79,7 +79,7 @@ impl RecoveryWindow {
         history: &SocketHistory,
         from: LogPosition,
         session: Option<&Arc<SessionValue>>,
-    ) -> Vec<Arc<KeptPacket>> {
+    ) -> Vec<Arc<WindowPacket>> {
         let own = SocketId::from_bits(*socket);
         let rooms = intervals_after(&history.intervals, from);
         let rooms = rooms.map(|interval| self.rooms.get(&*interval.room));
@@ -90,7 +90,7 @@ impl RecoveryWindow {
         for channel in channels.into_iter().chain(rooms).chain(values).flatten() {
             // From the end, because most clients come back soon.
             let kept = channel.kept.iter().rev().copied();
-            numbers.extend(kept.take_while(|number| self.packet(*number).place > from));
+            numbers.extend(kept.take_while(|number| self.packet(*number).position > from));
         }
         numbers.sort_unstable_by_key(|number| Reverse(*number));
         numbers.dedup();
@@ -128,23 +128,19 @@ fn has_gap_in<Room>(
 /// Whether a packet was meant for the socket, by the socket's rooms and session at the packet's
 /// position.
 fn is_match(
-    packet: &KeptPacket,
+    packet: &WindowPacket,
     socket: &SocketBits,
     history: &SocketHistory,
     session: Option<&Arc<SessionValue>>,
 ) -> bool {
-    let KeptPacket { place: position, target, .. } = packet;
-    let was_in = |room: &bytestring::ByteString| {
-        is_own_room(socket, room) || history.was_in(room, *position)
-    };
-    let is_selected_by = |room: &bytestring::ByteString| {
-        if target.is_by_id() { is_own_room(socket, room) } else { was_in(room) }
-    };
-    target.worker().is_none()
-        && (target.rooms.is_empty() || target.rooms.iter().any(is_selected_by))
-        && !target.excluded_rooms().iter().any(was_in)
-        && target.filter.as_ref().is_none_or(|filter| {
-            match history.session_at(*position, session) {
+    let was_in = |room: &str| is_own_room(socket, room) || history.was_in(room, packet.position);
+    let is_selected_by =
+        |room: &str| if packet.is_by_id() { is_own_room(socket, room) } else { was_in(room) };
+    !packet.is_for_worker()
+        && (packet.rooms().len() == 0 || packet.rooms().any(is_selected_by))
+        && !packet.excluded_rooms().any(was_in)
+        && packet.filter().is_none_or(|filter| {
+            match history.session_at(packet.position, session) {
                 Some(session) => filter.matches(&session.object),
                 // A session that nobody has written is an empty object.
                 None => filter.pairs().is_empty(),

@@ -19,11 +19,10 @@ use super::disconnects::KeptDisconnects;
 use super::exclusions::ExclusionIndex;
 use super::socket_history::SocketHistory;
 use super::value_rooms::{ValueRooms, WindowKeys};
-use super::window_packet::KeptPacket;
+use super::window_packet::WindowPacket;
 use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
-use crate::state::change::target::Target;
 use crate::state::change::{ClaimKey, NodeId, Packet, RecoveryTerms, Rooms};
 
 /// The recovery window of one namespace. It exists while the namespace has recoverable sockets or
@@ -33,7 +32,7 @@ pub(in crate::state) struct RecoveryWindow {
     pub(in crate::state) terms: RecoveryTerms,
     /// Whether it also counts for the limit of `SharedWindows`. The newest socket decides.
     pub(in crate::state) is_shared: bool,
-    packets: Vector<Arc<KeptPacket>>,
+    packets: Vector<Arc<WindowPacket>>,
     /// The number of the first packet in `packets`. The others follow without a gap.
     first: u64,
     bytes: u64,
@@ -84,7 +83,7 @@ impl RecoveryWindow {
         self.first
     }
 
-    pub(in crate::state) fn packets(&self) -> impl Iterator<Item = &Arc<KeptPacket>> {
+    pub(in crate::state) fn packets(&self) -> impl Iterator<Item = &Arc<WindowPacket>> {
         self.packets.iter()
     }
 
@@ -100,7 +99,7 @@ impl RecoveryWindow {
     /// not record why it evicted a packet, so this assumes it if `used_bytes` is near `max_bytes`.
     pub(super) fn covered_ms(&self, now_ms: u64, used_bytes: u64, max_bytes: u64) -> Option<u64> {
         let (oldest, newest) = self.packets.front().zip(self.packets.back())?;
-        let margin = oldest.bytes().max(newest.bytes()).max(max_bytes / 16);
+        let margin = oldest.bytes.max(newest.bytes).max(max_bytes / 16);
         let is_full = self.first > 0 && used_bytes + margin > max_bytes;
         let age_ms = now_ms.saturating_sub(oldest.stamp_ms);
         (is_full && age_ms < self.terms.max_age_ms).then_some(age_ms)
@@ -273,7 +272,7 @@ impl RecoveryWindow {
     ) {
         let stamp_ms = self.now(stamp_ms);
         self.add(
-            KeptPacket::new(position, stamp_ms, &packet.target, &packet.payload),
+            WindowPacket::new(position, stamp_ms, &packet.target, &packet.payload),
             &has_members,
         );
         while self.bytes > self.terms.max_bytes {
@@ -282,47 +281,47 @@ impl RecoveryWindow {
     }
 
     /// Adds a packet from a snapshot, which does not say whether its rooms had members.
-    pub(in crate::state) fn restore_packet(&mut self, packet: KeptPacket) {
+    pub(in crate::state) fn restore_packet(&mut self, packet: WindowPacket) {
         self.add(packet, |_room| true);
     }
 
-    fn add(&mut self, packet: KeptPacket, has_members: impl Fn(&str) -> bool) {
+    fn add(&mut self, packet: WindowPacket, has_members: impl Fn(&str) -> bool) {
         let number = self.first + self.packets.len() as u64;
         self.latest_ms = self.latest_ms.max(packet.stamp_ms);
-        self.bytes += packet.bytes();
-        let may_name_room_twice = packet.target.rooms.len() > 1;
-        self.each_channel(&packet.target, packet.place, |channel| {
+        self.bytes += packet.bytes;
+        let may_name_room_twice = packet.rooms().len() > 1;
+        self.each_channel(&packet, |channel| {
             if !may_name_room_twice || channel.kept.last() != Some(&number) {
                 channel.kept.push_back(number);
             }
         });
-        for room in packet.target.except.iter().filter(|room| has_members(room)) {
-            self.exclusions.insert(room, packet.place);
+        for room in packet.except().filter(|room| has_members(room)) {
+            self.exclusions.insert(room, packet.position);
         }
         self.packets.push_back(Arc::new(packet));
     }
 
-    /// Calls `visit` for each channel of a packet's target. Creates the missing ones, with
-    /// `position` as their first packet.
-    fn each_channel(
-        &mut self,
-        target: &Target,
-        position: LogPosition,
-        mut visit: impl FnMut(&mut PacketChannel),
-    ) {
-        if let Some(room) = self.values.keys.room_of(target, position) {
+    /// Calls `visit` for each channel of a packet. Creates the missing ones, with this packet as
+    /// their first.
+    fn each_channel(&mut self, packet: &WindowPacket, mut visit: impl FnMut(&mut PacketChannel)) {
+        let position = packet.position;
+        if let Some(room) = self.values.keys.room_of(packet) {
             return visit(self.values.channel_mut(room, position));
         }
-        if target.rooms.is_empty() {
-            return visit(if target.filter.is_some() { &mut self.filtered } else { &mut self.all });
+        if packet.rooms().len() == 0 {
+            return visit(if packet.filter().is_some() {
+                &mut self.filtered
+            } else {
+                &mut self.all
+            });
         }
-        for room in &target.rooms {
-            if let Some(channel) = self.rooms.get_mut(&**room) {
+        for room in packet.rooms() {
+            if let Some(channel) = self.rooms.get_mut(room) {
                 visit(channel);
             } else {
                 let mut channel = PacketChannel { since: position, ..PacketChannel::default() };
                 visit(&mut channel);
-                self.rooms.insert((**room).into(), channel);
+                self.rooms.insert(room.into(), channel);
             }
         }
     }
@@ -358,22 +357,22 @@ impl RecoveryWindow {
         let Some(packet) = self.packets.pop_front() else { return };
         let number = self.first;
         self.first += 1;
-        self.bytes -= packet.bytes();
+        self.bytes -= packet.bytes;
         let excluded = packet.excluded_socket();
         let mut has_emptied_channel = false;
-        self.each_channel(&packet.target, packet.place, |channel| {
+        self.each_channel(&packet, |channel| {
             if channel.kept.front() == Some(&number) {
                 channel.kept.pop_front();
-                channel.evicted.note(packet.place, excluded);
+                channel.evicted.note(packet.position, excluded);
             }
             has_emptied_channel |= channel.kept.is_empty();
         });
-        for room in &packet.target.except {
-            self.exclusions.remove(room, packet.place);
+        for room in packet.except() {
+            self.exclusions.remove(room, packet.position);
         }
-        let value_room = self.values.keys.room_of(&packet.target, packet.place);
+        let value_room = self.values.keys.room_of(&packet);
         if has_emptied_channel || value_room.is_some() {
-            for room in &packet.target.rooms {
+            for room in packet.rooms() {
                 self.forget_room(room, &has_members);
             }
         }
@@ -422,10 +421,10 @@ impl RecoveryWindow {
 
     /// The position of the oldest kept packet. [`LogPosition::END`] if there is none.
     pub(in crate::state) fn oldest(&self) -> LogPosition {
-        self.packets.front().map_or(LogPosition::END, |packet| packet.place)
+        self.packets.front().map_or(LogPosition::END, |packet| packet.position)
     }
 
-    pub(super) fn packet(&self, number: u64) -> &Arc<KeptPacket> {
+    pub(super) fn packet(&self, number: u64) -> &Arc<WindowPacket> {
         let at = usize::try_from(number - self.first).expect("an index of a list fits usize");
         self.packets.get(at).expect("channels list only packets of the window")
     }

@@ -13,9 +13,9 @@ use imbl::OrdMap;
 use smallvec::SmallVec;
 
 use super::channel::{Evicted, PacketChannel};
+use super::window_packet::WindowPacket;
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::session_value::SessionValue;
-use crate::state::change::target::Target;
 use crate::state::sessions::key_index::digest_of;
 
 /// A hash of a session key and its value. Two values with the same hash share their gaps, which
@@ -49,11 +49,11 @@ impl WindowKeys {
         self.0.iter().filter_map(|(key, _)| room(key)).collect()
     }
 
-    /// The room of a packet at `position`. A key counts only for packets after it was added,
-    /// because the sockets joined its rooms then.
-    pub(super) fn room_of(&self, target: &Target, position: LogPosition) -> Option<ValueRoom> {
-        let filter = target.filter.as_ref().filter(|_| target.rooms.is_empty())?;
-        self.0.iter().filter(|(_, since)| *since < position).find_map(|(key, _)| {
+    /// The room of a packet. A key counts only for packets after it was added, because the sockets
+    /// joined its rooms then.
+    pub(super) fn room_of(&self, packet: &WindowPacket) -> Option<ValueRoom> {
+        let filter = packet.filter().filter(|_| packet.rooms().len() == 0)?;
+        self.0.iter().filter(|(_, since)| *since < packet.position).find_map(|(key, _)| {
             let (_, wanted) = filter.pairs().iter().find(|(name, _)| **name == **key)?;
             digest_of(key, wanted)
         })

@@ -3,20 +3,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use bytestring::ByteString;
 use flotilla_proto::state as proto;
 use prost::Message;
 use serde_json::{Map, Value};
 
 use super::fields::{HISTORIES, PACKETS, VALUE_CHANNELS, decode_without, for_each_row};
+use super::packet_rows::decode_packet;
 use super::{DecodeError, bits};
-use crate::socketio::Payload;
 use crate::state::State;
 use crate::state::change::RecoveryTerms;
 use crate::state::change::id::SocketBits;
 use crate::state::change::log_position::{EmptySpan, LogPosition};
 use crate::state::change::session_value::SessionValue;
-use crate::state::change::target::{SessionFilter, Target};
+use crate::state::change::target::SessionFilter;
 use crate::state::recovery::channel::{Evicted, PacketChannel};
 use crate::state::recovery::data_copy::DataCopy;
 use crate::state::recovery::disconnects::KeptDisconnect;
@@ -24,7 +23,6 @@ use crate::state::recovery::packets::RecoveryWindow;
 use crate::state::recovery::socket_history::{RoomInterval, SocketHistory};
 use crate::state::recovery::socket_rights::SocketRights;
 use crate::state::recovery::value_rooms::{ValueRoom, WindowKeys};
-use crate::state::recovery::window_packet::KeptPacket;
 
 impl State {
     pub(in crate::state) fn encode_window_keys(&self) -> Vec<proto::WindowKey> {
@@ -47,7 +45,7 @@ impl State {
         let keys = self.window_keys.clone();
         let mut restored = RecoveryWindow::restored(terms, keys, window.latest_ms, window.first);
         for_each_row(bytes, PACKETS, |row| {
-            decode_packet(Message::decode(row)?).map(|packet| restored.restore_packet(packet))
+            decode_packet(row).map(|packet| restored.restore_packet(packet))
         })?;
         for_each_row(bytes, HISTORIES, |row| {
             let socket = proto::KeptSocket::decode(row)?;
@@ -116,21 +114,6 @@ pub(super) fn decode_position(position: Option<proto::Place>) -> LogPosition {
     LogPosition { index: position.index, position: position.position }
 }
 
-pub(super) fn encode_packet(packet: &KeptPacket) -> proto::KeptPacket {
-    let texts = |texts: &[ByteString]| texts.iter().map(ByteString::to_string).collect();
-    let KeptPacket { target, payload, .. } = packet;
-    proto::KeptPacket {
-        place: Some(encode_position(packet.place)),
-        stamp_ms: packet.stamp_ms,
-        rooms: texts(&target.rooms),
-        except: texts(&target.except),
-        filter: target.filter.as_ref().map(encode_filter),
-        json: payload.json.to_string(),
-        attachments: payload.attachments.clone(),
-        exact_filter: target.filter.as_ref().is_some_and(SessionFilter::is_exact),
-    }
-}
-
 pub(super) fn encode_filter(filter: &SessionFilter) -> String {
     let object: Map<_, _> = filter.pairs().iter().cloned().collect();
     Value::Object(object).to_string()
@@ -140,17 +123,6 @@ pub(super) fn decode_filter(text: &str, is_exact: bool) -> Result<SessionFilter,
     let value = serde_json::from_str::<Value>(text).ok();
     let filter = value.and_then(|value| SessionFilter::try_from(value).ok());
     Ok(filter.ok_or(DecodeError::Invalid("a filter is not valid"))?.exact(is_exact))
-}
-
-fn decode_packet(packet: proto::KeptPacket) -> Result<KeptPacket, DecodeError> {
-    let target = Target {
-        rooms: packet.rooms.into_iter().map(ByteString::from).collect(),
-        except: packet.except.into_iter().map(ByteString::from).collect(),
-        filter: packet.filter.map(|text| decode_filter(&text, packet.exact_filter)).transpose()?,
-    };
-    let payload = Payload { json: packet.json.into(), attachments: packet.attachments };
-    // `KeptPacket::new` copies the texts. Otherwise the whole snapshot would stay in memory.
-    Ok(KeptPacket::new(decode_position(packet.place), packet.stamp_ms, &target, &payload))
 }
 
 pub(super) fn encode_socket(id: &SocketBits, history: &SocketHistory) -> proto::KeptSocket {

@@ -10,8 +10,9 @@ use flotilla_proto::state as proto;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len, message};
 
-use super::fields::{HISTORIES, ONCE_KEYS, PACKETS, SESSIONS, SOCKETS, VALUE_CHANNELS, WINDOWS};
-use super::kept_packets::{encode_packet, encode_socket, encode_value_channel, encode_window};
+use super::fields::{HISTORIES, ONCE_KEYS, SESSIONS, SOCKETS, VALUE_CHANNELS, WINDOWS};
+use super::kept_packets::{encode_socket, encode_value_channel, encode_window};
+use super::packet_rows::PacketRow;
 use crate::state::State;
 use crate::state::recovery::packets::RecoveryWindow;
 use crate::state::sockets::SocketScope;
@@ -55,7 +56,7 @@ impl<'a> WindowWriter<'a> {
     fn new(namespace: &str, window: &'a RecoveryWindow) -> Self {
         let parts = encode_window(namespace, window);
         let len = parts.iter().map(Message::encoded_len).sum::<usize>()
-            + rows_len(PACKETS, window.packets().map(|packet| encode_packet(packet)))
+            + window.packets().map(|packet| PacketRow::new(packet).len()).sum::<usize>()
             + rows_len(HISTORIES, window.sockets().map(|(id, it)| encode_socket(id, it)))
             + rows_len(VALUE_CHANNELS, window.values.channels().map(encode_value_channel));
         Self { window, parts, len }
@@ -70,7 +71,7 @@ impl<'a> WindowWriter<'a> {
         encode_varint(self.len as u64, out);
         let Self { window, parts: [head, middle, tail], .. } = self;
         append(out, head);
-        append_rows(out, PACKETS, window.packets().map(|packet| encode_packet(packet)));
+        window.packets().for_each(|packet| PacketRow::new(packet).write(out));
         append_rows(out, HISTORIES, window.sockets().map(|(id, it)| encode_socket(id, it)));
         append(out, middle);
         append_rows(out, VALUE_CHANNELS, window.values.channels().map(encode_value_channel));

@@ -8,6 +8,7 @@ pub(super) mod kept_departures;
 pub(super) mod kept_packets;
 mod level_three;
 mod long_lists;
+mod packet_rows;
 mod presence;
 mod revocations;
 mod running_calls;
