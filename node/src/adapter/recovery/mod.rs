@@ -25,7 +25,7 @@
 //! | --- | --- | --- |
 //! | offset: the log position up to which a client has received all packets | `offsets.rs` | |
 //! | part: one of the packets that a projector makes of a packet | `part_marks.rs` | |
-//! | window, stays | | `packets.rs`, `window_packet.rs`, `socket_history.rs` |
+//! | window, stays | | `packets.rs`, `window_packet.rs`, `channel.rs`, `socket_history.rs` |
 //! | shared limit of the windows | `WindowLimit` | `shared_windows.rs` |
 //! | detach | `recover_socket.rs` | `mod.rs` |
 //! | claim | `claim.rs`, `recover_socket.rs` | |

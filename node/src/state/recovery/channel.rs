@@ -1,6 +1,9 @@
 //! Lists the packets of a recovery window that have the same kind of recipients.
+//!
+//! A channel is a linked list: it knows its newest packet, and each packet has a link to the
+//! previous one for each of its channels. So a new or evicted packet allocates nothing here.
 
-use imbl::Vector;
+use smallvec::SmallVec;
 
 use crate::state::change::id::SocketBits;
 use crate::state::change::log_position::LogPosition;
@@ -10,9 +13,49 @@ use crate::state::change::log_position::LogPosition;
 pub(in crate::state) struct PacketChannel {
     /// The position of the first packet in a room's channel. The other channels do not set it.
     pub(in crate::state) since: LogPosition,
-    /// The numbers of the packets that are still kept, ascending.
-    pub(super) kept: Vector<u64>,
+    /// The newest packet, while it is kept.
+    pub(super) newest: Link,
     pub(in crate::state) evicted: Evicted,
+}
+
+impl PacketChannel {
+    pub(super) fn new(since: LogPosition) -> Self {
+        Self { since, ..Self::default() }
+    }
+
+    /// Whether the channel has no kept packet.
+    pub(super) fn is_empty(&self) -> bool {
+        self.newest == Link::End
+    }
+}
+
+/// Leads to a packet of a channel.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) enum Link {
+    #[default]
+    End,
+    /// The packet with this number, which may have been evicted. The channel continues with the
+    /// packet's link at `slot`.
+    To { number: u64, slot: u32 },
+}
+
+impl Link {
+    pub(super) fn leads_to(self, packet: u64) -> bool {
+        matches!(self, Self::To { number, .. } if number == packet)
+    }
+}
+
+/// The links of one packet, in the order of its rooms. If the packet names a room again, that link
+/// leads to the packet itself, and is not part of the channel.
+#[derive(Debug, Default)]
+pub(super) struct Links(pub(super) SmallVec<[Link; 1]>);
+
+/// Links do not count when states are compared. After a snapshot was decoded, none leads to an
+/// evicted packet, but the channels have the same packets.
+impl PartialEq for Links {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
 }
 
 /// The positions of the last evicted packets of a channel.

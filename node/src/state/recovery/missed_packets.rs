@@ -23,7 +23,7 @@ impl RecoveryWindow {
     /// kept or evicted. After [`MAX_EXCLUDING`] packets that exclude the socket, the function
     /// gives up and returns the room's last packet.
     pub(in crate::state) fn last_packet_in(&self, room: &str, socket: &SocketBits) -> LogPosition {
-        self.last_packet_of(self.rooms.get(room), socket)
+        self.last_packet_of(self.channel(room), socket)
     }
 
     /// The same for a value room.
@@ -33,16 +33,17 @@ impl RecoveryWindow {
 
     fn last_packet_of(&self, channel: Option<&PacketChannel>, socket: &SocketBits) -> LogPosition {
         let Some(channel) = channel else { return LogPosition::default() };
-        let mut latest = channel.kept.iter().rev().map(|number| self.packet(*number));
-        let meant = latest
-            .by_ref()
-            .take(MAX_EXCLUDING)
-            .find(|packet| packet.excluded_socket().as_ref() != Some(socket));
-        match (meant, channel.kept.last()) {
-            (Some(packet), _) => packet.position,
-            (None, Some(last)) if latest.next().is_some() => self.packet(*last).position,
-            (None, _) => channel.evicted.missed_by(socket),
+        let mut newest = None;
+        for (skipped, (_, packet)) in self.packets_of(channel).enumerate() {
+            let newest = *newest.get_or_insert(packet.position);
+            if skipped == MAX_EXCLUDING {
+                return newest;
+            }
+            if packet.excluded_socket().as_ref() != Some(socket) {
+                return packet.position;
+            }
         }
+        channel.evicted.missed_by(socket)
     }
 
     /// Says why an evicted packet after `from` may have been meant for the socket, if one may. The
@@ -55,12 +56,12 @@ impl RecoveryWindow {
         from: LogPosition,
     ) -> Option<ClaimRefusal> {
         let is_missed = |channel: &PacketChannel| channel.evicted.missed_by(socket) > from;
-        let own = self.rooms.get(SocketId::from_bits(*socket).as_str());
+        let own = self.channel(SocketId::from_bits(*socket).as_str());
         let mut rooms = intervals_after(&history.intervals, from);
         let mut values = intervals_after(&history.value_intervals, from);
         if is_missed(&self.all)
             || own.is_some_and(is_missed)
-            || rooms.any(|stay| has_gap_in(self.rooms.get(&*stay.room), stay, socket, from))
+            || rooms.any(|stay| has_gap_in(self.channel(&stay.room), stay, socket, from))
             || values.any(|stay| has_gap_in(self.values.channel(stay.room), stay, socket, from))
         {
             Some(ClaimRefusal::Evicted)
@@ -82,20 +83,18 @@ impl RecoveryWindow {
     ) -> Vec<Arc<WindowPacket>> {
         let own = SocketId::from_bits(*socket);
         let rooms = intervals_after(&history.intervals, from);
-        let rooms = rooms.map(|interval| self.rooms.get(&*interval.room));
+        let rooms = rooms.map(|interval| self.channel(&interval.room));
         let values = intervals_after(&history.value_intervals, from);
         let values = values.map(|interval| self.values.channel(interval.room));
-        let channels = [Some(&self.all), Some(&self.filtered), self.rooms.get(own.as_str())];
-        let mut numbers: Vec<u64> = Vec::new();
+        let channels = [Some(&self.all), Some(&self.filtered), self.channel(own.as_str())];
+        let mut packets = Vec::new();
         for channel in channels.into_iter().chain(rooms).chain(values).flatten() {
-            // From the end, because most clients come back soon.
-            let kept = channel.kept.iter().rev().copied();
-            numbers.extend(kept.take_while(|number| self.packet(*number).position > from));
+            packets.extend(self.packets_of(channel).take_while(|(_, it)| it.position > from));
         }
-        numbers.sort_unstable_by_key(|number| Reverse(*number));
-        numbers.dedup();
-        let packets = numbers.into_iter().rev().map(|number| self.packet(number).clone());
-        packets.filter(|packet| is_match(packet, socket, history, session)).collect()
+        packets.sort_unstable_by_key(|(number, _)| Reverse(*number));
+        packets.dedup_by_key(|(number, _)| *number);
+        let packets = packets.into_iter().rev().map(|(_, packet)| packet);
+        packets.filter(|packet| is_match(packet, socket, history, session)).cloned().collect()
     }
 }
 

@@ -9,11 +9,12 @@
 //! packets. A client can come back if it missed no evicted packet of its own rooms. Evicted
 //! packets of other rooms do not matter.
 
+use std::iter;
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet, Vector};
+use imbl::{HashMap, OrdMap, OrdSet, Vector};
 
-use super::channel::{Evicted, PacketChannel};
+use super::channel::{Evicted, Link, Links, PacketChannel};
 use super::data_copy::DataCopy;
 use super::disconnects::KeptDisconnects;
 use super::exclusions::ExclusionIndex;
@@ -42,7 +43,11 @@ pub(in crate::state) struct RecoveryWindow {
     pub(super) filtered: PacketChannel,
     /// Packets to rooms. A room gets its channel with its first packet, and keeps it while the
     /// room has members or kept packets.
-    pub(super) rooms: OrdMap<Arc<str>, PacketChannel>,
+    ///
+    /// The hashes have a secret key, because clients choose room names. So each node has another
+    /// order, which only [`channels`](Self::channels) may see. The `Arc` keeps the map's many empty
+    /// slots small.
+    rooms: HashMap<Arc<str>, Arc<PacketChannel>>,
     pub(in crate::state) values: ValueRooms,
     pub(in crate::state) disconnects: KeptDisconnects,
     exclusions: ExclusionIndex,
@@ -285,43 +290,45 @@ impl RecoveryWindow {
         self.add(packet, |_room| true);
     }
 
-    fn add(&mut self, packet: WindowPacket, has_members: impl Fn(&str) -> bool) {
+    fn add(&mut self, mut packet: WindowPacket, has_members: impl Fn(&str) -> bool) {
         let number = self.first + self.packets.len() as u64;
         self.latest_ms = self.latest_ms.max(packet.stamp_ms);
         self.bytes += packet.bytes;
-        let may_name_room_twice = packet.rooms().len() > 1;
-        self.each_channel(&packet, |channel| {
-            if !may_name_room_twice || channel.kept.last() != Some(&number) {
-                channel.kept.push_back(number);
+        let mut links = Links::default();
+        self.each_channel(&packet, |slot, channel| {
+            links.0.push(channel.newest);
+            if !channel.newest.leads_to(number) {
+                channel.newest = Link::To { number, slot: slot as u32 };
             }
         });
+        packet.links = links;
         for room in packet.except().filter(|room| has_members(room)) {
             self.exclusions.insert(room, packet.position);
         }
         self.packets.push_back(Arc::new(packet));
     }
 
-    /// Calls `visit` for each channel of a packet. Creates the missing ones, with this packet as
-    /// their first.
-    fn each_channel(&mut self, packet: &WindowPacket, mut visit: impl FnMut(&mut PacketChannel)) {
-        let position = packet.position;
+    /// Calls `visit` for each channel of a packet, with the slot of the packet's link. Creates the
+    /// missing channels, with this packet as their first.
+    fn each_channel(
+        &mut self,
+        packet: &WindowPacket,
+        mut visit: impl FnMut(usize, &mut PacketChannel),
+    ) {
         if let Some(room) = self.values.keys.room_of(packet) {
-            return visit(self.values.channel_mut(room, position));
+            return visit(0, self.values.channel_mut(room, packet.position));
         }
         if packet.rooms().len() == 0 {
-            return visit(if packet.filter().is_some() {
-                &mut self.filtered
-            } else {
-                &mut self.all
-            });
+            let has_filter = packet.filter().is_some();
+            return visit(0, if has_filter { &mut self.filtered } else { &mut self.all });
         }
-        for room in packet.rooms() {
+        for (slot, room) in packet.rooms().enumerate() {
             if let Some(channel) = self.rooms.get_mut(room) {
-                visit(channel);
+                visit(slot, Arc::make_mut(channel));
             } else {
-                let mut channel = PacketChannel { since: position, ..PacketChannel::default() };
-                visit(&mut channel);
-                self.rooms.insert(room.into(), channel);
+                let mut channel = PacketChannel::new(packet.position);
+                visit(slot, &mut channel);
+                self.rooms.insert(room.into(), Arc::new(channel));
             }
         }
     }
@@ -360,12 +367,15 @@ impl RecoveryWindow {
         self.bytes -= packet.bytes;
         let excluded = packet.excluded_socket();
         let mut has_emptied_channel = false;
-        self.each_channel(&packet, |channel| {
-            if channel.kept.front() == Some(&number) {
-                channel.kept.pop_front();
+        self.each_channel(&packet, |slot, channel| {
+            let is_named_again = packet.links.0[slot].leads_to(number);
+            if !is_named_again {
                 channel.evicted.note(packet.position, excluded);
             }
-            has_emptied_channel |= channel.kept.is_empty();
+            if channel.newest.leads_to(number) {
+                channel.newest = Link::End;
+                has_emptied_channel = true;
+            }
         });
         for room in packet.except() {
             self.exclusions.remove(room, packet.position);
@@ -384,7 +394,7 @@ impl RecoveryWindow {
     /// Forgets a room without packets and members. A room that is named after a socket's id stays
     /// while the socket exists.
     pub(in crate::state) fn forget_room(&mut self, room: &str, has_members: impl Fn(&str) -> bool) {
-        let is_empty = self.rooms.get(room).is_some_and(|channel| channel.kept.is_empty());
+        let is_empty = self.channel(room).is_some_and(PacketChannel::is_empty);
         if is_empty && !has_members(room) && !self.has_socket_named(room) {
             self.rooms.remove(room);
         }
@@ -394,8 +404,15 @@ impl RecoveryWindow {
         room.parse::<SocketId>().is_ok_and(|id| self.sockets.contains_key(&id.to_bits()))
     }
 
+    pub(super) fn channel(&self, room: &str) -> Option<&PacketChannel> {
+        self.rooms.get(room).map(Arc::as_ref)
+    }
+
+    /// The channels of all rooms, sorted by name.
     pub(in crate::state) fn channels(&self) -> impl Iterator<Item = (&str, &PacketChannel)> {
-        self.rooms.iter().map(|(room, channel)| (&**room, channel))
+        let mut all: Vec<_> = self.rooms.iter().map(|(room, it)| (&**room, &**it)).collect();
+        all.sort_unstable_by_key(|(room, _)| *room);
+        all.into_iter()
     }
 
     /// The evicted packets to all sockets, and those to all sockets with a matching session.
@@ -415,8 +432,8 @@ impl RecoveryWindow {
         since: LogPosition,
         evicted: Evicted,
     ) {
-        let kept = self.rooms.get(room).map(|channel| channel.kept.clone()).unwrap_or_default();
-        self.rooms.insert(room.into(), PacketChannel { since, kept, evicted });
+        let newest = self.channel(room).map_or(Link::End, |channel| channel.newest);
+        self.rooms.insert(room.into(), Arc::new(PacketChannel { since, newest, evicted }));
     }
 
     /// The position of the oldest kept packet. [`LogPosition::END`] if there is none.
@@ -424,9 +441,19 @@ impl RecoveryWindow {
         self.packets.front().map_or(LogPosition::END, |packet| packet.position)
     }
 
-    pub(super) fn packet(&self, number: u64) -> &Arc<WindowPacket> {
-        let at = usize::try_from(number - self.first).expect("an index of a list fits usize");
-        self.packets.get(at).expect("channels list only packets of the window")
+    /// The kept packets of a channel with their numbers, the newest first.
+    pub(super) fn packets_of(
+        &self,
+        channel: &PacketChannel,
+    ) -> impl Iterator<Item = (u64, &Arc<WindowPacket>)> {
+        let mut next = channel.newest;
+        iter::from_fn(move || {
+            let Link::To { number, slot } = next else { return None };
+            // A number below `first` belongs to an evicted packet.
+            let packet = &self.packets[number.checked_sub(self.first)? as usize];
+            next = packet.links.0[slot as usize];
+            Some((number, packet))
+        })
     }
 }
 

@@ -92,7 +92,7 @@ impl ValueRooms {
 
     /// Forgets a room without packets and members.
     pub(super) fn forget(&mut self, room: ValueRoom) {
-        let is_empty = self.channels.get(&room).is_some_and(|channel| channel.kept.is_empty());
+        let is_empty = self.channels.get(&room).is_some_and(PacketChannel::is_empty);
         if is_empty && !self.members.contains_key(&room) {
             self.channels.remove(&room);
         }
@@ -108,8 +108,7 @@ impl ValueRooms {
         room: ValueRoom,
         position: LogPosition,
     ) -> &mut PacketChannel {
-        let new = || PacketChannel { since: position, ..PacketChannel::default() };
-        self.channels.entry(room).or_insert_with(new)
+        self.channels.entry(room).or_insert_with(|| PacketChannel::new(position))
     }
 
     pub(in crate::state) fn channels(&self) -> impl Iterator<Item = (&ValueRoom, &PacketChannel)> {

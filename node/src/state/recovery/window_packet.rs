@@ -6,6 +6,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use smallvec::SmallVec;
 
+use super::channel::Links;
 use crate::socketio::Payload;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
@@ -41,6 +42,8 @@ pub(crate) struct WindowPacket {
     room_count: u32,
     marks: TargetMarks,
     rare: Option<Box<RareParts>>,
+    /// Empty until the packet is in a window.
+    pub(super) links: Links,
 }
 
 /// What the reserved names in a target's `except` say.
@@ -96,6 +99,7 @@ impl WindowPacket {
                 is_last: target.is_volatile(),
             },
             rare,
+            links: Links::default(),
         }
     }
 

@@ -65,3 +65,18 @@ fn first_level_has_the_result_of_the_released_version() {
     hop(&mut log);
     assert_eq!(missed(&log.propose(2, claim(1, LogPosition::default(), 7))), Some(vec![excluded]));
 }
+
+#[test]
+fn search_for_the_last_packet_of_a_room_skips_at_most_64_that_exclude_the_socket() {
+    let mut log = Log::new();
+    log.propose(1, up(1, LARGE_WINDOW, &["a"]));
+    let last = |log: &Log| log.state.windows["/"].last_packet_in("a", &socket(1).to_bits());
+    let own = || packet(Target { except: rooms(&[socket(1).as_str()]), ..to(&["a", "a"]) });
+    let meant = log.position(1, packet(to(&["a"])));
+    for _ in 0..63 {
+        log.propose(1, own());
+    }
+    assert_eq!(last(&log), meant);
+    let newest = log.position(1, own());
+    assert_eq!(last(&log), newest);
+}
