@@ -3,7 +3,7 @@
 //! The order guarantees that a packet's target is matched against the rooms and sessions as they
 //! are at the packet's position in the log. The apply task hands over the effects in batches. For
 //! each packet, the delivery task encodes one frame and pushes it to the outbox of each matching
-//! socket.
+//! socket. Of a run of packets, it builds only those that may have a recipient on this node.
 //!
 //! If this node proposed the change, the task answers its receipt after that. So an ack that a
 //! handler sends after `emit(…).await` follows the packet.
@@ -33,7 +33,7 @@ use crate::peers::Broadcast;
 use crate::raft::open::{Delivery, DeliveryBatch, DeliveryEvent};
 use crate::raft::{MAX_EXTENSION, Status};
 use crate::state::open::Effect;
-use crate::state::{LogPosition, NodeId, RoomAction};
+use crate::state::{LogPosition, NodeId, Owner, PacketRun, PlainPacket, RoomAction, Target};
 
 /// How long a direct packet waits for the log at most. This is longer than an election and than
 /// the default lease, so it ends only the wait of a node that is far behind or is draining. It
@@ -193,7 +193,9 @@ async fn handle_batch(
     for Delivery { news: event, waiter } in batch {
         // No packet waits for a volatile one. But it must not overtake one that is here already.
         if let DeliveryEvent::Applied(LogPosition { index, .. }, effect) = &event
-            && let Effect::Packet(_, sender) | Effect::Ticket(_, sender) = effect
+            && let Effect::Packet(_, sender)
+            | Effect::Packets(_, sender)
+            | Effect::Ticket(_, sender) = effect
             && std::mem::replace(&mut last_index, *index) < *index
         {
             let deliver = |from, packet: &Broadcast| handle_broadcast(adapter, from, packet);
@@ -212,6 +214,9 @@ async fn handle_batch(
                     adapter.redeemer().close_recipients(&ticket, sender.node, tickets)
                 }
             },
+            DeliveryEvent::Applied(last, Effect::Packets(run, sender)) => {
+                handle_run(adapter, last, &run, sender);
+            }
             DeliveryEvent::Applied(position @ LogPosition { index, .. }, effect) => {
                 // The connection may have sockets in namespaces that still await direct packets.
                 if matches!(effect, Effect::Close { .. } | Effect::Disconnect { close: true, .. })
@@ -258,6 +263,45 @@ async fn hold_changes(
     }
     packets.hold_arrived();
     packets.release(index - 1, deliver);
+}
+
+/// `last` is the position of the run.
+pub(super) fn handle_run(
+    adapter: &Arc<Adapter>,
+    last: LogPosition,
+    run: &PacketRun,
+    sender: Owner,
+) {
+    let mut packets = run.packets_at(last).peekable();
+    while packets.peek().is_some()
+        && let Some((position, packet)) = next_wanted(adapter, &mut packets)
+    {
+        handle_in_order(adapter, position, Effect::Packet(packet.to_packet(), sender));
+    }
+}
+
+/// Finds the next packet of a run that may have a recipient. The packets before it count as
+/// delivered, just as if [`handle_in_order`] had found no recipient for them.
+fn next_wanted<'a>(
+    adapter: &Adapter,
+    packets: impl Iterator<Item = (LogPosition, PlainPacket<'a>)>,
+) -> Option<(LogPosition, PlainPacket<'a>)> {
+    let _delivery_lock = adapter.delivery_lock();
+    let mut recovery = adapter.recovery.as_ref().map(|recovery| (recovery, recovery.delivered()));
+    let redeemer = adapter.redeemer();
+    for (position, packet) in packets {
+        let texts = packet.texts();
+        if redeemer.wants(texts) {
+            return Some((position, packet));
+        }
+        if let Some((recovery, delivered)) = &mut recovery {
+            **delivered = position;
+            if !Target::is_exact_except(texts.except()) {
+                recovery.note_inexact(position);
+            }
+        }
+    }
+    None
 }
 
 fn handle_in_order(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) {
@@ -349,6 +393,7 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
         // These do not get here.
         Effect::NodeUp { .. }
         | Effect::NodeDown { .. }
+        | Effect::Packets(..)
         | Effect::Ticket(..)
         | Effect::CallRuns { .. }
         | Effect::CallAdvanced

@@ -21,7 +21,8 @@ use crate::raft::open::{DeliveryBatch, DeliveryEvent};
 use crate::raft::{ParcelBug, Raft, WantedPackets};
 use crate::state::open::Effect;
 use crate::state::{
-    Namespace, NodeId, Owner, SessionValue, SocketId, TargetHash, Ticket, node_hash, room_hash,
+    Namespace, NodeId, Owner, PacketTexts, SessionValue, SocketId, TargetHash, Ticket, node_hash,
+    room_hash,
 };
 
 static WARNINGS: WarningLimit = WarningLimit::new();
@@ -80,6 +81,7 @@ impl<'a> LookAhead<'a> {
             | Effect::Disconnect { .. }
             | Effect::Close { .. }
             | Effect::Packet(..)
+            | Effect::Packets(..)
             | Effect::Notice { .. }
             | Effect::Ticket(..)
             | Effect::SocketTaken { .. }
@@ -140,10 +142,16 @@ impl Redeemer<'_> {
             Effect::Packet(packet, _) => {
                 packet.ack.is_some() || self.has_projector || self.local.may_match(&packet.target)
             }
+            Effect::Packets(run, _) => run.packets().any(|packet| self.wants(packet.texts())),
             Effect::Ticket(ticket, _) => !self.look_ahead().wanted(ticket).is_empty(),
             Effect::Notice { to, .. } => *to == self.raft.node_id(),
             _ => true,
         }
+    }
+
+    /// Whether a packet of a run may have a recipient on this node.
+    pub(super) fn wants(&self, packet: PacketTexts<'_>) -> bool {
+        self.has_projector || self.local.may_match_texts(packet)
     }
 
     /// Fetches the packets that [`find_wanted`](Self::find_wanted) has found.

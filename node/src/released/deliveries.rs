@@ -4,6 +4,7 @@ use tokio::sync::mpsc;
 
 use super::effects::{Effect, Outcome};
 use crate::raft::{BatchGuard, Raft, UnhandledBatches, Waiter, open};
+use crate::state::open::Effect as OpenEffect;
 use crate::state::{LogPosition, Namespace};
 
 /// One batch for the subscriber of a namespace.
@@ -31,6 +32,25 @@ pub enum DeliveryEvent {
 }
 
 impl Delivery {
+    /// A subscriber gets one delivery for each packet of a run.
+    fn all_of_open(batch: Vec<open::Delivery>) -> Vec<Self> {
+        let mut all = Vec::with_capacity(batch.len());
+        for delivery in batch {
+            // Runs come from other nodes, so they have no waiter.
+            if let open::DeliveryEvent::Applied(last, OpenEffect::Packets(run, sender)) =
+                &delivery.news
+            {
+                all.extend(run.packets_at(*last).map(|(position, packet)| {
+                    let effect = Effect::Packet(packet.to_packet(), *sender);
+                    Self { news: DeliveryEvent::Applied(position, effect), waiter: None }
+                }));
+            } else {
+                all.extend(Self::of_open(delivery));
+            }
+        }
+        all
+    }
+
     /// `None` for a delivery that this type cannot express. Its waiter is answered at once.
     fn of_open(open::Delivery { news, waiter }: open::Delivery) -> Option<Self> {
         let news = match news {
@@ -74,8 +94,7 @@ impl Raft {
                     batches.close();
                     continue;
                 };
-                let batch = batch.into_iter().filter_map(Delivery::of_open).collect();
-                slot.send(DeliveryBatch { batch, handled });
+                slot.send(DeliveryBatch { batch: Delivery::all_of_open(batch), handled });
             }
         });
         (receiver, unhandled)

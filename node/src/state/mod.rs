@@ -48,6 +48,8 @@ pub(crate) use change::login::{
 };
 pub(crate) use change::notice::AddressedNotice;
 pub(crate) use change::outcome::ClaimRefusal;
+pub(crate) use change::packet_run::{PacketRun, PlainPacket, RawPacket, RunBuilder};
+pub(crate) use change::packet_texts::PacketTexts;
 pub(crate) use change::presence::{
     Audience, MemberKey, NO_AUDIENCE, PresenceRooms, PresenceStep, RoomKey, WATCH_ROOM,
 };

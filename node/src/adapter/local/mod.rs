@@ -26,8 +26,8 @@ use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
 use crate::state::{
-    ClaimKey, LogPosition, RoomAction, SessionKeys, SessionValue, SocketId, Target, TargetHash,
-    room_hash,
+    ClaimKey, LogPosition, PacketTexts, RoomAction, SessionKeys, SessionValue, SocketId, Target,
+    TargetHash, room_hash,
 };
 use hashes::LocalHashes;
 use recipient::Recipient;
@@ -258,6 +258,11 @@ impl Local {
         }
         let entry = target.filter.as_ref().and_then(|filter| self.keys.entry_of(filter));
         entry.is_none_or(|entry| self.has_hash(self.keys.hash_of(&entry)))
+    }
+
+    /// The same for a packet without a filter.
+    pub(super) fn may_match_texts(&self, packet: PacketTexts<'_>) -> bool {
+        !packet.has_rooms() || packet.rooms().any(|room| self.has_hash(room_hash(room)))
     }
 
     /// Visits every socket that matches `target`, once.

@@ -6,6 +6,7 @@ mod interrupted_recovery;
 mod peer_broadcasts;
 mod reclaim;
 mod replaced_connection;
+mod runs;
 mod single_node;
 
 use std::collections::VecDeque;

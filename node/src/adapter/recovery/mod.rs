@@ -126,8 +126,13 @@ impl Recovery {
     /// The delivery task has finished the packet at `position`.
     pub(super) fn note_target(&self, target: &Target, position: LogPosition) {
         if !target.is_exact_in_window() {
-            *self.last_inexact.lock().expect("nothing panics under this lock") = position;
+            self.note_inexact(position);
         }
+    }
+
+    /// The same, if the packet is known to be inexact.
+    pub(super) fn note_inexact(&self, position: LogPosition) {
+        *self.last_inexact.lock().expect("nothing panics under this lock") = position;
     }
 
     pub(super) fn terms(&self) -> RecoveryTerms {

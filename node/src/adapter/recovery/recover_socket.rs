@@ -427,7 +427,7 @@ impl Adapter {
         let rooms = backlog.rooms_at(position);
         let mut parts = Vec::new();
         let (mut is_projected, mut is_in_plain_room) = (false, false);
-        for room in packet.rooms().filter(|room| rooms.contains(room)) {
+        for room in packet.texts().rooms().filter(|room| rooms.contains(room)) {
             let of_room = |projection: &&Arc<Projection>| room.starts_with(&*projection.prefix);
             if let Some(projection) = projections.iter().find(of_room) {
                 is_projected = true;
@@ -436,7 +436,7 @@ impl Adapter {
                 is_in_plain_room = true;
             }
         }
-        let is_named = packet.rooms().any(|room| room == socket.as_str());
+        let is_named = packet.texts().rooms().any(|room| room == socket.as_str());
         let gets_packet = is_in_plain_room || is_named || !is_projected;
         parts.sort_by_key(|part| part.key);
         parts.retain(|part| last_key.is_none_or(|last_key| part.key > last_key));

@@ -59,7 +59,10 @@ impl NamespaceQueue {
             DeliveryEvent::Applied(_, Effect::SocketGone { .. }) => true,
             DeliveryEvent::Applied(
                 _,
-                effect @ (Effect::Packet(..) | Effect::Notice { .. } | Effect::Ticket(..)),
+                effect @ (Effect::Packet(..)
+                | Effect::Packets(..)
+                | Effect::Notice { .. }
+                | Effect::Ticket(..)),
             ) => !filter(effect),
             _ => false,
         })

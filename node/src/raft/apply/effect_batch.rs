@@ -142,6 +142,7 @@ impl EffectBatch {
         let (namespace, owner) = match effect {
             _ if outputs.planted.hides(effect, outputs.me) => return None,
             Effect::Packet(packet, _) => return if_live(&packet.namespace),
+            Effect::Packets(run, _) => return if_live(&run.namespace),
             Effect::Ticket(ticket, _) => return if_live(&ticket.namespace),
             Effect::Notice { namespace, .. } => return if_live(namespace),
             Effect::CallRuns { .. } | Effect::CallAdvanced | Effect::CallEnded { .. } => {

@@ -229,6 +229,10 @@ impl ProposalHead {
             let name = view.read_state(|state| Some(state.node(node)?.up.name.to_string()));
             error!(node, name, first_seq, expected, "a node's proposals have a gap");
         }
+        if proposer.node == outputs.me {
+            // Each packet may have a waiter.
+            Applied::split_runs(changes);
+        }
         outputs.own_packets.unpack(proposer, changes);
         if let Some(entry) = kept {
             outputs.packet_states.answer(&entry, changes);

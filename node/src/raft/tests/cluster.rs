@@ -97,6 +97,9 @@ async fn changes_of_any_node_are_seen_by_all_in_one_order() {
     }
     let order = outputs[0].texts();
     assert!(outputs.iter().all(|delivered| delivered.texts() == order));
+    let positions = outputs[0].positions();
+    assert!(positions.is_sorted_by(|earlier, later| earlier < later));
+    assert!(outputs.iter().all(|delivered| delivered.positions() == positions));
     for at in 0..3 {
         let own = order.iter().filter(|text| text.starts_with(&format!("[\"{at}-")));
         let wanted = (0..200).map(|round| format!("[\"{at}-{round}\"]"));

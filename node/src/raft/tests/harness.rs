@@ -17,7 +17,8 @@ use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
 use crate::raft::{Delivery, DeliveryEvent, Options, Raft, RaftStartError, Status, Threads};
 use crate::socketio::Payload;
 use crate::state::{
-    Change, Effect, Packet, Pid, SessionId, SessionKeys, SocketId, SocketUp, State, Target,
+    Change, Effect, LogPosition, Packet, Pid, SessionId, SessionKeys, SocketId, SocketUp, State,
+    Target,
 };
 
 /// How long a condition may take on a busy machine.
@@ -217,7 +218,7 @@ pub(super) fn packet(text: &str) -> Change {
 
 /// Acts on deliveries as a delivery task does, and records the texts of the packets in order.
 pub(super) struct ReceivedPackets {
-    pub(super) packets: Arc<std::sync::Mutex<Vec<String>>>,
+    pub(super) packets: Arc<std::sync::Mutex<Vec<(LogPosition, String)>>>,
 }
 
 impl ReceivedPackets {
@@ -230,8 +231,8 @@ impl ReceivedPackets {
         node.server.spawn(async move {
             while let Some(Some(received)) = stop.run_until_cancelled(queue.recv()).await {
                 for Delivery { news, waiter } in received.batch {
-                    if let DeliveryEvent::Applied(_, Effect::Packet(packet, _)) = news {
-                        seen.lock().unwrap().push(packet.payload.json.to_string());
+                    if let DeliveryEvent::Applied(position, Effect::Packet(packet, _)) = news {
+                        seen.lock().unwrap().push((position, packet.payload.json.to_string()));
                     }
                     if let Some((waiter, outcome)) = waiter {
                         waiter.answer(Ok(outcome));
@@ -244,7 +245,11 @@ impl ReceivedPackets {
     }
 
     pub(super) fn texts(&self) -> Vec<String> {
-        self.packets.lock().unwrap().clone()
+        self.packets.lock().unwrap().iter().map(|(_, text)| text.clone()).collect()
+    }
+
+    pub(super) fn positions(&self) -> Vec<LogPosition> {
+        self.packets.lock().unwrap().iter().map(|(position, _)| *position).collect()
     }
 }
 

@@ -10,6 +10,7 @@ use crate::state::change::log_position::LogPosition;
 use crate::state::change::login::UserHash;
 use crate::state::change::notice::AddressedNotice;
 use crate::state::change::outcome::Outcome;
+use crate::state::change::packet_run::PacketRun;
 use crate::state::change::session_value::SessionValue;
 use crate::state::change::target::Target;
 use crate::state::change::ticket::Ticket;
@@ -71,6 +72,8 @@ pub(crate) enum Effect {
     },
     /// A packet, and the node that proposed it.
     Packet(Box<Packet>, Owner),
+    /// The same for consecutive packets. The position of the effect is that of the last one.
+    Packets(Box<PacketRun>, Owner),
     /// A message for the gateway of the node `to`.
     Notice {
         namespace: Namespace,

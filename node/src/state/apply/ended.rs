@@ -121,6 +121,7 @@ impl State {
             | Change::Join { .. }
             | Change::Leave { .. }
             | Change::Packet(_)
+            | Change::Packets(_)
             | Change::WindowExpired { .. }
             | Change::HearDeparted
             | Change::DepartedTold { .. }

@@ -16,6 +16,9 @@ pub(super) mod socket_changes;
 pub(super) mod socket_claims;
 mod unrecoverable;
 
+use std::collections::VecDeque;
+use std::mem;
+
 use super::State;
 use super::change::feature_level::FeatureLevel;
 use super::change::log_position::LogPosition;
@@ -31,11 +34,31 @@ use socket_changes::RoomAction;
 /// One change that was applied.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Applied {
-    /// The change's sequence number, or the last of a ticket. The proposer recognizes its change by
-    /// this number.
+    /// The change's sequence number, or the last of a ticket or a run. The proposer recognizes its
+    /// change by this number.
     pub(crate) seq: u64,
     pub(crate) outcome: Outcome,
     pub(crate) effects: Effects,
+}
+
+impl Applied {
+    /// Replaces the result of each run by one result for each of its packets.
+    pub(crate) fn split_runs(results: &mut Vec<Self>) {
+        if !results.iter().any(|result| matches!(result.effects[..], [Effect::Packets(..)])) {
+            return;
+        }
+        for result in mem::take(results) {
+            let [Effect::Packets(run, sender)] = &result.effects[..] else {
+                results.push(result);
+                continue;
+            };
+            let first_seq = result.seq + 1 - run.packet_count() as u64;
+            results.extend((first_seq..).zip(run.packets()).map(|(seq, packet)| {
+                let effects = [Effect::Packet(packet.to_packet(), *sender)].into();
+                Self { seq, outcome: Outcome::Applied, effects }
+            }));
+        }
+    }
 }
 
 /// The result of a whole proposal.
@@ -86,7 +109,17 @@ impl State {
         let (mut next_seq, mut skipped) = (first_seq, 0);
         // How many of the next sequence numbers belong to a call that the state has refused.
         let mut refused = 0;
-        for change in changes {
+        let mut changes = VecDeque::from(changes);
+        while let Some(change) = changes.pop_front() {
+            // The state may have to skip only the first packets of a run.
+            if let Change::Packets(run) = &change
+                && (next_seq < expected || refused > 0)
+            {
+                run.packets()
+                    .rev()
+                    .for_each(|it| changes.push_front(Change::Packet(it.to_packet())));
+                continue;
+            }
             let (is_new, count) = (next_seq >= expected, change.seq_count());
             next_seq += count;
             if !is_new {
@@ -100,7 +133,7 @@ impl State {
                 refused -= count.min(refused);
                 Outcome::Skipped
             } else {
-                self.applied.0[change.kind()] += 1;
+                self.applied.0[change.kind()] += change.logged_count();
                 self.apply_change(context, change, &mut refused, &mut effects)
             };
             applied.push(Applied { seq, outcome, effects });
@@ -183,6 +216,11 @@ impl State {
                 if let Some(effect) = Effect::of_message(change, context.owner) {
                     effects.push(effect);
                 }
+                Outcome::Applied
+            }
+            Change::Packets(run) => {
+                self.keep_run(context, &run);
+                effects.push(Effect::Packets(run, context.owner));
                 Outcome::Applied
             }
             Change::SocketDetached { socket, claim, data } => {

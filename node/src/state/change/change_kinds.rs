@@ -21,12 +21,14 @@ macro_rules! change_kinds {
             pub(crate) fn kind(&self) -> usize {
                 match self {
                     $(Self::$variant { .. } => ChangeKind::$variant as usize,)*
+                    Self::Packets(_) => ChangeKind::Packet as usize,
                 }
             }
 
             fn kind_since(&self) -> FeatureLevel {
                 match self {
                     $(Self::$variant { .. } => FeatureLevel::$level,)*
+                    Self::Packets(_) => FeatureLevel::FIRST,
                 }
             }
         }
@@ -118,6 +120,14 @@ impl Change {
     pub(crate) fn seq_count(&self) -> u64 {
         match self {
             Self::Ticket(ticket) => ticket.packet_count() as u64,
+            _ => self.logged_count(),
+        }
+    }
+
+    /// For how many changes of the log entry this one stands.
+    pub(crate) fn logged_count(&self) -> u64 {
+        match self {
+            Self::Packets(run) => run.packet_count() as u64,
             _ => 1,
         }
     }
@@ -150,7 +160,7 @@ impl Change {
     pub(crate) fn weight(&self) -> usize {
         match self {
             Self::Login(_) | Self::SocketClaim(_) => 4,
-            _ => 1,
+            _ => self.logged_count() as usize,
         }
     }
 }

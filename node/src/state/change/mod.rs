@@ -10,6 +10,8 @@ pub(super) mod login;
 mod names;
 pub(super) mod notice;
 pub(super) mod outcome;
+pub(super) mod packet_run;
+pub(super) mod packet_texts;
 pub(super) mod presence;
 pub(super) mod session_value;
 pub(super) mod sliced_call;
@@ -27,6 +29,7 @@ use log_position::{EmptySpan, LogPosition};
 use login::{ReconnectMode, Revoke, RightHash, TokenLogin, UserHash};
 pub use names::{Namespace, Rooms};
 use notice::AddressedNotice;
+use packet_run::PacketRun;
 use presence::PresenceStep;
 use sliced_call::{CallKey, SlicedCall, SlicedChange};
 use target::Target;
@@ -58,7 +61,7 @@ pub(crate) struct Proposal {
     pub(crate) changes: Vec<Change>,
 }
 
-/// One change of the replicated state. Each variant has a row in `change_kinds.rs`.
+/// One change of the replicated state. Each kind has a row in `change_kinds.rs`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Change {
     /// The proposer registers. This ends the previous incarnation of its node, as
@@ -138,6 +141,8 @@ pub(crate) enum Change {
     },
     /// A packet of a replicated namespace. All nodes deliver packets in the order of the log.
     Packet(Box<Packet>),
+    /// Stands for several [`Packet`](Self::Packet) changes of a decoded log entry.
+    Packets(Box<PacketRun>),
     /// A recoverable socket of the proposer lost its connection. The socket is now detached: it
     /// has no owner, and its client can recover it on any node. `claim` has the same meaning as in
     /// [`Change::SocketGone`]. `data` is `socket.data` as a JSON object.

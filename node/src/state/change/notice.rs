@@ -15,7 +15,7 @@ use super::target::Target;
 use super::{Namespace, NodeId};
 use crate::socketio::Payload;
 
-const ROOM: &str = "flotilla:notice";
+pub(super) const ROOM: &str = "flotilla:notice";
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct AddressedNotice {

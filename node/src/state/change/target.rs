@@ -21,7 +21,7 @@ pub struct Target {
 /// As the first element of `except`, this name makes a target select [by id](Target::by_id). It is
 /// a name instead of a field, so that packets keep their format. Version 0.1.0 takes it for an
 /// empty room, and selects all members of the rooms.
-const BY_ID: &str = "flotilla:by-id";
+pub(in crate::state) const BY_ID: &str = "flotilla:by-id";
 
 /// In the same place, this prefix and the id of an agent restrict a packet to the sockets of
 /// [one worker](Target::worker).
@@ -86,6 +86,11 @@ impl Target {
         !self.is_volatile() && self.worker().is_none()
     }
 
+    /// Whether a name in `except` may have the effect that a packet is not replayed.
+    pub(super) fn prevents_replay(name: &[u8]) -> bool {
+        name == VOLATILE.as_bytes() || name.starts_with(OF_WORKER.as_bytes())
+    }
+
     /// Leaves out the members of these rooms. Ignores the reserved names that mark a target, such
     /// as [by id](Self::by_id), because clients may choose the names.
     pub(crate) fn exclude(&mut self, rooms: impl IntoIterator<Item = ByteString>) {
@@ -107,12 +112,12 @@ impl Target {
     /// it has evicted the packet. It knows the rooms, and one excluded socket. Of a filter it knows
     /// at most one key.
     pub(crate) fn is_exact_in_window(&self) -> bool {
-        self.filter.is_none()
-            && match &self.except[..] {
-                [] => true,
-                [room] => room.parse::<SocketId>().is_ok(),
-                _ => false,
-            }
+        self.filter.is_none() && Self::is_exact_except(self.except.iter().map(|room| &**room))
+    }
+
+    /// The same for a target without a filter, by the names in its `except`.
+    pub(crate) fn is_exact_except<'a>(mut names: impl Iterator<Item = &'a str>) -> bool {
+        names.next().is_none_or(|first| first.parse::<SocketId>().is_ok() && names.next().is_none())
     }
 
     /// An upper bound of the size on the wire.
@@ -140,7 +145,7 @@ const FLAG_BYTES: usize = 2;
 const MAX_SCALAR_BYTES: usize = 24;
 
 /// The overhead of a text in a recovery window, in bytes.
-const TEXT_BYTES: usize = 4;
+pub(in crate::state) const TEXT_BYTES: usize = 4;
 
 /// A JSON object of scalars. A session matches if it has every key with a strictly equal value,
 /// like JavaScript's `filter[key] === session[key]`. So 1 equals 1.0. Large integers are rounded

@@ -136,7 +136,7 @@ fn is_match(
     let is_selected_by =
         |room: &str| if packet.is_by_id() { is_own_room(socket, room) } else { was_in(room) };
     !packet.is_for_worker()
-        && (packet.rooms().len() == 0 || packet.rooms().any(is_selected_by))
+        && (!packet.texts().has_rooms() || packet.texts().rooms().any(is_selected_by))
         && !packet.excluded_rooms().any(was_in)
         && packet.filter().is_none_or(|filter| {
             match history.session_at(packet.position, session) {

@@ -40,6 +40,7 @@ use super::change::feature_level::FeatureLevel;
 use super::change::id::{SessionBits, SocketBits, SocketId};
 use super::change::log_position::{EmptySpan, LogPosition};
 use super::change::login::{RightHash, right_to_room, rights_to_value};
+use super::change::packet_run::PacketRun;
 use super::change::session_value::SessionValue;
 use super::change::{
     Change, ChangeContext, ClaimKey, NO_CLAIM, Namespace, Owner, Packet, RecoveryTerms, Rooms,
@@ -52,6 +53,7 @@ use packets::RecoveryWindow;
 use socket_history::SocketHistory;
 use socket_rights::RightsEvent;
 use value_rooms::ValueRoom;
+use window_packet::WindowPacket;
 
 /// The size of the recovery windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -290,23 +292,39 @@ impl State {
     /// connected, because a client can miss packets before its node notices the loss. Packets that
     /// expect an ack are never replayed.
     pub(super) fn keep_packet(&mut self, context: ChangeContext, packet: &Packet) {
-        if packet.ack.is_some() || self.windows.is_empty() {
+        let Packet { namespace, target, payload, ack, .. } = packet;
+        if ack.is_none() {
+            let ChangeContext { position, stamp_ms, .. } = context;
+            self.keep(namespace, || WindowPacket::new(position, stamp_ms, target, payload));
+        }
+    }
+
+    /// The same for each packet of a run.
+    pub(super) fn keep_run(&mut self, context: ChangeContext, run: &PacketRun) {
+        if !self.keeps_packets_of(&run.namespace) {
             return;
         }
-        let Some(window) = self.windows.get_mut(&packet.namespace) else { return };
+        for (position, packet) in run.packets_at(context.position) {
+            let copy = || WindowPacket::of_plain(position, context.stamp_ms, packet);
+            self.keep(&run.namespace, copy);
+        }
+    }
+
+    /// Calls `packet` only if the namespace has a window.
+    fn keep(&mut self, namespace: &Namespace, packet: impl FnOnce() -> WindowPacket) {
+        let Some(window) = self.windows.get_mut(namespace).map(Arc::make_mut) else { return };
         let sockets = &self.sockets;
-        let has_members = |room: &str| sockets.room(&packet.namespace, room).is_some();
-        let window = Arc::make_mut(window);
-        window.push(context.position, context.stamp_ms, packet, has_members);
+        let has_members = |room: &str| sockets.room(namespace, room).is_some();
+        window.push(packet(), has_members);
         if !window.is_shared {
             return;
         }
         let shared = &mut self.shared_windows;
-        shared.measure(&packet.namespace, Some(window));
+        shared.measure(namespace, Some(window));
         // Usually this window is the largest one, and then no window needs to be looked up.
-        while shared.next_to_shrink() == Some(&packet.namespace) {
+        while shared.next_to_shrink() == Some(namespace) {
             window.evict(has_members);
-            shared.measure(&packet.namespace, Some(window));
+            shared.measure(namespace, Some(window));
         }
         self.shrink_shared_windows();
     }

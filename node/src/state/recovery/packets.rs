@@ -24,7 +24,7 @@ use super::window_packet::WindowPacket;
 use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
-use crate::state::change::{ClaimKey, NodeId, Packet, RecoveryTerms, Rooms};
+use crate::state::change::{ClaimKey, NodeId, RecoveryTerms, Rooms};
 
 /// The recovery window of one namespace. It exists while the namespace has recoverable sockets or
 /// kept disconnects.
@@ -268,18 +268,9 @@ impl RecoveryWindow {
 
     /// Keeps a packet, and evicts old ones beyond the size limit. `has_members` tells whether a
     /// room has members.
-    pub(in crate::state) fn push(
-        &mut self,
-        position: LogPosition,
-        stamp_ms: u64,
-        packet: &Packet,
-        has_members: impl Fn(&str) -> bool,
-    ) {
-        let stamp_ms = self.now(stamp_ms);
-        self.add(
-            WindowPacket::new(position, stamp_ms, &packet.target, &packet.payload),
-            &has_members,
-        );
+    pub(super) fn push(&mut self, mut packet: WindowPacket, has_members: impl Fn(&str) -> bool) {
+        packet.stamp_ms = self.now(packet.stamp_ms);
+        self.add(packet, &has_members);
         while self.bytes > self.terms.max_bytes {
             self.evict(&has_members);
         }
@@ -302,7 +293,7 @@ impl RecoveryWindow {
             }
         });
         packet.links = links;
-        for room in packet.except().filter(|room| has_members(room)) {
+        for room in packet.texts().except().filter(|room| has_members(room)) {
             self.exclusions.insert(room, packet.position);
         }
         self.packets.push_back(Arc::new(packet));
@@ -318,11 +309,11 @@ impl RecoveryWindow {
         if let Some(room) = self.values.keys.room_of(packet) {
             return visit(0, self.values.channel_mut(room, packet.position));
         }
-        if packet.rooms().len() == 0 {
+        if !packet.texts().has_rooms() {
             let has_filter = packet.filter().is_some();
             return visit(0, if has_filter { &mut self.filtered } else { &mut self.all });
         }
-        for (slot, room) in packet.rooms().enumerate() {
+        for (slot, room) in packet.texts().rooms().enumerate() {
             if let Some(channel) = self.rooms.get_mut(room) {
                 visit(slot, Arc::make_mut(channel));
             } else {
@@ -377,12 +368,12 @@ impl RecoveryWindow {
                 has_emptied_channel = true;
             }
         });
-        for room in packet.except() {
+        for room in packet.texts().except() {
             self.exclusions.remove(room, packet.position);
         }
         let value_room = self.values.keys.room_of(&packet);
         if has_emptied_channel || value_room.is_some() {
-            for room in packet.rooms() {
+            for room in packet.texts().rooms() {
                 self.forget_room(room, &has_members);
             }
         }

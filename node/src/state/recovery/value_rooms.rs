@@ -52,7 +52,7 @@ impl WindowKeys {
     /// The room of a packet. A key counts only for packets after it was added, because the sockets
     /// joined its rooms then.
     pub(super) fn room_of(&self, packet: &WindowPacket) -> Option<ValueRoom> {
-        let filter = packet.filter().filter(|_| packet.rooms().len() == 0)?;
+        let filter = packet.filter().filter(|_| !packet.texts().has_rooms())?;
         self.0.iter().filter(|(_, since)| *since < packet.position).find_map(|(key, _)| {
             let (_, wanted) = filter.pairs().iter().find(|(name, _)| **name == **key)?;
             digest_of(key, wanted)

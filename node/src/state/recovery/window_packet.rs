@@ -1,16 +1,15 @@
 //! One packet in a recovery window.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use bytestring::ByteString;
-use smallvec::SmallVec;
 
 use super::channel::Links;
 use crate::socketio::Payload;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
-use crate::state::change::target::{SessionFilter, Target};
+use crate::state::change::packet_run::PlainPacket;
+use crate::state::change::packet_texts::{NameEnds, PacketTexts};
+use crate::state::change::target::{BY_ID, SessionFilter, TEXT_BYTES, Target};
 
 /// The size that each packet counts in addition to its texts and attachments. It also limits the
 /// number of small packets.
@@ -35,10 +34,9 @@ pub(crate) struct WindowPacket {
     /// The size that the packet counts. It decides which packets are evicted, so a new formula
     /// needs a new feature level.
     pub(crate) bytes: u64,
-    /// The names of the target's `rooms`, those of its `except`, and the JSON.
+    /// These three fields are the [`PacketTexts`].
     texts: Box<str>,
-    /// Where each name ends in `texts`.
-    name_ends: SmallVec<[u32; 4]>,
+    name_ends: NameEnds,
     room_count: u32,
     marks: TargetMarks,
     rare: Option<Box<RareParts>>,
@@ -74,7 +72,7 @@ impl WindowPacket {
         let Payload { json, attachments } = payload;
         let names_len: usize = rooms.iter().chain(except).map(|name| name.len()).sum();
         let mut texts = String::with_capacity(names_len + json.len());
-        let mut name_ends = SmallVec::new();
+        let mut name_ends = NameEnds::new();
         for name in rooms.iter().chain(except) {
             texts.push_str(name);
             name_ends.push(texts.len().try_into().expect("a change is far smaller than 4 GiB"));
@@ -103,24 +101,43 @@ impl WindowPacket {
         }
     }
 
-    pub(crate) fn rooms(&self) -> impl ExactSizeIterator<Item = &str> {
-        self.names(0..self.room_count as usize)
+    /// The same as [`new`](Self::new), for a packet of a run.
+    pub(super) fn of_plain(position: LogPosition, stamp_ms: u64, packet: PlainPacket<'_>) -> Self {
+        let texts = packet.texts();
+        let is_by_id = texts.except().next() == Some(BY_ID);
+        Self {
+            position,
+            stamp_ms,
+            bytes: KEPT_PACKET_BYTES
+                + (texts.all.len() + texts.name_ends.len() * TEXT_BYTES) as u64,
+            texts: texts.all.into(),
+            name_ends: NameEnds::from_slice(texts.name_ends),
+            room_count: texts.room_count,
+            marks: TargetMarks {
+                is_by_id,
+                is_for_worker: false,
+                is_first: is_by_id,
+                is_last: false,
+            },
+            rare: None,
+            links: Links::default(),
+        }
     }
 
-    pub(in crate::state) fn except(&self) -> impl Iterator<Item = &str> {
-        self.names(self.room_count as usize..self.name_ends.len())
+    pub(crate) fn texts(&self) -> PacketTexts<'_> {
+        PacketTexts { all: &self.texts, name_ends: &self.name_ends, room_count: self.room_count }
     }
 
     /// See [`Target::excluded_rooms`].
     pub(super) fn excluded_rooms(&self) -> impl Iterator<Item = &str> {
         let start = self.room_count as usize + usize::from(self.marks.is_first);
-        self.names(start..self.name_ends.len() - usize::from(self.marks.is_last))
+        self.texts().names(start..self.name_ends.len() - usize::from(self.marks.is_last))
     }
 
     /// The socket that the packet excludes. Only the first excluded socket id counts; rooms in
     /// `except` are ignored.
     pub(super) fn excluded_socket(&self) -> Option<SocketBits> {
-        self.except().find_map(|room| Some(room.parse::<SocketId>().ok()?.to_bits()))
+        self.texts().except().find_map(|room| Some(room.parse::<SocketId>().ok()?.to_bits()))
     }
 
     pub(super) fn is_by_id(&self) -> bool {
@@ -135,35 +152,22 @@ impl WindowPacket {
         self.rare.as_ref()?.filter.as_ref()
     }
 
-    pub(in crate::state) fn json(&self) -> &str {
-        &self.texts[self.start_of(self.name_ends.len())..]
-    }
-
     pub(in crate::state) fn attachments(&self) -> &[Bytes] {
         self.rare.as_ref().map_or(&[], |rare| &rare.attachments)
     }
 
     /// Copies the JSON.
     pub(crate) fn to_payload(&self) -> Payload {
-        Payload { json: self.json().into(), attachments: self.attachments().to_vec() }
+        Payload { json: self.texts().json().into(), attachments: self.attachments().to_vec() }
     }
 
     pub(super) fn to_kept(&self) -> KeptPacket {
         let target = Target {
-            rooms: self.rooms().map(ByteString::from).collect(),
-            except: self.except().map(ByteString::from).collect(),
+            rooms: self.texts().rooms().map(ByteString::from).collect(),
+            except: self.texts().except().map(ByteString::from).collect(),
             filter: self.filter().cloned(),
         };
         let Self { position: place, stamp_ms, .. } = *self;
         KeptPacket { place, target, payload: self.to_payload(), stamp_ms }
-    }
-
-    fn names(&self, numbers: Range<usize>) -> impl ExactSizeIterator<Item = &str> {
-        numbers.map(|number| &self.texts[self.start_of(number)..self.name_ends[number] as usize])
-    }
-
-    /// Where a text begins, by its number.
-    fn start_of(&self, number: usize) -> usize {
-        number.checked_sub(1).map_or(0, |previous| self.name_ends[previous] as usize)
     }
 }

@@ -73,13 +73,13 @@ impl<'a> PacketRow<'a> {
     /// Visits the texts and attachments, in the order of their fields.
     fn each_text(&self, mut visit: impl FnMut(u32, &[u8])) {
         let packet = self.packet;
-        packet.rooms().for_each(|room| visit(ROOMS, room.as_bytes()));
-        packet.except().for_each(|room| visit(EXCEPT, room.as_bytes()));
+        packet.texts().rooms().for_each(|room| visit(ROOMS, room.as_bytes()));
+        packet.texts().except().for_each(|room| visit(EXCEPT, room.as_bytes()));
         if let Some(filter) = &self.filter {
             visit(FILTER, filter.as_bytes());
         }
-        if !packet.json().is_empty() {
-            visit(JSON, packet.json().as_bytes());
+        if !packet.texts().json().is_empty() {
+            visit(JSON, packet.texts().json().as_bytes());
         }
         packet.attachments().iter().for_each(|attachment| visit(ATTACHMENTS, attachment));
     }

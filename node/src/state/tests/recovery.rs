@@ -7,6 +7,7 @@ mod disconnects;
 mod excluded_rooms;
 mod filters;
 mod reclaim;
+mod runs;
 mod shared_windows;
 mod socket_rooms;
 

@@ -79,6 +79,7 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
             ack: packet.ack,
             uncompressed: packet.uncompressed,
         }),
+        Change::Packets(_) => unreachable!("only the decoder makes runs, and nobody proposes them"),
         Change::SocketDetached { socket, claim, data } => {
             Kind::SocketDetached(proto::SocketDetached {
                 socket: id_to_wire(socket.as_str()),

@@ -75,6 +75,7 @@ fn variable_bytes(change: &Change) -> usize {
                 + attachments.map(|bytes| field(bytes.len())).sum::<usize>()
                 + packet.target.max_wire_bytes()
         }
+        Change::Packets(_) => unreachable!("only the decoder makes runs, and nobody proposes them"),
         Change::Notice(notice) => text(&notice.namespace) + field(notice.message.len()),
         Change::SessionMerge(merge) => {
             text(&merge.namespace)
@@ -193,6 +194,7 @@ mod tests {
                 step.absences = step.remove.clone();
             }
             Change::NodeDraining
+            | Change::Packets(_)
             | Change::NodeDown { .. }
             | Change::SocketGone { .. }
             | Change::SessionExpired { .. }

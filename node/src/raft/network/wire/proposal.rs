@@ -1,7 +1,7 @@
 //! Encodes proposals as the log stores them, and decodes them.
 //!
 //! Most changes are joins and leaves. They are written and read directly, without a protobuf
-//! message in between.
+//! message in between. Plain packets are also read directly, and become runs.
 
 use std::time::Duration;
 
@@ -10,12 +10,13 @@ use bytestring::ByteString;
 use flotilla_proto::raft as proto;
 use prost::Message;
 use prost::encoding::{self, WireType};
+use smallvec::SmallVec;
 
 use super::WireError;
 use super::change::{change_from_wire, change_to_wire, socket_id, text};
 use crate::raft::base::markers::Marker;
 use crate::state::open::{Change, Proposal};
-use crate::state::{Rooms, SocketId};
+use crate::state::{RawPacket, Rooms, RunBuilder, SocketId};
 
 /// The numbers of the fields that this file writes and reads without their messages
 /// (`raft.proto`).
@@ -30,7 +31,17 @@ mod field {
     pub(super) const LEAVE: u32 = 7;
     pub(super) const SOCKET: u32 = 1;
     pub(super) const ROOMS: u32 = 2;
+    pub(super) const PACKET: u32 = 13;
+    pub(super) const NAMESPACE: u32 = 1;
+    pub(super) const TARGET: u32 = 2;
+    pub(super) const JSON: u32 = 3;
+    pub(super) const UNCOMPRESSED: u8 = 6;
+    pub(super) const TARGET_ROOMS: u32 = 1;
+    pub(super) const TARGET_EXCEPT: u32 = 2;
 }
+
+/// A larger packet is not part of a run, because to copy its texts costs more than a run saves.
+const MAX_PLAIN_BYTES: usize = 8 << 10;
 
 /// How many bytes are reserved for each change: an id, and a text of some length.
 const USUAL_CHANGE_BYTES: usize = 64;
@@ -95,7 +106,7 @@ fn encode_rooms(kind: u32, socket: &SocketId, rooms: &[ByteString], out: &mut Ve
     }
 }
 
-/// Decodes a proposal. Texts and attachments are slices of `bytes`.
+/// Decodes a proposal. Outside of runs, texts and attachments are slices of `bytes`.
 ///
 /// Unknown fields are skipped. An unknown change is an error: if a node skipped it, its state
 /// would differ from that of the other nodes.
@@ -116,9 +127,12 @@ pub(crate) fn decode_with_markers(bytes: &Bytes) -> Result<(Proposal, Vec<Marker
             (field::STAMP_MS, WireType::Varint) => &mut stamp_ms,
             (field::CHANGES, WireType::LengthDelimited) => {
                 let change = decode_slice(&mut rest)?;
-                changes.push(match decode_rooms(bytes, change) {
-                    Some(change) => change,
-                    None => decode_change(bytes.slice_ref(change))?,
+                changes.push(if let Some(first) = decode_plain_packet(change) {
+                    decode_run(&first, &mut rest)?
+                } else if let Some(change) = decode_rooms(bytes, change) {
+                    change
+                } else {
+                    decode_change(bytes.slice_ref(change))?
                 });
                 continue;
             }
@@ -199,6 +213,60 @@ fn decode_rooms(bytes: &Bytes, mut change: &[u8]) -> Option<Change> {
     }
 }
 
+/// Adds the next changes of a proposal to `first`, while they are plain packets of its namespace.
+fn decode_run(first: &RawPacket<'_>, rest: &mut &[u8]) -> Result<Change, WireError> {
+    let mut run = RunBuilder::new(first);
+    let mut after = *rest;
+    while let Some(packet) = take_field(&mut after, field::CHANGES).and_then(decode_plain_packet)
+        && packet.namespace == first.namespace
+    {
+        run.push(&packet);
+        *rest = after;
+    }
+    Ok(Change::Packets(Box::new(run.finish().ok_or(WireError::Invalid("text"))?)))
+}
+
+/// `None` for all other changes, for damaged messages, and for messages whose fields are not in the
+/// order of their numbers.
+#[inline]
+fn decode_plain_packet(mut change: &[u8]) -> Option<RawPacket<'_>> {
+    let mut rest = take_field(&mut change, field::PACKET)?;
+    if !change.is_empty() || rest.len() > MAX_PLAIN_BYTES {
+        return None;
+    }
+    let namespace = take_field(&mut rest, field::NAMESPACE)?;
+    let mut target = take_field(&mut rest, field::TARGET)?;
+    let json = take_field(&mut rest, field::JSON)?;
+    let uncompressed = match *rest {
+        [] => false,
+        [key, 1] if key == field::UNCOMPRESSED << 3 => true,
+        _ => return None,
+    };
+    let mut names = SmallVec::new();
+    while let Some(room) = take_field(&mut target, field::TARGET_ROOMS) {
+        names.push(room);
+    }
+    let room_count = names.len();
+    while let Some(room) = take_field(&mut target, field::TARGET_EXCEPT) {
+        names.push(room);
+    }
+    let packet = RawPacket { namespace, names, room_count, json, uncompressed };
+    (target.is_empty() && packet.is_plain()).then_some(packet)
+}
+
+/// Reads the next field, if it is a complete text or message with this number, which must be below
+/// 16. Otherwise `rest` stays as it is.
+#[inline]
+fn take_field<'a>(rest: &mut &'a [u8], number: u32) -> Option<&'a [u8]> {
+    let (key, mut after) = rest.split_first()?;
+    if u32::from(*key) != number << 3 | WireType::LengthDelimited as u32 {
+        return None;
+    }
+    let value = decode_slice(&mut after).ok()?;
+    *rest = after;
+    Some(value)
+}
+
 /// Encodes one change by itself, as a parcel has it.
 pub(crate) fn encode_change(change: &Change) -> Bytes {
     change_to_wire(change).encode_to_vec().into()
@@ -224,7 +292,60 @@ mod tests {
 
     use super::*;
     use crate::raft::network::wire::change::tests::every_change;
-    use crate::state::FeatureLevel;
+    use crate::socketio::Payload;
+    use crate::state::{FeatureLevel, Packet, Target};
+
+    fn packet(namespace: &str, target: Target, edit: fn(&mut Packet)) -> Change {
+        let (namespace, payload) = (namespace.into(), Payload::event("ü", "1", Vec::new()));
+        let mut packet = Packet { namespace, target, payload, ack: None, uncompressed: false };
+        edit(&mut packet);
+        Change::Packet(Box::new(packet))
+    }
+
+    fn plain_packets() -> Vec<Change> {
+        let (rooms, except) = (smallvec!["a".into(), "".into(), "ü".into()], smallvec!["b".into()]);
+        vec![
+            packet("/", Target::default(), |_| {}),
+            packet("/", Target { rooms, except, filter: None }, |_| {}),
+            packet("/", Target::by_id(smallvec!["id".into()]), |_| {}),
+            packet("/", Target::default(), |packet| packet.uncompressed = true),
+            packet("/ü", Target::default(), |_| {}),
+            packet("/", Target::default(), |_| {}),
+        ]
+    }
+
+    fn without_runs(proposal: Proposal) -> Proposal {
+        let split = |change| match change {
+            Change::Packets(run) => {
+                run.packets().map(|it| Change::Packet(it.to_packet())).collect()
+            }
+            change => vec![change],
+        };
+        Proposal { changes: proposal.changes.into_iter().flat_map(split).collect(), ..proposal }
+    }
+
+    #[test]
+    fn only_plain_packets_of_one_namespace_become_a_run() {
+        let others: [fn(&mut Packet); 7] = [
+            |packet| packet.ack = Some(0),
+            |packet| packet.payload.attachments.push(Bytes::new()),
+            |packet| packet.payload.json = "x".repeat(MAX_PLAIN_BYTES).into(),
+            |packet| packet.target.filter = serde_json::json!({}).try_into().ok(),
+            |packet| packet.target.mark_volatile(),
+            |packet| packet.target.restrict_to_worker(1),
+            |packet| packet.target = Target::of_notice(1),
+        ];
+        for edit in others {
+            let mut changes = plain_packets();
+            changes.insert(1, packet("/", Target::default(), edit));
+            let proposal = Proposal { node: 1, incarnation: 1, first_seq: 1, stamp_ms: 1, changes };
+            let decoded = decode_proposal(&encode_proposal(&proposal)).unwrap();
+            assert_eq!(decoded.changes[1], proposal.changes[1]);
+            let counts: Vec<_> = decoded.changes.iter().map(Change::seq_count).collect();
+            assert_eq!(counts, [1, 1, 3, 1, 1]);
+            assert_eq!(without_runs(decoded), proposal);
+        }
+    }
 
     #[test]
     fn every_change_survives_its_encoded_form() {
@@ -282,11 +403,16 @@ mod tests {
             damage in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
             cut in any::<prop::sample::Index>(),
             is_cut in any::<bool>(),
+            has_only_packets in any::<bool>(),
         ) {
             let mut changes = every_change();
             let joins = changes.clone().into_iter().filter(|change| matches!(change.kind(), 5 | 6));
             changes.extend(joins.collect::<Vec<_>>());
             changes.rotate_left(first);
+            if has_only_packets {
+                changes.clear();
+            }
+            changes.extend(plain_packets());
             let (node, incarnation, first_seq, stamp_ms) = (1 << 47, 300, 1, 2);
             let proposal = Proposal { node, incarnation, first_seq, stamp_ms, changes };
             let mut bytes = encode_proposal(&proposal).to_vec();
@@ -298,7 +424,7 @@ mod tests {
                 bytes.truncate(cut.index(bytes.len()));
             }
             let bytes = Bytes::from(bytes);
-            match (decode_proposal(&bytes), decode_as_message(&bytes)) {
+            match (decode_proposal(&bytes).map(without_runs), decode_as_message(&bytes)) {
                 // The two decoders may find different errors first.
                 (Err(_), Err(_)) => {}
                 (own, as_message) => prop_assert_eq!(own, as_message),

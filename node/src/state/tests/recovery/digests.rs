@@ -120,8 +120,8 @@ impl Script {
 }
 
 /// A hash of the states of a log, and of the packets that its claims have found. With `restarts`,
-/// snapshots replace the state.
-fn digest_of(level: FeatureLevel, rooms: usize, restarts: bool) -> u64 {
+/// snapshots replace the state. With `has_runs`, plain packets are applied as runs.
+fn digest_of(level: FeatureLevel, rooms: usize, restarts: bool, has_runs: bool) -> u64 {
     let mut script = Script { random: Sequence::new(rooms as u64), rooms };
     let (mut log, mut digest, mut replayed) = (Log::at(level), 0_u64, 0);
     let mut add = |value: u64| digest = digest.rotate_left(5) ^ value;
@@ -129,6 +129,9 @@ fn digest_of(level: FeatureLevel, rooms: usize, restarts: bool) -> u64 {
         let mut changes = script.entry(&log);
         if step == ENTRIES / 4 {
             changes.push(Change::WindowKeys(vec!["user".into()]));
+        }
+        if has_runs {
+            changes = Change::into_runs(changes);
         }
         let (_, applied) = log.apply(log.next(1, step * 10, changes));
         for effect in applied.iter().flat_map(|change| &change.effects) {
@@ -159,7 +162,10 @@ fn digest_of(level: FeatureLevel, rooms: usize, restarts: bool) -> u64 {
 fn windows_have_the_digests_of_the_release() {
     let logs = [(FeatureLevel::NINTH, 4), (FeatureLevel::NINTH, 60), (FeatureLevel::SEVENTH, 9)];
     let released = [0x53b45582c096feeb, 0xa58447b4f16a51b2, 0x2714ace7c2732cac];
-    for restarts in [false, true] {
-        assert_eq!(logs.map(|(level, rooms)| digest_of(level, rooms, restarts)), released);
+    for (restarts, has_runs) in [(false, false), (false, true), (true, true)] {
+        assert_eq!(
+            logs.map(|(level, rooms)| digest_of(level, rooms, restarts, has_runs)),
+            released
+        );
     }
 }
