@@ -21,11 +21,11 @@ async function readMemory({ addresses }) {
 }
 
 /** A running node locks its data, so `flotilla inspect` reads a copy. A copy that overlaps a write can fail. */
-async function readDisk({ machine: { dataDir } }) {
+async function readDisk({ machine: { dataDir }, program = FLOTILLA }) {
   const copy = `${dataDir}.copy`;
   rmSync(copy, { recursive: true, force: true });
   cpSync(dataDir, copy, { recursive: true });
-  const { stdout } = await promisify(execFile)(FLOTILLA, ["inspect", "--data-dir", copy]);
+  const { stdout } = await promisify(execFile)(program, ["inspect", "--data-dir", copy]);
   const { index, digest } = JSON.parse(stdout);
   return { index, value: digest };
 }
@@ -50,7 +50,8 @@ async function untilEqual(what, nodes, read, patience, beforeRetry) {
 
 /**
  * Waits until all nodes have the same state at the same index of the log. That needs a pause in the traffic.
- * @param {{id: string, addresses: {admin: string}, machine: import("./machine.mjs").Machine}[]} nodes @param {number} patience
+ * `program` reads the node's disk.
+ * @param {{id: string, addresses: {admin: string}, machine: import("./machine.mjs").Machine, program?: string}[]} nodes @param {number} patience
  */
 export async function untilStatesAreEqual(nodes, patience) {
   await untilEqual("equal states in the nodes' memory", nodes, readMemory, patience);
