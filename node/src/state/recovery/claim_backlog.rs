@@ -24,7 +24,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// The missed packets, in order.
+    /// Returns copies of the missed packets, in order.
     pub fn packets(&self) -> Vec<Arc<KeptPacket>> {
         self.window_packets().iter().map(|packet| Arc::new(packet.to_kept())).collect()
     }
