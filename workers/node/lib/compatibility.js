@@ -25,6 +25,7 @@ const BEHAVIOURS = {
   handshake_response_ends: "0.1.7",
   job_uses_push: "0.1.7",
   sticky_child_stops: "0.1.7",
+  close_ends_proxied_clients: "0.1.9",
   unsavable_keys_are_missing: "0.1.9",
 };
 

@@ -34,6 +34,10 @@ const servers = [0, 1].map(() => {
 const close = (server) => once(server.close(), "close");
 
 process.once("SIGTERM", async () => {
+  if (process.env.SHUTDOWN === "no wait") {
+    for (const server of servers) server.close();
+    return console.log("closing");
+  }
   const closed = Promise.all(servers.map(close));
   if (process.env.SHUTDOWN === "disconnect") io.local.disconnectSockets(true);
   console.log("closing");
