@@ -23,16 +23,18 @@ def free_ports(count):
 
 
 class ControlPlane(contextlib.ExitStack):
-    def start(self):
+    def start(self, address="127.0.0.1", further_controllers=()):
         if missing := [program for program in PROGRAMS if not shutil.which(program)]:
             raise unittest.SkipTest(f"needs {', '.join(missing)}")
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
         self.processes = {}
         self.token = secrets.token_hex()
         self.kubeconfig, self.certificate, key = (self.directory / name for name in ("kubeconfig", "server.crt", "server.key"))
-        etcd, peers, self.url = (f"{s}://127.0.0.1:{port}" for s, port in zip(("http", "http", "https"), free_ports(3), strict=True))
+        *ports, port = free_ports(3)
+        etcd, peers = (f"http://127.0.0.1:{each}" for each in ports)
+        self.url = f"https://{address}:{port}"
 
-        request = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1".split()
+        request = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=IP:{address}".split()
         subprocess.run([*request, "-out", self.certificate, "-keyout", key], capture_output=True, check=True)
         (self.directory / "tokens").write_text(f"{self.token},test,test,system:masters\n")
         config = {
@@ -48,9 +50,9 @@ class ControlPlane(contextlib.ExitStack):
         self.run(
             "kube-apiserver",
             etcd_servers=etcd,
-            bind_address="127.0.0.1",
-            advertise_address="127.0.0.1",
-            secure_port=self.url.rpartition(":")[2],
+            bind_address=address,
+            advertise_address=address,
+            secure_port=port,
             endpoint_reconciler_type="none",
             tls_cert_file=self.certificate,
             tls_private_key_file=key,
@@ -63,7 +65,7 @@ class ControlPlane(contextlib.ExitStack):
             disable_admission_plugins="ServiceAccount",
         )
         until("the API server", self.is_ready)
-        controllers = "statefulset,deployment,replicaset"
+        controllers = ",".join(["statefulset", "deployment", "replicaset", *further_controllers])
         self.run("kube-controller-manager", kubeconfig=self.kubeconfig, controllers=controllers, leader_elect="false", secure_port=0)
 
     def run(self, program, **flags):

@@ -21,9 +21,9 @@ ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
 CHART = DEPLOY / "helm/flotilla"
 
-# The cluster that `make deploy-test` has started.
-NODES = json.loads(Path(os.environ["FLOTILLA_NODES"]).read_text())
-FLOTILLA = NODES[0]["cmd"][0]
+# The cluster that `make deploy-test` has started. `make vm-test` has only a program.
+NODES = json.loads(Path(os.environ["FLOTILLA_NODES"]).read_text()) if "FLOTILLA_NODES" in os.environ else []
+FLOTILLA = NODES[0]["cmd"][0] if NODES else os.environ["FLOTILLA_BIN"]
 
 # All settings with their defaults, from the table of the documentation.
 SETTINGS = dict(re.findall(r"^\| `([a-z0-9_.]+)` \| (?:`([^`]*)`)?", (ROOT / "docs/settings.md").read_text(), re.MULTILINE))
