@@ -1,7 +1,7 @@
 //! The behaviours that the setting `compatibility` selects.
 //!
 //! A change that could disturb a working program gets a row in [`Behaviour`] and one in
-//! `docs/upgrading.md`. Other code asks for the behaviour, never for a version.
+//! `CHANGELOG.md`. Other code asks for the behaviour, never for a version.
 
 use std::fmt;
 

@@ -225,7 +225,7 @@ fn packets_are_encoded_by_the_servers_parser() {
 fn files_that_comments_and_the_map_name_exist() {
     let node = Path::new(env!("CARGO_MANIFEST_DIR"));
     let sources = sources("");
-    let pages = ["../docs/ARCHITECTURE.md", "../docs/formats.md"]
+    let pages = ["../docs/ARCHITECTURE.md", "../proto/FORMATS.md"]
         .map(|page| (PathBuf::from(page), fs::read_to_string(node.join(page)).unwrap()));
     let file_name = Regex::new(r"`([\w/-]+\.rs)`").unwrap();
     let mut missing = Vec::new();

@@ -1,4 +1,4 @@
-//! Compares the tables of behaviours in the node and in the worker packages with the manual.
+//! Compares the tables of behaviours in the node and in the worker packages with the changelog.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,11 +25,11 @@ fn rows_of_code(file: &str, pattern: &str) -> Rows {
     rows
 }
 
-/// Each row of the manual begins with the name of its behaviour, in a comment.
+/// Each row of the changelog begins with the name of its behaviour, in a comment.
 fn rows_of_manual() -> Rows {
     let mut rows = Rows::new();
     let mut version = None;
-    for line in read("docs/upgrading.md").lines() {
+    for line in read("CHANGELOG.md").lines() {
         if line.starts_with('#') {
             version = line.strip_prefix("### Behaviour of ");
         }
@@ -53,5 +53,14 @@ fn manual_has_the_same_behaviours_as_the_node_and_the_workers() {
     let of_code: Rows = tables.iter().flat_map(|(file, rows)| rows_of_code(file, rows)).collect();
     let of_manual = rows_of_manual();
     let differences: Vec<_> = of_code.symmetric_difference(&of_manual).collect();
-    assert!(differences.is_empty(), "only in the code or in docs/upgrading.md: {differences:?}");
+    assert!(differences.is_empty(), "only in the code or in CHANGELOG.md: {differences:?}");
+}
+
+#[test]
+fn page_on_upgrades_links_to_the_table_of_each_version() {
+    let page = read("docs/upgrading.md");
+    for (_, version) in rows_of_manual() {
+        let link = format!("(../CHANGELOG.md#behaviour-of-{})", version.replace('.', ""));
+        assert!(page.contains(&link), "docs/upgrading.md lacks the link {link}");
+    }
 }

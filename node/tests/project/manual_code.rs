@@ -1,5 +1,5 @@
-//! Every piece of Rust in the README and the manual is compiled: as a documentation test, as part
-//! of an example or a test, or in `manual_pieces.rs`.
+//! Every piece of Rust in the README, the changelog and the manual is compiled: as a documentation
+//! test, as part of an example or a test, or in `manual_pieces.rs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,9 +9,8 @@ use regex::Regex;
 use super::architecture::sources;
 
 /// Pages whose inline code is in other languages, or names internals.
-const OTHER_PAGES: [&str; 12] = [
+const OTHER_PAGES: [&str; 11] = [
     "ARCHITECTURE.md",
-    "formats.md",
     "node.md",
     "python.md",
     "workers.md",
@@ -45,7 +44,7 @@ fn node() -> &'static Path {
 /// Each page with its path from the root of the repository.
 fn pages() -> Vec<(String, String)> {
     let root = node().parent().unwrap();
-    let mut files = vec![root.join("README.md")];
+    let mut files = vec![root.join("README.md"), root.join("CHANGELOG.md")];
     super::links::pages(&root.join("docs"), &mut files);
     let name = |file: &PathBuf| file.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
     files.iter().map(|file| (name(file), fs::read_to_string(file).unwrap())).collect()

@@ -90,24 +90,24 @@ export const ALLOWED = {
   },
   /** So a program confirms a change before another process emits. With 0.1.5, it only awaits the change. */
   confirmedRooms: {
-    link: "upgrading.md#behaviour-of-015",
+    link: "../CHANGELOG.md#behaviour-of-015",
     quote: "an emit of another process can overtake the change",
   },
   awaitedRooms: {
-    link: "upgrading.md#behaviour-of-016",
+    link: "../CHANGELOG.md#behaviour-of-016",
     quote: "while other handlers run",
     normalises: (key, value, { compatibility }) =>
       key === "log" && compatibility === "0.1.5" ? value.filter(({ what }) => what !== "overlap") : value,
   },
   callsAfterHandover: {
-    link: "upgrading.md#behaviour-of-016",
+    link: "../CHANGELOG.md#behaviour-of-016",
     quote: "These calls reach nobody",
     avoids: (_call, { plan, isStopping }) =>
       Boolean(isStopping) && ["none", "0.1.5"].includes(plan.setup.compatibility),
   },
   /** Without the newer behaviour, the interpreter changes no rooms when its handlers run again after a handover. */
   secondRun: {
-    link: "upgrading.md#behaviour-of-015",
+    link: "../CHANGELOG.md#behaviour-of-015",
     quote: "The second run restores rooms",
   },
   /** Official servers send all of these emits. `withoutDropped` in compare.mjs lets ours omit some, but not move them. */
@@ -135,7 +135,7 @@ export const ALLOWED = {
   },
   /** Officially, the room can only have guests in other processes. */
   pythonEmitToOwnSid: {
-    link: "upgrading.md#behaviour-of-015",
+    link: "../CHANGELOG.md#behaviour-of-015",
     quote: "The emit reaches only that client",
     officially(call, { plan, place, label, offline }) {
       const rooms = [call.options?.to?.$tuple ?? call.options?.to ?? call.options?.room].flat();

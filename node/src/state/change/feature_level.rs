@@ -7,7 +7,7 @@ use std::fmt;
 /// The cluster has one common level
 /// ([`State::feature_level`](crate::state::State::feature_level)). It starts at
 /// [`FIRST`](Self::FIRST). The leader raises it when all members support a higher one. Nodes use
-/// the features of a level only after that. `docs/formats.md` explains how to add a level.
+/// the features of a level only after that. `proto/FORMATS.md` explains how to add a level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FeatureLevel(u32);
 
@@ -57,7 +57,7 @@ impl FeatureLevel {
     /// expired one.
     pub(crate) const SIXTH: Self = Self(6);
 
-    /// Adds snapshots of format 10. `docs/formats.md` lists its fields and messages.
+    /// Adds snapshots of format 10. `proto/FORMATS.md` lists its fields and messages.
     pub(crate) const SEVENTH: Self = Self(7);
 
     /// Adds snapshots of format 11, and `SharedSocketUp`: recovery windows can share one limit.
@@ -67,7 +67,7 @@ impl FeatureLevel {
     /// Adds `Sliced` and `NextSlice`. Recovery does not keep a packet for the sockets of one worker.
     pub(crate) const EIGHTH: Self = Self(8);
 
-    /// Adds snapshots of format 12. `docs/formats.md` lists its changes and messages.
+    /// Adds snapshots of format 12. `proto/FORMATS.md` lists its changes and messages.
     pub(crate) const NINTH: Self = Self(9);
 
     /// Adds snapshots of format 13. `CopyData` can be a patch, and can replace the data of a
