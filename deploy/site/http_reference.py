@@ -170,7 +170,7 @@ class Reference:
             if not status.startswith("2")
         }
         yield "## Errors"
-        yield "The [backend reference](reference-backends.md#errors) explains each code."
+        yield "The [guide](push.md#errors) explains each code."
         rows = [[status, self.type_of(schema_of(it), True), it["description"]] for status, it in answers.items()]
         yield table(["Status", "Body", "Meaning"], rows)
 

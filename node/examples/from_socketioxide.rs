@@ -1,5 +1,5 @@
-//! A small application that was ported from socketioxide. `docs/migrate/from-socketioxide.md` shows
-//! the original.
+//! A small application that was ported from socketioxide. `docs/migrate/from-socket.io.md` lists
+//! the differences.
 
 use std::error::Error;
 use std::process::ExitCode;

@@ -5,7 +5,7 @@ import { path } from "../../../workers/test/lib/cluster.mjs";
 import { open } from "./push.mjs";
 
 const manual = (name) => readFileSync(path(`../docs/${name}.md`), "utf8");
-const SAMPLES = [...manual("examples/plain-pages").matchAll(/^```js\n(.*?)^```/gms)].map(([, code]) => code);
+const SAMPLES = [...manual("clients").matchAll(/^```js\n(.*?)^```/gms)].map(([, code]) => code);
 const option = (name) => Number(new RegExp(`\`${name}: (\\d+)\``).exec(manual("webhooks"))[1]);
 
 /** The options that the manual gives to a client whose events must not be lost. */

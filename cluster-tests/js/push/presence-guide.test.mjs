@@ -28,7 +28,7 @@ const [START_NODE, START_BACKEND, PRINT_PAGES, RESET] = blocks("webhooks", "sh")
 const ASK_FOR_FRIENDS = blocks("presence", "sh")[0];
 const example = (file) => readFileSync(path(`../docs/examples/${file}`), "utf8");
 const BACKEND = example("backend.php");
-const [MAIL] = blocks("examples/inbox", "php");
+const [MAIL] = blocks("webhooks", "php");
 const [ONLINE] = blocks("presence", "php");
 const [PUSH] = /^.*?^}\n/ms.exec(blocks("push", "php")[0]);
 const [SECRET] = /whsec_\w+/.exec(SETTINGS);
@@ -288,7 +288,7 @@ describe("the guide to presence", () => {
     const folder = new Folder(t);
     await folder.startNodes({ "presence.grace": "1h", "webhook.events": "say,inbox,read" });
     let patched = BACKEND;
-    for (const hunk of blocks("examples/inbox", "diff")[0].split(" …\n")) {
+    for (const hunk of blocks("webhooks", "diff")[0].split(" …\n")) {
       const lines = hunk.replace(/^./gm, "");
       const [anchor] = /.*\n/.exec(lines);
       assert.ok(BACKEND.includes(anchor), anchor);
@@ -298,7 +298,7 @@ describe("the guide to presence", () => {
     folder.write("mail.php", MAIL);
     folder.write("push.php", PUSH);
     folder.write("send.php", `${/^.*?^}\n/ms.exec(BACKEND)[0]}require 'mail.php';\nsend_mail($argv[1], $argv[2]);\n`);
-    folder.write("index.html", blocks("webhooks", "html")[0].replace("</script>", () => `${blocks("examples/inbox", "js")[0]}</script>`));
+    folder.write("index.html", blocks("webhooks", "html")[0].replace("</script>", () => `${blocks("webhooks", "js")[0]}</script>`));
     await folder.startBackend();
     const send = (user, text) => folder.run("php", "send.php", user, text);
     const [node] = folder.nodes;

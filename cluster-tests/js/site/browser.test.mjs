@@ -88,11 +88,11 @@ test("a result of the search shows its row of a long table", async (t) => {
 
 test("links lead from the Rust guide to rustdoc, and back", async (t) => {
   const page = await (await open(t)).newPage();
-  await page.goto(address("docs/server-api/index.html"));
+  await page.goto(address("docs/getting-started.html"));
   await page.getByRole("link", { name: "Open rustdoc" }).click();
   await page.waitForURL(address("rustdoc/flotilla/index.html"));
   await page.getByRole("link", { name: "Back to the manual" }).click();
-  await page.waitForURL(address("docs/server-api/index.html"));
+  await page.waitForURL(address("docs/getting-started.html"));
 });
 
 test("each page fits a phone, has no button that runs code, and loads without an error", async (t) => {

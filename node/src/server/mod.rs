@@ -53,18 +53,10 @@
 /// Compiles the examples on these pages as documentation tests.
 #[cfg(doctest)]
 mod guide {
-    #[doc = include_str!("../../../docs/server-api/README.md")]
-    mod start {}
     #[doc = include_str!("../../../docs/server-api/handlers.md")]
     mod handlers {}
     #[doc = include_str!("../../../docs/server-api/emitting.md")]
     mod emitting {}
-    #[doc = include_str!("../../../docs/server-api/rooms.md")]
-    mod rooms {}
-    #[doc = include_str!("../../../docs/server-api/namespaces.md")]
-    mod namespaces {}
-    #[doc = include_str!("../../../docs/server-api/hooks.md")]
-    mod hooks {}
 }
 
 mod base;
