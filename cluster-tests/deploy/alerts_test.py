@@ -4,12 +4,17 @@ import json
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
 import unittest
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 RULES = ROOT / "deploy/alerts.yml"
+RUNBOOK = ROOT / "docs/runbook.md"
+
+sys.path.append(str(ROOT / "cluster-tests/released"))
+from history import RELEASES, lacks_sources  # noqa: E402
 
 CHAT = {"job": "flotilla", "namespace": "chat"}
 # Healthy clusters in the same Prometheus. Each differs from CHAT in one label.
@@ -130,12 +135,25 @@ class Alerts(unittest.TestCase):
 
     def test_each_table_has_a_row_in_the_runbook(self):
         tables = re.findall(r'label: "(\w+)"', (ROOT / "node/src/metrics/tables.rs").read_text())
-        section = (ROOT / "docs/runbook.md").read_text().split("### FlotillaTableFillsUp")[1].split("###")[0]
+        section = RUNBOOK.read_text().split("### FlotillaTableFillsUp")[1].split("###")[0]
         self.assertCountEqual(re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE), tables)
 
-    def test_each_alert_has_a_test_and_a_paragraph_in_the_runbook(self):
+    def test_each_alert_has_a_heading_with_its_severity_in_the_runbook(self):
+        rules = re.findall(r"alert: (\w+).*?severity: (\w+)", RULES.read_text(), re.DOTALL)
+        entries = re.findall(r"^### (Flotilla\w+)\n\n(?:\*\*(\w+)\.\*\*)?", RUNBOOK.read_text(), re.MULTILINE)
+        self.assertCountEqual([(name, severity.lower()) for name, severity in entries], rules)
+
+    def test_each_alert_of_a_release_has_a_heading_in_the_runbook(self):
+        for version in RELEASES:
+            if reason := lacks_sources(version):
+                self.skipTest(reason)
+        search = ["git", "grep", "-ohE", "alert: Flotilla[[:alnum:]]+", *RELEASES.values(), "--", "deploy"]
+        released = set(re.findall(r"Flotilla\w+", subprocess.check_output(search, cwd=ROOT, text=True)))
+        headings = set(re.findall(r"^### (\w+)$", RUNBOOK.read_text(), re.MULTILINE))
+        self.assertEqual(released - headings, set())
+
+    def test_each_alert_has_a_test(self):
         alerts = set(re.findall(r"alert: Flotilla(\w+)", RULES.read_text()))
-        self.assertEqual(set(re.findall(r"^### Flotilla(\w+)", (ROOT / "docs/runbook.md").read_text(), re.MULTILINE)), alerts)
         expected = " ".join(re.findall(r'\d: "([A-Za-z ]+)"', Path(__file__).read_text()))
         self.assertEqual(set(expected.split()), alerts)
 
