@@ -106,7 +106,7 @@ for (const mode of ["threading", "gevent"]) {
   });
 }
 
-const REFERENCE = readFileSync(path("../docs/reference-python.md"), "utf8");
+const REFERENCE = readFileSync(path("../docs/python.md"), "utf8");
 
 const SHOP = `
 import logging

@@ -154,7 +154,7 @@ fn slow_node_delays_only_itself_and_keeps_the_order_of_direct_packets() {
 
 /// The kinds of frames in the first table below a heading of the protocol's reference.
 fn documented_kinds(heading: &str) -> Vec<&'static str> {
-    let reference = include_str!("../../../docs/worker-protocol.md");
+    let reference = include_str!("../../../workers/PROTOCOL.md");
     let lines = reference.lines().skip_while(|line| *line != heading);
     let is_row = |line: &&str| line.starts_with('|');
     let rows = lines.skip_while(|line| !is_row(line)).take_while(is_row);
@@ -269,7 +269,7 @@ fn recoveries_wait_for_old_sockets_that_the_asked_side_does_not_see() {
     }
 }
 
-/// If this case no longer occurs, remove the excuse, and the limit in `docs/reference-workers.md`.
+/// If this case no longer occurs, remove the excuse, and the limit in `docs/worker-failures.md`.
 #[test]
 fn only_a_refused_leader_lets_an_end_follow_its_recovery() {
     // The odd seeds have the handover `reconnect`.

@@ -26,8 +26,8 @@ export const isDroppable = (event) => typeof event === "string" && event.endsWit
 /** @type {Record<string, Difference>} */
 export const ALLOWED = {
   roomsAreStrings: {
-    link: "reference-node.md#differences-from-socketio",
-    quote: 'Are strings, so `7` and `"7"` are one room',
+    link: "node.md#differences-from-socketio",
+    quote: 'Rooms are strings, so `7` and `"7"` are one room',
     normalises(key, value) {
       if (key === "rooms" && Array.isArray(value)) return value.map(String);
       if (value?.what === "allRooms" && Array.isArray(value.value))
@@ -36,7 +36,7 @@ export const ALLOWED = {
     },
   },
   ownRoom: {
-    link: "reference-node.md#differences-from-socketio",
+    link: "node.md#differences-from-socketio",
     quote: "emits to the id still arrive",
     avoids({ method, chain, args }, { plan, label, script, earlier }) {
       if (method === "leave") return args[0] === label;
@@ -67,8 +67,8 @@ export const ALLOWED = {
     },
   },
   missingNamespace: {
-    link: "reference-node.md#differences-from-socketio",
-    quote: "its ack fails after 5 s if a worker lacks the dynamic namespace",
+    link: "../CHANGELOG.md#behaviour-of-015",
+    quote: "The call fails after 5 s",
     avoids: ({ method }, { plan: { setup }, namespace }) =>
       method === "serverSideEmitWithAck" &&
       namespace === "dynamic" &&
@@ -83,7 +83,7 @@ export const ALLOWED = {
   },
   /** The worker that answers this question creates the namespace, even if another worker gets the client. */
   namespacesWithPlacement: {
-    link: "worker-protocol.md#from-the-node",
+    link: "../workers/PROTOCOL.md#from-the-node",
     quote: "Does this namespace exist?",
     avoids: (call, { plan, namespace }) =>
       isServerEvent(call) && namespace === "dynamic" && plan.setup.routing === "pinned",
@@ -112,7 +112,7 @@ export const ALLOWED = {
   },
   /** Official servers send all of these emits. `withoutDropped` in compare.mjs lets ours omit some, but not move them. */
   volatileEmits: {
-    link: "reference-cluster.md#volatile-emits-of-workers",
+    link: "guarantees.md#volatile-emits-of-workers",
     quote: "The node drops the packet instead",
     officially: (call) =>
       isDroppable(call.args?.[0]) ? { ...call, chain: call.chain.filter(([name]) => name !== "volatile") } : call,
@@ -129,8 +129,8 @@ export const ALLOWED = {
     },
   },
   pythonOwnRoom: {
-    link: "reference-python.md#differences-from-python-socketio",
-    quote: "The socket stays in the room",
+    link: "python.md#differences-from-python-socketio",
+    quote: "A socket that leaves the room of its sid stays in that room",
     avoids: ({ method, args }) => method === "leave_room" && args[0] === args[1],
   },
   /** Officially, the room can only have guests in other processes. */
@@ -148,15 +148,15 @@ export const ALLOWED = {
     },
   },
   pythonCloseOfSid: {
-    link: "reference-python.md#differences-from-python-socketio",
-    quote: "Raises no error, and removes the guests",
+    link: "python.md#differences-from-python-socketio",
+    quote: "raises no error, and removes the guests",
     avoids: ({ method, args }, { plan, label }) =>
       method === "close_room" && (args[0] === label || Object.hasOwn(plan.state, args[0])),
   },
   /** python-socketio refuses the room of a sid to the other sockets of the same process. */
   pythonRefusedGuest: {
-    link: "reference-python.md#differences-from-python-socketio",
-    quote: "The socket is a guest for a moment",
+    link: "python.md#differences-from-python-socketio",
+    quote: "the socket is a guest for a moment",
     avoids({ on, method, args }, { plan, place, isStopping, offline }) {
       if (method !== "enter_room" || args[0] === args[1]) return false;
       const [guest, host] = args.map((label) => plan.sockets.find((socket) => socket.label === label));
@@ -165,16 +165,16 @@ export const ALLOWED = {
     },
   },
   pythonDisconnectAfterHandover: {
-    link: "reference-python.md#differences-from-python-socketio",
-    quote: "Spares the sockets that this worker has handed over",
+    link: "worker-deployments.md#calls-after-the-handover",
+    quote: "which spare the sockets that were handed over. So does Python's `disconnect`",
     avoids: ({ method, args }, { plan, place, isStopping }) =>
       Boolean(isStopping) &&
       method === "disconnect" &&
       plan.connected.some((socket) => socket.label === args[0] && socket.place === place),
   },
   pythonCloseOfPolling: {
-    link: "reference-python.md#differences-from-python-socketio",
-    quote: "A polling client closes its connection",
+    link: "python.md#differences-from-python-socketio",
+    quote: "a polling client closes its connection",
     normalises(key, observation) {
       if (key !== "" || !observation?.polling) return observation;
       const hasClosed = (label) => observation.packets[label].some(({ args }) => args[0] === "forced close");
@@ -185,8 +185,8 @@ export const ALLOWED = {
     },
   },
   pythonManagerRooms: {
-    link: "reference-python.md#differences-from-python-socketio",
-    quote: "Are strings if the join came from another process",
+    link: "python.md#differences-from-python-socketio",
+    quote: "are strings if the join came from another process",
     normalises(_key, entry) {
       if (entry?.what !== "own_rooms") return entry;
       const members = entry.value.flatMap(({ room, ids }) => ids.map((id) => ({ room, id })));
@@ -194,8 +194,8 @@ export const ALLOWED = {
     },
   },
   pythonRemovalOfGuests: {
-    link: "reference-python.md#differences-from-python-socketio",
-    quote: "For the sid of another process, they also affect its guests",
+    link: "../CHANGELOG.md#behaviour-of-015",
+    quote: "The call also affects the other sockets in the room of that name",
     avoids({ on, method, args }, caller) {
       if (caller.plan.setup.compatibility !== "none") return false;
       if (method !== "leave_room" && !(method === "disconnect" && on !== "socket")) return false;
@@ -205,8 +205,8 @@ export const ALLOWED = {
     },
   },
   pythonOrderInConnect: {
-    link: "reference-python.md#differences-from-python-socketio",
-    quote: "Other calls can overtake them",
+    link: "../CHANGELOG.md#behaviour-of-015",
+    quote: "so the later calls overtake them",
     avoids: (call, { plan, place, script, earlier }) =>
       plan.setup.language === "python" &&
       isOldWorker(plan.setup, place) &&
@@ -215,8 +215,8 @@ export const ALLOWED = {
       earlier.some(({ method }) => method === "emit" || method === "close_room"),
   },
   pythonCallbackOfRoom: {
-    link: "reference-python.md#differences-from-python-socketio",
-    quote: "Runs for each client that acknowledges",
+    link: "python.md#differences-from-python-socketio",
+    quote: "runs for each client that acknowledges",
     normalises(key, value, { system }) {
       if (key !== "log" || system !== "moved") return value;
       const isFirst = (entry) => entry === value.find(({ origin }) => origin === entry.origin);
@@ -224,7 +224,7 @@ export const ALLOWED = {
     },
   },
   pythonSkipOfEmitter: {
-    link: "reference-python.md#differences-from-python-socketio",
+    link: "python.md#differences-from-python-socketio",
     quote: "An emitter's `skip_sid` also skips the guests",
     avoids({ on, options }, caller) {
       if (on !== "emitter" || caller.plan.setup.system !== "moved" || !options?.skip_sid) return false;
@@ -232,8 +232,8 @@ export const ALLOWED = {
     },
   },
   pythonToEmptyList: {
-    link: "reference-python.md#differences-from-python-socketio",
-    quote: "| `to=[]` | Reaches nobody.",
+    link: "python.md#differences-from-python-socketio",
+    quote: "`to=[]` reaches nobody.",
     officially(call, { plan, place }) {
       // Flask-SocketIO drops an empty target before it calls its server.
       if (plan.setup.handlers === "flask-gevent" && call.method === "emit") return call;

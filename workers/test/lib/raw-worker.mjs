@@ -1,4 +1,4 @@
-// A worker that speaks the frames of docs/worker-protocol.md itself, on a link to a real node.
+// A worker that speaks the frames of workers/PROTOCOL.md itself, on a link to a real node.
 
 import { once } from "node:events";
 import { WebSocket } from "ws";

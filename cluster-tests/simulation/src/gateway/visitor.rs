@@ -60,7 +60,7 @@ impl Visitor<'_> {
     }
 
     /// Without a worker, `skip_middlewares` lets a client recover before its check. See the table
-    /// of late checks in `docs/reference-workers.md`.
+    /// of late checks in `docs/workers.md`.
     async fn expect_refusal(&mut self, is_check_late: bool) {
         let message = if self.namespace == MISSING { "Invalid namespace" } else { "banned" };
         let recovers = self.auth["pid"].is_string();
@@ -121,7 +121,7 @@ impl Visitor<'_> {
                     }
                 }
                 Received::Ack(ack, _) => break ack,
-                // A known gap (docs/worker-protocol.md): the ack of a client at another node can
+                // A known gap (workers/PROTOCOL.md): the ack of a client at another node can
                 // wait for a reply in another namespace, while the disconnect passes.
                 Received::Disconnect if self.journal.is_disconnected_remotely(&self.id) => {
                     return None;

@@ -5,7 +5,7 @@
 //!           (the client's node)        (the worker's node, often the same one)
 //! ```
 //!
-//! - `protocol`: the frames of `docs/worker-protocol.md`, and the messages of channels. No I/O.
+//! - `protocol`: the frames of `workers/PROTOCOL.md`, and the messages of channels. No I/O.
 //! - `clients`: the *router* gives each connection of this node to a worker. It keeps each event
 //!   until the worker has handled it, so that another worker can take over.
 //! - `workers`: an *agent* serves one worker. It carries out the worker's *actions* (emits, joins,

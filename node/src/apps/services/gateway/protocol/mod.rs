@@ -28,5 +28,5 @@ pub(super) use to_worker::{
     AgentUpdate, FrameBatch, Frames, Json, OLDEST_CLAIM, UNWANTED_ACK, push_outbox_report,
 };
 
-/// The version of `docs/worker-protocol.md`.
+/// The version of `workers/PROTOCOL.md`.
 pub(super) const VERSION: u32 = 1;
