@@ -489,8 +489,8 @@ bench-ends: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients not
 bench-presence: build $(JS_INSTALLED) ## What presence adds to connects and joins, and what 100,000 members cost the leader.
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/presence/benchmark.mjs $(PRESENCE_ARGS)
 
-bench-growth: $(if $(findstring --urls,$(GROWTH_ARGS)),,build) ## What parcels save, and the capacity of 3, 5 and 9 nodes. GROWTH_ARGS="--only capacity"
-	@! hash npm redis-server 2> /dev/null || $(MAKE) --no-print-directory --silent $(COMPARE_INSTALLED) || true
+bench-growth: $(if $(findstring --urls,$(GROWTH_ARGS)),,build) ## What parcels save, and the capacity and steady rates of 3 to 9 nodes. GROWTH_ARGS="--only capacity"
+	@! hash npm redis-server 2> /dev/null || $(MAKE) --no-print-directory --silent $(COMPARE_INSTALLED) $(WORKERS_INSTALLED) || true
 	@$(GROWTH)
 
 # The releases that the tests build are not optimised.

@@ -18,7 +18,7 @@ from typing import Any
 
 from crowd import Cluster, Crowd, Load
 from nodes import PATIENT, environment, flatten, free_port, has_init, init_settings, start_nodes
-from processes import HERE, OFFICIAL, cap, cpu_micros, raise_open_files, start_redis, started, thread_micros
+from processes import HERE, OFFICIAL, cap, cpu_micros, raise_open_files, start_plain_redis, started, thread_micros
 
 LOAD_NAMES = ("ack", "direct", "all", "all-10x", "ten", "one")
 FLOTILLA = "Flotilla"
@@ -55,9 +55,8 @@ def start_flotilla(running: contextlib.ExitStack, binary: str, count: int) -> Cl
 
 
 def start_peer(running: contextlib.ExitStack, count: int) -> Cluster:
-    redis = free_port()
-    pids = [start_redis(running, redis, "--client-output-buffer-limit", "pubsub 0 0 0")]
-    env = environment() | {"REDIS_URL": f"redis://127.0.0.1:{redis}", "PING_INTERVAL_MS": "3600000"}
+    pids, redis = start_plain_redis(running)
+    env = environment() | redis | {"PING_INTERVAL_MS": "3600000"}
     ports = [free_port() for _ in range(count)]
     pids += [running.enter_context(started([*OFFICIAL, str(port)], port, env)) for port in ports]
     return Cluster([f"http://127.0.0.1:{port}" for port in ports], pids)
@@ -124,6 +123,10 @@ def chosen_loads(options: argparse.Namespace) -> list[Load]:
     return chosen
 
 
+def has_peer() -> bool:
+    return bool(shutil.which("node") and shutil.which("redis-server")) and (HERE / "node_modules").exists()
+
+
 def systems(options: argparse.Namespace) -> dict[str, str | None]:
     """The program of each system, or None for the peer."""
     found: dict[str, str | None] = {FLOTILLA: options.flotilla}
@@ -131,7 +134,7 @@ def systems(options: argparse.Namespace) -> dict[str, str | None]:
         print("Skipping the baseline: it has no command `init`.")
     elif options.baseline:
         found["baseline"] = options.baseline
-    elif shutil.which("node") and shutil.which("redis-server") and (HERE / "node_modules").exists():
+    elif has_peer():
         found[PEER] = None
     else:
         print(f"Skipping {PEER}: it needs node, redis-server, and `npm ci` in cluster-tests/compare.")
@@ -150,7 +153,7 @@ def compare_sizes(options: argparse.Namespace) -> list[dict[str, Any]]:
         with contextlib.ExitStack() as groups, contextlib.ExitStack() as running:
             clusters = [start_flotilla(running, binary, n) if binary else start_peer(running, n) for n in counts]
             for pid in (pid for cluster in clusters for pid in cluster.pids if options.cgroup):
-                cap(groups, options.cgroup, pid, options.cap)
+                cap(groups, options.cgroup, [pid], options.cap)
             for load in (load for load in chosen if binary or not load.prefix):
                 results = measure(clusters, load, options.rounds, 1 if binary else PEER_WARM_UP_BATCHES)
                 cells = " | ".join(cell([figures[key] for figures in results]) for key in COSTS)

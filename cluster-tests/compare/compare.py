@@ -16,14 +16,13 @@ import statistics
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import quiet
 from crowd import Cluster
 from nodes import environment, flatten, free_port, has_init, init_settings, start_nodes, wait_for_page
-from processes import HERE, OFFICIAL, start_redis, started
+from processes import HERE, OFFICIAL, start_redis, start_synced_redis, started
 from summary import BASELINE, FAULTS, RATES, REDIS_PAIRS, RUST_PAIRS, print_summary
 
 WORKERS = HERE.parent.parent / "workers"
@@ -55,9 +54,6 @@ MAX_WARM_UP_RUNS = 10
 DIRECT = ["--namespace", "/relay-direct", "--direct"]
 FSYNC = "raft.durability=fsync"
 NAMESPACES = ("/", "/login")
-# Redis would rewrite its log in a child process, whose CPU time `bench` does not see.
-SYNCED_REDIS = ("--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0")
-REDIS_REPLICAS = 2
 # What docs/performance.md shows besides the headline: the loads of each column.
 MAIN_LOADS = "idle,connect,echo,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,join"
 PYTHON_LOADS = "echo,bcast-max,dm"
@@ -80,16 +76,6 @@ HEADLINE = {
     **{name: HEADLINE_LOADS for pair in REDIS_PAIRS.values() for name in pair},
     **{name: "dm,join" for pair in RUST_PAIRS.values() for name in pair},
 }
-
-
-def wait_for_replica(port: int) -> None:
-    """Waits until the replica follows its primary and writes its own log."""
-    wanted = {"master_link_status:up", "aof_enabled:1", "aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"}
-    deadline = time.monotonic() + 60
-    while not wanted <= set(subprocess.check_output(["redis-cli", "-p", str(port), "info"], text=True).split()):
-        if time.monotonic() > deadline:
-            sys.exit(f"the Redis replica on port {port} is not ready after a minute")
-        time.sleep(0.1)
 
 
 class Contestant:
@@ -187,13 +173,7 @@ class Streams(Contestant):
         return scenario != "binary"
 
     def redis(self, running: contextlib.ExitStack) -> tuple[list[int], dict[str, str]]:
-        primary = free_port()
-        pids = [start_redis(running, primary, *SYNCED_REDIS, "--repl-diskless-sync-delay", "0")]
-        for _ in range(REDIS_REPLICAS):
-            port = free_port()
-            pids.append(start_redis(running, port, *SYNCED_REDIS, "--replicaof", "127.0.0.1", str(primary)))
-            wait_for_replica(port)
-        return pids, {"REDIS_STREAMS_URL": f"redis://127.0.0.1:{primary}"}
+        return start_synced_redis(running)
 
 
 class Gateway(Contestant):

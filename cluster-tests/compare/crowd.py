@@ -100,42 +100,42 @@ class Client:
         self.id = self.expect(rb'"sid":"([^"]+)"')[1].decode()
 
 
+def connect(urls: list[str], rooms: list[str], readable: selectors.BaseSelector, prefix: str = "") -> list[Client]:
+    """Connects a client for each of `rooms`, to the servers in turn."""
+    clients: list[Client] = []
+    while names := rooms[len(clients) :][:CONNECTS_AT_ONCE]:
+        new = [Client(urls[(len(clients) + at) % len(urls)]) for at in range(len(names))]
+        for client in new:
+            client.expect(rb'"pingInterval".*?}')
+            client.send(f"40{prefix}")
+        for client, room in zip(new, names, strict=True):
+            client.expect_id()
+            client.send(f'42{prefix}0["join","{room}"]')
+        for client in new:
+            client.expect(rb"0\[]")
+            readable.register(client.socket, selectors.EVENT_READ, client)
+        clients += new
+        for key, _ in readable.select(0):
+            key.data.read()
+    return clients
+
+
 class Crowd:
     def __init__(self, urls: list[str], load: Load) -> None:
         self.load = load
-        self.urls = urls
         # Several generators can load one cluster without sharing rooms.
         self.label = secrets.token_hex(2)
         self.readable_senders = selectors.DefaultSelector()
         self.readable_clients = selectors.DefaultSelector()
         places = random.Random(1).sample(range(load.clients), load.clients)
         rooms = [f"{self.label}:{place // load.recipients}" for place in places]
-        self.clients = self.connect(rooms, self.readable_clients)
-        self.senders = self.connect([self.label] * len(urls), self.readable_senders)
+        self.clients = connect(urls, rooms, self.readable_clients, load.prefix)
+        self.senders = connect(urls, [self.label] * len(urls), self.readable_senders, load.prefix)
         targets = [self.clients[place].id for place in places] if load.event == "dm" else sorted(set(rooms))
         text = "<x".ljust(load.size, "x")
         self.echo = frame(f'42{load.prefix}1["echo","{text}"]')
         self.frames = [frame(f'42{load.prefix}["{load.event}","{target}","{text}"]') for target in targets]
         self.sent = 0
-
-    def connect(self, rooms: list[str], readable: selectors.BaseSelector) -> list[Client]:
-        """Connects a client for each of `rooms`, to the servers in turn."""
-        clients: list[Client] = []
-        while names := rooms[len(clients) :][:CONNECTS_AT_ONCE]:
-            new = [Client(self.urls[(len(clients) + at) % len(self.urls)]) for at in range(len(names))]
-            for client in new:
-                client.expect(rb'"pingInterval".*?}')
-                client.send(f"40{self.load.prefix}")
-            for client, room in zip(new, names, strict=True):
-                client.expect_id()
-                client.send(f'42{self.load.prefix}0["join","{room}"]')
-            for client in new:
-                client.expect(rb"0\[]")
-                readable.register(client.socket, selectors.EVENT_READ, client)
-            clients += new
-            for key, _ in readable.select(0):
-                key.data.read()
-        return clients
 
     def send_burst(self, lane: int, count: int) -> int:
         """A lane sends one burst after the other. Returns how many senders will receive the end of this one."""

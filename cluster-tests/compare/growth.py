@@ -2,7 +2,8 @@
 
 Three nodes vote. One follower and one learner have clients (of three nodes, both followers), which send bursts.
 The figures are for each emit, less the cost of the idle cluster. They are medians of rounds, in which two clusters
-alternate: one with parcels, and one without them or with another build. Then capacity.py compares the sizes.
+alternate: one with parcels, and one without them or with another build.
+Then capacity.py and steady.py compare the sizes.
 """
 
 import argparse
@@ -18,11 +19,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import capacity
+import steady
 from crowd import UPGRADE, frame
 from nodes import PATIENT, Node, start_nodes
 from processes import cpu_micros
 
 SETTINGS = ["apps=relay", *PATIENT]
+LOAD_NAMES = ("mix", *capacity.LOAD_NAMES)
 CLIENTS = 20
 MAX_BURST, MAX_BURST_BYTES = 100, 80_000
 WARM_UP_SECONDS, IDLE_SECONDS, PATIENCE_SECONDS = 0.3, 1.5, 30
@@ -218,23 +221,31 @@ def main() -> None:
     parser.add_argument("--bytes", type=numbers, default="200,2000", help="sizes of messages, likewise")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=1)
-    parser.add_argument("--only", choices=("parcels", "capacity"), help="measures only this table")
+    parser.add_argument("--only", choices=("parcels", "capacity", "steady"), help="measures only this table")
     group = parser.add_argument_group("capacity")
-    group.add_argument("--loads", type=names, default=",".join(capacity.LOAD_NAMES), help="default: %(default)s")
+    group.add_argument("--loads", type=names, default=",".join(LOAD_NAMES), help="default: %(default)s")
     group.add_argument("--clients", type=int, default=1800, help="in a whole cluster")
     group.add_argument("--urls", type=names, help="loads this running cluster instead: http://host:port,…")
     group.add_argument("--cgroup", type=Path, help="caps each server, in a new group below this one")
     group.add_argument("--cap", type=float, default=0.1, help="the cores of each server, with --cgroup")
     group.add_argument("--capacity-json", type=Path, help="a file for the table")
+    group = parser.add_argument_group("steady rates", "These also take --loads, --urls, --cgroup and --cap.")
+    group.add_argument("--clients-per-node", type=int, default=600)
+    group.add_argument("--bound-ms", type=float, default=50, help="for 99 %% of the deliveries, with a whole core")
+    group.add_argument("--steady-json", type=Path, help="a file for the table")
     options = parser.parse_args()
-    if not set(options.loads) <= set(capacity.LOAD_NAMES):
-        parser.error(f"--loads: choose from {', '.join(capacity.LOAD_NAMES)}")
+    if options.clients_per_node < 10 or options.bound_ms <= 0:
+        parser.error("--clients-per-node must be at least 10, and --bound-ms more than 0")
+    if options.only == "steady" and not (options.urls or options.cgroup):
+        parser.error("--only steady needs --cgroup, such as /sys/fs/cgroup/cpu, or --urls")
+    if not set(options.loads) <= set(LOAD_NAMES):
+        parser.error(f"--loads: choose from {', '.join(LOAD_NAMES)}")
     if options.clients % 10 or options.clients < max(10, len(options.urls or []), *(options.nodes or [])):
         parser.error("--clients: expected a multiple of 10, with a client for each node")
     if not all(re.fullmatch(r"http://([\w.-]+|\[[\w:]+])(:\d{1,5})?/?", url) for url in options.urls or []):
         parser.error("--urls: expected http://host:port for each node, without TLS")
     if options.urls and options.only == "parcels":
-        parser.error("--urls measures only the capacity; leave out --only")
+        parser.error("--urls cannot measure parcels; leave out --only")
     if options.cap < 0.05:
         parser.error("--cap: a server needs at least 0.05 cores")
     if options.nodes and min(options.nodes) < 3:
@@ -243,10 +254,12 @@ def main() -> None:
         parser.error("--bytes: a message has 1 to 60000 bytes")
     if options.rounds < 1 or options.seconds <= 0:
         parser.error("--rounds and --seconds must be more than 0")
-    if options.only != "capacity" and not options.urls:
+    if options.only in (None, "parcels") and not options.urls:
         compare_parcels(options)
-    if options.only != "parcels":
+    if options.only in (None, "capacity"):
         capacity.run(options)
+    if options.only in (None, "steady"):
+        steady.run(options)
 
 
 if __name__ == "__main__":

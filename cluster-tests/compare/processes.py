@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from nodes import environment
+from nodes import environment, free_port
 
 HERE = Path(__file__).absolute().parent
 # A server has no clients while the others are measured. V8 would then collect the hidden classes of its sockets, and
@@ -19,6 +19,9 @@ HERE = Path(__file__).absolute().parent
 STAY_WARM = ("--no-memory-reducer", "--no-flush-bytecode", "--retain-maps-for-n-gc=1000000")
 OFFICIAL = ("node", *STAY_WARM, str(HERE / "relay.mjs"))
 CAP_PERIOD_MICROS = 20_000
+# Redis would rewrite its log in a child process, whose CPU time `bench` does not see.
+SYNCED_REDIS = ("--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0")
+REDIS_REPLICAS = 2
 
 
 class Thread(NamedTuple):
@@ -53,6 +56,34 @@ def start_redis(running: contextlib.ExitStack, port: int, *settings: str) -> int
     return running.enter_context(started(command, port, environment()))
 
 
+def start_plain_redis(running: contextlib.ExitStack) -> tuple[list[int], dict[str, str]]:
+    """A Redis that never closes a slow subscriber. Returns its pid, and the variable that names it in relay.mjs."""
+    port = free_port()
+    pid = start_redis(running, port, "--client-output-buffer-limit", "pubsub 0 0 0")
+    return [pid], {"REDIS_URL": f"redis://127.0.0.1:{port}"}
+
+
+def wait_for_replica(port: int) -> None:
+    """Waits until the replica follows its primary and writes its own log."""
+    wanted = {"master_link_status:up", "aof_enabled:1", "aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"}
+    deadline = time.monotonic() + 60
+    while not wanted <= set(subprocess.check_output(["redis-cli", "-p", str(port), "info"], text=True).split()):
+        if time.monotonic() > deadline:
+            sys.exit(f"the Redis replica on port {port} is not ready after a minute")
+        time.sleep(0.1)
+
+
+def start_synced_redis(running: contextlib.ExitStack) -> tuple[list[int], dict[str, str]]:
+    """A primary with replicas. Returns the pids, and the variable that selects Redis Streams in relay.mjs."""
+    primary = free_port()
+    pids = [start_redis(running, primary, *SYNCED_REDIS, "--repl-diskless-sync-delay", "0")]
+    for _ in range(REDIS_REPLICAS):
+        port = free_port()
+        pids.append(start_redis(running, port, *SYNCED_REDIS, "--replicaof", "127.0.0.1", str(primary)))
+        wait_for_replica(port)
+    return pids, {"REDIS_STREAMS_URL": f"redis://127.0.0.1:{primary}"}
+
+
 def raise_open_files() -> int:
     """Returns the new limit of this process."""
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -80,9 +111,9 @@ def thread_micros(pids: list[int]) -> dict[Thread, float]:
     return times
 
 
-def cap(groups: contextlib.ExitStack, parent: Path, pid: int, cores: float) -> None:
-    """Limits a process to a share of a core, with cgroup v1 or v2. The process must end before `groups` closes."""
-    group = parent / f"flotilla-{pid}"
+def cap(groups: contextlib.ExitStack, parent: Path, pids: list[int], cores: float) -> None:
+    """Limits processes to one share of a core, with cgroup v1 or v2. They must end before `groups` closes."""
+    group = parent / f"flotilla-{pids[0]}"
     quota = round(cores * CAP_PERIOD_MICROS)
     try:
         group.mkdir()
@@ -94,6 +125,7 @@ def cap(groups: contextlib.ExitStack, parent: Path, pid: int, cores: float) -> N
             (group / "cpu.cfs_quota_us").write_text(str(quota))
         else:
             sys.exit(f"--cgroup: {parent} has no CPU controller")
-        (group / "cgroup.procs").write_text(str(pid))
+        for pid in pids:
+            (group / "cgroup.procs").write_text(str(pid))
     except OSError as error:
         sys.exit(f"--cgroup: {error}. Run this as root, or leave the option out.")

@@ -48,7 +48,9 @@ io.of("/login")
   .on("connection", async (socket) => {
     for (const room of [`user:${socket.data.user}`, "team", "lobby"]) await socket.join(room);
     socket.emit("welcome");
-    socket.to("team").emit("online", socket.data.user);
+    // In the mix of steady.py, the team is a room of the main namespace.
+    const { team } = socket.handshake.auth;
+    (team ? io.to(team) : socket.to("team")).emit("online", socket.data.user);
   });
 
 http.listen(Number(process.argv[2]), "127.0.0.1");

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { availableParallelism } from "node:os";
+import { dirname } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
@@ -50,4 +51,33 @@ test("six nodes deliver large entries, also after their leader has stopped or cr
 test("the benchmark compares sizes of clusters", async () => {
   const output = await benchmark(`--flotilla=${FLOTILLA}`, "--nodes=3,5", "--loads=ack,direct,all");
   assert.equal(output.match(/^\| Flotilla .*\(1\.00 \/ \d/gm).length, 3);
+});
+
+/** Runs Python in the benchmark's folder. */
+const python = (code, ...args) => promisify(execFile)("python3", ["-c", code, ...args], { cwd: dirname(GROWTH) });
+
+test("a step of the steady rate gets all deliveries, and holds only within its bound", async (t) => {
+  const { nodes } = await startCluster(t, 3, { apps: "relay" });
+  const { stdout } = await python(
+    `import math, sys, schedule
+crowd = schedule.ScheduledCrowd(sys.argv[1:], 30)
+print(crowd.has_logins(), [crowd.run_step("ten", 200, 100, 0.3, bound).holds for bound in (0, math.inf)])`,
+    ...nodes.map(({ url }) => url),
+  );
+  assert.equal(stdout, "False [False, True]\n");
+});
+
+test("the search for the steady rate ends just below the capacity, scaled to one core", async () => {
+  const { stdout } = await python(`import schedule, steady
+class Crowd:
+    urls = "abc"
+    def run_step(self, load, size, rate, *times):
+        return schedule.Step(rate <= capacity, 0)
+for capacity in 200, 900, 5000:
+    print(steady.search(Crowd(), ("mix", 200), 0.1, 1).per_second / (10 * capacity))`);
+  const shares = stdout.trim().split("\n").map(Number);
+  assert.deepEqual(
+    shares.map((share) => share > 0.95 && share <= 1),
+    [true, true, true],
+  );
 });

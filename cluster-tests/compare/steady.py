@@ -1,0 +1,197 @@
+"""Finds the highest steady rate at which a cluster makes 99 % of its deliveries within a bound.
+
+A machine is a server with its worker, or one Redis. All machines get the same share of a core. That slows their time
+down, so the bound grows by the same factor, and rates are scaled to a whole core. All sizes run at the same time.
+"""
+
+import argparse
+import contextlib
+import json
+import math
+import multiprocessing
+import secrets
+import sys
+import threading
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import asdict, dataclass
+
+from capacity import FLOTILLA, MAX_VOTERS, PEER, has_peer
+from nodes import PATIENT, environment, flatten, free_port, init_settings, start_nodes, wait_for_page
+from processes import OFFICIAL, cap, raise_open_files, start_plain_redis, start_synced_redis, started
+from schedule import ScheduledCrowd
+
+STREAMS = "Node.js with Redis Streams"
+# The first rate of each search, for three machines with one core each.
+FIRST_RATES = {"mix": 9000, "ten": 18_000, "one": 50_000}
+MIX_BYTES = 200
+# The search widens by this factor until it has a rate that holds and one that fails, and then narrows to PRECISION.
+WIDENING, PRECISION, MAX_STEPS = 1.4, 1.05, 14
+# A rate above the capacity builds a backlog, which must exceed the bound within a step.
+BOUNDS_IN_STEP, MIN_STEP_SECONDS = 10, 5
+# This lets V8 compile, and fills the recovery window.
+WARM_UP_RATE, WARM_UP_SECONDS, WINDOW = 1500, 16, "recovery.max_bytes=8 MiB"
+BUSY_GENERATOR = 0.8
+
+# A load, and the size of its messages.
+Load = tuple[str, int]
+
+
+@dataclass
+class Site:
+    urls: list[str]
+    # The pids of each machine. Empty for a cluster that was running already.
+    machines: list[list[int]]
+
+
+@dataclass
+class Rate:
+    """Actions a second. 0 if no rate has held."""
+
+    per_second: float
+    # Whether the cluster may carry more, because the generator was the limit.
+    is_lower_bound: bool
+
+
+def start_flotilla(running: contextlib.ExitStack, binary: str, count: int, has_workers: bool) -> Site:
+    key = secrets.token_hex(16)
+    gateway = ["apps=gateway", "gateway.address=127.0.0.1:0", f"gateway.keys={json.dumps([key])}"]
+    settings = ["raft.durability=fsync", "node.scheduling=inherit", *PATIENT, *flatten(init_settings(binary, []))]
+    settings += [WINDOW, "engine.ping_interval=25s", *(gateway if has_workers else ["apps=relay"])]
+    nodes = start_nodes(running, binary, count, settings, max_voters=MAX_VOTERS if count >= MAX_VOTERS else 3)
+    site = Site([node.url for node in nodes], [[node.pid] for node in nodes])
+    for node, machine in zip(nodes, site.machines, strict=True) if has_workers else []:
+        link = {"FLOTILLA_URL": f"ws://{node.addresses['gateway']}", "FLOTILLA_KEY": key}
+        machine.append(start_official(running, link)[1])
+        wait_for_page(node, "/metrics", "\nflotilla_workers 1")
+    return site
+
+
+def start_official(running: contextlib.ExitStack, variables: dict[str, str]) -> tuple[str, int]:
+    """Returns the URL and the pid."""
+    port = free_port()
+    pid = running.enter_context(started([*OFFICIAL, str(port)], port, environment() | variables))
+    return f"http://127.0.0.1:{port}", pid
+
+
+def start_redis_site(running: contextlib.ExitStack, system: str, count: int) -> Site:
+    pids, variables = start_synced_redis(running) if system == STREAMS else start_plain_redis(running)
+    servers = [start_official(running, variables) for _ in range(count)]
+    return Site([url for url, _ in servers], [[pid] for pid in pids] + [[pid] for _, pid in servers])
+
+
+def search(crowd: ScheduledCrowd, load: Load, cores: float, bound: float) -> Rate:
+    held, failed, is_busy = 0.0, math.inf, True
+    rate = FIRST_RATES[load[0]] * cores * math.sqrt(len(crowd.urls) / 3)
+    for _ in range(MAX_STEPS):
+        step = crowd.run_step(*load, rate, max(MIN_STEP_SECONDS, BOUNDS_IN_STEP * bound), bound)
+        if step.holds:
+            held = rate
+        else:
+            failed, is_busy = rate, step.generator > BUSY_GENERATOR
+        if failed <= held * PRECISION:
+            break
+        rate = rate / WIDENING if not held else rate * WIDENING if failed == math.inf else math.sqrt(held * failed)
+    return Rate(held / cores, is_busy)
+
+
+def generate(
+    site: Site, loads: list[Load], options: argparse.Namespace, together: threading.Barrier
+) -> dict[Load, Rate]:
+    """Runs in a process of its own. The caps are set between the two waits."""
+    cores = options.cap if site.machines else 1
+    try:
+        with contextlib.closing(ScheduledCrowd(site.urls, options.clients_per_node * len(site.urls))) as crowd:
+            if not site.machines and ("mix", MIX_BYTES) in loads and not crowd.has_logins():
+                print("Skipping mix: it needs cluster-tests/compare/relay.mjs as the application.")
+                loads = [load for load in loads if load[0] != "mix"]
+            for name, _ in loads[:1]:
+                crowd.run_step(name if name == "mix" else "one", MIX_BYTES, WARM_UP_RATE, WARM_UP_SECONDS, math.inf)
+            together.wait()
+            together.wait()
+            return {load: search(crowd, load, cores, options.bound_ms / 1000 / cores) for load in loads}
+    except threading.BrokenBarrierError:
+        return {}
+    except BaseException:
+        together.abort()
+        raise
+
+
+def measure(
+    sites: list[Site], loads: list[Load], options: argparse.Namespace, groups: contextlib.ExitStack
+) -> list[dict[Load, Rate]]:
+    with multiprocessing.Manager() as manager, ProcessPoolExecutor(len(sites)) as pool:
+        together = manager.Barrier(len(sites) + 1)
+        jobs = [pool.submit(generate, site, loads, options, together) for site in sites]
+        try:
+            together.wait()
+            for machine in (machine for site in sites for machine in site.machines):
+                cap(groups, options.cgroup, machine, options.cap)
+            together.wait()
+        except threading.BrokenBarrierError:
+            pass
+        except BaseException:
+            together.abort()
+            raise
+        try:
+            return [job.result() for job in jobs]
+        except (RuntimeError, OSError) as error:
+            sys.exit(f"steady rate: {error}")
+
+
+def cell(rate: Rate) -> str:
+    return f"{'at least ' if rate.is_lower_bound else ''}{round(rate.per_second, -2):,.0f}"
+
+
+def chosen_runs(options: argparse.Namespace) -> list[tuple[str, list[Load]]]:
+    """Each system with the loads for one start. Only the mix has workers and peers."""
+    mix = [("mix", MIX_BYTES)] if "mix" in options.loads else []
+    sizes = {"ten": options.bytes[:1], "one": options.bytes}
+    emits = [(name, size) for name in sizes if name in options.loads for size in sizes[name]]
+    if options.urls:
+        return [("running", mix + emits)] if mix or emits else []
+    own = [FLOTILLA, "baseline"] if options.baseline else [FLOTILLA]
+    if mix and not has_peer():
+        print("Skipping mix: it needs node, redis-server, and `npm ci` in cluster-tests/compare.")
+        mix = []
+    runs = [(system, mix) for system in [*own, PEER, STREAMS]] + [(system, emits) for system in own]
+    return [(system, loads) for system, loads in runs if loads]
+
+
+def start_site(
+    running: contextlib.ExitStack, system: str, count: int, loads: list[Load], options: argparse.Namespace
+) -> Site:
+    if options.urls:
+        return Site(options.urls, [])
+    if system in (PEER, STREAMS):
+        return start_redis_site(running, system, count)
+    binary = options.flotilla if system == FLOTILLA else options.baseline
+    return start_flotilla(running, binary, count, has_workers=loads[0][0] == "mix")
+
+
+def run(options: argparse.Namespace) -> None:
+    counts = [len(options.urls)] if options.urls else options.nodes or [3, 9]
+    files = options.clients_per_node * max(counts) + 500
+    if not (options.urls or options.cgroup):
+        print("\nSkipping the steady rates: they need --cgroup, which gives all machines the same CPU time.")
+        return
+    if raise_open_files() < files:
+        print(f"\nSkipping the steady rates: raise `ulimit -Hn` to {files}, or lower --clients-per-node.")
+        return
+    runs = chosen_runs(options)
+    print(f"\nEach cell: actions a second, with 99 % of the deliveries within {options.bound_ms:g} ms\n")
+    print("| System | Load | Message, B |", " | ".join(f"{count} servers" for count in counts), "| Growth |")
+    print("|" + " --- |" * (4 + len(counts)), flush=True)
+    table = []
+    for system, loads in runs:
+        with contextlib.ExitStack() as groups, contextlib.ExitStack() as running:
+            sites = [start_site(running, system, count, loads, options) for count in counts]
+            results = measure(sites, loads, options, groups)
+        for name, size in results[0]:
+            rates = [result[name, size] for result in results]
+            first, last = rates[0].per_second, rates[-1].per_second
+            growth = f"{last / first:.2f}" if first and len(rates) > 1 else ""
+            print(f"| {system} | {name} | {size} | {' | '.join(map(cell, rates))} | {growth} |", flush=True)
+            row = {"system": system, "load": name, "bytes": size}
+            table += [row | {"nodes": count} | asdict(rate) for count, rate in zip(counts, rates, strict=True)]
+    if options.steady_json:
+        options.steady_json.write_text(json.dumps({"steady": table}, indent=1))
