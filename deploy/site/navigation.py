@@ -1,7 +1,6 @@
-"""Derives the navigation of the site from the tables in docs/README.md, and from the links between the pages."""
+"""Derives the navigation of the site from the lists in docs/README.md, and from the links between the pages."""
 
 import os
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -13,6 +12,12 @@ INDEX = DOCS / "README.md"
 # These pages stand before and after the groups.
 FIRST = [ROOT / "README.md", INDEX]
 LAST = [ROOT / "SECURITY.md"]
+# The site must have these pages too.
+BESIDE_CODE = [ROOT / "workers/PROTOCOL.md", ROOT / "proto/FORMATS.md"]
+# This section of the index is no group.
+QUESTIONS = "Common questions"
+# The first line of a file that only forwards the addresses which released programs print.
+STUB = "# Moved\n"
 
 
 @dataclass
@@ -28,21 +33,23 @@ def links(page: Path, text: str | None = None) -> Iterator[tuple[Path, bool]]:
             yield Path(os.path.normpath(page.parent / link)), bool(anchor)
 
 
+def stubs() -> list[Path]:
+    return [page for page in sorted(DOCS.rglob("*.md")) if page.read_text(encoding="utf-8").startswith(STUB)]
+
+
 def rows_of_index() -> Iterator[tuple[str, Path, bool]]:
-    """The links of the tables, each with its group. A heading starts a group, and so does a bold row below it."""
-    part = group = None
+    """The links of the lists, each with its group. A heading starts a group."""
+    group = None
     for line in INDEX.read_text(encoding="utf-8").splitlines():
         if line.startswith("## "):
-            part = group = line.removeprefix("## ")
-        if chapter := re.match(r"\|\s*\*\*(.+?)\*\*\s*\|", line):
-            group = f"{part}: {chapter[1]}"
-        if group and line.startswith("|"):
+            group = line.removeprefix("## ")
+        if group and group != QUESTIONS and line.startswith("- "):
             yield from ((group, target, has_anchor) for target, has_anchor in links(INDEX, line))
 
 
 def groups() -> dict[str, list[Entry]]:
     """Places each page once. Ends the program if a page of docs/ has no place."""
-    placed = {*FIRST, *LAST}
+    placed = {*FIRST, *LAST, *stubs()}
 
     def place(page: Path, entries: list[Entry]) -> None:
         if page.suffix == ".md" and page not in placed:
@@ -74,10 +81,11 @@ def groups() -> dict[str, list[Entry]]:
         for entry in entries:
             add_children(entry)
 
-    if missing := sorted(str(page.relative_to(ROOT)) for page in set(DOCS.rglob("*.md")) - placed):
+    pages = {*DOCS.rglob("*.md"), *BESIDE_CODE}
+    if missing := sorted(str(page.relative_to(ROOT)) for page in pages - placed):
         raise SystemExit(
             f"not in the navigation: {', '.join(missing)}\n"
-            "Link each page from a table in docs/README.md, or from the README.md of its folder."
+            "Link each page from a list in docs/README.md, or from the README.md of its folder."
         )
     return found
 
