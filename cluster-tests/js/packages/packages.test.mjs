@@ -41,6 +41,14 @@ test("the archive, the .deb, the npm package and the wheel carry our licence", (
   assert.match(read(work, "deb/usr/share/doc/flotilla/copyright"), /common-licenses\/Apache-2\.0.*\/usr\/share\/flotilla\/THIRD-PARTY-NOTICES/s);
 });
 
+test("the archive and the .deb carry the worker protocol and the stored formats", () => {
+  for (const folder of ["archive", "deb/usr/share/doc/flotilla"]) {
+    for (const page of ["workers/PROTOCOL.md", "proto/FORMATS.md"]) {
+      assert.equal(read(work, folder, page).split("\n")[0], read(ROOT, page).split("\n")[0]);
+    }
+  }
+});
+
 test("the notices name each crate whose paths are in the program, and the source of those under the MPL", () => {
   const notices = read(work, "archive/THIRD-PARTY-NOTICES");
   assert.equal(read(work, "deb/usr/share/flotilla/THIRD-PARTY-NOTICES"), notices);

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { FILES, MANUAL, SITE } from "./site.mjs";
+import { FILES, MANUAL, SITE, STUBS } from "./site.mjs";
 
 /** The links are resolved as if the site were in this folder of a server. */
 const BASE = "https://site.invalid/folder/";
@@ -55,6 +55,25 @@ test("no page loads a file from another server", () => {
 test("the navigation has each page of the manual", () => {
   const listed = PAGES.get("toc.html").links.filter(({ tag }) => tag === "a");
   assert.deepEqual(listed.map(({ link }) => link).sort(), [...MANUAL].sort());
+});
+
+test("each address that a release prints leads to a page and its anchor", () => {
+  const addresses = readFileSync(new URL("../../released/addresses.txt", import.meta.url), "utf8").match(/^docs.*/gm);
+  const broken = addresses.filter((address) => {
+    const [file, anchor] = address.replace(".md", ".html").split("#");
+    return !PAGES.has(file) || (anchor && !PAGES.get(file).ids.has(anchor));
+  });
+  assert.deepEqual(broken, []);
+});
+
+test("a stub links to its answer, and the search does not find it", () => {
+  const index = read(FILES.find((file) => /^searchindex.*\.js$/.test(file)));
+  assert.ok(index.includes('"docs/settings.html#'));
+  assert.ok(STUBS.includes("docs/operating.html"));
+  for (const stub of STUBS) {
+    assert.ok(PAGES.get(stub).links.length > 0, stub);
+    assert.ok(!index.includes(`"${stub}`), stub);
+  }
 });
 
 test("the reference of the HTTP API has each call, field and error code of openapi.json", () => {

@@ -1,4 +1,5 @@
-//! Links in the Markdown files lead to files and headings that exist.
+//! Links in the Markdown files, and the addresses that releases print, lead to files and headings
+//! that exist.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -67,4 +68,23 @@ fn links_between_pages_lead_somewhere() {
     }
     assert!(checked > 100, "only {checked} links were found");
     assert!(broken.is_empty(), "{broken:#?}");
+}
+
+/// An address may also lead to an `<a id>`, which stands where its section was.
+#[test]
+fn addresses_that_releases_print_lead_somewhere() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let list = fs::read_to_string(root.join("cluster-tests/released/addresses.txt")).unwrap();
+    let leads = |address: &str| {
+        let (file, heading) = address.split_once('#').unwrap_or((address, ""));
+        let page = root.join(file);
+        let Ok(text) = fs::read_to_string(&page) else { return false };
+        let is_empty_stub = text.starts_with("# Moved\n") && links(&text).next().is_none();
+        let has_anchor = text.contains(&format!("<a id=\"{heading}\">"));
+        !is_empty_stub && (heading.is_empty() || has_anchor || has_heading(&page, heading))
+    };
+    let addresses: Vec<_> = list.lines().filter(|line| line.starts_with("docs/")).collect();
+    assert!(addresses.len() > 50, "only {} addresses were found", addresses.len());
+    let broken: Vec<_> = addresses.into_iter().filter(|address| !leads(address)).collect();
+    assert!(broken.is_empty(), "leave a stub or an <a id> for {broken:#?}");
 }
