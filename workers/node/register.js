@@ -7,6 +7,8 @@ const { dirname, join } = require("node:path");
 // A request may load Socket.IO much later, and a test may have replaced the timers by then.
 require("./lib/async-context");
 require("./lib/timers");
+// The file of an earlier run must be gone, even if the application hangs before it loads Socket.IO.
+require("./lib/ready-file");
 const { expectServer } = require("./lib/idle-process");
 const { warnOfOldEmitter } = require("./lib/old-senders");
 const { defaults } = require("./lib/options");

@@ -12,7 +12,7 @@ let hasWarned = false;
  * @param {URL} url
  * @param {import("./link").Welcome} welcome
  */
-function reportFirstLink({ host }, welcome) {
+function reportLink({ host }, welcome) {
   const line = `Flotilla: linked to the node ${welcome.node} at ${host}, with compatibility ${selectVersion(welcome)}`;
   new Console(process.stderr).log("%s", line);
 }
@@ -28,4 +28,4 @@ function warnOfOlderNode(welcome) {
   );
 }
 
-module.exports = { reportFirstLink, warnOfOlderNode };
+module.exports = { reportLink, warnOfOlderNode };

@@ -9,7 +9,7 @@ const { Dialer, NOT_NEEDED, urlsAfter } = require("./dialer");
 const { Dispatcher } = require("./dispatcher");
 const { Engine } = require("./engine");
 const { Fetches } = require("./fetches");
-const { reportFirstLink, warnOfOlderNode } = require("./first-link");
+const { reportLink, warnOfOlderNode } = require("./first-link");
 const { JobCalls } = require("./job-calls");
 const { frameBytes } = require("./link");
 const { differingSettings, warnOfIgnoredOptions } = require("./node-settings");
@@ -18,6 +18,7 @@ const { NO_ATTACHMENTS } = require("./payload");
 const { Presence } = require("./presence");
 const { ClientProxy } = require("./proxy");
 const { Questions } = require("./questions");
+const { clearReadyFile, writeReadyFile } = require("./ready-file");
 const { RoomChanges } = require("./room-changes");
 const { ServerEvents } = require("./server-events");
 const { unwatchProcess, watchProcess, workers } = require("./shutdown");
@@ -114,6 +115,8 @@ class Worker {
   /** @type {import("./proxy").ClientAddress | undefined} */
   #clientAddress;
   #reportedSettings = "";
+  /** Whether a warning has said that there is no link, since the last link. */
+  #hasWarnedOfLink = false;
   /** @type {WeakMap<URL, URL>} for an address without its path, the given one. A link replaces that, but a proxy's 404 can pass */
   #givenUrls = new WeakMap();
   /** @type {Promise<void> | undefined} the same for all callers of `start`, so that one of them can handle it */
@@ -222,6 +225,7 @@ class Worker {
   /** @param {AbortSignal} signal */
   async #keepLinked(signal) {
     const { urls, keepsAdapter } = this.options;
+    clearReadyFile();
     const lastAnswer = this.jobCalls.noteStart();
     if (lastAnswer) await lastAnswer;
     for (let waited = 0; keepsAdapter && !this.oldAdapter && !signal.aborted; waited += 50) {
@@ -268,6 +272,7 @@ class Worker {
       const isLasting = refusing.size === urls.length || failure.status === OTHER_APPLICATION || dispatcher?.objection;
       if (isLasting && !this.#clientAddress) throw new Error(fault);
       if (isNewFault || (dispatcher?.state !== "released" && failures <= urls.length)) {
+        this.#hasWarnedOfLink = true;
         warn(
           fault ??
             `No link to the node at ${url.host}: ${failure.reason}. Trying the nodes of FLOTILLA_URL until one answers`,
@@ -291,6 +296,7 @@ class Worker {
     this.fetches.retry();
     this.presence.linked(welcome);
     this.standby.linked(welcome);
+    writeReadyFile();
     this.#events.emit("linked");
   }
 
@@ -300,7 +306,8 @@ class Worker {
    * @param {import("./link").Welcome} welcome
    */
   adoptNode(url, welcome) {
-    if (!this.#clientAddress) reportFirstLink(url, welcome);
+    if (!this.#clientAddress || this.#hasWarnedOfLink) reportLink(url, welcome);
+    this.#hasWarnedOfLink = false;
     warnOfOlderNode(welcome);
     const { port, tls, path } = welcome;
     const node = new URL(this.options.clientUrl || `${tls ? "https" : "http"}://${url.hostname}:${port}`);

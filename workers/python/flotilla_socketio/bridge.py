@@ -183,7 +183,7 @@ class Bridge:
         with self.registry.lock:
             dispatcher = self._dispatcher = Dispatcher(self, outbox, node.welcome)
             self.emits.note_link(node.welcome, outbox)
-        self._link_reports.note_link(node)
+        self._link_reports.note_link(node, self.nodes)
         return dispatcher
 
     def note_node(self, node: Node, outbox: Outbox) -> None:

@@ -15,6 +15,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from .namespaces import Namespaces
 from .payload import to_json
+from .ready_file import ready_file
 
 # Equal to the version in pyproject.toml.
 VERSION = "0.1.9"
@@ -120,8 +121,12 @@ class Nodes:
         self._timeouts = 0
         self._was_linked = False
         self._logged_faults: set[str] = set()
+        # Whether a warning has said that there is no link. `LinkReports` resets it.
+        self.has_warned = False
 
     def next_url(self) -> str:
+        if self._turn < 0:
+            ready_file.clear()
         url = self.preferred_url or next(self.other_urls())
         self.preferred_url = None
         self._turn = self._urls.index(url)
@@ -174,6 +179,7 @@ class Nodes:
         self._failures = self._timeouts = 0
         self._was_linked = True
         self._logged_faults.clear()
+        ready_file.write()
 
     def moved(self, url: str) -> None:
         self._turn = self._urls.index(url)
@@ -192,11 +198,20 @@ class Nodes:
         self._timeouts += isinstance(error, TimeoutError)
         if fault and fault not in self._logged_faults:
             self._logged_faults.add(fault)
+            self.has_warned = True
             log.warning("no link: %s", fault)
         elif not fault and self._failures <= self._count:
-            cause = f"HTTP {error.response.status_code}" if isinstance(error, InvalidStatus) else repr(error)
-            log.warning("no link to the node at %s: %s", node, cause)
+            self.has_warned = True
+            log.warning("no link to the node at %s: %s", node, describe(error))
         return min(0.05 * self._failures, 1) * random.uniform(0.5, 1)
+
+
+def describe(error: BaseException) -> str:
+    if isinstance(error, InvalidStatus):
+        return f"HTTP {error.response.status_code}"
+    if isinstance(error, ConnectionClosed) and not error.rcvd and not error.sent:
+        return "the connection was lost"
+    return repr(error)
 
 
 def close_code(error: BaseException) -> int | None:

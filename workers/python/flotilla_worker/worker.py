@@ -37,6 +37,7 @@ class Worker:
         self._link_reports = LinkReports(log)
         self.linked = asyncio.Event()
         self._url, self._key = url, key
+        self._nodes: Nodes
         self._handlers: dict[str, dict[str, Handler]] = {"/": {}}
         self._namespaces = Namespaces(self._handlers.keys)
         self._uplink = Uplink(self._open)
@@ -244,7 +245,8 @@ class Worker:
         self._is_serving, self._fetches = True, Fetches(self.linked)
         self._runs.note_loop()
         try:
-            await self._uplink.serve(Nodes(self._namespaces, self._url, self._key))
+            self._nodes = Nodes(self._namespaces, self._url, self._key)
+            await self._uplink.serve(self._nodes)
         finally:
             self._is_serving = False
             self._fetches.end()
@@ -272,7 +274,7 @@ class Worker:
         self._emits.note_link(welcome, outbox)
         self._dispatcher = dispatcher
         self._namespaces.note_link(welcome, outbox)
-        self._link_reports.note_link(node)
+        self._link_reports.note_link(node, self._nodes)
         self.linked.set()
         return dispatcher
 
