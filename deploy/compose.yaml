@@ -17,6 +17,7 @@ x-settings: &settings
   FLOTILLA_COMPATIBILITY: "0.1.9"
   # A client that reconnects misses no emit, and the application's login checks it again.
   FLOTILLA_RECOVERY__MAX_AGE: 2m
+  FLOTILLA_RECOVERY__MAX_BYTES: 256 MiB
   FLOTILLA_RECOVERY__SKIP_MIDDLEWARES: "false"
   FLOTILLA_CLUSTER__ISOLATION_TIMEOUT: 30s
   FLOTILLA_APPS: gateway

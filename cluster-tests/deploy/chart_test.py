@@ -1,6 +1,7 @@
 """What the chart makes of its values."""
 
 import re
+import shutil
 import subprocess
 import tempfile
 import unittest
@@ -10,7 +11,7 @@ import kubernetes_validate
 import yaml
 
 from deployment import CHART, DEPLOY, FLOTILLA, ROOT, HelmError, check_settings, contents, documents, helm, new_secret, pod
-from deployment import parent_chart, pod_environment, released_chart, rendered
+from deployment import blocks, parent_chart, pod_environment, printed_values, released_chart, rendered
 
 POD_VALUES = {
     "extraEnv": [{"name": "TZ", "value": "UTC"}],
@@ -59,11 +60,52 @@ class Chart(unittest.TestCase):
             with self.subTest(name):
                 kubernetes_validate.validate(each, "1.28", strict=True)
 
-    def test_values_of_the_guide_work(self):
-        blocks = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/kubernetes.md").read_text(), re.DOTALL)
+    def objects_of_the_guide(self):
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         # The values for presence are an alternative to workers.
-        blocks = [block for block in blocks if "presence" not in block]
-        objects = rendered(yaml.safe_load("".join(blocks)), "--set=existingSecret=mine")
+        for number, block in enumerate(block for block in blocks("docs/kubernetes.md") if "presence" not in block):
+            (folder / str(number)).write_text(block)
+        return rendered(None, "--set=existingSecret=mine", *(f"--values={file}" for file in sorted(folder.iterdir())))
+
+    def test_annotations_for_traefik_name_the_objects_of_the_guide(self):
+        objects = self.objects_of_the_guide()
+        for owner, annotation, kind in [("Ingress", "router.middlewares", "Middleware"), ("Service", "service.serverstransport", "ServersTransport")]:
+            reference = objects[f"{owner} flotilla"]["metadata"]["annotations"][f"traefik.ingress.kubernetes.io/{annotation}"]
+            self.assertIn(f"{kind} {re.fullmatch('default-(.*)@kubernetescrd', reference)[1]}", objects)
+
+    def test_printed_values_protect_the_workers(self):
+        objects = rendered(printed_values(), "--set=workers.port=8080")
+        spec, budget = pod(objects, "Deployment flotilla-workers"), objects["PodDisruptionBudget flotilla-workers"]["spec"]
+        selector = objects["Deployment flotilla-workers"]["spec"]["selector"]
+        self.assertEqual(budget, {"maxUnavailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow", "selector": selector})
+        (spread,) = spec["topologySpreadConstraints"]
+        self.assertEqual([spread["whenUnsatisfiable"], spread["labelSelector"]], ["ScheduleAnyway", selector])
+        (container,) = spec["containers"]
+        self.assertGreater(container["startupProbe"]["failureThreshold"] * container["startupProbe"]["periodSeconds"], 365 * 86400)
+        self.assertEqual(container["readinessProbe"], {"tcpSocket": {"port": "http"}})
+        for each in objects.values():
+            kubernetes_validate.validate(each, "1.28", strict=True)
+
+    def test_http_route_leads_to_the_ports_of_the_services(self):
+        (block,) = (block for block in blocks("deploy/helm/README.md") if "httpRoute" in block)
+        for values in ({"workers": WORKERS | {"port": 8080}}, EVERYTHING):
+            objects = rendered(values | yaml.safe_load(block))
+            rules = objects["HTTPRoute flotilla"]["spec"]["rules"]
+            ports = {name: objects[f"Service {name}"]["spec"]["ports"][0]["port"] for name in ("flotilla", "flotilla-workers")}
+            self.assertEqual([rule["backendRefs"] for rule in rules], [[{"name": name, "port": port}] for name, port in ports.items()])
+            self.assertEqual([rule["matches"][0]["path"]["value"] for rule in rules], ["/socket.io", "/"])
+            self.assertEqual(rules[0]["timeouts"], {"request": "0s"})
+
+    def test_chart_works_with_the_defaults_of_a_release_in_place_of_its_own(self):
+        # As with --reuse-values, each new key is absent.
+        released = released_chart("0.1.8", self.enterContext(tempfile.TemporaryDirectory()))
+        chart = shutil.copytree(CHART, Path(self.enterContext(tempfile.TemporaryDirectory())) / "flotilla")
+        shutil.copy(Path(released) / "values.yaml", chart)
+        for values in (EVERYTHING, printed_values(), {"httpRoute": {"enabled": True, "parentRefs": [{"name": "public"}]}}):
+            self.assertEqual(rendered(values, chart=chart), rendered(values))
+
+    def test_values_of_the_guide_work(self):
+        objects = self.objects_of_the_guide()
         self.assertLessEqual({"Deployment flotilla-workers", "Ingress flotilla", "PrometheusRule flotilla"}, set(objects))
         newest = yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"]
         for owner in ("StatefulSet flotilla", "Deployment flotilla-workers"):
@@ -248,6 +290,9 @@ class Chart(unittest.TestCase):
             ({"settings": {"auth.audience": ["web", 123456789012.123456789012]}}, "auth.audience.*quotes"),
             ({"settings": {"auth.issuer": 10**21 + 1}}, "auth.issuer.*quotes"),
             ({"ingress": {"enabled": True}}, "ingress.host"),
+            ({"httpRoute": {"enabled": True}}, "httpRoute.parentRefs"),
+            ({"extraObjects": [{"kind": "NetworkPolicy"}]}, "apiVersion"),
+            ({"workers": WORKERS | {"linkProbe": {"enabled": True}, "extraEnv": [{"name": "FLOTILLA_READY_FILE"}]}}, "workers.extraEnv"),
             ({"clusterSecret": "c" * 32, "tls": {"nodes": {"secretName": "b"}}}, "clusterSecret"),
         ]:
             with self.subTest(name), self.assertRaisesRegex(HelmError, name):

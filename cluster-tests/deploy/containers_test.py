@@ -1,12 +1,17 @@
 """Compose and the Kubernetes manifests: a node accepts their settings, and they fit together."""
 
+import re
+import subprocess
+import tempfile
 import tomllib
 import unittest
+from pathlib import Path
 
 import kubernetes_validate
+import yaml
 
 from deployment import CHART, DEPLOY, ROOT, by_name, check_settings, documents, new_secret, pod, pod_environment, rendered, seconds
-from deployment import service_environment, time_to_stop
+from deployment import FLOTILLA, blocks, printed_values, service_environment, time_to_stop
 
 # The oldest release of Kubernetes that the manifests are checked against, and the newest that the package knows.
 RELEASES = ["1.28", kubernetes_validate.latest_version()]
@@ -23,6 +28,25 @@ class Upgrades(unittest.TestCase):
         # The Debian package installs node.toml as /etc/flotilla.toml.
         for path in (DEPLOY / "node.toml", DEPLOY / "flotilla.service", DEPLOY / "Dockerfile", *(DEPLOY / "kubernetes").iterdir()):
             self.assertNotIn("compatibility", path.read_text().lower(), path)
+
+
+class Samples(unittest.TestCase):
+    def test_samples_have_the_settings_of_init(self):
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        subprocess.run([FLOTILLA, "init"], cwd=folder, capture_output=True, check=True)
+        settings = tomllib.loads((folder / "flotilla/settings.toml").read_text())
+        cluster = (ROOT / "node/src/program/init/templates/cluster.toml").read_text()
+        settings["cluster"] = tomllib.loads(re.search("^isolation_timeout.*", cluster, re.MULTILINE)[0])
+        wanted = {"FLOTILLA_COMPATIBILITY": settings.pop("compatibility")}
+        for section, table in settings.items():
+            wanted |= {f"FLOTILLA_{section}__{name}".upper(): value if isinstance(value, str) else str(value).lower() for name, value in table.items()}
+        (listed,) = (yaml.safe_load(block) for block in blocks("deploy/helm/README.md") if "FLOTILLA_COMPATIBILITY" in block)
+        for sample, variables in {
+            "Compose": service_environment(documents(DEPLOY / "compose.yaml")[0]["services"]["n1"], {}),
+            "the printed values": {each["name"]: each.get("value") for each in pod(rendered(printed_values()))["containers"][0]["env"]},
+            "the plain manifests": {each["name"]: each["value"] for each in listed},
+        }.items():
+            self.assertEqual({name: variables.get(name) for name in wanted}, wanted, sample)
 
 
 class Compose(unittest.TestCase):
@@ -44,6 +68,13 @@ class Compose(unittest.TestCase):
             self.assertEqual(environment["FLOTILLA_CLUSTER__ADVERTISE"], f"{name}:5001")
             self.assertEqual(environment["FLOTILLA_CLUSTER__SEEDS"].split(","), addresses)
             self.assertEqual(environment["FLOTILLA_CLUSTER__BOOTSTRAP_EXPECT"], len(self.nodes))
+
+    def test_balancer_follows_the_addresses_of_the_nodes(self):
+        config = (ROOT / "workers/example/nginx.conf").read_text()
+        self.assertEqual(re.findall(r"server (\w+):3001 resolve;", config), list(self.nodes))
+        # The free nginx has `resolve` since 1.27.3.
+        version = re.match(r"nginx:(\d+)\.(\d+)", self.file["services"]["balancer"]["image"])
+        self.assertGreaterEqual(tuple(map(int, version.groups())), (1, 28))
 
     def test_image_of_the_nodes_is_built_once_and_never_pulled(self):
         self.assertEqual([name for name, service in self.nodes.items() if "build" in service], ["n1"])

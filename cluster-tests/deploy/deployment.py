@@ -34,6 +34,16 @@ def documents(path):
     return [document for document in yaml.safe_load_all(path.read_text()) if document]
 
 
+def blocks(page, language="yaml"):
+    """The code blocks of a page."""
+    return re.findall(rf"```{language}\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
+
+
+def printed_values():
+    """The file values.yaml of the guide."""
+    return yaml.safe_load(blocks("docs/kubernetes.md")[0])
+
+
 def instructions():
     """The instructions of the Dockerfile with their arguments, a list for each stage."""
     text = re.sub(r"^#.*\n", "", (DEPLOY / "Dockerfile").read_text(), flags=re.MULTILINE)

@@ -15,6 +15,7 @@ from deployment import FLOTILLA, ROOT, contents, image_environment, pod_environm
 # The arguments of Node.js for each image of a worker.
 APPLICATIONS = {
     "chat": [ROOT / "workers/example/chat.js"],
+    "hangs": ["--require", ROOT / "workers/node/register.js", "--eval", "process.on('SIGTERM', () => process.exit()); setInterval(() => {}, 1000)"],
     "feathers": ["--import", ROOT / "workers/node/register.js", ROOT / "workers/test/apps/feathers/app.mjs"],
 }
 
@@ -25,6 +26,7 @@ class Running:
     address: str
     environment: dict
     log: Path
+    has_started: bool = False
     is_ready: bool = False
     is_stopping: bool = False
 
@@ -90,8 +92,18 @@ class Kubelet:
         command = [FLOTILLA] if is_node else [shutil.which("node"), *APPLICATIONS[container["image"].partition(":")[0]]]
         if not is_node and "ports" in container:
             environment |= {"HOST": address, "PORT": str(container["ports"][0]["containerPort"])}
-        environment = {variable: on_loopback(value) for variable, value in environment.items()}
+        environment = {variable: self.in_volumes(pod, on_loopback(value)) for variable, value in environment.items()}
         return self.spawn(name, command + container.get("args", []), environment, address)
+
+    def in_volumes(self, pod, text):
+        """Leads a path in an emptyDir of the pod to a folder of its own."""
+        empty = {volume["name"] for volume in pod["spec"].get("volumes", []) if "emptyDir" in volume}
+        for mount in pod["spec"]["containers"][0].get("volumeMounts", []):
+            if mount["name"] in empty and text.startswith(mount["mountPath"]):
+                folder = self.directory / f"{pod['metadata']['uid']}-{mount['name']}"
+                folder.mkdir(exist_ok=True)
+                return text.replace(mount["mountPath"], str(folder), 1)
+        return text
 
     def spawn(self, name, command, environment, address):
         self.starts += 1
@@ -101,9 +113,17 @@ class Kubelet:
 
     def probe(self, pod, running):
         (container,) = pod["spec"]["containers"]
-        if "readinessProbe" not in container:
+        running.has_started = running.has_started or self.passes(container.get("startupProbe"), pod, running)
+        return running.has_started and self.passes(container.get("readinessProbe"), pod, running)
+
+    def passes(self, probe, pod, running):
+        (container,) = pod["spec"]["containers"]
+        if not probe:
             return True
-        request = container["readinessProbe"].get("httpGet") or container["readinessProbe"]["tcpSocket"]
+        if "exec" in probe:
+            command = [self.in_volumes(pod, word) for word in probe["exec"]["command"]]
+            return subprocess.run(command, capture_output=True, timeout=60).returncode == 0
+        request = probe.get("httpGet") or probe["tcpSocket"]
         (port,) = (port["containerPort"] for port in container["ports"] if port["name"] == request["port"])
         try:
             if "path" not in request:

@@ -9,7 +9,8 @@ import socketio
 
 from chart_test import EVERYTHING
 from control_plane import ControlPlane
-from deployment import CHART, HelmError, check_settings, helm, new_secret, parent_chart, pod_environment, released_chart, until
+from deployment import CHART, HelmError, check_settings, helm, new_secret, parent_chart, pod_environment, printed_values
+from deployment import released_chart, until
 from kubelet import Kubelet
 
 # isort: split
@@ -154,6 +155,43 @@ class Rollouts(unittest.TestCase):
                 self.assertEqual(requests.post(f"{pod}/messages", json={}, timeout=60).json(), {"id": number}, self.kubelet.logs())
                 self.assertEqual(events.get(timeout=60), ("messages created", {"id": number}))
             client.disconnect()
+
+    def test_workers_of_the_printed_values_are_ready_from_their_first_link_on(self):
+        def deploy(image, nodes=1):
+            self.upgrade(printed_values(), f"--set=workers.image.repository={image}", f"--set=replicas={nodes}")
+
+        def workers():
+            self.kubelet.step()
+            return {name: running for name, running in self.kubelet.running.items() if "workers" in name}
+
+        def readiness():
+            return sorted(running.is_ready for running in workers().values())
+
+        deploy("chat")
+        until("two ready workers", lambda: readiness() == [True, True])
+        old = workers()
+
+        # A worker without the probe would be ready at the step after its start.
+        deploy("hangs")
+        until("the new worker", lambda: len(workers()) == 3)
+        client, events = self.connect(0, {"name": "Ann"})
+        self.assertEqual(events.get(timeout=60)[:2], ("notice", "Ann joined"))
+        client.disconnect()
+        self.assertEqual(readiness(), [False, True, True])
+        deploy("chat")
+        until("the end of the bad worker", lambda: workers() == old)
+
+        deploy("chat", nodes=0)
+        until("the end of the node", lambda: workers() and "flotilla-0" not in self.kubelet.running)
+        self.assertEqual(readiness(), [True, True])
+
+    def test_installed_volumes_keep_their_size(self):
+        self.upgrade({})
+        self.assertIn("keep their size of 2Gi", self.upgrade(printed_values()))
+        plane.call("DELETE", self.stateful_set)
+        self.assertNotIn("keep their size", self.upgrade(printed_values()))
+        (claim,) = plane.call("GET", self.stateful_set).json()["spec"]["volumeClaimTemplates"]
+        self.assertEqual(claim["spec"]["resources"]["requests"]["storage"], "5Gi")
 
     @upgrades_from("0.1.1")
     def test_cluster_of_0_1_1_is_upgraded_and_gets_its_first_secret(self):

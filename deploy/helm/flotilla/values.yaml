@@ -74,6 +74,17 @@ workers:
   resources: {}
   # By default, a check that `port` is open. With gateway.placement single, standbys must pass it, too.
   readinessProbe: {}
+  # A worker is ready only after its first link to a node. The image needs the package of Flotilla 0.1.9 or later.
+  linkProbe:
+    enabled: false
+    # For an image without `cat`: a command that succeeds if /run/flotilla/ready exists.
+    command: []
+  # Kubernetes evicts one ready worker at a time. Leave it off if you have your own: a pod with two budgets cannot be evicted.
+  disruptionBudget:
+    enabled: false
+  # The workers run on different machines, if there are enough.
+  spread:
+    enabled: false
   # More than FLOTILLA_WORKER_DRAIN_TIMEOUT.
   terminationGracePeriodSeconds: 30
   # These two are merged over the chart's own: user 1000, without privileges.
@@ -103,6 +114,19 @@ ingress:
   pathType: Prefix
   annotations: {}
 
+# An HTTPRoute of the Gateway API, with the same paths as the Ingress.
+httpRoute:
+  enabled: false
+  # Your Gateway: [{name: public, namespace: gateways}]
+  parentRefs: []
+  hostnames: []
+  annotations: {}
+  # Further fields of the rule that leads to the nodes, such as timeouts, filters or sessionPersistence.
+  rule: {}
+
+# Further objects of the release, such as a NetworkPolicy. The chart creates them as they are written.
+extraObjects: []
+
 # Secrets with tls.crt and tls.key, as cert-manager writes them. Nodes read a renewed one without a restart.
 tls:
   # listen.tls: for clients, workers and push.
@@ -115,6 +139,7 @@ tls:
     secretName: ""
 
 storage:
+  # Installed volumes keep their size: docs/kubernetes.md#enlarge-the-volumes
   size: 2Gi
   # By default the storage class of the Kubernetes cluster.
   className: ""
@@ -123,7 +148,7 @@ resources:
   requests:
     cpu: 500m
     memory: 1Gi
-  # Packets that wait for clients take up to 1 GiB (outbox.max_total_bytes).
+  # Packets that wait for clients take up to 1 GiB (outbox.max_total_bytes). Add 1Gi for a recovery window of 256 MiB.
   limits:
     memory: 2Gi
 

@@ -32,7 +32,8 @@ does not have may be missing, and a path to it needs parentheses: (.Values.push)
     {{- end }}
     {{- $isSeen := eq (int .metadata.generation) (int .status.observedGeneration) }}
     {{- $isRolledOut := and $isSeen (eq (int .status.updatedReplicas) (int .spec.replicas)) }}
-    {{- $installed = dict "replicas" (int .spec.replicas) "variables" $variables "isRolledOut" $isRolledOut }}
+    {{- $storage := (first .spec.volumeClaimTemplates).spec.resources.requests.storage }}
+    {{- $installed = dict "replicas" (int .spec.replicas) "variables" $variables "isRolledOut" $isRolledOut "storage" $storage }}
   {{- end }}
   {{- $_ := set .plan "installed" $installed }}
 {{- end }}

@@ -167,3 +167,8 @@ integers below 2^53, and about 15 digits of a fraction. The integers of --set ar
   {{- end }}
   {{- compact $items | toJson }}
 {{- end }}
+
+{{/* The port of the Service for clients. */}}
+{{- define "flotilla.clientPort" }}
+  {{- (.Values.service).port | default (ternary 80 443 (empty ((.Values.tls).clients).secretName)) }}
+{{- end }}

@@ -17,7 +17,7 @@ spec:
     {{- include "flotilla.labels" . | nindent 4 }}
   ports:
     - name: clients
-      port: {{ $service.port | default (ternary 80 443 (empty ((.Values.tls).clients).secretName)) }}
+      port: {{ include "flotilla.clientPort" . }}
       targetPort: clients
 ---
 # For the nodes and for Prometheus: its name has the addresses of all nodes.

@@ -120,4 +120,5 @@ spec:
         {{- end }}
         resources:
           requests:
-            storage: {{ include "flotilla.text" .Values.storage.size | quote }}
+            {{- /* Kubernetes refuses an upgrade that changes the size. */}}
+            storage: {{ $plan.installed.storage | default (include "flotilla.text" .Values.storage.size) | quote }}

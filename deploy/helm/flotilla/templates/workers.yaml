@@ -28,6 +28,20 @@
 {{- end }}
 {{- $volumes := $workers.extraVolumes | default list }}
 {{- $mounts := $workers.extraVolumeMounts | default list }}
+{{- $startupProbe := dict }}
+{{- if ($workers.linkProbe).enabled }}
+  {{- $file := "/run/flotilla/ready" }}
+  {{- if contains `"FLOTILLA_READY_FILE"` (toJson $workers.extraEnv) }}
+    {{- fail "workers.linkProbe: the chart sets FLOTILLA_READY_FILE for this probe. Remove it from workers.extraEnv" }}
+  {{- end }}
+  {{- /* A volume, because the root may be read-only. */}}
+  {{- $volumes = append $volumes (dict "name" "flotilla-ready" "emptyDir" (dict)) }}
+  {{- $mounts = append $mounts (dict "name" "flotilla-ready" "mountPath" (dir $file)) }}
+  {{- $env = append $env (dict "name" "FLOTILLA_READY_FILE" "value" $file) }}
+  {{- /* A startup probe ends at its first success, so pages outlast the nodes. With this threshold, it never restarts a worker. */}}
+  {{- $command := $workers.linkProbe.command | default (list "cat" $file) }}
+  {{- $startupProbe = dict "exec" (dict "command" $command) "periodSeconds" 2 "timeoutSeconds" 5 "failureThreshold" 100000000 }}
+{{- end }}
 {{- $tls := (.Values.tls).clients | default dict }}
 {{- if and $tls.secretName $tls.privateCa }}
   {{- /* Only the CA: the private key stays with the nodes. */}}
@@ -63,6 +77,17 @@ spec:
       automountServiceAccountToken: {{ not (empty $workers.serviceAccountName) }}
       enableServiceLinks: false
       {{- include "flotilla.pod" (dict "root" . "values" $workers "user" 1000) | nindent 6 }}
+      {{- if ($workers.spread).enabled }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              {{- include "flotilla.workerLabels" . | nindent 14 }}
+          # The pods that a rollout is about to stop do not count.
+          matchLabelKeys: [pod-template-hash]
+      {{- end }}
       containers:
         - name: worker
           image: {{ quote $image }}
@@ -71,7 +96,7 @@ spec:
             {{- include "flotilla.env" (dict "own" $env "extra" $workers.extraEnv) | nindent 12 }}
           securityContext:
             {{- include "flotilla.securityContext" (dict "given" $workers.securityContext "isReadOnly" false) | nindent 12 }}
-          {{- $optional := merge (dict "envFrom" $workers.extraEnvFrom "volumeMounts" $mounts) (pick $workers "command" "args" "resources" "readinessProbe") }}
+          {{- $optional := merge (dict "envFrom" $workers.extraEnvFrom "volumeMounts" $mounts "startupProbe" $startupProbe) (pick $workers "command" "args" "resources" "readinessProbe") }}
           {{- with $workers.port }}
           {{- $_ := set $optional "ports" (list (dict "name" "http" "containerPort" (int .))) }}
           {{- $_ := set $optional "readinessProbe" ($workers.readinessProbe | default (dict "tcpSocket" (dict "port" "http"))) }}
@@ -85,6 +110,22 @@ spec:
       volumes:
         {{- toYaml . | nindent 8 }}
       {{- end }}
+{{- if ($workers.disruptionBudget).enabled }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "flotilla.fullname" . }}-workers
+  labels:
+    {{- include "flotilla.workerLabels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  # Workers that wait for their link must not block the drain of a machine.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      {{- include "flotilla.workerLabels" . | nindent 6 }}
+{{- end }}
 {{- if $workers.port }}
 ---
 apiVersion: v1
