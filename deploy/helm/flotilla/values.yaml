@@ -30,7 +30,7 @@ voters: 3
 #   presence: {rooms: ["user:*"], notify: webhook}      for who is online: docs/kubernetes.md#presence
 #   webhook: {url: "http://shop/flotilla"}              the chart generates its secret
 #   cluster: {isolation_timeout: 30s}                   or off. For its default, see docs/kubernetes.md#faulty-nodes
-#   cluster: {rebalance_after: 1m}                      moves clients to new and restarted pods: docs/rebalancing.md
+#   cluster: {rebalance_after: 1m}                      moves clients to new and restarted pods: docs/deploy.md#rebalancing
 settings:
   # Until all load balancers know that the node is stopping.
   drain_delay: 5s

@@ -62,7 +62,7 @@ settings! {
 
     /// Address for metrics and probes. Keep it private
     "admin.address" => base.admin.address, bounds = "not `listen.address`", port = Some(4001);
-    /// Needed for requests that [change something](deploy.md#who-may-use-the-admin-port) at the
+    /// Needed for requests that [change something](encryption.md#who-may-use-the-admin-port) at the
     /// admin port
     "admin.token" => base.admin_options.token,
         bounds = "16 to 256 printable ASCII characters, no spaces",
@@ -96,7 +96,7 @@ settings! {
         bounds = "`1s` to 1 day",
         default = "never",
         is_valid = |config| config.isolation_timeout.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
-    /// The cluster [moves clients](rebalancing.md) when its nodes have had uneven numbers of
+    /// The cluster [moves clients](deploy.md#rebalancing) when its nodes have had uneven numbers of
     /// connections for this long. The same on every node
     "cluster.rebalance_after" => rebalance_after: Option<Duration> = None,
         bounds = "`1s` to 1 day",
@@ -267,7 +267,7 @@ settings! {
     /// `text`, or `json` with one object a line
     "log.format" => base.log.format;
 
-    /// For the application `admin`: name with which admins [log in](admin-ui.md)
+    /// For the application `admin`: name with which admins [log in](encryption.md#admin-ui)
     "admin_ui.username" => base.admin_ui.username;
     /// Password of the admins. The same on every node
     "admin_ui.password" => base.admin_ui.password, bounds = "at least 12 characters";

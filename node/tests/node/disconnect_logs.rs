@@ -1,4 +1,4 @@
-//! Tests that the log tells why a connection was closed (docs/disconnects.md).
+//! Tests that the log tells why a connection was closed (docs/troubleshooting.md#why-was-a-client-disconnected).
 
 use std::fs;
 use std::time::Duration;

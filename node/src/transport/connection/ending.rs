@@ -161,7 +161,7 @@ impl ConnectionTask {
         }
     }
 
-    /// Writes the log line `connection closed`, which `docs/disconnects.md` explains.
+    /// Writes the log line `connection closed`, which `docs/troubleshooting.md#why-was-a-client-disconnected` explains.
     fn log_close(&self, cause: CloseCause) {
         // The level of an event must be a constant.
         macro_rules! log_at {
