@@ -9,8 +9,11 @@ import { FLOTILLA, path } from "./lib/cluster.mjs";
 const PAGE = path("../docs/commands.md");
 const MARK = "<!-- A test writes this list from the help of the commands. -->\n";
 /** The page explains these options once, and links to the settings for these sections of the help. */
-const SHARED_OPTION = /--(help|admin|config)\b/;
+const SHARED_OPTION = /--(help|admin|config|json)\b/;
 const SHARED_SECTIONS = ["Settings", "This node", "Its cluster"];
+const SHARED_SENTENCE = ". With `-` it is read from standard input";
+/** These commands' further paragraphs repeat the manual. */
+const EXPLAINED_ELSEWHERE = ["rebalance"];
 
 /** The paragraphs of a command's short help. */
 function helpOf(command) {
@@ -25,7 +28,7 @@ function entriesOf(section) {
   const entries = section.split(/\n {2,6}(?=\S)/).slice(1);
   return entries.map((entry) => {
     const [, name, meaning] = /^(.+?)(?:\s{2,}(.*))?$/s.exec(entry);
-    return { name, meaning: oneLine(meaning ?? "") };
+    return { name, meaning: oneLine(meaning ?? "").replace(SHARED_SENTENCE, "") };
   });
 }
 
@@ -43,12 +46,13 @@ function itemsOf(command) {
   }
   const call = usage.replace("Usage: ", "").replace(" [OPTIONS]", "");
   const lines = [`- **\`${call}\`**: ${asMarkdown(oneLine(about))}`];
+  const isInUsage = (name) => name.startsWith("--") && call.endsWith(` ${name}`);
   for (const section of sections) {
     const title = /^(.+):\n/.exec(section)?.[1];
     if (title === "Example" || SHARED_SECTIONS.includes(title)) continue;
-    if (!title) lines.push(`  - ${oneLine(section)}`);
+    if (!title && !EXPLAINED_ELSEWHERE.includes(command[0])) lines.push(`  - ${oneLine(section)}`);
     for (const { name, meaning } of title ? entriesOf(section) : [])
-      if (!SHARED_OPTION.test(name)) lines.push(`  - \`${name}\`: ${asMarkdown(meaning)}`);
+      if (!SHARED_OPTION.test(name) && !isInUsage(name)) lines.push(`  - \`${name}\`: ${asMarkdown(meaning)}`);
   }
   return lines;
 }
