@@ -47,7 +47,7 @@ describe("the guide to push", () => {
     assert.equal(await run("bash", "-c", block("sh", 2)), '{"repeated":true}');
     const tokens = [
       await run("php", file("push.php", block("php"))),
-      await run("go", "run", file("push.go", block("go"))),
+      await run("go", "run", file("push.go", readFileSync(path("../docs/examples/push.go"), "utf8").replace("127.0.0.1:7001", push))),
       await run("python3", file("push.py", block("python"))),
     ];
     await run("bash", "-c", block("sh", 3));
