@@ -36,7 +36,7 @@ esac
 # The files that all archives have.
 common=$work/common
 mkdir "$common"
-"$root/deploy/copy_docs.py" "$common" LICENSE SECURITY.md CHANGELOG.md docs workers/PROTOCOL.md proto/FORMATS.md \
+"$root/deploy/copy_docs.py" "$common" LICENSE SECURITY.md CHANGELOG.md docs workers/{,client/}PROTOCOL.md proto/FORMATS.md \
     deploy/{single.toml,node.toml,flotilla.service,alerts.yml,grafana,prometheus,helm,kubernetes}
 # These paths are the same below /usr and /usr/local.
 share=$common/share

@@ -27,7 +27,7 @@ mv "$package"/usr/share/zsh/{site-functions,vendor-completions}
 install -D -m 644 -t "$package/usr/share/flotilla" "$root/deploy/alerts.yml" "$folder/THIRD-PARTY-NOTICES"
 samples=()
 for sample in single.toml node.toml alerts.yml grafana prometheus helm kubernetes; do samples+=("deploy/$sample=$sample"); done
-"$root/deploy/copy_docs.py" "$doc" docs=. SECURITY.md CHANGELOG.md workers/PROTOCOL.md proto/FORMATS.md "${samples[@]}"
+"$root/deploy/copy_docs.py" "$doc" docs=. SECURITY.md CHANGELOG.md workers/{,client/}PROTOCOL.md proto/FORMATS.md "${samples[@]}"
 cat > "$doc/copyright" <<END
 Copyright $(date -u -r "$program" +%Y) the authors of Flotilla
 

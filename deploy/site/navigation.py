@@ -13,7 +13,7 @@ INDEX = DOCS / "README.md"
 FIRST = [ROOT / "README.md", INDEX]
 LAST = [ROOT / "SECURITY.md"]
 # The site must have these pages too.
-BESIDE_CODE = [ROOT / "workers/PROTOCOL.md", ROOT / "proto/FORMATS.md"]
+BESIDE_CODE = [ROOT / "workers/PROTOCOL.md", ROOT / "workers/client/PROTOCOL.md", ROOT / "proto/FORMATS.md"]
 # This section of the index is no group.
 QUESTIONS = "Common questions"
 # The first line of a file that only forwards the addresses which released programs print.

@@ -43,7 +43,7 @@ test("the archive, the .deb, the npm package and the wheel carry our licence", (
 
 test("the archive and the .deb carry the worker protocol and the stored formats", () => {
   for (const folder of ["archive", "deb/usr/share/doc/flotilla"]) {
-    for (const page of ["workers/PROTOCOL.md", "proto/FORMATS.md"]) {
+    for (const page of ["workers/PROTOCOL.md", "workers/client/PROTOCOL.md", "proto/FORMATS.md"]) {
       assert.equal(read(work, folder, page).split("\n")[0], read(ROOT, page).split("\n")[0]);
     }
   }
