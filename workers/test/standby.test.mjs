@@ -83,6 +83,19 @@ describe("single", { concurrency: 2 }, () => {
     });
   }
 
+  test("the access logs of Python have the pages, but not the checks", async (t) => {
+    const cluster = await start(t);
+    // The first is active, and the others respond to the check with 503.
+    for (const [index, kind] of ["aiohttp", "fastapi", "threads"].entries()) {
+      const worker = await startKeyed(cluster, kind, cluster.nodes, { LOG_LEVEL: "info" });
+      await hasWorkers(cluster, index + 1);
+      await until("the check", async () => (await check(worker)) === (index === 0 ? 200 : 503));
+      await answerer(`${worker.url}/page`);
+      await worker.until("the page in the log", () => worker.output.includes("GET /page HTTP"));
+      assert.doesNotMatch(worker.output, /socket\.io\/active HTTP/);
+    }
+  });
+
   test("without a node, the last active worker answers the requests of all workers", async (t) => {
     const cluster = await start(t);
     const active = await startKeyed(cluster, "node");

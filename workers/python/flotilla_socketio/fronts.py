@@ -5,6 +5,9 @@ A front answers the check for load balancers, and passes the requests of a stand
 
 import asyncio
 import contextlib
+import functools
+import logging
+import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterator
 from http import HTTPStatus
 from typing import Any
@@ -31,6 +34,7 @@ Answer = Head | bytes | None
 IS_LOCAL = "flotilla.is_local"
 # The characters that a path keeps when it is percent-encoded again.
 PATH_CHARACTERS = "/:@!$&'()*+,;="
+ACCESS_LOGS = ("uvicorn.access", "gunicorn.access", "aiohttp.access", "werkzeug")
 
 
 def plain(status: int, text: str) -> tuple[Head, bytes]:
@@ -55,6 +59,23 @@ def check_path(own_path: str) -> str:
     return "/socket.io/active" if own_path == "/" else f"{own_path}active"
 
 
+@functools.cache
+def hide_checks(path: str) -> None:
+    """Each load balancer checks once a second, which would fill the web server's access log."""
+    # Later quoted parts of a line are headers. Werkzeug colours the request.
+    pattern = re.compile(rf'[^"]*"(\x1b\[\d+m)*GET {re.escape(path)} HTTP/')
+
+    def is_shown(record: logging.LogRecord) -> bool:
+        try:
+            return not pattern.match(record.getMessage())
+        except (TypeError, ValueError, KeyError):
+            # The log's handler reports a wrong format. An exception in a filter would fail the request.
+            return True
+
+    for name in ACCESS_LOGS:
+        logging.getLogger(name).addFilter(is_shown)
+
+
 def is_for_front(standby: Standby, path: str, own_path: str) -> bool:
     """`own_path` is that of Socket.IO. It ends with a slash, and is only a slash if it is unknown."""
     if path == check_path(own_path):
@@ -65,6 +86,7 @@ def is_for_front(standby: Standby, path: str, own_path: str) -> bool:
 def own_answer(standby: Standby, request: Request, path: str, own_path: str) -> tuple[Answer, ...]:
     """Returns nothing for a request that belongs to the active worker."""
     if path == check_path(own_path):
+        hide_checks(path)
         return plain(200, "active") if standby.is_active else plain(503, "not active")
     is_socketio = own_path == "/" and "EIO=" in request.target
     if is_socketio or standby.is_local(request.method, path, request.headers):

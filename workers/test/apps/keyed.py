@@ -1,6 +1,7 @@
 """The application of `keyed.js`. WEB_SERVER is "fastapi", "aiohttp", "threads", "gevent", or "none"."""
 
 import asyncio
+import logging
 import os
 import signal
 import socket
@@ -9,6 +10,9 @@ import flotilla_worker
 
 WEB_SERVER, PATH = os.environ["WEB_SERVER"], "/live/socket.io"
 COOKIES = [("set-cookie", "a=1"), ("set-cookie", "b=2")]
+LOG_LEVEL = os.environ.get("LOG_LEVEL", "warning")
+if LOG_LEVEL == "info":
+    logging.basicConfig(level=logging.INFO)
 
 
 def note(what, epoch):
@@ -86,7 +90,7 @@ def run_fastapi():
         await websocket.close()
 
     announce_port()
-    uvicorn.Server(uvicorn.Config(app, log_level="warning", ssl_certfile=os.environ.get("PEM"))).run([listener])
+    uvicorn.Server(uvicorn.Config(app, log_level=LOG_LEVEL, ssl_certfile=os.environ.get("PEM"))).run([listener])
 
 
 def run_aiohttp():
