@@ -74,6 +74,10 @@ impl Backbone {
             cluster.drop_unwanted_packets();
             cluster.order_changes_behind_direct_packets();
             peers.set_compatibility(compatibility);
+            let weak = Arc::downgrade(&raft);
+            peers.expect_end_if(move |peer| {
+                weak.upgrade().is_none_or(|raft| raft.expects_end_of_link(peer))
+            });
             let backbone = Self { raft, peers, cluster, tunnels, tasks, stop };
             backbone.stop_with_runtime();
             backbone.spawn(backbone.cluster.clone().run_inbound(inbound));

@@ -123,6 +123,14 @@ behaviours! {
     /// A client whose worker could not save its newest `socket.data` gets a new socket at each
     /// reconnect and handover, and not only after a crash.
     UnsavedDataEndsSocket = [0, 1, 9],
+    /// `flotilla status` begins with its problems and warnings.
+    StatusWarnsFirst = [0, 1, 9],
+    /// The HAProxy of `init` disconnects the clients of a node that responds to no check.
+    BalancerClosesSilentNodes = [0, 1, 9],
+    /// `/readyz` responds at once while the threads for clients are busy, after 3 s with 503.
+    ReadinessHasOwnThread = [0, 1, 9],
+    /// The HAProxy of `init` deletes the headers that can contradict its `X-Forwarded-Proto`.
+    PagesHaveOneScheme = [0, 1, 9],
 }
 
 /// The release whose behaviour the application expects.

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod manual_tests;
 mod text_fields;
+mod unique_keys;
 
 use std::fmt::{self, Write as _};
 use std::sync::OnceLock;
@@ -22,6 +23,7 @@ use crate::errors::write_with_causes;
 use crate::interim_log;
 use crate::metrics::{self as ours, Delays, NodeGauges, Sample};
 use text_fields::TextFields;
+use unique_keys::UniqueKeys;
 
 /// Why the log cannot start.
 #[derive(thiserror::Error)]
@@ -89,7 +91,8 @@ where
             builder.with_ansi(false).fmt_fields(TextFields).finish().with(ApplicationLevel),
         ),
         LogFormat::Json => {
-            Box::new(builder.json().flatten_event(true).finish().with(ApplicationLevel))
+            let builder = builder.json().flatten_event(true).map_event_format(UniqueKeys);
+            Box::new(builder.finish().with(ApplicationLevel))
         }
     })
 }
@@ -238,6 +241,35 @@ mod tests {
             serde_json::from_str(&logged(LogFormat::Json, "info")).unwrap();
         assert_eq!((&log["message"], &log["peer"]), (&"peer is slow".into(), &"n2".into()));
         assert_eq!(log["queued"], 7);
+    }
+
+    #[test]
+    fn field_with_the_name_of_a_key_of_the_format_is_renamed_only_in_json() {
+        type Object = serde_json::Map<String, serde_json::Value>;
+        let parsed = |log: &str| serde_json::from_str::<Object>(log).unwrap();
+        let in_span = |format, event: fn()| {
+            logged_by(format, "info", || tracing::info_span!("peer").in_scope(event))
+        };
+        let own = parsed(&in_span(LogFormat::Json, || tracing::error!("text")));
+        let event = || {
+            tracing::error!(
+                timestamp = 9,
+                level = 9,
+                message = 9,
+                target = 9,
+                span = 9,
+                spans = 9,
+                "text"
+            );
+        };
+        let log = in_span(LogFormat::Json, event);
+        let line = parsed(&log);
+        for (key, value) in &own {
+            assert_eq!(log.matches(&format!("\"{key}\":")).count(), 1, "{log}");
+            assert_eq!(line[&format!("field_{key}")], 9, "{log}");
+            assert!(key == "timestamp" || line[key] == *value, "{log}");
+        }
+        assert!(in_span(LogFormat::Text, event).contains(" level=9 "));
     }
 
     #[test]

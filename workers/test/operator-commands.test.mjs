@@ -34,7 +34,8 @@ test("on three nodes", async (t) => {
       const { code, output } = await run(admin, "status", "--check");
       return code === 0 && output;
     });
-    assert.match(output, /No problems\n\nWarnings:\n- no worker is connected/);
+    assert.match(output, /^No problems$/m);
+    assert.match(output, /^Warnings:\n- no worker is connected/m);
   });
 
   const worker = await cluster.worker("watched.js", [first], {

@@ -130,7 +130,7 @@ fn check_leave(members: &[MemberReport], me: NodeId) -> Result<(), &'static str>
     if (voters().filter(stays).count() + for_others + for_me) * 2 <= voters().count() + for_me {
         // With a quorum, a missing leader is no reason: the election ends, and the drain waits for it.
         return Err(if !members.iter().any(|member| member.role == LEADER) {
-            "it knows no leader. If it is gone for good, run flotilla remove elsewhere"
+            "it knows no leader. If it is gone for good, run flotilla remove elsewhere, on a node that has a quorum"
         } else if others().all(|other| stays(&other) || drains(&other)) {
             "the others would have no quorum, because some of them are stopping. Wait for these"
         } else {
@@ -251,6 +251,10 @@ fn problems(
 /// Says what is wrong with a member, as the node `seen_from` sees it.
 fn problem_of(member: &MemberReport, seen_from: &str, all: &[MemberReport]) -> Option<String> {
     let MemberReport { name, id, .. } = member;
+    if member.state == DOWN && !has_quorum(all) {
+        // A removal needs a quorum.
+        return Some(format!("{name} is down"));
+    }
     if member.state == DOWN {
         // A node that lost its data has its old name, but a new id.
         let is_unique = all.iter().filter(|other| other.name == *name).count() == 1;
@@ -266,11 +270,19 @@ fn problem_of(member: &MemberReport, seen_from: &str, all: &[MemberReport]) -> O
     Some(format!("{name} lacks {lag} entries of the log"))
 }
 
+fn is_reachable(member: &MemberReport) -> bool {
+    ![DOWN, UNREACHABLE].contains(&&*member.state)
+}
+
+fn has_quorum(members: &[MemberReport]) -> bool {
+    let voters = || members.iter().filter(|member| member.role != LEARNER);
+    voters().filter(|member| is_reachable(member)).count() * 2 > voters().count()
+}
+
 /// Says how many voters are missing, if the cluster cannot lose another one.
 fn quorum_problem(members: &[MemberReport]) -> Option<String> {
     let voters: Vec<_> = members.iter().filter(|member| member.role != LEARNER).collect();
-    let is_reachable = |member: &&&MemberReport| ![DOWN, UNREACHABLE].contains(&&*member.state);
-    let (all, reachable) = (voters.len(), voters.iter().filter(is_reachable).count());
+    let (all, reachable) = (voters.len(), voters.iter().filter(|it| is_reachable(it)).count());
     if let [only] = voters[..]
         && reachable == 1
         && members.len() > 1
@@ -385,7 +397,10 @@ mod tests {
             ]
         );
         let two_gone = problems_of(vec![first.clone(), gone(2), gone(3)]);
-        assert_eq!(two_gone[0], "there is no quorum: 1 of 3 voters are reachable");
+        assert_eq!(
+            two_gone,
+            ["there is no quorum: 1 of 3 voters are reachable", "n2 is down", "n3 is down"]
+        );
         let one_of_five =
             problems_of(vec![first, reachable(2), reachable(3), reachable(4), gone(5)]);
         assert_eq!(one_of_five.len(), 1, "{one_of_five:?}");

@@ -140,7 +140,12 @@ impl PeerLink {
             if is_refused && !self.is_refused.swap(true, Ordering::AcqRel) {
                 me.refusal.notify_one();
             }
+            let is_planned = me.expects_end.get().is_some_and(|expects| expects(self.to.node));
             match outcome {
+                Ok(ended) if is_planned => {
+                    info!(reason = ended.message(), "lost the link to the peer");
+                    pause = FIRST_PAUSE;
+                }
                 Ok(ended) => {
                     warn!(reason = ended.message(), "lost the link to the peer");
                     pause = FIRST_PAUSE;
@@ -148,7 +153,7 @@ impl PeerLink {
                 }
                 // The first failures cause no warning, because a peer that has just started may
                 // not know yet that it is a member.
-                Err(refused) if has_warned || pause < LONGEST_PAUSE => {
+                Err(refused) if has_warned || is_planned || pause < LONGEST_PAUSE => {
                     debug!(reason = refused.message(), "the peer is unreachable");
                 }
                 Err(refused) => {

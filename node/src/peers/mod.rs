@@ -14,6 +14,7 @@ mod tunnels;
 mod wire;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -133,7 +134,6 @@ struct Arriving {
 
 /// How this node identifies itself to others. `cluster` and `incarnation` are 0 until it has
 /// registered.
-#[derive(Debug)]
 struct LocalNode {
     node: NodeId,
     cluster: AtomicU64,
@@ -141,6 +141,14 @@ struct LocalNode {
     compatibility: OnceLock<Compatibility>,
     /// Notified when a peer begins to refuse connections.
     refusal: Notify,
+    /// Whether the link to this peer is about to end as planned.
+    expects_end: OnceLock<Box<dyn Fn(NodeId) -> bool + Send + Sync>>,
+}
+
+impl fmt::Debug for LocalNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LocalNode").field("node", &self.node).finish_non_exhaustive()
+    }
 }
 
 impl LocalNode {
@@ -172,6 +180,7 @@ impl Peers {
             incarnation,
             compatibility: OnceLock::new(),
             refusal: Notify::new(),
+            expects_end: OnceLock::new(),
         });
         let links = ArcSwap::default();
         let changing = Mutex::default();
@@ -275,6 +284,14 @@ impl Peers {
         is_unwanted: impl Fn(&Broadcast) -> bool + Send + Sync + 'static,
     ) {
         self.0.is_unwanted.get_or_init(|| Box::new(is_unwanted));
+    }
+
+    /// A lost link causes no warning if `expects_end` is true for its peer. Only the first call counts.
+    pub(crate) fn expect_end_if(
+        &self,
+        expects_end: impl Fn(NodeId) -> bool + Send + Sync + 'static,
+    ) {
+        self.0.me.expects_end.get_or_init(|| Box::new(expects_end));
     }
 
     /// How many peers accept messages from this node now.

@@ -311,6 +311,7 @@ async fn link_to_another_cluster_sends_no_messages() {
         incarnation: AtomicU64::new(10),
         compatibility: OnceLock::new(),
         refusal: Notify::new(),
+        expects_end: OnceLock::new(),
     };
     let link =
         PeerLink::new(member(2, 11), None, &PeersConfig::default(), CancellationToken::new());

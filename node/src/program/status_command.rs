@@ -4,7 +4,7 @@ use super::admin_commands::{AdminClient, Configure};
 use super::terminal::{Failure, print_escaped};
 use crate::admin::{ClusterReport, MemberReport, StatusReport};
 use crate::apps::diagnostics::WorkerStatus;
-use crate::compatibility;
+use crate::compatibility::{self, Behaviour, Compatibility};
 use crate::config::AskedNode;
 
 /// With `check`, a problem of the cluster is a failure of the command.
@@ -30,7 +30,9 @@ fn describe(status: &StatusReport) -> Vec<String> {
     let StatusReport { cluster, warnings, degraded, workers, workers_unknown, .. } = status;
     let ClusterReport { node, clients, feature_level, members, problems, .. } = cluster;
     let headings = ["NAME", "ROLE", "STATE", "VERSION", "SOCKETS", "LAG", "ADDRESS"];
-    let mut lines = table(headings, members.iter().map(member_cells));
+    let mut members: Vec<&MemberReport> = members.iter().collect();
+    members.sort_by_key(|member| natural_order(&member.name));
+    let mut lines = table(headings, members.into_iter().map(member_cells));
     if !workers.is_empty() || !workers_unknown.is_empty() {
         let headings =
             ["WORKER", "NODE", "STATE", "VERSION", "SOCKETS", "UNHANDLED", "BACKLOG", "DELAY"];
@@ -53,13 +55,22 @@ fn describe(status: &StatusReport) -> Vec<String> {
             lines.push("No problems".to_owned());
         }
     }
-    for (heading, items) in [("Problems:", problems), ("Warnings:", warnings)] {
-        if !items.is_empty() {
-            lines.extend([String::new(), heading.to_owned()]);
-            lines.extend(items.iter().map(|item| format!("- {item}")));
-        }
-    }
-    lines
+    let list = |(heading, items): (&str, &Vec<String>)| {
+        let items = items.iter().map(|item| format!("- {item}"));
+        [heading.to_owned()].into_iter().chain(items).collect::<Vec<_>>()
+    };
+    let lists = [("Problems:", problems), ("Warnings:", warnings)];
+    let mut blocks: Vec<_> =
+        lists.into_iter().filter(|(_, items)| !items.is_empty()).map(list).collect();
+    let selected = status.compatibility.as_deref().and_then(Compatibility::parse);
+    let warns_first = selected.is_some_and(|it| it.has(Behaviour::StatusWarnsFirst));
+    blocks.insert(if warns_first { blocks.len() } else { 0 }, lines);
+    blocks.join(&String::new())
+}
+
+/// Sorts `n2` before `n10`.
+fn natural_order(name: &str) -> (&str, usize, &str) {
+    (name.trim_end_matches(|it: char| it.is_ascii_digit()), name.len(), name)
 }
 
 fn table<const N: usize>(
@@ -123,8 +134,8 @@ mod tests {
         let text = |status: &StatusReport| describe(status).join("\n");
         let table = "\
 NAME       ROLE   STATE  VERSION  SOCKETS  LAG  ADDRESS
-n1         voter  alive  0.1.1    12       0    10.0.0.1:5001
 long-name  voter  down   0.1.1    12       ?    10.0.0.1:5001
+n1         voter  alive  0.1.1    12       0    10.0.0.1:5001
 
 n1 has 7 clients. Feature level: 2
 ";
@@ -138,5 +149,21 @@ n1 has 7 clients. Feature level: 2
         status.warnings.clear();
         status.cluster.problems = vec!["long-name is down".to_owned()];
         assert_eq!(text(&status), format!("{table}\nProblems:\n- long-name is down"));
+    }
+
+    #[test]
+    fn report_begins_with_its_warnings_and_lists_the_nodes_in_order() {
+        let member = |name: &str| MemberReport { name: name.to_owned(), ..MemberReport::default() };
+        let members = ["n10", "n3", "n1"].map(member).into();
+        let lines = describe(&StatusReport {
+            cluster: ClusterReport { members, ..ClusterReport::default() },
+            warnings: vec!["no worker".to_owned()],
+            degraded: true,
+            compatibility: Some("0.1.9".to_owned()),
+            ..StatusReport::default()
+        });
+        let first_words: Vec<_> = lines.iter().filter_map(|line| line.split(' ').next()).collect();
+        assert_eq!(first_words[..7], ["Warnings:", "-", "", "NAME", "n1", "n3", "n10"]);
+        assert_eq!(lines.last().unwrap(), "No problems");
     }
 }

@@ -284,6 +284,7 @@ impl Raft for RaftService {
     ) -> Result<Response<proto::TransferReply>, Status> {
         self.admit(&request)?;
         let request = wire::transfer_from_wire(request.into_inner())?;
+        self.shared.resigned_term.store(request.from_leader().leader_id.term, Ordering::Relaxed);
         let handled = self.consensus().handle_transfer_leader(request).await.map_err(fatal)?;
         let refusal = handled.err().map_or_else(String::new, |error| error.to_string());
         Ok(Response::new(proto::TransferReply { refusal }))

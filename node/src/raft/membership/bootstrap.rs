@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use flotilla_proto::raft as proto;
 use futures_util::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::discovery::data_check::{check_data, withdraw};
 use super::discovery::findings::Finding;
+use super::discovery::lost_data::{awaits_lost_cluster, is_majority_lost};
 use super::discovery::peer_discovery::{answer_of, query_peers, remember_seen};
-use super::forming::{FormingStep, OwnReport, next_step};
+use super::forming::{FormingStep, OwnReport, PeerReport, next_step};
 use super::leader::join_requests::join;
 use super::raft_shared::RaftShared;
 use crate::raft::base::planted::PlantedBug;
@@ -44,11 +46,24 @@ const FORMING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a member may have no lease before it asks to join again.
 const NO_LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// For how many leases an empty node waits for a cluster without a quorum, before it reports that.
+const LEASES_UNTIL_REPORT: u32 = 3;
+
+/// What an empty node remembers between its attempts to find or form a cluster.
+#[derive(Default)]
+struct Attempts {
+    forming_since: Option<Instant>,
+    single_since: Option<Instant>,
+    /// Since when the cluster that this node waits for has had no quorum.
+    outage_since: Option<Instant>,
+    has_failed: bool,
+}
+
 /// Returns once this node is a member of a cluster that has a leader, and the membership has its
 /// present address.
 pub(super) async fn become_member(shared: &RaftShared) {
     let mut known_leader = shared.known_leader.clone();
-    let (mut forming_since, mut single_since) = (None, None);
+    let mut attempts = Attempts::default();
     loop {
         let members = shared.members();
         let leader = known_leader.borrow_and_update().leader.clone();
@@ -57,7 +72,7 @@ pub(super) async fn become_member(shared: &RaftShared) {
             return;
         }
         if members.is_empty() {
-            find_or_form_cluster(shared, &mut forming_since, &mut single_since).await;
+            find_or_form_cluster(shared, &mut attempts).await;
         } else {
             // The other members may have new addresses since this node last ran. They report them
             // in their answers, and learn the address of this node.
@@ -79,7 +94,11 @@ pub(super) async fn rejoin_if_removed(shared: &RaftShared) {
     loop {
         tokio::time::sleep(NO_LEASE_TIMEOUT / 2).await;
         let now = Instant::now();
-        if shared.member_state.lease().is_held(now) || shared.members().is_empty() {
+        let has_lease = shared.member_state.lease().is_held(now);
+        if has_lease {
+            shared.findings.set_outage(None);
+        }
+        if has_lease || shared.members().is_empty() {
             without_lease = None;
             continue;
         }
@@ -91,6 +110,7 @@ pub(super) async fn rejoin_if_removed(shared: &RaftShared) {
             return withdraw(shared, cause);
         }
         let (reports, _) = query_peers(shared).await;
+        note_lost_majority(shared, &reports);
         let cluster = shared.client_pool.cluster();
         let member = reports.iter().find(|report| report.formed && report.cluster == cluster);
         if let Some(report) = member {
@@ -99,12 +119,26 @@ pub(super) async fn rejoin_if_removed(shared: &RaftShared) {
     }
 }
 
+/// Tells the operator if this member's cluster has lost the data of most voters.
+fn note_lost_majority(shared: &RaftShared, reports: &[PeerReport]) {
+    let config = shared.consensus.server_metrics().borrow_watched().membership_config.clone();
+    let mut running: BTreeMap<NodeId, MemberInfo> =
+        reports.iter().map(|report| (report.node, report.member.clone())).collect();
+    running.insert(shared.me, shared.member.clone());
+    // During a change of the voters, both the old and the new ones need a majority.
+    let is_lost = config.membership().get_joint_config().iter().any(|voter_ids| {
+        let mut voters = shared.members();
+        voters.retain(|node, _| voter_ids.contains(node));
+        is_majority_lost(&voters, &running)
+    });
+    // With a quorum elsewhere, the list of voters on this node is outdated.
+    let is_lost = is_lost && !reports.iter().any(|report| report.has_lease);
+    shared.findings.set_outage(is_lost.then_some(Finding::LostMajority));
+}
+
 /// Makes one attempt to find or form a cluster, on a node that has none.
-async fn find_or_form_cluster(
-    shared: &RaftShared,
-    forming_since: &mut Option<Instant>,
-    single_since: &mut Option<Instant>,
-) {
+async fn find_or_form_cluster(shared: &RaftShared, attempts: &mut Attempts) {
+    let Attempts { forming_since, single_since, outage_since, has_failed } = attempts;
     // Read the own pledge before the peers are asked. Otherwise this could happen: a founder
     // answers that it has no cluster yet, this node then pledges itself to that founder, and the
     // old answer looks as if the founder had given up.
@@ -119,6 +153,12 @@ async fn find_or_form_cluster(
         reports = shared.callers().members(Instant::now());
     }
     let step = next_step(&local, &reports, all_answered);
+    let is_waiting = matches!(step, FormingStep::Wait | FormingStep::Join { .. });
+    let is_outage = is_waiting && awaits_lost_cluster(local.cluster, &reports);
+    *outage_since = is_outage.then(|| outage_since.unwrap_or_else(Instant::now));
+    let patience = shared.cluster.lease * LEASES_UNTIL_REPORT;
+    let is_lasting = outage_since.is_some_and(|since| since.elapsed() >= patience);
+    shared.findings.set_outage(is_lasting.then_some(Finding::AwaitsLostCluster));
     if !may_take_step(shared, &step, single_since) {
         return;
     }
@@ -141,9 +181,12 @@ async fn find_or_form_cluster(
     if !matches!(done, Ok(())) || shared.client_pool.cluster() == 0 {
         *forming_since = None;
     }
-    if let Err(error) = done {
+    if let Err(error) = &done
+        && !*has_failed
+    {
         warn!(%error, "could not form or join the cluster");
     }
+    *has_failed = done.is_err();
 }
 
 /// Whether this node may take the step now.

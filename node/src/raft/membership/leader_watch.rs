@@ -30,12 +30,13 @@ impl LeaderWatch {
     }
 }
 
-/// Publishes the leader whenever it changes.
+/// Publishes the leader whenever it changes. `has_resigned` tells whether a leader has announced its end.
 pub(in crate::raft) async fn watch_leader(
     consensus: Consensus,
     known_leader: watch::Sender<KnownLeader>,
     single_node: Arc<SingleNode>,
     client_pool: Arc<ClientPool>,
+    has_resigned: impl Fn(&KnownLeader) -> bool,
 ) {
     let mut metrics = consensus.server_metrics();
     'watching: loop {
@@ -52,12 +53,16 @@ pub(in crate::raft) async fn watch_leader(
         let next = KnownLeader { leader, term: now.vote.leader_id.term, is_only_voter };
         let members = now.membership_config.nodes().map(|(node, _)| *node);
         single_node.set_only_member(next.id() == Some(now.id) && members.eq([now.id]));
+        let previous = known_leader.borrow().clone();
+        let is_planned = next.id().is_none() && has_resigned(&previous);
         known_leader.send_if_modified(|known| {
             let changed = *known != next;
             if next.id().is_some() && next.id() != known.id() {
                 metrics::LEADER_CHANGES.add(1);
                 let name = next.leader.as_ref().map(|(_, member)| &member.name);
                 info!(leader = next.id(), name, term = next.term, "leader changed");
+            } else if is_planned && known.id().is_some() {
+                info!(term = next.term, "no leader");
             } else if next.id().is_none() && known.id().is_some() {
                 warn!(term = next.term, "no leader");
             }

@@ -90,6 +90,11 @@ impl Raft {
         self.shared.findings.all()
     }
 
+    /// Whether that node or this one has announced its stop, so that their link is expected to end.
+    pub(crate) fn expects_end_of_link(&self, peer: NodeId) -> bool {
+        self.shared.is_stopping(peer) || self.current_status() == Status::Draining
+    }
+
     /// Whether this node takes no part in its cluster any more, because of its data.
     pub(crate) fn has_withdrawn(&self) -> bool {
         self.shared.has_withdrawn.is_cancelled()

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock};
 
 use openraft::Instant;
@@ -32,7 +33,7 @@ use crate::raft::proposals::single_node::SingleNode;
 use crate::raft::storage::Storage;
 use crate::raft::storage::identity::Identity;
 use crate::raft::storage::log::SyncWaiter;
-use crate::state::{FeatureLevel, NodeId};
+use crate::state::{FeatureLevel, NodeId, NodeStatus};
 
 /// The settings and handles that all tasks of consensus use. Each part that changes guards itself.
 ///
@@ -94,6 +95,8 @@ pub(crate) struct RaftShared {
     pub(crate) has_withdrawn: CancellationToken,
     /// Completed once this node has logged that its version is too old for the cluster.
     pub(crate) too_old_logged: Once,
+    /// The last term whose leader has told this node that it hands over.
+    pub(crate) resigned_term: AtomicU64,
 }
 
 impl fmt::Debug for RaftShared {
@@ -116,6 +119,17 @@ impl RaftShared {
 
     pub(crate) fn has_lease(&self) -> bool {
         self.member_state.lease().is_held(tokio::time::Instant::now())
+    }
+
+    /// Whether the node has announced its stop, or has stopped.
+    pub(crate) fn is_stopping(&self, node: NodeId) -> bool {
+        self.view.load().node(node).is_some_and(|row| row.status != NodeStatus::Alive)
+    }
+
+    /// The request for a handover can arrive before the log shows that the leader stops.
+    pub(crate) fn has_resigned(&self, leader: &KnownLeader) -> bool {
+        leader.term == self.resigned_term.load(Ordering::Relaxed)
+            || leader.id().is_some_and(|node| self.is_stopping(node))
     }
 
     /// A new client that sends proposals to the leader.

@@ -5,6 +5,7 @@ pub(super) mod start_openraft;
 pub(in crate::raft) mod start_options;
 
 use std::future::Future;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, Once, OnceLock};
 
 use tokio::runtime::Handle;
@@ -160,6 +161,7 @@ async fn build(
         withdrawal: OnceLock::new(),
         has_withdrawn: CancellationToken::new(),
         too_old_logged: Once::new(),
+        resigned_term: AtomicU64::new(0),
         cluster: options.cluster,
         settings: options.raft,
     });
@@ -185,6 +187,7 @@ fn spawn_tasks(
     stop: CancellationToken,
 ) {
     let single_node = shared.single_node.clone();
+    let of_watch = shared.clone();
     let following = run_until(
         stop.clone(),
         watch_leader(
@@ -192,6 +195,7 @@ fn spawn_tasks(
             known_leader,
             single_node.clone(),
             shared.client_pool.clone(),
+            move |leader| of_watch.has_resigned(leader),
         ),
     );
     tasks.spawn(async move {

@@ -21,6 +21,11 @@ const LIFETIME: Duration = Duration::from_secs(8);
 const MAX_FINDINGS: usize = 32;
 const MAX_CHARS: usize = 600;
 
+const RECOVERY_STEPS: &str = "stop all nodes, run flotilla recover on the node with the newest \
+    data, and empty the data_dir of the others. If no node has data, stop all nodes, and then \
+    empty every data_dir. See docs/runbook.md#recover-from-a-lost-majority, or \
+    docs/kubernetes.md#lost-volumes";
+
 /// A mistake or a failure that only an operator can correct.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Finding {
@@ -28,14 +33,18 @@ pub(crate) enum Finding {
     MixedSeeds(MemberInfo, MemberInfo),
     /// This node has no cluster yet. One calls its address, but cannot admit it.
     Expected,
+    /// This node has no data, and the cluster that it waits for has no quorum, or is gone.
+    AwaitsLostCluster,
+    /// This node is a member, but most voters have come back without their data.
+    LostMajority,
     /// This node of another cluster calls this one, or answers it.
     OtherCluster(MemberInfo),
     /// A node of another cluster calls this one, and does not say who it is.
     UnknownCaller,
     /// This node has founded a cluster, although it was a member of the cluster of that node.
     SecondCluster(MemberInfo),
-    /// That node runs with the same identity.
-    CopyOf(MemberInfo),
+    /// `original` runs with the same identity as this node, which advertises `own_address`.
+    CopyOf { original: MemberInfo, own_address: String },
     /// The log lacks entries that this node has confirmed.
     LostEntries,
     /// The node at `address` encrypts in another way.
@@ -60,11 +69,24 @@ impl Finding {
         matches!(self, Self::SlowDisk | Self::HungDisk | Self::Sick(_) | Self::BrokenLink(_))
     }
 
+    /// Whether this ends as soon as the node has a lease.
+    pub(crate) fn is_outage(&self) -> bool {
+        matches!(self, Self::AwaitsLostCluster | Self::LostMajority)
+    }
+
     /// The cause and the fix. `me` is the name of the node that has found it.
     fn describe(&self, me: &str) -> String {
         let at = |member: &MemberInfo| format!("{} at {}", member.name, member.address);
+        let stopped = match self {
+            // A cloned machine has the name of its original, and may have its settings too.
+            Self::CopyOf { original, own_address } if *own_address == original.address => {
+                "the copy, which is not at that address but advertises it".to_owned()
+            }
+            Self::CopyOf { own_address, .. } => format!("the copy at {own_address}"),
+            _ => me.to_owned(),
+        };
         let start_empty =
-            format!("Stop {me}, move the contents of its data_dir away, and start it again");
+            format!("Stop {stopped}, move the contents of its data_dir away, and start it again");
         match self {
             Self::MixedSeeds(one, other) => format!(
                 "{me} joins no cluster, because {} and {} belong to two clusters. Keep only \
@@ -76,6 +98,15 @@ impl Finding {
                 "{me} founds no cluster, because another one expects a member at its address. \
                  Add a member of that cluster to cluster.seeds, and see that it has a quorum. If \
                  that cluster is obsolete, stop its nodes"
+            ),
+            Self::AwaitsLostCluster => format!(
+                "{me} needs an operator: it has no data, and waits for a cluster that has no \
+                 quorum. If voters are only stopped or cut off, bring them back. If most have lost \
+                 their data, {RECOVERY_STEPS}"
+            ),
+            Self::LostMajority => format!(
+                "{me} needs an operator: most voters have come back without their data, so the \
+                 cluster has lost its quorum for good. To repair it, {RECOVERY_STEPS}"
             ),
             Self::OtherCluster(other) => format!(
                 "there are two clusters: {me} and {} belong to different ones. To keep both, \
@@ -94,7 +125,7 @@ impl Finding {
                  both clusters, remove {me} from the other one, and correct cluster.seeds there",
                 at(other)
             ),
-            Self::CopyOf(original) => format!(
+            Self::CopyOf { original, .. } => format!(
                 "the data_dir of {me} is a copy of that of {}, which runs. {start_empty}",
                 at(original)
             ),
@@ -179,6 +210,16 @@ impl Findings {
         health.into_iter().for_each(|finding| self.note(finding));
     }
 
+    /// Replaces the last finding about a lost quorum. It lasts longer than others, because each
+    /// request to join waits for its timeout without a quorum.
+    pub(crate) fn set_outage(&self, outage: Option<Finding>) {
+        let is_old = |own: &Finding| own.is_outage() && Some(own) != outage.as_ref();
+        self.rows().retain(|_, row| !row.own.as_ref().is_some_and(|(own, _)| is_old(own)));
+        if let Some(finding) = outage {
+            self.insert(&finding.describe(&self.me), Some(finding), LIFETIME * 3);
+        }
+    }
+
     /// Notes the findings of other nodes, which repeat them at least once in `interval`.
     pub(crate) fn note_reported(&self, sentences: &[String], interval: Duration) {
         for sentence in sentences {
@@ -251,6 +292,20 @@ mod tests {
         assert_eq!(findings.all(), echo);
         tokio::time::advance(LIFETIME * 2).await;
         assert_eq!(findings.all(), [""; 0]);
+    }
+
+    #[test]
+    fn refusal_of_a_clone_tells_it_from_its_original() {
+        let address = "10.0.0.3:5001".to_owned();
+        let original = MemberInfo { name: "n3".to_owned(), address, ..MemberInfo::default() };
+        for (own_address, advice) in [
+            ("10.0.0.4:5001", "Stop the copy at 10.0.0.4:5001,"),
+            ("10.0.0.3:5001", "Stop the copy, which is not at that address"),
+        ] {
+            let own_address = own_address.to_owned();
+            let text = Finding::CopyOf { original: original.clone(), own_address }.describe("n3");
+            assert!(text.contains("n3 at 10.0.0.3:5001") && text.contains(advice), "{text}");
+        }
     }
 
     #[test]

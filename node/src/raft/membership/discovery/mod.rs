@@ -2,6 +2,7 @@
 //!
 //! - `findings` keeps what is wrong, for the log, `/readyz` and `flotilla status`.
 //! - `callers` keeps the clusters that call a node which has none yet.
+//! - `lost_data` recognises a cluster whose nodes have lost their data.
 //! - `peer_discovery` sends and answers the calls.
 //! - `survey` calls the addresses at which no live member is known.
 //! - `data_check` keeps a node out of its cluster if its data is a copy, or has lost entries.
@@ -9,5 +10,6 @@
 pub(in crate::raft) mod callers;
 pub(in crate::raft) mod data_check;
 pub(in crate::raft) mod findings;
+pub(super) mod lost_data;
 pub(super) mod peer_discovery;
 pub(super) mod survey;

@@ -61,24 +61,32 @@ fn refuse_too_old(
 
 /// Returns whether the membership now has the node with this name and address.
 async fn set_member(shared: &RaftShared, node: NodeId, member: &MemberInfo) -> bool {
+    let is_retry = shared.leader_state.failed_changes().contains(&node);
     let changed = match shared.members().get(&node) {
         Some(known) if known == member => return true,
         // The node asks again.
         _ if !shared.has_commit_of_term().await => return false,
         Some(_) => {
-            info!(node, name = member.name, address = member.address, "a member has a new address");
+            if !is_retry {
+                info!(
+                    node,
+                    name = member.name,
+                    address = member.address,
+                    "a member has a new address"
+                );
+            }
             let nodes = BTreeMap::from([(node, member.clone())]);
             shared.consensus.change_membership(ChangeMembers::SetNodes(nodes), true).await
         }
         None => {
-            info!(node, name = member.name, address = member.address, "a node joins");
+            if !is_retry {
+                info!(node, name = member.name, address = member.address, "a node joins");
+            }
             shared.leader_state.notes().note_joining(node);
             shared.single_node.end();
             shared.consensus.add_learner(node, member.clone(), false).await
         }
     };
-    if let Err(error) = &changed {
-        warn!(node, name = member.name, %error, "could not change the membership");
-    }
+    shared.leader_state.note_change(node, &member.name, changed.as_ref().err());
     changed.is_ok()
 }

@@ -1,16 +1,20 @@
 //! The state that a node uses only while it leads. It is not replicated.
 
+use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use tracing::{debug, warn};
 
 use super::broken_links::BrokenLinks;
 use super::known_levels::KnownLevels;
 use super::leader_notes::LeaderNotes;
 use super::leases::Leases;
+use crate::state::NodeId;
 
 /// Shared by the leader's tasks and the gRPC calls of other nodes.
 pub(crate) struct LeaderState {
@@ -18,6 +22,9 @@ pub(crate) struct LeaderState {
     known_levels: Mutex<KnownLevels>,
     notes: Mutex<LeaderNotes>,
     broken_links: Mutex<BrokenLinks>,
+    /// The nodes whose change of the membership has failed since the last success. They retry
+    /// several times a second, and only their first attempt is logged.
+    failed_changes: Mutex<BTreeSet<NodeId>>,
     /// Until then, no member that is still running is declared dead. The health check sets it while
     /// this leader may be the faulty node.
     grace: Mutex<Instant>,
@@ -42,6 +49,7 @@ impl LeaderState {
             known_levels: Mutex::default(),
             notes: Mutex::default(),
             broken_links: Mutex::new(BrokenLinks::new(lease)),
+            failed_changes: Mutex::default(),
             grace: Mutex::new(Instant::now()),
             max_sessions_bytes: AtomicU64::new(u64::MAX),
             ends_empty_sessions: AtomicBool::new(false),
@@ -76,6 +84,20 @@ impl LeaderState {
 
     pub(super) fn has_grace(&self, now: Instant) -> bool {
         now < *self.grace.lock().expect("no code panics under this lock")
+    }
+
+    pub(super) fn failed_changes(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
+        self.failed_changes.lock().expect("no code panics under this lock")
+    }
+
+    /// Notes the result of a change of the membership that `node` has asked for.
+    pub(super) fn note_change(&self, node: NodeId, name: &str, error: Option<impl Display>) {
+        let Some(error) = error else { return self.failed_changes().clear() };
+        if self.failed_changes().insert(node) {
+            warn!(node, name, %error, "could not change the membership");
+        } else {
+            debug!(node, name, %error, "could not change the membership");
+        }
     }
 
     pub(super) fn broken_links(&self) -> MutexGuard<'_, BrokenLinks> {

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::leader_notes::LeaderNotes;
 use super::timekeeping::{keep_time, note_clock};
@@ -98,6 +98,9 @@ pub(in crate::raft::membership) async fn maintain_membership(shared: &RaftShared
         }
         if !shared.leads_with_quorum() {
             *shared.leader_state.notes() = LeaderNotes::default();
+            if !shared.leads() {
+                shared.leader_state.failed_changes().clear();
+            }
             continue;
         }
         let view = shared.view.load();
@@ -126,11 +129,14 @@ pub(in crate::raft::membership) async fn maintain_membership(shared: &RaftShared
         if !shared.has_commit_of_term().await {
             continue;
         }
-        info!(?change, "changing the membership");
-        match shared.consensus.change_membership(change, retain).await {
+        if !shared.leader_state.failed_changes().contains(&shared.me) {
+            info!(?change, "changing the membership");
+        }
+        let changed = shared.consensus.change_membership(change, retain).await;
+        shared.leader_state.note_change(shared.me, &shared.member.name, changed.as_ref().err());
+        if changed.is_ok() {
             // Another change may be necessary.
-            Ok(_) => shared.leader_state.membership_review.notify_one(),
-            Err(error) => warn!(%error, "could not change the membership"),
+            shared.leader_state.membership_review.notify_one();
         }
     }
 }

@@ -265,7 +265,7 @@ pub(super) async fn request_lease(
     let feature_level = shared.cluster.highest_feature_level().number();
     let stage = stage.into();
     let clock_ms = shared.clock.system_ms();
-    let problems = shared.findings.own(|_| true);
+    let problems = shared.findings.own(|finding| !finding.is_outage());
     let (lease, transfers) = (shared.member_state.lease(), &shared.client_pool.transfers);
     let has_slow_fetch = transfers.own_slow_fetch.has_moved_within(lease.interval());
     let request = proto::RenewRequest {
