@@ -32,6 +32,8 @@ SCRIPTS = {
     "cluster-tests/py/.venv/bin/python": PRINTS_FILES,
     "target/programs/cluster": 'while [ "$1" != --exec ]; do shift; done; shift; exec "$@"',
     "deploy/dist.sh": "",
+    "cluster-tests/deploy/vm/prepare.sh": "",
+    "cluster-tests/deploy/vm/with-guest.sh": 'shift; exec "$@"',
     "cluster-tests/js/images/build.sh": "",
     "cluster-tests/js/systems/prepare.sh": "",
 }
