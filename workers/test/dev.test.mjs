@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -215,6 +215,21 @@ test("with --nodes, clients miss no emit when a node is killed, and that node st
   const pids = Object.values(pidsOf(cluster));
   assert.equal(await cluster.stop("SIGINT"), 0, cluster.output);
   assert.deepEqual(pids.filter(isRunning), []);
+});
+
+test("the greeting comes first, with the metrics and the settings that are not read", async (t) => {
+  const cwd = folder();
+  mkdirSync(join(cwd, "flotilla"));
+  writeFileSync(join(cwd, "flotilla/settings.toml"), 'log.filter = "info"');
+  for (const flags of [[], ["--nodes", "3"], ["--nodes", "1", "--config", "flotilla/settings.toml"]]) {
+    const node = await dev(t, cwd, ...flags);
+    const isRead = flags.includes("--config");
+    assert.equal(node.output.includes("add --config flotilla/settings.toml"), !isRead, node.output);
+    // A filter of the developer shows the whole start.
+    if (flags.length > 0) assert.equal(node.output.includes("node is up"), isRead, node.output);
+    assert.match(await (await fetch(/Metrics +(\S+)/.exec(node.output)[1])).text(), /^flotilla_connections /m);
+    await node.stop("SIGINT");
+  }
 });
 
 test("the nodes end with a killed command, and its folder then serves another number of nodes", async (t) => {

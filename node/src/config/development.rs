@@ -19,6 +19,7 @@ const DATA_DIR: &str = ".flotilla";
 const SECRETS_DIR: &str = "secrets";
 const TOKEN_SECRET: &str = "token-secret";
 const ADMIN_PASSWORD: &str = "admin-password";
+const SETTINGS_OF_INIT: &str = "flotilla/settings.toml";
 const PLACE: &str = "the command dev";
 
 /// Also says why a request or a client was refused, and why a connection has ended.
@@ -93,6 +94,9 @@ impl SettingsReport {
             shows_password: lacks("admin_ui.password"),
             has_preset_apps: lacks("apps"),
             has_preset_namespaces: has_tokens && lacks("auth.namespaces"),
+            has_preset_log_filter: lacks("log.filter"),
+            unread_settings: (files.is_empty() && Path::new(SETTINGS_OF_INIT).is_file())
+                .then_some(SETTINGS_OF_INIT),
             member: flags.member.clone(),
         };
         let apps = if flags.no_workers { "push,admin" } else { "gateway,admin" };
@@ -105,7 +109,7 @@ impl SettingsReport {
             (lacks("gateway.worker_timeout"), "gateway.worker_timeout", "1h".to_owned()),
             (lacks("push.address"), "push.address", "127.0.0.1:7001".to_owned()),
             (lacks("presence.rooms"), "presence.rooms", "user:*".to_owned()),
-            (lacks("log.filter"), "log.filter", LOG_FILTER.to_owned()),
+            (development.has_preset_log_filter, "log.filter", LOG_FILTER.to_owned()),
             (development.shows_password, "admin_ui.password_file", path(ADMIN_PASSWORD)),
             (development.has_preset_namespaces, "auth.namespaces", "*".to_owned()),
             (development.token_secret_file.is_some(), "auth.secrets_file", path(TOKEN_SECRET)),

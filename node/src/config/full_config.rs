@@ -42,6 +42,9 @@ pub(crate) struct Development {
     /// Whether no source has set `apps`. The gateway then gives way to the program's own handlers.
     pub(crate) has_preset_apps: bool,
     pub(crate) has_preset_namespaces: bool,
+    pub(crate) has_preset_log_filter: bool,
+    /// The file of `init`, if it exists and the command has no `--config`.
+    pub(crate) unread_settings: Option<&'static str>,
     /// Set in each node of `dev --nodes`.
     pub(crate) member: Option<Arc<DevMember>>,
 }

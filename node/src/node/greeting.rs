@@ -16,6 +16,7 @@ impl Node {
         }
         let greeting = Greeting {
             clients: self.addresses.listen,
+            admin: self.addresses.admin,
             gateway: self.gateway_address(),
             push: self.push_address,
             nodes: Vec::new(),
@@ -34,6 +35,7 @@ impl Node {
 /// What the greeting says beyond the settings.
 pub(crate) struct Greeting {
     pub(crate) clients: SocketAddr,
+    pub(crate) admin: SocketAddr,
     pub(crate) gateway: Option<SocketAddr>,
     pub(crate) push: Option<SocketAddr>,
     /// The lines about the nodes of `dev --nodes`.
@@ -53,6 +55,7 @@ impl Greeting {
             let login = format!("user {}, password {password}", base.admin_ui.username);
             rows.push(("Admin UI", format!("{url}/admin  ({login})")));
         }
+        rows.push(("Metrics", format!("http://{}/metrics", self.admin)));
         let tokens = match (config.auth.is_on(), config.are_tokens_optional()) {
             (false, _) => "off",
             (true, true) => "optional. If your application checks its own, add --no-tokens",
@@ -75,6 +78,9 @@ impl Greeting {
         }
         let compatibility = config.selected_release().in_effect();
         rows.push(("Behaviour", format!("compatibility {}", compatibility.describe())));
+        if let Some(file) = development.unread_settings {
+            rows.push(("Settings", format!("{file} is not read. To use it, add --config {file}")));
+        }
         let names = std::iter::once("Nodes").chain(std::iter::repeat(""));
         rows.extend(names.zip(self.nodes));
         let rows: String = rows.iter().map(|(name, text)| format!("  {name:10}{text}\n")).collect();

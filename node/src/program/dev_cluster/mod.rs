@@ -46,8 +46,13 @@ async fn serve(config: &FullConfig, count: usize) -> Result<(), Failure> {
     let _lock = lock_and_empty(&dir, &members)?;
     let nodes = members.into_iter().map(NodeProcess::new).collect::<io::Result<Vec<_>>>()?;
 
+    // The start of three nodes logs some 40 lines, which would bury the greeting.
+    let is_quiet = config.development.as_ref().is_some_and(|it| it.has_preset_log_filter);
+    nodes.iter().for_each(|node| node.set_quiet(is_quiet));
+
     let front = async {
         join_all(nodes.iter().map(NodeProcess::ready)).await;
+        nodes.iter().for_each(|node| node.set_quiet(false));
         // The handlers of a Rust program take the place of workers.
         let workers = workers.filter(|_| has_gateway(&dir.join(&nodes[0].member.name)));
         let [gateway, push_address] = [&workers, &push].map(|it| it.as_ref().map(|it| it.address));
@@ -59,8 +64,13 @@ async fn serve(config: &FullConfig, count: usize) -> Result<(), Failure> {
             pid: std::process::id(),
         };
         addresses.write(&base.data_dir, [("gateway", gateway), ("push", push_address)])?;
-        let greeting =
-            Greeting { clients: clients.address, gateway, push: push_address, nodes: rows(&nodes) };
+        let greeting = Greeting {
+            clients: clients.address,
+            admin: admin.address,
+            gateway,
+            push: push_address,
+            nodes: rows(&nodes),
+        };
         // The cluster is of use without a reader, too.
         let _ = writeln!(io::stdout(), "{}", greeting.text(config));
         tokio::join!(

@@ -47,6 +47,7 @@ pub(super) struct NodeProcess {
     pid: Cell<u32>,
     is_ready: watch::Sender<bool>,
     was_ready: Cell<bool>,
+    is_quiet: Cell<bool>,
 }
 
 impl NodeProcess {
@@ -58,7 +59,13 @@ impl NodeProcess {
             pid: Cell::default(),
             is_ready: watch::Sender::default(),
             was_ready: Cell::default(),
+            is_quiet: Cell::default(),
         })
+    }
+
+    /// Hides Flotilla's lines of the level `INFO`. Warnings and a program's own output stay.
+    pub(super) fn set_quiet(&self, is_quiet: bool) {
+        self.is_quiet.set(is_quiet);
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -132,6 +139,9 @@ impl NodeProcess {
     async fn copy_lines(&self, from: Option<impl AsyncRead + Unpin>, mut to: impl Write) {
         let mut lines = BufReader::new(from.expect("the process has pipes")).split(b'\n');
         while let Ok(Some(line)) = lines.next_segment().await {
+            if self.is_quiet.get() && is_own_info(&String::from_utf8_lossy(&line)) {
+                continue;
+            }
             // The cluster is of use without a reader, too.
             let _ = to.write_all(&[self.member.name.as_bytes(), b" | ", &line, b"\n"].concat());
         }
@@ -164,6 +174,12 @@ impl NodeProcess {
         let (status, _) = exchange(TcpStream::connect(address).await.ok()?, request).await.ok()?;
         Some(status.is_success())
     }
+}
+
+/// A line of the log has the time, the level, any spans, and the module.
+fn is_own_info(line: &str) -> bool {
+    let mut words = line.split_whitespace().skip(1);
+    words.next() == Some("INFO") && words.any(|word| word.starts_with("flotilla::"))
 }
 
 /// Prints a line that stands out from the logs of the nodes.

@@ -51,7 +51,8 @@ pub(in crate::raft::membership) async fn check_data(shared: &RaftShared) -> Opti
         let is_twin =
             |report: &PeerReport| report.node == shared.me && report.process != shared.process;
         if let Some(original) = report.filter(is_twin) {
-            return Some(Finding::CopyOf(original.member));
+            let own_address = shared.member.address.clone();
+            return Some(Finding::CopyOf { original: original.member, own_address });
         }
     }
     // Only a log on disk is synced before its node acts on a registration.
