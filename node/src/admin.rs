@@ -3,6 +3,7 @@
 
 mod access;
 mod cluster_report;
+mod readiness_thread;
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -177,15 +178,23 @@ impl Admin {
             shutdown.run_until_cancelled(acceptor.accept()).await
         {
             let (admin, shutdown) = (self.clone(), shutdown.clone());
-            tasks.spawn(async move {
-                tokio::select! {
-                    biased;
-                    () = admin.serve_connection(stream, address.ip(), &admission, &shutdown) => {}
-                    () = admission.denied(pending()) => {
-                        debug!(%address, "too many connections to the admin port; closed the oldest");
-                    }
-                }
-            });
+            tasks.spawn(admin.serve_until_displaced(stream, address.ip(), admission, shutdown));
+        }
+    }
+
+    async fn serve_until_displaced(
+        self: Arc<Self>,
+        stream: TcpStream,
+        address: IpAddr,
+        admission: Arc<Admission>,
+        shutdown: CancellationToken,
+    ) {
+        tokio::select! {
+            biased;
+            () = self.serve_connection(stream, address, &admission, &shutdown) => {}
+            () = admission.denied(pending()) => {
+                debug!(%address, "too many connections to the admin port; closed the oldest");
+            }
         }
     }
 

@@ -34,6 +34,7 @@ use crate::apps::gateway::Gateway;
 use crate::apps::push::ClientEvents;
 use crate::apps::rebalance::{RebalanceSettings, Rebalancer};
 use crate::backbone::Backbone;
+use crate::compatibility::Behaviour;
 use crate::config::{App, Config, FullConfig};
 use crate::net::ClientTls;
 use crate::raft::Status;
@@ -151,7 +152,12 @@ impl Node {
     fn serve_admin(&self, port: Port, has_client_port: bool) {
         warn_of_open_admin_port(&self.config.base, port.address);
         let admin = self.admin(has_client_port);
-        self.tasks.spawn(admin.serve(port.listener, self.tasks.clone(), self.stop_tasks.clone()));
+        let (tasks, stop) = (self.tasks.clone(), self.stop_tasks.clone());
+        if self.config.selected_release().has(Behaviour::ReadinessHasOwnThread) {
+            self.tasks.spawn(admin.serve_with_readiness_thread(port.listener, tasks, stop));
+        } else {
+            self.tasks.spawn(admin.serve(port.listener, tasks, stop));
+        }
     }
 
     fn publish_addresses(&self) -> Result<(), StartError> {

@@ -112,6 +112,43 @@ async fn port_answers_until_shutdown_and_leaves_no_task_behind() {
     assert!(TcpStream::connect(address).await.is_err());
 }
 
+#[tokio::test]
+async fn readiness_thread_responds_while_the_clients_thread_is_blocked() {
+    use std::io::{Read as _, Write as _};
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
+    let admin = Arc::new(admin(|| Ok(())));
+    tasks.spawn(admin.serve_with_readiness_thread(listener, tasks.clone(), shutdown.clone()));
+    assert!(get(address, "/metrics").await.contains("flotilla_connections 0\n"));
+
+    // This loop never yields, and the test's runtime has no other thread.
+    let patience = Duration::from_secs(60);
+    let began = tokio::time::Instant::now();
+    let mut response = String::new();
+    while !response.contains("overloaded") {
+        assert!(began.elapsed() < patience, "{response}");
+        std::thread::sleep(Duration::from_millis(50));
+        let mut stream = std::net::TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(patience)).unwrap();
+        stream.write_all(b"GET /readyz HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
+        response.clear();
+        stream.read_to_string(&mut response).unwrap();
+    }
+    assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
+    while !get(address, "/readyz").await.starts_with("HTTP/1.1 200 ") {
+        assert!(began.elapsed() < patience * 2);
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+
+    let _silent = TcpStream::connect(address).await.unwrap();
+    shutdown.cancel();
+    tasks.close();
+    tasks.wait().await;
+    assert!(TcpStream::connect(address).await.is_err());
+}
+
 /// A cluster with the member `n2`, which can be removed.
 struct TwoNodes;
 

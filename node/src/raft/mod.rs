@@ -49,7 +49,7 @@ use crate::state::{FeatureLevel, Incarnation, Namespace, NodeId, State};
 use crate::ticks::sleep_about;
 use apply::apply_outputs::PacketFilter;
 use base::failure_cause::FailureCause;
-use base::threads::OwnThreads;
+pub(crate) use base::threads::OwnThreads;
 use lifecycle::service::RaftService;
 use membership::raft_shared::RaftShared;
 use network::transfers::RECENT;

@@ -7,7 +7,7 @@ use std::{io, thread};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
-/// A runtime that only consensus uses.
+/// A runtime that serves no clients. With one thread, it also ends when it is dropped.
 #[derive(Debug)]
 pub(crate) struct OwnThreads {
     handle: Handle,
