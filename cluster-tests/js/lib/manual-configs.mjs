@@ -17,7 +17,8 @@ function find(text, pattern) {
   return found[1];
 }
 
-function codeBlocks(heading) {
+/** @param {string} heading of docs/balancer.md */
+export function codeBlocks(heading) {
   const section = find(BALANCER, new RegExp(`^## ${heading}$(.*?)^## `, "ms"));
   return [...section.matchAll(/^```\w*\n(.*?)^```/gms)].map(([, code]) => code);
 }
@@ -74,7 +75,7 @@ export function haproxyConfig(variant, nodes, address) {
 
 /** For one process, which writes only into `directory`. @param {string} address @param {string} directory */
 export function nginxConfig(nodes, address, directory) {
-  const [site] = codeBlocks("nginx");
+  const site = readFileSync(path("../docs/examples/nginx.conf"), "utf8");
   assert.equal(site.match(/^ *listen /gm).length, 1, "nginx must listen at one address");
   const folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
   return [

@@ -1,7 +1,7 @@
 // A shell on the user's computer, with four network namespaces as the machines 10.0.0.1 to 10.0.0.4.
 //
 // Real: the .deb and dpkg, npm, pip, HAProxy, Prometheus, curl, the official client.
-// Not real: systemd, ssh, scp, certbot and apt-get. The scripts in stand-ins/ take their places, and say what they leave out.
+// Not real: systemd, ssh, scp, sudo, certbot and apt-get. The scripts in stand-ins/ take their places, and say what they leave out.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn, spawnSync } from "node:child_process";

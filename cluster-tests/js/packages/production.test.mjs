@@ -25,7 +25,9 @@ const inlineCode = (start, name = "production") =>
     .split("`")
     .find((code) => code.startsWith(start));
 const TURN_RECOVERY_ON = /(?<=^ +)flotilla init.*/m.exec(page("recovery"))[0];
-const WHO_AM_I = "curl -s https://chat.example.com/who -H 'X-Forwarded-For: 192.0.2.1' -H 'SCRIPT_NAME: /forged'";
+const WHO_AM_I =
+  "curl -s https://chat.example.com/who -H 'X-Forwarded-For: 192.0.2.1' -H 'SCRIPT_NAME: /forged' " +
+  "-H 'X-Forwarded-Ssl: off' -H 'X-Forwarded-Protocol: https'";
 
 async function installFirst(shell) {
   await shell.paste(`echo '${CALM}' >> flotilla/secrets.env`);
@@ -160,6 +162,7 @@ describe(
           await assertRefused(shell, "rm start", /lacks start/);
           await assertRefused(shell, "sed -i 's/$/\\r/' start", /start has a carriage return/);
           await assertRefused(shell, "true", /choose either/, "--app-only --rollback");
+          await assertRefused(shell, "true", /choose either/, "--keep-app --rollback");
           await assertRefused(shell, "echo > fullchain.pem", /no certificate for/, "--certificate-only");
           await assertRefused(shell, "sed -i s/^FLOTILLA_KEY=/\\&0/ app.env", /FLOTILLA_KEY in app\.env/, "--app-only");
           const others = "sed -i s/TOKEN=/TOKEN=0/ secrets.env && sed -i s,/var/lib/flotilla,/srv/data, cluster.toml";
@@ -168,6 +171,25 @@ describe(
             others,
             /data_dir, from .* to '\/srv\/data'.*FLOTILLA_ADMIN__TOKEN in secrets\.env/s,
           );
+        },
+      );
+
+      await t.test(
+        "install names each line that systemd reads in another way than a shell, without its value",
+        async () => {
+          const right = ["# export A=1", "A=#fff", 'A="1 # 2"', "A= '1 # 2'", 'A="\\" # 2"', "exported=1"];
+          const wrong = [
+            "export A=hidden",
+            "A=hidden # text",
+            'A="hidden" # text',
+            " A=it's hidden\t#\r",
+            "A= # hidden",
+          ];
+          write("variables", [...wrong, ...right].join("\n"));
+          await paste("cp -R flotilla pasted; cp variables pasted/app.env; scp -r pasted root@10.0.0.1:; rm -r pasted");
+          const output = await runFailing(shell, "ssh root@10.0.0.1 pasted/install --app-only");
+          assert.deepEqual(output.match(/(?<=warning: app\.env:)\d+/g), ["1", "2", "3", "4", "5"]);
+          assert.doesNotMatch(output, /hidden/);
         },
       );
 

@@ -8,13 +8,15 @@ import { obstacle, openShell } from "./computer.mjs";
 import { CALM, blocks, npmInstall, onAll, runFailing, runLoop, status, watchClients } from "./guide.mjs";
 
 const [INIT, ADD_APP] = blocks("production", "sh");
-const [CI, ROLL_BACK, RENEW, REPLACE, ROTATE, UPGRADE, DOWNGRADE, FINISH_UPGRADE, REMOVE] = blocks(
+const [CI, ROLL_BACK, ROOT_KEY, RENEW, REPLACE, ROTATE, UPGRADE, DOWNGRADE, FINISH_UPGRADE, NEW_FILES, REMOVE] = blocks(
   "second-month",
   "sh",
 );
 const SCP_LOOP = onAll("scp -r flotilla root@$N: && ssh root@$N flotilla/install || break");
 
 const ready = (count) => Array(count).fill("is ready");
+/** The computer is the real machine, so root's files must go into the project's folder. */
+const inProject = (commands) => commands.replaceAll(/ (?=\/(etc|root)\/)/g, " $PWD/computer");
 /** The commands in the numbered steps that `init` has printed. */
 const stepsIn = (printed) => printed.split("The machines have changed")[1].match(/(?<=^ {2}).*/gm);
 
@@ -61,9 +63,13 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
   await survive("an upgrade, the way back, and the final upgrade", async () => {
     const { feature_level: level } = await status(shell);
     const version = (await paste("flotilla --version")).trim().split(" ")[1];
+    await paste("printf '# A last line without a line end' >> flotilla/settings.toml; rm -r flotilla/app");
     await runLoop(shell, UPGRADE);
     assert.deepEqual(await members("version"), Array(3).fill(version));
-    assert.match(await onEach("cat /etc/flotilla/settings.toml"), RegExp(`max_feature_level = ${level}$`, "m"));
+    assert.match(
+      await onEach("cat /etc/flotilla/settings.toml"),
+      RegExp(`^cluster.max_feature_level = ${level}$`, "m"),
+    );
     await runLoop(shell, DOWNGRADE);
     assert.deepEqual(await members("version"), Array(3).fill(NEWEST_RELEASE));
     await paste(`rm flotilla/*.deb; cp flotilla_*.deb flotilla/
@@ -97,7 +103,8 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
       git -c core.autocrlf=true checkout-index --all --prefix=checkout/`);
     assert.doesNotMatch(await runLoop(shell, `cd checkout\n${CI}`), /corrupted|warning/);
     assert.equal(await onEach("grep -c second-version /opt/flotilla/current/app/app.js"), "1\n1\n1\n");
-    await paste("cp checkout/flotilla/app/* flotilla/app/");
+    // The operator's copy stays at the first version.
+    await paste("cp checkout/flotilla/app/* flotilla/app/; sed -i /second-version/d flotilla/app/app.js");
   });
 
   await t.test("a failed release gives way to the last good one, with its variables and its unit", async () => {
@@ -116,6 +123,7 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
       sed -i "s/ADMIN__TOKEN=.*/ADMIN__TOKEN=$(flotilla secret)/" flotilla/secrets.env`);
     await runLoop(shell, all.replace("FLOTILLA_KEY", "FLOTILLA_(PUSH_)?KEY"), ready(9));
     assert.match(await paste('curl -s 10.0.0.1:7001/v1/emit -H "Authorization: Bearer $OLD" -d {}'), /BadKey/);
+    assert.equal(await onEach("grep -c second-version /opt/flotilla/current/app/app.js"), "1\n1\n1\n");
   });
 
   await survive("a rollback, which keeps the new keys and can be retried", async () => {
@@ -133,6 +141,9 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     await paste("ssh root@10.0.0.1 test -L /opt/flotilla/current/app/node_modules/.bin/chat");
     const byScp = "scp -r linked root@10.0.0.2: && ssh root@10.0.0.2 linked/install --app-only";
     assert.match(await runLoop(shell, byScp, ready(1)), /warning: .*in place of links/);
+    await paste(`cp -R flotilla fourth; sed -i "/^nodes=/s/)/ '10.0.0.4')/" fourth/{deploy,install}`);
+    assert.match(await runFailing(shell, "bash fourth/deploy 10.0.0.4 --keep-app"), /run different releases/);
+    await paste("ssh root@10.0.0.4 test ! -e /etc/flotilla");
     assert.equal((await runLoop(shell, ROLL_BACK)).match(/restarting/g).length, 2);
     assert.equal(await installedApps(), before);
   });
@@ -142,6 +153,7 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
       cat renewed/* | ssh root@10.0.0.1 'cat > /etc/haproxy/site.pem'`);
     assert.match(await runLoop(shell, "bash older/deploy 10.0.0.1", ready(1)), /warning: start has a carriage return/);
     assert.match(await paste("ssh root@10.0.0.1 openssl x509 -noout -subject -in /etc/haproxy/site.pem"), /expiring/);
+    await runLoop(shell, ROLL_BACK);
   });
 
   const served = onAll("openssl s_client -connect $N:443 2> /dev/null | grep ^subject");
@@ -151,7 +163,16 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     const alerts = "curl -s 10.0.0.1:9090/api/v1/alerts";
     await runLoop(shell, "cp expiring/* flotilla/; bash flotilla/deploy --certificate-only --force");
     await eventually(alerts, /FlotillaCertificateExpiresSoon/);
-    await runLoop(shell, RENEW);
+    // The job must go on after a machine that is down, and reach that machine at its next run.
+    await paste(`mkdir -p computer/{root/.ssh,etc/cron.daily}; ${onAll("ssh root@$N 'mkdir .ssh; printf old-key > .ssh/authorized_keys'")}
+      ${inProject(ROOT_KEY)}
+      mv $MACHINES/10.0.0.2.pid away.pid`);
+    assert.match(await runLoop(shell, inProject(RENEW), ["<failed>"]), /failed on 10\.0\.0\.2$/m);
+    await eventually(served, /renewed\n.*expiring\n.*renewed\n/);
+    await paste(
+      `mv away.pid $MACHINES/10.0.0.2.pid; env --chdir=/ "$PWD/computer/etc/cron.daily/flotilla-certificate"`,
+    );
+    assert.match(await onEach("cat .ssh/authorized_keys"), /^(old-key\nssh-ed25519 .*\n){3}$/);
     await eventually(served, /(.*renewed\n){3}/);
     await eventually(alerts, /^(?!.*FlotillaCertificate).*"alerts":/);
     await eventually("curl -s 127.0.0.1:9000", RegExp(`"connects":(?!${connects}\\})`));
@@ -160,12 +181,16 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
 
   await survive("the replacement of a dead machine that DNS still lists", async () => {
     // `init` updates only an unedited haproxy.cfg.
-    await paste("ip link set cable3 down; cp fullchain.pem haproxy.cfg flotilla/");
+    await paste("ip link set cable3 down; cp fullchain.pem haproxy.cfg flotilla/; rm -r flotilla/{app,start}");
     await eventually("ssh root@10.0.0.1 flotilla status", /10\.0\.0\.3 +\w+ +down/);
     const output = await runLoop(shell, REPLACE);
     const printed = stepsIn(output).filter((step) => !step.includes("flotilla leave"));
     assert.deepEqual(printed.slice(0, 3), REPLACE.trim().split("\n").slice(1));
     assert.deepEqual(await members("name"), ["10.0.0.1", "10.0.0.2", "10.0.0.4"]);
+    const release = (machine) =>
+      paste(`ssh root@${machine} 'readlink /opt/flotilla/current; cat /opt/flotilla/current/app/app.js'`);
+    assert.equal(await release("10.0.0.4"), await release("10.0.0.1"));
+    assert.match(await paste("ssh root@10.0.0.4 ls flotilla/app"), /^(?!.*node_modules).*package\.json/s);
     // The folder has the older certificate again.
     assert.match(await paste("ssh root@10.0.0.1 openssl x509 -noout -subject -in /etc/haproxy/site.pem"), /renewed/);
   });
@@ -179,6 +204,13 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     const removing = stepsIn(await paste("flotilla init --nodes 10.0.0.1,10.0.0.2,10.0.0.3"));
     await runLoop(shell, removing.filter((step) => !step.includes("flotilla remove")).join("\n"));
     assert.deepEqual(await members("name"), ["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
+  });
+
+  await survive("the new files of a newer compatibility", async () => {
+    const version = (await paste("flotilla --version")).trim().split(" ")[1];
+    await paste(`sed -i '/^compatibility/s/".*"/"${version}"/' flotilla/settings.toml`);
+    await runLoop(shell, NEW_FILES);
+    assert.equal(await onEach("grep -c 'on-marked-down' /etc/haproxy/haproxy.cfg"), "1\n1\n1\n");
   });
 
   await t.test("the removal leaves only the data", async () => {

@@ -332,9 +332,13 @@ fn new_list_of_machines_gets_steps_that_keep_the_quorum() {
     let project = Project::new();
     assert!(!project.init(&CLUSTER).contains("have changed"));
     let printed = project.init(&["--nodes=10.0.0.1,10.0.0.2,10.0.0.4"]);
-    let steps = ["deploy 10.0.0.4\n", "flotilla remove 10.0.0.3\n", "deploy 10.0.0.1 10.0.0.2\n"];
+    let steps = [
+        "deploy 10.0.0.4 --keep-app\n",
+        "flotilla remove 10.0.0.3\n",
+        "deploy 10.0.0.1 10.0.0.2 --keep-app\n",
+    ];
     assert!(steps.map(|step| printed.find(step).unwrap()).is_sorted(), "{printed}");
-    assert_has(&printed, "for N in 10.0.0.4 10.0.0.1 10.0.0.2;");
+    assert!(!printed.contains("for N in") && !printed.contains("app/"), "{printed}");
 
     assert!(!project.init(&["--nodes=10.0.0.4,10.0.0.2,10.0.0.1"]).contains("have changed"));
     let printed = project.init(&["--nodes=10.0.0.1,10.0.0.2,10.0.0.4,10.0.0.5,10.0.0.6"]);
@@ -377,6 +381,21 @@ fn pages_trust_the_balancers_only_with_the_compatibility_that_has_it() {
     project.init(&[]);
     assert!(!project.read("flotilla-app.service").contains("FORWARDED"));
     assert!(!project.read("haproxy.cfg").contains("SCRIPT_NAME"));
+}
+
+#[test]
+fn balancer_closes_clients_and_deletes_headers_only_with_the_compatibility_that_has_it() {
+    let project = Project::new();
+    project.init(&["--backend", "python"]);
+    project.init(&CLUSTER);
+    let parts = ["shutdown-sessions", "L7OKC", "inter 2s", "Forwarded-Ssl", "Forwarded-Protocol"];
+    let found = || parts.map(|part| project.read("haproxy.cfg").contains(part));
+    assert_eq!(found(), [true; 5]);
+    let older = project.read("settings.toml").replace(env!("CARGO_PKG_VERSION"), "0.1.8");
+    project.write("settings.toml", &older);
+    project.init(&[]);
+    assert_eq!(found(), [false; 5]);
+    assert_has(&project.read("haproxy.cfg"), "timeout http-keep-alive 75s");
 }
 
 #[test]

@@ -194,15 +194,23 @@ pub(super) fn standby_variable(settings: &FullConfig) -> Option<&'static str> {
 }
 
 fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
-    let servers = |port, check| {
+    // The interval is also the time in which a check must connect. Two checks must outlast a
+    // network that pauses for 2 s.
+    let (silent_nodes, node_interval) =
+        if settings.selected_release().has(Behaviour::BalancerClosesSilentNodes) {
+            (include_str!("templates/silent-nodes.cfg"), "2s")
+        } else {
+            ("", "1s")
+        };
+    let servers = |port, check, interval| {
         let line = |it: std::net::SocketAddr| {
-            format!("  server {} {it} check port {check} inter 1s", it.ip())
+            format!("  server {} {it} check port {check} inter {interval}", it.ip())
         };
         nodes.list_at(port, "\n", line)
     };
     let (default_backend, pages) = if backend.has_workers() {
         let options = page_options(backend, nodes, settings);
-        ("pages", format!("\nbackend pages\n{options}{}\n", servers(3000, 3000)))
+        ("pages", format!("\nbackend pages\n{options}{}\n", servers(3000, 3000, "1s")))
     } else {
         ("nodes", String::new())
     };
@@ -213,9 +221,10 @@ fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
         ("PATH", &shell_word(path)),
         ("PATH_PREFIX", &shell_word(&format!("{path}/"))),
         ("DEFAULT_BACKEND", default_backend),
-        ("NODE_SERVERS", &servers(3001, 4001)),
+        ("SILENT_NODES", silent_nodes),
+        ("NODE_SERVERS", &servers(3001, 4001, node_interval)),
         ("PAGES", &pages),
-        ("PUSH_SERVERS", &servers(7001, 4001)),
+        ("PUSH_SERVERS", &servers(7001, 4001, "1s")),
     ];
     fill(include_str!("templates/haproxy.cfg"), &values)
 }
@@ -226,6 +235,9 @@ fn page_options(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> Strin
     let release = settings.selected_release();
     if backend == Backend::Python && release.has(Behaviour::PagesTrustBalancers) {
         lines += include_str!("templates/python-pages.cfg");
+    }
+    if backend == Backend::Python && release.has(Behaviour::PagesHaveOneScheme) {
+        lines += include_str!("templates/scheme-headers.cfg");
     }
     if settings.placement == Some(Placement::Single) && release.has(Behaviour::PagesAvoidStandbys) {
         let path = settings.base.engine.path.trim_end_matches('/');

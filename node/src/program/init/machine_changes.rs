@@ -2,11 +2,12 @@
 
 use super::machines::{Machines, Nodes};
 
-const NO_SHARED_MACHINE: &str = "\
+pub(super) const NO_SHARED_MACHINE: &str = "\
 No machine of the previous list stays, so these machines form a new, empty cluster.
 To move a running cluster, restore the previous list, and replace one machine at a time.";
 
-/// `deploy` is the command that runs the script of that name. Returns `None` without a change.
+/// `deploy` is the command that runs the script of that name. Returns `None` without a change, or
+/// if no machine stays.
 ///
 /// New machines come first, and the others restart last. While a dead machine is a voter, the
 /// cluster may need every other voter for its quorum.
@@ -17,7 +18,7 @@ pub(super) fn steps(before: &Nodes, machines: &Machines, deploy: &str) -> Option
     if added.is_empty() && dropped.is_empty() {
         return None;
     }
-    let Some(first_kept) = kept.first() else { return Some(NO_SHARED_MACHINE.to_owned()) };
+    let first_kept = kept.first()?;
     // A new machine has the newest program, and is known to run.
     let asked = added.first().unwrap_or(first_kept);
     let added = added.join(" ");
@@ -29,7 +30,9 @@ pub(super) fn steps(before: &Nodes, machines: &Machines, deploy: &str) -> Option
         ));
     }
     if !added.is_empty() {
-        steps.push(format!("Open all firewalls for {added}, and install:\n  {deploy} {added}"));
+        steps.push(format!(
+            "Open all firewalls for {added}, and install:\n  {deploy} {added} --keep-app"
+        ));
     }
     for address in &dropped {
         steps.push(format!("If {address} is dead:\n  ssh root@{asked} flotilla remove {address}"));
@@ -40,7 +43,8 @@ pub(super) fn steps(before: &Nodes, machines: &Machines, deploy: &str) -> Option
              ssh root@{address} 'flotilla leave && bash flotilla/uninstall && rm -r flotilla'"
         ));
     }
-    steps.push(format!("Give the other machines the new list:\n  {deploy} {}", kept.join(" ")));
+    let kept = kept.join(" ");
+    steps.push(format!("Give the other machines the new list:\n  {deploy} {kept} --keep-app"));
     if !added.is_empty() {
         steps.push(format!("Add the public address of {added} to the DNS records of {domain}."));
     }
@@ -51,5 +55,5 @@ pub(super) fn steps(before: &Nodes, machines: &Machines, deploy: &str) -> Option
     if nodes.voters() != before.voters() {
         text += &format!("\nThe cluster then has {} voters.", nodes.voters());
     }
-    Some(text)
+    Some(text + &format!("\nIf it does not run yet, add your application, and run `{deploy}`."))
 }

@@ -65,8 +65,13 @@ pub(super) fn describe(folder: &Folder, settings: &FullConfig, before: Option<&N
     parts.push(development(folder, settings));
     match &folder.record.machines {
         Some(machines) => {
-            parts.extend(production(folder, machines, settings));
-            parts.extend(installation(folder, machines, before));
+            let deploy = script(folder, "deploy");
+            let steps = before.and_then(|it| machine_changes::steps(it, machines, &deploy));
+            parts.extend(production(folder, machines, settings, steps.is_none()));
+            parts.push(steps.unwrap_or_else(|| installation(folder, &machines.nodes)));
+            if before.is_some_and(|it| machines.nodes.split_by(it).0.is_empty()) {
+                parts.push(machine_changes::NO_SHARED_MACHINE.to_owned());
+            }
         }
         None => parts.push("For production, add --nodes and --domain.".to_owned()),
     }
@@ -94,7 +99,12 @@ fn development(folder: &Folder, settings: &FullConfig) -> String {
     text
 }
 
-fn production(folder: &Folder, machines: &Machines, settings: &FullConfig) -> Vec<String> {
+fn production(
+    folder: &Folder,
+    machines: &Machines,
+    settings: &FullConfig,
+    needs_app: bool,
+) -> Vec<String> {
     let Machines { nodes, domain } = machines;
     let backend = folder.record.backend;
     let dir = folder.dir.display();
@@ -108,7 +118,7 @@ fn production(folder: &Folder, machines: &Machines, settings: &FullConfig) -> Ve
     if !settings.auth.is_on() && files::secret(folder, TOKEN_SECRET).is_ok_and(|it| it.is_some()) {
         parts.push(format!("Tokens are off, so remove {TOKEN_SECRET} from {SECRETS}."));
     }
-    let missing = missing_files(folder, domain, settings);
+    let missing = missing_files(folder, domain, settings, needs_app);
     if !missing.is_empty() {
         let row = |(name, what): &(&str, String)| format!("\n  {name:22}{what}");
         let rows: String = missing.iter().map(row).collect();
@@ -127,25 +137,27 @@ fn production(folder: &Folder, machines: &Machines, settings: &FullConfig) -> Ve
     parts
 }
 
-fn installation(folder: &Folder, machines: &Machines, before: Option<&Nodes>) -> Vec<String> {
-    let script = |name| {
-        // Git Bash needs slashes.
-        let path = folder.path(name).to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
-        let prefix = if path.starts_with('-') { "./" } else { "" };
-        // Git for Windows loses the permission to execute a file.
-        format!("bash {prefix}{}", shell_word(&path))
-    };
-    let copy = script("copy");
-    let deploy = script("deploy");
-    let (kept, added) = machines.nodes.split_by(before.unwrap_or(&machines.nodes));
-    let addresses = [added, kept].concat().join(" ");
-    let mut parts = vec![format!(
-        "This installs all machines. Later, it restarts them one at a time:\n  \
+/// The command that runs a script of the folder.
+fn script(folder: &Folder, name: &str) -> String {
+    // Git Bash needs slashes.
+    let path = folder.path(name).to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
+    let prefix = if path.starts_with('-') { "./" } else { "" };
+    // Git for Windows loses the permission to execute a file.
+    format!("bash {prefix}{}", shell_word(&path))
+}
+
+fn installation(folder: &Folder, nodes: &Nodes) -> String {
+    let copy = script(folder, "copy");
+    let deploy = script(folder, "deploy");
+    let addresses = nodes.list(" ", |it| it.to_string());
+    format!(
+        "This installs all machines, with the application in the folder. ssh must reach their \
+         private addresses:\n  \
          for N in {addresses}; do {copy} $N && ssh root@$N bash flotilla/install || break; done\n\
-         `{deploy}` runs such a loop for you. For later tasks, see docs/second-month.md."
-    )];
-    parts.extend(before.and_then(|before| machine_changes::steps(before, machines, &deploy)));
-    parts
+         `{deploy}` runs such a loop for you.\n\
+         Later, `{deploy} --keep-app` applies changed files, and keeps the running application.\n\
+         For further tasks, see docs/second-month.md."
+    )
 }
 
 /// Returns the name and the description of each.
@@ -153,6 +165,7 @@ fn missing_files(
     folder: &Folder,
     domain: &str,
     settings: &FullConfig,
+    needs_app: bool,
 ) -> Vec<(&'static str, String)> {
     let names_in = |name: &str| -> Vec<String> {
         let entries = fs::read_dir(folder.path(name)).into_iter().flatten().flatten();
@@ -161,6 +174,7 @@ fn missing_files(
     let certificate = format!("the certificate of {domain}, followed by its issuers");
     let mut files = vec![("fullchain.pem", &*certificate), ("privkey.pem", "its private key")];
     files.extend_from_slice(match folder.record.backend {
+        _ if !needs_app => &[],
         Backend::Node => &[
             ("app/", "your application, with @flotilla/socket.io in its package.json"),
             ("start", "its command, such as: exec node -r @flotilla/socket.io/register app.js"),

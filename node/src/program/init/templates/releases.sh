@@ -29,6 +29,13 @@ check_application() {
     [[ -z $link ]] || say "warning: the link $link leads nowhere on this machine. Copy its target into app/" >&2
 }
 
+# At the exit code 90, `deploy` brings the sources from another machine, and names their release in FETCHED_RELEASE.
+keep_release() {
+    is_release /opt/flotilla/current || { say "$address has no application yet. deploy --keep-app fetches it" && exit 90; }
+    release=$(readlink /opt/flotilla/current)
+    say "keeping the release ${release##*/}"
+}
+
 # Builds the application in a folder of its own, beside the running one. An unchanged application is built only once.
 build_release() {
     local hash parts=(start)
@@ -36,7 +43,7 @@ build_release() {
     mkdir -p app
     if has_workers; then check_application; fi
     hash=$(tar --create --sort=name --mtime=@0 --owner=0 --group=0 app/. "${parts[@]}" | sha256sum)
-    release=/opt/flotilla/releases/$backend-${hash:0:16}
+    release=/opt/flotilla/releases/${FETCHED_RELEASE:-$backend-${hash:0:16}}
     [[ ! -e $release/.built ]] || return 0
     rm -rf "$release"
     install -d /opt/flotilla/releases
