@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn refusal_of_a_clone_tells_it_from_its_original() {
         let address = "10.0.0.3:5001".to_owned();
-        let original = MemberInfo { name: "n3".to_owned(), address, ..MemberInfo::default() };
+        let original = MemberInfo { name: "n3".to_owned(), address };
         for (own_address, advice) in [
             ("10.0.0.4:5001", "Stop the copy at 10.0.0.4:5001,"),
             ("10.0.0.3:5001", "Stop the copy, which is not at that address"),
