@@ -194,6 +194,13 @@ class Rollouts(unittest.TestCase):
         self.assertEqual(claim["spec"]["resources"]["requests"]["storage"], "5Gi")
 
     @upgrades_from("0.1.1")
+    def test_cluster_gets_no_secret_when_its_volumes_are_enlarged(self):
+        self.upgrade({}, chart=released_chart("0.1.1", self.enterContext(tempfile.TemporaryDirectory())))
+        plane.call("DELETE", self.stateful_set)
+        self.upgrade({"storage": {"size": "5Gi"}})
+        self.assertEqual([self.variable("CLUSTER__SECRET"), self.variable("ADMIN__TOKEN")], [None, None])
+
+    @upgrades_from("0.1.1")
     def test_cluster_of_0_1_1_is_upgraded_and_gets_its_first_secret(self):
         self.roll_out({}, chart=released_chart("0.1.1", self.enterContext(tempfile.TemporaryDirectory())))
         # This flag keeps the defaults of the released chart, and hides those of the current one.

@@ -222,7 +222,7 @@ test("the greeting comes first, with the metrics and the settings that are not r
   mkdirSync(join(cwd, "flotilla"));
   writeFileSync(join(cwd, "flotilla/settings.toml"), 'log.filter = "info"');
   for (const flags of [[], ["--nodes", "3"], ["--nodes", "1", "--config", "flotilla/settings.toml"]]) {
-    const node = await dev(t, cwd, ...flags);
+    const node = await dev(t, cwd, ...flags, "--set=compatibility=0.1.9");
     const isRead = flags.includes("--config");
     assert.equal(node.output.includes("add --config flotilla/settings.toml"), !isRead, node.output);
     // A filter of the developer shows the whole start.

@@ -133,8 +133,10 @@ fn check_leave(members: &[MemberReport], me: NodeId) -> Result<(), &'static str>
             "it knows no leader. If it is gone for good, run flotilla remove elsewhere, on a node that has a quorum"
         } else if others().all(|other| stays(&other) || drains(&other)) {
             "the others would have no quorum, because some of them are stopping. Wait for these"
-        } else {
+        } else if has_quorum(members) {
             "the others would have no quorum. First start or remove the missing members"
+        } else {
+            "the others would have no quorum. First start the missing members"
         });
     }
     Ok(())

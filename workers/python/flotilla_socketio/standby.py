@@ -96,6 +96,10 @@ class Standby:
         # Since when `_last_active` is unconfirmed. All requests share this clock, so an outage has one wait.
         self._missing_since = math.inf
 
+    @property
+    def hides_checks(self) -> bool:
+        return self._bridge.compatibility.has("checks_are_not_logged")
+
     def note_start(self) -> None:
         self._started_at = time.monotonic()
 

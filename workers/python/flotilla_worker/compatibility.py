@@ -43,6 +43,7 @@ BEHAVIOURS = {
     "original_forwarding_headers": "0.1.7",
     "thread_for_each_event": "0.1.7",
     "unsavable_keys_are_missing": "0.1.9",
+    "checks_are_not_logged": "0.1.9",
 }
 # Programs without the setting rely on this version, so it never changes.
 DEFAULT_VERSION = "0.1.4"

@@ -17,7 +17,9 @@ content of the chart's Secrets.
   {{- end }}
 
   {{- /* A running cluster gets no secret or token by itself: its image may have one, and its scripts may send none. */}}
-  {{- $isNew := and (not $plan.installed) (or $plan.secrets.canRead (.Values.workers).enabled (hasKey $plan.ports "push")) }}
+  {{- /* The Service shows an installation whose StatefulSet was deleted to resize the volumes. */}}
+  {{- $service := lookup "v1" "Service" .Release.Namespace (print (include "flotilla.fullname" .) "-nodes") }}
+  {{- $isNew := and (not $plan.installed) (not $service) (or $plan.secrets.canRead (.Values.workers).enabled (hasKey $plan.ports "push")) }}
   {{- $hasTokens := and (regexMatch `[/*]` (get $settings "auth.namespaces")) (not (hasKey $settings "auth.jwks")) }}
   {{- $hasSessions := and (regexMatch `\w` (get $settings "session.sources")) (ne (lower (get $settings "session.require_signed")) "false") }}
   {{- $hasWebhook := or (get $settings "webhook.url") (has "FLOTILLA_WEBHOOK__URL" $plan.extraVariables) }}

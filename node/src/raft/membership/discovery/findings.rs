@@ -101,8 +101,9 @@ impl Finding {
             ),
             Self::AwaitsLostCluster => format!(
                 "{me} needs an operator: it has no data, and waits for a cluster that has no \
-                 quorum. If voters are only stopped or cut off, bring them back. If most have lost \
-                 their data, {RECOVERY_STEPS}"
+                 quorum. If voters are only stopped or cut off, bring them back. If you have \
+                 recovered the cluster, empty only this data_dir. If most voters have lost their \
+                 data, {RECOVERY_STEPS}"
             ),
             Self::LostMajority => format!(
                 "{me} needs an operator: most voters have come back without their data, so the \
