@@ -51,7 +51,7 @@ use crate::socketio::codec::Kind;
 use crate::state::open::{Change, Outcome};
 use crate::state::{
     Backlog, ClaimKey, EmptySpan, FeatureLevel, LogPosition, Login, MissedDisconnect, NodeId, Pid,
-    Recovered, SocketClaim, SocketId, State, Target, WindowPacket,
+    Recovered, SharedPacket, SocketClaim, SocketId, State, Target, WindowPacket,
 };
 
 impl Adapter {
@@ -314,7 +314,7 @@ impl Adapter {
 
 /// The newest packets of a backlog that fit into the socket's outbox together with a CONNECT and a
 /// DISCONNECT, and whether these are all. A kept packet counts for more than its frames.
-fn newest_that_fit(backlog: &Backlog, recipient: &Recipient) -> (Vec<Arc<WindowPacket>>, bool) {
+fn newest_that_fit(backlog: &Backlog, recipient: &Recipient) -> (Vec<SharedPacket>, bool) {
     let (mut missed, limits) = (backlog.window_packets(), recipient.outbox.limits());
     let mut queued = recipient.outbox.size();
     if let Some((packets, bytes)) = recipient.deferred_events().map(|deferred| deferred.size()) {
@@ -325,7 +325,7 @@ fn newest_that_fit(backlog: &Backlog, recipient: &Recipient) -> (Vec<Arc<WindowP
     let mut bytes = queued.bytes as u64;
     let newest = missed.iter().rev().take(limits.max_packets.saturating_sub(queued.packets + 2));
     let fitting = newest.take_while(|packet| {
-        bytes += packet.bytes;
+        bytes += packet.bytes();
         bytes <= limits.max_bytes as u64
     });
     let excess = missed.len() - fitting.count();
@@ -359,7 +359,7 @@ impl Adapter {
         &self,
         recipient: &Arc<Recipient>,
         backlog: &Backlog,
-        missed: Vec<Arc<WindowPacket>>,
+        missed: Vec<SharedPacket>,
         partial_packet: Option<(LogPosition, u32)>,
     ) -> Replayed {
         metrics::RECOVERIES.replayed.add(missed.len() as u64);

@@ -8,8 +8,10 @@
 //! A *plain* packet has no filter, attachment or ack. It is no notice, is not volatile, and is not
 //! restricted to a worker.
 
+use std::mem;
 use std::ops::Range;
 
+use bytes::BytesMut;
 use bytestring::ByteString;
 use smallvec::SmallVec;
 
@@ -57,26 +59,31 @@ struct PacketLayout {
     uncompressed: bool,
 }
 
-/// Collects the texts of a run. To copy them and check them together is faster than to check each
-/// one in its place.
+/// Collects the texts of the runs of one log entry. To copy them and check them together is faster
+/// than to check each one in its place.
 #[derive(Debug)]
 pub(crate) struct RunBuilder {
+    /// What the first run reserves. All runs share that buffer, so it never has to grow.
+    entry_len: usize,
     namespace_len: usize,
-    texts: Vec<u8>,
+    texts: BytesMut,
     packets: Vec<PacketLayout>,
 }
 
 impl RunBuilder {
-    /// All packets must be plain, and have the namespace of the first one.
-    pub(crate) fn new(first: &RawPacket<'_>) -> Self {
-        let names_len: usize = first.names.iter().map(|name| name.len()).sum();
-        let mut texts = Vec::with_capacity(first.namespace.len() + names_len + first.json.len());
-        texts.extend_from_slice(first.namespace);
-        let mut run = Self { namespace_len: texts.len(), texts, packets: Vec::new() };
-        run.push(first);
-        run
+    pub(crate) fn new(entry_len: usize) -> Self {
+        Self { entry_len, namespace_len: 0, texts: BytesMut::new(), packets: Vec::new() }
     }
 
+    /// All packets of the run must be plain, and have the namespace of the first one.
+    pub(crate) fn begin(&mut self, first: &RawPacket<'_>) {
+        self.texts.reserve(mem::take(&mut self.entry_len));
+        self.texts.extend_from_slice(first.namespace);
+        self.namespace_len = first.namespace.len();
+        self.push(first);
+    }
+
+    #[inline]
     pub(crate) fn push(&mut self, packet: &RawPacket<'_>) {
         let start = self.texts.len();
         let mut name_ends = NameEnds::new();
@@ -94,9 +101,9 @@ impl RunBuilder {
     }
 
     /// `None` if a text is not UTF-8.
-    pub(crate) fn finish(self) -> Option<PacketRun> {
-        let Self { namespace_len, texts, packets } = self;
-        let texts = ByteString::try_from(texts).ok()?;
+    pub(crate) fn finish(&mut self) -> Option<PacketRun> {
+        let packets = mem::take(&mut self.packets);
+        let texts = ByteString::try_from(self.texts.split()).ok()?;
         // Two invalid texts can be valid together, if they share a character.
         let begins_characters = |PacketLayout { range, name_ends, .. }: &PacketLayout| {
             texts.is_char_boundary(range.start)
@@ -105,7 +112,8 @@ impl RunBuilder {
         if !packets.iter().all(begins_characters) {
             return None;
         }
-        Some(PacketRun { namespace: texts.slice_ref(&texts[..namespace_len]), texts, packets })
+        let namespace = texts.slice_ref(&texts[..self.namespace_len]);
+        Some(PacketRun { namespace, texts, packets })
     }
 }
 
@@ -187,7 +195,8 @@ mod tests {
             };
             let join = |chunk: &[Self]| {
                 let Some(first) = raw(&chunk[0]) else { return chunk[0].clone() };
-                let mut run = RunBuilder::new(&first);
+                let mut run = RunBuilder::new(0);
+                run.begin(&first);
                 chunk[1..].iter().for_each(|change| run.push(&raw(change).unwrap()));
                 Self::Packets(Box::new(run.finish().unwrap()))
             };
@@ -201,7 +210,8 @@ mod tests {
         let finish = |[namespace, room, except, json, next_room, next_json]: [&[u8]; 6]| {
             let names = SmallVec::from_slice(&[room, except]);
             let first = RawPacket { namespace, names, room_count: 1, json, uncompressed: false };
-            let mut run = RunBuilder::new(&first);
+            let mut run = RunBuilder::new(0);
+            run.begin(&first);
             let names = SmallVec::from_slice(&[next_room]);
             run.push(&RawPacket { names, json: next_json, ..first });
             run.finish()

@@ -223,7 +223,7 @@ impl SessionFilter {
         pairs.sum::<usize>() + "{}".len()
     }
 
-    fn bytes(&self) -> usize {
+    pub(in crate::state) fn bytes(&self) -> usize {
         let text = |value: &Value| value.as_str().map_or(size_of::<f64>(), str::len);
         self.pairs.iter().map(|(key, value)| key.len() + text(value) + TEXT_BYTES).sum()
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::data_copy::DataCopy;
 use super::packets::RecoveryWindow;
 use super::socket_history::SocketHistory;
-use super::window_packet::{KeptPacket, WindowPacket};
+use super::window_packet::{KeptPacket, SharedPacket};
 use crate::state::change::id::SocketBits;
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::session_value::SessionValue;
@@ -30,7 +30,7 @@ impl Backlog {
     }
 
     /// The same without copies: all clients that missed a packet share it with the window.
-    pub(crate) fn window_packets(&self) -> Vec<Arc<WindowPacket>> {
+    pub(crate) fn window_packets(&self) -> Vec<SharedPacket> {
         let mut missed =
             self.window.missed(&self.socket, &self.history, self.from, self.session.as_ref());
         missed.retain(|packet| packet.position < self.until);

@@ -7,7 +7,7 @@ use super::channel::PacketChannel;
 use super::packets::RecoveryWindow;
 use super::socket_history::{RoomInterval, SocketHistory};
 use super::value_rooms::ValueRoom;
-use super::window_packet::WindowPacket;
+use super::window_packet::{SharedPacket, WindowPacket};
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::outcome::ClaimRefusal;
@@ -80,7 +80,7 @@ impl RecoveryWindow {
         history: &SocketHistory,
         from: LogPosition,
         session: Option<&Arc<SessionValue>>,
-    ) -> Vec<Arc<WindowPacket>> {
+    ) -> Vec<SharedPacket> {
         let own = SocketId::from_bits(*socket);
         let rooms = intervals_after(&history.intervals, from);
         let rooms = rooms.map(|interval| self.channel(&interval.room));

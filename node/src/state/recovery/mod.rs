@@ -30,6 +30,7 @@ pub(super) mod socket_rights;
 pub(super) mod value_rooms;
 pub(super) mod window_packet;
 
+use std::iter;
 use std::sync::Arc;
 
 use bytestring::ByteString;
@@ -295,38 +296,33 @@ impl State {
         let Packet { namespace, target, payload, ack, .. } = packet;
         if ack.is_none() {
             let ChangeContext { position, stamp_ms, .. } = context;
-            self.keep(namespace, || WindowPacket::new(position, stamp_ms, target, payload));
+            let copy = || WindowPacket::new(position, stamp_ms, target, payload);
+            self.keep(namespace, iter::once_with(copy));
         }
     }
 
-    /// The same for each packet of a run.
+    /// Keeps each packet of a run, as [`keep_packet`](Self::keep_packet) does.
     pub(super) fn keep_run(&mut self, context: ChangeContext, run: &PacketRun) {
-        if !self.keeps_packets_of(&run.namespace) {
-            return;
-        }
-        for (position, packet) in run.packets_at(context.position) {
-            let copy = || WindowPacket::of_plain(position, context.stamp_ms, packet);
-            self.keep(&run.namespace, copy);
-        }
+        let copy = |(position, packet)| WindowPacket::of_plain(position, context.stamp_ms, packet);
+        self.keep(&run.namespace, run.packets_at(context.position).map(copy));
     }
 
-    /// Calls `packet` only if the namespace has a window.
-    fn keep(&mut self, namespace: &Namespace, packet: impl FnOnce() -> WindowPacket) {
-        let Some(window) = self.windows.get_mut(namespace).map(Arc::make_mut) else { return };
-        let sockets = &self.sockets;
-        let has_members = |room: &str| sockets.room(namespace, room).is_some();
-        window.push(packet(), has_members);
-        if !window.is_shared {
-            return;
+    /// Reads `packets` only if the namespace has a window. The window is looked up again only after
+    /// another one had to shrink.
+    fn keep(&mut self, namespace: &Namespace, mut packets: impl Iterator<Item = WindowPacket>) {
+        while let Some(window) = self.windows.get_mut(namespace).map(Arc::make_mut) {
+            let sockets = &self.sockets;
+            let has_members = |room: &str| sockets.room(namespace, room).is_some();
+            let shared = &mut self.shared_windows;
+            loop {
+                let Some(packet) = packets.next() else { return };
+                window.push(packet, has_members);
+                if window.is_shared && !shared.make_room_in(namespace, window, has_members) {
+                    break;
+                }
+            }
+            self.shrink_shared_windows();
         }
-        let shared = &mut self.shared_windows;
-        shared.measure(namespace, Some(window));
-        // Usually this window is the largest one, and then no window needs to be looked up.
-        while shared.next_to_shrink() == Some(namespace) {
-            window.evict(has_members);
-            shared.measure(namespace, Some(window));
-        }
-        self.shrink_shared_windows();
     }
 
     /// Packets have passed beside the log, so no client can recover from an earlier position. A

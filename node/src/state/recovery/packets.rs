@@ -13,6 +13,7 @@ use std::iter;
 use std::sync::Arc;
 
 use imbl::{HashMap, OrdMap, OrdSet, Vector};
+use smallvec::SmallVec;
 
 use super::channel::{Evicted, Link, Links, PacketChannel};
 use super::data_copy::DataCopy;
@@ -20,11 +21,14 @@ use super::disconnects::KeptDisconnects;
 use super::exclusions::ExclusionIndex;
 use super::socket_history::SocketHistory;
 use super::value_rooms::{ValueRooms, WindowKeys};
-use super::window_packet::WindowPacket;
+use super::window_packet::{SharedPacket, WindowPacket};
 use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::{ClaimKey, NodeId, RecoveryTerms, Rooms};
+
+/// A usual name lies in the map itself, which saves a cache miss for each look-up.
+type RoomName = SmallVec<[u8; 24]>;
 
 /// The recovery window of one namespace. It exists while the namespace has recoverable sockets or
 /// kept disconnects.
@@ -33,7 +37,7 @@ pub(in crate::state) struct RecoveryWindow {
     pub(in crate::state) terms: RecoveryTerms,
     /// Whether it also counts for the limit of `SharedWindows`. The newest socket decides.
     pub(in crate::state) is_shared: bool,
-    packets: Vector<Arc<WindowPacket>>,
+    packets: Vector<SharedPacket>,
     /// The number of the first packet in `packets`. The others follow without a gap.
     first: u64,
     bytes: u64,
@@ -47,7 +51,7 @@ pub(in crate::state) struct RecoveryWindow {
     /// The hashes have a secret key, because clients choose room names. So each node has another
     /// order, which only [`channels`](Self::channels) may see. The `Arc` keeps the map's many empty
     /// slots small.
-    rooms: HashMap<Arc<str>, Arc<PacketChannel>>,
+    rooms: HashMap<RoomName, triomphe::Arc<PacketChannel>>,
     pub(in crate::state) values: ValueRooms,
     pub(in crate::state) disconnects: KeptDisconnects,
     exclusions: ExclusionIndex,
@@ -88,7 +92,7 @@ impl RecoveryWindow {
         self.first
     }
 
-    pub(in crate::state) fn packets(&self) -> impl Iterator<Item = &Arc<WindowPacket>> {
+    pub(in crate::state) fn packets(&self) -> impl Iterator<Item = &SharedPacket> {
         self.packets.iter()
     }
 
@@ -104,7 +108,7 @@ impl RecoveryWindow {
     /// not record why it evicted a packet, so this assumes it if `used_bytes` is near `max_bytes`.
     pub(super) fn covered_ms(&self, now_ms: u64, used_bytes: u64, max_bytes: u64) -> Option<u64> {
         let (oldest, newest) = self.packets.front().zip(self.packets.back())?;
-        let margin = oldest.bytes.max(newest.bytes).max(max_bytes / 16);
+        let margin = oldest.bytes().max(newest.bytes()).max(max_bytes / 16);
         let is_full = self.first > 0 && used_bytes + margin > max_bytes;
         let age_ms = now_ms.saturating_sub(oldest.stamp_ms);
         (is_full && age_ms < self.terms.max_age_ms).then_some(age_ms)
@@ -284,7 +288,7 @@ impl RecoveryWindow {
     fn add(&mut self, mut packet: WindowPacket, has_members: impl Fn(&str) -> bool) {
         let number = self.first + self.packets.len() as u64;
         self.latest_ms = self.latest_ms.max(packet.stamp_ms);
-        self.bytes += packet.bytes;
+        self.bytes += packet.bytes();
         let mut links = Links::default();
         self.each_channel(&packet, |slot, channel| {
             links.0.push(channel.newest);
@@ -296,7 +300,7 @@ impl RecoveryWindow {
         for room in packet.texts().except().filter(|room| has_members(room)) {
             self.exclusions.insert(room, packet.position);
         }
-        self.packets.push_back(Arc::new(packet));
+        self.packets.push_back(SharedPacket::new(packet));
     }
 
     /// Calls `visit` for each channel of a packet, with the slot of the packet's link. Creates the
@@ -314,12 +318,12 @@ impl RecoveryWindow {
             return visit(0, if has_filter { &mut self.filtered } else { &mut self.all });
         }
         for (slot, room) in packet.texts().rooms().enumerate() {
-            if let Some(channel) = self.rooms.get_mut(room) {
-                visit(slot, Arc::make_mut(channel));
+            if let Some(channel) = self.rooms.get_mut(room.as_bytes()) {
+                visit(slot, triomphe::Arc::make_mut(channel));
             } else {
                 let mut channel = PacketChannel::new(packet.position);
                 visit(slot, &mut channel);
-                self.rooms.insert(room.into(), Arc::new(channel));
+                self.insert_channel(room, channel);
             }
         }
     }
@@ -355,7 +359,7 @@ impl RecoveryWindow {
         let Some(packet) = self.packets.pop_front() else { return };
         let number = self.first;
         self.first += 1;
-        self.bytes -= packet.bytes;
+        self.bytes -= packet.bytes();
         let excluded = packet.excluded_socket();
         let mut has_emptied_channel = false;
         self.each_channel(&packet, |slot, channel| {
@@ -387,7 +391,7 @@ impl RecoveryWindow {
     pub(in crate::state) fn forget_room(&mut self, room: &str, has_members: impl Fn(&str) -> bool) {
         let is_empty = self.channel(room).is_some_and(PacketChannel::is_empty);
         if is_empty && !has_members(room) && !self.has_socket_named(room) {
-            self.rooms.remove(room);
+            self.rooms.remove(room.as_bytes());
         }
     }
 
@@ -396,14 +400,18 @@ impl RecoveryWindow {
     }
 
     pub(super) fn channel(&self, room: &str) -> Option<&PacketChannel> {
-        self.rooms.get(room).map(Arc::as_ref)
+        self.rooms.get(room.as_bytes()).map(AsRef::as_ref)
+    }
+
+    fn insert_channel(&mut self, room: &str, channel: PacketChannel) {
+        self.rooms.insert(RoomName::from_slice(room.as_bytes()), channel.into());
     }
 
     /// The channels of all rooms, sorted by name.
     pub(in crate::state) fn channels(&self) -> impl Iterator<Item = (&str, &PacketChannel)> {
         let mut all: Vec<_> = self.rooms.iter().map(|(room, it)| (&**room, &**it)).collect();
         all.sort_unstable_by_key(|(room, _)| *room);
-        all.into_iter()
+        all.into_iter().map(|(room, it)| (str::from_utf8(room).expect("it was a string"), it))
     }
 
     /// The evicted packets to all sockets, and those to all sockets with a matching session.
@@ -424,7 +432,7 @@ impl RecoveryWindow {
         evicted: Evicted,
     ) {
         let newest = self.channel(room).map_or(Link::End, |channel| channel.newest);
-        self.rooms.insert(room.into(), Arc::new(PacketChannel { since, newest, evicted }));
+        self.insert_channel(room, PacketChannel { since, newest, evicted });
     }
 
     /// The position of the oldest kept packet. [`LogPosition::END`] if there is none.
@@ -436,7 +444,7 @@ impl RecoveryWindow {
     pub(super) fn packets_of(
         &self,
         channel: &PacketChannel,
-    ) -> impl Iterator<Item = (u64, &Arc<WindowPacket>)> {
+    ) -> impl Iterator<Item = (u64, &SharedPacket)> {
         let mut next = channel.newest;
         iter::from_fn(move || {
             let Link::To { number, slot } = next else { return None };

@@ -79,6 +79,23 @@ impl SharedWindows {
         });
     }
 
+    /// Measures a window that has grown, and evicts its packets while it is the one to shrink.
+    /// Returns whether all windows are within the limit now.
+    pub(super) fn make_room_in(
+        &mut self,
+        namespace: &Namespace,
+        window: &mut RecoveryWindow,
+        has_members: impl Fn(&str) -> bool,
+    ) -> bool {
+        loop {
+            self.measure(namespace, Some(window));
+            match self.next_to_shrink() {
+                Some(largest) if largest == namespace => window.evict(&has_members),
+                largest => return largest.is_none(),
+            }
+        }
+    }
+
     /// The namespace that must lose its oldest packet, if the windows exceed the limit.
     pub(super) fn next_to_shrink(&self) -> Option<&Namespace> {
         (self.total.packet_bytes > self.max_bytes).then(|| self.largest()).flatten()

@@ -31,9 +31,6 @@ pub struct KeptPacket {
 pub(crate) struct WindowPacket {
     pub(crate) position: LogPosition,
     pub(in crate::state) stamp_ms: u64,
-    /// The size that the packet counts. It decides which packets are evicted, so a new formula
-    /// needs a new feature level.
-    pub(crate) bytes: u64,
     /// These three fields are the [`PacketTexts`].
     texts: Box<str>,
     name_ends: NameEnds,
@@ -43,6 +40,10 @@ pub(crate) struct WindowPacket {
     /// Empty until the packet is in a window.
     pub(super) links: Links,
 }
+
+/// Windows, their clones and backlogs share a packet. Without the second counter of the standard
+/// `Arc`, it fits into an allocation of 112 bytes.
+pub(crate) type SharedPacket = triomphe::Arc<WindowPacket>;
 
 /// What the reserved names in a target's `except` say.
 #[derive(Debug, PartialEq)]
@@ -59,6 +60,8 @@ struct TargetMarks {
 struct RareParts {
     filter: Option<SessionFilter>,
     attachments: Vec<Bytes>,
+    /// The size that both count.
+    bytes: usize,
 }
 
 impl WindowPacket {
@@ -79,14 +82,14 @@ impl WindowPacket {
         }
         texts.push_str(json);
         let rare = (filter.is_some() || !attachments.is_empty()).then(|| {
+            let bytes = filter.as_ref().map_or(0, SessionFilter::bytes)
+                + attachments.iter().map(Bytes::len).sum::<usize>();
             let attachments = attachments.iter().map(|it| Bytes::copy_from_slice(it)).collect();
-            Box::new(RareParts { filter: filter.clone(), attachments })
+            Box::new(RareParts { filter: filter.clone(), attachments, bytes })
         });
-        let bytes = target.bytes() + json.len() + attachments.iter().map(Bytes::len).sum::<usize>();
         Self {
             position,
             stamp_ms,
-            bytes: KEPT_PACKET_BYTES + bytes as u64,
             texts: texts.into(),
             name_ends,
             room_count: rooms.len() as u32,
@@ -108,8 +111,6 @@ impl WindowPacket {
         Self {
             position,
             stamp_ms,
-            bytes: KEPT_PACKET_BYTES
-                + (texts.all.len() + texts.name_ends.len() * TEXT_BYTES) as u64,
             texts: texts.all.into(),
             name_ends: NameEnds::from_slice(texts.name_ends),
             room_count: texts.room_count,
@@ -122,6 +123,13 @@ impl WindowPacket {
             rare: None,
             links: Links::default(),
         }
+    }
+
+    /// The size that the packet counts, with [`Target::bytes`] for its target. It decides which
+    /// packets are evicted, so a new formula needs a new feature level.
+    pub(crate) fn bytes(&self) -> u64 {
+        let texts = self.texts.len() + self.name_ends.len() * TEXT_BYTES;
+        KEPT_PACKET_BYTES + (texts + self.rare.as_ref().map_or(0, |rare| rare.bytes)) as u64
     }
 
     pub(crate) fn texts(&self) -> PacketTexts<'_> {

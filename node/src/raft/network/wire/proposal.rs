@@ -118,6 +118,7 @@ pub(crate) fn decode_with_markers(bytes: &Bytes) -> Result<(Proposal, Vec<Marker
     let mut markers = Vec::new();
     let [mut node, mut incarnation, mut first_seq, mut stamp_ms] = [0; 4];
     let mut changes = Vec::with_capacity(bytes.len() / USUAL_CHANGE_BYTES + 1);
+    let mut runs = RunBuilder::new(bytes.len());
     let mut rest: &[u8] = bytes;
     while !rest.is_empty() {
         let number = match decode_key(&mut rest)? {
@@ -128,7 +129,7 @@ pub(crate) fn decode_with_markers(bytes: &Bytes) -> Result<(Proposal, Vec<Marker
             (field::CHANGES, WireType::LengthDelimited) => {
                 let change = decode_slice(&mut rest)?;
                 changes.push(if let Some(first) = decode_plain_packet(change) {
-                    decode_run(&first, &mut rest)?
+                    decode_run(&first, &mut rest, &mut runs)?
                 } else if let Some(change) = decode_rooms(bytes, change) {
                     change
                 } else {
@@ -214,8 +215,12 @@ fn decode_rooms(bytes: &Bytes, mut change: &[u8]) -> Option<Change> {
 }
 
 /// Adds the next changes of a proposal to `first`, while they are plain packets of its namespace.
-fn decode_run(first: &RawPacket<'_>, rest: &mut &[u8]) -> Result<Change, WireError> {
-    let mut run = RunBuilder::new(first);
+fn decode_run(
+    first: &RawPacket<'_>,
+    rest: &mut &[u8],
+    run: &mut RunBuilder,
+) -> Result<Change, WireError> {
+    run.begin(first);
     let mut after = *rest;
     while let Some(packet) = take_field(&mut after, field::CHANGES).and_then(decode_plain_packet)
         && packet.namespace == first.namespace
@@ -228,7 +233,7 @@ fn decode_run(first: &RawPacket<'_>, rest: &mut &[u8]) -> Result<Change, WireErr
 
 /// `None` for all other changes, for damaged messages, and for messages whose fields are not in the
 /// order of their numbers.
-#[inline]
+#[inline(always)]
 fn decode_plain_packet(mut change: &[u8]) -> Option<RawPacket<'_>> {
     let mut rest = take_field(&mut change, field::PACKET)?;
     if !change.is_empty() || rest.len() > MAX_PLAIN_BYTES {
@@ -254,15 +259,21 @@ fn decode_plain_packet(mut change: &[u8]) -> Option<RawPacket<'_>> {
     (target.is_empty() && packet.is_plain()).then_some(packet)
 }
 
-/// Reads the next field, if it is a complete text or message with this number, which must be below
-/// 16. Otherwise `rest` stays as it is.
-#[inline]
+/// Reads the next field, if it is a complete text or message of less than 16 KiB with this number,
+/// which must be below 16. Otherwise `rest` stays as it is.
+#[inline(always)]
 fn take_field<'a>(rest: &mut &'a [u8], number: u32) -> Option<&'a [u8]> {
-    let (key, mut after) = rest.split_first()?;
-    if u32::from(*key) != number << 3 | WireType::LengthDelimited as u32 {
+    let (key, len, after) = match **rest {
+        [key, len @ ..0x80, ref after @ ..] => (key, usize::from(len), after),
+        [key, low, high @ ..0x80, ref after @ ..] => {
+            (key, usize::from(high) << 7 | usize::from(low & 0x7f), after)
+        }
+        _ => return None,
+    };
+    if u32::from(key) != number << 3 | WireType::LengthDelimited as u32 {
         return None;
     }
-    let value = decode_slice(&mut after).ok()?;
+    let (value, after) = after.split_at_checked(len)?;
     *rest = after;
     Some(value)
 }
