@@ -436,6 +436,10 @@ rustdoc:
 site: $(MDBOOK) rustdoc ## Builds the manual as a site with search, with rustdoc and the reference of the HTTP API, in target/site.
 	MDBOOK=$(MDBOOK) deploy/site/build.py target/rustdoc target/$@
 
+# `make vm-test` compiles nothing if FLOTILLA_BIN names a program.
+vm-program:
+	@[ -n "$${FLOTILLA_BIN-}" ] || $(MAKE) --no-print-directory build
+
 fault-programs: build
 	@$(BUILD) --release --bin programs
 
