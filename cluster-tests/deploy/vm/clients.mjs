@@ -8,7 +8,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 const { io } = createRequire(new URL("../../js/", import.meta.url))("socket.io-client");
 const { urls, pushUrl, pushKey, patience } = JSON.parse(process.argv[2]);
-const PAUSE = 500;
+// With more traffic, the emulated guest has too little CPU time left to start a pod.
+const PAUSE = 1500;
 const run = randomUUID();
 const counts = { deliveries: 0, lost: 0, doubled: 0, reordered: 0, disconnects: 0, notRecovered: 0 };
 const errors = {};
@@ -32,7 +33,10 @@ function connect(url, transport) {
   const client = { name, socket, sent: 0, received: new Set() };
   const newest = {};
   socket.once("connect", () => socket.on("connect", () => (counts.notRecovered += socket.recovered ? 0 : 1)));
-  socket.on("disconnect", () => counts.disconnects++);
+  socket.on("disconnect", (reason, details) => {
+    counts.disconnects++;
+    note(`${name}: ${reason} ${details?.context?.status ?? ""}`.trim());
+  });
   socket.on("connect_error", (error) => note(`connect: ${error.message}`));
   socket.on("said", ({ text }) => {
     const [from, sender, number] = text.split(" ");

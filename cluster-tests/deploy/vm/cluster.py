@@ -115,4 +115,3 @@ class Cluster(ControlPlane):
         for path in self.directory.glob("*.log"):
             shutil.copy(path, LOGS)
         run(f"kubectl get pods,events --output wide > '{LOGS}/events.log'", check=False)
-        (LOGS / "pods.log").write_text(in_guest("tail -v -n 1000 /var/log/pods/*/*/*.log || true"))

@@ -8,7 +8,7 @@ import yaml
 from chat import chatting
 from cluster import Cluster, get
 from deployment import printed_values
-from guest import in_guest, run, save_logs, until
+from guest import LOGS, in_guest, run, save_logs, until
 from guide import SLOW_SETTINGS, clone, printed, run_printed, run_printed_block
 
 # The guest has fewer processors and less memory than the nodes request.
@@ -97,6 +97,10 @@ def signal_node(name, signal):
 
 
 class Kubernetes(unittest.TestCase):
+    def tearDown(self):
+        """A later test may delete the pods, and their logs with them."""
+        (LOGS / f"{self._testMethodName}.log").write_text(in_guest("tail -v -n 300 /var/log/pods/*/*/*.log || true"))
+
     def chatting(self, **options):
         """Clients connect through the Ingress, and through the Service. So does the backend."""
         clients, push = (get(f"service {name}")["spec"]["clusterIP"] for name in ("flotilla", "flotilla-push"))
