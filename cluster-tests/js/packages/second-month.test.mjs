@@ -72,7 +72,7 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     );
     await runLoop(shell, DOWNGRADE);
     assert.deepEqual(await members("version"), Array(3).fill(NEWEST_RELEASE));
-    await paste(`rm flotilla/*.deb; cp flotilla_*.deb flotilla/
+    await paste(`mkdir old-package && mv flotilla/*.deb old-package/; cp flotilla_*.deb flotilla/
       cp flotilla/haproxy.cfg .; sed -i 's/hard-stop-after .*/hard-stop-after 3s/' flotilla/haproxy.cfg`);
     await runLoop(shell, FINISH_UPGRADE);
     assert.doesNotMatch(await onEach("cat /etc/flotilla/settings.toml"), /max_feature_level/);
