@@ -178,10 +178,7 @@ def run(options: argparse.Namespace) -> None:
         print(f"\nSkipping the steady rates: raise `ulimit -Hn` to {files}, or lower --clients-per-node.")
         return
     runs = chosen_runs(options)
-    print(f"\nEach cell: actions a second, with 99 % of the deliveries within {options.bound_ms:g} ms\n")
-    print("| System | Load | Message, B |", " | ".join(f"{count} servers" for count in counts), "| Growth |")
-    print("|" + " --- |" * (4 + len(counts)), flush=True)
-    table = []
+    lines, table = [], []
     for system, loads in runs:
         with contextlib.ExitStack() as groups, contextlib.ExitStack() as running:
             sites = [start_site(running, system, count, loads, options) for count in counts]
@@ -190,8 +187,13 @@ def run(options: argparse.Namespace) -> None:
             rates = [result[name, size] for result in results]
             first, last = rates[0].per_second, rates[-1].per_second
             growth = f"{last / first:.2f}" if first and len(rates) > 1 else ""
-            print(f"| {system} | {name} | {size} | {' | '.join(map(cell, rates))} | {growth} |", flush=True)
+            lines.append(f"| {system} | {name} | {size} | {' | '.join(map(cell, rates))} | {growth} |")
+            print(f"Measured: {lines[-1]}", file=sys.stderr)
             row = {"system": system, "load": name, "bytes": size}
             table += [row | {"nodes": count} | asdict(rate) for count, rate in zip(counts, rates, strict=True)]
+    # The table comes last, because the workers log their start.
+    print(f"\nEach cell: actions a second, with 99 % of the deliveries within {options.bound_ms:g} ms\n")
+    print("| System | Load | Message, B |", " | ".join(f"{count} servers" for count in counts), "| Growth |")
+    print("|" + " --- |" * (4 + len(counts)), *lines, sep="\n")
     if options.steady_json:
         options.steady_json.write_text(json.dumps({"steady": table}, indent=1))
