@@ -17,7 +17,7 @@ class ReadyFile:
 
     def clear_if_stale(self) -> None:
         """A job or a child process inherits the variable, and must leave a running worker's file."""
-        self._change(lambda file: is_of_other_process(file) or file.unlink(missing_ok=True))
+        self._change(lambda file: None if is_of_other_process(file) else file.unlink(missing_ok=True))
 
     def clear(self) -> None:
         """Called before a dial. In a restarted container, the old process id can belong to any process."""
