@@ -22,7 +22,7 @@ COPIED = [
 ]
 REAL = "bash sh env make sed mkdir dirname flock cat touch nproc"
 FAKE = """cargo cc c++ node npm chromium haproxy nginx redis-server openssl pkg-config prometheus promtool php go git
-    curl jq ip lintian shellcheck x86_64-w64-mingw32-gcc wine qemu-aarch64 dpkg micromamba"""
+    curl jq ip lintian shellcheck x86_64-w64-mingw32-gcc wine qemu-aarch64 dpkg micromamba ssh-keygen"""
 IN_EVERY_RUN = """rust-check js-check python-check shell-check unit-test sim-test cluster-test client-test
     workers-test.daily workers-test push-test.daily push-test presence-test comeback-test.daily parity-test.daily
     api-check files-check"""

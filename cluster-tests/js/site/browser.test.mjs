@@ -42,7 +42,7 @@ test("the search finds settings, metrics, error codes and types, also by a part 
   await search(page, "max_data_bytes", "docs/settings.html");
   await search(page, "flotilla_connections_closed_total", "docs/metrics.html");
   await search(page, "connections_closed", "docs/metrics.html");
-  await search(page, "BadToken", "docs/authentication.html");
+  await search(page, "BadToken", "docs/troubleshooting.html");
   await search(page, "TooManyRevocations", "docs/http-api.html");
   await search(page, "FullConfig", "docs/rust-api.html");
   await search(page, "load balancer", "docs/balancer.html");
