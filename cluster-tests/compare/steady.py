@@ -25,7 +25,7 @@ STREAMS = "Node.js with Redis Streams"
 FIRST_RATES = {"mix": 9000, "ten": 18_000, "one": 50_000}
 MIX_BYTES = 200
 # The search widens by this factor until it has a rate that holds and one that fails, and then narrows to PRECISION.
-WIDENING, PRECISION, MAX_STEPS = 1.4, 1.05, 14
+WIDENING, PRECISION, MAX_STEPS = 1.4, 1.05, 24
 # A rate above the capacity builds a backlog, which must exceed the bound within a step.
 BOUNDS_IN_STEP, MIN_STEP_SECONDS = 10, 5
 # This lets V8 compile, and fills the recovery window.
@@ -84,13 +84,18 @@ def search(crowd: ScheduledCrowd, load: Load, cores: float, bound: float) -> Rat
     rate = FIRST_RATES[load[0]] * cores * math.sqrt(len(crowd.urls) / 3)
     for _ in range(MAX_STEPS):
         step = crowd.run_step(*load, rate, max(MIN_STEP_SECONDS, BOUNDS_IN_STEP * bound), bound)
+        is_repeated = rate == failed
         if step.holds:
-            held = rate
+            held, failed = rate, math.inf if is_repeated else failed
         else:
             failed, is_busy = rate, step.generator > BUSY_GENERATOR
-        if failed <= held * PRECISION:
+        if failed > held * PRECISION:
+            rate = rate / WIDENING if not held else rate * WIDENING if failed == math.inf else math.sqrt(held * failed)
+        elif is_repeated:
             break
-        rate = rate / WIDENING if not held else rate * WIDENING if failed == math.inf else math.sqrt(held * failed)
+        else:
+            # The first steps under a cap can fail far below the capacity, so the limit must fail twice.
+            rate = failed
     return Rate(held / cores, is_busy)
 
 
