@@ -131,6 +131,8 @@ behaviours! {
     ReadinessHasOwnThread = [0, 1, 9],
     /// The HAProxy of `init` deletes the headers that can contradict its `X-Forwarded-Proto`.
     PagesHaveOneScheme = [0, 1, 9],
+    /// The HAProxy of `init` keeps idle HTTP connections for 75 s. They count towards `maxconn`.
+    BalancerKeepsIdleConnections = [0, 1, 9],
     /// `dev --nodes` hides the start of its nodes also from a pipe, where a script may wait for it.
     DevStartsQuietly = [0, 1, 9],
 }

@@ -202,6 +202,11 @@ fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
         } else {
             ("", "1s")
         };
+    let keep_alive = if settings.selected_release().has(Behaviour::BalancerKeepsIdleConnections) {
+        include_str!("templates/keep-alive.cfg")
+    } else {
+        ""
+    };
     let servers = |port, check, interval| {
         let line = |it: std::net::SocketAddr| {
             format!("  server {} {it} check port {check} inter {interval}", it.ip())
@@ -221,6 +226,7 @@ fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
         ("PATH", &shell_word(path)),
         ("PATH_PREFIX", &shell_word(&format!("{path}/"))),
         ("DEFAULT_BACKEND", default_backend),
+        ("KEEP_ALIVE", keep_alive),
         ("SILENT_NODES", silent_nodes),
         ("NODE_SERVERS", &servers(3001, 4001, node_interval)),
         ("PAGES", &pages),
