@@ -391,11 +391,12 @@ fn balancer_closes_clients_and_deletes_headers_only_with_the_compatibility_that_
     let parts = ["shutdown-sessions", "L7OKC", "inter 2s", "Forwarded-Ssl", "Forwarded-Protocol"];
     let found = || parts.map(|part| project.read("haproxy.cfg").contains(part));
     assert_eq!(found(), [true; 5]);
+    assert_has(&project.read("haproxy.cfg"), "timeout http-keep-alive 75s");
     let older = project.read("settings.toml").replace(env!("CARGO_PKG_VERSION"), "0.1.8");
     project.write("settings.toml", &older);
     project.init(&[]);
     assert_eq!(found(), [false; 5]);
-    assert_has(&project.read("haproxy.cfg"), "timeout http-keep-alive 75s");
+    assert!(!project.read("haproxy.cfg").contains("http-keep-alive"));
 }
 
 #[test]
