@@ -328,6 +328,15 @@ fn calls_in_slices_and_mass_ends_survive_faults() {
     assert!(missing.is_empty() || seeds() != SEEDS, "{missing:?} never came up");
 }
 
+/// With this seed, a worker gets a recovered socket that has ended before the verdict of its check.
+#[test]
+fn recovered_socket_that_ends_during_its_check_keeps_its_rooms() {
+    let mut program = program();
+    program.env("FLOTILLA_COMPATIBILITY", "0.1.9");
+    let Served { violations, .. } = simulate_by(&mut program, "--slices", 773_019, &[]);
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
 #[test]
 fn seed_repeats_its_run_with_workers() {
     let run = || simulate::<Served>("--workers", *seeds().start(), &[]);

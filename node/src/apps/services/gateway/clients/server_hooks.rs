@@ -88,7 +88,9 @@ impl RecoveryChecker for Gateway {
     }
 
     fn handle_end(&self, socket: &Socket, reason: &'static str) {
-        self.route_for(socket, |router, it, facts| router.handle_disconnected(it, reason, facts));
+        // This socket has run no `disconnecting` handler, but a worker may still get its `connect`.
+        self.keep_rooms_at_end(socket);
+        self.route_end(socket, reason);
     }
 }
 
@@ -103,6 +105,20 @@ impl Gateway {
             let number = router.table.with_claim(socket.id(), socket.recipient().claim);
             number.map(|number| decide(router, number, facts)).is_some()
         })
+    }
+
+    /// Keeps the rooms of an ending socket for a worker that gets the socket only afterwards. The
+    /// replicated state may have removed the socket by then. Call this before `route_end`.
+    fn keep_rooms_at_end(&self, socket: &Socket) {
+        let mut shell = self.router();
+        let number = shell.table.with_claim(socket.id(), socket.recipient().claim);
+        if let Some(it) = number.and_then(|number| shell.sockets.get_mut(&number)) {
+            it.rooms_at_end = it.last_rooms.clone().or_else(|| Some(it.rooms().into()));
+        }
+    }
+
+    fn route_end(&self, socket: &Socket, reason: &'static str) {
+        self.route_for(socket, |router, it, facts| router.handle_disconnected(it, reason, facts));
     }
 
     pub(crate) fn add_hooks(self: &Arc<Self>) {
@@ -147,16 +163,12 @@ impl Gateway {
         });
         let gateway = self.clone();
         namespace.on_disconnecting(move |socket: Socket| {
-            let mut shell = gateway.router();
-            let number = shell.table.with_claim(socket.id(), socket.recipient().claim);
-            if let Some(it) = number.and_then(|number| shell.sockets.get_mut(&number)) {
-                it.rooms_at_end = it.last_rooms.clone().or_else(|| Some(it.rooms().into()));
-            }
+            gateway.keep_rooms_at_end(&socket);
             ready(())
         });
         let gateway = self.clone();
         namespace.on_disconnect(move |socket: Socket, Reason(reason): Reason| {
-            gateway.handle_end(&socket, reason);
+            gateway.route_end(&socket, reason);
             ready(())
         });
         let gateway = self.clone();
