@@ -105,6 +105,31 @@ test("a worker that does not offer its last changes keeps neither the late join 
   assert.deepEqual([rooms.filter((room) => room !== client.id), data], [["lobby"], { room: "lobby" }]);
 });
 
+test("the late data of such a worker reaches the next one, which handles the remaining events", async (t) => {
+  const cluster = await start(t, 3);
+  const [own, other] = cluster.nodes;
+  for (const node of [own, other]) {
+    await untilWorkers(cluster.nodes, 0);
+    const worker = await rawWorker(t, cluster, own, {}, { stallsAt: ([kind]) => kind === "event" });
+    await untilWorkers(cluster.nodes, 1);
+    const client = await connect(t, node.url);
+    const [number] = worker.sockets.values();
+    client.emit("first").emit("second");
+    await worker.take("event");
+    await worker.take("event");
+    await cut(client);
+    await worker.take("disconnected");
+    worker.send(["data", number, { handled: "first" }], ["done", 1]);
+    worker.ws.close();
+    const successor = await rawWorker(t, cluster, own);
+    const { 9: data } = await successor.take("connect");
+    assert.deepEqual(data, { handled: "first" });
+    await successor.take("disconnected");
+    await untilHandled(node);
+    successor.ws.close();
+  }
+});
+
 for (const app of ["stored.js", "stored.py"]) {
   test(`${app}: a client whose data is too large gets a new socket, until the data fits again`, async (t) => {
     const cluster = await start(t, 3, { "gateway.max_data_bytes": 30_000 });
@@ -164,6 +189,19 @@ test("flotilla_worker saves the other keys beside a value that is not JSON, and 
   await returnTo(client, cluster.nodes[0]);
   assert.deepEqual([client.recovered, await ask(client, "load")], [true, "guest"]);
   assert.equal(worker.output.match(/socket.data\['other'\] is not saved/g).length, 1);
+});
+
+test("flotilla_worker reports data that is too large for a message, and its client gets a new socket", async (t) => {
+  const cluster = await start(t, 1);
+  const worker = await cluster.worker("stored_data.py");
+  const client = await connect(t, cluster.nodes[0].url);
+  await ask(client, "store", "admin", null);
+  await ask(client, "inflate");
+  await worker.until("the error", () => /cannot be saved.*too large/s.test(worker.output));
+  await ask(client, "rooms");
+  await cut(client);
+  await returnTo(client, cluster.nodes[0]);
+  assert.deepEqual([client.recovered, await ask(client, "load")], [false, "nothing"]);
 });
 
 test("the newest data returns at each depth near the limit of the node's parser, and when it is large", async (t) => {

@@ -26,6 +26,11 @@ def spoil(socket, value):
     socket.data.update(value=value, other=object())
 
 
+@worker.on("inflate")
+def inflate(socket):
+    socket.data["value"] = "x" * 2**24
+
+
 @worker.on("rooms")
 def rooms(socket):
     return [room for room in socket.rooms if room != socket.id]

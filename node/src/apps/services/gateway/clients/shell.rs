@@ -153,6 +153,9 @@ impl RouterShell {
                 let text = old.and_then(|old| patch.apply(old, usize::MAX));
                 self.set_data(number, text.map(Arc::from));
             }
+            Action::SetDataAfterEnd(number, text) => {
+                self.sockets.get(&number)?.socket.set_data_text(Arc::from(&*text))
+            }
             Action::ForgetSocket(number) => drop(self.sockets.remove(&number)),
             Action::ForgetConnection(number) => drop(self.connections.remove(&number)),
             Action::ForgetWorker(id) => {

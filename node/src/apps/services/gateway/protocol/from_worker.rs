@@ -172,6 +172,8 @@ pub(crate) enum AgentCommand {
     Survived(u64),
     /// In place of a `data`. `base` is the CRC-32 of the socket's previous `data`.
     PatchData { socket: SocketNumber, base: u32, patch: Box<TextPatch> },
+    /// In place of a `data` that counts for the socket's next worker, but not for a recovery.
+    DataAfterEnd(SocketNumber, ByteString),
 }
 
 /// What waits inside a worker for its node.
@@ -417,6 +419,9 @@ impl CommandParser<'_> {
                 base: self.value()?,
                 patch: self.value()?,
             }),
+            "data_after_end" => {
+                WorkerCommand::OfAgent(AgentCommand::DataAfterEnd(self.socket()?, self.text("{")?))
+            }
             "blame" => WorkerCommand::OfAgent(AgentCommand::Poison),
             "broken" => WorkerCommand::OfAgent(AgentCommand::Broken),
             "survived" => WorkerCommand::OfAgent(AgentCommand::Survived(self.number()?)),

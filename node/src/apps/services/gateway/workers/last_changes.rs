@@ -19,9 +19,12 @@ pub(super) fn changeable(link: &Link, number: SocketNumber) -> Option<&EndedSock
     has_claim(link, &socket.namespace, socket.id, socket.claim).then_some(socket)
 }
 
-/// Whether the socket has ended and ignores joins, so that it must ignore new data too.
+/// Whether the socket has ended and ignores joins, so that its recovery must ignore new data too.
+/// Below feature level 10, no recovery has late data anyway.
 pub(super) fn ignores_data(link: &Link, number: SocketNumber) -> bool {
-    !link.hello.last_changes && link.sockets.ended(number, &link.outgoing).is_some()
+    !link.hello.last_changes
+        && link.sockets.ended(number, &link.outgoing).is_some()
+        && link.gateway.level() >= FeatureLevel::TENTH
 }
 
 /// Whether this node has detached a socket of its own, which its router has not reported yet.

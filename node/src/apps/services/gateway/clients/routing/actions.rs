@@ -41,6 +41,8 @@ pub(crate) enum Action {
     SetData(SocketNumber, Option<ByteString>),
     /// Like `SetData`, with the fields of `AgentCommand::PatchData`.
     PatchData(SocketNumber, u32, Box<TextPatch>),
+    /// Like `SetData`, but only the socket's next worker gets the text.
+    SetDataAfterEnd(SocketNumber, ByteString),
     ForgetSocket(SocketNumber),
     ForgetConnection(ConnectionNumber),
     ForgetWorker(WorkerId),
