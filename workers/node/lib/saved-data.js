@@ -8,6 +8,8 @@ const { printWarning, warnOnce } = require("./warnings");
 const NOTES_KEY = "$flotilla";
 /** The bytes that the note `types` needs besides its items, if it is the only note. */
 const TYPES_BYTES = `"${NOTES_KEY}":{"types":[]},`.length;
+/** Without a copy, a node keeps no larger data for a recovery, whatever `gateway.max_data_bytes` allows. */
+const MAX_UNCOPIED_BYTES = 16_384;
 
 /**
  * @typedef {object} Notes
@@ -90,7 +92,7 @@ class SavedData {
     const oldTypes = this.#types;
     this.isOutdated = false;
     try {
-      this.#encode(data ?? {});
+      this.#encode(data ?? {}, isCopied);
     } catch (error) {
       this.#keepLast("data: JSON", `Keep only JSON in it: ${error}`);
     }
@@ -103,8 +105,9 @@ class SavedData {
   /**
    * Sets `#text` and `#types`, or else `isOutdated`.
    * @param {any} data
+   * @param {boolean} isCopied
    */
-  #encode(data) {
+  #encode(data, isCopied) {
     const json = typeof data.toJSON === "function" ? data.toJSON("") : data;
     if (typeof json !== "object" || json === null || Array.isArray(json))
       return this.#keepLast("data: type", "It must be an object");
@@ -120,7 +123,11 @@ class SavedData {
     const fields = this.#encodeFields(json);
     const whole = textOf(fields);
     if (!this.#fits(whole)) return;
-    const room = this.#rules.maxDataBytes - Buffer.byteLength(this.#withNotes(whole, "")) - TYPES_BYTES;
+    const { maxDataBytes, hasRecovery } = this.#rules;
+    const bytes = Buffer.byteLength(this.#withNotes(whole, ""));
+    // The types must not cost data that fits without them.
+    const isKeptUncopied = hasRecovery && !isCopied && bytes <= MAX_UNCOPIED_BYTES;
+    const room = Math.min(maxDataBytes, isKeptUncopied ? MAX_UNCOPIED_BYTES : Infinity) - bytes - TYPES_BYTES;
     const { text, types } = this.#needsTypes ? fitTypes(fields, room, this.#rules) : { text: whole, types: "" };
     this.#text = text;
     this.#types = types;

@@ -206,12 +206,21 @@ class Socket:
         try:
             self._send_data(to_json(self.data))
         except JSON_ERRORS:
-            if isinstance(self.data, dict):
-                self._send_data(savable_text(self.data, self._saved_data, self._link.leaves_keys_out))
-            elif self._link.copies.is_enabled and self._saved_data:
+            if not self._send_savable_keys() and self._link.copies.is_enabled and self._saved_data:
                 self._saved_data = ""
                 self._outbox.send("data_unsaved", self.number)
             raise
+
+    def _send_savable_keys(self) -> bool:
+        """Returns false if `data` has no keys, or is too large for a message."""
+        if not isinstance(self.data, dict):
+            return False
+        try:
+            self._send_data(savable_text(self.data, self._saved_data, self._link.leaves_keys_out))
+        except JSON_ERRORS as error:
+            log.error("the data of socket %s cannot be saved. %s", self.id, error)
+            return False
+        return True
 
     def _send_data(self, text: str) -> None:
         # A recovery must not restore what a `disconnect` handler has changed.
