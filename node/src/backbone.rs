@@ -9,7 +9,7 @@ use tokio_util::task::TaskTracker;
 use tracing::warn;
 
 use crate::adapter::{Cluster, Encoder};
-use crate::compatibility::Compatibility;
+use crate::compatibility::{Behaviour, Compatibility};
 use crate::net::{self, Incoming};
 use crate::peers::{Member, Peers, PeersConfig, Tunnels};
 use crate::raft::{Options, Peer, Raft, StartError};
@@ -74,10 +74,13 @@ impl Backbone {
             cluster.drop_unwanted_packets();
             cluster.order_changes_behind_direct_packets();
             peers.set_compatibility(compatibility);
-            let weak = Arc::downgrade(&raft);
-            peers.expect_end_if(move |peer| {
-                weak.upgrade().is_none_or(|raft| raft.expects_end_of_link(peer))
-            });
+            if compatibility.has(Behaviour::LogHasFewerWarnings) {
+                raft.warn_less();
+                let weak = Arc::downgrade(&raft);
+                peers.expect_end_if(move |peer| {
+                    weak.upgrade().is_none_or(|raft| raft.expects_end_of_link(peer))
+                });
+            }
             let backbone = Self { raft, peers, cluster, tunnels, tasks, stop };
             backbone.stop_with_runtime();
             backbone.spawn(backbone.cluster.clone().run_inbound(inbound));

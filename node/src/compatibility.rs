@@ -135,6 +135,8 @@ behaviours! {
     BalancerKeepsIdleConnections = [0, 1, 9],
     /// `dev --nodes` hides the start of its nodes also from a pipe, where a script may wait for it.
     DevStartsQuietly = [0, 1, 9],
+    /// A planned stop causes no warning, and a change of the membership that keeps failing only one.
+    LogHasFewerWarnings = [0, 1, 9],
 }
 
 /// The release whose behaviour the application expects.

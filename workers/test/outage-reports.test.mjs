@@ -8,22 +8,32 @@ import { FLOTILLA, startCluster, until } from "./lib/cluster.mjs";
 
 const ON_DISK = { "raft.durability": "os" };
 const count = (text, pattern) => text.split("\n").filter((line) => pattern.test(line)).length;
+const PLANNED_WARNING = /WARN.*(the peer|no leader)/;
 
-test("a rolling restart causes no warning about links or the leader, but a crash does", async (t) => {
-  const cluster = await startCluster(t, 3, ON_DISK);
+async function logOfRollingRestart(cluster) {
   const processes = [...cluster.nodes];
   for (const node of [...cluster.nodes]) {
     assert.equal(await node.stop("SIGTERM"), 0);
     processes.push(await cluster.resume(node));
   }
-  const log = processes.map((node) => node.output).join("");
+  return processes.map((node) => node.output).join("");
+}
+
+test("a rolling restart causes no warning about links or the leader, but a crash does", async (t) => {
+  const cluster = await startCluster(t, 3, ON_DISK);
+  const log = await logOfRollingRestart(cluster);
   assert.match(log, /leadership handed over/);
-  assert.doesNotMatch(log, /WARN.*(the peer|no leader)/);
+  assert.doesNotMatch(log, PLANNED_WARNING);
 
   const [first, second] = cluster.nodes;
   await first.until("all links", async () => (await first.metric("flotilla_peers_up")) === 2);
   await second.stop("SIGKILL");
   await first.until("the warning", () => /WARN.*lost the link to the peer/.test(first.output));
+});
+
+test("with an older compatibility, a rolling restart causes such warnings", async (t) => {
+  const cluster = await startCluster(t, 3, { ...ON_DISK, compatibility: "0.1.8" });
+  assert.match(await logOfRollingRestart(cluster), PLANNED_WARNING);
 });
 
 test("nodes without data ask for an operator, and the way out that they name works", async (t) => {

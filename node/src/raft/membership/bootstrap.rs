@@ -56,7 +56,7 @@ struct Attempts {
     single_since: Option<Instant>,
     /// Since when the cluster that this node waits for has had no quorum.
     outage_since: Option<Instant>,
-    has_failed: bool,
+    last_error: Option<String>,
 }
 
 /// Returns once this node is a member of a cluster that has a leader, and the membership has its
@@ -138,7 +138,7 @@ fn note_lost_majority(shared: &RaftShared, reports: &[PeerReport]) {
 
 /// Makes one attempt to find or form a cluster, on a node that has none.
 async fn find_or_form_cluster(shared: &RaftShared, attempts: &mut Attempts) {
-    let Attempts { forming_since, single_since, outage_since, has_failed } = attempts;
+    let Attempts { forming_since, single_since, outage_since, last_error } = attempts;
     // Read the own pledge before the peers are asked. Otherwise this could happen: a founder
     // answers that it has no cluster yet, this node then pledges itself to that founder, and the
     // old answer looks as if the founder had given up.
@@ -181,12 +181,12 @@ async fn find_or_form_cluster(shared: &RaftShared, attempts: &mut Attempts) {
     if !matches!(done, Ok(())) || shared.client_pool.cluster() == 0 {
         *forming_since = None;
     }
-    if let Err(error) = &done
-        && !*has_failed
-    {
+    let error = done.err().map(|error| error.to_string());
+    let is_repeated = shared.warns_less() && error == *last_error;
+    if let Some(error) = error.as_ref().filter(|_| !is_repeated) {
         warn!(%error, "could not form or join the cluster");
     }
-    *has_failed = done.is_err();
+    *last_error = error;
 }
 
 /// Whether this node may take the step now.

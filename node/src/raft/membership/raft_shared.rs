@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock};
 
 use openraft::Instant;
@@ -97,6 +97,8 @@ pub(crate) struct RaftShared {
     pub(crate) too_old_logged: Once,
     /// The last term whose leader has told this node that it hands over.
     pub(crate) resigned_term: AtomicU64,
+    /// See `Raft::warn_less`.
+    pub(crate) warns_less: AtomicBool,
 }
 
 impl fmt::Debug for RaftShared {
@@ -119,6 +121,10 @@ impl RaftShared {
 
     pub(crate) fn has_lease(&self) -> bool {
         self.member_state.lease().is_held(tokio::time::Instant::now())
+    }
+
+    pub(crate) fn warns_less(&self) -> bool {
+        self.warns_less.load(Ordering::Relaxed)
     }
 
     /// Whether the node has announced its stop, or has stopped.

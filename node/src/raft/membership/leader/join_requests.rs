@@ -87,6 +87,11 @@ async fn set_member(shared: &RaftShared, node: NodeId, member: &MemberInfo) -> b
             shared.consensus.add_learner(node, member.clone(), false).await
         }
     };
-    shared.leader_state.note_change(node, &member.name, changed.as_ref().err());
+    shared.leader_state.note_change(
+        node,
+        &member.name,
+        changed.as_ref().err(),
+        shared.warns_less(),
+    );
     changed.is_ok()
 }

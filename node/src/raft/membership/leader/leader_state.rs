@@ -91,9 +91,15 @@ impl LeaderState {
     }
 
     /// Notes the result of a change of the membership that `node` has asked for.
-    pub(super) fn note_change(&self, node: NodeId, name: &str, error: Option<impl Display>) {
+    pub(super) fn note_change(
+        &self,
+        node: NodeId,
+        name: &str,
+        error: Option<impl Display>,
+        warns_once: bool,
+    ) {
         let Some(error) = error else { return self.failed_changes().clear() };
-        if self.failed_changes().insert(node) {
+        if !warns_once || self.failed_changes().insert(node) {
             warn!(node, name, %error, "could not change the membership");
         } else {
             debug!(node, name, %error, "could not change the membership");

@@ -133,7 +133,8 @@ pub(in crate::raft::membership) async fn maintain_membership(shared: &RaftShared
             info!(?change, "changing the membership");
         }
         let changed = shared.consensus.change_membership(change, retain).await;
-        shared.leader_state.note_change(shared.me, &shared.member.name, changed.as_ref().err());
+        let error = changed.as_ref().err();
+        shared.leader_state.note_change(shared.me, &shared.member.name, error, shared.warns_less());
         if changed.is_ok() {
             // Another change may be necessary.
             shared.leader_state.membership_review.notify_one();
