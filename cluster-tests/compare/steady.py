@@ -12,6 +12,7 @@ import multiprocessing
 import secrets
 import sys
 import threading
+import time
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict, dataclass
 
@@ -28,8 +29,10 @@ MIX_BYTES = 200
 WIDENING, PRECISION, MAX_STEPS = 1.4, 1.05, 24
 # A rate above the capacity builds a backlog, which must exceed the bound within a step.
 BOUNDS_IN_STEP, MIN_STEP_SECONDS = 10, 5
-# This lets V8 compile, and fills the recovery window.
-WARM_UP_RATE, WARM_UP_SECONDS, WINDOW = 1500, 16, "recovery.max_bytes=8 MiB"
+# This rate for each server lets V8 compile, and fills the recovery window.
+WARM_UP_RATE, WARM_UP_SECONDS, WINDOW = 500, 16, "recovery.max_bytes=8 MiB"
+# The first steps under a cap can fail far below the capacity. So half of the first rate runs there for this time.
+SETTLING_SECONDS = 30
 BUSY_GENERATOR = 0.8
 
 # A load, and the size of its messages.
@@ -79,9 +82,20 @@ def start_redis_site(running: contextlib.ExitStack, system: str, count: int) -> 
     return Site([url for url, _ in servers], [[pid] for pid in pids] + [[pid] for _, pid in servers])
 
 
+def first_rate(crowd: ScheduledCrowd, load: Load, cores: float) -> float:
+    return FIRST_RATES[load[0]] * cores * math.sqrt(len(crowd.urls) / 3)
+
+
+def warm_up(crowd: ScheduledCrowd, load: Load, rate: float, seconds: float) -> None:
+    """Waits for the deliveries of each second, so that a slower system builds no backlog."""
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        crowd.run_step(*load, rate, 1, math.inf)
+
+
 def search(crowd: ScheduledCrowd, load: Load, cores: float, bound: float) -> Rate:
     held, failed, is_busy = 0.0, math.inf, True
-    rate = FIRST_RATES[load[0]] * cores * math.sqrt(len(crowd.urls) / 3)
+    rate = first_rate(crowd, load, cores)
     for _ in range(MAX_STEPS):
         step = crowd.run_step(*load, rate, max(MIN_STEP_SECONDS, BOUNDS_IN_STEP * bound), bound)
         is_repeated = rate == failed
@@ -94,7 +108,7 @@ def search(crowd: ScheduledCrowd, load: Load, cores: float, bound: float) -> Rat
         elif is_repeated:
             break
         else:
-            # The first steps under a cap can fail far below the capacity, so the limit must fail twice.
+            # One pause of a machine can fail a step, so the limit must fail twice.
             rate = failed
     return Rate(held / cores, is_busy)
 
@@ -110,9 +124,12 @@ def generate(
                 print("Skipping mix: it needs cluster-tests/compare/relay.mjs as the application.")
                 loads = [load for load in loads if load[0] != "mix"]
             for name, _ in loads[:1]:
-                crowd.run_step(name if name == "mix" else "one", MIX_BYTES, WARM_UP_RATE, WARM_UP_SECONDS, math.inf)
+                first = (name if name == "mix" else "one", MIX_BYTES)
+                warm_up(crowd, first, WARM_UP_RATE * len(site.urls), WARM_UP_SECONDS)
             together.wait()
             together.wait()
+            if site.machines and loads[0][0] == "mix":
+                warm_up(crowd, loads[0], first_rate(crowd, loads[0], cores) / 2, SETTLING_SECONDS)
             return {load: search(crowd, load, cores, options.bound_ms / 1000 / cores) for load in loads}
     except threading.BrokenBarrierError:
         return {}
