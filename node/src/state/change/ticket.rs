@@ -3,6 +3,8 @@
 //! A ticket names the recipients of each packet only by hashes. It takes one sequence number and
 //! one position for each packet, as the packets themselves would.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use bytestring::ByteString;
 use flotilla_proto::raft as proto;
@@ -15,7 +17,11 @@ use super::{Namespace, NodeId};
 pub(crate) type TargetHash = u32;
 
 pub(crate) fn room_hash(room: &str) -> TargetHash {
-    crc32fast::hash(room.as_bytes())
+    // A new hasher would look at the CPU's features again, for each packet of the log.
+    static EMPTY: LazyLock<crc32fast::Hasher> = LazyLock::new(crc32fast::Hasher::new);
+    let mut hasher = EMPTY.clone();
+    hasher.update(room.as_bytes());
+    hasher.finalize()
 }
 
 /// The hash of all notices for a node.

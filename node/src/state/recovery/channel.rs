@@ -5,6 +5,7 @@
 
 use smallvec::SmallVec;
 
+use super::room_index::RoomHash;
 use crate::state::change::id::SocketBits;
 use crate::state::change::log_position::LogPosition;
 
@@ -25,30 +26,37 @@ impl PacketChannel {
 
     /// Whether the channel has no kept packet.
     pub(super) fn is_empty(&self) -> bool {
-        self.newest == Link::End
+        self.newest == Link::END
     }
 }
 
-/// Leads to a packet of a channel.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) enum Link {
-    #[default]
-    End,
-    /// The packet with this number, which may have been evicted. The channel continues with the
-    /// packet's link at `slot`.
-    To { number: u64, slot: u32 },
+/// Leads to the packet with this number, which may have been evicted. The channel continues with
+/// the packet's link at `slot`. It is packed, so that a [`RoomHash`] beside it costs no memory.
+#[derive(Clone, Copy, Debug, PartialEq)]
+#[repr(C, packed(4))]
+pub(super) struct Link {
+    pub(super) number: u64,
+    pub(super) slot: u32,
 }
 
 impl Link {
+    pub(super) const END: Self = Self { number: u64::MAX, slot: 0 };
+
     pub(super) fn leads_to(self, packet: u64) -> bool {
-        matches!(self, Self::To { number, .. } if number == packet)
+        self.number == packet
     }
 }
 
-/// The links of one packet, in the order of its rooms. If the packet names a room again, that link
-/// leads to the packet itself, and is not part of the channel.
+impl Default for Link {
+    fn default() -> Self {
+        Self::END
+    }
+}
+
+/// The links of one packet, in the order of its rooms, each with the hash of its room. If the packet
+/// names a room again, that link leads to the packet itself, and is not part of the channel.
 #[derive(Debug, Default)]
-pub(super) struct Links(pub(super) SmallVec<[Link; 1]>);
+pub(super) struct Links(pub(super) SmallVec<[(Link, RoomHash); 1]>);
 
 /// Links do not count when states are compared. After a snapshot was decoded, none leads to an
 /// evicted packet, but the channels have the same packets.

@@ -24,6 +24,7 @@ pub(super) mod disconnects;
 pub(super) mod exclusions;
 pub(super) mod missed_packets;
 pub(super) mod packets;
+mod room_index;
 pub(super) mod shared_windows;
 pub(super) mod socket_history;
 pub(super) mod socket_rights;

@@ -12,13 +12,13 @@
 use std::iter;
 use std::sync::Arc;
 
-use imbl::{HashMap, OrdMap, OrdSet, Vector};
-use smallvec::SmallVec;
+use imbl::{OrdMap, OrdSet, Vector};
 
 use super::channel::{Evicted, Link, Links, PacketChannel};
 use super::data_copy::DataCopy;
 use super::disconnects::KeptDisconnects;
 use super::exclusions::ExclusionIndex;
+use super::room_index::{RoomHash, RoomIndex};
 use super::socket_history::SocketHistory;
 use super::value_rooms::{ValueRooms, WindowKeys};
 use super::window_packet::{SharedPacket, WindowPacket};
@@ -26,9 +26,6 @@ use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::{ClaimKey, NodeId, RecoveryTerms, Rooms};
-
-/// A usual name lies in the map itself, which saves a cache miss for each look-up.
-type RoomName = SmallVec<[u8; 24]>;
 
 /// The recovery window of one namespace. It exists while the namespace has recoverable sockets or
 /// kept disconnects.
@@ -47,11 +44,7 @@ pub(in crate::state) struct RecoveryWindow {
     pub(super) filtered: PacketChannel,
     /// Packets to rooms. A room gets its channel with its first packet, and keeps it while the
     /// room has members or kept packets.
-    ///
-    /// The hashes have a secret key, because clients choose room names. So each node has another
-    /// order, which only [`channels`](Self::channels) may see. The `Arc` keeps the map's many empty
-    /// slots small.
-    rooms: HashMap<RoomName, triomphe::Arc<PacketChannel>>,
+    rooms: RoomIndex,
     pub(in crate::state) values: ValueRooms,
     pub(in crate::state) disconnects: KeptDisconnects,
     exclusions: ExclusionIndex,
@@ -290,10 +283,11 @@ impl RecoveryWindow {
         self.latest_ms = self.latest_ms.max(packet.stamp_ms);
         self.bytes += packet.bytes();
         let mut links = Links::default();
-        self.each_channel(&packet, |slot, channel| {
-            links.0.push(channel.newest);
+        let hash_of = |_slot, room: &str| RoomHash::of(room.as_bytes());
+        self.each_channel(&packet, hash_of, |slot, hash, channel| {
+            links.0.push((channel.newest, hash));
             if !channel.newest.leads_to(number) {
-                channel.newest = Link::To { number, slot: slot as u32 };
+                channel.newest = Link { number, slot: slot as u32 };
             }
         });
         packet.links = links;
@@ -303,27 +297,30 @@ impl RecoveryWindow {
         self.packets.push_back(SharedPacket::new(packet));
     }
 
-    /// Calls `visit` for each channel of a packet, with the slot of the packet's link. Creates the
-    /// missing channels, with this packet as their first.
+    /// Calls `visit` for each channel of a packet, with the slot of the packet's link and the hash
+    /// of its room. Creates the missing channels, with this packet as their first.
     fn each_channel(
         &mut self,
         packet: &WindowPacket,
-        mut visit: impl FnMut(usize, &mut PacketChannel),
+        hash_of: impl Fn(usize, &str) -> RoomHash,
+        mut visit: impl FnMut(usize, RoomHash, &mut PacketChannel),
     ) {
+        let no_room = RoomHash::default();
         if let Some(room) = self.values.keys.room_of(packet) {
-            return visit(0, self.values.channel_mut(room, packet.position));
+            return visit(0, no_room, self.values.channel_mut(room, packet.position));
         }
         if !packet.texts().has_rooms() {
             let has_filter = packet.filter().is_some();
-            return visit(0, if has_filter { &mut self.filtered } else { &mut self.all });
+            return visit(0, no_room, if has_filter { &mut self.filtered } else { &mut self.all });
         }
         for (slot, room) in packet.texts().rooms().enumerate() {
-            if let Some(channel) = self.rooms.get_mut(room.as_bytes()) {
-                visit(slot, triomphe::Arc::make_mut(channel));
+            let hash = hash_of(slot, room);
+            if let Some(channel) = self.rooms.get_mut(room, hash) {
+                visit(slot, hash, channel);
             } else {
                 let mut channel = PacketChannel::new(packet.position);
-                visit(slot, &mut channel);
-                self.insert_channel(room, channel);
+                visit(slot, hash, &mut channel);
+                self.rooms.insert(room, channel);
             }
         }
     }
@@ -362,13 +359,15 @@ impl RecoveryWindow {
         self.bytes -= packet.bytes();
         let excluded = packet.excluded_socket();
         let mut has_emptied_channel = false;
-        self.each_channel(&packet, |slot, channel| {
-            let is_named_again = packet.links.0[slot].leads_to(number);
+        let hash_of = |slot: usize, _room: &str| packet.links.0[slot].1;
+        self.each_channel(&packet, hash_of, |slot, _hash, channel| {
+            let (link, _) = packet.links.0[slot];
+            let is_named_again = link.leads_to(number);
             if !is_named_again {
                 channel.evicted.note(packet.position, excluded);
             }
             if channel.newest.leads_to(number) {
-                channel.newest = Link::End;
+                channel.newest = Link::END;
                 has_emptied_channel = true;
             }
         });
@@ -391,7 +390,7 @@ impl RecoveryWindow {
     pub(in crate::state) fn forget_room(&mut self, room: &str, has_members: impl Fn(&str) -> bool) {
         let is_empty = self.channel(room).is_some_and(PacketChannel::is_empty);
         if is_empty && !has_members(room) && !self.has_socket_named(room) {
-            self.rooms.remove(room.as_bytes());
+            self.rooms.remove(room);
         }
     }
 
@@ -400,18 +399,12 @@ impl RecoveryWindow {
     }
 
     pub(super) fn channel(&self, room: &str) -> Option<&PacketChannel> {
-        self.rooms.get(room.as_bytes()).map(AsRef::as_ref)
-    }
-
-    fn insert_channel(&mut self, room: &str, channel: PacketChannel) {
-        self.rooms.insert(RoomName::from_slice(room.as_bytes()), channel.into());
+        self.rooms.get(room)
     }
 
     /// The channels of all rooms, sorted by name.
     pub(in crate::state) fn channels(&self) -> impl Iterator<Item = (&str, &PacketChannel)> {
-        let mut all: Vec<_> = self.rooms.iter().map(|(room, it)| (&**room, &**it)).collect();
-        all.sort_unstable_by_key(|(room, _)| *room);
-        all.into_iter().map(|(room, it)| (str::from_utf8(room).expect("it was a string"), it))
+        self.rooms.sorted()
     }
 
     /// The evicted packets to all sockets, and those to all sockets with a matching session.
@@ -431,8 +424,8 @@ impl RecoveryWindow {
         since: LogPosition,
         evicted: Evicted,
     ) {
-        let newest = self.channel(room).map_or(Link::End, |channel| channel.newest);
-        self.insert_channel(room, PacketChannel { since, newest, evicted });
+        let newest = self.channel(room).map_or(Link::END, |channel| channel.newest);
+        self.rooms.insert(room, PacketChannel { since, newest, evicted });
     }
 
     /// The position of the oldest kept packet. [`LogPosition::END`] if there is none.
@@ -447,10 +440,10 @@ impl RecoveryWindow {
     ) -> impl Iterator<Item = (u64, &SharedPacket)> {
         let mut next = channel.newest;
         iter::from_fn(move || {
-            let Link::To { number, slot } = next else { return None };
+            let Link { number, slot } = Some(next).filter(|link| *link != Link::END)?;
             // A number below `first` belongs to an evicted packet.
             let packet = &self.packets[number.checked_sub(self.first)? as usize];
-            next = packet.links.0[slot as usize];
+            (next, _) = packet.links.0[slot as usize];
             Some((number, packet))
         })
     }
