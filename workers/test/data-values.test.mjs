@@ -83,10 +83,11 @@ test("data whose JSON fits is saved, and each key returns whole or is missing", 
 });
 
 test("without copies, types do not push data beyond the 16 KiB that a node keeps for a recovery", (t) => {
-  warningsOf(t);
+  const warnings = warningsOf(t);
   const large = { user: 7, seen: new Set(["x".repeat(20_000)]) };
   const restore = (isCopied) => read(new SavedData({}, rulesOf(OLD, 65_536)).update(large, isCopied)).restored;
   assert.deepEqual([restore(false), restore(true)], [{ user: 7 }, large]);
+  assert.match(warnings.join(), /"seen".*exceed 16 KiB/);
 });
 
 test("a change inside a Set is saved, although its JSON stays", () => {

@@ -111,9 +111,10 @@ const sizeOf = (list) => (list ? Buffer.byteLength(list) + 1 : 0);
  * @param {Field[]} fields
  * @param {number} room the bytes for the list of notes
  * @param {DataRules} rules
+ * @param {string} limit what bounds `room`, for the warning
  * @returns {{ text: string, types: string }} `types` is the JSON of the notes, or ""
  */
-function fitTypes(fields, room, { behaviours }) {
+function fitTypes(fields, room, { behaviours }, limit) {
   const isLeftOut = behaviours.has("unsavable_keys_are_missing");
   // With an older compatibility, a program may use the other values below the key. So only its collections go.
   /** @type {(field: Field) => TypeNote[]} */
@@ -140,17 +141,20 @@ function fitTypes(fields, room, { behaviours }) {
       choice.list = "";
       if (removals(choice.field).some(([path]) => path.length === 1)) leftOut.add(choice.field);
     }
-    if (!choice.isWhole) warnOfKey("contents", choice.field.key, () => lostContents(isLeftOut));
+    if (!choice.isWhole) warnOfKey("contents", choice.field.key, () => lostContents(isLeftOut, limit));
   }
   const lists = choices.map(({ list }) => list).filter(Boolean);
   const text = textOf(leftOut.size > 0 ? fields.filter((field) => !leftOut.has(field)) : fields);
   return { text, types: lists.length > 0 ? `[${lists.join()}]` : "" };
 }
 
-/** @param {boolean} isLeftOut */
-function lostContents(isLeftOut) {
+/**
+ * @param {boolean} isLeftOut
+ * @param {string} limit
+ */
+function lostContents(isLeftOut, limit) {
   const result = isLeftOut ? "this key is missing" : "such a Set or Map is missing, and other values are JSON";
-  return `has a Set or a Map with a function, a timer or a circular value, or its typed values exceed gateway.max_data_bytes. After a recovery or a handover, ${result}`;
+  return `has a Set or a Map with a function, a timer or a circular value, or its typed values exceed ${limit}. After a recovery or a handover, ${result}`;
 }
 
 module.exports = { checkRoot, encodeField, fitTypes, savedField, textOf };

@@ -126,9 +126,10 @@ class SavedData {
     const { maxDataBytes, hasRecovery } = this.#rules;
     const bytes = Buffer.byteLength(this.#withNotes(whole, ""));
     // The types must not cost data that fits without them.
-    const isKeptUncopied = hasRecovery && !isCopied && bytes <= MAX_UNCOPIED_BYTES;
-    const room = Math.min(maxDataBytes, isKeptUncopied ? MAX_UNCOPIED_BYTES : Infinity) - bytes - TYPES_BYTES;
-    const { text, types } = this.#needsTypes ? fitTypes(fields, room, this.#rules) : { text: whole, types: "" };
+    const isCapped = hasRecovery && !isCopied && bytes <= MAX_UNCOPIED_BYTES && maxDataBytes > MAX_UNCOPIED_BYTES;
+    const room = (isCapped ? MAX_UNCOPIED_BYTES : maxDataBytes) - bytes - TYPES_BYTES;
+    const limit = isCapped ? `16 KiB, the limit below compatibility = "0.1.8"` : "gateway.max_data_bytes";
+    const { text, types } = this.#needsTypes ? fitTypes(fields, room, this.#rules, limit) : { text: whole, types: "" };
     this.#text = text;
     this.#types = types;
   }

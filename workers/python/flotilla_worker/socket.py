@@ -212,7 +212,7 @@ class Socket:
             raise
 
     def _send_savable_keys(self) -> bool:
-        """Returns false if `data` has no keys, or is too large for a message."""
+        """Returns false if `data` is not a dictionary, or is too large for a message."""
         if not isinstance(self.data, dict):
             return False
         try:
