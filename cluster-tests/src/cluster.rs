@@ -66,7 +66,7 @@ impl Node {
 /// The newest value is the version of the workspace. An empty value stands for the absent setting.
 #[expect(clippy::disallowed_methods, reason = "an option of the tests, not of a node")]
 fn default_compatibility() -> String {
-    std::env::var("FLOTILLA_COMPATIBILITY").unwrap_or_else(|_| env!("CARGO_PKG_VERSION").to_owned())
+    std::env::var("FLOTILLA_COMPATIBILITY").unwrap_or_else(|_| "0.1.9".to_owned())
 }
 
 impl Cluster {

@@ -1,6 +1,6 @@
 //! The behaviours that the setting `compatibility` selects.
 //!
-//! A change that could disturb a working program gets a row in [`Behaviour`] and one in
+//! The table is closed: 0.1.9 is the last value. Each row of [`Behaviour`] has one in
 //! `CHANGELOG.md`. Other code asks for the behaviour, never for a version.
 
 use std::fmt;
@@ -15,6 +15,8 @@ macro_rules! behaviours {
         }
 
         impl Behaviour {
+            const ALL: &[Self] = &[$(Self::$name),*];
+
             const fn since(self) -> Compatibility {
                 match self {
                     $(Self::$name => Compatibility([$($number),*]),)*
@@ -158,8 +160,9 @@ impl Compatibility {
         numbers.try_into().ok().map(Self)
     }
 
-    fn newest() -> Self {
-        Self::parse(env!("CARGO_PKG_VERSION")).expect("the version has three numbers")
+    /// The last value that selects a behaviour.
+    pub(crate) fn newest() -> Self {
+        Behaviour::ALL.iter().map(|it| it.since()).max().expect("the table has rows")
     }
 
     /// Whatever its setting says, no node has the behaviour of a later release.

@@ -34,7 +34,7 @@ const SNAPSHOT_INTERVAL: u64 = 250;
 /// Short, so that most runs in which a disk is lost see its node replaced.
 const REPLACE_VOTER_AFTER: Duration = Duration::from_secs(10);
 
-const NEWEST_COMPATIBILITY: &str = env!("CARGO_PKG_VERSION");
+const NEWEST_COMPATIBILITY: &str = "0.1.9";
 
 static COMPATIBILITY: OnceLock<String> = OnceLock::new();
 

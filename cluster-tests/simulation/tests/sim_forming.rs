@@ -206,7 +206,7 @@ fn assert_case_is_handled(
     let (kind, options) = (arguments[0], &arguments[1..]);
     let run = |seed, planted: &[&str]| {
         let mut program = program();
-        program.env("FLOTILLA_COMPATIBILITY", env!("CARGO_PKG_VERSION"));
+        program.env("FLOTILLA_COMPATIBILITY", "0.1.9");
         simulate_by::<Served>(&mut program, kind, seed, &[options, planted].concat()).violations
     };
     let shows = |seed: &u64| run(*seed, &["--gateway-bug", bug]).concat().contains(symptom);
@@ -245,7 +245,7 @@ fn serve_users(compatibility: &str, seed: u64, options: &[&str]) -> Vec<String> 
 fn list_of_users_stays_right_and_a_broken_worker_stops_nobody() {
     // Each kind of fault comes first with each handover.
     for seed in first_seeds(2 * UserFault::drawn().len(), usize::MAX) {
-        let violations = serve_users(env!("CARGO_PKG_VERSION"), seed, &[]);
+        let violations = serve_users("0.1.9", seed, &[]);
         assert!(violations.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {violations:#?}");
     }
 }

@@ -1,6 +1,6 @@
 //! The setting `compatibility`: the release whose behaviour the application expects.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex, PoisonError};
 
 use super::{FullConfig, SettingsReport};
 use crate::compatibility::Compatibility;
@@ -24,13 +24,15 @@ impl FullConfig {
 
     /// A later version is no error, because a rollback must work with the same settings.
     pub(super) fn compatibility_warning(&self) -> Option<(&'static str, &'static str)> {
-        let problem = concat!(
-            "is above this node's version, so an upgrade can change the behaviour; the newest \
-             value is ",
-            env!("CARGO_PKG_VERSION")
-        );
+        static PROBLEM: LazyLock<String> = LazyLock::new(|| {
+            format!(
+                "is above this node's version, so an upgrade can change the behaviour; the newest \
+                 value is {}",
+                Compatibility::newest()
+            )
+        });
         let own = Compatibility::parse(env!("CARGO_PKG_VERSION"))?;
-        (self.selected_release() > own).then_some(("compatibility", problem))
+        (self.selected_release() > own).then(|| ("compatibility", PROBLEM.as_str()))
     }
 
     pub(crate) fn selected_release(&self) -> Compatibility {
@@ -58,6 +60,14 @@ mod tests {
         let args = Args { set: vec!["compatibility=0.1.4".to_owned()], ..Args::default() };
         let config = FullConfig::from(std::sync::Arc::new(Config::load(&args).unwrap()));
         assert_eq!(config.expected_version(), Some("0.1.4"));
+    }
+
+    #[test]
+    fn values_above_the_last_one_select_the_last_one() {
+        for value in ["0.1.9", "0.1.10", "0.2.0"] {
+            let in_effect = Compatibility::parse(value).unwrap().in_effect();
+            assert_eq!(in_effect.describe(), "0.1.9, the newest value");
+        }
     }
 
     #[test]

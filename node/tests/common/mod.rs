@@ -42,7 +42,7 @@ pub(crate) fn capture_log() {
 /// The newest value, unless `FLOTILLA_COMPATIBILITY` names another. An empty one means none.
 pub(crate) fn compatibility() -> Option<String> {
     let given = std::env::var_os("FLOTILLA_COMPATIBILITY").map(|it| it.into_string().unwrap());
-    Some(given.unwrap_or_else(|| env!("CARGO_PKG_VERSION").to_owned())).filter(|it| !it.is_empty())
+    Some(given.unwrap_or_else(|| "0.1.9".to_owned())).filter(|it| !it.is_empty())
 }
 
 /// Starts a single node, and waits until it serves clients.

@@ -99,7 +99,7 @@ fn each_backend_gets_recovery_and_this_compatibility_and_only_http_gets_tokens()
         project.init(&["--backend", backend]);
         project.init(&CLUSTER);
         let settings = project.node_settings();
-        assert_has(&settings, concat!("compatibility = \"", env!("CARGO_PKG_VERSION"), "\""));
+        assert_has(&settings, "compatibility = \"0.1.9\"");
         assert_has(&settings, "\nrecovery.skip_middlewares = false");
         assert_has(&settings, &format!("apps = {apps} "));
         assert_has(&settings, &format!("auth.namespaces = {namespaces} "));
@@ -144,7 +144,7 @@ fn recovery_flag_writes_the_large_window_and_changes_nothing_else() {
 fn recovery_flag_keeps_edited_settings_and_repeats_a_discarded_proposal() {
     let project = Project::new();
     project.init(&["--no-recovery"]);
-    let edited = project.read("settings.toml").replace(env!("CARGO_PKG_VERSION"), "0.1.7");
+    let edited = project.read("settings.toml").replace("0.1.9", "0.1.7");
     project.write("settings.toml", &edited);
     for _ in 0..2 {
         let printed = project.init(&["--recovery"]);
@@ -232,7 +232,7 @@ fn secrets_are_private_and_ignored_by_git() {
 fn later_run_keeps_secrets_edits_and_compatibility_and_updates_the_rest() {
     let project = Project::new();
     project.init(&[]);
-    let settings = project.read("settings.toml").replace(env!("CARGO_PKG_VERSION"), "0.1.5");
+    let settings = project.read("settings.toml").replace("0.1.9", "0.1.5");
     project.write("settings.toml", &settings);
     project.init(&CLUSTER);
     project.write("haproxy.cfg", &(project.read("haproxy.cfg") + "# mine\n"));
@@ -363,7 +363,7 @@ fn pages_avoid_standbys_only_with_the_compatibility_that_has_it() {
     project.init(&["--shared-state"]);
     project.init(&CLUSTER);
     assert_has(&project.read("haproxy.cfg"), "GET /socket.io/active\n");
-    let older = project.read("settings.toml").replace(env!("CARGO_PKG_VERSION"), "0.1.7");
+    let older = project.read("settings.toml").replace("0.1.9", "0.1.7");
     project.write("settings.toml", &older);
     project.init(&[]);
     assert!(!project.read("haproxy.cfg").contains("active"));
@@ -376,7 +376,7 @@ fn pages_trust_the_balancers_only_with_the_compatibility_that_has_it() {
     project.init(&CLUSTER);
     assert_has(&project.read("flotilla-app.service"), "\nEnvironment=FORWARDED_ALLOW_IPS=");
     assert_has(&project.read("haproxy.cfg"), "del-header SCRIPT_NAME");
-    let older = project.read("settings.toml").replace(env!("CARGO_PKG_VERSION"), "0.1.7");
+    let older = project.read("settings.toml").replace("0.1.9", "0.1.7");
     project.write("settings.toml", &older);
     project.init(&[]);
     assert!(!project.read("flotilla-app.service").contains("FORWARDED"));
@@ -392,7 +392,7 @@ fn balancer_closes_clients_and_deletes_headers_only_with_the_compatibility_that_
     let found = || parts.map(|part| project.read("haproxy.cfg").contains(part));
     assert_eq!(found(), [true; 5]);
     assert_has(&project.read("haproxy.cfg"), "timeout http-keep-alive 75s");
-    let older = project.read("settings.toml").replace(env!("CARGO_PKG_VERSION"), "0.1.8");
+    let older = project.read("settings.toml").replace("0.1.9", "0.1.8");
     project.write("settings.toml", &older);
     project.init(&[]);
     assert_eq!(found(), [false; 5]);

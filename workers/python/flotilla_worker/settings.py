@@ -18,7 +18,7 @@ from .payload import to_json
 from .ready_file import ready_file
 
 # Equal to the version in pyproject.toml.
-VERSION = "0.1.9"
+VERSION = "0.1.10"
 # Only Windows has SIGBREAK. uvicorn stops its processes with it there.
 STOP_SIGNALS = [getattr(signal, name) for name in ("SIGTERM", "SIGINT", "SIGBREAK") if hasattr(signal, name)]
 # Seconds in which a node must answer the hello, `drain` or `release`, unless a large message is under way.

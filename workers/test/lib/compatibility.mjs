@@ -2,10 +2,10 @@
 
 import { readFileSync } from "node:fs";
 
-const manifest = readFileSync(new URL("../../../Cargo.toml", import.meta.url), "utf8");
+const table = readFileSync(new URL("../../../node/src/compatibility.rs", import.meta.url), "utf8");
 
-/** The value that the guides recommend: the version of the workspace. */
-export const NEWEST_COMPATIBILITY = /^version = "(.+)"$/m.exec(manifest)?.[1];
+/** The value that the guides recommend: that of the last row in the table of behaviours. */
+export const NEWEST_COMPATIBILITY = [...table.matchAll(/ = \[(\d+), (\d+), (\d+)\],$/gm)].at(-1)?.slice(1).join(".");
 
 /** An empty `FLOTILLA_COMPATIBILITY` stands for the absent setting. */
 export const COMPATIBILITY = (process.env.FLOTILLA_COMPATIBILITY ?? NEWEST_COMPATIBILITY) || undefined;

@@ -1,22 +1,14 @@
 // The programs and worker packages of the releases. cluster-tests/released/README.md says when a release is available.
 
 import { execFileSync, spawnSync } from "node:child_process";
-import { cpSync, existsSync, mkdirSync, symlinkSync } from "node:fs";
+import { cpSync, existsSync, mkdirSync, readFileSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { path } from "./cluster.mjs";
 
+const table = readFileSync(new URL("../../../cluster-tests/released/suites/suites.toml", import.meta.url), "utf8");
+
 /** The commit of each release, from the oldest on. The functions below take a version or its commit. */
-export const RELEASES = {
-  "0.1.0": "c4527106",
-  "0.1.1": "da1669d1",
-  "0.1.2": "b0d1682f",
-  "0.1.3": "2e9e23e7",
-  "0.1.4": "18187299",
-  "0.1.5": "489b8fb5",
-  "0.1.6": "b7ceb755",
-  "0.1.7": "2bd671e3",
-  "0.1.8": "064c9540",
-};
+export const RELEASES = Object.fromEntries([...table.matchAll(/^"([\d.]+)" = "(\w+)"$/gm)].map((row) => row.slice(1)));
 
 export const NEWEST_RELEASE = Object.keys(RELEASES).at(-1);
 

@@ -15,6 +15,7 @@ use clap::error::ErrorKind;
 use serde::{Deserialize, Serialize};
 
 use super::terminal::{Failure, print_notices};
+use crate::compatibility::Compatibility;
 use crate::config::{FullConfig, Placement, SettingsReport};
 use files::{SECRETS, SETTINGS, SettingsChoices};
 use folder::Folder;
@@ -140,10 +141,10 @@ fn write_settings(
     if old.is_none() || wanted != found {
         let recorded = folder.record.compatibility.clone();
         let kept = old.and_then(|old| old.compatibility).or(recorded);
-        let compatibility = kept.as_deref().unwrap_or(env!("CARGO_PKG_VERSION"));
+        let compatibility = kept.unwrap_or_else(|| Compatibility::newest().to_string());
         let old_text = folder.read(SETTINGS)?.filter(|_| found.has_recovery);
         let window_limit = files::window_limit(old_text.as_deref());
-        let text = files::settings(compatibility, &window_limit, wanted);
+        let text = files::settings(&compatibility, &window_limit, wanted);
         if wanted.has_recovery != found.has_recovery {
             // The flag must get its proposal, even if the user has discarded the same one before.
             folder.forget_proposal(SETTINGS, &text);

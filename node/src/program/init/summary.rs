@@ -7,6 +7,7 @@ use super::files::{self, SECRETS, SETTINGS, TOKEN_SECRET, shell_word};
 use super::folder::Folder;
 use super::machine_changes;
 use super::machines::{Machines, Nodes};
+use crate::compatibility::Compatibility;
 use crate::config::FullConfig;
 use crate::program::terminal::program_name;
 
@@ -43,7 +44,7 @@ pub(super) fn describe(folder: &Folder, settings: &FullConfig, before: Option<&N
         }
     }
     if folder.record.compatibility.is_none() {
-        let version = env!("CARGO_PKG_VERSION");
+        let version = Compatibility::newest();
         parts.push(format!(
             "{SETTINGS} has no compatibility, so nodes behave like 0.1.4. For a new application, \
              make this its first line: compatibility = \"{version}\""

@@ -15,7 +15,7 @@ use crate::socketio::Payload;
 use crate::state::SocketId;
 
 const NOTHING: [&str; 0] = [];
-const NEWEST: &str = env!("CARGO_PKG_VERSION");
+const NEWEST: &str = "0.1.9";
 
 fn of(version: &str) -> Compatibility {
     Compatibility::parse(version).unwrap()
