@@ -312,6 +312,10 @@ class Rollouts(unittest.TestCase):
     def test_release_of_0_1_8_keeps_its_compatibility(self):
         self.upgrade_with_compatibility_of("0.1.8")
 
+    @upgrades_from("0.1.9")
+    def test_release_of_0_1_9_keeps_its_compatibility(self):
+        self.upgrade_with_compatibility_of("0.1.9")
+
     def upgrade_with_compatibility_of(self, version):
         chart = released_chart(version, self.enterContext(tempfile.TemporaryDirectory()))
         self.upgrade({"settings": {"compatibility": version}}, chart=chart)

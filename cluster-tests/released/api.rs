@@ -1188,3 +1188,5 @@ const _: () = { use flotilla::prelude::Socket as T; fn check(value: T) { match v
 const _: () = { use flotilla::config::FullConfig as T; fn check(value: T) { match value { T { base: _, has_push_app: _, push: _, auth: _, compatibility: _, proxy_protocol: _, isolation_timeout: _, rebalance_after: _, parcel_bytes: _, websocket_compression: _, max_session_total_bytes: _, recovery: _, placement: _, prefer_own_workers: _, presence_rooms: _, presence_keys: _, presence_grace: _, presence_notify: _, webhook_url: _, webhook_secrets: _, webhook_events: _, webhook_timeout: _, webhook_max_requests: _, publish_events: _, publish_rooms: _, publish_keys: _, publish_rate: _, .. } => () } let _ = T::check; let _ = T::load; let _ = T::load_for_command; } };
 
 // 0.1.8
+
+// 0.1.9

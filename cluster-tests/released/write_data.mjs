@@ -43,13 +43,14 @@ async function startNode(/** @type {string[]} */ settings) {
 
 const isInLog = (/** @type {string} */ text) => readdirSync(`${data}/log`).some((file) => readFileSync(`${data}/log/${file}`).includes(text));
 
-/** Two clients get copies of `socket.data`: one from middleware and then with a join, and one that is dropped for its size. */
+/** Two clients get copies of `socket.data`: one from middleware, then with a join and a patch, and one that is dropped for its size. */
 async function copyData(/** @type {any} */ server, /** @type {{listen: string, admin: string}} */ at, /** @type {string} */ name) {
   const copies = server.of("/copies").use((/** @type {any} */ socket, /** @type {() => void} */ next) => {
     socket.data.user = name;
     socket.on("store", (/** @type {string} */ value, /** @type {() => void} */ done) => {
       socket.data.value = value;
-      socket.join("galley");
+      // A join writes the whole data.
+      if (!value.includes("patch")) socket.join("galley");
       done();
     });
     next();
@@ -59,6 +60,12 @@ async function copyData(/** @type {any} */ server, /** @type {{listen: string, a
   await until("two sockets at the worker", () => copies.sockets.size === 2);
   await small.emitWithAck("store", `value of ${name}`);
   await until("the copy in the log", () => isInLog(`value of ${name}`));
+  const shared = `log of ${name}`.padEnd(2000, ".");
+  await small.emitWithAck("store", shared);
+  await until("the large copy in the log", () => isInLog(shared));
+  await small.emitWithAck("store", `${shared}patch of ${name}`);
+  await until("the patch in the log", () => isInLog(`patch of ${name}`));
+  assert.ok(!isInLog(`${shared}patch`));
   const before = await usage();
   await large.emitWithAck("store", "x".repeat(20_000));
   await until("the dropped copy", async () => Number(await usage()) < Number(before));

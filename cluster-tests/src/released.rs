@@ -2,33 +2,52 @@
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::{env, thread};
+use std::{env, fs, thread};
+
+use serde_json::Value;
+
+const TABLE: &str = include_str!("../released/suites/suites.toml");
 
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
+    pub version: &'static str,
     pub commit: &'static str,
-    /// Its highest feature level.
-    pub level: u32,
 }
 
-pub const V0_1_0: Release = Release { commit: "c4527106", level: 1 };
-pub const V0_1_1: Release = Release { commit: "da1669d1", level: 2 };
-pub const V0_1_2: Release = Release { commit: "b0d1682f", level: 3 };
-pub const V0_1_3: Release = Release { commit: "2e9e23e7", level: 4 };
-pub const V0_1_4: Release = Release { commit: "18187299", level: 5 };
-pub const V0_1_5: Release = Release { commit: "489b8fb5", level: 6 };
-pub const V0_1_6: Release = Release { commit: "b7ceb755", level: 7 };
-pub const V0_1_7: Release = Release { commit: "2bd671e3", level: 8 };
-pub const V0_1_8: Release = Release { commit: "064c9540", level: 9 };
+/// All releases, the oldest first.
+pub fn all() -> impl Iterator<Item = Release> {
+    let rows = TABLE.lines().skip_while(|line| *line != "[releases]").skip(1);
+    rows.map_while(|row| row.trim_matches('"').split_once(r#"" = ""#))
+        .map(|(version, commit)| Release { version, commit })
+}
+
+pub fn newest() -> Release {
+    all().last().expect("suites.toml lists the releases")
+}
+
+pub fn release(version: &str) -> Release {
+    all().find(|it| it.version == version).expect("suites.toml lists this release")
+}
 
 /// The releases for a test that takes each in turn. `FLOTILLA_RELEASES=last` leaves only the last.
-pub fn selected(releases: &[Release]) -> &[Release] {
+pub fn selected() -> Vec<Release> {
     #[expect(clippy::disallowed_methods, reason = "an option of the tests, not of a node")]
     let is_only_last = env::var("FLOTILLA_RELEASES").is_ok_and(|value| value == "last");
-    if is_only_last { &releases[releases.len().saturating_sub(1)..] } else { releases }
+    if is_only_last { vec![newest()] } else { all().collect() }
 }
 
 impl Release {
+    /// The output of the release's `flotilla inspect` for its own data.
+    pub fn state(self) -> Value {
+        let text = fs::read(self.folder().join("state.json")).expect("each release has a state");
+        serde_json::from_slice(&text).expect("inspect prints JSON")
+    }
+
+    /// Its highest feature level. 0.1.0 prints none.
+    pub fn level(self) -> u32 {
+        self.state()["feature_level"].as_u64().unwrap_or(1) as u32
+    }
+
     /// The folder with what the release has written.
     pub fn folder(self) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(self.commit)

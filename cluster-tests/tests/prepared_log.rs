@@ -4,7 +4,7 @@ use std::fs;
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
-use cluster_tests::released::{self, Release, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8};
+use cluster_tests::released::{self, Release};
 use cluster_tests::wait;
 use serde_json::json;
 
@@ -29,7 +29,7 @@ pub(crate) async fn write_for_two_marks(cluster: &Cluster, client: &Client) {
 
 async fn start_at_level_of(release: &Release) -> Cluster {
     let builder = Cluster::builder(1).durability("fsync").setting(&["compatibility"], "");
-    let cluster = builder.setting(&["cluster", "max_feature_level"], release.level).start().await;
+    let cluster = builder.setting(&["cluster", "max_feature_level"], release.level()).start().await;
     write_for_two_marks(&cluster, &cluster.client("n1", "/").await).await;
     cluster
 }
@@ -49,10 +49,10 @@ async fn a_kill_is_no_torn_write_and_a_stop_leaves_no_zeros() {
 
 #[tokio::test]
 async fn releases_open_the_log_of_a_killed_node() {
-    for release in released::selected(&[V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8]) {
+    for release in released::selected().iter().filter(|it| it.level() >= 4) {
         let Some(binary) = release.binary() else { continue };
         let mut cluster = start_at_level_of(release).await;
-        assert_eq!(has_zeros(&cluster), release.level >= 5);
+        assert_eq!(has_zeros(&cluster), release.level() >= 5);
         let client = cluster.client("n1", "/").await;
         client.confirm("login", &[json!("last login")]).await.unwrap();
         cluster.kill("n1");

@@ -7,9 +7,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
-use cluster_tests::released::{
-    Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8,
-};
+use cluster_tests::released::{self, Release, newest, release};
 use cluster_tests::{traffic, wait};
 use flotilla::raft::state::FeatureLevel;
 use serde_json::{Value, json};
@@ -76,14 +74,14 @@ impl Upgrade {
 }
 
 #[tokio::test]
-async fn cluster_of_0_1_8_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing() {
-    LocalSet::new().run_until(story_with(V0_1_8, Route::WithRollback, "0.1.8")).await;
+async fn last_release_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing() {
+    LocalSet::new().run_until(story_with(newest(), Route::WithRollback, newest().version)).await;
 }
 
 #[tokio::test]
 #[ignore = "`make upgrades-test` runs it"]
-async fn cluster_of_0_1_8_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(V0_1_8, Route::WithRollback)).await;
+async fn last_release_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+    LocalSet::new().run_until(story(newest(), Route::WithRollback)).await;
 }
 
 /// A rollback more than doubles the restarts. So `make test-all` rolls back only to the oldest and
@@ -102,8 +100,8 @@ async fn story_with(release: Release, route: Route, compatibility: &str) {
     let Some(released) = release.binary() else { return };
     let mut upgrade = Upgrade::start(3, &released, compatibility).await;
     // 0.1.0 has no metric for its level.
-    if release.level > 1 {
-        upgrade.expect_level(release.level).await;
+    if release.level() > 1 {
+        upgrade.expect_level(release.level()).await;
     }
     upgrade.0.work().await;
     if route == Route::WithRollback {
@@ -116,21 +114,21 @@ async fn story_with(release: Release, route: Route, compatibility: &str) {
     upgrade.replace("n3", None).await;
     upgrade.replace("n2", None).await;
     let level = upgrade.0.cluster.metrics("n2").await.unwrap().sum("flotilla_feature_level");
-    assert_eq!(level, f64::from(release.level), "one node has the old version");
+    assert_eq!(level, f64::from(release.level()), "one node has the old version");
     upgrade.replace("n1", None).await;
     upgrade.expect_level(FeatureLevel::LATEST.number()).await;
     upgrade.0.assert_nothing_lost().await;
 }
 
 #[tokio::test]
-async fn cluster_of_0_1_8_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-    LocalSet::new().run_until(story_with_parcels(V0_1_8)).await;
+async fn last_release_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+    LocalSet::new().run_until(story_with_parcels(newest())).await;
 }
 
 async fn story_with_parcels(release: Release) {
     let Some(released) = release.binary() else { return };
     let mut upgrade = Upgrade::start(5, &released, NO_COMPATIBILITY).await;
-    upgrade.expect_level(release.level).await;
+    upgrade.expect_level(release.level()).await;
     for id in upgrade.0.cluster.ids() {
         let mut room = ParcelRoom::join(&upgrade.0.cluster, &id).await;
         room.exchange_parcels(&upgrade.0.cluster).await;
@@ -250,56 +248,18 @@ fn copy_directory(from: &Path, to: &Path) {
 }
 
 #[tokio::test]
-async fn data_of_0_1_0_opens_whole() {
-    data_opens_whole(V0_1_0).await;
-}
-
-#[tokio::test]
-async fn data_of_0_1_1_opens_whole() {
-    data_opens_whole(V0_1_1).await;
-}
-
-#[tokio::test]
-async fn data_of_0_1_2_opens_whole() {
-    data_opens_whole(V0_1_2).await;
-}
-
-#[tokio::test]
-async fn data_of_0_1_3_opens_whole() {
-    data_opens_whole(V0_1_3).await;
-}
-
-#[tokio::test]
-async fn data_of_0_1_4_opens_whole() {
-    data_opens_whole(V0_1_4).await;
-}
-
-#[tokio::test]
-async fn data_of_0_1_5_opens_whole() {
-    data_opens_whole(V0_1_5).await;
-}
-
-#[tokio::test]
-async fn data_of_0_1_6_opens_whole() {
-    data_opens_whole(V0_1_6).await;
-}
-
-#[tokio::test]
-async fn data_of_0_1_7_opens_whole() {
-    data_opens_whole(V0_1_7).await;
-}
-
-#[tokio::test]
-async fn data_of_0_1_8_opens_whole() {
-    data_opens_whole(V0_1_8).await;
+async fn data_of_each_release_opens_whole() {
+    for release in released::all() {
+        data_opens_whole(release).await;
+    }
 }
 
 async fn data_opens_whole(release: Release) {
     let kept = release.folder();
     let mut cluster = Cluster::builder(1).prepare().unwrap();
     copy_directory(&kept.join("data"), cluster.data_dir("n1"));
-    let then: Value = serde_json::from_slice(&fs::read(kept.join("state.json")).unwrap()).unwrap();
-    assert_has(&cluster.inspect("n1").await, &then, "state");
+    let then = release.state();
+    assert_has(&cluster.inspect("n1").await, &then, release.version);
 
     cluster.restart("n1").await;
     let metrics = cluster.metrics("n1").await.unwrap();
@@ -314,133 +274,157 @@ mod older_releases {
 
     #[tokio::test]
     async fn cluster_of_0_1_0_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(V0_1_0, Route::WithRollback)).await;
+        LocalSet::new().run_until(story(release("0.1.0"), Route::WithRollback)).await;
     }
 
     #[tokio::test]
     async fn cluster_of_0_1_1_is_upgraded_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(V0_1_1, Route::Direct)).await;
+        LocalSet::new().run_until(story(release("0.1.1"), Route::Direct)).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_1_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(V0_1_1, Route::WithRollback)).await;
+        LocalSet::new().run_until(story(release("0.1.1"), Route::WithRollback)).await;
     }
 
     #[tokio::test]
     async fn cluster_of_0_1_2_is_upgraded_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(V0_1_2, Route::Direct)).await;
+        LocalSet::new().run_until(story(release("0.1.2"), Route::Direct)).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_2_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(V0_1_2, Route::WithRollback)).await;
+        LocalSet::new().run_until(story(release("0.1.2"), Route::WithRollback)).await;
     }
 
     #[tokio::test]
     async fn cluster_of_0_1_3_is_upgraded_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(V0_1_3, Route::Direct)).await;
+        LocalSet::new().run_until(story(release("0.1.3"), Route::Direct)).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_3_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(V0_1_3, Route::WithRollback)).await;
+        LocalSet::new().run_until(story(release("0.1.3"), Route::WithRollback)).await;
     }
 
     #[tokio::test]
     async fn cluster_of_0_1_4_is_upgraded_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(V0_1_4, Route::Direct)).await;
+        LocalSet::new().run_until(story(release("0.1.4"), Route::Direct)).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_4_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(V0_1_4, Route::WithRollback)).await;
+        LocalSet::new().run_until(story(release("0.1.4"), Route::WithRollback)).await;
     }
 
     #[tokio::test]
     async fn cluster_of_0_1_5_is_upgraded_with_its_compatibility_and_loses_nothing() {
-        LocalSet::new().run_until(story_with(V0_1_5, Route::Direct, "0.1.5")).await;
+        LocalSet::new().run_until(story_with(release("0.1.5"), Route::Direct, "0.1.5")).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_5_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing()
     {
-        LocalSet::new().run_until(story_with(V0_1_5, Route::WithRollback, "0.1.5")).await;
+        LocalSet::new().run_until(story_with(release("0.1.5"), Route::WithRollback, "0.1.5")).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_5_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(V0_1_5, Route::WithRollback)).await;
+        LocalSet::new().run_until(story(release("0.1.5"), Route::WithRollback)).await;
     }
 
     #[tokio::test]
     async fn cluster_of_0_1_6_is_upgraded_with_its_compatibility_and_loses_nothing() {
-        LocalSet::new().run_until(story_with(V0_1_6, Route::Direct, "0.1.6")).await;
+        LocalSet::new().run_until(story_with(release("0.1.6"), Route::Direct, "0.1.6")).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_6_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing()
     {
-        LocalSet::new().run_until(story_with(V0_1_6, Route::WithRollback, "0.1.6")).await;
+        LocalSet::new().run_until(story_with(release("0.1.6"), Route::WithRollback, "0.1.6")).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_6_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(V0_1_6, Route::WithRollback)).await;
+        LocalSet::new().run_until(story(release("0.1.6"), Route::WithRollback)).await;
     }
 
     #[tokio::test]
+    async fn cluster_of_0_1_7_is_upgraded_with_its_compatibility_and_loses_nothing() {
+        LocalSet::new().run_until(story_with(release("0.1.7"), Route::Direct, "0.1.7")).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_7_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing()
     {
-        LocalSet::new().run_until(story_with(V0_1_7, Route::WithRollback, "0.1.7")).await;
+        LocalSet::new().run_until(story_with(release("0.1.7"), Route::WithRollback, "0.1.7")).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_7_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(V0_1_7, Route::WithRollback)).await;
+        LocalSet::new().run_until(story(release("0.1.7"), Route::WithRollback)).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_2_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-        LocalSet::new().run_until(story_with_parcels(V0_1_2)).await;
+        LocalSet::new().run_until(story_with_parcels(release("0.1.2"))).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_3_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-        LocalSet::new().run_until(story_with_parcels(V0_1_3)).await;
+        LocalSet::new().run_until(story_with_parcels(release("0.1.3"))).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_4_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-        LocalSet::new().run_until(story_with_parcels(V0_1_4)).await;
+        LocalSet::new().run_until(story_with_parcels(release("0.1.4"))).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_5_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-        LocalSet::new().run_until(story_with_parcels(V0_1_5)).await;
+        LocalSet::new().run_until(story_with_parcels(release("0.1.5"))).await;
     }
 
     #[tokio::test]
     #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_6_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-        LocalSet::new().run_until(story_with_parcels(V0_1_6)).await;
+        LocalSet::new().run_until(story_with_parcels(release("0.1.6"))).await;
     }
 
     #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
     async fn cluster_of_0_1_7_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-        LocalSet::new().run_until(story_with_parcels(V0_1_7)).await;
+        LocalSet::new().run_until(story_with_parcels(release("0.1.7"))).await;
+    }
+
+    #[tokio::test]
+    async fn cluster_of_0_1_8_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing()
+    {
+        LocalSet::new().run_until(story_with(release("0.1.8"), Route::WithRollback, "0.1.8")).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "`make upgrades-test` runs it"]
+    async fn cluster_of_0_1_8_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
+        LocalSet::new().run_until(story(release("0.1.8"), Route::WithRollback)).await;
+    }
+
+    #[tokio::test]
+    async fn cluster_of_0_1_8_is_upgraded_with_parcels_in_use_and_loses_nothing() {
+        LocalSet::new().run_until(story_with_parcels(release("0.1.8"))).await;
     }
 }
