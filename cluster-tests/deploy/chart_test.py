@@ -104,12 +104,17 @@ class Chart(unittest.TestCase):
         for values in (EVERYTHING, printed_values(), {"httpRoute": {"enabled": True, "parentRefs": [{"name": "public"}]}}):
             self.assertEqual(rendered(values, chart=chart), rendered(values))
 
+    def test_only_the_service_for_workers_prefers_the_same_machine_and_only_on_request(self):
+        for choice, expected in [("", {}), ("PreferSameNode", {"Service flotilla-gateway": "PreferSameNode"})]:
+            objects = rendered({"existingSecret": "mine", "workers": WORKERS | {"trafficDistribution": choice}})
+            found = {name: each.get("spec", {}).get("trafficDistribution") for name, each in objects.items()}
+            self.assertEqual({name: value for name, value in found.items() if value}, expected)
+
     def test_values_of_the_guide_work(self):
         objects = self.objects_of_the_guide()
         self.assertLessEqual({"Deployment flotilla-workers", "Ingress flotilla", "PrometheusRule flotilla"}, set(objects))
-        newest = yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"]
         for owner in ("StatefulSet flotilla", "Deployment flotilla-workers"):
-            self.assertIn({"name": "FLOTILLA_COMPATIBILITY", "value": newest}, pod(objects, owner)["containers"][0]["env"])
+            self.assertIn({"name": "FLOTILLA_COMPATIBILITY", "value": "0.1.9"}, pod(objects, owner)["containers"][0]["env"])
         check_settings(self, *node(objects, OWN_SECRET))
 
     def test_values_of_the_guide_switch_presence_and_the_webhook_on(self):
@@ -370,6 +375,9 @@ class Chart(unittest.TestCase):
     def test_values_of_0_1_8_give_the_same_settings_and_immutable_fields(self):
         self.compare_with_release("0.1.8", {"existingSecret": "mine", "workers": WORKERS, "settings": {"compatibility": "0.1.8"}})
 
+    def test_values_of_0_1_9_give_the_same_settings_and_immutable_fields(self):
+        self.compare_with_release("0.1.9", {"existingSecret": "mine", "workers": WORKERS, "settings": {"compatibility": "0.1.9"}})
+
     def test_unchanged_values_install_the_pods_of_0_1_4(self):
         self.compare_pods_with_release("0.1.4")
 
@@ -384,6 +392,9 @@ class Chart(unittest.TestCase):
 
     def test_unchanged_values_install_the_pods_of_0_1_8(self):
         self.compare_pods_with_release("0.1.8")
+
+    def test_unchanged_values_install_the_pods_of_0_1_9(self):
+        self.compare_pods_with_release("0.1.9")
 
     def compare_pods_with_release(self, version):
         chart = released_chart(version, self.enterContext(tempfile.TemporaryDirectory()))

@@ -67,6 +67,8 @@ workers:
   port: null
   # With gateway.placement single: `local` keeps the emits of a standby's timers from clients. Choose `cluster` if standbys take jobs from a queue.
   standbyEmits: ""
+  # PreferSameNode links a worker to a node on its own machine, if there is one. It needs Kubernetes 1.34.
+  trafficDistribution: ""
   extraEnv: []
   extraEnvFrom: []
   extraVolumes: []

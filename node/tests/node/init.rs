@@ -358,6 +358,22 @@ fn line_ends_of_windows_are_repaired_and_count_as_no_edit() {
 }
 
 #[test]
+fn only_a_new_balancer_file_gets_the_header_for_retries() {
+    let project = Project::new();
+    project.init(&CLUSTER);
+    project.init(&[]);
+    let new = project.read("haproxy.cfg");
+    assert_has(&new, "set-header Flotilla-Retry");
+    let is_old =
+        |line: &&str| !line.contains("Flotilla-Retry") && !line.contains("worker restarts");
+    let old: String = new.split_inclusive('\n').filter(is_old).collect();
+    project.write("haproxy.cfg", &old);
+    project.init(&[]);
+    assert_eq!(project.read("haproxy.cfg"), old);
+    assert!(!project.files().contains_key("haproxy.cfg.new"));
+}
+
+#[test]
 fn pages_avoid_standbys_only_with_the_compatibility_that_has_it() {
     let project = Project::new();
     project.init(&["--shared-state"]);

@@ -184,7 +184,7 @@ class Dispatcher {
       namespaces,
     };
     /** @type {Link} */
-    this.link = new Link(ws, { ...this.#hello, replaces }, this);
+    this.link = new Link(ws, { ...this.#hello, replaces, preferred: worker.prefers(url) }, this);
   }
 
   get behaviours() {
@@ -316,13 +316,14 @@ class Dispatcher {
   /**
    * Continues at another node, with all sockets, open questions and the lease.
    * @param {string} ticket
+   * @param {boolean} isReturn whether only the preferred node may take the link
    */
-  async #moveLink(ticket) {
+  async #moveLink(ticket, isReturn) {
     if (this.#move || this.stoppedAt !== 0) return;
     const move = (this.#move = new AbortController());
     const hello = { ...this.#hello, namespaces: this.#namespaces, ticket };
     const present = { url: this.url, placement: this.placement };
-    const arrival = await findArrival(this.worker.options, present, hello, move.signal);
+    const arrival = await findArrival(this.worker, present, hello, isReturn, move.signal);
     const isWanted = !move.signal.aborted && this.link.isOpen;
     this.#move = undefined;
     if (!isWanted) return arrival?.ws.abandon();
@@ -409,7 +410,7 @@ class Dispatcher {
       this.questions.end(ask, false, code, message);
       this.handles.get(s)?.session.refused();
     },
-    move: ([, ticket]) => this.#moveLink(ticket),
+    move: ([, ticket, target]) => this.#moveLink(ticket, target === "preferred"),
     resumed: ([, local]) => {
       const numbers = new Set(local);
       for (const [c, { details }] of this.#connections) details.remote = !numbers.has(c);

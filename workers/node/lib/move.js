@@ -17,27 +17,31 @@ const SEARCH_MS = 4000;
 const INTERVAL_MS = 500;
 
 /**
- * @param {import("./options").Options} options
+ * @param {import("./worker").Worker} worker
  * @param {{ url: URL, placement: string | null }} present the node of the link
  * @param {object} hello with the ticket
+ * @param {boolean} isReturn makes one attempt, at the preferred node
  * @param {AbortSignal} signal
  * @returns {Promise<{ url: URL, ws: WebSocketClient, welcome: Welcome } | undefined>} nothing if no node takes the link
  */
-async function findArrival(options, present, hello, signal) {
+async function findArrival(worker, present, hello, isReturn, signal) {
+  const { options, preferredUrl } = worker;
   const search = new AbortController();
   const end = () => search.abort();
   let msLeft = SEARCH_MS;
   const timer = setInterval(() => (msLeft -= INTERVAL_MS) <= 0 && end(), INTERVAL_MS);
   signal.addEventListener("abort", end);
   const dialer = new Dialer(options, search.signal);
-  const nextUrl = urlsAfter(options.urls, present.url);
-  let attemptsLeft = Math.max(MIN_ATTEMPTS, 2 * options.urls.length);
+  const nextUrl = isReturn ? () => preferredUrl : urlsAfter(options.urls, present.url);
+  let attemptsLeft = isReturn ? 1 : Math.max(MIN_ATTEMPTS, 2 * options.urls.length);
   try {
     for (;;) {
       const attempt = await dialer.next(() => (attemptsLeft-- > 0 ? nextUrl() : undefined));
       if (!attempt) return undefined;
       const { url, ws, failure } = attempt;
-      const welcome = failure ? undefined : await greet(ws, hello, search.signal);
+      const welcome = failure
+        ? undefined
+        : await greet(ws, { ...hello, preferred: worker.prefers(url) }, search.signal);
       // Who is active, and who has which key, holds only for one placement. Another one needs a new link.
       if (welcome?.arrival && (welcome.placement ?? null) === present.placement && ws.isOpen)
         return { url, ws, welcome };

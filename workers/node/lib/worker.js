@@ -15,6 +15,7 @@ const { frameBytes } = require("./link");
 const { differingSettings, warnOfIgnoredOptions } = require("./node-settings");
 const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
+const { findPreferredUrl } = require("./preferred-node");
 const { Presence } = require("./presence");
 const { ClientProxy } = require("./proxy");
 const { Questions } = require("./questions");
@@ -114,6 +115,8 @@ class Worker {
   #run;
   /** @type {import("./proxy").ClientAddress | undefined} */
   #clientAddress;
+  /** @type {URL | undefined} */
+  preferredUrl;
   #reportedSettings = "";
   /** Whether a warning has said that there is no link, since the last link. */
   #hasWarnedOfLink = false;
@@ -240,7 +243,9 @@ class Worker {
     /** @type {string | undefined} */
     let lostLink;
     const dialer = new Dialer(this.options, signal);
-    let nextUrl = urlsAfter(urls, urls[randomInt(urls.length)]);
+    this.preferredUrl = findPreferredUrl(urls);
+    const beforePreferred = this.preferredUrl && urls.at(urls.indexOf(this.preferredUrl) - 1);
+    let nextUrl = urlsAfter(urls, beforePreferred ?? urls[randomInt(urls.length)]);
     for (;;) {
       const attempt = await dialer.next(() => fallbacks.shift() ?? nextUrl());
       if (!attempt || signal.aborted) return attempt?.ws.fail(NOT_NEEDED);
@@ -316,6 +321,14 @@ class Worker {
     this.#compareSettings(url, welcome);
     this.engine.isFailureFinal = !this.behaviours.has("retry_after_middleware_failure");
     this.backlogReports.restart();
+  }
+
+  /**
+   * @param {URL} url
+   * @returns {boolean | undefined} nothing if the worker prefers no node
+   */
+  prefers(url) {
+    return this.preferredUrl && (this.#givenUrls.get(url) ?? url).href === this.preferredUrl.href;
   }
 
   /** Called when a lease or a connection has shown whether this worker is active. */

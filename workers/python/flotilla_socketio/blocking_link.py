@@ -53,7 +53,7 @@ def dial(eio: Any, nodes: Nodes, url: str, ticket: str | None = None) -> Dialled
     stream = websocket.stream
     try:
         stream.socket.settimeout(NODE_WAIT)
-        websocket.send(nodes.hello(ticket))
+        websocket.send(nodes.hello(url, ticket))
         frames = read_frames(websocket)
         nodes.check(frames[0][1], ticket)
         return Dialled(websocket, Node(url, stream.socket.getsockname()[0], frames[0][1]), frames)
@@ -309,7 +309,7 @@ class BlockingLink:
                 return
             with contextlib.suppress(OSError, WebSocketException):
                 open_websocket(self._eio, url, self._nodes.headers, DIAL_WAIT).stream.socket.close()
-                self._nodes.preferred_url = url
+                self._nodes.first_choice = url
                 return self._core.liveness.note_other_node(reads)
             self._eio.sleep(PROBE_PAUSE)
 
@@ -376,7 +376,7 @@ class BlockingLink:
     def _dial_for_move(self, ticket: str) -> None:
         dialled = None
         try:
-            for url in self._nodes.urls_for_move():
+            for url in self._nodes.urls_for_move(self._core.is_return):
                 if dialled or self._has_ended or self._core.is_leaving:
                     break
                 try:

@@ -111,7 +111,7 @@ async def dial(nodes: Nodes, url: str, ticket: str | None = None) -> Dialled:
     """With the `ticket` of a move, the node must continue the present link."""
     websocket = await open_websocket(url, nodes.headers, nodes.dial_seconds)
     try:
-        await websocket.send(nodes.hello(ticket))
+        await websocket.send(nodes.hello(url, ticket))
         frames = await in_time(websocket.read_frames(), NODE_WAIT)
         nodes.check(frames[0][1], ticket)
     except BaseException as error:
@@ -287,6 +287,8 @@ class Link:
         # Held during a turn, so that its effects are not sent without its `done`.
         self._turn = asyncio.Lock()
         self._is_lingering = False
+        # Looks for the next node during a move.
+        self._search: asyncio.Task[None] | None = None
         self.core = LinkCore(uplink, nodes, dialled.node, self._wake, time.monotonic)
         self._reading.liveness = self.core.liveness
 
@@ -298,10 +300,11 @@ class Link:
         with contextlib.suppress(RuntimeError):  # The loop has closed.
             self._loop.call_soon_threadsafe(self._has_work.set)
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._group.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
     async def serve(self) -> None:
         try:
@@ -378,7 +381,7 @@ class Link:
     def _note_frames(self, frames: list[Frame]) -> None:
         self.core.liveness.note_frames(frames, time.monotonic())
         if (ticket := self.core.receive(frames)) is not None:
-            self._start(self._move(ticket))
+            self._search = self._start(self._move(ticket))
         self._has_frames.set()
 
     async def _read(self) -> None:
@@ -437,7 +440,7 @@ class Link:
                 return
             with contextlib.suppress(OSError, WebSocketException):
                 (await open_websocket(url, self._nodes.headers, DIAL_WAIT)).transport.abort()
-                self._nodes.preferred_url = url
+                self._nodes.first_choice = url
                 return self.core.liveness.note_other_node(reads)
             await asyncio.sleep(PROBE_PAUSE)
 
@@ -453,6 +456,9 @@ class Link:
                 self._has_work.set()
             if not self.core.has_frames:
                 self._has_frames.clear()
+            elif self._search and not self._search.done():
+                # A dial needs many iterations of the loop, and each would wait for a turn. So it gets half of the time.
+                await asyncio.wait([self._search], timeout=self.core.turn_seconds)
 
     def write_at_once(self, with_pong: bool = False) -> None:
         """Writes the effects so far, and `done` for the handlers that have started. No other task runs meanwhile."""
@@ -471,7 +477,7 @@ class Link:
             await self._writing.write_messages(self.core.take_messages())
 
     async def _move(self, ticket: str) -> None:
-        for url in self._nodes.urls_for_move():
+        for url in self._nodes.urls_for_move(self.core.is_return):
             if self.core.is_leaving:
                 break
             try:

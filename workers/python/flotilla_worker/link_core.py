@@ -28,8 +28,8 @@ PASS_ON_WAIT = 2
 ENDS_WAIT = 1
 # A *turn* starts the handlers of at most so many frames. The link reads pings and leases between two turns.
 TURN_FRAMES = 64
-# The same after handlers have kept the link from running for `REPORT_SECONDS`.
-SLOW_TURN_FRAMES = 8
+# The limit of the first turn. As in TCP's slow start, each full turn within `REPORT_SECONDS` doubles the limit.
+FIRST_TURN_FRAMES = 8
 # After this time, the link also writes between two handlers. The node would give a silent worker up.
 REPORT_SECONDS = 0.1
 SOCKET_FRAMES = ("event", "connected", "disconnected", "room", "rooms", "session")
@@ -168,13 +168,19 @@ class LinkCore:
         self._added_frames = 0
         # For each frame of the running turn that is not reported as done: the number of jobs before it.
         self._turn: list[int] = []
-        self._turn_frames = TURN_FRAMES
+        self._turn_frames = FIRST_TURN_FRAMES
+        self._turn_began = 0.0
+        self._turn_size = 0
+        # How long the last turn has taken.
+        self.turn_seconds = 0.0
         self._report_at = math.inf
         # The frames of ended turns that are not reported as done.
         self._handled = 0
         # Which of the frames `stopping`, `drained` and `released` have come.
         self._steps: set[str] = set()
         self._move = Move.NONE
+        # Whether the last `move` was only for the preferred node.
+        self.is_return = False
         self._receiver = host.open_receiver(node, self._outbox)
 
     @property
@@ -212,11 +218,12 @@ class LinkCore:
             if kind == "move" and self._move is Move.NONE and not self.is_leaving:
                 self._move = Move.DIALLING
                 ticket = frame[1]
+                self.is_return = frame[2:3] == ["preferred"]
             elif kind == "moved":
                 self._move = Move.NONE
             elif kind == "stopping" and self._move is not Move.SWITCHING:
                 self._steps.add(kind)
-            elif kind == "connect" and len(self._inbox) > SLOW_TURN_FRAMES:
+            elif kind == "connect" and len(self._inbox) > FIRST_TURN_FRAMES:
                 self._receiver.look_ahead(frame)
             self._inbox.append(frame)
         self._added_frames += len(frames)
@@ -224,28 +231,34 @@ class LinkCore:
 
     def begin_turn(self) -> None:
         """Submits the jobs of the next frames. The caller runs each up to its first wait, and then calls `end_turn`."""
-        self._report_at = self._clock() + REPORT_SECONDS
-        limit, self._turn_frames = self._turn_frames, TURN_FRAMES
+        self._turn_began = self._clock()
+        self._report_at = self._turn_began + REPORT_SECONDS
         previous = "connected"
         has_events = False
-        for _ in range(min(limit, len(self._inbox))):
+        for _ in range(min(self._turn_frames, len(self._inbox))):
             kind = self._inbox[0][0]
             # This frame releases a greeting at once, which must not leave with the `done` of an earlier frame.
             if kind == "connected" and previous != "connected":
-                return
+                break
             # The handler of a socket's last event must run while the socket can still leave a room.
             if kind == "disconnected" and has_events:
-                return
+                break
             previous = kind
             has_events |= kind == "event"
             self._turn.append(self._host.submitted_jobs)
             if kind in ("drained", "released"):
                 self._steps.add(kind)
             self._pass_on(self._inbox.popleft())
+        self._turn_size = len(self._turn)
 
     def end_turn(self) -> None:
         self._handled += len(self._turn)
         self._turn.clear()
+        self.turn_seconds = self._clock() - self._turn_began
+        if self.turn_seconds > REPORT_SECONDS:
+            self._turn_frames = int(self._turn_size * REPORT_SECONDS / self.turn_seconds) + 1
+        elif self._turn_size == self._turn_frames:
+            self._turn_frames = min(2 * self._turn_frames, TURN_FRAMES)
 
     def salvage(self) -> Iterator[None]:
         """Yields in each turn that remains after the link has failed. The caller runs the jobs of that turn.
@@ -270,7 +283,6 @@ class LinkCore:
         if (now := self._clock()) < self._report_at:
             return False
         self._report_at = now + REPORT_SECONDS
-        self._turn_frames = SLOW_TURN_FRAMES
         self.liveness.note_awake(now)
         return True
 

@@ -15,6 +15,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from .namespaces import Namespaces
 from .payload import to_json
+from .preferred_node import find_preferred_url
 from .ready_file import ready_file
 
 # Equal to the version in pyproject.toml.
@@ -111,8 +112,9 @@ class Nodes:
         self._urls = random.sample(urls, len(urls))
         # The index of the URL that is in use.
         self._turn = -1
+        self._preferred = find_preferred_url(urls)
         # The URL that the next link tries first.
-        self.preferred_url: str | None = None
+        self.first_choice = self._preferred
         # The id of the last link, if it has ended without a handover. The cluster may not have noticed that yet.
         self.lost_link: str | None = None
         # `placement` in the welcome of the present link.
@@ -127,8 +129,8 @@ class Nodes:
     def next_url(self) -> str:
         if self._turn < 0:
             ready_file.clear()
-        url = self.preferred_url or next(self.other_urls())
-        self.preferred_url = None
+        url = self.first_choice or next(self.other_urls())
+        self.first_choice = None
         self._turn = self._urls.index(url)
         return url
 
@@ -141,12 +143,14 @@ class Nodes:
         """Short at first, so that a silent node costs little. A slow network gets more time later."""
         return min(DIAL_WAIT << min(self._timeouts // TIMEOUTS_TO_DOUBLE, 8), NODE_WAIT)
 
-    def urls_for_move(self) -> Iterator[str]:
+    def urls_for_move(self, is_return: bool) -> Iterable[str]:
+        if is_return and self._preferred:
+            return [self._preferred]
         deadline = time.monotonic() + MOVE_WAIT
         urls = itertools.islice(self.other_urls(), max(MIN_MOVE_DIALS, 2 * self._count))
         return itertools.takewhile(lambda _url: time.monotonic() < deadline, urls)
 
-    def hello(self, ticket: str | None = None) -> str:
+    def hello(self, url: str, ticket: str | None = None) -> str:
         hello = {
             "version": 1,
             "name": worker_name(),
@@ -160,6 +164,8 @@ class Nodes:
             "sockets_parts": True,
             **self.extras,
         }
+        if self._preferred:
+            hello["preferred"] = url == self._preferred
         if ticket is not None:
             return to_json(hello | {"namespaces": self.namespaces.current(), "ticket": ticket})
         if self.lost_link is not None:

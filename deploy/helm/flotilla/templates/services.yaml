@@ -56,6 +56,9 @@ metadata:
   labels:
     {{- include "flotilla.labels" $ | nindent 4 }}
 spec:
+  {{- with and (eq $name "gateway") ($.Values.workers | default dict).trafficDistribution }}
+  trafficDistribution: {{ quote . }}
+  {{- end }}
   selector:
     {{- include "flotilla.labels" $ | nindent 4 }}
   ports:

@@ -80,7 +80,8 @@ pub(super) fn write_cluster(
         folder.write("flotilla-app.service", &app_unit(backend, nodes, settings))?;
         folder.explain("app", fs::create_dir_all(folder.path("app")))?;
     }
-    folder.write("haproxy.cfg", &balancer(backend, nodes, settings))?;
+    let own_worker = own_worker_lines(backend, folder.read("haproxy.cfg")?.as_deref());
+    folder.write("haproxy.cfg", &balancer(backend, nodes, settings, own_worker))?;
     let targets = nodes.list_at(4001, ", ", |it| format!("\"{it}\""));
     let prometheus = fill(include_str!("templates/prometheus.yml"), &[("TARGETS", &targets)]);
     folder.write("prometheus.yml", &prometheus)?;
@@ -193,7 +194,13 @@ pub(super) fn standby_variable(settings: &FullConfig) -> Option<&'static str> {
     (settings.placement == Some(Placement::Single)).then_some("FLOTILLA_STANDBY_EMITS=local")
 }
 
-fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
+/// These lines change how a deployment spreads the clients, so an `old` file keeps its choice.
+fn own_worker_lines(backend: Backend, old: Option<&[u8]>) -> &'static str {
+    let is_chosen = old.is_none_or(|it| String::from_utf8_lossy(it).contains("Flotilla-Retry"));
+    if is_chosen && backend.has_workers() { include_str!("templates/own-worker.cfg") } else { "" }
+}
+
+fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig, own_worker: &str) -> String {
     // The interval is also the time in which a check must connect. Two checks must outlast a
     // network that pauses for 2 s.
     let (silent_nodes, node_interval) =
@@ -228,6 +235,7 @@ fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
         ("DEFAULT_BACKEND", default_backend),
         ("KEEP_ALIVE", keep_alive),
         ("SILENT_NODES", silent_nodes),
+        ("OWN_WORKER", own_worker),
         ("NODE_SERVERS", &servers(3001, 4001, node_interval)),
         ("PAGES", &pages),
         ("PUSH_SERVERS", &servers(7001, 4001, "1s")),

@@ -197,6 +197,11 @@ impl ConnectionSockets {
                 handler::run(handler, &context, self.io.cluster());
             }
         }
+        let is_in_check = !has_run_connect_handlers && socket.recovered();
+        let checker = is_in_check.then(|| socket.namespace_inner().recovery_checker()).flatten();
+        if let Some(checker) = &checker {
+            checker.handle_ending(&socket);
+        }
         leave(socket.adapter(), socket.recipient());
         if has_run_connect_handlers {
             for handler in &socket.disconnect_handlers() {
@@ -205,9 +210,7 @@ impl ConnectionSockets {
             companions::ended(&socket, reason);
         } else {
             self.io.0.connect_gate.wake(arrival);
-            if socket.recovered()
-                && let Some(checker) = socket.namespace_inner().recovery_checker()
-            {
+            if let Some(checker) = checker {
                 checker.handle_end(&socket, reason);
             }
         }

@@ -165,6 +165,9 @@ pub(crate) trait RecoveryChecker: Send + Sync {
     /// The claim of a held socket is committed.
     fn check(self: Arc<Self>, socket: &Socket);
 
+    /// Precedes `handle_end`, while the socket is still in its rooms.
+    fn handle_ending(&self, socket: &Socket);
+
     /// A recovered socket has ended before its connect handlers, so no disconnect handler runs.
     fn handle_end(&self, socket: &Socket, reason: &'static str);
 }

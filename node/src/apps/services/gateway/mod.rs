@@ -30,7 +30,7 @@
 //! | which worker gets a client | `routing/worker_pool.rs`, `routing/choice.rs`, `placing.rs`; `../legacy.rs` selects the `WorkerChoice` | |
 //! | a worker that stops or dies | `routing/router/lost_workers.rs` | `agent_task.rs` |
 //! | a node that dies | `remote_workers.rs` | `channels.rs`, `death_checks.rs` |
-//! | a worker that moves to another node | | `link_moves.rs` |
+//! | a worker that moves to another node | | `move_requests.rs`, `link_moves.rs` |
 //! | `disconnect` before `connection` | `server_hooks.rs` starts the wait, `routing/end_order.rs` decides, `awaited_ends.rs` asks | `end_queries.rs`, `agent_claims.rs` |
 //! | the order of a worker's emits | | `incoming.rs`, `cores/action_order.rs` |
 //! | the copy of `socket.data` that outlives a node | `data_copies.rs` | `data_with_rooms.rs` |
@@ -57,7 +57,7 @@ mod worker_report;
 mod workers;
 
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ use crate::net::ClientTls;
 use crate::raft::Receipt;
 use crate::server::{Io, ParentNamespace};
 use crate::socketio::Payload;
-use crate::state::{FeatureLevel, NodeId};
+use crate::state::{FeatureLevel, Incarnation, NodeId};
 use crate::ticks::every;
 use crate::transport::Pace;
 use clients::{EndOrder, Facts, RemoteWorkers, Router, RouterShell, Signals};
@@ -121,6 +121,10 @@ pub(crate) struct Gateway {
     arrivals: Mutex<FastMap<u64, Arrival>>,
     /// Has one permit, for the worker that is asked to move to a node with fewer workers.
     spreading_permit: Arc<Semaphore>,
+    /// See `workers/steady_time.rs`.
+    healthy_since: Mutex<Option<(Incarnation, Instant)>>,
+    /// Counts only the workers of this node.
+    seconds_without_worker: AtomicU32,
     /// Whether a client has found no worker in time, since a handshake last found one.
     has_waited_in_vain: AtomicBool,
     waited_in_vain_at: Mutex<Option<Instant>>,
@@ -212,6 +216,8 @@ impl Gateway {
             agents: Mutex::default(),
             arrivals: Mutex::default(),
             spreading_permit: Arc::new(Semaphore::new(1)),
+            healthy_since: Mutex::default(),
+            seconds_without_worker: AtomicU32::new(0),
             has_waited_in_vain: AtomicBool::new(false),
             waited_in_vain_at: Mutex::default(),
             stopping: CancellationToken::new(),
@@ -243,6 +249,8 @@ impl Gateway {
         for second in (0..ADOPTION_CHECK).cycle() {
             checks.tick().await;
             self.route(Router::handle_second);
+            self.check_steady();
+            self.count_seconds_without_worker();
             if second == 0 {
                 self.route(|router, _| router.end_late_adoptions());
             }

@@ -159,10 +159,17 @@ adopt_running_release() {
     fi
 }
 
+# The unit of each earlier release reads this file too, and the id of a release does not depend on it.
+prefer_own_node() {
+    sed -i '/^FLOTILLA_PREFERRED_NODE=/d' /etc/flotilla/compatibility.env &&
+        echo "FLOTILLA_PREFERRED_NODE=$(host_of "$address"):6001" >> /etc/flotilla/compatibility.env
+}
+
 # Fails if the application does not become a worker: start_app RELEASE VARIABLES_FILE UNIT_FILE
 start_app() {
     { [[ $2 == "${app_files[0]}" ]] || install -m 600 "$2" "${app_files[0]}"; } &&
         install -m 644 "$3" "${app_files[1]}" &&
+        prefer_own_node &&
         systemctl daemon-reload &&
         systemctl enable flotilla-app &&
         systemctl stop flotilla-app &&

@@ -5,6 +5,7 @@
 //! the replies from other nodes, and `placing.rs` with the workers of placement keys.
 
 mod awaited_ends;
+mod balancer_retries;
 mod data_copies;
 mod dropped_events;
 mod item_writer;

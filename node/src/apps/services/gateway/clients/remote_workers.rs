@@ -75,11 +75,8 @@ impl Gateway {
             let unconfirmed: usize = worker.frames.since(0).map(|(_, (count, _))| count).sum();
             let unreceived = unconfirmed + worker.parts.frames();
             self.route(|router, facts| router.handle_given_up(id, unreceived, facts));
-        } else if has_ended
-            && worker.own_incarnation.is_some()
-            && worker.own_incarnation != self.io.cluster().raft().incarnation()
-        {
-            self.route(|router, facts| router.drop_unconfirmed_events(id, facts));
+        } else if has_ended {
+            self.drop_events_in_doubt(worker);
         }
         if let NoticeContent::OtherConnections(count) = notice.content {
             self.route(|router, _| router.workers.set_other_connections(id, count));
@@ -183,9 +180,39 @@ impl Gateway {
         lock(&self.remote_workers).keys().filter(|channel| channel.node == node).count()
     }
 
+    pub(super) fn has_staying_worker_at(&self, node: NodeId) -> bool {
+        let workers = lock(&self.remote_workers);
+        let router = self.router();
+        let stays = |id| router.workers.get(id).is_some_and(|it| it.queue.stays());
+        workers.iter().any(|(channel, worker)| channel.node == node && stays(worker.id))
+    }
+
+    /// Whether the cluster may have declared this incarnation of this node dead.
+    pub(crate) fn may_be_dead(&self, incarnation: Option<Incarnation>) -> bool {
+        self.io.cluster().raft().lease_left().is_zero() || self.has_ended(incarnation)
+    }
+
+    fn has_ended(&self, incarnation: Option<Incarnation>) -> bool {
+        incarnation.is_some() && incarnation != self.io.cluster().raft().incarnation()
+    }
+
+    /// A channel ends without a count of the frames that its worker has got. The last `done` may
+    /// then be in a part of the log that this node has missed, for example with a hung disk.
+    fn drop_events_in_doubt(&self, worker: &RemoteWorker) {
+        if self.has_ended(worker.own_incarnation) || self.io.cluster().raft().is_out_of_service() {
+            self.route(|router, facts| router.drop_unconfirmed_events(worker.id, facts));
+        }
+    }
+
+    fn note_own_node(&self, worker: &RemoteWorker) {
+        let may_be_dead = self.may_be_dead(worker.own_incarnation);
+        self.route(|router, _| router.note_own_node(worker.id, may_be_dead));
+    }
+
     /// `has_link_ended` says that the agent has lost its worker, and not this node the agent.
     fn close_channel(&self, workers: &mut RemoteWorkers, channel: ChannelId, has_link_ended: bool) {
         if let Some(worker) = workers.remove(&channel) {
+            self.note_own_node(&worker);
             self.route(|router, facts| router.remove_worker(worker.id, has_link_ended, facts));
             self.notify(channel.node, channel, 0, NoticeContent::Closed);
         }
@@ -210,6 +237,7 @@ impl Gateway {
         let cluster = self.io.cluster();
         let is_up = cluster.is_connected_to(channel.node);
         let is_refused = cluster.is_refused_by(channel.node);
+        self.note_own_node(worker);
         if !is_up && self.route(|it, facts| it.handle_broken_channel(id, is_refused, facts)) {
             let peer_name = self.peer_name(channel.node);
             warn!(peer = channel.node, peer_name, "closing the clients of an unreachable worker");
@@ -237,6 +265,7 @@ impl Gateway {
             } else if let Some(cause) = self.check_channel(channel, worker) {
                 let peer_name = self.peer_name(channel.node);
                 warn!(peer = channel.node, peer_name, %cause, "lost the node of a worker");
+                self.drop_events_in_doubt(worker);
                 return self.close_channel(&mut workers, channel, false);
             }
         }

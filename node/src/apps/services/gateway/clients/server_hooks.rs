@@ -87,9 +87,12 @@ impl RecoveryChecker for Gateway {
         self.route(|router, facts| router.announce_held(number, facts));
     }
 
-    fn handle_end(&self, socket: &Socket, reason: &'static str) {
+    fn handle_ending(&self, socket: &Socket) {
         // This socket has run no `disconnecting` handler, but a worker may still get its `connect`.
         self.keep_rooms_at_end(socket);
+    }
+
+    fn handle_end(&self, socket: &Socket, reason: &'static str) {
         self.route_end(socket, reason);
     }
 }
@@ -219,6 +222,9 @@ impl Gateway {
         self: Arc<Self>,
         handshake: Handshake,
     ) -> Result<Extensions, HandshakeRefusal> {
+        if self.leaves_to_other_node(&handshake) {
+            return Err(HandshakeRefusal::Unavailable("this node has no worker; try another node"));
+        }
         let mut extensions = Extensions::new();
         let worker = self.router().workers.available(Instant::now());
         let has_waited = self.has_waited_in_vain.fetch_and(worker.is_none(), Ordering::Relaxed);

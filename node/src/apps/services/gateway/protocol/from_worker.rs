@@ -77,6 +77,9 @@ pub(crate) struct Hello {
     /// From that frame, if this link is to continue another one.
     #[serde(default)]
     pub(crate) ticket: Option<String>,
+    /// Whether this is the worker's preferred node. `None` if the worker prefers none.
+    #[serde(default)]
+    pub(crate) preferred: Option<bool>,
     /// `link` of the last `welcome`, if the worker has lost that link.
     #[serde(default)]
     pub(crate) replaces: Option<String>,

@@ -13,6 +13,18 @@ pub(crate) struct MoveTicket {
     pub(crate) limit: usize,
 }
 
+impl MoveTicket {
+    /// The limit for a return to the preferred node. Nodes before 0.1.10 refuse it, which is right,
+    /// because they would send the worker away again.
+    pub(crate) const ONLY_PREFERRED: usize = 0;
+    const ANY_NODE: usize = u32::MAX as usize;
+
+    /// Whether the old node stops, and no node has taken the worker at the first attempt.
+    pub(crate) fn is_last_resort(self) -> bool {
+        self.limit >= Self::ANY_NODE
+    }
+}
+
 /// From the new node to the old one: names the link that waits there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ArrivalToken {
@@ -30,7 +42,7 @@ fn parse_pair<A: FromStr, B: FromStr>(text: &str) -> Result<(A, B), InvalidToken
 
 impl fmt::Display for MoveTicket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.agent, self.limit.min(u32::MAX as usize))
+        write!(f, "{}.{}", self.agent, self.limit.min(Self::ANY_NODE))
     }
 }
 

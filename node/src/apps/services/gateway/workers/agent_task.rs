@@ -69,7 +69,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     let mut state = None;
     let mut arrival = None;
     if let Some(ticket) = &hello.ticket {
-        match gateway.receive_worker(ticket, &hello.namespaces, &mut stream).await {
+        match gateway.receive_worker(ticket, &hello, &mut stream).await {
             Ok((received, listed)) => {
                 state = Some(received);
                 arrival = Some(listed);
@@ -289,7 +289,10 @@ impl WorkerAgent {
     }
 
     pub(super) fn handle_tick(&mut self) {
+        // The lease is read first, because a new one may belong to the next incarnation.
+        let has_lease = !self.link.cluster.raft().lease_left().is_zero();
         self.link.has_node_ended();
+        self.link.outage.note_awake(Instant::now(), has_lease);
         self.check_quorum();
         self.incoming.follow_call_of(&self.link, self.incoming.calling_agent);
         self.link.pending.order.handle_tick();
@@ -313,7 +316,7 @@ impl WorkerAgent {
         let was_full = !self.link.outgoing.has_capacity();
         // After a failed write, the last messages of the worker are still read. Then the read
         // fails.
-        let _ = if self.link.may_write() {
+        let _ = if self.link.may_write() && !self.link.holds_old_events() {
             stream.poll_write(context, self.link.outgoing.message())
         } else {
             stream.poll_write(context, &mut Frames::default())
@@ -428,7 +431,9 @@ impl WorkerAgent {
         let may_miss_done = moves.plan.target().is_some() && link.has_node_ended();
         #[cfg(feature = "planted-bugs")]
         let may_miss_done = may_miss_done && !GatewayBug::MoveRepeatsEvents.is_planted();
+        let may_be_dead = link.gateway.may_be_dead(Some(link.outage.incarnation()));
         link.gateway.route(|router, facts| {
+            router.note_own_node(link.worker, may_be_dead);
             if may_miss_done {
                 router.drop_unconfirmed_events(link.worker, facts);
             }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::agent_state::AgentState;
 use super::cores::move_plan::ANSWER_TICKS;
 use super::worker_stream::{StreamEnd, WorkerStream};
-use crate::apps::services::gateway::protocol::{ArrivalToken, Frames, MoveTicket, TICK};
+use crate::apps::services::gateway::protocol::{ArrivalToken, Frames, Hello, MoveTicket, TICK};
 use crate::apps::services::gateway::{Arrival, Gateway, lock};
 use crate::ticks::every;
 
@@ -27,12 +27,12 @@ impl Drop for ListedArrival<'_> {
 }
 
 impl Gateway {
-    /// Welcomes a worker with a ticket, unless this node has enough workers. Returns the state of
-    /// its old agent.
+    /// Welcomes a worker with a ticket, unless this node has enough workers. A worker that prefers
+    /// this node needs it to be steady instead. Returns the state of the worker's old agent.
     pub(super) async fn receive_worker(
         &self,
         ticket: &str,
-        namespaces: &[String],
+        hello: &Hello,
         stream: &mut WorkerStream,
     ) -> Result<(AgentState, ListedArrival<'_>), StreamEnd> {
         let ticket: MoveTicket = ticket.parse().map_err(|_| StreamEnd::UnknownTicket)?;
@@ -40,19 +40,23 @@ impl Gateway {
         {
             return Err(StreamEnd::UnknownTicket);
         }
+        let is_preferred = hello.preferred == Some(true);
+        if is_preferred && !self.check_steady() && !ticket.is_last_resort() {
+            return Err(StreamEnd::MoveFailed);
+        }
         let id = crate::random::number();
         let (complete, state) = oneshot::channel();
         {
             let mut arrivals = lock(&self.arrivals);
             let is_full = self.own_worker_count() + arrivals.len() >= ticket.limit;
-            if is_full || self.stopping.is_cancelled() {
+            if (is_full && !is_preferred) || self.stopping.is_cancelled() {
                 return Err(StreamEnd::EnoughWorkers);
             }
             arrivals.insert(id, Arrival { state: Vec::new(), complete });
         }
         let listed = ListedArrival { gateway: self, id };
         self.wait_for_workers_until(Instant::now() + TICK * ANSWER_TICKS);
-        let mut welcome = self.welcome(ticket.agent, namespaces);
+        let mut welcome = self.welcome(ticket.agent, &hello.namespaces);
         let token = ArrivalToken { node: self.io.cluster().raft().node_id(), id };
         welcome["arrival"] = token.to_string().into();
         let welcome = Frames::one("welcome", format_args!("{welcome}"));

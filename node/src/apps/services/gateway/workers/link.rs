@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
 use super::cores::link_phase::LinkPhase;
 use super::cores::outage::Outage;
 use super::cores::outgoing::Outgoing;
@@ -69,6 +71,16 @@ impl Link {
     pub(super) fn has_node_ended(&mut self) -> bool {
         self.outage.handle_incarnation(self.cluster.raft().incarnation());
         self.outage.has_node_ended()
+    }
+
+    /// After a long pause, the node reads events whose clients may have recovered elsewhere. These
+    /// events wait until the node knows whether it was declared dead.
+    pub(super) fn holds_old_events(&mut self) -> bool {
+        self.sockets.uses_recovery
+            && self.outgoing.message().count > 0
+            && self.hello.abilities().is_replaced_by_reconnect()
+            && !self.gateway.legacy.keeps_clients_of_lost_workers
+            && self.outage.is_resuming(Instant::now())
     }
 
     /// With placement, a node without a lease gives its workers no events. Their keys may belong

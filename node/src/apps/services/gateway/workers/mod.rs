@@ -30,6 +30,7 @@ mod replies;
 mod requests;
 mod room_changes;
 mod server_events;
+mod steady_time;
 mod used_namespace;
 mod warnings;
 mod worker_actions;

@@ -41,11 +41,11 @@ impl MoveRequests {
         if link.gateway.stopping.is_cancelled() {
             return self.request_leave(link, channels);
         }
-        if !can_move(link) {
+        if !can_move(link) || link.hello.preferred == Some(true) {
             return;
         }
-        let limit =
-            counts_for_spreading(link, channels).and_then(|counts| counts.spreading_limit());
+        let counts = counts_for_spreading(link, channels);
+        let limit = counts.as_ref().and_then(WorkerCounts::spreading_limit);
         if !self.plan.is_asked() {
             self.spreading_permit = None;
         }
@@ -56,6 +56,14 @@ impl MoveRequests {
             self.spreading_permit = Some(permit);
             self.plan.start_spreading();
             request_move(link, limit);
+        }
+        if link.hello.preferred == Some(false)
+            && self.plan.starts_return(counts.is_some_and(|it| !it.others.is_empty()))
+        {
+            // This node may begin to stop before the answer.
+            link.gateway.wait_for_workers_until(Instant::now() + TICK * ANSWER_TICKS);
+            let ticket = MoveTicket { agent: link.id, limit: MoveTicket::ONLY_PREFERRED };
+            link.outgoing.queue_frame("move", format_args!(r#""{ticket}","preferred""#));
         }
     }
 

@@ -177,6 +177,14 @@ impl ConnectionQueue {
         own
     }
 
+    /// Removes and returns the events of a socket.
+    pub(crate) fn take_events_of(&mut self, number: SocketNumber) -> VecDeque<Item> {
+        let is_own = |item: &Item| matches!(item, Item::Event { socket, .. } if *socket == number);
+        let (own, others) = self.buffered.drain(..).partition(is_own);
+        self.set_buffered(others);
+        own
+    }
+
     pub(crate) fn take_first(&mut self) -> Option<Item> {
         self.buffered.pop_front().inspect(|item| self.buffered_bytes -= item.bytes())
     }

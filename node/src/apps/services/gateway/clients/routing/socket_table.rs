@@ -40,6 +40,8 @@ pub(crate) struct RoutedSocket {
     pub(super) has_stale_rooms: bool,
     /// Whether an [`Item::Session`] is queued and not yet sent.
     pub(super) has_stale_session: bool,
+    /// Its client may have recovered at another node, and newer events may have run.
+    pub(super) has_stale_events: bool,
     pub(super) acks: PendingAcks,
     pub(super) crashes: CrashCounts,
     /// When its worker got the `connect` frame. `None` after the verdict.
@@ -123,6 +125,7 @@ impl SocketTable {
             progress: SocketProgress::new(phase),
             has_stale_rooms: false,
             has_stale_session: false,
+            has_stale_events: false,
             acks: PendingAcks::default(),
             crashes: CrashCounts::default(),
             connect_sent_at: None,

@@ -112,6 +112,10 @@ impl WorkerQueue {
         self.availability == Availability::Available
     }
 
+    pub(crate) fn stays(&self) -> bool {
+        self.is_available() && !self.is_leaving
+    }
+
     pub(crate) fn takes_clients(&self, config: &GatewayConfig) -> bool {
         self.is_available() && !self.is_full(config)
     }

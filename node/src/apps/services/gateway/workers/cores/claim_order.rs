@@ -167,6 +167,10 @@ impl ClaimOrder {
         self.in_worker.get(&id).map(|number| (*number, &self.claims[number]))
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.claims.is_empty()
+    }
+
     pub(crate) fn has_superseded(&self) -> bool {
         !self.superseded.is_empty()
     }

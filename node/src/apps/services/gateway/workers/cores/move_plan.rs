@@ -10,6 +10,9 @@ pub(crate) const ANSWER_TICKS: u32 = 16;
 const FIRST_PAUSE_TICKS: u32 = 2;
 const LONGEST_PAUSE_TICKS: u32 = 32;
 
+/// The pause between two attempts of a worker to return to its preferred node.
+const RETURN_TICKS: u32 = 8;
+
 /// The number of workers at this node, and at each other node that could take one.
 pub(crate) struct WorkerCounts {
     pub(crate) own: usize,
@@ -45,6 +48,7 @@ pub(crate) struct MovePlan {
     surplus_ticks: u32,
     /// The moves for spreading that were asked for, since the node last had no surplus.
     spreading_attempts: u32,
+    return_ticks: u32,
     stop_attempts: u32,
     has_handed_over: bool,
     /// From `moved` on.
@@ -92,6 +96,21 @@ impl MovePlan {
         self.asked_ticks = Some(0);
         self.surplus_ticks = 0;
         self.spreading_attempts = self.spreading_attempts.saturating_add(1);
+    }
+
+    /// Counts a tick of a worker that prefers another node. If true, the caller must send `move`.
+    pub(crate) fn starts_return(&mut self, reaches_all_nodes: bool) -> bool {
+        if !reaches_all_nodes {
+            self.return_ticks = 0;
+        } else if !self.is_asked() {
+            self.return_ticks += 1;
+        }
+        if self.return_ticks < RETURN_TICKS {
+            return false;
+        }
+        self.return_ticks = 0;
+        self.asked_ticks = Some(0);
+        true
     }
 
     /// The next step for a node that stops. `counts` is `None` if the worker cannot move.
@@ -143,6 +162,15 @@ mod tests {
         };
         assert_eq!((1..=100).filter(is_asked).collect::<Vec<_>>(), [2, 6, 14, 30, 62, 94]);
         assert_eq!([false, true, true].map(|it| plan.is_spreading_due(it)), [false, false, true]);
+    }
+
+    #[test]
+    fn return_waits_until_all_nodes_are_reachable_and_the_last_request_is_answered() {
+        let mut plan = MovePlan::default();
+        let asked: Vec<_> = (1..=50).filter(|tick| plan.starts_return(*tick != 5)).collect();
+        assert_eq!(asked, [5 + RETURN_TICKS]);
+        plan.handle_answer(None);
+        assert_eq!((1..=50).find(|_| plan.starts_return(true)), Some(RETURN_TICKS));
     }
 
     #[test]

@@ -11,6 +11,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::apps::services::gateway::protocol::TICK;
 use crate::state::Incarnation;
 
@@ -23,6 +25,9 @@ pub(crate) struct Outage {
     incarnation: Incarnation,
     fenced_ticks: u128,
     max_fenced_ticks: u128,
+    lease: Duration,
+    /// If no tick comes until then, the process was paused for longer than a lease.
+    tick_due_by: Option<Instant>,
     /// The incarnation has ended.
     has_node_ended: bool,
     /// Set once an action is lost with the incarnation: whether it was certainly not committed.
@@ -34,7 +39,7 @@ pub(crate) struct Outage {
 impl Outage {
     pub(crate) fn new(incarnation: Incarnation, lease: Duration) -> Self {
         let max_fenced_ticks = lease.as_millis() / TICK.as_millis() + EXTRA_TICKS;
-        Self { incarnation, max_fenced_ticks, ..Self::default() }
+        Self { incarnation, max_fenced_ticks, lease, ..Self::default() }
     }
 
     pub(crate) fn incarnation(&self) -> Incarnation {
@@ -56,6 +61,18 @@ impl Outage {
 
     pub(crate) fn handle_tick(&mut self, is_fenced: bool) {
         self.fenced_ticks = if is_fenced { self.fenced_ticks + 1 } else { 0 };
+    }
+
+    /// Whether the node was paused for longer than a lease, and still waits for a new one.
+    pub(crate) fn is_resuming(&self, now: Instant) -> bool {
+        self.tick_due_by.is_some_and(|due| now > due)
+    }
+
+    /// Called with each tick.
+    pub(crate) fn note_awake(&mut self, now: Instant, has_lease: bool) {
+        if has_lease || !self.is_resuming(now) || !self.waits_for_quorum() {
+            self.tick_due_by = Some(now + self.lease + TICK);
+        }
     }
 
     /// A change is lost with the incarnation. `lost_action` is `None` if it only carried replies.
@@ -89,6 +106,22 @@ mod tests {
             outage.waits_for_quorum()
         });
         assert_eq!(waits, [true, true, true, false, true, true]);
+    }
+
+    #[test]
+    fn node_resumes_from_a_pause_until_it_has_a_lease_or_gives_the_quorum_up() {
+        for gets_lease in [true, false] {
+            let mut outage = Outage::new(7, TICK);
+            let start = Instant::now();
+            outage.note_awake(start, false);
+            assert!(!outage.is_resuming(start + TICK));
+            let later = start + 9 * TICK;
+            outage.note_awake(later, false);
+            assert!(outage.is_resuming(later));
+            (0..4).for_each(|_| outage.handle_tick(!gets_lease));
+            outage.note_awake(later, gets_lease);
+            assert!(!outage.is_resuming(later));
+        }
     }
 
     #[test]

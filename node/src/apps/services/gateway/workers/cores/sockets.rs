@@ -28,6 +28,8 @@ pub(crate) struct Sockets<N> {
     /// Includes all of these sockets that this node's state does not have yet.
     newest: BTreeSet<SocketNumber>,
     claims: ClaimOrder,
+    /// Whether the worker has ever had a socket in a namespace with recovery.
+    pub(crate) uses_recovery: bool,
     /// The worker gets a `rooms` frame for these as soon as its queue has capacity.
     stale_rooms: BTreeSet<SocketNumber>,
     ended: FastMap<SocketNumber, EndedSocket<N>>,
@@ -49,7 +51,7 @@ fn phases<N>(sockets: &ByNumber<N>) -> impl Fn(SocketNumber) -> Phase {
 impl<N: AsRef<str>> Sockets<N> {
     pub(crate) fn new() -> Self {
         let (sockets, served_ids, newest, claims, stale_rooms, ended) = Default::default();
-        Self { sockets, served_ids, newest, claims, stale_rooms, ended }
+        Self { sockets, served_ids, newest, claims, uses_recovery: false, stale_rooms, ended }
     }
 
     #[cfg(feature = "planted-bugs")]
@@ -97,6 +99,7 @@ impl<N: AsRef<str>> Sockets<N> {
                     known.copy_claim = *copy_claim;
                     self.sockets.insert(*socket, known);
                     if has_recovery {
+                        self.uses_recovery = true;
                         let claim = Claim { id, connection: *connection, claimed_at: *claimed_at };
                         must_rewrite |= self.claims.add(*socket, claim, &phases(&self.sockets));
                     }
@@ -371,6 +374,7 @@ impl<N: AsRef<str>> Sockets<N> {
         self.claims = ClaimOrder::import(claims, |number, phase| {
             self.advance(number, |_| phase);
         });
+        self.uses_recovery = !self.claims.is_empty();
         self.stale_rooms = stale_rooms;
     }
 }

@@ -135,6 +135,9 @@ impl Router {
         read_at: Instant,
     ) {
         let Some(routed) = self.table.socket_mut(socket) else { return };
+        if routed.has_stale_events {
+            return self.drop_stale_event(socket, payload);
+        }
         let number = routed.connection();
         let ack = ack_id.filter(|id| *id <= MAX_ACK_ID).map_or(0, |id| id + 1);
         if ack != 0 && routed.acks.add(ack, read_at) {

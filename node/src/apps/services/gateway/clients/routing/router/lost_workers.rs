@@ -4,7 +4,8 @@
 //!
 //! - `reconnect`, the default for unchanged applications: the events are lost. The router closes
 //!   the connections that the worker has served, and their clients reconnect. A `reconnect` worker
-//!   that takes over such a connection closes it too, and drops its events.
+//!   that takes over such a connection closes it too, and drops its events. If this node may have
+//!   been declared dead, the router drops them itself, so that no recovered socket inherits them.
 //! - `seamless`: the clients stay connected. The events that the worker has not confirmed with
 //!   `done` go to the next worker. A confirmed event without its ack does so only with
 //!   `gateway.redeliver`.
@@ -36,6 +37,7 @@ use crate::engineio::ServerCause;
 use crate::metrics::DROPS_EVENT_WORKER;
 use crate::metrics::worker_metrics::{MOVES_LOST, MOVES_RELEASED};
 use crate::server::Reason;
+use crate::socketio::Payload;
 
 /// Isolation cannot find a handler that crashes its worker after an `await`. So an event for
 /// `gateway.redeliver`, or a socket without a verdict, is dropped after this many lost workers.
@@ -135,11 +137,40 @@ impl Router {
         let Some(lost) = lost.filter(|_| !self.legacy.keeps_clients_of_lost_workers) else {
             return;
         };
-        for (number, socket) in self.table.sockets_in(&lost.queue.connections) {
-            if socket.progress.is_served() && !facts.is_held(number) {
+        let sockets = self.table.sockets_in(&lost.queue.connections).map(|(number, _)| number);
+        for number in sockets.filter(|it| !facts.is_held(*it)).collect::<Vec<_>>() {
+            let Some(socket) = self.table.socket_mut(number) else { continue };
+            let is_served = socket.progress.is_served();
+            socket.has_stale_events |=
+                lost.loss.may_own_node_be_dead && (is_served || socket.progress.has_ended());
+            if is_served {
                 self.actions.push(Action::Close(socket.connection(), ServerCause::WorkerLost));
             }
         }
+    }
+
+    /// Call this before reporting the loss of a worker.
+    pub(crate) fn note_own_node(&mut self, id: WorkerId, may_be_dead: bool) {
+        if let Some(worker) = self.workers.get_mut(id) {
+            worker.loss.may_own_node_be_dead = may_be_dead;
+        }
+    }
+
+    fn drop_stale_events(&mut self, number: SocketNumber) -> Option<()> {
+        let owner = self.table.socket(number).filter(|it| it.has_stale_events)?.connection();
+        for item in self.table.connection_mut(owner)?.queue.take_events_of(number) {
+            if let Item::Event { payload, .. } = item {
+                self.drop_stale_event(number, payload);
+            }
+        }
+        Some(())
+    }
+
+    pub(super) fn drop_stale_event(&mut self, socket: SocketNumber, event: Payload) {
+        self.act(
+            socket,
+            SocketStep::CountDrop(event, "its node has lost its lease and its worker"),
+        );
     }
 
     /// The packets of a worker's kept adapter bypass the log, and cannot be replayed. So a client
@@ -158,14 +189,14 @@ impl Router {
         self.handle_done(id, sent.saturating_sub(unreceived), facts);
     }
 
-    /// This node was declared dead, and the agent has forgotten what its worker has got. The events
-    /// of the closed sockets may have taken effect, so the router drops them instead of delivering
-    /// them twice.
+    /// This node was declared dead or is out of service, and cannot learn what the worker has got.
+    /// The events of the closed sockets may have taken effect, so the router drops them instead of
+    /// delivering them twice.
     pub(crate) fn drop_unconfirmed_events(&mut self, id: WorkerId, facts: &dyn Facts) {
         let Some(worker) = self.workers.get_mut(id) else { return };
         if let events @ 1.. = worker.queue.retain_sent_events(|it| facts.is_connected(it)) {
             DROPS_EVENT_WORKER.add(events as u64);
-            warn!(target: LOG_TARGET, events, "events of closed sockets may be lost: this node was declared dead");
+            warn!(target: LOG_TARGET, events, "events of closed sockets may be lost: this node was declared dead or is out of service");
         }
     }
 
@@ -202,6 +233,9 @@ impl Router {
                 sockets.iter().map(|&it| (it, self.reset_socket(it, cause))).collect();
             let Some(connection) = self.table.connection_mut(number) else { continue };
             connection.queue.unassign(reset);
+            for socket in sockets {
+                self.drop_stale_events(socket);
+            }
             self.let_wait(number);
             self.forward(number);
         }

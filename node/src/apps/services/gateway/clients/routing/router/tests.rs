@@ -286,6 +286,27 @@ fn next_worker_gets_the_events_that_a_lost_one_has_not_handled(release: Compatib
     }
 }
 
+fn dead_node_drops_and_counts_the_events_of_a_lost_reconnect_worker(release: Compatibility) {
+    for [reconnects, may_be_dead] in (0..4).map(|bits| [1, 2].map(|it| bits & it > 0)) {
+        let (mut test, worker, old) =
+            Test::serving(release, Abilities { reconnects, ..Abilities::default() });
+        test.event(old, "sent");
+        test.send(worker);
+        test.event(old, "queued");
+        test.router.note_own_node(worker, may_be_dead);
+        test.router.remove_worker(worker, false, &test.facts);
+        test.event(old, "read late");
+        test.close(old);
+        let new = test.socket(2, 1, SocketStart::Connected);
+        test.event(new, "new");
+        let next = test.worker(2);
+        let is_drop = |it: &&Action| matches!(it, Action::Socket(_, SocketStep::CountDrop(..)));
+        let dropped = test.router.actions.iter().filter(is_drop).count();
+        let drops = reconnects && may_be_dead && release.has(Behaviour::LostWorkerCloses);
+        assert_eq!([dropped, test.adopt(next, new).len()], if drops { [3, 1] } else { [0, 4] });
+    }
+}
+
 fn refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_event(
     release: Compatibility,
 ) {
@@ -402,6 +423,7 @@ test_each_compatibility!(
     recovery_waits_until_the_older_worker_has_handled_the_end,
     held_socket_skips_its_check_only_at_a_worker_of_an_older_release,
     next_worker_gets_the_events_that_a_lost_one_has_not_handled,
+    dead_node_drops_and_counts_the_events_of_a_lost_reconnect_worker,
     refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_event,
     socket_whose_handlers_may_not_have_run_cannot_recover_after_a_broken_channel,
     proven_worker_takes_new_clients_until_the_first_verdict_of_a_new_one,
