@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AFTER_CALM, ALWAYS, check } from "./checks.mjs";
 import { read } from "./history.mjs";
+import { KNOWN } from "./known.mjs";
 import { LIST_RULES } from "./list-checks.mjs";
 import { CHOICES } from "./setups.mjs";
 
@@ -208,3 +209,11 @@ for (const [rule, find] of Object.entries(RULES)) {
     });
   }
 }
+
+test("an offline tab is excused only while its upgrade is stuck", () => {
+  for (const states of [[], [true], [true, false]]) {
+    const story = read(eventsOf([event("disconnect"), states.map((isStuck) => event("stuckUpgrade", { isStuck }))]));
+    const [finding] = check({ offline: RULES.offline }, story, SETUP);
+    assert.equal(Object.values(KNOWN).some((isKnown) => isKnown(finding)), states.length === 1);
+  }
+});

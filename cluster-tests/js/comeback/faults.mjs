@@ -23,6 +23,15 @@ const hasTokens = ({ tokens }) => tokens;
 const wait = (seconds) => delay(seconds * 1000);
 const restart = (services, signal, seconds) => Promise.all(services.map((service) => service.restart(signal, seconds)));
 
+/** The peers of a dead machine get a reset only when it is back. */
+const dieSilently = (service, seconds) =>
+  service.inject("SIGKILL", async () => {
+    service.process.child.kill("SIGSTOP");
+    await wait(seconds);
+    await service.stop("SIGKILL");
+    service.start();
+  });
+
 /** The provider's faults begin with a cut, so that each client needs a token while they last. */
 async function outage({ site, provider }, path, answer, during) {
   provider.outages.set(path, answer);
@@ -181,6 +190,17 @@ export const FAULTS = {
     fits: hasWorkers,
     values: { seconds: [2, 7] },
     run: ({ roles }, { seconds }) => restart([roles.worker, roles.workersNode], "SIGKILL", seconds),
+  },
+  // The first worker runs on the machine of the first node, and so on. Its link can lead to any node.
+  "a machine fails": {
+    ...LASTING,
+    fits: hasWorkers,
+    values: { how: ["pauses", "dies", "reboots"], seconds: [2, 7] },
+    async run({ site, roles: { worker } }, { how, seconds }) {
+      const programs = [worker, site.nodes[site.workers.indexOf(worker)]];
+      if (how === "reboots") return restart(programs, "SIGTERM", seconds);
+      await Promise.all(programs.map((program) => (how === "dies" ? dieSilently(program, seconds) : program.pause(seconds))));
+    },
   },
   "the last worker crashes": { ...LASTING, isAlone: true, fits: hasWorkers, run: crashWorkers },
   "the logins of a worker are broken": {

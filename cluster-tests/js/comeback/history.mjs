@@ -3,7 +3,7 @@
 /**
  * @typedef {{at: number, type: string} & Record<string, any>} Event `at` is in milliseconds since the start. The types are:
  * - of the round: `step` (faults begin), `trouble` (a `part` fails), `whole` (all processes are back), `calm` (earlier calls have ended), `result`;
- * - of a `tab`: `open`, `close`, `want`, `login`, `logout`, `refusal`, `connect`, `disconnect`, `settled`, `brokenPoll`, `receive`, `part`, `list`, `error`;
+ * - of a `tab`: `open`, `close`, `want`, `login`, `logout`, `refusal`, `connect`, `disconnect`, `settled`, `brokenPoll`, `stuckUpgrade`, `receive`, `part`, `list`, `error`;
  * - `call` and `done`, of a tab or the backend. Each try of a tab is a call. A call `emit` sends a numbered `note`;
  * - `publish`: a `tab` has sent an event to other clients. `published`: a `tab` has got one;
  * - `request`: the webhook has brought a note of a tab to the backend;
@@ -57,6 +57,7 @@ export function read(events) {
     else if (type === "members") views.set(event.view, event);
     else if (type === "open") tabs.set(event.tab, { ...event, name: event.tab, connections: [], sockets: [], tokens: [], refusals: [], published: [], parts: [], wanted: new Map(), lists: new Map() });
     else if (type === "close") tab.closed = at;
+    else if (type === "stuckUpgrade") tab.hasStuckUpgrade = event.isStuck;
     else if (type === "want") tab.wanted.set(event.room, event.isIn);
     else if (type === "list") tab.lists.set(event.room, event.users);
     else if (type === "login") tab.lastLogin = at;

@@ -4,4 +4,8 @@
  * Each entry recognises a finding of the checker. If the bug leaves a tab stuck, its user reloads it.
  * @type {Record<string, (finding: import("./checks.mjs").Finding, setup: import("./setups.mjs").Setup, story: import("./history.mjs").Story) => unknown>}
  */
-export const KNOWN = {};
+export const KNOWN = {
+  // The official server leaves such a client alone, too.
+  "a cut during its upgrade stalls the official client": ({ rule, tab }) =>
+    ["offline", "unheard"].includes(rule) && tab.hasStuckUpgrade,
+};

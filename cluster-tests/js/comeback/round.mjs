@@ -4,7 +4,6 @@ import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { path } from "../../../workers/test/lib/cluster.mjs";
-import { NEWEST_RELEASE } from "../../../workers/test/lib/releases.mjs";
 import { untilStatesAreEqual } from "../lib/states.mjs";
 import { PATIENCE } from "../lib/until.mjs";
 import { ACTIONS } from "./actions.mjs";
@@ -15,7 +14,7 @@ import { History, LINGER, read } from "./history.mjs";
 import { KNOWN } from "./known.mjs";
 import { Provider } from "./provider.mjs";
 import { choicesOf, drawAction, drawFaults, drawSetup } from "./seeds.mjs";
-import { hasWorkers, valuesOf } from "./setups.mjs";
+import { hasWorkers } from "./setups.mjs";
 import { Site } from "./site.mjs";
 import { Users } from "./users.mjs";
 
@@ -38,7 +37,6 @@ export class Round {
   constructor(seed) {
     Object.assign(this, { seed, setup: drawSetup(seed), directory: path(`../target/comeback-test/${seed}`) });
     if (this.isAllReleased) Object.assign(this.setup, { releasedNodes: true, releasedWorkers: hasWorkers(this.setup) || undefined });
-    if (!valuesOf("compatibility", this.setup).includes(this.setup.compatibility)) this.setup.compatibility = NEWEST_RELEASE;
     if (process.env.STRICT === "1") this.setup.strict = true;
     this.site = new Site(this);
     this.users = new Users(this);

@@ -69,15 +69,15 @@ export const CHOICES = {
   parcels: { values: SWITCH, fits: ({ nodes }) => nodes === 5, settings: () => ({ "raft.parcel_bytes": 1 }) },
   workers: { values: [1, 2, 3], fits: hasWorkers },
   handover: { values: ["seamless", "reconnect"], fits: hasWorkers },
+  // The node that each worker prefers: that of its own machine, or that of the next one.
+  preferred: { values: [false, "own", "next"], fits: hasWorkers },
   placement: { values: [false, "single", "namespace", "query:team"], fits: hasWorkers, settings: (key) => ({ "gateway.placement": key }) },
   // With these two, the first, third and fifth process are of the last release.
   releasedWorkers: { values: SWITCH, fits: hasWorkers },
   releasedNodes: { values: SWITCH },
   isolation: { values: SWITCH, settings: () => ({ "cluster.isolation_timeout": "10s" }) },
-  // An operator selects the newest behaviour after the upgrade of the last node.
   compatibility: {
     values: [false, "0.1.2", "0.1.3", "0.1.5", "0.1.6", "0.1.7", "0.1.8", NEWEST_COMPATIBILITY],
-    fits: ({ releasedNodes }, version) => !releasedNodes || version !== NEWEST_COMPATIBILITY,
   },
   namespace: { values: ["/", "/recoverable"] },
   recovery: { values: SWITCH, settings: (_, setup) => ({ [`${recoveryKey(setup)}.max_age`]: `${MAX_AGE}ms` }) },
@@ -86,7 +86,7 @@ export const CHOICES = {
   pythonClients: { values: SWITCH },
   // Three tabs use `@flotilla/client`. The relay's errors do not say whether a retry can help.
   packageClients: { values: SWITCH, fits: ({ handlers }, isOn) => !isOn || handlers !== "rust" },
-  // The mode of HAProxy. Without it, a client takes the next node for each connection.
+  // The mode of HAProxy, which has no sticky sessions. Without it, a client takes the next node for each connection.
   balancer: { values: [false, "tcp", "http"] },
 };
 

@@ -137,7 +137,9 @@ export class Site extends Deployment {
     const env = { NAMESPACE: setup.namespace, ...(setup.production ? workerEnvironment() : drawn) };
     for (let at = 0; at < setup.workers; at += 1) {
       const packages = this.#isReleased("releasedWorkers", at) ? released : undefined;
-      this.#recordFaults("worker", await this.addWorker(file, { env, packages }));
+      const preferred = { own: this.nodes[at], next: this.nodes[(at + 1) % setup.nodes] }[setup.preferred];
+      const variables = { ...env, FLOTILLA_PREFERRED_NODE: preferred?.workersUrl };
+      this.#recordFaults("worker", await this.addWorker(file, { env: variables, packages }));
     }
   }
 

@@ -182,8 +182,18 @@ export class SocketTab extends Tab {
     // The history must have a connect before the packets with which the page reacts to it.
     const listeners = client.io.listeners("packet");
     listeners.unshift(listeners.pop());
+    client.io.on("open", () => this.#watchUpgrade(client.io.engine));
     client.on("disconnect", (reason) => this.onDisconnect(reason));
     client.on("connect_error", ({ message, data }) => this.onRefusal(data?.code ?? message));
+  }
+
+  /** If the WebSocket breaks after the client has paused its polls, the client does nothing until its ping timeout. */
+  #watchUpgrade(engine) {
+    engine.on("upgradeError", () => {
+      if (!engine.upgrading || engine.readyState !== "open") return;
+      this.record("stuckUpgrade", { isStuck: true });
+      engine.once("close", () => this.record("stuckUpgrade", { isStuck: false }));
+    });
   }
 
   #onPublished({ room, data, user, socket }) {

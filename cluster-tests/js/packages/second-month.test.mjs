@@ -103,6 +103,8 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
       git -c core.autocrlf=true checkout-index --all --prefix=checkout/`);
     assert.doesNotMatch(await runLoop(shell, `cd checkout\n${CI}`), /corrupted|warning/);
     assert.equal(await onEach("grep -c second-version /opt/flotilla/current/app/app.js"), "1\n1\n1\n");
+    const peers = await onEach("ss -Htn state established dport = :6001");
+    assert.deepEqual(peers.match(/[\d.]+(?=:6001\b)/g), ["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
     // The operator's copy stays at the first version.
     await paste("cp checkout/flotilla/app/* flotilla/app/; sed -i /second-version/d flotilla/app/app.js");
   });

@@ -86,6 +86,8 @@ struct Setup {
     is_seamless: bool,
     /// Otherwise the workers find no node to move to, and hand over when their node stops.
     workers_move: bool,
+    /// Each worker prefers the machine at which it begins.
+    workers_return: bool,
     /// Both workers begin at the first machine, and stay there while this is set.
     postpones_move: AtomicBool,
     /// Talkers send fast, so that events are under way at each step of a handover.
@@ -137,6 +139,7 @@ pub fn serve_clients(seed: u64, cuts_move: bool, bug: Option<GatewayBug>) -> Ser
         has_leases: seed.is_multiple_of(2),
         is_seamless: !seed.is_multiple_of(4),
         workers_move: !seed.is_multiple_of(7) || cuts_move,
+        workers_return: seed.is_multiple_of(5) && !cuts_move,
         postpones_move: cuts_move.into(),
         skips_middlewares: draw.below(2) == 0,
         ..Setup::default()

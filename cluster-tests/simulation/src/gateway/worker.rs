@@ -49,11 +49,12 @@ pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) ->
         "version": 1, "name": WORKERS[worker], "moves": true, "admits": true, "lease": setup.has_leases,
         "reconnects": !setup.is_seamless, "last_changes": true,
     });
+    let preferred = setup.workers_return.then_some(machine);
     let mut lost_link = Value::Null;
     let mut links = 0;
     loop {
         if let Some(Dialed { stream, frames, .. }) =
-            dial(machine, with(&hello, "replaces", &lost_link)).await
+            dial(machine, preferred, with(&hello, "replaces", &lost_link)).await
         {
             let name = format!("{}.{links}", WORKERS[worker]);
             links += 1;
@@ -62,6 +63,7 @@ pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) ->
                 setup: &setup,
                 worker,
                 hello: &hello,
+                preferred,
                 application: Application::new(&setup, worker, name.clone()),
                 phase: LinkPhase::Serving,
                 id: Value::Null,
@@ -99,7 +101,8 @@ fn with(hello: &Value, key: &str, value: &Value) -> Value {
     hello
 }
 
-async fn dial(machine: usize, hello: Value) -> Option<Dialed> {
+async fn dial(machine: usize, preferred: Option<usize>, hello: Value) -> Option<Dialed> {
+    let hello = with(&hello, "preferred", &preferred.map(|it| it == machine).into());
     let open = async {
         let stream = TcpStream::connect((name(machine), WORKER_PORT)).await.ok()?;
         tokio_tungstenite::client_async("ws://node/v1/workers", stream).await.ok()
@@ -128,9 +131,9 @@ async fn is_dead(incarnation: Value) -> bool {
 }
 
 /// Looks for a node that takes the ticket in `hello`. Some attempts fail.
-async fn search(hello: Value) -> Option<Dialed> {
+async fn search(preferred: Option<usize>, hello: Value) -> Option<Dialed> {
     for machine in (0..MACHINES).filter(|_| !random::number().is_multiple_of(3)) {
-        if let Some(dialed) = dial(machine, hello.clone()).await {
+        if let Some(dialed) = dial(machine, preferred, hello.clone()).await {
             return Some(dialed);
         }
     }
@@ -156,6 +159,7 @@ struct Link<'a> {
     setup: &'a Setup,
     worker: usize,
     hello: &'a Value,
+    preferred: Option<usize>,
     application: Application<'a>,
     phase: LinkPhase,
     /// `link` of the last `welcome`.
@@ -224,8 +228,9 @@ impl Link<'_> {
                     self.answer_move(None).await?
                 }
                 ("move", _) if self.may_stop() => {
-                    self.search =
-                        search(with(self.hello, "ticket", &frame[1])).boxed_local().fuse();
+                    self.search = search(self.preferred, with(self.hello, "ticket", &frame[1]))
+                        .boxed_local()
+                        .fuse();
                 }
                 ("moved", _) => {
                     close(&mut self.stream).await;

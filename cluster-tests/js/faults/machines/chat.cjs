@@ -1,0 +1,33 @@
+// A chat that prints each event. With REDIS, it is an official server: with Redis Streams for RECOVERY, or else with the Redis adapter.
+"use strict";
+
+const { writeSync } = require("node:fs");
+const { createServer } = require("node:http");
+const { Server } = require("socket.io");
+
+const { REDIS, RECOVERY, PORT } = process.env;
+const http = createServer((_, response) => response.end());
+const io = new Server(http, RECOVERY ? { connectionStateRecovery: { skipMiddlewares: false } } : {});
+
+if (REDIS) {
+  const Redis = require("ioredis");
+  const dial = () => new Redis(REDIS, { maxRetriesPerRequest: null }).on("error", () => {});
+  if (RECOVERY) io.adapter(require("@socket.io/redis-streams-adapter").createAdapter(dial()));
+  else io.adapter(require("@socket.io/redis-adapter").createAdapter(dial(), dial()));
+}
+
+io.on("connection", (socket) => {
+  const { room } = socket.handshake.auth;
+  socket.join(room);
+  socket.on("say", (id, ack) => {
+    writeSync(1, `handled ${id}\n`);
+    io.to(room).emit("said", id);
+    ack();
+  });
+});
+
+process.on("SIGTERM", () => {
+  io.close();
+  setTimeout(process.exit, 200);
+});
+http.listen(PORT, () => console.log("listening"));
