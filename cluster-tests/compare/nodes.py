@@ -9,14 +9,12 @@ import subprocess
 import sys
 import tempfile
 import time
-import tomllib
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-MANIFEST = tomllib.loads((Path(__file__).resolve().parents[2] / "Cargo.toml").read_text())
-NEWEST_COMPATIBILITY: str = MANIFEST["workspace"]["package"]["version"]
+NEWEST_COMPATIBILITY = "0.1.9"
 MAX_VOTERS = 3
 # Long times, so that a busy machine causes no election, and heartbeats disturb the figures less.
 PATIENT = [

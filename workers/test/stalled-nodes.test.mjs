@@ -109,6 +109,9 @@ describe("a stall", { concurrency: 3 }, () => {
     await untilWorkers(site.nodes, 1);
     const client = await connect(t, healthy.url);
     const numbers = Array.from({ length: 500 }, (_, number) => `${number}`);
+    // A fast burst lets the turns grow. The backlog comes as a separate burst.
+    for (const number of numbers) client.emit("unknown", number);
+    await ask(client, "rest");
     for (const number of numbers) client.emit("work", number);
     await worker.until("a first event", () => worker.output.includes("done 0"));
     assert.equal(await sick.stop("SIGTERM"), 0);

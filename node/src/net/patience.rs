@@ -14,7 +14,7 @@ pub(crate) struct Patience {
 }
 
 impl Patience {
-    /// Resolves when the patience is over with a peer that has been silent since then.
+    /// Resolves `max_silence` after `silent_since`, or when the peer ends.
     pub(super) async fn run_out(self, silent_since: Instant) {
         let end = silent_since + self.max_silence;
         if Instant::now() < end {

@@ -456,7 +456,7 @@ class Link:
                 self._has_work.set()
             if not self.core.has_frames:
                 self._has_frames.clear()
-            elif self._search and not self._search.done():
+            elif self._search and not self._search.done() and not self.core.is_return:
                 # A dial needs many iterations of the loop, and each would wait for a turn. So it gets half of the time.
                 await asyncio.wait([self._search], timeout=self.core.turn_seconds)
 

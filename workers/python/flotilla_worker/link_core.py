@@ -30,6 +30,8 @@ ENDS_WAIT = 1
 TURN_FRAMES = 64
 # The limit of the first turn. As in TCP's slow start, each full turn within `REPORT_SECONDS` doubles the limit.
 FIRST_TURN_FRAMES = 8
+# After this time without a larger turn, the slow start begins again. The next burst may have slower handlers.
+RESTART_SECONDS = 0.5
 # After this time, the link also writes between two handlers. The node would give a silent worker up.
 REPORT_SECONDS = 0.1
 SOCKET_FRAMES = ("event", "connected", "disconnected", "room", "rooms", "session")
@@ -171,6 +173,7 @@ class LinkCore:
         self._turn_frames = FIRST_TURN_FRAMES
         self._turn_began = 0.0
         self._turn_size = 0
+        self._large_turn_at = 0.0
         # How long the last turn has taken.
         self.turn_seconds = 0.0
         self._report_at = math.inf
@@ -233,6 +236,8 @@ class LinkCore:
         """Submits the jobs of the next frames. The caller runs each up to its first wait, and then calls `end_turn`."""
         self._turn_began = self._clock()
         self._report_at = self._turn_began + REPORT_SECONDS
+        if self._turn_frames > FIRST_TURN_FRAMES and self._turn_began > self._large_turn_at + RESTART_SECONDS:
+            self._turn_frames = FIRST_TURN_FRAMES
         previous = "connected"
         has_events = False
         for _ in range(min(self._turn_frames, len(self._inbox))):
@@ -255,6 +260,8 @@ class LinkCore:
         self._handled += len(self._turn)
         self._turn.clear()
         self.turn_seconds = self._clock() - self._turn_began
+        if self._turn_size >= FIRST_TURN_FRAMES:
+            self._large_turn_at = self._turn_began
         if self.turn_seconds > REPORT_SECONDS:
             self._turn_frames = int(self._turn_size * REPORT_SECONDS / self.turn_seconds) + 1
         elif self._turn_size == self._turn_frames:

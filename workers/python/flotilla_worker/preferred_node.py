@@ -5,7 +5,10 @@ import logging
 import os
 from urllib.parse import SplitResult, urlsplit
 
-UNKNOWN = "FLOTILLA_PREFERRED_NODE has no effect, because FLOTILLA_URL lacks %r. Set it to one of %s"
+UNKNOWN = (
+    "FLOTILLA_PREFERRED_NODE has no effect, because FLOTILLA_URL lacks %r. "
+    "Leave it empty, or give each machine its own node of %s"
+)
 
 log = logging.getLogger("flotilla_worker")
 

@@ -16,6 +16,11 @@ def work(_sid, number):
     print("done", number, flush=True)
 
 
+@sio.event
+async def rest(_sid):
+    await asyncio.sleep(1)
+
+
 async def main():
     await sio.start()
     await asyncio.Event().wait()

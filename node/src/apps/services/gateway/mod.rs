@@ -123,7 +123,7 @@ pub(crate) struct Gateway {
     spreading_permit: Arc<Semaphore>,
     /// See `workers/steady_time.rs`.
     healthy_since: Mutex<Option<(Incarnation, Instant)>>,
-    /// Counts only the workers of this node.
+    /// For how long no worker has had a link to this node.
     seconds_without_worker: AtomicU32,
     /// Whether a client has found no worker in time, since a handshake last found one.
     has_waited_in_vain: AtomicBool,

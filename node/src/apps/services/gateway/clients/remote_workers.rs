@@ -15,7 +15,7 @@ use crate::apps::services::gateway::protocol::{
 };
 use crate::apps::services::gateway::{FastMap, Gateway, lock};
 use crate::fairness::yield_to_ready;
-use crate::raft::Receipt;
+use crate::raft::{OutOfService, Receipt};
 use crate::socketio::Payload;
 use crate::state::{FeatureLevel, Incarnation, NodeId};
 use crate::ticks::every;
@@ -187,32 +187,22 @@ impl Gateway {
         workers.iter().any(|(channel, worker)| channel.node == node && stays(worker.id))
     }
 
-    /// Whether the cluster may have declared this incarnation of this node dead.
-    pub(crate) fn may_be_dead(&self, incarnation: Option<Incarnation>) -> bool {
-        self.io.cluster().raft().lease_left().is_zero() || self.has_ended(incarnation)
-    }
-
-    fn has_ended(&self, incarnation: Option<Incarnation>) -> bool {
-        incarnation.is_some() && incarnation != self.io.cluster().raft().incarnation()
-    }
-
     /// A channel ends without a count of the frames that its worker has got. The last `done` may
     /// then be in a part of the log that this node has missed, for example with a hung disk.
     fn drop_events_in_doubt(&self, worker: &RemoteWorker) {
-        if self.has_ended(worker.own_incarnation) || self.io.cluster().raft().is_out_of_service() {
+        let raft = self.io.cluster().raft();
+        let has_ended = worker.own_incarnation.is_some_and(|it| Some(it) != raft.incarnation());
+        // With a broken link to a follower, the log still arrives.
+        let is_stalled =
+            !matches!(*raft.out_of_service().borrow(), None | Some(OutOfService::BrokenLink));
+        if has_ended || is_stalled {
             self.route(|router, facts| router.drop_unconfirmed_events(worker.id, facts));
         }
-    }
-
-    fn note_own_node(&self, worker: &RemoteWorker) {
-        let may_be_dead = self.may_be_dead(worker.own_incarnation);
-        self.route(|router, _| router.note_own_node(worker.id, may_be_dead));
     }
 
     /// `has_link_ended` says that the agent has lost its worker, and not this node the agent.
     fn close_channel(&self, workers: &mut RemoteWorkers, channel: ChannelId, has_link_ended: bool) {
         if let Some(worker) = workers.remove(&channel) {
-            self.note_own_node(&worker);
             self.route(|router, facts| router.remove_worker(worker.id, has_link_ended, facts));
             self.notify(channel.node, channel, 0, NoticeContent::Closed);
         }
@@ -237,7 +227,6 @@ impl Gateway {
         let cluster = self.io.cluster();
         let is_up = cluster.is_connected_to(channel.node);
         let is_refused = cluster.is_refused_by(channel.node);
-        self.note_own_node(worker);
         if !is_up && self.route(|it, facts| it.handle_broken_channel(id, is_refused, facts)) {
             let peer_name = self.peer_name(channel.node);
             warn!(peer = channel.node, peer_name, "closing the clients of an unreachable worker");

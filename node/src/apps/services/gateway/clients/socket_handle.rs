@@ -17,6 +17,7 @@ use crate::apps::services::gateway::FastMap;
 use crate::apps::services::gateway::protocol::{SocketAction, SocketNumber};
 use crate::engineio::ServerCause;
 use crate::server::{ConnectError, Socket};
+use crate::state::Incarnation;
 
 /// Passes the verdict of a worker to the node's middleware. Dropping it refuses the client.
 pub(super) type VerdictSender = oneshot::Sender<Result<(), ConnectError>>;
@@ -25,6 +26,8 @@ pub(super) type SocketHandles = FastMap<SocketNumber, SocketHandle>;
 
 pub(super) struct SocketHandle {
     pub(super) socket: Socket,
+    /// That of this node when the socket connected.
+    incarnation: Incarnation,
     /// Set while the node's middleware waits for a verdict.
     middleware: Option<VerdictSender>,
     expects_acks: bool,
@@ -55,10 +58,19 @@ impl Facts for SocketHandles {
         phase == Phase::Connected || (phase == Phase::Provisional && socket.recovered())
     }
 
+    fn has_outlived_node(&self, socket: SocketNumber) -> bool {
+        self.get(&socket).is_some_and(|it| it.incarnation != incarnation_at(&it.socket))
+    }
+
     fn is_superseded(&self, socket: SocketNumber) -> bool {
         let Some(SocketHandle { socket, .. }) = self.get(&socket) else { return false };
         socket.adapter().claim_holds_at(socket.recipient()).is_none()
     }
+}
+
+/// The present incarnation of the socket's node, or 0.
+fn incarnation_at(socket: &Socket) -> Incarnation {
+    socket.adapter().cluster().raft().incarnation().unwrap_or(0)
 }
 
 /// `None` once the socket has ended, or its connection closes.
@@ -81,6 +93,7 @@ impl SocketHandle {
     ) -> Self {
         let (expects_acks, session_revision, last_rooms, rooms_at_end) = Default::default();
         Self {
+            incarnation: incarnation_at(&socket),
             socket,
             middleware,
             expects_acks,

@@ -431,9 +431,7 @@ impl WorkerAgent {
         let may_miss_done = moves.plan.target().is_some() && link.has_node_ended();
         #[cfg(feature = "planted-bugs")]
         let may_miss_done = may_miss_done && !GatewayBug::MoveRepeatsEvents.is_planted();
-        let may_be_dead = link.gateway.may_be_dead(Some(link.outage.incarnation()));
         link.gateway.route(|router, facts| {
-            router.note_own_node(link.worker, may_be_dead);
             if may_miss_done {
                 router.drop_unconfirmed_events(link.worker, facts);
             }

@@ -24,6 +24,8 @@ pub(crate) trait Facts {
     fn is_connected(&self, socket: SocketNumber) -> bool;
     /// Whether the log has given the socket to another connection.
     fn is_superseded(&self, socket: SocketNumber) -> bool;
+    /// Whether this node has been declared dead since the socket connected.
+    fn has_outlived_node(&self, socket: SocketNumber) -> bool;
 }
 
 pub(crate) enum Action {

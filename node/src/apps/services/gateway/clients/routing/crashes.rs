@@ -32,8 +32,6 @@ pub(crate) struct LossReport {
     pub(crate) has_survived: bool,
     /// The worker's node refuses connections, so a live worker has seen its link end.
     pub(crate) is_refused: bool,
-    /// The router's own node may have been declared dead, so its clients may be at other nodes.
-    pub(crate) may_own_node_be_dead: bool,
 }
 
 impl LossReport {

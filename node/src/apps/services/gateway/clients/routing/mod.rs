@@ -73,6 +73,16 @@ pub(super) enum HandoverCause {
     },
 }
 
+/// Whether the unhandled events of a socket may still reach a handler.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LastEvents {
+    Kept,
+    /// A worker with the handover `reconnect` was lost, so only the recovered socket can get them.
+    Orphaned,
+    /// This node was also declared dead. So newer events may have run through another node.
+    Stale,
+}
+
 /// How often a connected socket may have crashed its worker. `MAX_LOST_WORKERS` covers a new one.
 #[derive(Default)]
 pub(super) struct CrashCounts {

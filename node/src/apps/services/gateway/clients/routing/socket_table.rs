@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::connection_queue::ConnectionQueue;
 use super::pending_acks::PendingAcks;
 use super::socket_progress::{ConnectPhase, NeededFrame, SocketProgress};
-use super::{CrashCounts, Item, WorkerId};
+use super::{CrashCounts, Item, LastEvents, WorkerId};
 use crate::apps::services::gateway::FastMap;
 use crate::apps::services::gateway::protocol::{ConnectionNumber, RecoveredSocket, SocketNumber};
 use crate::state::{Namespace, SocketId};
@@ -40,8 +40,7 @@ pub(crate) struct RoutedSocket {
     pub(super) has_stale_rooms: bool,
     /// Whether an [`Item::Session`] is queued and not yet sent.
     pub(super) has_stale_session: bool,
-    /// Its client may have recovered at another node, and newer events may have run.
-    pub(super) has_stale_events: bool,
+    pub(super) last_events: LastEvents,
     pub(super) acks: PendingAcks,
     pub(super) crashes: CrashCounts,
     /// When its worker got the `connect` frame. `None` after the verdict.
@@ -125,7 +124,7 @@ impl SocketTable {
             progress: SocketProgress::new(phase),
             has_stale_rooms: false,
             has_stale_session: false,
-            has_stale_events: false,
+            last_events: LastEvents::Kept,
             acks: PendingAcks::default(),
             crashes: CrashCounts::default(),
             connect_sent_at: None,

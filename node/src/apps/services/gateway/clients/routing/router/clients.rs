@@ -7,7 +7,9 @@ use bytestring::ByteString;
 use tokio::time::Instant;
 
 use super::super::socket_table::ConnectionKey;
-use super::super::{Action, ConnectPhase, Facts, Item, SocketDetails, SocketStart, SocketStep};
+use super::super::{
+    Action, ConnectPhase, Facts, Item, LastEvents, SocketDetails, SocketStart, SocketStep,
+};
 use super::Router;
 use crate::apps::services::gateway::protocol::{
     ConnectionNumber, RecoveredSocket, SocketNumber, UNWANTED_ACK,
@@ -63,6 +65,7 @@ impl Router {
         // Only the second one replaces the previous socket with this id.
         let is_unclaimed = is_recovered && start == SocketStart::InMiddleware;
         if !is_unclaimed && let Some(previous) = self.table.set_newest(number) {
+            self.drop_stale_events(previous, facts);
             self.inherit_events(previous, number);
         }
         is_first.then_some(connection)
@@ -135,7 +138,7 @@ impl Router {
         read_at: Instant,
     ) {
         let Some(routed) = self.table.socket_mut(socket) else { return };
-        if routed.has_stale_events {
+        if routed.last_events == LastEvents::Stale {
             return self.drop_stale_event(socket, payload);
         }
         let number = routed.connection();

@@ -4,8 +4,8 @@
 //!
 //! - `reconnect`, the default for unchanged applications: the events are lost. The router closes
 //!   the connections that the worker has served, and their clients reconnect. A `reconnect` worker
-//!   that takes over such a connection closes it too, and drops its events. If this node may have
-//!   been declared dead, the router drops them itself, so that no recovered socket inherits them.
+//!   that takes over such a connection closes it too, and drops its events. If this node was
+//!   declared dead, the router drops them itself, so that no recovered socket inherits them.
 //! - `seamless`: the clients stay connected. The events that the worker has not confirmed with
 //!   `done` go to the next worker. A confirmed event without its ack does so only with
 //!   `gateway.redeliver`.
@@ -27,7 +27,7 @@ use tracing::warn;
 
 use super::super::crashes::{UnconfirmedCrash, losses_of};
 use super::super::{
-    Action, Facts, HandoverCause, Item, LOG_TARGET, SocketStep, Suspension, WorkerId,
+    Action, Facts, HandoverCause, Item, LOG_TARGET, LastEvents, SocketStep, Suspension, WorkerId,
 };
 use super::Router;
 use crate::apps::services::gateway::protocol::{
@@ -141,23 +141,26 @@ impl Router {
         for number in sockets.filter(|it| !facts.is_held(*it)).collect::<Vec<_>>() {
             let Some(socket) = self.table.socket_mut(number) else { continue };
             let is_served = socket.progress.is_served();
-            socket.has_stale_events |=
-                lost.loss.may_own_node_be_dead && (is_served || socket.progress.has_ended());
+            if is_served || socket.progress.has_ended() {
+                socket.last_events = LastEvents::Orphaned;
+            }
             if is_served {
                 self.actions.push(Action::Close(socket.connection(), ServerCause::WorkerLost));
             }
         }
     }
 
-    /// Call this before reporting the loss of a worker.
-    pub(crate) fn note_own_node(&mut self, id: WorkerId, may_be_dead: bool) {
-        if let Some(worker) = self.workers.get_mut(id) {
-            worker.loss.may_own_node_be_dead = may_be_dead;
-        }
-    }
-
-    fn drop_stale_events(&mut self, number: SocketNumber) -> Option<()> {
-        let owner = self.table.socket(number).filter(|it| it.has_stale_events)?.connection();
+    /// Called before the events of a socket go to another worker, or to the recovered socket.
+    pub(super) fn drop_stale_events(
+        &mut self,
+        number: SocketNumber,
+        facts: &dyn Facts,
+    ) -> Option<()> {
+        let orphaned =
+            self.table.socket_mut(number).filter(|it| it.last_events != LastEvents::Kept);
+        let socket = orphaned.filter(|_| facts.has_outlived_node(number))?;
+        socket.last_events = LastEvents::Stale;
+        let owner = socket.connection();
         for item in self.table.connection_mut(owner)?.queue.take_events_of(number) {
             if let Item::Event { payload, .. } = item {
                 self.drop_stale_event(number, payload);
@@ -167,10 +170,7 @@ impl Router {
     }
 
     pub(super) fn drop_stale_event(&mut self, socket: SocketNumber, event: Payload) {
-        self.act(
-            socket,
-            SocketStep::CountDrop(event, "its node has lost its lease and its worker"),
-        );
+        self.act(socket, SocketStep::CountDrop(event, "its node was declared dead"));
     }
 
     /// The packets of a worker's kept adapter bypass the log, and cannot be replayed. So a client
@@ -233,9 +233,6 @@ impl Router {
                 sockets.iter().map(|&it| (it, self.reset_socket(it, cause))).collect();
             let Some(connection) = self.table.connection_mut(number) else { continue };
             connection.queue.unassign(reset);
-            for socket in sockets {
-                self.drop_stale_events(socket);
-            }
             self.let_wait(number);
             self.forward(number);
         }

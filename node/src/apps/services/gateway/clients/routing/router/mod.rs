@@ -190,6 +190,9 @@ impl Router {
         epoch: Option<u64>,
         facts: &dyn Facts,
     ) {
+        for socket in self.table.sockets_of(of).to_vec() {
+            self.drop_stale_events(socket, facts);
+        }
         self.withdraw_superseded(of, facts);
         if let Some(connection) = self.table.connection_mut(of)
             && let Some(worker) = self.workers.note_choice(to, AdmissionKind::Socket)

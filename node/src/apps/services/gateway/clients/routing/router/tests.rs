@@ -46,6 +46,7 @@ macro_rules! test_each_compatibility {
 
 struct TestFacts {
     now: Instant,
+    was_dead: bool,
     held: BTreeSet<SocketNumber>,
     superseded: BTreeSet<SocketNumber>,
 }
@@ -61,6 +62,10 @@ impl Facts for TestFacts {
 
     fn is_connected(&self, _socket: SocketNumber) -> bool {
         true
+    }
+
+    fn has_outlived_node(&self, _socket: SocketNumber) -> bool {
+        self.was_dead
     }
 
     fn is_superseded(&self, socket: SocketNumber) -> bool {
@@ -81,7 +86,12 @@ impl Test {
         let router = Router::new(Arc::default(), legacy, ends, now);
         Self {
             router,
-            facts: TestFacts { now, held: BTreeSet::new(), superseded: BTreeSet::new() },
+            facts: TestFacts {
+                now,
+                was_dead: false,
+                held: BTreeSet::new(),
+                superseded: BTreeSet::new(),
+            },
         }
     }
 
@@ -287,22 +297,22 @@ fn next_worker_gets_the_events_that_a_lost_one_has_not_handled(release: Compatib
 }
 
 fn dead_node_drops_and_counts_the_events_of_a_lost_reconnect_worker(release: Compatibility) {
-    for [reconnects, may_be_dead] in (0..4).map(|bits| [1, 2].map(|it| bits & it > 0)) {
+    for [reconnects, was_dead] in (0..4).map(|bits| [1, 2].map(|it| bits & it > 0)) {
         let (mut test, worker, old) =
             Test::serving(release, Abilities { reconnects, ..Abilities::default() });
         test.event(old, "sent");
         test.send(worker);
         test.event(old, "queued");
-        test.router.note_own_node(worker, may_be_dead);
         test.router.remove_worker(worker, false, &test.facts);
         test.event(old, "read late");
+        test.facts.was_dead = was_dead;
         test.close(old);
         let new = test.socket(2, 1, SocketStart::Connected);
         test.event(new, "new");
         let next = test.worker(2);
         let is_drop = |it: &&Action| matches!(it, Action::Socket(_, SocketStep::CountDrop(..)));
         let dropped = test.router.actions.iter().filter(is_drop).count();
-        let drops = reconnects && may_be_dead && release.has(Behaviour::LostWorkerCloses);
+        let drops = reconnects && was_dead && release.has(Behaviour::LostWorkerCloses);
         assert_eq!([dropped, test.adopt(next, new).len()], if drops { [3, 1] } else { [0, 4] });
     }
 }
