@@ -109,10 +109,11 @@ def emit(clients: list[Client]) -> None:
         client.expect("42")
 
 
-def echo(clients: list[Client], worker: RawWorker) -> None:
+def echo(clients: list[Client], worker: RawWorker | None = None) -> None:
     for client in clients:
         client.send('421["echo","hello"]')
-    worker.serve("event", CLIENTS)
+    if worker:
+        worker.serve("event", CLIENTS)
     for client in clients:
         client.expect("431")
 
@@ -124,7 +125,8 @@ Meter = Callable[[Callable[[int], None]], float]
 def relay_rows(nodes: list[Node], each: Meter) -> dict[str, float]:
     rows = {"connect": each(lambda _: close(connect(nodes)))}
     clients = connect(nodes)
-    return rows | {"join": each(lambda wave: join(clients, wave)), "emit": each(lambda _: emit(clients))}
+    rows |= {"join": each(lambda wave: join(clients, wave)), "emit": each(lambda _: emit(clients))}
+    return rows | {"event with an ack, Rust handler": each(lambda _: echo(clients))}
 
 
 def worker_rows(nodes: list[Node], each: Meter) -> dict[str, float]:
@@ -263,6 +265,7 @@ def main() -> None:
     parser.add_argument("--waves", type=int, default=50)
     parser.add_argument("--profiles", type=Path, help="a folder that keeps the files for callgrind_annotate")
     parser.add_argument("--only-bystander", action="store_true", help="only the follower without recipients")
+    parser.add_argument("--only-instructions", action="store_true", help="only the first table")
     options = parser.parse_args()
     versions = [subprocess.check_output([binary, "--version"], text=True).split()[1] for binary in options.binaries]
 
@@ -275,6 +278,8 @@ def main() -> None:
         print_head(title)
         for has_worker in False, True:
             print_rows([measure(binary, count, has_worker, options) for binary in options.binaries])
+        if options.only_instructions:
+            return
     print_head("A follower without recipients")
     print_rows([measure_bystander(binary, options) for binary in options.binaries])
 

@@ -255,6 +255,27 @@ class Alerts(unittest.TestCase):
     def test_events_wait_for_seconds(self):
         self.check_one_node({'flotilla_event_wait_seconds{cause="workers"}': then(0, 6, 0)}, {-1: "", 0: "EventsWait", 1: ""})
 
+    def test_acks_that_are_long_by_design_excuse_only_waits_for_handlers(self):
+        waits = {'flotilla_event_wait_seconds{cause="handlers"}': then(0, 60, 130, 60), "flotilla_event_expected_wait_seconds": steady(120)}
+        waits['flotilla_event_wait_seconds{cause="workers"}'] = then(0, 0, 0, 0, 6)
+        self.check_one_node(waits, {0: "", 1: "EventsWait", 2: "", 3: "EventsWait"})
+
+    def test_events_of_one_name_have_a_symptom(self):
+        for gauge, expected in {"failing": {1: "HandlersFail"}, "stalled": {1: "AcksStopped"}, "slow": {1: "AcksSlow"}}.items():
+            self.check_one_node({f'flotilla_event_names_{gauge}{{event="other"}}': then(0, 1, 1, 0)}, {0: "", 2: ""} | expected)
+
+    def test_rare_events_fail_at_all_nodes(self):
+        for step, expected in [(1, {6: "HandlersFail"}), (10, {6: ""})]:
+            series = {"flotilla_events_total": growing(step), "flotilla_events_failed_total": then(0, *growing(1))}
+            self.check(change(healthy(), series), expected)
+
+    def test_workers_crash_repeatedly(self):
+        self.check_one_node({"flotilla_workers_lost_total": then(0, 1, 2, 3)}, {1: "", 2: "WorkersCrash", 13: ""})
+
+    def test_each_alert_names_its_entry_in_the_runbook(self):
+        for rule in RULES.read_text().split("- alert: ")[1:]:
+            self.assertIn(f"runbook: docs/runbook.md#{rule.split()[0].lower()}\n", rule)
+
     def test_node_gets_no_log_entries(self):
         stuck = [min(index, 100 * FAULT) for index in growing(100)]
         self.check_one_node({"flotilla_raft_commit_index": stuck, "flotilla_raft_applied_index": stuck}, {5: "FallsBehind"})

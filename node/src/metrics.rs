@@ -1,6 +1,7 @@
 //! The metrics: each is declared once in a file below, with the macros of `declare.rs`.
 
 mod declare;
+pub(crate) mod events;
 mod gauges;
 mod instruments;
 mod node_metrics;

@@ -21,6 +21,7 @@ use crate::apps::routes::most_detailed_log_level;
 use crate::config::{LogConfig, LogFormat};
 use crate::errors::write_with_causes;
 use crate::interim_log;
+use crate::metrics::events::{EventSeries, OTHER_EVENTS, write_series};
 use crate::metrics::{self as ours, Delays, NodeGauges, Sample};
 use text_fields::TextFields;
 use unique_keys::UniqueKeys;
@@ -115,6 +116,7 @@ impl<S: Subscriber> Layer<S> for ApplicationLevel {
 pub struct Exporter {
     recorder: PrometheusRecorder,
     gauges: Box<dyn Fn() -> NodeGauges + Send + Sync>,
+    events: Box<dyn Fn() -> Vec<EventSeries> + Send + Sync>,
 }
 
 const METADATA: Metadata<'static> =
@@ -127,7 +129,15 @@ impl Exporter {
         for Sample { name, unit, help, .. } in ours::counters() {
             recorder.describe_counter(name.into(), Some(unit), help.into());
         }
-        Self { recorder, gauges: Box::new(gauges) }
+        let events = Box::new(|| vec![EventSeries::new(OTHER_EVENTS)]);
+        Self { recorder, gauges: Box::new(gauges), events }
+    }
+
+    pub(crate) fn with_events(
+        self,
+        events: impl Fn() -> Vec<EventSeries> + Send + Sync + 'static,
+    ) -> Self {
+        Self { events: Box::new(events), ..self }
     }
 
     pub fn render(&self) -> String {
@@ -141,6 +151,7 @@ impl Exporter {
         {
             write_histogram(name, help, delays, &mut text);
         }
+        write_series(&(self.events)(), &mut text);
         ours::write_gauges(&(self.gauges)(), &mut text);
         text
     }

@@ -192,3 +192,23 @@ test("flotilla dev logs only the emits that reach nobody", async (t) => {
   await prints(dev, /emit reached nobody.*nwes.*did you mean/);
   assert.equal(dev.output.match(/reached nobody/g).length, 1);
 });
+
+test("a failing webhook shows in the status, and explain finds the ended socket of a token's user", async (t) => {
+  const backend = createServer((_request, response) => response.writeHead(500).end());
+  await once(backend.listen(0, "127.0.0.1"), "listening");
+  t.after(() => backend.close().closeAllConnections());
+  const [node] = await start(t, 1, {
+    "webhook.url": `http://127.0.0.1:${backend.address().port}`,
+    "webhook.secrets": `whsec_${"A".repeat(32)}`,
+    "webhook.events": "order",
+  });
+  const client = await connect(t, node, { sub: "7" });
+  for (let count = 0; count < 5; count++) client.emit("order");
+  await node.until("the failures", async () => (await node.metric("flotilla_events_failed_total")) === 5);
+  assert.match((await node.status()).warnings.join(), /handlers fail for "order"/);
+  await ok(node, "disconnect", { to: USER });
+  await node.until("the end", async () => (await node.metric("flotilla_connections")) === 0);
+  const command = run(node, ["explain", JSON.stringify(USER)]);
+  await command.ended;
+  assert.match(command.output, /at n1: server namespace disconnect\n.* user "7", /);
+});

@@ -18,6 +18,7 @@ use super::acks::ack_collectors::AckCollectors;
 use super::acks::diversions::Diversions;
 use super::acks::{AckReport, Requester};
 use super::delivery;
+use super::local::ended_sockets::EndedSockets;
 use super::local::recipient::Recipient;
 use super::namespace::Adapter;
 use super::node_messages::inbound_budget::{InboundBudget, report_dropped};
@@ -33,6 +34,7 @@ use super::unconfirmed_packets::UnconfirmedPackets;
 use crate::compatibility::{Behaviour, Compatibility};
 use crate::fairness::step_size;
 use crate::limits::WarningLimit;
+use crate::metrics::events::EventMonitor;
 use crate::metrics::waits::HandlerWaits;
 use crate::peers::{Broadcast, Inbound, Message, Peers, SendError, ack_with_socket, split_ack};
 use crate::raft::{Raft, UnhandledBatches};
@@ -56,6 +58,8 @@ pub struct Cluster {
     pub(super) member_lists: ListCache,
     pub(crate) observer: ObserverSlot,
     pub(crate) handler_waits: HandlerWaits,
+    pub(crate) events: EventMonitor,
+    pub(crate) ended_sockets: Arc<EndedSockets>,
     adapters: RwLock<HashMap<Namespace, Arc<Adapter>, FixedState>>,
     /// Shared by the broadcasts of other nodes that wait for the delivery task of any namespace.
     broadcast_budget: InboundBudget,
@@ -101,6 +105,8 @@ impl Cluster {
             member_lists: ListCache::default(),
             observer: ObserverSlot::default(),
             handler_waits: HandlerWaits::default(),
+            events: EventMonitor::default(),
+            ended_sockets: Arc::new(EndedSockets::new()),
             adapters: RwLock::default(),
             broadcast_budget: InboundBudget::default(),
             unconfirmed: Mutex::default(),

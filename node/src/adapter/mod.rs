@@ -45,6 +45,7 @@ pub(crate) use acks::moved_collector::MovedCollector;
 pub use cluster::Cluster;
 pub use local::Local;
 pub(crate) use local::connecting::PidBinding;
+pub(crate) use local::ended_sockets::{EndedSocket, EndedSockets, Ending};
 pub use local::phase::Phase;
 pub use local::recipient::{Recipient, SocketHandler};
 pub use local::room_events::RoomEvent;

@@ -13,7 +13,7 @@ Settings have four sources; a later one overrides an earlier one:
   1. defaults
   2. the files, key by key: TOML, with sections [node] [listen] [admin] [cluster] [raft]
      [engine] [socketio] [session] [recovery] [namespaces.\"/\"] [outbox] [limits] [log]
-     [admin_ui] [gateway] [push] [auth] [presence] [webhook] [publish]
+     [metrics] [admin_ui] [gateway] [push] [auth] [presence] [webhook] [publish]
   3. the environment: FLOTILLA_ENGINE__PING_INTERVAL=10s sets engine.ping_interval
   4. flags: --set engine.ping_interval=10s, and the flags above for common settings
 A secret can be read from a file: cluster.secret_file sets cluster.secret.

@@ -27,6 +27,7 @@ const TABLES: &[(&str, &str)] = &[
     ("session.sources", "Sessions"),
     ("recovery", "Namespaces"),
     ("log.filter", "Logging"),
+    ("metrics.events", "Metrics"),
     ("admin_ui.username", "Admin UI"),
     ("gateway.address", "Gateway for workers"),
     ("push.address", "Push: the HTTP API"),

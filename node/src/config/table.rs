@@ -267,6 +267,13 @@ settings! {
     /// `text`, or `json` with one object a line
     "log.format" => base.log.format;
 
+    /// Event names that get [series of their own](metrics.md#events). All others share the label
+    /// `other`
+    "metrics.events" => metrics_events: Vec<String> = Vec::new(),
+        bounds = "up to 100 names of 1 to 99 bytes, and not `other`",
+        is_valid = |config| config.metrics_events.len() <= 100
+            && config.metrics_events.iter().all(|it| (1..100).contains(&it.len()) && it != "other");
+
     /// For the application `admin`: name with which admins [log in](encryption.md#admin-ui)
     "admin_ui.username" => base.admin_ui.username;
     /// Password of the admins. The same on every node

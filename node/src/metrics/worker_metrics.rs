@@ -9,6 +9,8 @@ declare_counters! {
         pub(crate) static MOVES_RELEASED = "released";
         pub(crate) static MOVES_LOST = "lost";
     }
+    /// Workers of this node that have crashed, hung or lost their link. A planned stop does not count.
+    "flotilla_workers_lost_total" { pub(crate) static WORKERS_LOST; }
     /// Workers that were refused: wrong key, path, version or TLS, too many, or the node is not
     /// ready.
     "flotilla_worker_links_refused_total" { pub(crate) static LINKS_REFUSED; }

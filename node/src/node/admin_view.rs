@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::health::Health;
@@ -50,10 +51,12 @@ impl AdminView {
     pub(super) fn exporter(self) -> Exporter {
         // Labels are static. These are a few bytes, once for each node.
         let version: &str = self.compatibility.to_string().leak();
+        let cluster = self.io.cluster().clone();
         Exporter::of_node(move || NodeGauges {
             compatibility: vec![(version, 1.0)],
             ..self.gauges()
         })
+        .with_events(move || cluster.events.series(Instant::now()))
     }
 
     fn gauges(&self) -> NodeGauges {
@@ -75,6 +78,7 @@ impl AdminView {
         let waited_ms =
             queue.iter().next().map(|(_, it)| raft.now_ms().saturating_sub(it.queued_ms));
         let webhook_wait = self.client_events.as_deref().map(ClientEvents::longest_wait);
+        let expected_wait = self.io.cluster().events.expected_wait(Instant::now());
         NodeGauges {
             connections: self.transport.connection_count() as u64,
             outbox_bytes: outboxes.bytes as u64,
@@ -121,6 +125,7 @@ impl AdminView {
             presence_queue_age_seconds: waited_ms.unwrap_or(0) / 1000,
             webhook_queue_age_seconds: webhook_wait.unwrap_or_default().as_secs(),
             event_waits: self.event_waits(webhook_wait.unwrap_or_default()),
+            event_expected_wait_seconds: expected_wait.as_secs(),
             tables: self.table_usage(),
             ..self.gateway.as_deref().map(Gateway::gauges).unwrap_or_default()
         }

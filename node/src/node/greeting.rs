@@ -16,7 +16,7 @@ impl Node {
         }
         let greeting = Greeting {
             clients: self.addresses.listen,
-            admin: self.addresses.admin,
+            metrics: vec![format!("http://{}/metrics", self.addresses.admin)],
             gateway: self.gateway_address(),
             push: self.push_address,
             nodes: Vec::new(),
@@ -35,7 +35,8 @@ impl Node {
 /// What the greeting says beyond the settings.
 pub(crate) struct Greeting {
     pub(crate) clients: SocketAddr,
-    pub(crate) admin: SocketAddr,
+    /// The lines that say where the metrics are.
+    pub(crate) metrics: Vec<String>,
     pub(crate) gateway: Option<SocketAddr>,
     pub(crate) push: Option<SocketAddr>,
     /// The lines about the nodes of `dev --nodes`.
@@ -55,7 +56,8 @@ impl Greeting {
             let login = format!("user {}, password {password}", base.admin_ui.username);
             rows.push(("Admin UI", format!("{url}/admin  ({login})")));
         }
-        rows.push(("Metrics", format!("http://{}/metrics", self.admin)));
+        let heading = |name| std::iter::once(name).chain(std::iter::repeat(""));
+        rows.extend(heading("Metrics").zip(self.metrics));
         let tokens = match (config.auth.is_on(), config.are_tokens_optional()) {
             (false, _) => "off",
             (true, true) => "optional. If your application checks its own, add --no-tokens",
@@ -81,8 +83,7 @@ impl Greeting {
         if let Some(file) = development.unread_settings {
             rows.push(("Settings", format!("{file} is not read. To use it, add --config {file}")));
         }
-        let names = std::iter::once("Nodes").chain(std::iter::repeat(""));
-        rows.extend(names.zip(self.nodes));
+        rows.extend(heading("Nodes").zip(self.nodes));
         let rows: String = rows.iter().map(|(name, text)| format!("  {name:10}{text}\n")).collect();
         format!(
             "\nFlotilla is ready for development. Ctrl-C stops it.\n\n{rows}\n\

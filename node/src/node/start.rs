@@ -239,6 +239,7 @@ fn new_server(backbone: &Backbone, full: &FullConfig) -> Io {
     if let Some(rules) = full.publish_rules() {
         io.let_clients_publish(rules);
     }
+    io.cluster().events.set_listed_names(&full.metrics_events);
     io.cluster().set_presence_rooms(PresenceRooms::new(&full.presence_rooms));
     io
 }

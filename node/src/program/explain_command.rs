@@ -1,4 +1,4 @@
-//! The command `explain`, which says whom an emit would reach.
+//! The command `explain`, which says whom an emit would reach, and which sockets have ended.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::admin_commands::{AdminClient, Configure};
 use super::terminal::{Failure, print_escaped};
-use crate::apps::diagnostics::{ExplainRequest, Explanation, Subject};
+use crate::apps::diagnostics::{ExplainRequest, Explanation, History, PastSocket, Subject};
 use crate::config::AskedNode;
 
 #[derive(clap::Args)]
@@ -52,7 +52,9 @@ pub(super) fn explain(flags: ExplainFlags, configure: Configure<'_>) -> Result<(
 }
 
 fn describe(explanation: &Explanation, who: &str) -> Vec<String> {
-    let Explanation { recipients, offline, notes, reached, sockets } = explanation;
+    let Explanation { recipients, offline, notes, reached, sockets, user_unknown, history } =
+        explanation;
+    let reached = reached.filter(|_| !user_unknown);
     let plural = if *recipients == 1 { "" } else { "s" };
     let mut lines = vec![format!("The emit would reach {recipients} socket{plural}.")];
     if *offline > 0 {
@@ -67,5 +69,35 @@ fn describe(explanation: &Explanation, who: &str) -> Vec<String> {
         let why = if socket.reasons.is_empty() { "reached" } else { &socket.reasons.join("; ") };
         lines.push(format!("- socket {}{node}: {why}", socket.id));
     }
+    lines.extend(history.iter().flat_map(describe_history));
     lines
+}
+
+fn describe_history(History { sockets, matching, nodes, notes }: &History) -> Vec<String> {
+    let mut lines = vec![String::new(), format!("Ended sockets that match: {matching}")];
+    lines.extend(sockets.iter().flat_map(describe_end));
+    if sockets.len() < *matching {
+        lines.push(format!("- {} more are not listed", matching - sockets.len()));
+    }
+    lines.extend(notes.iter().map(|note| format!("- {note}")));
+    let covered =
+        nodes.iter().filter_map(|it| Some(format!("{} at {}", it.since.as_ref()?, it.node)));
+    lines.push(format!("The history goes back to {}.", Vec::from_iter(covered).join(", ")));
+    lines.extend(nodes.iter().filter_map(|it| {
+        Some(format!("The history of {} is missing: it {}.", it.node, it.missing.as_ref()?))
+    }));
+    lines
+}
+
+fn describe_end(socket: &PastSocket) -> [String; 2] {
+    let PastSocket { id, node, namespace, rooms, ended_at, .. } = socket;
+    let reason = socket.reason.as_deref().unwrap_or("no reason is recorded");
+    let cause = socket.cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
+    let since =
+        socket.connected_at.as_ref().map(|at| format!("connected {at}, ")).unwrap_or_default();
+    let user = socket.user.as_ref().map(|user| format!("user {user}, ")).unwrap_or_default();
+    [
+        format!("- {ended_at} {id} at {node}: {reason}{cause}"),
+        format!("  {since}{user}namespace {namespace}, rooms {rooms}"),
+    ]
 }

@@ -57,6 +57,11 @@ impl Payload {
         event_name(&self.json)
     }
 
+    /// For valid JSON. In the usual form, this need not search for the end of the name.
+    pub(super) fn has_event_name(&self) -> bool {
+        self.json.starts_with("[\"") || self.event_name().is_some()
+    }
+
     /// The arguments of an event, without its name.
     pub fn args(&self) -> Elements<'_> {
         let mut elements = self.elements();
@@ -85,7 +90,7 @@ impl Payload {
 /// The event name in a checked array.
 pub(super) fn event_name(array: &str) -> Option<Cow<'_, str>> {
     // The fast path for the usual form: no whitespace, and no escapes in the name. It reads the
-    // name once instead of twice, and each incoming event comes here three times.
+    // name once instead of twice, and each incoming event comes here twice.
     if let Some(inner) = array.strip_prefix("[\"")
         && let Some(end) = inner.bytes().position(|byte| matches!(byte, b'"' | b'\\'))
         && inner.as_bytes()[end] == b'"'

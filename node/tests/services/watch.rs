@@ -57,4 +57,17 @@ async fn watch_names_why_an_event_was_not_handled() {
         let line = until(event, async || lines().await.into_iter().find(is_wanted)).await;
         assert_eq!(line["why"], why);
     }
+
+    client.send(r#"21["fails"]"#).await;
+    let expected = [
+        r#"flotilla_events_total{event="other"} 6"#,
+        r#"flotilla_events_failed_total{event="other"} 5"#,
+        r#"flotilla_event_ack_duration_seconds_count{event="other"} 1"#,
+    ];
+    until("the same events in the metrics", async || {
+        let sent = roaming::send(addresses.admin, "GET /metrics HTTP/1.1\r\n", b"").await;
+        let text = roaming::receive(sent).await.body;
+        expected.iter().all(|wanted| text.lines().any(|line| line == *wanted)).then_some(())
+    })
+    .await;
 }

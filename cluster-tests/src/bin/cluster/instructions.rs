@@ -17,6 +17,7 @@ pub(crate) async fn text(
     arguments: &Arguments,
     nodes: &[NodeEntry],
     list: &Path,
+    scrape_command: &str,
     admin_password: Option<&str>,
 ) -> String {
     let mut lines = vec![String::new()];
@@ -36,6 +37,7 @@ pub(crate) async fn text(
     }
     lines.push(format!("For tools: {}; logs and data lie beside it.", list.display()));
     if arguments.exec.is_empty() {
+        lines.push(format!("To scrape all nodes, with alerts:\n  {scrape_command}"));
         lines.extend(next_steps(arguments, &nodes[0], admin_password).await);
     }
     lines.join("\n")

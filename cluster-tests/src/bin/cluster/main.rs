@@ -3,6 +3,8 @@
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command's progress and report")]
 
 mod instructions;
+#[path = "../../../../node/src/program/dev_cluster/prometheus.rs"]
+mod prometheus;
 
 use std::collections::HashMap;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
@@ -227,7 +229,9 @@ impl Watched {
         let list = list.unwrap_or_else(|_new| directory.join("nodes.json"));
         let nodes = self.cluster.entries();
         nodes_file::write(&list, &nodes)?;
-        println!("{}", instructions::text(arguments, &nodes, &list, admin_password).await);
+        let targets = nodes.iter().map(|it| (it.id.clone(), it.admin.replace("http://", "")));
+        let scrape = prometheus::write_config(directory, targets)?;
+        println!("{}", instructions::text(arguments, &nodes, &list, &scrape, admin_password).await);
         if arguments.exec.is_empty() {
             return self.supervise(arguments.restart_after, nodes, &list).await;
         }

@@ -6,6 +6,7 @@
 
 pub(super) mod connecting;
 mod deferred_events;
+pub(super) mod ended_sockets;
 mod hashes;
 pub(super) mod held_packets;
 pub(super) mod orphaned;
@@ -29,6 +30,7 @@ use crate::state::{
     ClaimKey, LogPosition, PacketTexts, RoomAction, SessionKeys, SessionValue, SocketId, Target,
     TargetHash, room_hash,
 };
+use ended_sockets::EndedSockets;
 use hashes::LocalHashes;
 use recipient::Recipient;
 use room_events::RoomWatcher;
@@ -50,6 +52,8 @@ pub struct Local {
     orphaned: AtomicUsize,
     /// The shards keep it up to date.
     hashes: Arc<LocalHashes>,
+    /// The name of the namespace, and where its removed sockets are recorded.
+    history: Option<(ByteString, Arc<EndedSockets>)>,
 }
 
 impl Local {
@@ -63,7 +67,12 @@ impl Local {
             hasher: FixedState::default(),
             keys: SessionKeys::default(),
             orphaned: AtomicUsize::new(0),
+            history: None,
         }
+    }
+
+    pub(super) fn with_history(self, namespace: ByteString, history: Arc<EndedSockets>) -> Self {
+        Self { history: Some((namespace, history)), ..self }
     }
 
     /// Adds an index for these session keys. There must be no sockets yet.
@@ -195,6 +204,11 @@ impl Local {
     fn take_out(&self, shard: &mut Shard, id: &SocketId) -> Option<Arc<Recipient>> {
         let slot = shard.slots.remove(id)?;
         self.clear_orphaned(shard, slot);
+        if let Some((namespace, history)) = &self.history
+            && let Some(it) = &shard.sockets[slot as usize]
+        {
+            history.note_rooms(namespace, &it.recipient, &it.rooms, it.session.as_deref());
+        }
         shard.vacate(slot, id)
     }
 

@@ -103,6 +103,13 @@ impl Recipient {
         }
     }
 
+    /// A random number that identifies this socket on this connection, for statistics.
+    #[inline]
+    pub(crate) fn key(&self) -> u64 {
+        let end = self.id.as_bytes().last_chunk().expect("an id has 20 bytes");
+        u64::from_le_bytes(*end) ^ self.claim
+    }
+
     /// The session of a recovered socket.
     pub fn session(&self) -> Option<SessionId> {
         self.session.get().copied()

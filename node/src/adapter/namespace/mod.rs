@@ -107,8 +107,9 @@ impl Adapter {
         inbound: mpsc::Sender<InboundBroadcast>,
         unhandled: UnhandledBatches,
     ) -> Arc<Self> {
-        let local =
-            Local::new(cluster.shards).with_session_keys(cluster.raft.view().session_keys());
+        let local = Local::new(cluster.shards)
+            .with_session_keys(cluster.raft.view().session_keys())
+            .with_history(name.clone(), cluster.ended_sockets.clone());
         Arc::new(Self {
             name,
             mode,

@@ -158,6 +158,11 @@ impl Encoded {
         self
     }
 
+    /// `None` for a replay.
+    pub(crate) fn encoded_at(&self) -> Option<Instant> {
+        self.encoded_at
+    }
+
     /// How long ago the packet was encoded, for the metric of the delivery delay. `None` for a
     /// replay.
     pub fn delay(&self, now: Instant) -> Option<Duration> {

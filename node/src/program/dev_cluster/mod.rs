@@ -5,6 +5,7 @@
 
 mod balancer;
 mod node_process;
+mod prometheus;
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, IsTerminal as _, Write as _};
@@ -45,6 +46,7 @@ async fn serve(config: &FullConfig, count: usize) -> Result<(), Failure> {
     let dir = base.data_dir.join(NODES_DIR);
     let members = plan_members(count, clients.address.port())?;
     let _lock = lock_and_empty(&dir, &members)?;
+    let metrics = prepare_scraping(&dir, admin.address, &members)?;
     let nodes = members.into_iter().map(NodeProcess::new).collect::<io::Result<Vec<_>>>()?;
 
     // The start of three nodes logs some 40 lines, which would bury the greeting.
@@ -69,7 +71,7 @@ async fn serve(config: &FullConfig, count: usize) -> Result<(), Failure> {
         addresses.write(&base.data_dir, [("gateway", gateway), ("push", push_address)])?;
         let greeting = Greeting {
             clients: clients.address,
-            admin: admin.address,
+            metrics,
             gateway,
             push: push_address,
             nodes: rows(&nodes),
@@ -141,6 +143,24 @@ fn plan_members(count: usize, client_port: u16) -> io::Result<Vec<DevMember>> {
         })
     };
     seeds.iter().zip(1..).map(member).collect()
+}
+
+/// Writes the files for Prometheus, and returns the rows of the greeting about metrics.
+fn prepare_scraping(
+    dir: &Path,
+    admin: SocketAddr,
+    members: &[DevMember],
+) -> Result<Vec<String>, Failure> {
+    let targets = members.iter().map(|it| (it.name.clone(), it.admin.to_string()));
+    let command = prometheus::write_config(dir, targets)
+        .map_err(|source| StartError::Write { path: dir.to_owned(), source })?;
+    let mut rows = vec![
+        format!("http://{admin}/metrics"),
+        "shows only one node. Each has its own address:".to_owned(),
+    ];
+    rows.extend(members.iter().map(|it| format!("http://{}/metrics  ({})", it.admin, it.name)));
+    rows.extend(["To scrape all nodes, with alerts:".to_owned(), command]);
+    Ok(rows)
 }
 
 fn has_gateway(data_dir: &Path) -> bool {

@@ -75,6 +75,8 @@ impl ConnectionSockets {
         if name == renewal::TOKEN_EVENT && socket.token().is_some() {
             self.handle_token(socket, ack_id, payload);
         } else {
+            let ack = ack_id.map(|id| (id, Instant::now()));
+            self.io.cluster().events.handle_event(socket.recipient().key(), &name, ack);
             dispatch::event(socket, &name, ack_id, payload);
         }
     }

@@ -34,6 +34,7 @@ mod waiting_handlers;
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use bytestring::ByteString;
 use smallvec::SmallVec;
@@ -50,7 +51,7 @@ use super::namespace::dynamic::ParentSearch;
 use super::namespace::namespace_table::NamespaceGuard;
 use super::objects::server_object::Io;
 use super::objects::socket_object::{SharedConnection, Socket};
-use crate::adapter::{Activity, Adapter, Outbox};
+use crate::adapter::{Activity, Adapter, Ending, Outbox, Phase};
 use crate::compatibility::Behaviour;
 use crate::engineio::{
     CloseReason, DISCONNECTS_TARGET, Message, ServerCause, TransportKind, query_parameter,
@@ -97,6 +98,7 @@ struct SocketEntry {
     /// Its place at the gate for CONNECTs.
     arrival: Arrival,
     handled: Handled,
+    connected: ConnectTime,
     /// How much of `limits.event_rate` this socket has used up.
     events: RateUsage,
     /// The same for `publish.rate`.
@@ -105,7 +107,40 @@ struct SocketEntry {
     guard: Option<NamespaceGuard>,
 }
 
+/// The seconds from the handshake to a CONNECT, up to 194 days. Three bytes fit into the padding of
+/// [`SocketEntry`], so an idle connection needs no more memory.
+#[derive(Clone, Copy)]
+struct ConnectTime([u8; 3]);
+
+impl ConnectTime {
+    fn now(handshake: &Handshake) -> Self {
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let seconds = now_ms.saturating_sub(handshake.issued_ms) / 1000;
+        let [low, middle, high, ..] = seconds.min(0xff_ffff).to_le_bytes();
+        Self([low, middle, high])
+    }
+
+    fn unix_ms(self, handshake: &Handshake) -> u64 {
+        let [low, middle, high] = self.0;
+        handshake.issued_ms + 1000 * u64::from(u32::from_le_bytes([low, middle, high, 0]))
+    }
+}
+
 impl SocketEntry {
+    /// Tells the commands `watch` and `explain` why the socket ends.
+    fn report_end(&self, reason: &'static str, cause: Option<&Arc<str>>) {
+        let socket = &self.socket;
+        socket.report(Activity::Disconnected(reason, cause.map(|it| it as &dyn Display)));
+        // Clients that were never admitted must not displace the others from the history.
+        let phase = socket.recipient().phase();
+        if !matches!(phase, Phase::Connecting | Phase::Rejected | Phase::NotRecovered) {
+            let connected_ms = self.connected.unix_ms(socket.handshake());
+            let ending = Ending { connected_ms, reason, cause: cause.cloned() };
+            let history = &socket.cluster().ended_sockets;
+            history.note_ending(socket.namespace_name(), socket.recipient(), ending);
+        }
+    }
+
     fn is_dynamic(&self) -> bool {
         self.socket.namespace_inner().parent.is_some()
     }
@@ -318,8 +353,9 @@ impl ConnectionHandler for ConnectionSockets {
     }
 
     fn note_close_cause(&self, reason: CloseReason, cause: &dyn Display) {
+        let cause = cause.to_string().into();
         for entry in self.sockets.iter() {
-            entry.socket.report(Activity::Disconnected(Reason::of(reason), Some(cause)));
+            entry.report_end(Reason::of(reason), Some(&cause));
         }
     }
 

@@ -7,7 +7,7 @@ use bytestring::ByteString;
 use super::connect::{connect_error, log_refusal};
 use super::event_failure::asks_for_error_acks;
 use super::phase_steps::Handled;
-use super::{ConnectionSockets, SocketEntry, connect};
+use super::{ConnectTime, ConnectionSockets, SocketEntry, connect};
 use crate::adapter::{Claim, ConnectAuth, Recipient, RefusedConnect};
 use crate::auth::Credentials;
 use crate::compatibility::Behaviour;
@@ -215,6 +215,7 @@ impl ConnectionSockets {
             number,
             arrival,
             handled: Handled::Nothing,
+            connected: ConnectTime::now(socket.handshake()),
             events: RateUsage::default(),
             published: None,
             guard,

@@ -13,7 +13,7 @@ use tracing::debug;
 
 use super::phase_steps::{Handled, PhaseStep};
 use super::{ConnectionSockets, SocketEntry};
-use crate::adapter::{Activity, Adapter, ConnectAuth, Recipient};
+use crate::adapter::{Adapter, ConnectAuth, Recipient};
 use crate::engineio::{DISCONNECTS_TARGET, ServerCause};
 use crate::server::base::event_values::Reason;
 use crate::server::handlers::handler;
@@ -172,7 +172,7 @@ impl ConnectionSockets {
     /// Ends the socket in `namespace` permanently: its client cannot recover it.
     pub(super) fn end_socket(&mut self, namespace: &str, reason: &'static str) {
         if let Some(entry) = self.sockets.get(namespace) {
-            entry.socket.report(Activity::Disconnected(reason, None));
+            entry.report_end(reason, None);
         }
         self.end_socket_with(namespace, reason, Adapter::leave_namespace);
     }
@@ -203,6 +203,7 @@ impl ConnectionSockets {
             checker.handle_ending(&socket);
         }
         leave(socket.adapter(), socket.recipient());
+        self.io.cluster().events.handle_end(socket.recipient().key());
         if has_run_connect_handlers {
             for handler in &socket.disconnect_handlers() {
                 handler::run(handler, &context, self.io.cluster());

@@ -116,7 +116,7 @@ impl Ack {
             let packet =
                 adapter.encoder().pieces(Kind::Ack, adapter.name(), Some(id), json, attachments);
             let recipient = socket.recipient().clone();
-            recipient.note_ack(id);
+            socket.note_ack(id, &packet);
             socket.report(Activity::Ack(id, json, attachments));
             adapter.push_ack(&recipient, packet, self.guard);
         }

@@ -1,7 +1,7 @@
 //! The trait of handlers, and how the node runs them.
 
 use std::future::Future;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -137,18 +137,6 @@ fn report_failure(context: &Context<'_>, problem: EventProblem<'_>) {
     }
 }
 
-#[cold]
-fn reporting_panic(future: HandlerFuture, socket: &Socket, event: &Payload) -> HandlerFuture {
-    let socket = socket.clone();
-    let name = event.event_name().unwrap_or_default().into_owned();
-    Box::pin(AssertUnwindSafe(future).catch_unwind().map(move |result| {
-        if let Err(panic) = result {
-            socket.report(Activity::EventProblem(&name, PANIC));
-            resume_unwind(panic);
-        }
-    }))
-}
-
 /// Like [`run`], for a handler that takes no arguments from a context.
 pub(crate) fn call_in_place(call: impl FnOnce() -> HandlerFuture, cluster: &Cluster) {
     match catch_unwind(AssertUnwindSafe(call)) {
@@ -159,52 +147,54 @@ pub(crate) fn call_in_place(call: impl FnOnce() -> HandlerFuture, cluster: &Clus
 
 /// Polls the future once in the task of the caller. If it has not finished then, it continues in a
 /// task of its own. If it panics, the log names `socket`.
-pub(crate) fn run_in_place(future: HandlerFuture, cluster: &Cluster, socket: Option<SocketId>) {
-    poll_then_spawn(future, cluster, socket, || ());
+pub(crate) fn run_in_place(mut future: HandlerFuture, cluster: &Cluster, socket: Option<SocketId>) {
+    match poll_once(&mut future) {
+        Ok(Poll::Ready(())) => {}
+        Ok(Poll::Pending) => cluster.spawn(async move {
+            if AssertUnwindSafe(future).catch_unwind().await.is_err() {
+                log_panic(socket);
+            }
+        }),
+        Err(_) => log_panic(socket),
+    }
 }
 
 /// Like [`run_in_place`], for work that a client has caused. While the work waits, it counts
 /// towards the limits of `connection/waiting_handlers.rs`.
-pub(crate) fn run_for_event(future: HandlerFuture, socket: &Socket, event: Option<&Payload>) {
-    let future = match event {
-        Some(event) if socket.cluster().observer.is_active() => {
-            reporting_panic(future, socket, event)
+pub(crate) fn run_for_event(mut future: HandlerFuture, socket: &Socket, event: Option<&Payload>) {
+    match poll_once(&mut future) {
+        Ok(Poll::Ready(())) => return,
+        Ok(Poll::Pending) => {}
+        Err(_) => return report_panic(socket, event),
+    }
+    let bytes = event.map_or(0, |event| {
+        event.json.len() + event.attachments.iter().map(|part| part.len()).sum::<usize>()
+    });
+    let timer = event.map(|_| socket.cluster().handler_waits.start_timer());
+    let waiting = socket.recipient().outbox.count_waiting_handler(bytes);
+    let event = event.map(|event| Payload { json: event.json.clone(), attachments: Vec::new() });
+    let sender = socket.clone();
+    socket.cluster().spawn(async move {
+        if AssertUnwindSafe(future).catch_unwind().await.is_err() {
+            report_panic(&sender, event.as_ref());
         }
-        _ => future,
-    };
-    poll_then_spawn(future, socket.cluster(), Some(socket.id()), || {
-        let bytes = event.map_or(0, |event| {
-            event.json.len() + event.attachments.iter().map(|part| part.len()).sum::<usize>()
-        });
-        let timer = event.map(|_| socket.cluster().handler_waits.start_timer());
-        (socket.recipient().outbox.count_waiting_handler(bytes), timer)
+        drop((waiting, timer));
     });
 }
 
-/// If the future needs a task, that task keeps the result of `guard` until it ends.
-fn poll_then_spawn<Guard: Send + 'static>(
-    mut future: HandlerFuture,
-    cluster: &Cluster,
-    socket: Option<SocketId>,
-    guard: impl FnOnce() -> Guard,
-) {
+/// This poll has no waker. A new task polls the future again at once, which registers one.
+#[inline]
+fn poll_once(future: &mut HandlerFuture) -> std::thread::Result<Poll<()>> {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-    let poll = || future.as_mut().poll(&mut context);
-    match catch_unwind(AssertUnwindSafe(poll)) {
-        Ok(Poll::Ready(())) => {}
-        // The first poll had no waker. The new task polls the future again at once, which
-        // registers one.
-        Ok(Poll::Pending) => {
-            let guard = guard();
-            cluster.spawn(async move {
-                if AssertUnwindSafe(future).catch_unwind().await.is_err() {
-                    log_panic(socket);
-                }
-                drop(guard);
-            });
-        }
-        Err(_) => log_panic(socket),
+    catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(&mut context)))
+}
+
+#[cold]
+fn report_panic(socket: &Socket, event: Option<&Payload>) {
+    if let Some(name) = event.and_then(Payload::event_name) {
+        socket.report(Activity::EventProblem(&name, PANIC));
     }
+    log_panic(Some(socket.id()));
 }
 
 fn log_panic(socket: Option<SocketId>) {

@@ -11,7 +11,7 @@ use crate::adapter::{Activity, EventProblem};
 use crate::limits::{WarningLimit, shorten};
 use crate::server::base::event_values::ExtractError;
 use crate::server::broadcast::receipts::Agreed;
-use crate::server::objects::handler_call::{Context, HandlerFuture};
+use crate::server::objects::handler_call::{Context, HandlerFuture, Occasion};
 use crate::server::objects::socket_object::Socket;
 use crate::server::session::SessionUpdate;
 
@@ -95,13 +95,21 @@ static WARNINGS: WarningLimit = WarningLimit::new();
 struct ErrorReport {
     socket: Socket,
     event: ByteString,
+    /// False for a connect or a disconnect, which the metrics of events do not count.
+    is_event: bool,
     ack: Option<ErrorAck>,
 }
 
 impl ErrorReport {
     fn new(context: &Context<'_>) -> Self {
         let event = context.occasion.name();
-        Self { socket: context.socket.clone(), event, ack: ErrorAck::of(&context.occasion) }
+        let is_event = matches!(context.occasion, Occasion::Event { .. });
+        Self {
+            socket: context.socket.clone(),
+            event,
+            is_event,
+            ack: ErrorAck::of(&context.occasion),
+        }
     }
 
     fn send(self, error: &impl Display) {
@@ -116,7 +124,12 @@ impl ErrorReport {
             debug!(event, namespace, %sid, %socket, error = error.to_string(), "handler failed");
         }
         let message = error.to_string();
-        self.socket.report(Activity::EventProblem(&self.event, EventProblem::Failed(&message)));
+        let failure = Activity::EventProblem(&self.event, EventProblem::Failed(&message));
+        if self.is_event {
+            self.socket.report(failure);
+        } else {
+            self.socket.tell_watchers(failure);
+        }
         if let Some(ack) = self.ack {
             ack.send(self.socket, &message);
         }

@@ -16,7 +16,9 @@ use tokio::time::Instant;
 use super::handler_call::{BoxEventMiddleware, BoxHandler};
 use super::namespace_object::{NamespaceHandle, NamespaceInner};
 use super::server_object::Io;
-use crate::adapter::{Activity, Adapter, Cluster, Phase, PidBinding, Recipient};
+use crate::adapter::{
+    Activity, Adapter, Cluster, Encoded, EventProblem, Phase, PidBinding, Recipient,
+};
 use crate::auth::{Credentials, HeldLogin, Rights};
 use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::base::listeners::{EventListeners, Listeners};
@@ -236,9 +238,26 @@ impl Socket {
         self.0.io.cluster()
     }
 
-    /// Tells the operators who watch this socket.
+    /// Call this before an ack is queued. The packet has the time, so this reads no clock.
+    #[inline]
+    pub(in crate::server) fn note_ack(&self, id: u64, packet: &Encoded) {
+        self.recipient().note_ack(id);
+        if let Some(now) = packet.encoded_at() {
+            self.cluster().events.handle_ack(self.recipient().key(), id, now);
+        }
+    }
+
+    /// Tells the operators who watch this socket. Also counts the failure of an event's handler.
     #[inline]
     pub(crate) fn report(&self, activity: Activity<'_>) {
+        if let Activity::EventProblem(name, EventProblem::Failed(_)) = activity {
+            self.cluster().events.handle_failure(self.recipient().key(), name);
+        }
+        self.tell_watchers(activity);
+    }
+
+    #[inline]
+    pub(in crate::server) fn tell_watchers(&self, activity: Activity<'_>) {
         self.cluster().observer.tell(|observer| observer.handle_activity(self.id(), activity));
     }
 

@@ -469,7 +469,7 @@ impl Socket {
         if self.is_connected() {
             let adapter = self.adapter();
             let packet = adapter.encoder().packet(Kind::Ack, adapter.name(), Some(id), payload);
-            self.recipient().note_ack(id);
+            self.note_ack(id, &packet);
             self.report(Activity::Ack(id, &[&payload.json], &payload.attachments));
             self.recipient().outbox.push_own(packet);
         }

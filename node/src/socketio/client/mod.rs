@@ -348,7 +348,7 @@ impl Client {
         let payload = body.into_payload(parts);
         // The official server accepts an event without a payload. No handler can listen to
         // it.
-        let has_name = payload.event_name().is_some();
+        let has_name = payload.has_event_name();
         match state {
             NamespaceState::Connected if has_name => {
                 Ok(Some(Output::Event { namespace, id, payload }))

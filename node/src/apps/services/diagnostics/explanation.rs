@@ -6,10 +6,11 @@ use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::history::History;
 use super::redaction::{is_hidden_value, name, names, session_value};
-use super::subject::Subject;
+use super::subject::{Subject, user_of};
 use crate::server::room_names::{name_for_worker, to_select};
-use crate::state::{RoomSize, SessionFilter, SocketView, State, Target, USER_KEY};
+use crate::state::{RoomSize, SessionFilter, SocketView, State, Target, USER_KEY, USER_ROOM};
 
 /// How many sockets of the subject, and how many rooms of the target, are explained.
 const MAX_EXPLAINED: usize = 20;
@@ -28,6 +29,11 @@ pub(crate) struct Explanation {
     /// Whether a socket of the subject is a recipient. `None` without a subject.
     pub(crate) reached: Option<bool>,
     pub(crate) sockets: Vec<ExplainedSocket>,
+    /// The nodes cannot tell which sockets the user has, so `reached` means nothing.
+    #[serde(default)]
+    pub(crate) user_unknown: bool,
+    /// The ended sockets. `None` if the request names no room, user or socket.
+    pub(crate) history: Option<History>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -83,7 +89,9 @@ impl Explanation {
         self.sockets = subject.sockets(state).iter().map(explain).collect();
         self.reached = Some(self.sockets.iter().any(|socket| socket.reasons.is_empty()));
         if self.sockets.is_empty() {
-            self.notes.push(absence(state, subject));
+            let doubt = doubt_about_user(state, subject);
+            self.user_unknown = doubt.is_some();
+            self.notes.push(doubt.unwrap_or_else(|| absence(subject)));
         } else if self.sockets.len() > MAX_EXPLAINED {
             self.notes
                 .push(format!("{MAX_EXPLAINED} of {} sockets are listed", self.sockets.len()));
@@ -92,19 +100,26 @@ impl Explanation {
     }
 }
 
-fn absence(state: &State, subject: &Subject) -> String {
-    let Subject::User(user) = subject else {
-        return "the socket is offline: it has ended, and a new connection gets a new id"
-            .to_owned();
-    };
-    let has_users = state.session_rows().any(|(_, row)| row.get(USER_KEY).is_some());
-    if has_users || !state.has_sockets() {
-        return format!("user {} is offline: no socket has this user", name(user));
+fn absence(subject: &Subject) -> String {
+    match subject {
+        Subject::User(user) => format!("user {} is offline: no socket has this user", name(user)),
+        _ => "the socket is offline: it has ended, and a new connection gets a new id".to_owned(),
     }
-    format!(
-        "user {} is offline, or unknown to the nodes: no session has the key user; try --socket",
-        name(user)
-    )
+}
+
+/// Says why a user may be online although no socket has this user.
+fn doubt_about_user(state: &State, subject: &Subject) -> Option<String> {
+    let Subject::User(user) = subject else { return None };
+    let has_users = state.session_rows().any(|(_, row)| row.get(USER_KEY).is_some());
+    let own_room = Subject::Room(format!("{USER_ROOM}{user}"));
+    let cause = if !has_users && state.has_sockets() {
+        "no session has the key user"
+    } else if own_room.sockets(state).iter().any(|socket| user_of(state, socket).is_none()) {
+        "a socket in the user's room has no user in its session"
+    } else {
+        return None;
+    };
+    Some(format!("user {} is offline, or unknown to the nodes: {cause}; try --socket", name(user)))
 }
 
 /// Follows `State::select`, but collects all conditions that fail.

@@ -2,16 +2,20 @@
 //!
 //! - `secret_names`, `redaction`: hide credentials, and shorten what clients have chosen
 //! - `subject`: the user, room or socket that an operator asks about
+//! - `history`: the sockets that have ended on any node
 //! - `explanation`: whom a target reaches, and why not. No I/O
 //! - `verdict`: whom an emit has reached
 //! - `recording`: the lines of one watch on one node
 //! - `recorder`: the hooks that fill the recordings
+//! - `event_warnings`: the sentences about failing and slow events
 //! - `service_status`: the workers and queues of all nodes, for the command `status`
 //!
 //! A watch works like the admin UI. The command polls one node, which asks all nodes. Each node
 //! records while it is asked. The command keeps the cursors, so a lost response loses no line.
 
+mod event_warnings;
 mod explanation;
+mod history;
 mod recorder;
 mod recording;
 mod redaction;
@@ -32,15 +36,20 @@ use crate::adapter::{CallFailure, NodeCall};
 use crate::raft::Status;
 use crate::server::Io;
 use crate::state::NodeId;
+use history::HistoryQuery;
 use recorder::Recorder;
 
 pub(crate) use explanation::Explanation;
+pub(crate) use history::{History, PastSocket};
 pub(crate) use recording::{NodeLines, WatchFilter, WatchRequest, timestamp};
 pub(crate) use service_status::{ServiceMonitor, ServiceStatus, WorkerStatus};
 pub(crate) use subject::Subject;
 
 /// How long a silent node delays the lines of the others.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a silent node delays an explanation.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 const WATCH: NodeCall<WatchRequest, Result<NodeLines, String>> =
     NodeCall::new(",watch", "watch", "0.1.4");
@@ -76,6 +85,7 @@ impl Diagnostics {
     pub(crate) fn new(io: &Io, has_admin_ui: bool, logs_unheard: bool) -> Self {
         let recorder = Recorder::start(io, has_admin_ui, logs_unheard);
         io.cluster().register(&WATCH, &recorder, Recorder::poll);
+        history::answer_other_nodes(io.cluster());
         Self { io: io.clone(), _recorder: recorder }
     }
 
@@ -91,6 +101,7 @@ impl Diagnostics {
                         fail; see flotilla status"
                 .to_owned());
         }
+        let query = HistoryQuery::new(&namespace, target.as_ref(), subject.clone());
         let state = self.io.cluster().view();
         // A namespace may have a million sockets, and this thread serves clients.
         let explained = tokio::task::spawn_blocking(move || match &target {
@@ -100,6 +111,7 @@ impl Diagnostics {
             None => Explanation::of_empty_rooms(),
         });
         let mut explanation = explained.await.map_err(|error| error.to_string())?;
+        explanation.history = query.ask(self.io.cluster(), HISTORY_TIMEOUT).await;
         explanation.notes.extend(refusals);
         if is_volatile {
             explanation.notes.push("a volatile emit skips clients that are not ready".to_owned());

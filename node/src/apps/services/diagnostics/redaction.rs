@@ -49,7 +49,7 @@ pub(super) fn hide_in_strings(value: &mut Value) {
     }
 }
 
-fn hide_in_text(text: &str) -> String {
+pub(super) fn hide_in_text(text: &str) -> String {
     // Each level of JSON in a string needs more escapes, so the recursion is shallow.
     if text.trim_start().starts_with(['{', '[', '"'])
         && let Ok(parsed) = serde_json::from_str::<Value>(text)

@@ -6,14 +6,18 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
+use super::event_warnings::{MAX_FINDINGS, event_warnings};
 use crate::adapter::{CallFailure, Cluster, NodeCall};
 use crate::apps::services::gateway::{Gateway, GatewayReport, WorkerReport};
 use crate::apps::services::push::ClientEvents;
 use crate::compatibility::Behaviour;
 use crate::metrics::TableUsage;
+use crate::metrics::events::Finding;
 use crate::metrics::waits::long_seconds;
 use crate::raft::GroupMember;
+use crate::ticks::sleep_about;
 
 const REPORT: NodeCall<(), NodeServices> = NodeCall::new(",status", "services", "0.1.5");
 
@@ -51,7 +55,7 @@ pub(crate) struct ServiceStatus {
     /// The warnings that would be problems without `workers_optional`.
     pub(crate) workers_awaited: Vec<String>,
     pub(crate) warnings: Vec<String>,
-    /// The warnings that do not make the cluster `degraded`: about tables, and about waits.
+    /// The warnings that do not make the cluster `degraded`: about tables, waits and handlers.
     pub(crate) table_warnings: Vec<String>,
 }
 
@@ -60,6 +64,7 @@ pub(crate) struct ServiceStatus {
 struct NodeServices {
     gateway: Option<GatewayReport>,
     wait_warnings: Vec<String>,
+    findings: Vec<Finding>,
     /// How long the oldest event has waited for the webhook, if that is too long.
     webhook_backlog_seconds: Option<u64>,
     /// About the tables that are not replicated, slow peers, and dropped copies of data.
@@ -86,6 +91,7 @@ impl ServiceMonitor {
         let monitor =
             Arc::new(Self { cluster: cluster.clone(), node_name, gateway, client_events, tables });
         cluster.spawn(cluster.handler_waits.clone().watch());
+        cluster.spawn(collect_events(cluster.clone()));
         cluster.register(&REPORT, &monitor, |monitor, ()| ready(monitor.own_services()));
         monitor
     }
@@ -117,8 +123,9 @@ impl ServiceMonitor {
         let waits = &self.cluster.handler_waits;
         let cause =
             if self.client_events.is_some() { "the webhook's backend" } else { "their handlers" };
+        let expected = self.cluster.events.expected_wait(Instant::now());
         let handlers = long_seconds(waits.for_handlers())
-            .filter(|_| !has_webhook_warning)
+            .filter(|seconds| !has_webhook_warning && *seconds > expected.as_secs())
             .map(|seconds| format!("events wait for {seconds} s at {node} for {cause}"));
         let cpu = long_seconds(waits.for_cpu()).map(|seconds| {
             format!("events wait at {node}, because a thread has been busy for {seconds} s")
@@ -128,7 +135,10 @@ impl ServiceMonitor {
 
     fn own_services(&self) -> NodeServices {
         let backlog = self.client_events.as_deref().and_then(ClientEvents::overdue_wait);
+        let mut findings = self.cluster.events.findings(Instant::now());
+        findings.truncate(MAX_FINDINGS);
         NodeServices {
+            findings,
             wait_warnings: self.wait_warnings(backlog.is_some()),
             gateway: self.gateway.as_deref().map(Gateway::report),
             webhook_backlog_seconds: backlog.map(|wait| wait.as_secs()),
@@ -142,6 +152,13 @@ impl ServiceMonitor {
     }
 }
 
+async fn collect_events(cluster: Arc<Cluster>) {
+    loop {
+        sleep_about(Duration::from_secs(1)).await;
+        cluster.events.collect(Instant::now());
+    }
+}
+
 impl ServiceStatus {
     fn of(
         reports: Vec<(String, Result<NodeServices, CallFailure>)>,
@@ -149,6 +166,7 @@ impl ServiceStatus {
     ) -> Self {
         let mut status = Self { workers_optional, ..Self::default() };
         let mut gateways = Vec::new();
+        let mut all_findings = Vec::new();
         for (node, report) in reports {
             match report {
                 Ok(NodeServices {
@@ -156,7 +174,9 @@ impl ServiceStatus {
                     webhook_backlog_seconds,
                     table_warnings,
                     wait_warnings,
+                    findings,
                 }) => {
+                    all_findings.extend(findings);
                     status.table_warnings.extend(wait_warnings);
                     status.table_warnings.extend(table_warnings);
                     status.warnings.extend(webhook_backlog_seconds.map(|seconds| {
@@ -170,6 +190,8 @@ impl ServiceStatus {
                 Err(failure) => status.workers_unknown.push(format!("{node} {failure}")),
             }
         }
+        status.table_warnings.extend(event_warnings(&all_findings));
+        status.table_warnings.extend(GatewayReport::loss_warning(&gateways));
         if gateways.is_empty() {
             status.workers_unknown.clear();
             return status;

@@ -1,6 +1,5 @@
 //! The user, room or socket that an operator asks about.
 
-use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 use serde_json::{Number, Value, json};
 
@@ -48,14 +47,18 @@ impl Subject {
         matches!(self, Self::Socket(name) | Self::Room(name) if name == id.as_str())
     }
 
+    /// Whether a room is named after the subject, as `user:7` and `7` are after the user 7.
+    pub(super) fn owns_room(&self, room: &str) -> bool {
+        match self {
+            Self::User(user) => room.strip_prefix(USER_ROOM).unwrap_or(room) == user,
+            Self::Room(name) | Self::Socket(name) => room == name,
+        }
+    }
+
     /// Whether a target mentions the subject, even if it does not reach it.
     pub(super) fn is_named_by(&self, target: &Target) -> bool {
-        let is_own = |room: &ByteString| match self {
-            Self::User(user) => room.strip_prefix(USER_ROOM).unwrap_or(room) == user,
-            Self::Room(name) | Self::Socket(name) => **room == **name,
-        };
         let mut pairs = target.filter.iter().flat_map(SessionFilter::pairs);
-        target.rooms.iter().chain(&target.except).any(is_own)
+        target.rooms.iter().chain(&target.except).any(|room| self.owns_room(room))
             || pairs.any(|(key, value)| key == USER_KEY && self.is_user(Some(value)))
     }
 

@@ -128,6 +128,8 @@ pub(crate) struct Gateway {
     /// Whether a client has found no worker in time, since a handshake last found one.
     has_waited_in_vain: AtomicBool,
     waited_in_vain_at: Mutex<Option<Instant>>,
+    /// When this node has lost its last workers, the newest first.
+    worker_losses: Mutex<Vec<Instant>>,
     /// Cancelled when the workers must leave this node, because it stops.
     stopping: CancellationToken,
     /// Until when a node that stops waits for its workers.
@@ -220,6 +222,7 @@ impl Gateway {
             seconds_without_worker: AtomicU32::new(0),
             has_waited_in_vain: AtomicBool::new(false),
             waited_in_vain_at: Mutex::default(),
+            worker_losses: Mutex::default(),
             stopping: CancellationToken::new(),
             workers_deadline: Mutex::new(Instant::now()),
         });

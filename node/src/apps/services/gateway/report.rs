@@ -11,10 +11,16 @@ use super::clients::Item;
 use super::worker_report::WaitReport;
 use super::{Gateway, MAX_AWAITED_ACKS, WorkerReport, lock};
 use crate::metrics::waits::{LONG_WAIT, long_seconds};
+use crate::metrics::worker_metrics::WORKERS_LOST;
 use crate::metrics::{NodeGauges, Table, TableUsage};
 
 /// A client that was turned away counts as waiting for this long. Official clients retry sooner.
 const RETRY_TIME: Duration = Duration::from_secs(15);
+
+/// This many lost workers within the window cause a warning, as in the alert `FlotillaWorkersCrash`.
+const REPEATED_LOSSES: u64 = 3;
+const LOSS_WINDOW: Duration = Duration::from_secs(600);
+const MAX_KEPT_LOSSES: usize = 1000;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -32,12 +38,25 @@ pub(crate) struct GatewayReport {
     pub(crate) login_waits: Vec<(u64, Duration)>,
     /// Whether the worker that has gone last had not announced its stop.
     pub(crate) has_lost_worker: bool,
+    /// The workers that this node has lost within `LOSS_WINDOW`.
+    pub(crate) recent_losses: u64,
 }
 
 impl GatewayReport {
     /// Whether there is no worker, although a client needs one.
     pub(crate) fn client_waits(&self) -> bool {
         self.cluster_workers == 0 && (self.waiting_clients > 0 || self.has_turned_away)
+    }
+
+    pub(crate) fn loss_warning(nodes: &[(String, Self)]) -> Option<String> {
+        let count: u64 = nodes.iter().map(|(_, report)| report.recent_losses).sum();
+        let minutes = LOSS_WINDOW.as_secs() / 60;
+        (count >= REPEATED_LOSSES).then(|| {
+            format!(
+                "workers have crashed or lost their link {count} times in {minutes} minutes; the \
+                 nodes log \"worker is lost\", and the workers' own logs have the error"
+            )
+        })
     }
 
     /// Names the worker or the node at which events wait. `nodes` has the name of each node.
@@ -82,7 +101,11 @@ impl Gateway {
         let mut workers = self.worker_reports();
         workers.sort_by(|one, other| one.name.cmp(&other.name));
         let is_recent = lock(&self.waited_in_vain_at).is_some_and(|at| at.elapsed() < RETRY_TIME);
-        let waits = self.long_waits();
+        let recent_losses =
+            lock(&self.worker_losses).partition_point(|at| at.elapsed() < LOSS_WINDOW) as u64;
+        let expected = self.io.cluster().events.expected_wait(Instant::now());
+        let mut waits = self.long_waits();
+        waits.retain(|it| it.queued >= LONG_WAIT || it.answered > expected);
         let router = self.router();
         let cluster_workers = router.workers.unreleased().count() as u64;
         // If `done` is late too, `waits` tells whether the worker or the network is the cause.
@@ -98,6 +121,7 @@ impl Gateway {
             login_waits: login_waits.filter(|(_, wait)| *wait >= LONG_WAIT).collect(),
             has_turned_away: is_recent && cluster_workers == 0,
             has_lost_worker: router.has_lost_worker,
+            recent_losses,
         }
     }
 
@@ -147,6 +171,13 @@ impl Gateway {
     pub(crate) fn awaited_acks_usage(&self) -> TableUsage {
         let most = lock(&self.agents).values().map(|agent| agent.awaited_acks).max();
         Table::WORKER_ACKS.usage(most.unwrap_or(0) as u64, MAX_AWAITED_ACKS as u64)
+    }
+
+    pub(super) fn count_lost_worker(&self) {
+        WORKERS_LOST.add(1);
+        let mut losses = lock(&self.worker_losses);
+        losses.insert(0, Instant::now());
+        losses.truncate(MAX_KEPT_LOSSES);
     }
 
     /// Records that a client has found no worker in time.

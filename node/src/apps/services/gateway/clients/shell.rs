@@ -10,11 +10,11 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::dropped_events::refuse_large;
 use super::item_writer::ItemWriter;
-use super::routing::{Action, Facts, Router, SocketDetails, SocketStart, WorkerId};
+use super::routing::{Action, Facts, Router, SocketDetails, SocketStart, SocketStep, WorkerId};
 use super::socket_handle::{SocketHandle, SocketHandles, VerdictSender};
 use crate::adapter::{AckDiversion, Cluster};
 use crate::apps::services::gateway::protocol::{
-    Abilities, ChannelId, CheckEmit, ConnectionNumber, FrameBatch, SocketNumber,
+    Abilities, ChannelId, CheckEmit, ConnectionNumber, DropCause, FrameBatch, SocketNumber,
 };
 use crate::apps::services::gateway::{FastMap, Gateway};
 use crate::engineio::ServerCause;
@@ -128,6 +128,14 @@ impl RouterShell {
 
     fn perform(&mut self, action: Action) -> Option<()> {
         match action {
+            Action::Socket(number, SocketStep::ReportUnhandled(event))
+                if !self.sockets.contains_key(&number) =>
+            {
+                // A handler can fail after its client has left.
+                if matches!(event.cause, DropCause::HandlerFailed) {
+                    self.cluster.events.handle_failure(number.0, &event.name);
+                }
+            }
             Action::Socket(number, step) => self.sockets.get_mut(&number)?.perform(step),
             Action::EmitFromCheck(worker, socket, emit) => {
                 self.emit_from_check(worker, socket, *emit)

@@ -135,6 +135,9 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
                 warn!(worker = agent.link.hello.name, reason = %end, "worker is lost");
             }
             let cause = end.cause();
+            if cause != EndCause::Other && !agent.link.phase.is_stopping() {
+                gateway.count_lost_worker();
+            }
             tokio::join!(stream.close(end), agent.finish(inputs, cause));
         }
     }

@@ -60,6 +60,7 @@ impl LoadReporter {
 }
 
 /// Middleware that rejects an event and a handler that fails have got it, so these are no drops.
+/// The client's node counts the failure.
 pub(super) fn count_dropped(cause: DropCause) {
     match cause {
         DropCause::NoListener => DROPS_EVENT_UNHANDLED.add(1),

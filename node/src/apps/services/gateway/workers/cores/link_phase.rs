@@ -33,6 +33,7 @@ pub(crate) struct LinkPhase {
     close_slots: Option<(Instant, Duration)>,
     /// Ends the wait of `drain` for the planned closes.
     quiet_at: Option<Instant>,
+    has_planned_close: bool,
 }
 
 impl LinkPhase {
@@ -43,6 +44,11 @@ impl LinkPhase {
     /// Whether the worker takes new sockets here.
     pub(crate) fn stays(&self) -> bool {
         self.is(LinkStep::Arriving) || self.is(LinkStep::Serving)
+    }
+
+    /// Whether the worker has begun a planned stop. It may close its clients before it sends `drain`.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.has_planned_close || self.is(LinkStep::Draining) || self.is(LinkStep::Releasing)
     }
 
     /// During a move, the replies of the worker could not keep their place among its actions.
@@ -81,6 +87,7 @@ impl LinkPhase {
 
     /// Returns the delay of a planned close. With `awaits_client`, `drain` waits for its end.
     pub(crate) fn plan_close(&mut self, awaits_client: bool, now: Instant) -> Duration {
+        self.has_planned_close = true;
         let mut delay = Duration::ZERO;
         if let Some((next, interval)) = &mut self.close_slots {
             delay = next.saturating_duration_since(now).min(LONGEST_CLOSE_DELAY);

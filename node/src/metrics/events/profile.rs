@@ -1,0 +1,205 @@
+//! Learns how the events of one name are usually acknowledged, and notices a change for the worse.
+//!
+//! An application need not send acks, and may take a minute for them. So there is no fixed limit.
+//! A name gets a *baseline* once nearly all its acks arrive, and is compared with that.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::counts::{EventCounts, NameSample};
+
+/// The baseline is the best of the last three periods. So a change counts as usual after that time.
+const PERIOD: Duration = Duration::from_secs(600);
+const PERIODS: usize = 3;
+
+/// A period needs this many acks, and lasts longer until it has them.
+const MIN_ACKS: u64 = 10;
+
+/// A name loses its baseline once its events have had no ack for this long.
+pub(super) const MEMORY: Duration = Duration::from_secs(3600);
+
+const MIN_SLOW: Duration = Duration::from_secs(1);
+const MIN_OVERDUE: Duration = Duration::from_secs(10);
+
+/// A symptom needs this many events, and this share of the events in the window.
+const MIN_AFFECTED: u64 = 5;
+const MIN_PERCENT: u64 = 20;
+const WINDOW: Duration = Duration::from_secs(30);
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Symptom {
+    Failing,
+    MissingAcks,
+    SlowAcks,
+    /// In the report of a newer node.
+    #[serde(other)]
+    Unknown,
+}
+
+/// When the acks of a name with a baseline are due.
+#[derive(Clone, Copy)]
+pub(super) struct Expectation {
+    pub(super) slow_after: Duration,
+    pub(super) overdue_after: Duration,
+    /// The time of the collection that has found the last ack.
+    pub(super) acked_at: Instant,
+}
+
+pub(super) struct Profile {
+    /// The usual time of each finished period, or `None` if too many of its acks were missing.
+    periods: VecDeque<Option<Duration>>,
+    current: EventCounts,
+    began_at: Instant,
+    /// The best usual time during the first period, so that a new node need not wait for its end.
+    early: Option<Duration>,
+    acked_at: Instant,
+    /// When the first ack since `acked_at` became overdue.
+    stalled_at: Option<Instant>,
+    failed: RecentShare,
+    missed: RecentShare,
+    slow: RecentShare,
+    stuck: u64,
+    /// All acks and failures. A name that a client has invented usually has none.
+    pub(super) weight: u64,
+}
+
+impl Profile {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            periods: VecDeque::new(),
+            current: EventCounts::default(),
+            began_at: now,
+            early: None,
+            acked_at: now,
+            stalled_at: None,
+            failed: RecentShare::default(),
+            missed: RecentShare::default(),
+            slow: RecentShare::default(),
+            stuck: 0,
+            weight: 0,
+        }
+    }
+
+    pub(super) fn update(&mut self, sample: &NameSample, now: Instant) {
+        let counts = &sample.counts;
+        let acks = counts.acks();
+        let slow = self.expectation().map_or(0, |it| counts.acks_above(it.slow_after));
+        self.failed.add(counts.failures, counts.events, now);
+        self.missed.add(counts.missed, counts.missed + acks, now);
+        self.slow.add(slow, acks, now);
+        self.stuck = sample.stuck;
+        self.weight += acks + counts.failures;
+        if acks > 0 {
+            self.acked_at = now;
+            self.stalled_at = None;
+        } else if counts.missed > 0 {
+            self.stalled_at.get_or_insert(now);
+        }
+        self.learn(counts, now);
+    }
+
+    fn learn(&mut self, counts: &EventCounts, now: Instant) {
+        if self.stalled_at.is_some_and(|at| now - at >= MEMORY) {
+            *self = Self { failed: std::mem::take(&mut self.failed), ..Self::new(now) };
+        }
+        self.current.add(counts);
+        let acks = self.current.acks();
+        if acks < MIN_ACKS {
+            return;
+        }
+        let mut usual =
+            self.current.percentile(95).filter(|_| acks * 10 >= self.current.requests * 9);
+        if self.periods.is_empty() {
+            usual = usual.into_iter().chain(self.early).min();
+            self.early = usual;
+        }
+        if now - self.began_at >= PERIOD {
+            self.periods.push_front(usual);
+            self.periods.truncate(PERIODS);
+            self.current = EventCounts::default();
+            self.began_at = now;
+            self.early = None;
+        }
+    }
+
+    fn baseline(&self) -> Option<Duration> {
+        self.periods.iter().flatten().copied().chain(self.early).min()
+    }
+
+    pub(super) fn expectation(&self) -> Option<Expectation> {
+        let limit = self.baseline()? * 2;
+        Some(Expectation {
+            slow_after: limit.max(MIN_SLOW),
+            overdue_after: limit.max(MIN_OVERDUE),
+            acked_at: self.acked_at,
+        })
+    }
+
+    /// How long the acks may take, if they are long by design and one has just arrived. Until
+    /// there is a baseline, even the fastest ack must be long.
+    pub(super) fn long_ack_limit(&self, now: Instant) -> Option<Duration> {
+        let usual = self.baseline().or_else(|| self.current.percentile(0))?;
+        (usual > MIN_OVERDUE && now - self.acked_at < WINDOW).then(|| usual * 2)
+    }
+
+    /// Each symptom, with the number of recent events that have it.
+    pub(super) fn symptoms(&self, now: Instant) -> impl Iterator<Item = (Symptom, u64)> {
+        // Clients that await each ack send nothing more, so their events leave the window.
+        let stuck = Some(self.stuck).filter(|count| *count >= MIN_AFFECTED);
+        let all = [
+            (Symptom::Failing, self.failed.excess(now)),
+            (Symptom::MissingAcks, self.missed.excess(now).max(stuck)),
+            (Symptom::SlowAcks, self.slow.excess(now)),
+        ];
+        all.into_iter().filter_map(|(symptom, count)| Some((symptom, count?)))
+    }
+}
+
+/// A sliding window over affected events. For a rare event, it reaches further back.
+#[derive(Default)]
+struct RecentShare(VecDeque<Second>);
+
+struct Second {
+    began_at: Instant,
+    affected: u64,
+    total: u64,
+}
+
+impl RecentShare {
+    fn add(&mut self, affected: u64, total: u64, now: Instant) {
+        if affected + total == 0 {
+            return;
+        }
+        match self.0.back_mut().filter(|last| now - last.began_at < SECOND) {
+            Some(last) => {
+                last.affected += affected;
+                last.total += total;
+            }
+            None => self.0.push_back(Second { began_at: now, affected, total }),
+        }
+        while self.0.len() as u64 > 2 * MIN_AFFECTED && now - self.0[0].began_at >= WINDOW {
+            self.0.pop_front();
+        }
+    }
+
+    /// The number of affected events, if they are too many.
+    fn excess(&self, now: Instant) -> Option<u64> {
+        let mut affected = 0;
+        let mut total = 0;
+        for second in self.0.iter().rev() {
+            let has_enough = affected == 0 || total.max(affected) >= 2 * MIN_AFFECTED;
+            if has_enough && now - second.began_at >= WINDOW {
+                break;
+            }
+            affected += second.affected;
+            total += second.total;
+        }
+        (affected >= MIN_AFFECTED && affected * 100 >= total * MIN_PERCENT).then_some(affected)
+    }
+}

@@ -1,0 +1,87 @@
+//! Writes the metrics with the label `event` in the text format of Prometheus.
+
+use super::counts::{BOUNDS_MS, EventCounts};
+use super::profile::Symptom;
+
+/// The label of all names that `metrics.events` does not list.
+pub(crate) const OTHER_EVENTS: &str = "other";
+
+/// The values for one value of the label.
+#[derive(Clone, Default)]
+pub(crate) struct EventSeries {
+    /// Escaped for the text format.
+    label: String,
+    pub(super) counts: EventCounts,
+    pub(super) awaited: u64,
+    /// One entry for each name and symptom.
+    pub(super) symptoms: Vec<Symptom>,
+}
+
+impl EventSeries {
+    pub(crate) fn new(name: &str) -> Self {
+        let label = name.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+        Self { label, ..Self::default() }
+    }
+
+    fn names_with(&self, symptom: Symptom) -> u64 {
+        self.symptoms.iter().filter(|it| **it == symptom).count() as u64
+    }
+}
+
+pub(crate) fn write_series(all: &[EventSeries], text: &mut String) {
+    let mut write = |name: &str, help: &str, value: fn(&EventSeries) -> u64| {
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        *text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
+        for series in all {
+            *text += &format!("{name}{{event=\"{}\"}} {}\n", series.label, value(series));
+        }
+        text.push('\n');
+    };
+    write(
+        "flotilla_events_total",
+        "Events of this node's clients that were passed to the application.",
+        |it| it.counts.events,
+    );
+    write(
+        "flotilla_events_failed_total",
+        "Events whose handler has thrown, panicked or returned an error, or whose webhook request \
+         has failed.",
+        |it| it.counts.failures,
+    );
+    write("flotilla_event_acks_awaited", "Events whose client waits for an ack.", |it| it.awaited);
+    write(
+        "flotilla_event_acks_overdue_total",
+        "Acks that usually arrive, but were missing after 10 s and twice their usual time.",
+        |it| it.counts.missed,
+    );
+    write("flotilla_event_names_failing", "Event names whose handlers often fail.", |it| {
+        it.names_with(Symptom::Failing)
+    });
+    write("flotilla_event_names_stalled", "Event names whose acks are often overdue.", |it| {
+        it.names_with(Symptom::MissingAcks)
+    });
+    write(
+        "flotilla_event_names_slow",
+        "Event names whose acks are much slower than usual.",
+        |it| it.names_with(Symptom::SlowAcks),
+    );
+    write_histogram(all, text);
+}
+
+fn write_histogram(all: &[EventSeries], text: &mut String) {
+    let name = "flotilla_event_ack_duration_seconds";
+    let help = "Time from an event until the application's ack, by `event`.";
+    *text += &format!("# HELP {name} {help}\n# TYPE {name} histogram\n");
+    for EventSeries { label, counts, .. } in all {
+        let finite = BOUNDS_MS[..BOUNDS_MS.len() - 1].iter();
+        let bounds = finite.map(|ms| (*ms as f64 / 1000.0).to_string()).chain(["+Inf".to_owned()]);
+        let mut count = 0;
+        for (bound, acks) in bounds.zip(counts.buckets) {
+            count += acks;
+            *text += &format!("{name}_bucket{{event=\"{label}\",le=\"{bound}\"}} {count}\n");
+        }
+        *text += &format!("{name}_sum{{event=\"{label}\"}} {}\n", counts.sum_micros as f64 / 1e6);
+        *text += &format!("{name}_count{{event=\"{label}\"}} {count}\n");
+    }
+    text.push('\n');
+}

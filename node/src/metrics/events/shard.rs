@@ -1,0 +1,174 @@
+//! Counts the events of some sockets by name, and remembers those that await an ack.
+
+use std::mem::take;
+use std::time::Duration;
+
+use foldhash::fast::RandomState;
+use hashbrown::{HashMap, HashSet};
+use tokio::time::Instant;
+
+use super::counts::{EventCounts, NameSample};
+use super::profile::{Expectation, MEMORY};
+
+/// Further events are counted, but their acks are not measured.
+pub(super) const MAX_AWAITED: usize = 3500;
+
+/// When space is short, a name loses its unexpected and overdue acks if it awaits more than this.
+const FAIR_SHARE: u64 = 256;
+
+/// Beyond this many names, only those of `metrics.events` are told apart.
+pub(super) const MAX_NAMES: usize = 256;
+
+/// Workers cut the names in their reports to the same length.
+const MAX_NAME_CHARS: usize = 100;
+
+/// For further sockets that end between two collections, the awaited acks expire by their age.
+const MAX_ENDED: usize = 1 << 16;
+
+/// How long an ack is awaited if its name has no baseline.
+const UNEXPECTED_WAIT: Duration = Duration::from_secs(300);
+
+/// A collection finds an ack up to this much later than it came.
+const COLLECTION_DELAY: Duration = Duration::from_secs(2);
+
+/// The keys of the socket and of the ack.
+type AckKey = (u64, u64);
+
+struct Awaited {
+    since: Instant,
+    slot: u16,
+    is_overdue: bool,
+}
+
+struct NameSlot {
+    /// Empty for the names that have no slot of their own.
+    name: Box<str>,
+    counts: EventCounts,
+    /// At the last collection.
+    awaited: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Shard {
+    slots: Vec<NameSlot>,
+    slot_of_name: HashMap<Box<str>, usize, RandomState>,
+    /// Saves hashing the name while the same event repeats.
+    last_slot: usize,
+    /// The last event stays out of `awaited`, so that an immediate ack needs no hash table.
+    newest: Option<(AckKey, Awaited)>,
+    awaited: HashMap<AckKey, Awaited, RandomState>,
+    ended: HashSet<u64, RandomState>,
+}
+
+impl Shard {
+    #[inline]
+    pub(super) fn slot(&mut self, name: &str, listed: &[String]) -> usize {
+        if self.slots.get(self.last_slot).is_none_or(|last| *last.name != *name) {
+            let known = self.slot_of_name.get(name).copied();
+            self.last_slot = known.unwrap_or_else(|| self.add_slot(name, listed));
+        }
+        self.last_slot
+    }
+
+    #[cold]
+    fn add_slot(&mut self, name: &str, listed: &[String]) -> usize {
+        let has_room = self.slots.len() < MAX_NAMES || listed.iter().any(|it| it == name);
+        let end = name.char_indices().nth(MAX_NAME_CHARS).map_or(name.len(), |(at, _)| at);
+        let name = if has_room { &name[..end] } else { "" };
+        *self.slot_of_name.entry(name.into()).or_insert_with(|| {
+            let counts = EventCounts::default();
+            self.slots.push(NameSlot { name: name.into(), counts, awaited: 0 });
+            self.slots.len() - 1
+        })
+    }
+
+    #[inline]
+    pub(super) fn counts(&mut self, slot: usize) -> &mut EventCounts {
+        &mut self.slots[slot].counts
+    }
+
+    #[inline]
+    pub(super) fn await_ack(&mut self, key: AckKey, slot: usize, now: Instant) {
+        if self.awaited.len() >= MAX_AWAITED {
+            return;
+        }
+        self.counts(slot).requests += 1;
+        let awaited = Awaited { since: now, slot: slot as u16, is_overdue: false };
+        if let Some((key, previous)) = self.newest.replace((key, awaited)) {
+            self.awaited.insert(key, previous);
+        }
+    }
+
+    #[inline]
+    pub(super) fn handle_ack(&mut self, key: AckKey, now: Instant) {
+        let newest = self.newest.take_if(|(newest, _)| *newest == key).map(|(_, it)| it);
+        if let Some(awaited) = newest.or_else(|| self.awaited.remove(&key)) {
+            self.counts(awaited.slot.into()).count_ack(now - awaited.since);
+        }
+    }
+
+    pub(super) fn handle_end(&mut self, socket: u64) {
+        if (self.newest.is_some() || !self.awaited.is_empty()) && self.ended.len() < MAX_ENDED {
+            self.ended.insert(socket);
+        }
+    }
+
+    /// Gives `report` the sample of each name, and frees the entries that are no longer needed.
+    pub(super) fn collect(
+        &mut self,
+        now: Instant,
+        expectation_of: impl Fn(&str) -> Option<Expectation>,
+        mut report: impl FnMut(&str, &NameSample),
+    ) {
+        let expectations: Vec<_> = self.slots.iter().map(|it| expectation_of(&it.name)).collect();
+        let samples = self.sweep(&expectations, now);
+        let mut new_slots = Vec::with_capacity(samples.len());
+        for (slot, sample) in take(&mut self.slots).into_iter().zip(&samples) {
+            report(&slot.name, sample);
+            new_slots.push(self.slots.len());
+            if sample.awaited > 0 || sample.counts.events > 1 {
+                self.slots.push(NameSlot { awaited: sample.awaited, ..slot });
+            } else {
+                self.slot_of_name.remove(&slot.name);
+            }
+        }
+        self.slot_of_name.values_mut().for_each(|slot| *slot = new_slots[*slot]);
+        self.awaited.values_mut().for_each(|it| it.slot = new_slots[usize::from(it.slot)] as u16);
+        self.awaited.shrink_to(2 * self.awaited.len() + 16);
+    }
+
+    /// Takes the counts of each slot, and checks the age of each awaited ack.
+    fn sweep(&mut self, expectations: &[Option<Expectation>], now: Instant) -> Vec<NameSample> {
+        let counts = self.slots.iter_mut().map(|slot| take(&mut slot.counts));
+        let mut samples: Vec<_> =
+            counts.map(|counts| NameSample { counts, ..NameSample::default() }).collect();
+        self.awaited.extend(self.newest.take());
+        let ended = take(&mut self.ended);
+        let is_full = self.awaited.len() >= MAX_AWAITED || self.slots.len() >= MAX_NAMES;
+        let is_short = self.awaited.len() >= MAX_AWAITED / 2;
+        self.awaited.retain(|(socket, _), awaited| {
+            let slot = usize::from(awaited.slot);
+            let sample = &mut samples[slot];
+            let age = now - awaited.since;
+            let has_ended = ended.contains(socket);
+            let must_yield = is_full || (is_short && self.slots[slot].awaited > FAIR_SHARE);
+            let is_needed = match expectations[slot] {
+                None => age < UNEXPECTED_WAIT && !must_yield,
+                Some(Expectation { slow_after, overdue_after, acked_at }) => {
+                    // A client may reconnect after a timeout of a few seconds.
+                    let has_given_up = has_ended && age >= slow_after + COLLECTION_DELAY;
+                    let is_overdue = age >= overdue_after || has_given_up;
+                    sample.counts.missed += u64::from(is_overdue && !awaited.is_overdue);
+                    awaited.is_overdue |= is_overdue;
+                    let is_stuck = is_overdue && acked_at - awaited.since < COLLECTION_DELAY;
+                    sample.stuck += u64::from(is_stuck);
+                    let max_age = if is_stuck { MEMORY } else { UNEXPECTED_WAIT };
+                    !is_overdue || (age < max_age && !must_yield)
+                }
+            };
+            sample.awaited += u64::from(is_needed && !has_ended);
+            is_needed && !has_ended
+        });
+        samples
+    }
+}

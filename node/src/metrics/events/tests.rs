@@ -1,0 +1,189 @@
+//! Plays hours of traffic against the monitor, second by second.
+
+use std::collections::BTreeSet;
+
+use super::Symptom::{Failing, MissingAcks, SlowAcks};
+use super::shard::{MAX_AWAITED, MAX_NAMES};
+use super::*;
+
+#[derive(Clone, Copy)]
+enum Outcome {
+    AckAfter(u64),
+    NoAck,
+    ErrorAck,
+}
+use Outcome::{AckAfter, ErrorAck, NoAck};
+
+const FAST: (&str, Outcome) = ("save", AckAfter(0));
+const HUNG: (&str, Outcome) = ("save", NoAck);
+const SOCKET: u64 = 7;
+
+struct Traffic {
+    monitor: EventMonitor,
+    now: Instant,
+    last_id: u64,
+    due: BTreeSet<(Instant, u64)>,
+}
+
+impl Traffic {
+    fn new() -> Self {
+        let monitor = EventMonitor::default();
+        monitor.set_listed_names(&["save", "a\"\\\n", "save"].map(str::to_owned));
+        Self { monitor, now: Instant::now(), last_id: 0, due: BTreeSet::new() }
+    }
+
+    fn with_baseline() -> Self {
+        let mut traffic = Self::new();
+        assert_eq!(traffic.play(10, &[FAST]), []);
+        traffic
+    }
+
+    /// Sends these events in each second. Returns all symptoms that have appeared.
+    fn play(&mut self, seconds: u64, events: &[(&str, Outcome)]) -> Vec<Symptom> {
+        let mut seen = BTreeSet::new();
+        for _ in 0..seconds {
+            events.iter().for_each(|(name, outcome)| self.send(name, *outcome));
+            while let Some(&(at, id)) = self.due.first().filter(|(at, _)| *at <= self.now) {
+                self.due.pop_first();
+                self.monitor.handle_ack(SOCKET, id, at);
+            }
+            self.now += Duration::from_secs(1);
+            self.monitor.collect(self.now);
+            seen.extend(self.monitor.findings(self.now).iter().map(|it| it.symptom));
+        }
+        seen.into_iter().collect()
+    }
+
+    /// Returns only the symptoms at the end.
+    fn after(&mut self, seconds: u64, events: &[(&str, Outcome)]) -> Vec<Symptom> {
+        self.play(seconds - 1, events);
+        self.play(1, events)
+    }
+
+    fn send(&mut self, name: &str, outcome: Outcome) {
+        self.last_id += 1;
+        self.monitor.handle_event(SOCKET, name, Some((self.last_id, self.now)));
+        let seconds = match outcome {
+            AckAfter(seconds) => seconds,
+            NoAck => return,
+            ErrorAck => {
+                self.monitor.handle_failure(SOCKET, name);
+                0
+            }
+        };
+        self.due.insert((self.now + Duration::from_secs(seconds), self.last_id));
+    }
+
+    fn awaited(&self) -> usize {
+        self.monitor.series(self.now).iter().map(|it| it.awaited as usize).sum()
+    }
+}
+
+#[test]
+fn each_incident_shows_beside_busier_events_and_ends_with_its_cause() {
+    for (outcome, symptom) in [(ErrorAck, Failing), (NoAck, MissingAcks), (AckAfter(3), SlowAcks)] {
+        let mut traffic = Traffic::with_baseline();
+        let mut events = vec![("move", AckAfter(0)); 20];
+        // One of three workers has the fault.
+        events.extend([FAST, FAST, ("save", outcome)]);
+        assert_eq!(traffic.after(30, &events), [symptom]);
+        assert_eq!(traffic.after(900, &events), [symptom]);
+        assert_eq!(traffic.after(40, &[FAST; 3]), []);
+    }
+}
+
+#[test]
+fn acks_that_are_absent_or_long_by_design_are_no_symptom() {
+    let events = [
+        ("typing", NoAck),
+        ("export", AckAfter(60)),
+        ("sometimes", AckAfter(0)),
+        ("sometimes", NoAck),
+        ("cached", AckAfter(0)),
+        ("cached", AckAfter(60)),
+    ];
+    let mut traffic = Traffic::new();
+    for seconds in [61, 4000] {
+        assert_eq!(traffic.play(seconds, &events), []);
+        assert_eq!(traffic.monitor.expected_wait(traffic.now).as_secs(), 120);
+    }
+    assert!(traffic.awaited() <= 2 * 300 + 2 * 60);
+    assert_eq!(traffic.after(140, &[("export", NoAck)]), [MissingAcks]);
+}
+
+#[test]
+fn permanent_change_becomes_usual() {
+    for (outcome, seconds) in [(AckAfter(60), 2500), (NoAck, 3600)] {
+        let mut traffic = Traffic::with_baseline();
+        assert_ne!(traffic.after(100, &[("save", outcome)]), []);
+        assert_eq!(traffic.monitor.expected_wait(traffic.now), Duration::ZERO);
+        assert_eq!(traffic.after(seconds, &[("save", outcome)]), []);
+    }
+}
+
+#[test]
+fn clients_that_wait_in_silence_count_until_they_leave() {
+    let mut traffic = Traffic::with_baseline();
+    // The baseline outlasts a quiet night.
+    traffic.play(4000, &[]);
+    traffic.play(1, &[HUNG; 5]);
+    assert_eq!(traffic.after(900, &[]), [MissingAcks]);
+    traffic.monitor.handle_end(SOCKET);
+    assert_eq!(traffic.after(2, &[]), []);
+    assert_eq!(traffic.awaited(), 0);
+}
+
+#[test]
+fn client_that_leaves_misses_its_acks_only_after_a_wait() {
+    for (seconds, expected) in [(1, vec![]), (5, vec![MissingAcks])] {
+        let mut traffic = Traffic::with_baseline();
+        traffic.play(seconds, &[HUNG; 9]);
+        traffic.monitor.handle_end(SOCKET);
+        assert_eq!(traffic.play(60, &[]), expected);
+    }
+}
+
+#[test]
+fn failures_of_a_rare_event_add_up() {
+    let mut traffic = Traffic::with_baseline();
+    for count in 1..=6 {
+        assert_eq!(traffic.play(1, &[("save", ErrorAck)]).len(), usize::from(count >= 5));
+        assert_eq!(traffic.after(60, &[]), []);
+    }
+}
+
+#[test]
+fn flood_of_invented_names_is_bounded_and_hides_no_incident() {
+    let mut traffic = Traffic::with_baseline();
+    for second in 0..20 {
+        traffic.send("save", NoAck);
+        for number in 0..MAX_AWAITED + MAX_NAMES {
+            traffic.send(&format!("{second}:{number}"), NoAck);
+        }
+        traffic.play(1, &[]);
+        assert!(traffic.awaited() <= MAX_AWAITED);
+        assert!(lock(&traffic.monitor.collected).profiles.len() < MAX_PROFILES);
+    }
+    assert_eq!(traffic.play(1, &[]), [MissingAcks]);
+}
+
+#[test]
+fn only_listed_names_are_labels() {
+    let mut traffic = Traffic::new();
+    traffic.play(1, &[("x", ErrorAck), ("y", NoAck), ("save", AckAfter(3)), FAST]);
+    traffic.play(3, &[]);
+    let mut text = String::new();
+    write_series(&traffic.monitor.series(traffic.now), &mut text);
+    assert_eq!(text.matches("flotilla_events_total{").count(), 3);
+    for line in [
+        r#"flotilla_events_total{event="a\"\\\n"} 0"#,
+        r#"flotilla_events_total{event="other"} 2"#,
+        r#"flotilla_events_failed_total{event="other"} 1"#,
+        r#"flotilla_event_acks_awaited{event="other"} 1"#,
+        r#"flotilla_event_ack_duration_seconds_bucket{event="save",le="2.5"} 1"#,
+        r#"flotilla_event_ack_duration_seconds_bucket{event="save",le="5"} 2"#,
+        r#"flotilla_event_ack_duration_seconds_sum{event="save"} 3"#,
+    ] {
+        assert!(text.lines().any(|written| written == line), "{line} in\n{text}");
+    }
+}

@@ -1,0 +1,104 @@
+// What the metrics, `status` and `explain` say about an unchanged application.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { ask, connect, next } from "../lib/clients.mjs";
+import { Cluster, FLOTILLA, Process, path, startCluster, until, untilWorkers } from "../lib/cluster.mjs";
+import { releasedProgram } from "../lib/releases.mjs";
+
+const REGISTER = { NODE_OPTIONS: `--require "${path("node/register.js")}"` };
+
+async function startWorker(cluster, language) {
+  const worker = cluster.spawn(path(`test/apps/incidents.${language}`), [cluster.nodes[0]], REGISTER);
+  await untilWorkers(cluster.nodes, 1);
+  return worker;
+}
+
+async function run(node, ...args) {
+  const command = new Process(FLOTILLA, [...args, "--admin", node.addresses.admin]);
+  assert.equal(await command.ended, 0, command.output);
+  return command.output;
+}
+
+async function untilMetric(node, name, value) {
+  const read = () => node.metric(name);
+  await until(`${name} = ${value}`, async () => (await read()) === value, read);
+}
+
+test("the client's node counts the events of a worker at another node", async (t) => {
+  const cluster = await startCluster(t, 3, { "metrics.events": "save" });
+  const [home, ...others] = cluster.nodes;
+  for (const [losses, language] of ["js", "py"].entries()) {
+    await t.test(language, async (t) => {
+      const node = others[losses];
+      const worker = await startWorker(cluster, language);
+      const client = await connect(t, node.url);
+      await ask(client, "save", { ms: 300 });
+      await untilMetric(node, 'flotilla_event_ack_duration_seconds_count{event="save"}', 1);
+      await untilMetric(node, 'flotilla_event_ack_duration_seconds_bucket{event="save",le="0.25"}', 0);
+
+      client.emit("invented");
+      for (let count = 0; count < 5; count++) client.emit("save", { fails: true }, () => {});
+      await untilMetric(node, 'flotilla_events_failed_total{event="save"}', 5);
+      await untilMetric(node, 'flotilla_events_total{event="save"}', 6);
+      await untilMetric(node, 'flotilla_events_total{event="other"}', 1);
+      await untilMetric(node, "flotilla_event_acks_awaited", 5);
+      const status = await run(home, "status", "--check");
+      assert.match(status, /handlers fail for "save" .*flotilla watch/);
+      assert.match(status, /^All is well$/m);
+      assert.doesNotMatch(status, /private/);
+
+      // This handler fails after its client has left.
+      client.emit("save", { fails: true, ms: 1000 });
+      await ask(client, "save", {});
+      client.close();
+      await untilMetric(node, "flotilla_events_failed_total", 6);
+      await untilMetric(node, "flotilla_event_acks_awaited", 0);
+
+      await worker.stop("SIGTERM");
+      await untilWorkers(cluster.nodes, 0);
+      assert.equal(await home.metric("flotilla_workers_lost_total"), losses);
+      await (await startWorker(cluster, language)).stop("SIGKILL");
+      await untilWorkers(cluster.nodes, 0);
+      assert.equal(await home.metric("flotilla_workers_lost_total"), losses + 1);
+    });
+  }
+});
+
+test("explain lists the ended sockets of all nodes, and names the nodes that it lacks", async (t) => {
+  const released = releasedProgram(t, "0.1.9");
+  if (!released) return;
+  const cluster = new Cluster([released]);
+  t.after(() => cluster.stop());
+  const [, edge, asked] = (await cluster.start(3, { recovery: true, compatibility: "0.1.9" })).nodes;
+  await startWorker(cluster, "js");
+  const explain = (to, ...flags) => run(asked, "explain", JSON.stringify(to), ...flags);
+  const history = async (...args) => JSON.parse(await explain(...args, "--json")).history;
+  async function login(user) {
+    const client = await connect(t, edge.url, { auth: { user, token: "private" }, transports: ["websocket"] });
+    await ask(client, "save", { text: "private" });
+    return client;
+  }
+
+  const broken = await login(7);
+  const { id } = broken;
+  broken.io.engine.transport.ws.terminate();
+  await next((await login(8)).emit("kick"), "disconnect");
+  for (let count = 0; count < 21; count++) (await login(9)).close();
+  await login(7);
+  await until("all ends", async () => (await history({ rooms: ["all"] })).matching === 23);
+
+  const text = await explain({ rooms: ["user:7"] }, "--user", "7");
+  assert.match(text, /match: 1\n- \S+Z \S+ at n2: transport close \(.+\)\n +connected \S+Z, .*\["user:7","all"\]/);
+  assert.match(text, /goes back to \S+ at n2, \S+ at n3\.\nThe history of n1 is missing: it runs version 0\.1\.9/);
+  assert.doesNotMatch(text, /It would|private/);
+  assert.match(await explain({ rooms: ["user:8"] }), /match: 1\n.*server namespace disconnect/);
+  assert.equal((await history({ namespace: "/other", rooms: ["all"] })).matching, 0);
+  for (const flag of ["--user=7", `--socket=${id}`]) {
+    const { sockets } = await history({ rooms: ["all"] }, flag);
+    assert.deepEqual([sockets.length, sockets[0].id, sockets[1].reason], [20, id, "client namespace disconnect"]);
+  }
+
+  await edge.stop("SIGKILL");
+  assert.match(await explain({ rooms: ["user:7"] }), /The history of n2 is missing/);
+});
