@@ -50,16 +50,39 @@ pub(super) fn settings(
     window_limit: &str,
     choices: SettingsChoices,
 ) -> String {
-    let recovery = fill(include_str!("templates/recovery.toml"), &[("MAX_BYTES", window_limit)]);
     let quoted = serde_json::Value::from(compatibility).to_string();
-    let mut text = fill(include_str!("templates/settings.toml"), &[("COMPATIBILITY", &quoted)]);
+    let head = fill(include_str!("templates/settings.toml"), &[("COMPATIBILITY", &quoted)]);
+    head + &blocks(window_limit, choices)
+}
+
+/// The user's text, followed by the blocks that it lacks. Returns `None` if a block must go, or if
+/// the text has the table of a new block already.
+pub(super) fn extended_settings(
+    old: &[u8],
+    found: SettingsChoices,
+    wanted: SettingsChoices,
+) -> Option<String> {
+    let is_added = |found: bool, wanted: bool| (wanted || !found).then_some(wanted && !found);
+    let added = SettingsChoices {
+        has_recovery: is_added(found.has_recovery, wanted.has_recovery)?,
+        has_shared_state: is_added(found.has_shared_state, wanted.has_shared_state)?,
+        has_tokens: is_added(found.has_tokens, wanted.has_tokens)?,
+    };
+    let old = str::from_utf8(old).ok()?;
+    let line_end = if old.contains("\r\n") { "\r\n" } else { "\n" };
+    let text = old.to_owned() + &blocks(&window_limit(None), added).replace('\n', line_end);
+    let parsed = Figment::from(Toml::string(text.trim_start_matches('\u{feff}')));
+    parsed.extract::<serde_json::Value>().is_ok().then_some(text)
+}
+
+fn blocks(window_limit: &str, choices: SettingsChoices) -> String {
+    let recovery = fill(include_str!("templates/recovery.toml"), &[("MAX_BYTES", window_limit)]);
     let blocks = [
         (choices.has_recovery, &*recovery),
         (choices.has_shared_state, include_str!("templates/shared-state.toml")),
         (choices.has_tokens, include_str!("templates/tokens.toml")),
     ];
-    text.extend(blocks.into_iter().filter_map(|(is_chosen, block)| is_chosen.then_some(block)));
-    text
+    blocks.into_iter().filter_map(|(is_chosen, block)| is_chosen.then_some(block)).collect()
 }
 
 /// Writes the files for production.
