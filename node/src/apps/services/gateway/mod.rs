@@ -27,7 +27,7 @@
 //! | To follow | In `clients/` | In `workers/` |
 //! | --- | --- | --- |
 //! | an event and its ack | `routing/router/` | `worker_commands.rs`, `replies.rs` |
-//! | which worker gets a client | `routing/worker_pool.rs`, `routing/choice.rs`, `placing.rs`; `../legacy.rs` selects the `WorkerChoice` | |
+//! | which worker gets a client | `routing/worker_pool.rs`, `routing/choice.rs`, `routing/kept_requests.rs`, `placing.rs`; `../legacy.rs` selects the `WorkerChoice` | |
 //! | a worker that stops or dies | `routing/router/lost_workers.rs` | `agent_task.rs` |
 //! | a node that dies | `remote_workers.rs` | `channels.rs`, `death_checks.rs` |
 //! | a worker that moves to another node | | `move_requests.rs`, `link_moves.rs` |

@@ -4,6 +4,7 @@ use std::mem::replace;
 
 use serde_json::json;
 
+use super::handshake_check::kept_request;
 use super::routing::{Facts as _, Item, Router, Stage, WorkerId, WorkerQuestion};
 use super::socket_handle::{SocketHandles, outbox_size};
 use crate::apps::services::gateway::protocol::{
@@ -98,7 +99,7 @@ impl ItemWriter<'_> {
         let (session, revision) = socket.session().text();
         handle.session_revision = revision;
         let (handshake, conn) = (socket.handshake_details(), socket.conn());
-        let details = json!({
+        let mut details = json!({
             "id": conn.id(),
             "protocol": conn.protocol(),
             "transport": conn.transport().as_str(),
@@ -112,6 +113,9 @@ impl ItemWriter<'_> {
             "remote": worker.queue.is_remote,
             "epoch": self.router.table.connection(of)?.epoch,
         });
+        if let Some(request) = kept_request(socket.handshake()) {
+            details["request_id"] = (*request.id).into();
+        }
         let number = number.with_slot(self.slot);
         let connection = of.with_slot(self.slot);
         let (id, namespace) = (socket.id().to_string(), socket.namespace_name().to_owned());

@@ -8,6 +8,7 @@ mod awaited_ends;
 mod balancer_retries;
 mod data_copies;
 mod dropped_events;
+mod handshake_check;
 mod item_writer;
 mod outbox_reports;
 mod placing;

@@ -30,7 +30,9 @@ impl Gateway {
                 Ok(())
             }
             Some(Verdict::Refused(error)) => Err(Failure::new("error", shorten(&error))),
-            None => Err(Failure::new("error", "its worker has sent an invalid verdict")),
+            Some(Verdict::KeepsRequest) | None => {
+                Err(Failure::new("error", "its worker has sent an invalid verdict"))
+            }
         }
     }
 }

@@ -11,8 +11,9 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::handshake_check::LateCheck;
 use super::routing::{
-    Facts, Item, MAX_LOST_WORKERS, Router, SocketStart, WorkerId, WorkerQuestion,
+    Facts, Item, KeptRequest, MAX_LOST_WORKERS, Router, SocketStart, WorkerId, WorkerQuestion,
 };
 use super::socket_handle::VerdictSender;
 use crate::adapter::Activity;
@@ -29,10 +30,6 @@ use crate::server::{
 };
 use crate::transport::HandshakeRefusal;
 
-/// Marks a handshake that no worker could check. A worker then checks it at each CONNECT.
-#[derive(Clone)]
-struct Unchecked;
-
 /// What a client reads in the 503 if no worker can serve it.
 const NO_BACKEND: &str = "no backend";
 
@@ -47,7 +44,7 @@ pub(crate) fn add_parent(io: &Io, gateway: Weak<Gateway>) -> ParentNamespace {
         let question = WorkerQuestion::Namespace(format!("{},{auth}", Json(name)).into());
         async move {
             if let Some(gateway) = gateway
-                && let Ok(verdict) = gateway.verdict(question).await
+                && let Ok((verdict, _)) = gateway.verdict(question).await
             {
                 return Ok(verdict == Verdict::Accepted);
             }
@@ -61,6 +58,7 @@ fn handshake_question(handshake: &Handshake) -> WorkerQuestion {
     let HandshakeDetails { url, headers, address, secure, .. } =
         HandshakeDetails::new(handshake, Value::Null);
     let request = json!({
+        "id": &*handshake.sid,
         "url": url,
         "method": "GET",
         "headers": headers,
@@ -236,15 +234,19 @@ impl Gateway {
         match worker {
             Some(worker) if !self.checks_requests(worker) => return Ok(extensions),
             None if must_pass() => {
-                extensions.insert(Unchecked);
+                extensions.insert(LateCheck::default());
                 return Ok(extensions);
             }
             Some(_) | None => {}
         }
         match self.stopping.run_until_cancelled(self.verdict(handshake_question(&handshake))).await
         {
-            Some(Ok(Verdict::Accepted)) => Ok(extensions),
-            Some(Ok(Verdict::Refused(message))) => {
+            Some(Ok((Verdict::Accepted, _))) => Ok(extensions),
+            Some(Ok((Verdict::KeepsRequest, worker))) => {
+                extensions.insert(KeptRequest { id: handshake.sid, worker });
+                Ok(extensions)
+            }
+            Some(Ok((Verdict::Refused(message), _))) => {
                 let message = (!message.is_empty()).then_some(message);
                 Err(HandshakeRefusal::Forbidden(Forbidden { message }))
             }
@@ -294,21 +296,22 @@ impl Gateway {
 
     /// Asks any worker to allow a handshake or a namespace. Asks another if the worker is lost.
     /// A slow worker has as much time as for its middleware.
-    async fn verdict(&self, question: WorkerQuestion) -> Result<Verdict, NoWorker> {
+    async fn verdict(&self, question: WorkerQuestion) -> Result<(Verdict, WorkerId), NoWorker> {
         let asking = async {
             let mut lost_workers = 0;
             while lost_workers < MAX_LOST_WORKERS {
                 let worker = self.wait_for_worker().await?;
                 if matches!(question, WorkerQuestion::Handshake(_)) && !self.checks_requests(worker)
                 {
-                    return Ok(Verdict::Accepted);
+                    return Ok((Verdict::Accepted, worker));
                 }
                 let (sender, answer) = oneshot::channel();
                 if !self.route(|it, _| it.send_question(worker, question.clone(), Some(sender))) {
                     sleep(RETRY_PAUSE).await;
                 } else if let Ok(text) = answer.await {
                     // A malformed verdict refuses.
-                    return Ok(Verdict::parse(&text).unwrap_or(Verdict::Refused(String::new())));
+                    let verdict = Verdict::parse(&text).unwrap_or(Verdict::Refused(String::new()));
+                    return Ok((verdict, worker));
                 } else {
                     lost_workers += 1;
                 }
@@ -319,28 +322,41 @@ impl Gateway {
         timeout(limit, asking).await.unwrap_or(Err(NoWorker))
     }
 
-    /// Lets a worker check the handshake of this socket, if it is [`Unchecked`].
+    /// Lets a worker check the handshake of this socket, if it has a [`LateCheck`].
     async fn check_late_handshake(&self, socket: &Socket) -> Result<(), ConnectError> {
-        let refuses = self.legacy.refuses_without_worker;
+        let Some(LateCheck(result)) = socket.handshake().extensions.get() else { return Ok(()) };
+        match result.get_or_try_init(|| self.late_verdict(socket)).await {
+            Ok(_) | Err(None) => Ok(()),
+            Err(Some(error)) => Err(error),
+        }
+    }
+
+    /// Fails with `None` if the socket has left before a verdict.
+    async fn late_verdict(
+        &self,
+        socket: &Socket,
+    ) -> Result<Option<KeptRequest>, Option<ConnectError>> {
         let handshake = socket.handshake();
-        while handshake.extensions.get::<Unchecked>().is_some()
-            && socket.recipient().is_connecting()
-        {
+        while socket.recipient().is_connecting() {
             match self.verdict(handshake_question(handshake)).await {
-                Ok(Verdict::Accepted) => break,
-                Ok(Verdict::Refused(message)) if refuses => return Err(ConnectError::new(message)),
-                // The next handshake of the client gets this refusal, which does not stop it.
-                Ok(Verdict::Refused(message)) => {
-                    socket.conn().close_because(ServerCause::WorkerClosed);
-                    return Err(ConnectError::new(message));
+                Ok((Verdict::Accepted, _)) => return Ok(None),
+                Ok((Verdict::KeepsRequest, worker)) => {
+                    return Ok(Some(KeptRequest { id: handshake.sid.clone(), worker }));
+                }
+                Ok((Verdict::Refused(message), _)) => {
+                    // The next handshake of the client gets this refusal, which does not stop it.
+                    if !self.legacy.refuses_without_worker {
+                        socket.conn().close_because(ServerCause::WorkerClosed);
+                    }
+                    return Err(Some(ConnectError::new(message)));
                 }
                 Err(NoWorker) if self.must_stay(socket) || socket.recipient().is_held() => {
                     sleep(RETRY_PAUSE).await
                 }
-                Err(NoWorker) => return Err(self.turn_away(socket)),
+                Err(NoWorker) => return Err(Some(self.turn_away(socket))),
             }
         }
-        Ok(())
+        Err(None)
     }
 
     /// Whether the required check of a recovery can follow the claim. That depends on the workers,

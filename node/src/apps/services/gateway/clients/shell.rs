@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::dropped_events::refuse_large;
+use super::handshake_check::kept_request;
 use super::item_writer::ItemWriter;
 use super::routing::{Action, Facts, Router, SocketDetails, SocketStart, SocketStep, WorkerId};
 use super::socket_handle::{SocketHandle, SocketHandles, VerdictSender};
@@ -237,6 +238,7 @@ impl RouterShell {
             namespace: socket.adapter().name().clone(),
             is_recovered: socket.recovered(),
             handshake_bytes: handshake.url.len() + headers.sum::<usize>() + auth_bytes,
+            preferred_worker: kept_request(handshake).map(|request| request.worker),
         };
         let number = SocketNumber(self.router.next_number());
         self.sockets.insert(number, SocketHandle::new(socket.clone(), middleware, copies_data));

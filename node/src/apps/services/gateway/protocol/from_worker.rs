@@ -235,13 +235,22 @@ pub(crate) enum WorkerReply {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Accepted,
+    /// Accepts a handshake. The worker keeps its request, and wants to serve the connection.
+    KeepsRequest,
     Refused(String),
 }
 
 impl Verdict {
     pub(crate) fn parse(json: &str) -> Option<Self> {
-        let refusal: Option<String> = serde_json::from_str(json).ok()?;
-        Some(refusal.map_or(Self::Accepted, Self::Refused))
+        // The answer to a server-side event also comes here, and can be large.
+        if json.starts_with('[') {
+            return None;
+        }
+        match serde_json::from_str(json).ok()? {
+            Value::Null => Some(Self::Accepted),
+            Value::String(refusal) => Some(Self::Refused(refusal)),
+            other => (other["keeps_request"] == true).then_some(Self::KeepsRequest),
+        }
     }
 }
 

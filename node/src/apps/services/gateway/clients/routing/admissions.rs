@@ -61,7 +61,15 @@ impl Admissions {
         // Some clients give up before a hang shows.
         self.refusals = self.refusals.saturating_add((before - self.open.len()) as u32);
         self.idle_checks = if self.open.is_empty() { 0 } else { self.idle_checks + 1 };
-        self.has_failed |= self.idle_checks >= HUNG_CHECKS;
+        self.has_failed |= self.is_hung();
+    }
+
+    pub(super) fn is_hung(&self) -> bool {
+        self.idle_checks >= HUNG_CHECKS
+    }
+
+    pub(super) fn open_count(&self) -> usize {
+        self.open.len()
     }
 
     pub(crate) fn longest_wait(&self) -> Duration {

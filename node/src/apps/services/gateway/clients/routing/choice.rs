@@ -45,6 +45,10 @@ pub(crate) struct Candidate<'a> {
     pub(crate) id: WorkerId,
     pub(crate) queue: &'a WorkerQueue,
     pub(crate) admissions: &'a Admissions,
+    /// The connections that the worker will get, because it checks or keeps their requests.
+    pub(crate) pending: usize,
+    /// For a handshake: the worker would also get the connection, and its sockets fail.
+    pub(crate) fails_later: bool,
 }
 
 pub(crate) struct Chooser {
@@ -108,10 +112,11 @@ impl Chooser {
     ) -> Option<Candidate<'a>> {
         let uses_totals = self.choice == WorkerChoice::OwnWhileEven
             && workers.clone().any(|it| it.queue.other_connections.is_some());
-        let load = |queue: &WorkerQueue| {
-            let total = queue.connections.len() + queue.other_connections.unwrap_or(0);
+        let load = |&Candidate { queue, pending, .. }: &Candidate<'_>| {
+            let own = queue.connections.len() + pending;
+            let total = own + queue.other_connections.unwrap_or(0);
             match (uses_totals, queue.is_remote) {
-                (false, _) => queue.connections.len(),
+                (false, _) => own,
                 (true, false) => total,
                 (true, true) => total + total / 10 + margin,
             }
@@ -119,15 +124,17 @@ impl Chooser {
         let any_accepts = workers.clone().any(|it| it.admissions.has_accepted());
         let pause = ROUNDS_PER_RETRY * workers.clone().count() as u64;
         // If all workers fail, they take turns.
-        let choices_to_skip = |admissions: &Admissions| {
-            let is_avoided = self.avoids_failing && admissions.is_failing(any_accepts);
+        let choices_to_skip = |&Candidate { admissions, fails_later, .. }: &Candidate<'_>| {
+            let is_avoided =
+                self.avoids_failing && (fails_later || admissions.is_failing(any_accepts));
             let next_choice = if is_avoided { admissions.last_choice + pause } else { 0 };
             next_choice.saturating_sub(self.choices[kind as usize] + 1)
         };
-        workers.min_by_key(|Candidate { queue, admissions, .. }| {
+        workers.min_by_key(|worker| {
+            let queue = worker.queue;
             let is_second_choice = self.choice == WorkerChoice::Own && queue.is_remote;
-            let by_load = (is_second_choice, queue.is_crowded(), load(queue), queue.is_remote);
-            (queue.is_leaving, choices_to_skip(admissions), by_load)
+            let by_load = (is_second_choice, queue.is_crowded(), load(worker), queue.is_remote);
+            (queue.is_leaving, choices_to_skip(worker), by_load)
         })
     }
 
@@ -189,8 +196,14 @@ mod tests {
         admissions: &'a [[Admissions; 2]; 3],
     ) -> impl Iterator<Item = Candidate<'a>> + Clone {
         let all = (0..).map(WorkerId).zip(queues).zip(admissions);
-        all.map(|((id, queue), [admissions, _])| Candidate { id, queue, admissions })
-            .filter(|it| it.queue.takes_clients(&one_frame()))
+        all.map(|((id, queue), [admissions, _])| Candidate {
+            id,
+            queue,
+            admissions,
+            pending: 0,
+            fails_later: false,
+        })
+        .filter(|it| it.queue.takes_clients(&one_frame()))
     }
 
     fn choose(queues: &[WorkerQueue], choice: WorkerChoice) -> Option<WorkerId> {

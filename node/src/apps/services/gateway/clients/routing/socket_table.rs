@@ -30,6 +30,8 @@ pub(crate) struct SocketDetails {
     pub(crate) is_recovered: bool,
     /// The size of its handshake and its `auth`.
     pub(crate) handshake_bytes: usize,
+    /// The worker that keeps the request of its handshake.
+    pub(crate) preferred_worker: Option<WorkerId>,
 }
 
 pub(crate) struct RoutedSocket {
@@ -72,6 +74,8 @@ pub(crate) struct RoutedConnection {
     sockets: Vec<SocketNumber>,
     /// The epoch of its placement key at its present worker.
     pub(crate) epoch: Option<u64>,
+    /// The worker that keeps its request, until the first assignment.
+    pub(super) preferred_worker: Option<WorkerId>,
     pub(crate) queue: ConnectionQueue,
 }
 
@@ -115,7 +119,8 @@ impl SocketTable {
         phase: ConnectPhase,
     ) -> ConnectionNumber {
         let connection = *self.by_sid.entry(key.clone()).or_insert(ConnectionNumber(number.0));
-        let new = || RoutedConnection { key, ..RoutedConnection::default() };
+        let preferred_worker = details.preferred_worker;
+        let new = || RoutedConnection { key, preferred_worker, ..RoutedConnection::default() };
         self.connections.entry(connection).or_insert_with(new).sockets.push(number);
         self.by_claim.insert((details.id, details.claim), number);
         let socket = RoutedSocket {

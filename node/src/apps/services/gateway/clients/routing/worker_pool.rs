@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::admissions::Admissions;
 use super::choice::{Candidate, PresenceChoice};
 use super::crashes::LossReport;
+use super::kept_requests::PendingConnections;
 use super::outbox_watches::OutboxWatches;
 use super::worker_queue::WorkerQueue;
 use super::worker_waits::WorkerWaits;
@@ -46,11 +47,35 @@ pub(crate) struct Worker {
     pub(crate) waits: WorkerWaits,
     /// For each [`AdmissionKind`].
     pub(crate) admissions: [Admissions; 2],
+    pub(super) pending: PendingConnections,
     pub(crate) loss: LossReport,
     pub(crate) outbox_watches: OutboxWatches,
 }
 
 impl Worker {
+    fn sockets(&self) -> &Admissions {
+        &self.admissions[AdmissionKind::Socket as usize]
+    }
+
+    /// The kept requests, and the open checks that may become such. Before the first accepted
+    /// handshake, it is unknown whether the worker keeps requests.
+    fn expected_connections(&self, kind: AdmissionKind) -> usize {
+        let checks = &self.admissions[AdmissionKind::Handshake as usize];
+        let may_keep = matches!(kind, AdmissionKind::Handshake) && !checks.has_accepted();
+        if self.pending.is_used() || may_keep {
+            self.pending.count() + checks.open_count()
+        } else {
+            0
+        }
+    }
+
+    /// Whether a client would wait in vain, or the worker's first client still awaits its verdict.
+    fn is_doubtful(&self) -> bool {
+        let sockets = self.sockets();
+        let open = sockets.open_count() + self.expected_connections(AdmissionKind::Handshake);
+        sockets.is_hung() || (!sockets.has_accepted() && open > 0)
+    }
+
     pub(super) fn push(&mut self, of: Option<ConnectionNumber>, item: Item, out: &mut Vec<Action>) {
         if !self.queue.has_unsent() {
             out.push(Action::WakeWorker(self.id));
@@ -175,7 +200,38 @@ impl WorkerPool {
             id: it.id,
             queue: &it.queue,
             admissions: &it.admissions[kind as usize],
+            pending: it.expected_connections(kind),
+            fails_later: matches!(kind, AdmissionKind::Handshake)
+                && it.pending.is_used()
+                && it.sockets().is_failing(true),
         })
+    }
+
+    fn has_healthy_worker(&self) -> bool {
+        self.iter().any(|it| {
+            self.is_open(it) && it.sockets().has_accepted() && !it.sockets().is_failing(true)
+        })
+    }
+
+    fn is_open(&self, worker: &Worker) -> bool {
+        worker.queue.takes_clients(&self.config) && !worker.queue.is_leaving
+    }
+
+    /// Whether a worker gets the connection whose request it keeps. Refusals and a crowded queue are
+    /// no obstacle: they counted when the worker was chosen for the check.
+    pub(super) fn takes_checked_client(&self, id: WorkerId) -> bool {
+        self.get(id).is_some_and(|it| {
+            self.is_open(it) && !(it.sockets().is_hung() && self.has_healthy_worker())
+        })
+    }
+
+    /// If workers keep requests, this also chooses the serving worker. So it avoids those that would
+    /// not get a connection now.
+    fn choose_for_check(&self, now: Instant) -> Option<WorkerId> {
+        let is_strict = self.iter().any(|it| it.pending.is_used()) && self.has_healthy_worker();
+        let all = self.candidates(AdmissionKind::Handshake);
+        let fit = all.filter(|it| !is_strict || !self.workers[&it.id].is_doubtful());
+        self.chooser.choose(fit, AdmissionKind::Handshake, now)
     }
 
     /// A full worker is never chosen, so that its queue stays bounded.
@@ -192,7 +248,7 @@ impl WorkerPool {
 
     /// The worker for a question: the chosen one, or else the full one with the shortest queue.
     pub(crate) fn available(&self, now: Instant) -> Option<WorkerId> {
-        self.choose(AdmissionKind::Handshake, now).or_else(|| {
+        self.choose_for_check(now).or_else(|| {
             let available = self.iter().filter(|worker| worker.queue.is_available());
             available.min_by_key(|worker| worker.queue.pending()).map(|worker| worker.id)
         })
@@ -231,7 +287,9 @@ impl WorkerPool {
 
     pub(super) fn handle_second(&mut self, table: &SocketTable, now: Instant) {
         self.check_excess(now);
-        for Worker { queue, waits, admissions, questions, .. } in self.workers.values_mut() {
+        for Worker { queue, waits, admissions, questions, pending, .. } in self.workers.values_mut()
+        {
+            pending.handle_second();
             waits.handle_second(queue.sent().len(), queue.is_full(&self.config));
             let [sockets, handshakes] = admissions;
             sockets.handle_check(|number| table.socket(SocketNumber(number)).is_some());

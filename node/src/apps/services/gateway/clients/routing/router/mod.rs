@@ -142,13 +142,19 @@ impl Router {
         self.actions.push(Action::WakeHandshakes);
         while let Some(number) = self.waiting.oldest(None)
             && let now = facts.now()
-            && let Some(id) = self.worker_for(number, now, facts)
-            && self.workers.takes_next_client(id)
+            && let Some(id) = self.preferred_worker(number).or_else(|| {
+                self.worker_for(number, now, facts).filter(|id| self.workers.takes_next_client(*id))
+            })
         {
             self.workers.check_excess(now);
             self.waiting.remove(None, number);
             self.assign(number, id, None, facts);
         }
+    }
+
+    fn preferred_worker(&self, of: ConnectionNumber) -> Option<WorkerId> {
+        let id = self.table.connection(of)?.preferred_worker?;
+        self.workers.takes_checked_client(id).then_some(id)
     }
 
     fn worker_for(
@@ -200,6 +206,10 @@ impl Router {
             connection.epoch = epoch;
             connection.queue.assign(to);
             worker.queue.connections.insert(of);
+            let preferred = connection.preferred_worker.take();
+            if let Some(worker) = preferred.and_then(|id| self.workers.get_mut(id)) {
+                worker.pending.remove();
+            }
             self.forward(of);
         }
     }

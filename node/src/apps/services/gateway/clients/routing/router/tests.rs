@@ -76,6 +76,8 @@ impl Facts for TestFacts {
 struct Test {
     router: Router,
     facts: TestFacts,
+    /// Keeps the requests of the next sockets.
+    preferred_worker: Option<WorkerId>,
 }
 
 impl Test {
@@ -86,6 +88,7 @@ impl Test {
         let router = Router::new(Arc::default(), legacy, ends, now);
         Self {
             router,
+            preferred_worker: None,
             facts: TestFacts {
                 now,
                 was_dead: false,
@@ -121,6 +124,7 @@ impl Test {
             namespace: format!("/{id}").into(),
             is_recovered: start != SocketStart::InMiddleware,
             handshake_bytes: 0,
+            preferred_worker: self.preferred_worker,
         };
         self.router.add_socket(number, (sid.to_string().into(), None), details, start, &self.facts);
         number
@@ -197,6 +201,18 @@ impl Test {
             _ => None,
         };
         self.router.actions.drain(..).filter_map(name).collect()
+    }
+}
+
+#[test]
+fn worker_that_keeps_the_request_gets_the_connection_until_it_hangs() {
+    let (mut test, healthy, _) = Test::serving(of(NEWEST), Abilities::default());
+    let keeper = test.worker(2);
+    test.preferred_worker = Some(keeper);
+    for (sid, expected) in (2..).zip([keeper, keeper, keeper, healthy]) {
+        let socket = test.socket(sid, sid, SocketStart::InMiddleware);
+        assert_eq!(test.router.table.worker_of(socket), Some(expected));
+        test.router.handle_second(&test.facts);
     }
 }
 
@@ -454,6 +470,7 @@ proptest! {
         for (step, first, second) in steps {
             let socket = sockets[sockets.len().saturating_sub(usize::from(first) + 1)];
             let worker = workers[workers.len().saturating_sub(usize::from(second) + 1)];
+            test.preferred_worker = (first % 2 == 1).then_some(worker);
             match step {
                 0 => sockets.push(test.socket(first, second, SocketStart::InMiddleware)),
                 1 => sockets.push(test.socket(first, second, SocketStart::Connected)),

@@ -191,7 +191,12 @@ impl Router {
             WorkerReply::Accept | WorkerReply::Admit => sockets.handle_verdict(of, true),
             WorkerReply::Refuse(_) => sockets.handle_verdict(of, false),
             WorkerReply::Answer(text) => {
-                handshakes.handle_verdict(of, Verdict::parse(text) == Some(Verdict::Accepted))
+                let verdict = Verdict::parse(text);
+                let is_kept = verdict == Some(Verdict::KeepsRequest);
+                if is_kept {
+                    worker.pending.add();
+                }
+                handshakes.handle_verdict(of, is_kept || verdict == Some(Verdict::Accepted))
             }
             WorkerReply::Close { planned_in: None } => {
                 for (socket, routed) in self.table.sockets_in([&ConnectionNumber(of)]) {
