@@ -6,7 +6,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from socketio import exceptions  # type: ignore[import-untyped]
+from socketio import base_manager, exceptions  # type: ignore[import-untyped]
 
 from flotilla_worker import AsyncEmitter, Emitter
 from flotilla_worker.session import Filter, checked_filter, is_same
@@ -18,9 +18,10 @@ from .kept_manager import KeptManager, is_queue
 from .launch import launch
 from .options import option_warnings
 from .proxy import client_url
-from .queues import has_push
+from .queues import ManagerMembers, attach
+from .replaced_manager import show_through
 from .sessions import Session
-from .settings import has_cluster, keeps_adapter, log, session_keys
+from .settings import has_cluster, has_push, keeps_adapter, log, session_keys
 from .versions import name_warnings, version_warnings
 
 H = TypeVar("H", bound=Callable[[str, str], object])
@@ -28,6 +29,10 @@ H = TypeVar("H", bound=Callable[[str, str], object])
 # Without a cluster: seconds between two looks at a client's queue.
 QUEUE_INTERVAL = 0.002
 NO_COROUTINE = "This server cannot await. Give on_handover a function without async"
+UNUSED_QUEUE = (
+    "the message queue of client_manager is not used: the cluster replaces it. If other servers or emitters still use "
+    "it, they reach no client here: set FLOTILLA_ADAPTER=keep"
+)
 SUSPEND_ADVICE = 'Set FLOTILLA_COMPATIBILITY=0.1.5, or compatibility = "0.1.5" on the nodes, so that emit lets them run'
 
 
@@ -45,10 +50,7 @@ def prepare(options: dict[str, Any]) -> dict[str, Any]:
         log.warning("FLOTILLA_URL is not set, so python-socketio serves the clients itself")
         return options
     if options.get("client_manager") is not None and not keeps_adapter():
-        log.warning(
-            "the message queue of client_manager is not used: the cluster replaces it. If other servers or emitters "
-            "still use it, they reach no client here: set FLOTILLA_ADAPTER=keep"
-        )
+        log.warning(UNUSED_QUEUE)
     return {**options, "client_manager": None}
 
 
@@ -60,6 +62,28 @@ class BaseServer:
     has_run = False
 
     _emitter: Emitter | None = None
+    _given_manager: object = None
+
+    def __setattr__(self, name: str, value: object) -> None:
+        """An assigned manager counts like `client_manager`. The own one stays, because it has the worker's rooms."""
+        is_manager = name == "manager" and isinstance(value, base_manager.BaseManager | ManagerMembers)
+        if is_manager and self.bridge and value is not self.bridge.registry.managers[0]:
+            self._adopt_manager(value)
+        else:
+            super().__setattr__(name, value)
+
+    def _adopt_manager(self, manager: Any, is_announced: bool = False) -> None:
+        if not self.bridge or manager is self._given_manager:
+            return
+        if not (is_announced or self._given_manager or keeps_adapter()):
+            log.warning(UNUSED_QUEUE)
+        self._given_manager = manager
+        if keeps_adapter() and is_queue(manager):
+            self.bridge.keep(manager)
+        else:
+            attach(manager, self)
+        if is_queue(manager) or isinstance(manager, ManagerMembers):
+            show_through(self, manager)
 
     def _open_emitter(self, manager: object) -> bool:
         """Returns whether the server is only there to emit, as one with a write-only manager is."""
@@ -172,6 +196,7 @@ class BaseServer:
         self.bridge = Bridge(self, runner, options)
         self.eio.sockets = EngineSockets(lambda: self._warn_once(ALWAYS_EMPTY))  # type: ignore[attr-defined]
         warn_of_local_calls(self.manager, self._warn_once)  # type: ignore[attr-defined]
+        self._adopt_manager(options.get("client_manager"), is_announced=True)
         launch.add(self)
         return self.bridge
 

@@ -36,7 +36,7 @@ from flotilla_worker.streams import Streams
 
 from .contexts import inherit, running_context
 from .dispatcher import Dispatcher, Job
-from .kept_manager import NO_QUEUE, KeptManager, is_queue, object_to_recovery
+from .kept_manager import NO_QUEUE, KeptManager, object_to_recovery
 from .middleware import Replay
 from .options import node_settings, worker_timeout
 from .proxy import ClientPort
@@ -128,14 +128,19 @@ class Bridge:
         self.confirmations = Confirmations()
         # One item for each call of an event's handler that waits for a confirmation.
         self.waiting_events: list[RunningEvent] = []
-        manager = options.get("client_manager")
-        self.kept = KeptManager(self, manager) if keeps_adapter() and is_queue(manager) else None
+        self.kept: KeptManager | None = None
         self._options = options
         self._streams = Streams(log, runner.is_cut_by_exit)
         self._dispatcher: Dispatcher | None = None
         self._asks = itertools.count(1)
         self._changed_namespace = "/"
         self._warnings: set[str] = set()
+
+    def keep(self, manager: object) -> None:
+        """An application can set another manager at each startup."""
+        self.kept = KeptManager(self, manager)
+        if self.is_serving:
+            self.kept.listen()
 
     def join_queue(self) -> None:
         """Called before the first link. Raises `ConfigurationError`."""

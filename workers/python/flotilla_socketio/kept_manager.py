@@ -46,6 +46,15 @@ def is_queue(manager: object) -> bool:
     return isinstance(manager, socketio.PubSubManager | AsyncPubSubManager)
 
 
+def is_running(listener: Any) -> bool:
+    """For a task, a thread or a greenlet. python-engineio wraps a greenlet of eventlet."""
+    if isinstance(listener, asyncio.Future):
+        return not listener.done() and not listener.get_loop().is_closed()
+    if isinstance(listener, threading.Thread):
+        return listener.is_alive()
+    return not getattr(getattr(listener, "g", listener), "dead", True)
+
+
 def object_to_recovery(welcome: dict[str, Any]) -> str | None:
     if "kept_adapter" in welcome.get("features", ()):
         return None  # The nodes recover no socket of such a worker.
@@ -89,14 +98,20 @@ class KeptManager:
         calls = ("emit", "enter_room", "leave_room", "close_room", "disconnect")
         members = {f"_handle_{call}": self._as_method(self._receive) for call in calls}
         members |= {"_publish": staticmethod(self._mark_and_publish), "_flotilla_class": self._class}
+        members["initialize"] = staticmethod(self._initialize)
         manager.__class__ = type(self._class.__name__, (self._class, base), members)
         manager.set_server(bridge.server)
-        bridge.registry.managers.append(manager)
+        bridge.registry.mirror_into(manager)
 
     def _as_method(self, work: Callable[..., Coroutine[Any, Any, None]]) -> object:
         if self.bridge.server.is_asyncio_based():
             return staticmethod(work)
         return staticmethod(lambda *args, **options: run_blocking(work(*args, **options)))
+
+    def _initialize(self) -> None:
+        """An application may start the listener itself. A second one would deliver each message twice."""
+        if not is_running(getattr(self._manager, "thread", None)):
+            self._class.initialize(self._manager)
 
     def listen(self) -> None:
         # A server can start again. Its listener has ended only if its event loop has.
@@ -112,7 +127,7 @@ class KeptManager:
             raise ConfigurationError(f"FLOTILLA_ADAPTER is keep, but the message queue fails: {error}") from error
 
     async def _receive(self, message: Message) -> None:
-        if is_served.get() or not self._is_worker:
+        if is_served.get() or not self._is_worker or self.bridge.kept is not self:
             return
         if message.get(SERVED):
             return await self._catch_up(message)

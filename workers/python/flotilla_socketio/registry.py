@@ -30,6 +30,14 @@ class Registry:
     def get(self, sid: object, namespace: str) -> Socket | None:
         return self._sockets.get((namespace, sid)) if isinstance(sid, str) else None
 
+    def mirror_into(self, kept: Any) -> None:
+        """Replaces an earlier kept manager."""
+        with self.lock:
+            self.managers[1:] = [kept]
+            for socket in self._sockets.values():
+                for room in (None, socket.sid, *socket.rooms.values()):
+                    kept.basic_enter_room(socket.sid, socket.namespace, room, eio_sid=socket.eio_sid)
+
     def find_environ(self, socket: Socket) -> Environ:
         """The sockets of a connection share it."""
         with self.lock:

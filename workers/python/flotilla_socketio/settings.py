@@ -45,3 +45,7 @@ def reconnects_at_handover() -> bool:
             "packets of old servers. Remove FLOTILLA_HANDOVER"
         )
     return handover == "reconnect"
+
+
+def has_push() -> bool:
+    return bool(os.environ.get("FLOTILLA_PUSH_URL"))

@@ -78,6 +78,7 @@ class Socket:
         self._confirmations = confirmations
         self._link = link or LinkParts(outbox, lambda _target: None)
         self._saved_data = to_json(self.data)
+        self._is_outdated = False
         self._life = Life(Origin(connect.stage), self._link.is_placed)
 
     @property
@@ -216,17 +217,21 @@ class Socket:
         if not isinstance(self.data, dict):
             return False
         try:
-            self._send_data(savable_text(self.data, self._saved_data, self._link.leaves_keys_out))
+            self._send_data(*savable_text(self.data, self._saved_data, self._link.leaves_keys_out))
         except JSON_ERRORS as error:
             log.error("the data of socket %s cannot be saved. %s", self.id, error)
             return False
         return True
 
-    def _send_data(self, text: str) -> None:
+    def _send_data(self, text: str, is_outdated: bool = False) -> None:
+        is_same = text == self._saved_data and is_outdated == self._is_outdated
         # A recovery must not restore what a `disconnect` handler has changed.
-        if text == self._saved_data or self._life.cause is Cause.DISCONNECTED:
+        if is_same or self._life.cause is Cause.DISCONNECTED:
             return
         self._outbox.write(Payload(f'["data",{self.number},{text}]'))
         self._saved_data = text
+        self._is_outdated = is_outdated
+        if is_outdated and self._link.copies.is_enabled:
+            self._outbox.send("data_unsaved", self.number)
         if self._link.copies.needs_advice:
             advise_once(log, "socket.data")

@@ -21,8 +21,11 @@ def unsavable_keys(data: dict[Any, Any]) -> list[Any]:
     return keys
 
 
-def savable_text(data: dict[Any, Any], saved: str, leaves_keys_out: bool) -> str:
-    """Unless `leaves_keys_out`, an unsavable key keeps its value from the text `saved`."""
+def savable_text(data: dict[Any, Any], saved: str, leaves_keys_out: bool) -> tuple[str, bool]:
+    """Unless `leaves_keys_out`, an unsavable key keeps its value from the text `saved`.
+
+    Also returns whether such a value is a dictionary or a list. Its items, such as a role, may have changed since.
+    """
     unsavable = unsavable_keys(data)
     last = {} if leaves_keys_out else json.loads(saved or "{}")
     for name in (repr(key)[:100] for key in unsavable):
@@ -31,4 +34,5 @@ def savable_text(data: dict[Any, Any], saved: str, leaves_keys_out: bool) -> str
             result = "is missing" if leaves_keys_out else "has its last saved value"
             log.error("socket.data[%s] is not saved, so it %s at the next worker. Keep only JSON in it", name, result)
     kept = [key for key in data if key not in unsavable or key in last]
-    return to_json({key: last[key] if key in unsavable else data[key] for key in kept})
+    is_outdated = any(isinstance(last.get(key), dict | list) for key in unsavable)
+    return to_json({key: last[key] if key in unsavable else data[key] for key in kept}), is_outdated
