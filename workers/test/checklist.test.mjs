@@ -3,7 +3,9 @@
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
 import { readFileSync } from "node:fs";
+import { createServer } from "node:http";
 import { test } from "node:test";
+import { Server } from "@flotilla/socket.io";
 import { fromEvent } from "rxjs";
 import { ask, next, open } from "./lib/clients.mjs";
 import { path, startCluster, until, untilWorkers, within } from "./lib/cluster.mjs";
@@ -330,6 +332,20 @@ const PATTERNS = {
       return useAfterRecovery(io, client(), (data) => data.idleTimer.refresh() && data.user);
     },
   },
+  "a shared collection": {
+    results: [undefined, "written"],
+    async play({ io, client, run }) {
+      const sheets = new Map([["plan", new Map()]]);
+      io.on("connection", (socket) => run({ socket: socket.on("sync", (ack) => ack()), sheets, name: "plan" }));
+      const socket = await untilConnected(client());
+      await ask(socket, "sync");
+      await flush(io, socket);
+      await goOffline(socket);
+      await recover(socket);
+      await ask(socket.emit("write", "A1", "written"), "sync");
+      return sheets.get("plan").get("A1");
+    },
+  },
   "a feed": {
     results: [[81, 81], [81]],
     async play({ t, cluster, io: first, client, run }) {
@@ -346,6 +362,46 @@ const PATTERNS = {
       feed.emit("order", 81);
       for (const io of workers) await flush(io, socket);
       return orders;
+    },
+  },
+  "a route in another worker": {
+    results: [[], ["uploaded", "to the room"]],
+    async play({ t, cluster, client, run }) {
+      const events = [];
+      const socket = await untilConnected(client());
+      const io = await serve(t, cluster);
+      socket.onAny((event) => events.push(event));
+      await run({ io, id: socket.id });
+      io.to("uploads").emit("to the room");
+      await flush(io, socket);
+      return events.slice(0, -1);
+    },
+  },
+  "a value of allowRequest after a handover": {
+    results: [
+      ["ann", null],
+      ["ann", "ann"],
+    ],
+    async play({ t, cluster, io, client, run }) {
+      await io.close();
+      async function start() {
+        const flotilla = { url: cluster.nodes[0].workersUrl, key: cluster.key, application: "" };
+        function Linked(options) {
+          return new Server({ ...options, flotilla });
+        }
+        const variables = { Server: Linked, server: createServer(), findUser: () => "ann", isAllowed: () => true };
+        const worker = await run(variables, "return io");
+        t.after(() => worker.close());
+        worker.on("connection", (socket) => socket.on("who", (ack) => ack(socket.request.user)));
+        await worker.start();
+        return worker;
+      }
+      const first = await start();
+      const socket = await untilConnected(client());
+      const before = await ask(socket, "who");
+      await start();
+      await first.close();
+      return [before, await ask(socket, "who")];
     },
   },
 };

@@ -3,9 +3,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ask, connect, next } from "./lib/clients.mjs";
-import { startCluster, untilWorkers } from "./lib/cluster.mjs";
+import { Cluster, path, startCluster, untilWorkers } from "./lib/cluster.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";
 import { abandon, cut, returnTo } from "./lib/returns.mjs";
+import { connectFrame } from "./lib/scripted-server.mjs";
+import { scriptedNode } from "./lib/scripted.mjs";
 
 const SEAMLESS = { FLOTILLA_HANDOVER: "seamless" };
 
@@ -225,4 +227,21 @@ test("the newest data returns at each depth near the limit of the node's parser,
     const { 9: data } = await worker.take("connect");
     assert.equal(JSON.stringify(data), JSON.stringify({ ...values, role: "guest" }));
   }
+});
+
+test("with compatibility 0.1.8, flotilla_worker has the copy dropped while it keeps an old dictionary", async (t) => {
+  const cluster = new Cluster();
+  t.after(() => cluster.stop());
+  const node = await scriptedNode(t);
+  cluster.spawn(path("test/apps/stored_data.py"), [node]);
+  const link = await node.link({ compatibility: "0.1.8", features: ["data_copies"] });
+  for (const [number, other] of [
+    [1, null],
+    [2, { role: "admin" }],
+  ]) {
+    link.send(connectFrame(number, { data: { other } }));
+    await link.take("accept");
+  }
+  for (const number of [1, 2]) link.send(["event", number, ["spoil", "guest"], 0, 0]);
+  assert.deepEqual(await link.take("data_unsaved"), ["data_unsaved", 2]);
 });

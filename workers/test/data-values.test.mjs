@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { test } from "node:test";
 import fc from "fast-check";
+import { printedWarnings } from "./lib/printed-warnings.mjs";
 
 const require = createRequire(import.meta.url);
 const { SavedData, takeNotes } = require("../node/lib/saved-data.js");
@@ -35,16 +36,6 @@ function roundTrip(data, rules = rulesOf(NEW)) {
   return read(text, rules);
 }
 
-/** Keeps the warnings of a test out of its output, and returns them. */
-function warningsOf(t) {
-  const lines = [];
-  const { write } = process.stderr;
-  t.mock.method(process.stderr, "write", (text, ...rest) =>
-    String(text).startsWith("FlotillaWarning") ? lines.push(text) : write.call(process.stderr, text, ...rest),
-  );
-  return lines;
-}
-
 const { value } = fc.letrec((tie) => ({
   value: fc.oneof(
     { maxDepth: 4 },
@@ -71,7 +62,7 @@ test("typed values return at any depth, and other readers see JSON", () => {
 });
 
 test("data whose JSON fits is saved, and each key returns whole or is missing", (t) => {
-  warningsOf(t);
+  printedWarnings(t);
   const property = (drawn, spare) => {
     const limit = Buffer.byteLength(JSON.stringify(asJson(drawn))) + spare;
     for (const [key, item] of Object.entries(roundTrip(drawn, rulesOf(NEW, limit)).restored))
@@ -83,7 +74,7 @@ test("data whose JSON fits is saved, and each key returns whole or is missing", 
 });
 
 test("without copies, types do not push data beyond the 16 KiB that a node keeps for a recovery", (t) => {
-  const warnings = warningsOf(t);
+  const warnings = printedWarnings(t);
   const large = { user: 7, seen: new Set(["x".repeat(20_000)]) };
   const restore = (isCopied) => read(new SavedData({}, rulesOf(OLD, 65_536)).update(large, isCopied)).restored;
   assert.deepEqual([restore(false), restore(true)], [{ user: 7 }, large]);
@@ -100,7 +91,7 @@ test("a change inside a Set is saved, although its JSON stays", () => {
 });
 
 test("a collection that cannot return is missing. An older compatibility keeps the rest of its key", (t) => {
-  warningsOf(t);
+  printedWarnings(t);
   const timer = setTimeout(() => {}, 60_000);
   t.after(() => clearTimeout(timer));
   const circular = new Set();
@@ -123,7 +114,7 @@ test("a collection that cannot return is missing. An older compatibility keeps t
 });
 
 test("an unsavable key holds no other key back, and one warning names it", (t) => {
-  const warnings = warningsOf(t);
+  const warnings = printedWarnings(t);
   const timer = setInterval(() => {}, 60_000);
   t.after(() => clearInterval(timer));
   const circle = {};
@@ -150,7 +141,7 @@ test("an unsavable key holds no other key back, and one warning names it", (t) =
 });
 
 test("an instance returns as its fields, and with recovery one warning says so", (t) => {
-  const warnings = warningsOf(t);
+  const warnings = printedWarnings(t);
   class User {
     since = new Date(0);
     isAdmin() {}
@@ -204,7 +195,7 @@ test("the input of a client neither passes for notes nor reaches a prototype", (
 });
 
 test("undefined returns in a collection, and a collection with toJSON returns as its result", (t) => {
-  warningsOf(t);
+  printedWarnings(t);
   class Roles extends Map {
     toJSON() {
       return Object.fromEntries(this);
@@ -222,10 +213,36 @@ test("the notes of a client's input stop at the limit", () => {
 });
 
 test("data that no worker will restore is saved without types", (t) => {
-  warningsOf(t);
+  printedWarnings(t);
   const saved = new SavedData({}, rulesOf(NEW), undefined, false);
   assert.equal(saved.update({ ids: new Set([1]) }), '{"ids":{}}');
   const circle = [];
   circle.push(circle);
   assert.equal(saved.update({ ids: new Set([1]), circle, total: 1n }), '{"ids":{},"total":"1"}');
+});
+
+test("with the older rules, a kept object or array is outdated, but a timer in its own key is not", (t) => {
+  printedWarnings(t);
+  const timer = setTimeout(() => {}, 60_000);
+  t.after(() => clearTimeout(timer));
+  const ended = setTimeout(() => {}, 1);
+  clearTimeout(ended);
+  for (const [before, after, isOutdated] of [
+    [{ role: "admin" }, { role: "guest", timer }, true],
+    [["admin"], ["guest", timer], true],
+    [null, timer, false],
+    [ended, timer, false],
+  ]) {
+    const saved = new SavedData({}, rulesOf(OLD));
+    const states = [before, after, after, before].map((user) => {
+      saved.update({ user }, true);
+      return saved.isOutdated;
+    });
+    assert.deepEqual(states, [false, isOutdated, isOutdated, false]);
+  }
+});
+
+test("a restored Buffer also has the fields of its JSON", () => {
+  const { key } = roundTrip({ key: Buffer.from([1, 2]) }).restored;
+  assert.deepEqual([key, key.type, key.data], [Buffer.from([1, 2]), "Buffer", [1, 2]]);
 });

@@ -2,7 +2,6 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
 import { after, before, test } from "node:test";
@@ -10,6 +9,7 @@ import { Server } from "@flotilla/socket.io";
 import { differingSettings } from "../node/lib/node-settings.js";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { Cluster, Process, path, until, within } from "./lib/cluster.mjs";
+import { declared } from "./lib/declared.mjs";
 import { admit, scriptedServer } from "./lib/scripted-server.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 import { nextWarning, serve } from "./lib/servers.mjs";
@@ -18,15 +18,6 @@ const parser = createRequire(import.meta.url)("socket.io-parser");
 const cluster = new Cluster();
 before(() => cluster.start(1));
 after(() => cluster.stop());
-
-/** The public names of classes or interfaces, from the types of the installed version. */
-function declared(file, ...types) {
-  const text = readFileSync(path(`node_modules/${file}.d.ts`), "utf8");
-  return types.flatMap((type) => {
-    const [body] = new RegExp(`^[a-z ]*(class|interface) ${type}\\b[^]*?^}`, "m").exec(text);
-    return Array.from(body.matchAll(/^ {4}(?:readonly |get )?([a-z]\w*)[?:(<]/gm), ([, name]) => name);
-  });
-}
 
 /** For each option: a value, and a part of the warning that it causes at a node with the default settings. */
 const WARNING_OPTIONS = {

@@ -157,6 +157,7 @@ class ClusterAdapter extends Adapter {
   #sendChange(id, kind, names) {
     const handle = this.handles.get(id);
     handle?.send(kind, names);
+    handle?.noteRoomChange();
     return handle && this.#worker.roomChanges.promise(this.nsp.name, handle);
   }
 

@@ -1,17 +1,18 @@
 // Encodes `socket.data` key by key, for data that is not plain JSON. One key cannot keep the others from being saved.
 "use strict";
 
-const { Encoder, MISSING, UNSAVABLE, classOf, isCollection } = require("./typed-values");
+const { OLDER_RULES } = require("./older-data-rules");
+const { Encoder, MISSING, UNSAVABLE, classOf, encodeNote, joinNotes } = require("./typed-values");
 const { printWarning } = require("./warnings");
 
-/** @typedef {import("./typed-values").TypeNote} TypeNote */
+/** @import { EncodedNote } from "./typed-values" */
 
 /**
  * One top-level key.
  * @typedef {object} Field
  * @property {string} key
  * @property {string} text the key and its value as JSON
- * @property {TypeNote[]} notes
+ * @property {EncodedNote[]} notes
  * @property {boolean} [hasLostNotes]
  */
 
@@ -22,10 +23,41 @@ const { printWarning } = require("./warnings");
  * @property {ReadonlySet<string>} behaviours
  */
 
+/**
+ * What becomes of a key that cannot return as it is.
+ * @typedef {object} LossRules
+ * @property {boolean} keepsEndedTimers
+ * @property {boolean} keepsLastValue of a key that cannot be saved
+ * @property {(field: Field) => EncodedNote[]} removals replaces notes that do not fit
+ * @property {(field: Field) => EncodedNote[]} incompleteNotes the notes of a key that has lost one of its values
+ * @property {string} ifUnsavable for the warning
+ * @property {string} ifIncomplete for the warning
+ */
+
+/** @param {Field} field */
+const removeKey = ({ key }) => [encodeNote([key], MISSING)];
+
+/** @type {LossRules} a key returns whole, or is missing */
+const CURRENT_RULES = {
+  keepsEndedTimers: false,
+  keepsLastValue: false,
+  removals: removeKey,
+  incompleteNotes: removeKey,
+  ifUnsavable: "is missing",
+  ifIncomplete: "this key is missing",
+};
+
+/** @param {DataRules} rules */
+const lossRules = ({ behaviours }) => (behaviours.has("unsavable_keys_are_missing") ? CURRENT_RULES : OLDER_RULES);
+
+const SHARED =
+  "has a Set or a Map that other sockets have too. After a recovery or a handover, the socket has a private copy, " +
+  "whose changes no other socket sees. Keep only a name in socket.data, and look the collection up by it";
+
 /** Clients can choose keys, so each kind of warning names only this many. */
 const MAX_NAMED_KEYS = 10;
-/** @type {Record<"unsavable" | "contents" | "class", Set<string>>} */
-const namedKeys = { unsavable: new Set(), contents: new Set(), class: new Set() };
+/** @type {Record<"unsavable" | "contents" | "class" | "shared", Set<string>>} */
+const namedKeys = { unsavable: new Set(), contents: new Set(), class: new Set(), shared: new Set() };
 
 /**
  * @param {keyof typeof namedKeys} kind
@@ -60,11 +92,14 @@ const lostMethods = (name) =>
  * @param {string} key
  * @param {DataRules} rules
  * @param {boolean} needsTypes
+ * @param {import("./shared-collections").CacheLookup} [cache]
  * @returns {Field | undefined | typeof UNSAVABLE} nothing if JSON leaves the value out
  */
-function encodeField(data, key, { maxDataBytes, hasRecovery, behaviours }, needsTypes) {
-  const isLeftOut = behaviours.has("unsavable_keys_are_missing");
-  const encoder = new Encoder(needsTypes ? maxDataBytes : 0, !isLeftOut);
+function encodeField(data, key, rules, needsTypes, cache) {
+  const { maxDataBytes, hasRecovery } = rules;
+  const { keepsEndedTimers, ifUnsavable } = lossRules(rules);
+  const encoder = new Encoder(needsTypes ? maxDataBytes : 0, keepsEndedTimers, cache);
+  const sharedBefore = cache?.sharedCount;
   let json;
   try {
     json = JSON.stringify(encoder.encode(data[key], key));
@@ -72,89 +107,67 @@ function encodeField(data, key, { maxDataBytes, hasRecovery, behaviours }, needs
     warnOfKey("unsavable", key, () => {
       const cause =
         error instanceof Error ? `Reading it has failed with ${error}` : "It has a timer or a circular value";
-      const result = isLeftOut ? "is missing" : "has its last saved value";
-      return `is not saved. ${cause}. After a recovery or a handover, and in fetchSockets(), this key ${result}. Keep such values in a variable of the handler`;
+      return `is not saved. ${cause}. After a recovery or a handover, and in fetchSockets(), this key ${ifUnsavable}. Keep such values in a variable of the handler`;
     });
     return UNSAVABLE;
   }
   if (json === undefined) return undefined;
+  if (cache?.sharedCount !== sharedBefore) warnOfKey("shared", key, () => SHARED);
   if (hasRecovery && encoder.className) warnOfKey("class", key, () => `has ${lostMethods(encoder.className)}`);
   return { key, text: `${JSON.stringify(key)}:${json}`, notes: encoder.notes, hasLostNotes: encoder.hasLostNotes };
-}
-
-/**
- * Finds a key in saved data.
- * @param {string} key
- * @param {string} text of all data
- * @param {string} types the JSON of its notes, or ""
- * @returns {Field | undefined}
- */
-function savedField(key, text, types) {
-  const data = JSON.parse(text);
-  if (!Object.hasOwn(data, key)) return undefined;
-  const all = types ? JSON.parse(types) : [];
-  const notes = Array.isArray(all) ? all.filter((note) => Array.isArray(note) && note[0]?.[0] === key) : [];
-  return { key, text: `${JSON.stringify(key)}:${JSON.stringify(data[key])}`, notes };
 }
 
 /** @param {Field[]} fields */
 const textOf = (fields) => `{${fields.map(({ text }) => text).join()}}`;
 
-/** @param {TypeNote[]} notes */
-const listOf = (notes) => JSON.stringify(notes).slice(1, -1);
+/** @param {EncodedNote[]} notes each takes one more byte, for a comma */
+const sizeOf = (notes) => notes.reduce((sum, { bytes }) => sum + bytes + 1, 0);
 
-/** @param {string} list takes one more byte, for a comma */
-const sizeOf = (list) => (list ? Buffer.byteLength(list) + 1 : 0);
+/** @param {Field} field */
+const isComplete = ({ notes, hasLostNotes }) => !hasLostNotes && !notes.some(({ type }) => type === MISSING);
 
 /**
  * Chooses the notes that fit beside the JSON, the smallest first. A key without its notes must not return as `{}`.
  * @param {Field[]} fields
- * @param {number} room the bytes for the list of notes
+ * @param {number} freeBytes for the list of notes
  * @param {DataRules} rules
- * @param {string} limit what bounds `room`, for the warning
- * @returns {{ text: string, types: string }} `types` is the JSON of the notes, or ""
+ * @param {string} limit the name of the limit, for the warning
+ * @returns {{ fields: Field[], types: string }} `types` is the JSON of the notes, or ""
  */
-function fitTypes(fields, room, { behaviours }, limit) {
-  const isLeftOut = behaviours.has("unsavable_keys_are_missing");
-  // With an older compatibility, a program may use the other values below the key. So only its collections go.
-  /** @type {(field: Field) => TypeNote[]} */
-  const removals = ({ key, notes }) =>
-    isLeftOut ? [[[key], MISSING]] : notes.filter(isCollection).map(([path]) => [path, MISSING]);
-  const typed = fields.filter(({ notes }) => notes.length > 0);
-  const choices = typed.map((field) => {
-    const isWhole = !field.hasLostNotes && !field.notes.some(([, type]) => type === MISSING);
-    const removal = listOf(removals(field));
-    return { field, isWhole, removal, list: isWhole || !isLeftOut ? listOf(field.notes) : removal };
-  });
-  let excess = choices.reduce((sum, { list }) => sum + sizeOf(list), 0) - room;
-  const leftOut = new Set();
-  for (const choice of excess > 0 ? choices.sort((one, other) => other.list.length - one.list.length) : []) {
-    if (excess <= 0) break;
-    excess -= sizeOf(choice.list) - sizeOf(choice.removal);
-    choice.list = choice.removal;
-    choice.isWhole = false;
-  }
+function fitTypes(fields, freeBytes, rules, limit) {
+  const { removals, incompleteNotes, ifIncomplete } = lossRules(rules);
+  const choices = fields
+    .filter(({ notes }) => notes.length > 0)
+    .map((field) => ({ field, notes: isComplete(field) ? field.notes : incompleteNotes(field) }));
+  let excess = choices.reduce((sum, { notes }) => sum + sizeOf(notes), 0) - freeBytes;
+  if (excess > 0) choices.sort((one, other) => sizeOf(other.notes) - sizeOf(one.notes));
   for (const choice of choices) {
-    // The JSON alone fills the limit.
-    if (excess > 0 && choice.list) {
-      excess -= sizeOf(choice.list);
-      choice.list = "";
-      if (removals(choice.field).some(([path]) => path.length === 1)) leftOut.add(choice.field);
-    }
-    if (!choice.isWhole) warnOfKey("contents", choice.field.key, () => lostContents(isLeftOut, limit));
+    if (excess <= 0) break;
+    excess -= sizeOf(choice.notes);
+    choice.notes = removals(choice.field);
+    excess += sizeOf(choice.notes);
   }
-  const lists = choices.map(({ list }) => list).filter(Boolean);
-  const text = textOf(leftOut.size > 0 ? fields.filter((field) => !leftOut.has(field)) : fields);
-  return { text, types: lists.length > 0 ? `[${lists.join()}]` : "" };
+  /** @type {EncodedNote[]} */
+  const kept = [];
+  /** @type {Set<Field> | undefined} */
+  let leftOut;
+  for (const { field, notes } of choices) {
+    if (notes !== field.notes || !isComplete(field))
+      warnOfKey("contents", field.key, () => lostContents(ifIncomplete, limit));
+    if (excess <= 0) {
+      for (const note of notes) kept.push(note);
+      continue;
+    }
+    // Not even the removal fits, so the key leaves the JSON.
+    excess -= sizeOf(notes);
+    if (notes.some(({ path }) => path.length === 1)) (leftOut ??= new Set()).add(field);
+  }
+  const types = kept.length > 0 ? joinNotes(kept) : "";
+  return { fields: leftOut ? fields.filter((field) => !leftOut.has(field)) : fields, types };
 }
 
-/**
- * @param {boolean} isLeftOut
- * @param {string} limit
- */
-function lostContents(isLeftOut, limit) {
-  const result = isLeftOut ? "this key is missing" : "such a Set or Map is missing, and other values are JSON";
-  return `has a Set or a Map with a function, a timer or a circular value, or its typed values exceed ${limit}. After a recovery or a handover, ${result}`;
-}
+/** @type {(result: string, limit: string) => string} */
+const lostContents = (result, limit) =>
+  `has a Set or a Map with a function, a timer or a circular value, or its typed values exceed ${limit}. After a recovery or a handover, ${result}`;
 
-module.exports = { checkRoot, encodeField, fitTypes, savedField, textOf };
+module.exports = { checkRoot, encodeField, fitTypes, lossRules, textOf };

@@ -16,6 +16,7 @@ const { findArrival } = require("./move");
 const { recoverySetting } = require("./node-settings");
 const { SESSIONS_FIX } = require("./options");
 const { PAST_ADAPTER_EVENT, PROBE_EVENT } = require("./server-events");
+const { SharedCollections } = require("./shared-collections");
 const { isDeclaredDead } = require("./death-check");
 const { untilNodeAnswers } = require("./silent-node");
 const { ACTIVE_EVENT } = require("./standby");
@@ -45,7 +46,7 @@ const SOCKET_FRAMES = {
   connected: (handle) => handle.open(),
   disconnected: (handle, [, , reason]) => {
     // The socket's last event can be in the same message, and the client may recover.
-    if (handle.dispatcher.touched.has(handle)) handle.saveData();
+    if (handle.dispatcher.touched.has(handle) || handle.hasCachedData) handle.saveData();
     end(handle, Cause.DISCONNECTED, { reason: handle.connection.closeReason ?? reason });
   },
   error: ({ socket }, [, , text]) => socket?._onerror(new Error(text.charAt(0).toUpperCase() + text.slice(1))),
@@ -101,6 +102,9 @@ class Dispatcher {
   touched = new Set();
   /** @type {Set<SocketHandle>} the sockets whose `data` the application has ever used */
   dataUsers = new Set();
+  /** @type {Set<SocketHandle>} the sockets whose saved `data` may have an old state of a shared collection */
+  lagging = new Set();
+  sharedCollections = new SharedCollections();
   /** @type {Set<import("./backpressure").Backpressure>} those that send a mark at the end of this message */
   dueMarks = new Set();
   runningHandlers = 0;
@@ -389,9 +393,7 @@ class Dispatcher {
       this.worker.standby.workersChanged(count);
     },
     request: ([, q, details]) => {
-      this.worker.engine.checkHandshake(details, this.localEnd, (message, isAllowed) => {
-        this.link.send("verdict", q, isAllowed ? null : String(message ?? "Forbidden"));
-      });
+      this.worker.engine.checkHandshake(details, this.localEnd, (verdict) => this.link.send("verdict", q, verdict));
     },
     namespace: (frame) => this.#checkNamespace(frame),
     upgraded: ([, c, transport]) => this.#connections.get(c)?.upgrade(transport),
@@ -516,7 +518,8 @@ class Dispatcher {
   /** Writes the frames that belong behind the effects of a message. */
   finishMessage() {
     if (this.touched.size > 0) {
-      for (const handle of this.touched) handle.saveData();
+      const pass = Symbol();
+      for (const handle of this.touched) handle.saveTouchedData(pass);
       this.touched.clear();
     }
     if (this.dueMarks.size > 0) {
@@ -529,12 +532,17 @@ class Dispatcher {
   #sweep() {
     this.#reportNamespaces();
     this.worker.backlogReports.check(this);
+    const pass = Symbol();
+    this.sharedCollections.expire();
+    // These have no time limit, because a crash may lose only the last 2 s.
+    for (const handle of this.lagging) handle.saveData(pass);
+    this.lagging.clear();
     const deadline = performance.now() + SWEEP_MS;
     this.#unswept ??= this.dataUsers.values();
     while (this.#unswept && performance.now() < deadline) {
       const { done, value } = this.#unswept.next();
       if (done) this.#unswept = undefined;
-      else value.saveData();
+      else value.saveData(pass);
     }
   }
 
@@ -597,7 +605,8 @@ class Dispatcher {
       await this.#until(isIdle, Math.min(RELEASE_WAIT_MS, drainTimeout));
     }
     this.adoptions.stopHolding();
-    for (const handle of this.handles.values()) handle.saveData();
+    const pass = Symbol();
+    for (const handle of this.handles.values()) handle.saveData(pass);
     if (this.placement && this.link.isOpen) {
       // Applications save a document when its last client has gone. The next worker must not load it before that.
       cutHandlers.note(this.handles.values());

@@ -6,6 +6,7 @@ const { PushClient } = require("./push-client");
 const { PushQueue } = require("./push-queue");
 const { roomNames } = require("./rooms");
 const { isObject, narrowFilter } = require("./session-values");
+const { printOnce } = require("./warnings");
 
 /** @typedef {{ namespace: string, rooms?: string[], except?: string[], session?: Record<string, unknown> }} Target */
 
@@ -18,11 +19,30 @@ const RESERVED_EVENTS = new Set([
   "removeListener",
 ]);
 
+/** @type {WeakMap<PushQueue, unknown>} Jobs close their client through `emitter.redisClient`. */
+const redisClients = new WeakMap();
+
 /** @param {unknown} rooms one or an array */
 const names = (rooms) => roomNames(Array.isArray(rooms) ? rooms : [rooms]);
 
 /** @param {string} name */
 const namespaceName = (name) => (name.startsWith("/") ? name : `/${name}`);
+
+/** @param {any} options of the Redis emitter */
+function warnOfRedisOptions(options) {
+  if (options?.key && options.key !== "socket.io")
+    printOnce(
+      "emitter key",
+      "The Redis emitter's option key has no effect: this emitter reaches all clients of the cluster at FLOTILLA_PUSH_URL. " +
+        "Give each application its own cluster, or its own namespaces, and remove the option",
+    );
+  if (options?.parser)
+    printOnce(
+      "emitter parser",
+      "The Redis emitter's option parser has no effect: arguments travel as JSON and binary data. " +
+        "Convert other values before you emit them, and remove the option",
+    );
+}
 
 class BroadcastOperator {
   #queue;
@@ -128,9 +148,9 @@ class Emitter extends BroadcastOperator {
 
   /**
    * @param {any} [options] or the Redis client of the Redis emitter, which is ignored with its options
-   * @param {unknown} [_redisOptions]
+   * @param {unknown} [redisOptions]
    */
-  constructor(options = {}, _redisOptions, namespace = "/") {
+  constructor(options = {}, redisOptions, namespace = "/") {
     const isRedis = typeof options?.publish === "function";
     if (!isRedis && !isObject(options))
       throw new TypeError('Pass Emitter nothing, or options such as { url: "http://10.0.0.1:7001", key: "…" }');
@@ -139,6 +159,15 @@ class Emitter extends BroadcastOperator {
     super(queue, { namespace: nsp });
     this.#queue = queue;
     this.nsp = nsp;
+    warnOfRedisOptions(redisOptions);
+    if (isRedis) redisClients.set(queue, options);
+    // Not enumerable, because a logged emitter would show the client's password.
+    if (redisClients.has(queue))
+      Object.defineProperty(this, "redisClient", {
+        value: redisClients.get(queue),
+        writable: true,
+        configurable: true,
+      });
   }
 
   /** @param {string} namespace */

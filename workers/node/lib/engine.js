@@ -6,8 +6,9 @@ const { EventEmitter } = require("node:events");
 const cors = require("cors");
 const { Backpressure } = require("./backpressure");
 const { HeldFrames } = require("./held-frames");
+const { KeptRequests, warnOfLostValues, watchRequest, withoutAddedKeys } = require("./kept-requests");
 const { end, unfinishedDisconnect } = require("./life-cycle");
-const { createRequest } = require("./request");
+const { RequestSocket, createRequest } = require("./request");
 const { HandshakeResponse, warnOfFailedEnd } = require("./response");
 const { ConstantTransport, Transport } = require("./transport");
 const { warnOfIgnored, warnOfSilentEvent, warnOnce } = require("./warnings");
@@ -16,7 +17,7 @@ const { warnOfIgnored, warnOfSilentEvent, warnOnce } = require("./warnings");
 /** @import { SocketHandle } from "./handle" */
 /** @import { RequestDetails } from "./request" */
 /**
- * @typedef {RequestDetails & { id: string, protocol: number, transport: string, issued: number, remote: boolean, epoch?: number | null }} ConnectionDetails
+ * @typedef {RequestDetails & { id: string, protocol: number, transport: string, issued: number, remote: boolean, epoch?: number | null, request_id?: string }} ConnectionDetails
  * @typedef {(request: IncomingMessage, response: ServerResponse, next: (error?: unknown) => void) => void} Middleware
  * @typedef {{ type: number, nsp?: string, id?: number, data?: any }} Packet
  */
@@ -80,6 +81,7 @@ class Engine extends EventEmitter {
   isFailureFinal = false;
   /** @type {Set<string>} the clients for which a middleware has failed, by `clientKey` */
   #failedClients = new Set();
+  keptRequests = new KeptRequests();
 
   #generateId = () => randomBytes(15).toString("base64url");
   #proxy;
@@ -149,17 +151,24 @@ class Engine extends EventEmitter {
   /**
    * Only a refused handshake gives a client both a `connect_error` and a retry, as on npm's server. So the middlewares
    * also run here, but only for a client for which they have failed: they may use up a ticket.
-   * @param {RequestDetails} details
+   * @param {RequestDetails & { id?: string }} details
    * @param {import("./request").LocalEnd} local
-   * @param {(message: string | null | undefined, isAllowed: boolean) => void} decide
+   * @param {(verdict: string | null | { keeps_request: true }) => void} decide
    */
   async checkHandshake(details, local, decide) {
     const request = createRequest(details, local);
+    const ownKeys = Reflect.ownKeys(request);
     const hasFailed = this.#failedClients.size > 0 && this.#failedClients.delete(clientKey(details));
     const outcome = await (hasFailed ? this.admit(request, details) : this.#runMiddlewares(this.#originCheck, request));
-    if (outcome !== "admitted") decide("Bad request", false);
-    else if (this.opts.allowRequest) this.opts.allowRequest(request, decide);
-    else decide(null, true);
+    if (outcome !== "admitted") return decide("Bad request");
+    if (!this.opts.allowRequest) return decide(null);
+    const hasChanged = watchRequest(request);
+    this.opts.allowRequest(request, (message, isAllowed) => {
+      if (!isAllowed) return decide(String(message ?? "Forbidden"));
+      if (!hasChanged()) return decide(null);
+      const addedKeys = Reflect.ownKeys(request).filter((key) => !ownKeys.includes(key));
+      decide(this.keptRequests.keep(details.id, { request, addedKeys }) ? { keeps_request: true } : null);
+    });
   }
 
   /**
@@ -241,6 +250,7 @@ class Connection extends EventEmitter {
   #dispatcher;
   #admission;
   #isAnnounced = false;
+  #lacksCheckedRequest;
 
   /**
    * @param {Engine} engine
@@ -262,11 +272,16 @@ class Connection extends EventEmitter {
     this.remoteAddress = details.address;
     /** @type {Transport | ConstantTransport} */
     this.transport = this.#createTransport(details.transport);
-    this.request = createRequest(details, { ...dispatcher.localEnd, close: () => this.close() });
+    const kept = details.request_id === undefined ? undefined : engine.keptRequests.take(details.request_id);
+    const close = () => this.close();
+    if (kept) RequestSocket.attach(kept.request.socket, close);
+    this.#lacksCheckedRequest = details.request_id !== undefined && !kept;
+    this.request = kept?.request ?? createRequest(details, { ...dispatcher.localEnd, close });
     engine.clients[this.id] = this;
     engine.clientsCount += 1;
     const endsResponse = isNew && dispatcher.behaviours.has("handshake_response_ends");
-    this.#admission = engine.admit(this.request, details, endsResponse);
+    const admit = () => engine.admit(this.request, details, endsResponse);
+    this.#admission = kept && engine.middlewares.length > 0 ? withoutAddedKeys(kept, admit) : admit();
   }
 
   /**
@@ -281,6 +296,8 @@ class Connection extends EventEmitter {
     if (outcome === "failed") return handle.reconnect();
     if (outcome === "refused") return handle.refuse({ message: "Bad request" });
     if (handle.hasEnded) return;
+    if (this.#lacksCheckedRequest)
+      warnOfLostValues("this worker does not have that request, as with placement, or after a handover or a failure");
     handlesByAuth.set(auth, handle);
     // For protocol 3, Socket.IO would connect to "/" by itself and look for `auth` in the name. The node has done both.
     this.protocol = 4;

@@ -12,6 +12,7 @@ const { PendingAcks } = require("./pending-acks");
 const { SavedData, adviseCopies, takeNotes } = require("./saved-data");
 const { SessionCopy } = require("./session-copy");
 const { applyChanges } = require("./session-values");
+const { CacheLookup } = require("./shared-collections");
 const { atMost } = require("./timers");
 
 /** @typedef {{ volatile?: boolean, compress?: boolean, direct?: boolean, timeout?: number }} Flags */
@@ -59,6 +60,10 @@ class SocketHandle {
   #savedData;
   /** Whether the application has ever used `data`. Until then it cannot change. */
   #isDataUsed = false;
+  /** Whether `data` has a collection whose saved form can lag. */
+  hasCachedData = false;
+  /** Since the last save. */
+  #hasChangedRooms = false;
 
   /**
    * @param {import("./dispatcher").Dispatcher} dispatcher
@@ -393,10 +398,34 @@ class SocketHandle {
     this.link.scheduleFlush();
   }
 
-  saveData() {
+  /** The cluster stores `data` together with a join or leave, so that save must be exact. */
+  noteRoomChange() {
+    this.#hasChangedRooms = true;
+    if (this.hasCachedData) this.touch();
+  }
+
+  /**
+   * Saves `data` after a message. Shared collections may lag until the next sweep.
+   * @param {import("./shared-collections").Pass} pass
+   */
+  saveTouchedData(pass) {
+    this.#save(this.#hasChangedRooms ? pass : undefined);
+  }
+
+  /** @param {import("./shared-collections").Pass} [pass] */
+  saveData(pass = Symbol()) {
+    this.#save(pass);
+  }
+
+  /** @param {import("./shared-collections").Pass | undefined} pass */
+  #save(pass) {
     if (this.hasEnded) return;
-    const { copiesData, hasRecovery } = this.dispatcher;
-    const json = this.#savedData.update(this.#data, copiesData);
+    const { copiesData, hasRecovery, lagging, sharedCollections } = this.dispatcher;
+    const cache = new CacheLookup(sharedCollections, this.id, pass);
+    const json = this.#savedData.update(this.#data, copiesData, cache);
+    this.#hasChangedRooms = false;
+    this.hasCachedData = cache.hasCached;
+    if (cache.isLagging) lagging.add(this);
     if (!json) return;
     this.link.write(`["data",${this.number},${json}]`);
     if (copiesData && this.#savedData.isOutdated) this.send("data_unsaved");

@@ -3,15 +3,20 @@
 
 const cluster = /** @type {import("node:cluster").Cluster} */ (/** @type {unknown} */ (require("node:cluster")));
 const { isMainThread } = require("node:worker_threads");
+const { hasChildWithoutRegister, watchChildren } = require("./child-processes");
 const { role, variable } = require("./options");
 const { clearInterval, clearTimeout, setInterval, setTimeout } = require("./timers");
-const { warn } = require("./warnings");
+const { printOnce, warn } = require("./warnings");
 
 const PATIENCE_MS = 5000;
 const NO_SERVER =
   "This process has FLOTILLA_URL, but has created no Socket.IO server so far, so it takes no clients. " +
   'register cannot reach into a bundle: mark socket.io as external, or import "@flotilla/socket.io" in its place. ' +
   "If a request creates the server, as in an API route of Next.js, send that request after each start";
+const PLAIN_CHILD =
+  "This process has no Socket.IO server, and has started a Node.js process without register. A server there takes no " +
+  'clients of the cluster. Put NODE_OPTIONS="-r @flotilla/socket.io/register" before your command, and let your ' +
+  "launcher pass that variable on";
 const NOT_CHOSEN =
   "This process has FLOTILLA_URL, but takes no clients so far, because FLOTILLA_SERVER or { flotilla: false } " +
   "keeps each of its Socket.IO servers out of the cluster";
@@ -37,11 +42,16 @@ function isSupervisor() {
 
 const hasClusterWorkers = () => Object.keys(cluster.workers ?? {}).length > 0;
 
+function checkChildren() {
+  if (reason === NO_SERVER && !hasStarted && !forcedStart && hasChildWithoutRegister()) printOnce("child", PLAIN_CHILD);
+}
+
 /** @param {string} why the reason to give, unless a later call knows more */
 function expectWorker(why) {
   if (role() === "job" || hasStarted || forcedStart) return;
   if (reason !== NOT_STARTED) reason = why;
   timer ??= setInterval(() => {
+    checkChildren();
     if (reason === NO_SERVER && isSupervisor()) return;
     clearInterval(timer);
     warn(String(reason));
@@ -50,11 +60,16 @@ function expectWorker(why) {
 
 /** For `register`. */
 function expectServer() {
-  if (isMainThread && variable("FLOTILLA_URL")) expectWorker(NO_SERVER);
+  if (!isMainThread || !variable("FLOTILLA_URL")) return;
+  expectWorker(NO_SERVER);
+  watchChildren();
+  // A launcher may exit as soon as it has started a daemon.
+  process.once("exit", checkChildren);
 }
 
 /** @param {((why: string) => unknown) | undefined} start nothing for a server that does not use the cluster */
 function noteServer(start) {
+  process.off("exit", checkChildren);
   if (start && role() === "worker") {
     // The application gets this time to add its middleware. The timer also keeps the process alive.
     forcedStart ??= setTimeout(

@@ -5,6 +5,7 @@
 const { randomUUID } = require("node:crypto");
 const { Adapter } = require("socket.io-adapter");
 const { ClusterAdapter } = require("./adapter");
+const { forwardMembers } = require("./adapter-members");
 const { gate } = require("./life-cycle");
 const { OldCalls } = require("./old-calls");
 const { noteOldCall } = require("./old-senders");
@@ -110,6 +111,7 @@ class KeptAdapter extends ClusterAdapter {
     Object.assign(old, { rooms: this.rooms, sids: this.sids, addOffsetIfNecessary() {} });
     // The plain adapter skips emits to rooms without members here. A join may be on its way, and the sender must be logged.
     old.hasRoom = () => true;
+    forwardMembers(this, () => this.#old);
     old.on("error", (/** @type {Error} */ error) => this.emit("error", error));
     for (const room of this.rooms.keys()) old.emit("create-room", room);
     Promise.resolve(old.init()).catch((error) => warn(`The application's adapter has failed to start: ${error}`));

@@ -39,6 +39,15 @@ class RequestSocket extends EventEmitter {
     this.#close = local.close;
   }
 
+  /**
+   * Lets `destroy` close the connection that a kept request has got.
+   * @param {unknown} socket
+   * @param {() => void} close
+   */
+  static attach(socket, close) {
+    if (socket instanceof RequestSocket && #close in socket) socket.#close = close;
+  }
+
   address() {
     return { address: this.localAddress, family: this.localFamily, port: this.localPort };
   }
@@ -87,4 +96,4 @@ function createRequest(details, local) {
   });
 }
 
-module.exports = { createRequest };
+module.exports = { RequestSocket, createRequest };

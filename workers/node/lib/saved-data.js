@@ -1,9 +1,13 @@
 // The nodes' copy of `socket.data`, and the notes that this package keeps in it for other workers.
 "use strict";
 
-const { checkRoot, encodeField, fitTypes, savedField, textOf } = require("./data-fields");
+const { checkRoot, encodeField, fitTypes, lossRules, textOf } = require("./data-fields");
+const { mayHideChanges, savedField } = require("./older-data-rules");
 const { UNSAVABLE, isPlain, restoreTypes } = require("./typed-values");
 const { printWarning, warnOnce } = require("./warnings");
+
+/** @import { Field } from "./data-fields" */
+/** @import { CacheLookup } from "./shared-collections" */
 
 const NOTES_KEY = "$flotilla";
 /** The bytes that the note `types` needs besides its items, if it is the only note. */
@@ -48,7 +52,7 @@ class SavedData {
   #text;
   /** The note `types` for that text as JSON, or "". */
   #types;
-  /** @type {Map<string, import("./data-fields").Field | undefined> | undefined} the last values of unsavable keys */
+  /** @type {Map<string, Field | undefined> | undefined} the last values of unsavable keys */
   #keptFields;
   /** @type {Notes | undefined} all but `types` */
   #notes;
@@ -84,15 +88,16 @@ class SavedData {
   /**
    * @param {unknown} data
    * @param {boolean} [isCopied] whether the node must also learn of each change of `isOutdated`
+   * @param {CacheLookup} [cache]
    * @returns {string | undefined} the text for the node, if it has changed
    */
-  update(data, isCopied = false) {
+  update(data, isCopied = false, cache) {
     const wasOutdated = this.isOutdated;
     const oldText = this.#text;
     const oldTypes = this.#types;
     this.isOutdated = false;
     try {
-      this.#encode(data ?? {}, isCopied);
+      this.#encode(data ?? {}, isCopied, cache);
     } catch (error) {
       this.#keepLast("data: JSON", `Keep only JSON in it: ${error}`);
     }
@@ -106,8 +111,9 @@ class SavedData {
    * Sets `#text` and `#types`, or else `isOutdated`.
    * @param {any} data
    * @param {boolean} isCopied
+   * @param {CacheLookup} [cache]
    */
-  #encode(data, isCopied) {
+  #encode(data, isCopied, cache) {
     const json = typeof data.toJSON === "function" ? data.toJSON("") : data;
     if (typeof json !== "object" || json === null || Array.isArray(json))
       return this.#keepLast("data: type", "It must be an object");
@@ -120,36 +126,58 @@ class SavedData {
       return;
     }
     checkRoot(data, this.#rules);
-    const fields = this.#encodeFields(json);
-    const whole = textOf(fields);
-    if (!this.#fits(whole)) return;
-    const { maxDataBytes, hasRecovery } = this.#rules;
-    const bytes = Buffer.byteLength(this.#withNotes(whole, ""));
-    // The types must not cost data that fits without them.
-    const isCapped = hasRecovery && !isCopied && bytes <= MAX_UNCOPIED_BYTES && maxDataBytes > MAX_UNCOPIED_BYTES;
-    const room = (isCapped ? MAX_UNCOPIED_BYTES : maxDataBytes) - bytes - TYPES_BYTES;
-    const limit = isCapped ? `16 KiB, the limit below compatibility = "0.1.8"` : "gateway.max_data_bytes";
-    const { text, types } = this.#needsTypes ? fitTypes(fields, room, this.#rules, limit) : { text: whole, types: "" };
-    this.#text = text;
-    this.#types = types;
+    const fields = this.#encodeFields(json, cache);
+    const text = textOf(fields);
+    if (!this.#fits(text)) return;
+    const fitted = this.#needsTypes ? this.#fitTypes(fields, text, isCopied) : { fields, types: "" };
+    this.#text = fitted.fields === fields ? text : textOf(fitted.fields);
+    this.#types = fitted.types;
   }
 
-  /** @param {object} data */
-  #encodeFields(data) {
+  /**
+   * @param {Field[]} fields
+   * @param {string} text their JSON
+   * @param {boolean} isCopied
+   */
+  #fitTypes(fields, text, isCopied) {
+    const { maxDataBytes, hasRecovery } = this.#rules;
+    const bytes = Buffer.byteLength(this.#withNotes(text, ""));
+    // The types must not cost data that fits without them.
+    const isCapped = hasRecovery && !isCopied && bytes <= MAX_UNCOPIED_BYTES && maxDataBytes > MAX_UNCOPIED_BYTES;
+    const freeBytes = (isCapped ? MAX_UNCOPIED_BYTES : maxDataBytes) - bytes - TYPES_BYTES;
+    const limit = isCapped ? `16 KiB, the limit below compatibility = "0.1.8"` : "gateway.max_data_bytes";
+    return fitTypes(fields, freeBytes, this.#rules, limit);
+  }
+
+  /**
+   * @param {object} data
+   * @param {CacheLookup} [cache]
+   */
+  #encodeFields(data, cache) {
     const keptBefore = this.#keptFields;
     this.#keptFields = undefined;
     const fields = [];
     for (const key of Object.keys(data)) {
       // A client's input must not pass for the notes of this package.
-      let field = key === NOTES_KEY ? undefined : encodeField(data, key, this.#rules, this.#needsTypes);
-      if (field === UNSAVABLE) {
-        if (this.#rules.behaviours.has("unsavable_keys_are_missing")) continue;
-        field = keptBefore?.has(key) ? keptBefore.get(key) : savedField(key, this.#text, this.#types);
-        (this.#keptFields ??= new Map()).set(key, field);
-      }
+      let field = key === NOTES_KEY ? undefined : encodeField(data, key, this.#rules, this.#needsTypes, cache);
+      if (field === UNSAVABLE)
+        field = lossRules(this.#rules).keepsLastValue ? this.#keepLastValue(data, key, keptBefore) : undefined;
       if (field) fields.push(field);
     }
     return fields;
+  }
+
+  /**
+   * The older rule for a key that cannot be saved.
+   * @param {object} data
+   * @param {string} key
+   * @param {Map<string, Field | undefined> | undefined} keptBefore
+   */
+  #keepLastValue(data, key, keptBefore) {
+    const field = keptBefore?.has(key) ? keptBefore.get(key) : savedField(key, this.#text, this.#types);
+    (this.#keptFields ??= new Map()).set(key, field);
+    if (field && mayHideChanges(field, data)) this.isOutdated = true;
+    return field;
   }
 
   /** @param {string} text */

@@ -2,6 +2,7 @@
 "use strict";
 
 const { ClusterAdapter } = require("./adapter");
+const { warnOfRedisMembers } = require("./adapter-members");
 const { mayBeInRequest, outsideRequests } = require("./async-context");
 const { DIRECT_OF_SERVER, workersByServer } = require("./direct");
 const { Connection, identityParser } = require("./engine");
@@ -85,6 +86,7 @@ class Server extends official.Server {
       this.#worker.oldAdapter = args[0];
       for (const namespace of this._nsps.values()) namespace.adapter.keep(args[0]);
     } else {
+      warnOfRedisMembers(ClusterAdapter.prototype);
       warn(
         "The adapter is ignored, because the cluster does its work. Remove it. If other servers or emitters still use it, they reach no client here: set FLOTILLA_ADAPTER=keep",
       );

@@ -32,6 +32,25 @@ class Transport extends EventEmitter {
     else if (SILENT_EVENTS.has(event)) warnOfSilentEvent("socket.conn.transport", event);
   }
 
+  get sid() {
+    return this.#connection.id;
+  }
+
+  get protocol() {
+    return this.#connection.protocol;
+  }
+
+  get readyState() {
+    return this.#connection.transport === this ? this.#connection.readyState : "closed";
+  }
+
+  /** @param {() => void} [callback] */
+  close(callback) {
+    if (this.readyState !== "open") return;
+    if (callback) this.#connection.once("close", () => callback());
+    this.#connection.close();
+  }
+
   get writable() {
     return this.#connection.measure().bytes < WRITABLE_BYTES;
   }

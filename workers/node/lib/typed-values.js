@@ -9,9 +9,24 @@ const { isBoxedPrimitive, isDate, isMap, isSet } = require("node:util").types;
  * @typedef {[path: (string | number)[], type: string, contents?: any, notes?: TypeNote[]]} TypeNote
  */
 
+/**
+ * A `TypeNote` as JSON text, so that sockets can share the costly part.
+ * @typedef {{ path: TypeNote[0], type: string, json: string, bytes: number }} EncodedNote
+ */
+
+/**
+ * @typedef {Set<unknown> | Map<unknown, unknown>} Collection
+ * @typedef {object} EncodedCollection
+ * @property {string} json the last elements of its `TypeNote`, or "" if it cannot be saved
+ * @property {number} bytes
+ * @property {string} [className] the first class whose methods are lost
+ */
+
 const MISSING = "missing";
 /** `isPlain` has no check for cycles, and leaves deeper values to `Encoder`. */
 const MAX_PLAIN_DEPTH = 32;
+/** `Encoder` skips plain values down to this depth. A check at each depth would walk a value many times. */
+const MAX_SKIP_DEPTH = 2;
 /** A note takes at least this much, besides its path. */
 const NOTE_BYTES = 10;
 /** Ends a walk. This is no `Error`, because a stack trace for each event would be expensive. */
@@ -52,9 +67,23 @@ function isLiteral(value) {
 const classOf = (value) =>
   Array.isArray(value) || isLiteral(value) ? undefined : String(value.constructor?.name || "a class");
 
+/**
+ * @param {TypeNote[0]} path
+ * @param {string} type
+ * @param {string} [contents] the further elements as JSON
+ * @returns {EncodedNote}
+ */
+function encodeNote(path, type, contents = "", contentBytes = Buffer.byteLength(contents)) {
+  const head = `${JSON.stringify([path, type]).slice(0, -1)}${contents ? "," : ""}`;
+  return { path, type, json: `${head}${contents}]`, bytes: Buffer.byteLength(head) + contentBytes + 1 };
+}
+
+/** @param {EncodedNote[]} notes */
+const joinNotes = (notes) => `[${notes.map(({ json }) => json).join()}]`;
+
 /** Turns one value into what `JSON.stringify` would write, and notes what that loses. */
 class Encoder {
-  /** @type {TypeNote[]} */
+  /** @type {EncodedNote[]} */
   notes = [];
   /** @type {string | undefined} the first class whose methods are lost */
   className;
@@ -67,13 +96,18 @@ class Encoder {
   /** For the notes: their paths, and the contents of collections. The walk charges less than their real size. */
   #bytesLeft;
   #isInCollection = false;
+  #maxBytes;
   #keepsEndedTimers;
+  #cache;
 
   /**
    * @param {number} maxBytes of the notes
    * @param {boolean} keepsEndedTimers whether a timer that is no longer circular returns as its fields
+   * @param {import("./shared-collections").CacheLookup} [cache]
    */
-  constructor(maxBytes, keepsEndedTimers) {
+  constructor(maxBytes, keepsEndedTimers, cache) {
+    this.#maxBytes = maxBytes;
+    this.#cache = cache;
     this.#bytesLeft = maxBytes;
     this.#keepsEndedTimers = keepsEndedTimers;
   }
@@ -85,6 +119,7 @@ class Encoder {
    * @returns {unknown}
    */
   encode(value, key) {
+    if (typeof key === "string" && value !== undefined && !isLostInArray(value)) this.#charge(key.length + 3);
     this.#path.push(key);
     const json = typeof value === "object" && value !== null ? this.#object(value, key) : this.#primitive(value);
     this.#path.pop();
@@ -109,6 +144,7 @@ class Encoder {
    * @param {string | number} key
    */
   #object(value, key) {
+    if (!this.#isInCollection && this.#path.length <= MAX_SKIP_DEPTH && !value.toJSON && isPlain(value)) return value;
     this.#charge(ArrayBuffer.isView(value) ? value.byteLength : 2);
     const className = classOf(value);
     const type = className && typeOf(value);
@@ -133,41 +169,49 @@ class Encoder {
 
   /**
    * JSON has none of the items. So an item that cannot be saved costs only its collection.
-   * @param {Set<unknown> | Map<unknown, unknown>} collection
+   * @param {Collection} collection
    * @param {"Set" | "Map"} type
    */
   #collection(collection, type) {
     if (!this.#chargePath()) return;
-    const outer = {
-      notes: this.notes,
-      path: this.#path,
-      ancestors: this.#ancestors,
-      isNested: this.#isInCollection,
-      bytesLeft: this.#bytesLeft,
-    };
-    /** @type {TypeNote} */
-    let note = [[...outer.path], MISSING];
-    this.notes = [];
-    this.#path = [];
-    this.#ancestors = new Set(outer.ancestors).add(collection);
-    this.#isInCollection = true;
-    try {
-      this.#charge(collection.size);
-      const items = [...collection];
-      if ((type === "Map" ? items.flat() : items).some(isLostInArray)) throw UNSAVABLE;
-      const contents = items.map((item, index) => this.encode(item, index));
-      note = this.notes.length > 0 ? [note[0], type, contents, this.notes] : [note[0], type, contents];
-    } catch (error) {
-      if (outer.isNested) throw error;
-      // The next collection of this key needs at least its note "missing".
-      this.#bytesLeft = Math.max(this.#bytesLeft, Math.floor(outer.bytesLeft / 2));
-    } finally {
-      this.notes = outer.notes;
-      this.#path = outer.path;
-      this.#ancestors = outer.ancestors;
-      this.#isInCollection = outer.isNested;
+    const encode = () => this.#encodeItems(collection, type);
+    const { json, bytes, className } = this.#cache ? this.#cache.get(collection, encode) : encode();
+    this.className ??= className;
+    if (json && bytes <= this.#bytesLeft) {
+      this.#bytesLeft -= bytes;
+      this.notes.push(encodeNote([...this.#path], type, json, bytes));
+      return;
     }
-    this.notes.push(note);
+    if (this.#isInCollection) throw UNSAVABLE;
+    // The next collection of this key needs at least its note "missing".
+    this.#bytesLeft -= Math.min(bytes, Math.ceil(this.#bytesLeft / 2));
+    this.notes.push(encodeNote([...this.#path], MISSING));
+  }
+
+  /**
+   * The result does not depend on the collection's place, so other sockets can use it.
+   * @param {Collection} collection
+   * @param {"Set" | "Map"} type
+   * @returns {EncodedCollection}
+   */
+  #encodeItems(collection, type) {
+    const inner = new Encoder(this.#maxBytes, this.#keepsEndedTimers, this.#cache);
+    inner.#ancestors = new Set(this.#ancestors).add(collection);
+    inner.#isInCollection = true;
+    try {
+      inner.#charge(collection.size);
+      /** @type {unknown[]} */
+      const items = [];
+      for (const item of /** @type {Iterable<any>} */ (collection)) {
+        if (type === "Map" ? item.some(isLostInArray) : isLostInArray(item)) throw UNSAVABLE;
+        items.push(inner.encode(item, items.length));
+      }
+      const json = JSON.stringify(items) + (inner.notes.length > 0 ? `,${joinNotes(inner.notes)}` : "");
+      const bytes = Buffer.byteLength(json);
+      return { json: bytes <= this.#maxBytes ? json : "", bytes, className: inner.className };
+    } catch {
+      return { json: "", bytes: this.#maxBytes - inner.#bytesLeft, className: inner.className };
+    }
   }
 
   /** Returns whether a further note may fit. Without this limit, a client's input could cost quadratic time. */
@@ -192,7 +236,7 @@ class Encoder {
    */
   #note(type, contents) {
     if (!this.#chargePath()) return;
-    this.notes.push(contents === undefined ? [[...this.#path], type] : [[...this.#path], type, contents]);
+    this.notes.push(encodeNote([...this.#path], type, JSON.stringify(contents)));
   }
 }
 
@@ -206,11 +250,26 @@ function typeOf(value) {
   if (isSet(value) && !("toJSON" in value)) return "Set";
   if (isMap(value) && !("toJSON" in value)) return "Map";
   if (Buffer.isBuffer(value)) return "Buffer";
-  return typeof value.hasRef === "function" && "_destroyed" in value ? "Timer" : undefined;
+  return isTimer(value) ? "Timer" : undefined;
 }
 
-/** @param {TypeNote} note whether JSON has nothing of its value */
-const isCollection = ([, type]) => type === "Set" || type === "Map" || type === MISSING;
+/** @param {any} value */
+const isTimer = (value) => typeof value?.hasRef === "function" && "_destroyed" in value;
+
+/**
+ * Before 0.1.9, a `Buffer` returned as its JSON. So programs may read `type` and `data`.
+ * @param {number[]} bytes
+ */
+function restoreBuffer(bytes) {
+  const hidden = { writable: true, configurable: true };
+  return Object.defineProperties(Buffer.from(bytes), {
+    type: { ...hidden, value: "Buffer" },
+    data: { ...hidden, value: bytes },
+  });
+}
+
+/** @param {EncodedNote} note whether JSON has nothing of its value */
+const isCollection = ({ type }) => type === "Set" || type === "Map" || type === MISSING;
 
 /**
  * Each returns nothing if the note does not fit the JSON at its place.
@@ -220,7 +279,7 @@ const RESTORERS = {
   Set: (_, items) => (Array.isArray(items) ? new Set(items) : undefined),
   Map: (_, pairs) => (Array.isArray(pairs) ? new Map(pairs) : undefined),
   Date: (_, time) => new Date(typeof time === "number" ? time : NaN),
-  Buffer: (json) => (Array.isArray(json?.data) ? Buffer.from(json.data) : undefined),
+  Buffer: (json) => (Array.isArray(json?.data) ? restoreBuffer(json.data) : undefined),
   BigInt: (_, digits) => (typeof digits === "string" ? BigInt(digits) : undefined),
   Number: (json, name) => (json === null && typeof name === "string" ? Number(name) : undefined),
 };
@@ -261,4 +320,15 @@ function restoreValue(json, [path, type, contents, notes]) {
   if (restored !== undefined) owner[key] = restored;
 }
 
-module.exports = { Encoder, MISSING, UNSAVABLE, classOf, isCollection, isPlain, restoreTypes };
+module.exports = {
+  Encoder,
+  MISSING,
+  UNSAVABLE,
+  classOf,
+  encodeNote,
+  isCollection,
+  isPlain,
+  isTimer,
+  joinNotes,
+  restoreTypes,
+};

@@ -29,6 +29,15 @@ function warnOnce(kind, message) {
 }
 
 /**
+ * Like `warnOnce`, with `printWarning`.
+ * @type {typeof warnOnce}
+ */
+function printOnce(kind, message) {
+  if (!reported.has(kind)) printWarning(`${message}. This warning is not repeated`);
+  reported.add(kind);
+}
+
+/**
  * Like `warnOnce`, for a process that may exit before `process.emitWarning` prints.
  * @type {typeof warnOnce}
  */
@@ -54,4 +63,4 @@ function warnOfIgnored(name, fix) {
   warnOnce(name, `${name} has no effect, because the nodes hold the connections. ${fix}`);
 }
 
-module.exports = { printWarning, warn, warnNow, warnOfIgnored, warnOfSilentEvent, warnOnce };
+module.exports = { printOnce, printWarning, warn, warnNow, warnOfIgnored, warnOfSilentEvent, warnOnce };

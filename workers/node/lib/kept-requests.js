@@ -1,0 +1,111 @@
+// Keeps the request of a handshake until its connection arrives, if `allowRequest` has put values on it.
+"use strict";
+
+const { performance, setTimeout } = require("./timers");
+const { printOnce } = require("./warnings");
+
+/** @import { IncomingMessage } from "node:http" */
+/** @typedef {{ request: IncomingMessage, addedKeys: (string | symbol)[] }} KeptRequest */
+
+/** Beyond this number, the oldest request is dropped. */
+const MAX_REQUESTS = 10_000;
+/** Longer than the 45 s that a client has for its first CONNECT by default. */
+const MAX_AGE_MS = 60_000;
+const EXPIRY_INTERVAL_MS = 5000;
+
+/** @param {string} cause */
+function warnOfLostValues(cause) {
+  printOnce(
+    "lost request",
+    `socket.request lacks the values that allowRequest has put on the request, because ${cause}. ` +
+      "Set them in a middleware of io.engine.use, which runs in each worker that serves the connection",
+  );
+}
+
+/**
+ * @param {any} object
+ * @returns {() => boolean} whether a key has been added or assigned since
+ */
+function watchEntries(object) {
+  const before = { ...object };
+  return () => Object.keys(object).some((key) => !Object.hasOwn(before, key) || before[key] !== object[key]);
+}
+
+/**
+ * @param {any} request
+ * @returns {() => boolean} whether values have been put on the request since, or on its headers, query or socket
+ */
+function watchRequest(request) {
+  const keyCount = Reflect.ownKeys(request).length;
+  const prototype = Object.getPrototypeOf(request);
+  const parts = [request, request.headers, request._query, request.socket].map(watchEntries);
+  return () =>
+    Reflect.ownKeys(request).length !== keyCount ||
+    Object.getPrototypeOf(request) !== prototype ||
+    parts.some((hasChanged) => hasChanged());
+}
+
+/**
+ * Runs the middleware of `io.engine.use` without the check's values, as on npm's server, where it comes first.
+ * Otherwise express-session would skip its work. A key that both set gets the middleware's value, as in other workers.
+ * @template T
+ * @param {KeptRequest} kept
+ * @param {() => Promise<T>} runMiddlewares
+ */
+async function withoutAddedKeys({ request, addedKeys }, runMiddlewares) {
+  const descriptors = new Map(addedKeys.map((key) => [key, Object.getOwnPropertyDescriptor(request, key)]));
+  for (const key of addedKeys) Reflect.deleteProperty(request, key);
+  const outcome = await runMiddlewares();
+  for (const [key, descriptor] of descriptors)
+    if (descriptor && !Object.hasOwn(request, key)) Reflect.defineProperty(request, key, descriptor);
+  return outcome;
+}
+
+class KeptRequests {
+  /** @type {Map<string, KeptRequest & { keptAt: number }>} the oldest first */
+  #requests = new Map();
+  /** @type {NodeJS.Timeout | undefined} */
+  #timer;
+
+  /**
+   * @param {string | undefined} id nothing from a node that cannot tell which connection the request belongs to
+   * @param {KeptRequest} kept
+   * @returns {boolean} whether the request is kept
+   */
+  keep(id, kept) {
+    if (id === undefined) {
+      warnOfLostValues("a client's node is older than 0.1.10");
+      return false;
+    }
+    const [oldest] = this.#requests.set(id, { ...kept, keptAt: performance.now() }).keys();
+    if (this.#requests.size > MAX_REQUESTS) this.#requests.delete(oldest);
+    this.#scheduleExpiry();
+    return true;
+  }
+
+  /** @param {string} id */
+  take(id) {
+    const kept = this.#requests.get(id);
+    this.#requests.delete(id);
+    return kept;
+  }
+
+  /** @param {number} now */
+  expire(now) {
+    for (const [id, { keptAt }] of this.#requests) {
+      if (now - keptAt < MAX_AGE_MS) break;
+      this.#requests.delete(id);
+    }
+  }
+
+  #scheduleExpiry() {
+    if (this.#timer) return;
+    this.#timer = setTimeout(() => {
+      this.#timer = undefined;
+      this.expire(performance.now());
+      if (this.#requests.size > 0) this.#scheduleExpiry();
+    }, EXPIRY_INTERVAL_MS).unref();
+  }
+}
+
+module.exports = { KeptRequests, warnOfLostValues, watchRequest, withoutAddedKeys };
