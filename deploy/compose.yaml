@@ -79,8 +79,11 @@ services:
     image: nginx:1.28-alpine
     depends_on: [n1, n2, n3]
     ports: ["127.0.0.1:8080:80"]
+    environment:
+      # Docker and Podman have different DNS servers.
+      NGINX_ENTRYPOINT_LOCAL_RESOLVERS: "1"
     volumes:
-      - ../workers/example/nginx.conf:/etc/nginx/conf.d/default.conf:ro
+      - ../workers/example/nginx.conf:/etc/nginx/templates/default.conf.template:ro
       - ../workers/example/index.html:/srv/chat/index.html:ro
       - ../workers/example/page.mjs:/srv/chat/page.mjs:ro
 

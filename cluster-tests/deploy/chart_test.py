@@ -95,6 +95,8 @@ class Chart(unittest.TestCase):
             self.assertEqual([rule["backendRefs"] for rule in rules], [[{"name": name, "port": port}] for name, port in ports.items()])
             self.assertEqual([rule["matches"][0]["path"]["value"] for rule in rules], ["/socket.io", "/"])
             self.assertEqual(rules[0]["timeouts"], {"request": "0s"})
+            self.assertEqual(objects["Service flotilla"]["spec"]["ports"][0]["appProtocol"], "kubernetes.io/ws")
+        self.assertNotIn("appProtocol", rendered(EVERYTHING)["Service flotilla"]["spec"]["ports"][0])
 
     def test_chart_works_with_the_defaults_of_a_release_in_place_of_its_own(self):
         # As with --reuse-values, each new key is absent.

@@ -105,6 +105,8 @@ service:
   type: ClusterIP
   # By default 80, or 443 with tls.clients.
   port: null
+  # Some Gateways pass WebSockets only with kubernetes.io/ws, or with kubernetes.io/wss for tls.clients.
+  appProtocol: ""
   annotations: {}
 
 ingress:

@@ -19,6 +19,9 @@ spec:
     - name: clients
       port: {{ include "flotilla.clientPort" . }}
       targetPort: clients
+      {{- with $service.appProtocol }}
+      appProtocol: {{ quote . }}
+      {{- end }}
 ---
 # For the nodes and for Prometheus: its name has the addresses of all nodes.
 apiVersion: v1
