@@ -143,7 +143,7 @@ help_group = printf '$(1)\n'; for name in $(2); do $(HELP_LINES) | sed -n "s/^$$
 	{ read -r text; printf '  make %-22s %s\n' $$name "$$text"; }; done
 HELP_FIRST := cluster test cluster-test comeback-test faults-test sim-test
 HELP_DEVELOP := setup dev part-test types check quick test-ci test-all test-long
-HELP_BUILD := build dist site example-NAME bench
+HELP_BUILD := try build dist site example-NAME bench
 # cluster-test: ## Tests clusters of real nodes with faults: kills, pauses, partitions, full disks.
 # comeback-test: ## Tests real applications and clients through random faults; MINUTES=30 runs longer.
 # faults-test: ## Tests that a hung disk or a cut link does no more harm than kill -9.
@@ -223,7 +223,10 @@ WEB_IF_NPM := $(if $(shell command -v npm),$(WEB_INSTALLED))
 build: $(WEB_IF_NPM) ## Builds the node and the tools, optimised.
 	@$(BUILD) --release --bin flotilla --bin bench --bin cluster
 
-dist: $(WEB_IF_NPM) $(if $(WEB_IF_NPM),$(CLIENT_BUILT)) ## Packs the node for other machines: .deb, .tar.gz, packages for npm and pip, and their checksums in target/dist.
+dist-notice:
+	@echo "make dist compiles an optimised program: about 15 minutes on two slow cores, the first time. To try your application sooner: make try APP=FOLDER"
+
+dist: dist-notice $(WEB_IF_NPM) $(if $(WEB_IF_NPM),$(CLIENT_BUILT)) ## Packs the node for other machines: .deb, .tar.gz, packages for npm and pip, and their checksums in target/dist.
 	@$(BUILD) --release --bin flotilla
 	deploy/dist.sh $(FLOTILLA)
 
@@ -281,6 +284,10 @@ local-build: web-if-possible
 cluster: local-build ## Runs a local cluster with the demo until Ctrl-C; NODES=3 PORT=3001 DELIVERY=replicated RESTART=8 PROFILE=quick.
 	@cat deploy/local.toml deploy/demo.toml > target/demo.toml
 	@exec $(CLUSTER) --config target/demo.toml --flotilla target/$(PROFILE)/flotilla --delivery $(DELIVERY) --admin-ui --push
+
+try: ## Installs the program of make cluster and the worker package into your project; APP=FOLDER.
+	@[ -z "$${APP-}" ] || [ -x target/quick/flotilla ] || $(MAKE) --no-print-directory local-build PROFILE=quick
+	@python3 -B deploy/try_in_project.py target/quick/flotilla
 
 dev: local-build ## Starts a node for development, with workers, push, tokens and the admin UI; DEV_ARGS=--no-workers.
 	@exec target/$(PROFILE)/flotilla dev $(DEV_ARGS)

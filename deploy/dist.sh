@@ -149,4 +149,12 @@ if [ -n "${CROSS_PROGRAMS:-}" ] && [ -z "${SYSTEM_ONLY:-}" ]; then
     # The shells of Windows do not expand a pattern.
     echo npm install --save-optional ./flotilla-node-*"$version".tgz
     echo pip install --no-index --find-links . "flotilla-node==$version"
+elif [ -z "${SYSTEM_ONLY:-}" ]; then
+    printf '\nIn the folder of a Node.js project:\n  cp %q/*-%s.tgz .\n' "$dist" "$version"
+    echo "  npm install ./flotilla-socket.io-$version.tgz"
+    echo "  npm install --save-optional ./flotilla-node-*$version.tgz"
+    printf '\nIn the folder of a Python project:\n  cp %q/*-%s-*.whl .\n' "$dist" "$version"
+    echo "  pip install --upgrade --no-index --find-links . flotilla-node"
+    echo "  pip install './flotilla_worker-$version-py3-none-any.whl[socketio]'"
+    if [ "$own_system" = Linux ]; then printf '\nFor docs/production.md, also:\n  cp %q/flotilla_%s*.deb .\n' "$dist" "$version"; fi
 fi

@@ -43,10 +43,16 @@ class Build:
     system: str = "Linux"
     # "musl" for a static program that is released beside one for glibc.
     variant: str = ""
+    # A further program, which the first one starts.
+    helper: str = ""
 
     @property
     def program(self) -> str:
         return "flotilla.exe" if self.system == "Windows" else "flotilla"
+
+    @property
+    def programs(self) -> list[str]:
+        return [self.program, self.helper] if self.helper else [self.program]
 
     def read(self, name: str) -> bytes:
         return (self.folder / name).read_bytes()
@@ -88,7 +94,8 @@ def npm_packages(directory: Path, build: Build) -> list[Path]:
     launcher: dict[str, object] = {
         "bin": {"flotilla": "flotilla.js"},
         "engines": {"node": ">=20"},
-        "optionalDependencies": dict.fromkeys(names, build.version),
+        # Yarn fails if the registry lacks one, and a development version is never published.
+        "optionalDependencies": {} if build.version.endswith("-dev") else dict.fromkeys(names, build.version),
     }
     launcher_files = {
         "flotilla.js": (Path(__file__).parent / "npm/flotilla.js").read_bytes(),
@@ -101,7 +108,7 @@ def npm_packages(directory: Path, build: Build) -> list[Path]:
         program |= {"libc": ["glibc"], "minimumGlibc": build.glibc}
     elif build.variant:
         program["libc"] = [build.variant]
-    program_files = {file: build.read(file) for file in (build.program, *LICENCES)}
+    program_files = {file: build.read(file) for file in (*build.programs, *LICENCES)}
     program_files["README.md"] = readme(name, f"The package `{NPM_NAME}` runs it.").encode()
     return [
         pack_for_npm(directory, build, NPM_NAME, launcher, launcher_files),
@@ -143,7 +150,7 @@ def wheel(directory: Path, build: Build) -> Path:
     ]
     tags = "".join(f"Tag: py3-none-{platform}\n" for platform in platforms)
     files = {
-        f"{name}.data/scripts/{build.program}": build.read(build.program),
+        **{f"{name}.data/scripts/{file}": build.read(file) for file in build.programs},
         **{f"{name}.dist-info/licenses/{file}": build.read(file) for file in LICENCES},
         f"{name}.dist-info/METADATA": "\n".join(metadata).encode(),
         f"{name}.dist-info/WHEEL": f"Wheel-Version: 1.0\nGenerator: flotilla\nRoot-Is-Purelib: false\n{tags}".encode(),
