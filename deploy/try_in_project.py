@@ -136,7 +136,7 @@ Stop the demo, and start three nodes. If your application was written for one pr
   {flotilla} init --no-recovery{" --backend python" if python else ""}
   {flotilla} dev --config flotilla/settings.toml --nodes 3 --no-tokens
 
-In a second terminal, start your application with its usual command at the end. Clients connect to port 3001.
+In a second terminal, start your application. Replace the last command by yours. Clients connect to port 3001.
   {enter}
   FLOTILLA_URL=ws://127.0.0.1:6001 {start}""")
 

@@ -149,3 +149,20 @@ test("kept requests are bounded in number and time", () => {
   requests.expire(performance.now() + 60_001);
   assert.equal(requests.take(10_000), undefined);
 });
+
+test("middleware sees the client's input, and handlers see the check's edits of it", async (t) => {
+  function allowRequest(request, decide) {
+    request.headers.user = request._query.user;
+    delete request._query.user;
+    decide(null, true);
+  }
+  const server = await scriptedServer(t, {}, { allowRequest });
+  const inputs = [];
+  server.io.engine.use(({ headers, _query }, _response, proceed) => {
+    inputs.push([headers.user, _query.user]);
+    proceed();
+  });
+  const { headers, _query } = (await keptSocket(server)).request;
+  assert.deepEqual(inputs, [[undefined, "ann"]]);
+  assert.deepEqual([headers.user, _query.user], ["ann", undefined]);
+});

@@ -52,13 +52,10 @@ def stand_ins():
     (compose,) = documents(DEPLOY / "compose.yaml")
     named = {name: service.get("image") for name, service in compose["services"].items()}
     idle = (["idle"], {"Cmd": ["/busybox", "sh", "-c", "trap exit TERM; /busybox sleep inf & wait"]})
-    # The entry point of the real image fills the template.
-    fill = "sed 's/[$]{NGINX_LOCAL_RESOLVERS}/127.0.0.11/' /etc/nginx/templates/* > /etc/nginx/conf.d/default.conf"
-    nginx = {"Cmd": ["sh", "-c", f"{fill} && exec nginx -p /tmp -e stderr -c /etc/nginx/nginx.conf"]}
     return {
         last_stage(DEPLOY / "Dockerfile").split()[1]: (["debian"], {}),
         last_stage(ROOT / "workers/example/Dockerfile").split()[1]: (["debian", "node"], {}),
-        named["balancer"]: (["debian", "nginx"], nginx),
+        named["balancer"]: (["debian", "nginx"], {}),
         named["prometheus"]: idle,
         named["grafana"]: idle,
         IDLE_IMAGE: idle,

@@ -88,7 +88,7 @@ layers() {
     add_program env/sbin/nginx nginx
     mkdir -p nginx/etc/nginx/conf.d
     cat > nginx/etc/nginx/nginx.conf << EOF
-daemon off; user nobody nogroup; pid /tmp/nginx.pid; error_log stderr;
+user nobody nogroup; pid /tmp/nginx.pid; error_log stderr;
 events {}
 http {
   add_header X-Upstream \$upstream_addr;

@@ -6,7 +6,7 @@ const { EventEmitter } = require("node:events");
 const cors = require("cors");
 const { Backpressure } = require("./backpressure");
 const { HeldFrames } = require("./held-frames");
-const { KeptRequests, warnOfLostValues, watchRequest, withoutAddedKeys } = require("./kept-requests");
+const { KeptRequests, inputOf, warnOfLostValues, watchRequest, withoutAddedKeys } = require("./kept-requests");
 const { end, unfinishedDisconnect } = require("./life-cycle");
 const { RequestSocket, createRequest } = require("./request");
 const { HandshakeResponse, warnOfFailedEnd } = require("./response");
@@ -158,6 +158,7 @@ class Engine extends EventEmitter {
   async checkHandshake(details, local, decide) {
     const request = createRequest(details, local);
     const ownKeys = Reflect.ownKeys(request);
+    const input = inputOf(request);
     const hasFailed = this.#failedClients.size > 0 && this.#failedClients.delete(clientKey(details));
     const outcome = await (hasFailed ? this.admit(request, details) : this.#runMiddlewares(this.#originCheck, request));
     if (outcome !== "admitted") return decide("Bad request");
@@ -167,7 +168,7 @@ class Engine extends EventEmitter {
       if (!isAllowed) return decide(String(message ?? "Forbidden"));
       if (!hasChanged()) return decide(null);
       const addedKeys = Reflect.ownKeys(request).filter((key) => !ownKeys.includes(key));
-      decide(this.keptRequests.keep(details.id, { request, addedKeys }) ? { keeps_request: true } : null);
+      decide(this.keptRequests.keep(details.id, { request, addedKeys, input }) ? { keeps_request: true } : null);
     });
   }
 
@@ -297,7 +298,9 @@ class Connection extends EventEmitter {
     if (outcome === "refused") return handle.refuse({ message: "Bad request" });
     if (handle.hasEnded) return;
     if (this.#lacksCheckedRequest)
-      warnOfLostValues("this worker does not have that request, as with placement, or after a handover or a failure");
+      warnOfLostValues(
+        "this worker does not have that request, as with placement, after a handover or a failure, after 60 s, or beyond 10,000 waiting handshakes",
+      );
     handlesByAuth.set(auth, handle);
     // For protocol 3, Socket.IO would connect to "/" by itself and look for `auth` in the name. The node has done both.
     this.protocol = 4;

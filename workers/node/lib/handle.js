@@ -424,7 +424,7 @@ class SocketHandle {
     const cache = new CacheLookup(sharedCollections, this.id, pass);
     const json = this.#savedData.update(this.#data, copiesData, cache);
     this.#hasChangedRooms = false;
-    this.hasCachedData = cache.hasCached;
+    this.hasCachedData = cache.hasCached || this.#savedData.isOversized;
     if (cache.isLagging) lagging.add(this);
     if (!json) return;
     this.link.write(`["data",${this.number},${json}]`);

@@ -5,7 +5,8 @@ const { performance, setTimeout } = require("./timers");
 const { printOnce } = require("./warnings");
 
 /** @import { IncomingMessage } from "node:http" */
-/** @typedef {{ request: IncomingMessage, addedKeys: (string | symbol)[] }} KeptRequest */
+/** @typedef {{ request: IncomingMessage, addedKeys: (string | symbol)[], input: RequestInput }} KeptRequest */
+/** @typedef {{ url: string, headers: object, _query: object }} RequestInput what the client has sent */
 
 /** Beyond this number, the oldest request is dropped. */
 const MAX_REQUESTS = 10_000;
@@ -45,6 +46,21 @@ function watchRequest(request) {
     parts.some((hasChanged) => hasChanged());
 }
 
+/** @type {(request: any) => RequestInput} */
+const inputOf = ({ url, headers, _query }) => ({ url, headers: { ...headers }, _query: { ..._query } });
+
+/**
+ * Repeats the changes from `before` to `after` in those entries of `target` that are still as before.
+ * @type {(target: any, before: any, after: any) => void}
+ */
+function repeatChanges(target, before, after) {
+  for (const key of Object.keys({ ...before, ...after })) {
+    if (before[key] === after[key] || target[key] !== before[key]) continue;
+    if (key in after) target[key] = after[key];
+    else delete target[key];
+  }
+}
+
 /**
  * Runs the middleware of `io.engine.use` without the check's values, as on npm's server, where it comes first.
  * Otherwise express-session would skip its work. A key that both set gets the middleware's value, as in other workers.
@@ -52,10 +68,15 @@ function watchRequest(request) {
  * @param {KeptRequest} kept
  * @param {() => Promise<T>} runMiddlewares
  */
-async function withoutAddedKeys({ request, addedKeys }, runMiddlewares) {
+async function withoutAddedKeys({ request, addedKeys, input }, runMiddlewares) {
+  const checked = inputOf(request);
+  const restored = Object.assign(request, inputOf(input));
   const descriptors = new Map(addedKeys.map((key) => [key, Object.getOwnPropertyDescriptor(request, key)]));
   for (const key of addedKeys) Reflect.deleteProperty(request, key);
   const outcome = await runMiddlewares();
+  repeatChanges(restored.headers, input.headers, checked.headers);
+  repeatChanges(restored._query, input._query, checked._query);
+  if (restored.url === input.url) restored.url = checked.url;
   for (const [key, descriptor] of descriptors)
     if (descriptor && !Object.hasOwn(request, key)) Reflect.defineProperty(request, key, descriptor);
   return outcome;
@@ -108,4 +129,4 @@ class KeptRequests {
   }
 }
 
-module.exports = { KeptRequests, warnOfLostValues, watchRequest, withoutAddedKeys };
+module.exports = { KeptRequests, inputOf, warnOfLostValues, watchRequest, withoutAddedKeys };

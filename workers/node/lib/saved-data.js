@@ -57,6 +57,8 @@ class SavedData {
   /** @type {Notes | undefined} all but `types` */
   #notes;
   #hasNewNotes = false;
+  /** Whether the costly encoding key by key has exceeded the limit. Only exact saves then repeat it. */
+  isOversized = false;
   #rules;
   #needsTypes;
 
@@ -92,6 +94,8 @@ class SavedData {
    * @returns {string | undefined} the text for the node, if it has changed
    */
   update(data, isCopied = false, cache) {
+    if (this.isOversized && cache?.mayLag && !this.#hasNewNotes) return undefined;
+    this.isOversized = false;
     const wasOutdated = this.isOutdated;
     const oldText = this.#text;
     const oldTypes = this.#types;
@@ -128,7 +132,8 @@ class SavedData {
     checkRoot(data, this.#rules);
     const fields = this.#encodeFields(json, cache);
     const text = textOf(fields);
-    if (!this.#fits(text)) return;
+    this.isOversized = !this.#fits(text);
+    if (this.isOversized) return;
     const fitted = this.#needsTypes ? this.#fitTypes(fields, text, isCopied) : { fields, types: "" };
     this.#text = fitted.fields === fields ? text : textOf(fitted.fields);
     this.#types = fitted.types;

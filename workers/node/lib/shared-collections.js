@@ -49,6 +49,10 @@ class CacheLookup {
     this.#pass = pass;
   }
 
+  get mayLag() {
+    return !this.#pass;
+  }
+
   /**
    * @param {Collection} collection
    * @param {() => EncodedCollection} encode

@@ -92,7 +92,7 @@ class Encoder {
   /** @type {(string | number)[]} */
   #path = [];
   /** @type {Set<object>} */
-  #ancestors = new Set();
+  #ancestors;
   /** For the notes: their paths, and the contents of collections. The walk charges less than their real size. */
   #bytesLeft;
   #isInCollection = false;
@@ -104,8 +104,10 @@ class Encoder {
    * @param {number} maxBytes of the notes
    * @param {boolean} keepsEndedTimers whether a timer that is no longer circular returns as its fields
    * @param {import("./shared-collections").CacheLookup} [cache]
+   * @param {Set<object>} [ancestors] of the value
    */
-  constructor(maxBytes, keepsEndedTimers, cache) {
+  constructor(maxBytes, keepsEndedTimers, cache, ancestors = new Set()) {
+    this.#ancestors = ancestors;
     this.#maxBytes = maxBytes;
     this.#cache = cache;
     this.#bytesLeft = maxBytes;
@@ -195,8 +197,9 @@ class Encoder {
    * @returns {EncodedCollection}
    */
   #encodeItems(collection, type) {
-    const inner = new Encoder(this.#maxBytes, this.#keepsEndedTimers, this.#cache);
-    inner.#ancestors = new Set(this.#ancestors).add(collection);
+    // A failure leaves entries behind. Inside another collection, it also ends that walk, so no copy is needed.
+    const ancestors = this.#isInCollection ? this.#ancestors : new Set(this.#ancestors);
+    const inner = new Encoder(this.#maxBytes, this.#keepsEndedTimers, this.#cache, ancestors.add(collection));
     inner.#isInCollection = true;
     try {
       inner.#charge(collection.size);
@@ -206,6 +209,7 @@ class Encoder {
         if (type === "Map" ? item.some(isLostInArray) : isLostInArray(item)) throw UNSAVABLE;
         items.push(inner.encode(item, items.length));
       }
+      ancestors.delete(collection);
       const json = JSON.stringify(items) + (inner.notes.length > 0 ? `,${joinNotes(inner.notes)}` : "");
       const bytes = Buffer.byteLength(json);
       return { json: bytes <= this.#maxBytes ? json : "", bytes, className: inner.className };

@@ -6,7 +6,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from socketio import base_manager, exceptions  # type: ignore[import-untyped]
+from socketio import exceptions  # type: ignore[import-untyped]
 
 from flotilla_worker import AsyncEmitter, Emitter
 from flotilla_worker.session import Filter, checked_filter, is_same
@@ -65,9 +65,8 @@ class BaseServer:
     _given_manager: object = None
 
     def __setattr__(self, name: str, value: object) -> None:
-        """An assigned manager counts like `client_manager`. The own one stays, because it has the worker's rooms."""
-        is_manager = name == "manager" and isinstance(value, base_manager.BaseManager | ManagerMembers)
-        if is_manager and self.bridge and value is not self.bridge.registry.managers[0]:
+        """An assigned queue counts like `client_manager`. The server keeps its own manager, which has the rooms."""
+        if name == "manager" and self.bridge and (isinstance(value, ManagerMembers) or is_queue(value)):
             self._adopt_manager(value)
         else:
             super().__setattr__(name, value)
