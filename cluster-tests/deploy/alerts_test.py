@@ -272,6 +272,10 @@ class Alerts(unittest.TestCase):
     def test_workers_crash_repeatedly(self):
         self.check_one_node({"flotilla_workers_lost_total": then(0, 1, 2, 3)}, {1: "", 2: "WorkersCrash", 13: ""})
 
+    def test_local_clusters_have_the_same_rules(self):
+        folder = "node/src/program/dev_cluster"
+        self.assertTrue((ROOT / folder / "alerts.yml").read_text() == RULES.read_text(), f"run: cp deploy/alerts.yml {folder}")
+
     def test_each_alert_names_its_entry_in_the_runbook(self):
         for rule in RULES.read_text().split("- alert: ")[1:]:
             self.assertIn(f"runbook: docs/runbook.md#{rule.split()[0].lower()}\n", rule)

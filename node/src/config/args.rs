@@ -7,8 +7,7 @@ use clap::{Parser, Subcommand};
 
 use super::error_texts;
 
-const EXAMPLES: &str = concat!(
-    "\
+const EXAMPLES: &str = "\
 Settings have four sources; a later one overrides an earlier one:
   1. defaults
   2. the files, key by key: TOML, with sections [node] [listen] [admin] [cluster] [raft]
@@ -20,9 +19,7 @@ A secret can be read from a file: cluster.secret_file sets cluster.secret.
 
 Examples:
   A node for development, with workers, push, tokens and the admin UI:
-    flotilla dev --set compatibility=",
-    env!("CARGO_PKG_VERSION"),
-    "
+    flotilla dev --set compatibility=0.1.9
 
   Three such nodes behind the same ports, to try a failure:
     flotilla dev --config settings.toml --nodes 3
@@ -40,8 +37,7 @@ Examples:
   The events of a user, live:
     flotilla watch --user 7
 
-Exit codes: 0 success, 1 failure, 2 an invalid setting or flag."
-);
+Exit codes: 0 success, 1 failure, 2 an invalid setting or flag.";
 
 /// A clustered Socket.IO server: clients connect to any node, and rooms, sessions and broadcasts
 /// span all of them.

@@ -86,8 +86,8 @@ declare_gauges! {
         /// How long the events of this node's clients wait, or 0 below 5 s: `workers`, `handlers`,
         /// `webhook`, `cpu`.
         "flotilla_event_wait_seconds" by cause { event_waits: Rows<f64> }
-        /// The longest wait for `handlers` that is normal, while acks arrive that usually take more
-        /// than 10 s. Otherwise 0.
+        /// The longest wait for `handlers` that is normal, while a name of `metrics.events` gets acks
+        /// that usually take more than 10 s. Otherwise 0.
         "flotilla_event_expected_wait_seconds" { event_expected_wait_seconds: u64 }
         /// Members, whether they run or not: `voter`, `learner`. Cluster-wide.
         "flotilla_members" by role { members: Rows<f64> }

@@ -377,11 +377,9 @@ mod tests {
             let mut client = client.with_patience(patience.clone());
             client.write_all(&PING).await.unwrap();
             let start = Instant::now();
-            tokio::spawn(
-                sleep(peer_ends_after * SILENCE).map(move |()| patience.peer_ended.cancel()),
-            );
-            assert_eq!(failure(&mut client).await, io::ErrorKind::TimedOut);
-            assert_eq!(start.elapsed(), expected * SILENCE);
+            let ends = sleep(peer_ends_after * SILENCE).map(|()| patience.peer_ended.cancel());
+            let fails = failure(&mut client).map(|kind| (kind, start.elapsed()));
+            assert_eq!(tokio::join!(ends, fails).1, (io::ErrorKind::TimedOut, expected * SILENCE));
         }
     }
 

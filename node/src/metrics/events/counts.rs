@@ -63,6 +63,8 @@ impl EventCounts {
 /// What has happened to the events of one name since the last collection.
 #[derive(Default)]
 pub(super) struct NameSample {
+    /// When the event of the last ack had arrived.
+    pub(super) last_answered: Option<tokio::time::Instant>,
     pub(super) counts: EventCounts,
     /// The acks that are awaited now.
     pub(super) awaited: u64,

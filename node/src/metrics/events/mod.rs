@@ -143,6 +143,7 @@ impl EventMonitor {
                 sum.counts.add(&sample.counts);
                 sum.awaited += sample.awaited;
                 sum.stuck += sample.stuck;
+                sum.last_answered = sum.last_answered.max(sample.last_answered);
             });
         }
         samples
@@ -168,12 +169,12 @@ impl EventMonitor {
         findings
     }
 
-    /// The longest wait for a handler that acks explain which are long by design. Usually zero.
+    /// The longest normal wait for listed events that are slow by design. Usually zero.
     pub(crate) fn expected_wait(&self, now: Instant) -> Duration {
         let collected = lock(&self.collected);
-        collected
-            .profiles
-            .values()
+        self.listed()
+            .iter()
+            .filter_map(|name| collected.profiles.get(name))
             .filter_map(|it| it.long_ack_limit(now))
             .max()
             .unwrap_or_default()

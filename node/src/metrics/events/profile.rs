@@ -29,6 +29,9 @@ const MIN_AFFECTED: u64 = 5;
 const MIN_PERCENT: u64 = 20;
 const WINDOW: Duration = Duration::from_secs(30);
 
+/// The symptom of a rare event lasts this long without a further event, so that an alert can fire.
+const RARE_WINDOW: Duration = Duration::from_secs(300);
+
 const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -47,8 +50,8 @@ pub(crate) enum Symptom {
 pub(super) struct Expectation {
     pub(super) slow_after: Duration,
     pub(super) overdue_after: Duration,
-    /// The time of the collection that has found the last ack.
-    pub(super) acked_at: Instant,
+    /// When the newest event with an ack had arrived.
+    pub(super) last_answered: Option<Instant>,
 }
 
 pub(super) struct Profile {
@@ -59,6 +62,7 @@ pub(super) struct Profile {
     /// The best usual time during the first period, so that a new node need not wait for its end.
     early: Option<Duration>,
     acked_at: Instant,
+    last_answered: Option<Instant>,
     /// When the first ack since `acked_at` became overdue.
     stalled_at: Option<Instant>,
     failed: RecentShare,
@@ -77,6 +81,7 @@ impl Profile {
             began_at: now,
             early: None,
             acked_at: now,
+            last_answered: None,
             stalled_at: None,
             failed: RecentShare::default(),
             missed: RecentShare::default(),
@@ -94,6 +99,7 @@ impl Profile {
         self.missed.add(counts.missed, counts.missed + acks, now);
         self.slow.add(slow, acks, now);
         self.stuck = sample.stuck;
+        self.last_answered = self.last_answered.max(sample.last_answered);
         self.weight += acks + counts.failures;
         if acks > 0 {
             self.acked_at = now;
@@ -113,8 +119,9 @@ impl Profile {
         if acks < MIN_ACKS {
             return;
         }
-        let mut usual =
-            self.current.percentile(95).filter(|_| acks * 10 >= self.current.requests * 9);
+        // The first acks must all arrive, because a small sample often reaches 90 % by chance.
+        let is_complete = acks * 10 >= self.current.requests * 9 + MIN_ACKS;
+        let mut usual = self.current.percentile(95).filter(|_| is_complete);
         if self.periods.is_empty() {
             usual = usual.into_iter().chain(self.early).min();
             self.early = usual;
@@ -137,7 +144,7 @@ impl Profile {
         Some(Expectation {
             slow_after: limit.max(MIN_SLOW),
             overdue_after: limit.max(MIN_OVERDUE),
-            acked_at: self.acked_at,
+            last_answered: self.last_answered,
         })
     }
 
@@ -192,8 +199,12 @@ impl RecentShare {
     fn excess(&self, now: Instant) -> Option<u64> {
         let mut affected = 0;
         let mut total = 0;
+        let last = self.0.back()?;
+        let is_rare =
+            self.0.iter().nth_back(1).is_some_and(|it| last.began_at - it.began_at >= WINDOW);
+        let lasts = is_rare && last.affected > 0 && now - last.began_at < RARE_WINDOW;
         for second in self.0.iter().rev() {
-            let has_enough = affected == 0 || total.max(affected) >= 2 * MIN_AFFECTED;
+            let has_enough = (affected == 0 && !lasts) || total.max(affected) >= 2 * MIN_AFFECTED;
             if has_enough && now - second.began_at >= WINDOW {
                 break;
             }

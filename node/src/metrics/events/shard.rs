@@ -44,6 +44,8 @@ struct NameSlot {
     /// Empty for the names that have no slot of their own.
     name: Box<str>,
     counts: EventCounts,
+    /// See [`NameSample`].
+    last_answered: Option<Instant>,
     /// At the last collection.
     awaited: u64,
 }
@@ -77,7 +79,12 @@ impl Shard {
         let name = if has_room { &name[..end] } else { "" };
         *self.slot_of_name.entry(name.into()).or_insert_with(|| {
             let counts = EventCounts::default();
-            self.slots.push(NameSlot { name: name.into(), counts, awaited: 0 });
+            self.slots.push(NameSlot {
+                name: name.into(),
+                counts,
+                last_answered: None,
+                awaited: 0,
+            });
             self.slots.len() - 1
         })
     }
@@ -103,7 +110,9 @@ impl Shard {
     pub(super) fn handle_ack(&mut self, key: AckKey, now: Instant) {
         let newest = self.newest.take_if(|(newest, _)| *newest == key).map(|(_, it)| it);
         if let Some(awaited) = newest.or_else(|| self.awaited.remove(&key)) {
-            self.counts(awaited.slot.into()).count_ack(now - awaited.since);
+            let slot = &mut self.slots[usize::from(awaited.slot)];
+            slot.last_answered = Some(awaited.since);
+            slot.counts.count_ack(now - awaited.since);
         }
     }
 
@@ -139,9 +148,12 @@ impl Shard {
 
     /// Takes the counts of each slot, and checks the age of each awaited ack.
     fn sweep(&mut self, expectations: &[Option<Expectation>], now: Instant) -> Vec<NameSample> {
-        let counts = self.slots.iter_mut().map(|slot| take(&mut slot.counts));
-        let mut samples: Vec<_> =
-            counts.map(|counts| NameSample { counts, ..NameSample::default() }).collect();
+        let sample = |slot: &mut NameSlot| NameSample {
+            counts: take(&mut slot.counts),
+            last_answered: slot.last_answered,
+            ..NameSample::default()
+        };
+        let mut samples: Vec<_> = self.slots.iter_mut().map(sample).collect();
         self.awaited.extend(self.newest.take());
         let ended = take(&mut self.ended);
         let is_full = self.awaited.len() >= MAX_AWAITED || self.slots.len() >= MAX_NAMES;
@@ -154,13 +166,13 @@ impl Shard {
             let must_yield = is_full || (is_short && self.slots[slot].awaited > FAIR_SHARE);
             let is_needed = match expectations[slot] {
                 None => age < UNEXPECTED_WAIT && !must_yield,
-                Some(Expectation { slow_after, overdue_after, acked_at }) => {
+                Some(Expectation { slow_after, overdue_after, last_answered }) => {
                     // A client may reconnect after a timeout of a few seconds.
                     let has_given_up = has_ended && age >= slow_after + COLLECTION_DELAY;
                     let is_overdue = age >= overdue_after || has_given_up;
                     sample.counts.missed += u64::from(is_overdue && !awaited.is_overdue);
                     awaited.is_overdue |= is_overdue;
-                    let is_stuck = is_overdue && acked_at - awaited.since < COLLECTION_DELAY;
+                    let is_stuck = is_overdue && Some(awaited.since) > last_answered;
                     sample.stuck += u64::from(is_stuck);
                     let max_age = if is_stuck { MEMORY } else { UNEXPECTED_WAIT };
                     !is_overdue || (age < max_age && !must_yield)

@@ -96,7 +96,7 @@ fn each_incident_shows_beside_busier_events_and_ends_with_its_cause() {
 fn acks_that_are_absent_or_long_by_design_are_no_symptom() {
     let events = [
         ("typing", NoAck),
-        ("export", AckAfter(60)),
+        ("save", AckAfter(60)),
         ("sometimes", AckAfter(0)),
         ("sometimes", NoAck),
         ("cached", AckAfter(0)),
@@ -108,7 +108,7 @@ fn acks_that_are_absent_or_long_by_design_are_no_symptom() {
         assert_eq!(traffic.monitor.expected_wait(traffic.now).as_secs(), 120);
     }
     assert!(traffic.awaited() <= 2 * 300 + 2 * 60);
-    assert_eq!(traffic.after(140, &[("export", NoAck)]), [MissingAcks]);
+    assert_eq!(traffic.after(140, &[HUNG]), [MissingAcks]);
 }
 
 #[test]
@@ -148,8 +148,24 @@ fn failures_of_a_rare_event_add_up() {
     let mut traffic = Traffic::with_baseline();
     for count in 1..=6 {
         assert_eq!(traffic.play(1, &[("save", ErrorAck)]).len(), usize::from(count >= 5));
-        assert_eq!(traffic.after(60, &[]), []);
+        assert_eq!(traffic.after(60, &[]).len(), usize::from(count >= 5));
     }
+    assert_eq!(traffic.after(300, &[]), []);
+}
+
+#[test]
+fn few_missing_acks_inside_the_last_burst_are_no_symptom() {
+    let mut traffic = Traffic::with_baseline();
+    traffic.play(1, &[&[HUNG; 5][..], &[FAST; 995]].concat());
+    traffic.play(45, &[]);
+    assert_eq!(traffic.play(900, &[]), []);
+}
+
+#[test]
+fn long_acks_excuse_waits_only_if_their_name_is_listed() {
+    let mut traffic = Traffic::new();
+    traffic.play(100, &[("export", AckAfter(60))]);
+    assert_eq!(traffic.monitor.expected_wait(traffic.now), Duration::ZERO);
 }
 
 #[test]

@@ -5,7 +5,8 @@
 use std::path::Path;
 use std::{fs, io};
 
-const ALERTS: &str = include_str!("../../../../deploy/alerts.yml");
+/// A copy of `deploy/alerts.yml`, because `cargo vendor` takes only this crate. A test compares the two.
+const ALERTS: &str = include_str!("alerts.yml");
 
 const HEAD: &str = "\
 # Written again at each start of the cluster.

@@ -172,7 +172,7 @@ pub(crate) fn run_for_event(mut future: HandlerFuture, socket: &Socket, event: O
     });
     let timer = event.map(|_| socket.cluster().handler_waits.start_timer());
     let waiting = socket.recipient().outbox.count_waiting_handler(bytes);
-    let event = event.map(|event| Payload { json: event.json.clone(), attachments: Vec::new() });
+    let event = event.map(keep_name);
     let sender = socket.clone();
     socket.cluster().spawn(async move {
         if AssertUnwindSafe(future).catch_unwind().await.is_err() {
@@ -180,6 +180,15 @@ pub(crate) fn run_for_event(mut future: HandlerFuture, socket: &Socket, event: O
         }
         drop((waiting, timer));
     });
+}
+
+/// A waiting handler needs its event's name for a panic. Sharing a small event saves parsing it.
+fn keep_name(event: &Payload) -> Payload {
+    const MAX_SHARED_BYTES: usize = 1024;
+    if event.json.len() <= MAX_SHARED_BYTES {
+        return Payload { json: event.json.clone(), attachments: Vec::new() };
+    }
+    Payload::event(&event.event_name().unwrap_or_default(), "null", Vec::new())
 }
 
 /// This poll has no waker. A new task polls the future again at once, which registers one.

@@ -257,7 +257,7 @@ impl Socket {
     }
 
     #[inline]
-    pub(in crate::server) fn tell_watchers(&self, activity: Activity<'_>) {
+    pub(crate) fn tell_watchers(&self, activity: Activity<'_>) {
         self.cluster().observer.tell(|observer| observer.handle_activity(self.id(), activity));
     }
 

@@ -227,7 +227,9 @@ impl FallbackEvent {
             // The message of a refusal may quote the client's data.
             let refusal = "the function is unknown, or the arguments do not fit";
             let problem = EventProblem::Failed(if is_refused { refusal } else { &error.message });
-            socket.report(Activity::EventProblem(&name, problem));
+            // A client's mistake is no failure of a handler.
+            let report = if is_refused { Socket::tell_watchers } else { Socket::report };
+            report(socket, Activity::EventProblem(&name, problem));
             metrics::EVENTS_REFUSED.add(1);
             debug!(sid = %socket.handshake().sid, socket = %socket.id(), %error, "call failed");
             to_payload(None, &json!({"message": error.message}))

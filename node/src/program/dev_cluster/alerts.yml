@@ -1,0 +1,377 @@
+# Alert rules for Prometheus: add this file to `rule_files`. docs/runbook.md says what to do for each alert.
+#
+# Nodes with the same labels `cluster`, `namespace` and `job` count as one cluster. Only `job` must be set. The rules find
+# every cluster that has answered within the last day. The job `flotilla` is expected even if it has never answered: if
+# yours has another name, change it in the first two rules.
+#
+# A faulty node's own metrics can be frozen, so several rules read those of the leader. A replaced leader may still report
+# to lead. The rules recognise it by its term, which is below the median. They repeat this condition, because recording rules
+# would collide if several releases of the chart share one Prometheus.
+groups:
+  - name: flotilla
+    rules:
+      # Needs action now.
+      - alert: FlotillaNodeDown
+        expr: |
+          up{job="flotilla"} == 0
+          or (up == 0 and on (cluster, namespace, job, instance) last_over_time(flotilla_raft_is_leader[1d]))
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} does not answer. If another of three nodes fails, the cluster has no quorum"
+          runbook: docs/runbook.md#flotillanodedown
+      - alert: FlotillaNoNodes
+        # Discovery drops a pod that is deleted or has no address. All its series end, including `up`.
+        expr: |
+          (
+            group by (cluster, namespace, job) (last_over_time(flotilla_raft_is_leader[1d]))
+            unless on (cluster, namespace, job) flotilla_raft_is_leader
+          )
+          or on (job) absent(up{job="flotilla"})
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "no node of the cluster answers, or Prometheus finds none"
+          runbook: docs/runbook.md#flotillanonodes
+      - alert: FlotillaVoterDown
+        # Without a leader, `min` counts: a node that is cut off sees all others as down. A node that has not joined knows no voters.
+        expr: |
+          max by (cluster, namespace, job) (
+            flotilla_members_down{role="voter"} and ignoring (role) flotilla_raft_is_leader == 1
+            unless ignoring (role) flotilla_raft_term < on (cluster, namespace, job) group_left () quantile by (cluster, namespace, job) (0.5, flotilla_raft_term)
+          ) > 0
+          or min by (cluster, namespace, job) (flotilla_members_down{role="voter"} and flotilla_members{role="voter"} > 0) > 0
+        for: 3m
+        labels: { severity: page }
+        annotations:
+          summary: "voters that are down: {{ $value }}. Without a majority of its voters, the cluster has no quorum"
+          runbook: docs/runbook.md#flotillavoterdown
+      - alert: FlotillaNodeExcluded
+        # Counts the nodes that answer, because the cluster forgets a silent learner. FlotillaVoterDown covers the voters.
+        expr: |
+          count by (cluster, namespace, job) (flotilla_raft_is_leader) - max by (cluster, namespace, job) (
+            sum without (role) (flotilla_members) - ignoring (role) flotilla_members_down{role="learner"}
+            and flotilla_raft_is_leader == 1
+            unless flotilla_raft_term < on (cluster, namespace, job) group_left () quantile by (cluster, namespace, job) (0.5, flotilla_raft_term)
+          ) > 0
+        for: 3m
+        labels: { severity: page }
+        annotations:
+          summary: "nodes that run, but are no live members: {{ $value }}. Check their disks and their links to the leader"
+          runbook: docs/runbook.md#flotillanodeexcluded
+      - alert: FlotillaOutOfService
+        # Without a leader, the surviving nodes can be out of service too. They are not the cause, and FlotillaNoLeader fires.
+        expr: flotilla_out_of_service == 1 and on (cluster, namespace, job) flotilla_raft_is_leader == 1
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} serves no clients because of a fault. Its /readyz names the cause"
+          runbook: docs/runbook.md#flotillaoutofservice
+      - alert: FlotillaDiskHangs
+        expr: flotilla_raft_open_sync_seconds > 10
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} has waited {{ $value | humanizeDuration }} for its disk"
+          runbook: docs/runbook.md#flotilladiskhangs
+      - alert: FlotillaCrashLoop
+        # Three restarts can be planned: a change of keys takes three rollouts.
+        expr: changes(process_start_time_seconds[15m]) > 3 and last_over_time(flotilla_raft_is_leader[15m])
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in 15 minutes"
+          runbook: docs/runbook.md#flotillacrashloop
+      - alert: FlotillaNoLeader
+        # A leader with an old term still counts if more nodes answer than it has members: it leads a second cluster.
+        expr: |
+          sum by (cluster, namespace, job) (
+            flotilla_raft_is_leader unless (
+              flotilla_raft_term < on (cluster, namespace, job) group_left () quantile by (cluster, namespace, job) (0.5, flotilla_raft_term)
+              unless sum without (role) (flotilla_members)
+                < on (cluster, namespace, job) group_left () count by (cluster, namespace, job) (flotilla_raft_is_leader)
+            )
+          ) != 1
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: "no leader, or more than one node reports to lead. Joins, logins and replicated emits fail"
+          runbook: docs/runbook.md#flotillanoleader
+      - alert: FlotillaChangesRefused
+        expr: rate(flotilla_raft_changes_refused_total[5m]) > 0
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} refuses changes: no quorum, or too much load"
+          runbook: docs/runbook.md#flotillachangesrefused
+      - alert: FlotillaNoWorkers
+        # Version 0.1.1 does not report whether it has a gateway. For its nodes, a worker within the last day counts.
+        expr: |
+          sum by (cluster, namespace, job) (flotilla_workers) == 0
+          and on (cluster, namespace, job) (
+            flotilla_gateway_enabled == 1
+            or (max_over_time(flotilla_workers[1d]) > 0 unless on (cluster, namespace, job) flotilla_gateway_enabled)
+          )
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "no worker is connected to any node. New clients are refused, and events wait"
+          runbook: docs/runbook.md#flotillanoworkers
+      - alert: FlotillaNoTokenKeys
+        expr: flotilla_jwks_failing == 1 and flotilla_jwks_keys == 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} cannot load auth.jwks, and admits no token of the provider"
+          runbook: docs/runbook.md#flotillanotokenkeys
+      - alert: FlotillaWebhookFails
+        expr: |
+          sum by (cluster, namespace, job) (rate(flotilla_webhook_events_total{outcome="failed"}[5m]))
+            / sum by (cluster, namespace, job) (rate(flotilla_webhook_events_total[5m])) > 0.1
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "the backend fails at {{ $value | humanizePercentage }} of the events of clients. These get no ack"
+          runbook: docs/runbook.md#flotillawebhookfails
+      - alert: FlotillaHandlersFail
+        # A node judges each event name by itself. The counters add events that are too rare for one node to judge.
+        expr: |
+          sum by (cluster, namespace, job, event) (flotilla_event_names_failing) > 0
+          or (
+            sum by (cluster, namespace, job, event) (increase(flotilla_events_failed_total[5m])) >= 10
+              > 0.2 * sum by (cluster, namespace, job, event) (increase(flotilla_events_total[5m]))
+          )
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "handlers fail at 20 % or more of some events ({{ $labels.event }}). flotilla status names them"
+          runbook: docs/runbook.md#flotillahandlersfail
+      - alert: FlotillaAcksStopped
+        expr: sum by (cluster, namespace, job, event) (flotilla_event_names_stalled) > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "acks that used to arrive are missing for some events ({{ $labels.event }}). flotilla status names them"
+          runbook: docs/runbook.md#flotillaacksstopped
+      - alert: FlotillaWorkersCrash
+        expr: sum by (cluster, namespace, job) (increase(flotilla_workers_lost_total[10m])) >= 3
+        labels: { severity: page }
+        annotations:
+          summary: "workers have crashed or lost their link {{ $value | printf \"%.0f\" }} times in 10 minutes"
+          runbook: docs/runbook.md#flotillaworkerscrash
+      - alert: FlotillaCertificateExpires
+        expr: flotilla_certificate_expiry_timestamp_seconds - time() < 86400
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.setting }} of {{ $labels.instance }} expires within a day, or has expired"
+          runbook: docs/runbook.md#flotillacertificateexpires
+      # Needs action within a day.
+      - alert: FlotillaCertificateExpiresSoon
+        expr: 86400 <= flotilla_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.setting }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          runbook: docs/runbook.md#flotillacertificateexpiressoon
+      - alert: FlotillaNodesMissing
+        # A cluster forgets a silent learner after ten minutes, so the nodes are also compared with those of the last hour.
+        # That part ignores a planned change: at least three nodes stay, and members were down for less than five minutes.
+        expr: |
+          count by (cluster, namespace, job) (flotilla_raft_is_leader)
+            < max by (cluster, namespace, job) (sum without (role) (flotilla_members))
+          or (
+            count by (cluster, namespace, job) (flotilla_raft_is_leader)
+              < max_over_time(count by (cluster, namespace, job) (flotilla_raft_is_leader)[1h:1m])
+            unless (
+              count by (cluster, namespace, job) (flotilla_raft_is_leader) >= 3
+              and sum_over_time((max by (cluster, namespace, job) (flotilla_members_down) > bool 0)[1h:1m]) < 5
+            )
+          )
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "a node is missing. Nodes that answer: {{ $value }}"
+          runbook: docs/runbook.md#flotillanodesmissing
+      - alert: FlotillaPeersMissing
+        # A faulty node is missing for all others. So this names only the nodes with the fewest peers, or one that is out of service.
+        expr: |
+          flotilla_peers_up
+            < on (cluster, namespace, job) group_left () count by (cluster, namespace, job) (flotilla_peers_up) - 1
+          and flotilla_peers_up == on (cluster, namespace, job) group_left () min by (cluster, namespace, job) (flotilla_peers_up)
+          unless (flotilla_out_of_service == 0 and on (cluster, namespace, job) flotilla_out_of_service == 1)
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach all other nodes"
+          runbook: docs/runbook.md#flotillapeersmissing
+      - alert: FlotillaFallsBehind
+        # A node that gets no entries does not know of new ones. So each node is compared with the one that knows most.
+        expr: |
+          max by (cluster, namespace, job) (flotilla_raft_commit_index offset 1m)
+            - on (cluster, namespace, job) group_right () flotilla_raft_applied_index > 0
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} lacks {{ $value }} log entries that are older than a minute"
+          runbook: docs/runbook.md#flotillafallsbehind
+      - alert: FlotillaMemberLags
+        # More than four of ten minutes, in place of `for`: the lag is 0 while the cluster is idle or the member is down.
+        expr: |
+          count_over_time(max by (cluster, namespace, job) (
+            flotilla_members_lag_seconds > 0.15 and flotilla_raft_is_leader == 1
+            unless flotilla_raft_term < on (cluster, namespace, job) group_left () quantile by (cluster, namespace, job) (0.5, flotilla_raft_term)
+          )[10m:15s]) > 16
+        labels: { severity: ticket }
+        annotations:
+          summary: "a member takes 200 ms or more to store log entries. Its disk or its link to the leader is slow"
+          runbook: docs/runbook.md#flotillamemberlags
+      - alert: FlotillaMemberFlaps
+        # Restarts and scaling also change the number of members that are down.
+        expr: |
+          max by (cluster, namespace, job) (
+            changes(flotilla_members_down[15m]) > 5 and changes(flotilla_members[15m]) == 0
+            and ignoring (role) flotilla_raft_is_leader == 1
+          )
+          unless on (cluster, namespace, job) time() - process_start_time_seconds < 20 * 60
+        labels: { severity: ticket }
+        annotations:
+          summary: "a member keeps dropping out of the cluster without a restart. Check its disk and its network"
+          runbook: docs/runbook.md#flotillamemberflaps
+      - alert: FlotillaClockWrong
+        # A node's own value adds its name. Up to 0.1.3, nodes report only the difference.
+        expr: |
+          abs(flotilla_clock_offset_seconds or flotilla_clock_difference_seconds) > 5
+          or on (cluster, namespace, job) max by (cluster, namespace, job) (
+            flotilla_members_clock_offset_seconds > 5 and flotilla_raft_is_leader == 1
+            unless flotilla_raft_term < on (cluster, namespace, job) group_left () quantile by (cluster, namespace, job) (0.5, flotilla_raft_term)
+          )
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the clock of {{ or $labels.instance \"a member\" }} is {{ $value | humanizeDuration }} from the cluster's time"
+          runbook: docs/runbook.md#flotillaclockwrong
+      - alert: FlotillaSnapshotDamaged
+        # `increase` misses what a node has counted before its first scrape.
+        expr: |
+          increase(flotilla_raft_snapshots_damaged_total[1h]) > 0
+          or (flotilla_raft_snapshots_damaged_total > 0 unless time() - process_start_time_seconds > 3600)
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} has found a damaged snapshot file. Check its disk"
+          runbook: docs/runbook.md#flotillasnapshotdamaged
+      - alert: FlotillaTornWrite
+        expr: flotilla_raft_torn_writes_total > 0 unless time() - process_start_time_seconds > 3600
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} has dropped a half-written record at its start. Its machine has crashed or lost power"
+          runbook: docs/runbook.md#flotillatornwrite
+      - alert: FlotillaRecoveryWindowShort
+        expr: min by (cluster, namespace, job) (flotilla_recovery_window_coverage_ratio) < 0.95
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "a recovery window covers only {{ $value | humanizePercentage }} of its max_age. Raise its max_bytes"
+          runbook: docs/runbook.md#flotillarecoverywindowshort
+      - alert: FlotillaTableFillsUp
+        # One alert for each table, because all nodes report the replicated ones.
+        expr: max by (cluster, namespace, job, table) (flotilla_table_usage_ratio) >= 0.8
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the table {{ $labels.table }} is {{ $value | humanizePercentage }} full. flotilla status says what to do"
+          runbook: docs/runbook.md#flotillatablefillsup
+      - alert: FlotillaPresenceBacklog
+        # The leader's value, because a node that is cut off keeps an old copy of the queue.
+        expr: |
+          max by (cluster, namespace, job) (
+            flotilla_presence_queue_age_seconds and flotilla_raft_is_leader == 1
+            unless flotilla_raft_term < on (cluster, namespace, job) group_left () quantile by (cluster, namespace, job) (0.5, flotilla_raft_term)
+          ) > 60
+        for: 3m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the backend is {{ $value | humanizeDuration }} behind the events of presence. Its list of users is old"
+          runbook: docs/runbook.md#flotillapresencebacklog
+      - alert: FlotillaAcksSlow
+        expr: sum by (cluster, namespace, job, event) (flotilla_event_names_slow) > 0
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "acks of some events ({{ $labels.event }}) are much slower than usual. flotilla status names them"
+          runbook: docs/runbook.md#flotillaacksslow
+      - alert: FlotillaEventsWait
+        # The node reports only waits that have lasted, so this rule fires at once.
+        expr: |
+          flotilla_event_wait_seconds >= 5
+          unless flotilla_event_wait_seconds{cause="handlers"} <= ignoring (cause) group_left () flotilla_event_expected_wait_seconds
+        labels: { severity: ticket }
+        annotations:
+          summary: "events of clients at {{ $labels.instance }} wait {{ $value | humanizeDuration }} for {{ $labels.cause }}. flotilla status names the worker or node"
+          runbook: docs/runbook.md#flotillaeventswait
+      - alert: FlotillaWorkerOverloaded
+        expr: flotilla_workers_overloaded > 0
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "a worker at {{ $labels.instance }} is overloaded, so its clients wait. flotilla status names it"
+          runbook: docs/runbook.md#flotillaworkeroverloaded
+      - alert: FlotillaWebhookBacklog
+        expr: flotilla_webhook_queue_age_seconds >= 10
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "events of clients have waited {{ $value | humanizeDuration }} at {{ $labels.instance }} for the webhook"
+          runbook: docs/runbook.md#flotillawebhookbacklog
+      - alert: FlotillaTokenKeysOld
+        expr: flotilla_jwks_failing == 1 and flotilla_jwks_keys > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} cannot load auth.jwks, and uses the keys that it had"
+          runbook: docs/runbook.md#flotillatokenkeysold
+      - alert: FlotillaSlowDisk
+        expr: |
+          histogram_quantile(0.9, rate(flotilla_raft_sync_duration_seconds_bucket[5m])) > 0.1
+          or histogram_quantile(0.99, rate(flotilla_raft_proposal_duration_seconds_bucket[5m])) > 0.1
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "syncs or commits take {{ $value | humanizeDuration }} on {{ $labels.instance }}. The usual cause is a slow disk"
+          runbook: docs/runbook.md#flotillaslowdisk
+      - alert: FlotillaLeaderChanges
+        # Each restart excuses one more change.
+        expr: |
+          increase(flotilla_raft_leader_changes_total[15m]) > 3
+          unless increase(flotilla_raft_leader_changes_total[15m])
+            <= on (cluster, namespace, job) group_left () 3 + sum by (cluster, namespace, job) (changes(process_start_time_seconds[20m]))
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} saw {{ $value | printf \"%.0f\" }} changes of leader in 15 minutes"
+          runbook: docs/runbook.md#flotillaleaderchanges
+      - alert: FlotillaRelaysFail
+        expr: rate(flotilla_relay_failures_total{reason="unreachable"}[5m]) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "a node does not answer requests that {{ $labels.instance }} relays. Its clients connect again"
+          runbook: docs/runbook.md#flotillarelaysfail
+      - alert: FlotillaTooManyClients
+        expr: increase(flotilla_client_streams_refused_total[5m]) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} has no open files left for new clients"
+          runbook: docs/runbook.md#flotillatoomanyclients
+      - alert: FlotillaSlowConsumers
+        expr: rate(flotilla_connections_closed_total{reason="slow_consumer"}[5m]) > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "clients of {{ $labels.instance }} are disconnected because they read too slowly"
+          runbook: docs/runbook.md#flotillaslowconsumers
+      - alert: FlotillaNamesakes
+        expr: flotilla_namesakes > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "another node has the same node.name as {{ $labels.instance }}"
+          runbook: docs/runbook.md#flotillanamesakes
