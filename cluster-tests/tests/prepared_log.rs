@@ -36,7 +36,7 @@ async fn start_at_level_of(release: &Release) -> Cluster {
 
 #[tokio::test]
 async fn a_kill_is_no_torn_write_and_a_stop_leaves_no_zeros() {
-    let mut cluster = start_at_level_of(&V0_1_5).await;
+    let mut cluster = start_at_level_of(&released::release("0.1.5")).await;
     assert!(has_zeros(&cluster));
     cluster.kill("n1");
     cluster.restart("n1").await;
