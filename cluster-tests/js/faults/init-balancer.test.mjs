@@ -16,7 +16,8 @@ const FAULT_MS = 8000;
 
 /** Three nodes with 30 clients behind HAProxy. `counts` has the sockets of each node. */
 async function start(t, settings) {
-  const cluster = await startCluster(t, 3, { apps: "relay", ...settings });
+  // The first node starts without seeds. Unlike a node of `init`, it would then run consensus on the clients' threads.
+  const cluster = await startCluster(t, 3, { apps: "relay", "raft.threads": 1, ...settings });
   const address = `127.0.0.1:${await (await portReserver(t))()}`;
   const nodes = cluster.nodes.map(({ addresses }, index) => ({ id: `n${index}`, addresses }));
   const file = join(cluster.directory, "haproxy.cfg");
@@ -108,7 +109,7 @@ test("HAProxy closes the clients of a silent node, and of no other", async (t) =
     await until("closed clients", () => clients.filter((it) => !it.connected).length >= silent);
     await until("a lost quorum", async () => (await readiness()) === 503);
     await delay(FAULT_MS);
-    assert.equal(clients.filter((it) => !it.connected).length, silent);
+    assert.equal(clients.filter((it) => !it.connected).length, silent, haproxy.output + node.output);
     for (const other of others) other.child.kill("SIGCONT");
     await until("a quorum", async () => (await readiness()) === 200);
     await assertClosed(silent);
