@@ -60,7 +60,7 @@ test("an ignored adapter lacks only the listed members, and a read warns once", 
     ...declared("@socket.io/redis-streams-adapter/dist/adapter", "RedisStreamsAdapter"),
   ];
   assertListed("node", "Its members `pubClient`", missing(others, adapter));
-  assertListed("node", "ignored with all its options", ["key"]);
+  assertListed("node", "ignores an adapter and its options", ["key"]);
 });
 
 test("a kept adapter has all its members", async (t) => {

@@ -94,7 +94,10 @@ class SavedData {
    * @returns {string | undefined} the text for the node, if it has changed
    */
   update(data, isCopied = false, cache) {
-    if (this.isOversized && cache?.mayLag && !this.#hasNewNotes) return undefined;
+    if (this.isOversized && cache?.mayLag && !this.#hasNewNotes) {
+      cache.isLagging = true;
+      return undefined;
+    }
     this.isOversized = false;
     const wasOutdated = this.isOutdated;
     const oldText = this.#text;
