@@ -25,6 +25,8 @@ describe("a node fails", { concurrency: 2 }, () => {
       await untilWorkers(cluster.nodes, 1);
       const client = await connect(t, node.url);
       await old.take("connected");
+      // Without its `done`, the socket would go to the next worker as a new one.
+      await node.until("a served socket", async () => (await node.metric("flotilla_worker_pending_frames")) === 0);
       await victim.stop("SIGKILL");
       if (compatibility === "0.1.7") {
         await rawWorker(t, cluster, node);
