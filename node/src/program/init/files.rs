@@ -55,19 +55,17 @@ pub(super) fn settings(
     head + &blocks(window_limit, choices)
 }
 
-/// The user's text, followed by the blocks that it lacks. Returns `None` if a block must go, or if
-/// the text has the table of a new block already.
+/// The user's text, followed by the block for recovery. Returns `None` if another block must come
+/// or go, or if the text has a table of that block already.
 pub(super) fn extended_settings(
     old: &[u8],
     found: SettingsChoices,
     wanted: SettingsChoices,
 ) -> Option<String> {
-    let is_added = |found: bool, wanted: bool| (wanted || !found).then_some(wanted && !found);
-    let added = SettingsChoices {
-        has_recovery: is_added(found.has_recovery, wanted.has_recovery)?,
-        has_shared_state: is_added(found.has_shared_state, wanted.has_shared_state)?,
-        has_tokens: is_added(found.has_tokens, wanted.has_tokens)?,
-    };
+    if found.has_recovery || wanted != (SettingsChoices { has_recovery: true, ..found }) {
+        return None;
+    }
+    let added = SettingsChoices { has_recovery: true, has_shared_state: false, has_tokens: false };
     let old = str::from_utf8(old).ok()?;
     let line_end = if old.contains("\r\n") { "\r\n" } else { "\n" };
     let text = old.to_owned() + &blocks(&window_limit(None), added).replace('\n', line_end);
