@@ -111,7 +111,7 @@ impl Shard {
         let newest = self.newest.take_if(|(newest, _)| *newest == key).map(|(_, it)| it);
         if let Some(awaited) = newest.or_else(|| self.awaited.remove(&key)) {
             let slot = &mut self.slots[usize::from(awaited.slot)];
-            slot.last_answered = Some(awaited.since);
+            slot.last_answered = slot.last_answered.max(Some(awaited.since));
             slot.counts.count_ack(now - awaited.since);
         }
     }
