@@ -163,24 +163,6 @@ fn recovery_flag_keeps_edited_settings_and_repeats_a_discarded_proposal() {
 }
 
 #[test]
-fn printed_move_adds_recovery_to_edited_settings() {
-    for line_end in ["\n", "\r\n"] {
-        let project = Project::new();
-        project.init(&["--no-recovery"]);
-        let edited = project.read("settings.toml") + "[engine]\npath = \"/live\" # mine";
-        let edited = edited.replace('\n', line_end);
-        project.write("settings.toml", &edited);
-        let printed = project.init(&["--recovery"]);
-        let command = printed.lines().find(|line| line.starts_with("  mv ")).unwrap();
-        let mut shell = Command::new("sh");
-        stdout(shell.args(["-c", command]).current_dir(project.0.path()).output().unwrap());
-        assert_has(&project.init(&[]), "Recovery is on");
-        assert!(!project.init(&["--no-recovery"]).contains("  mv "));
-        assert!(project.read("settings.toml").starts_with(&(edited + line_end)));
-    }
-}
-
-#[test]
 fn quick_starts_leave_recovery_out_and_the_production_guide_keeps_the_choice() {
     let run_page = |project: &Project, page: &str| {
         let text = fs::read_to_string(format!("{}/../{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();

@@ -50,37 +50,16 @@ pub(super) fn settings(
     window_limit: &str,
     choices: SettingsChoices,
 ) -> String {
-    let quoted = serde_json::Value::from(compatibility).to_string();
-    let head = fill(include_str!("templates/settings.toml"), &[("COMPATIBILITY", &quoted)]);
-    head + &blocks(window_limit, choices)
-}
-
-/// The user's text, followed by the block for recovery. Returns `None` if another block must come
-/// or go, or if the text has a table of that block already.
-pub(super) fn extended_settings(
-    old: &[u8],
-    found: SettingsChoices,
-    wanted: SettingsChoices,
-) -> Option<String> {
-    if found.has_recovery || wanted != (SettingsChoices { has_recovery: true, ..found }) {
-        return None;
-    }
-    let added = SettingsChoices { has_recovery: true, has_shared_state: false, has_tokens: false };
-    let old = str::from_utf8(old).ok()?;
-    let line_end = if old.contains("\r\n") { "\r\n" } else { "\n" };
-    let text = old.to_owned() + &blocks(&window_limit(None), added).replace('\n', line_end);
-    let parsed = Figment::from(Toml::string(text.trim_start_matches('\u{feff}')));
-    parsed.extract::<serde_json::Value>().is_ok().then_some(text)
-}
-
-fn blocks(window_limit: &str, choices: SettingsChoices) -> String {
     let recovery = fill(include_str!("templates/recovery.toml"), &[("MAX_BYTES", window_limit)]);
+    let quoted = serde_json::Value::from(compatibility).to_string();
+    let mut text = fill(include_str!("templates/settings.toml"), &[("COMPATIBILITY", &quoted)]);
     let blocks = [
         (choices.has_recovery, &*recovery),
         (choices.has_shared_state, include_str!("templates/shared-state.toml")),
         (choices.has_tokens, include_str!("templates/tokens.toml")),
     ];
-    blocks.into_iter().filter_map(|(is_chosen, block)| is_chosen.then_some(block)).collect()
+    text.extend(blocks.into_iter().filter_map(|(is_chosen, block)| is_chosen.then_some(block)));
+    text
 }
 
 /// Writes the files for production.

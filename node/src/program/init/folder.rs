@@ -67,16 +67,6 @@ impl Folder {
     /// Writes a file, unless the user has edited it. If the text for an edited file has changed
     /// since the last run, it goes into `NAME.new`.
     pub(super) fn write(&mut self, name: &str, text: &str) -> Result<(), Failure> {
-        self.write_or_propose(name, text, text)
-    }
-
-    /// Like [`write`](Self::write), with another text for `NAME.new`.
-    pub(super) fn write_or_propose(
-        &mut self,
-        name: &str,
-        text: &str,
-        proposal: &str,
-    ) -> Result<(), Failure> {
         let wanted = hash(text.as_bytes());
         // A folder of the user with this name counts as an edited file.
         let bytes = if self.path(name).is_dir() { Some(Vec::new()) } else { self.read(name)? };
@@ -91,7 +81,7 @@ impl Folder {
                 self.replace(name, text, mode)?;
                 self.written.push(name.to_owned());
             } else if last.as_ref() != Some(&wanted) {
-                self.replace(&format!("{name}.new"), proposal, mode)?;
+                self.replace(&format!("{name}.new"), text, mode)?;
             }
         }
         self.record.files.insert(name.to_owned(), wanted);

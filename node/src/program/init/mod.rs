@@ -142,15 +142,14 @@ fn write_settings(
         let recorded = folder.record.compatibility.clone();
         let kept = old.and_then(|old| old.compatibility).or(recorded);
         let compatibility = kept.unwrap_or_else(|| Compatibility::newest().to_string());
-        let old_text = folder.read(SETTINGS)?;
-        let window_limit = files::window_limit(old_text.as_deref().filter(|_| found.has_recovery));
+        let old_text = folder.read(SETTINGS)?.filter(|_| found.has_recovery);
+        let window_limit = files::window_limit(old_text.as_deref());
         let text = files::settings(&compatibility, &window_limit, wanted);
         if wanted.has_recovery != found.has_recovery {
             // The flag must get its proposal, even if the user has discarded the same one before.
             folder.forget_proposal(SETTINGS, &text);
         }
-        let extended = old_text.and_then(|old| files::extended_settings(&old, found, wanted));
-        folder.write_or_propose(SETTINGS, &text, extended.as_deref().unwrap_or(&text))?;
+        folder.write(SETTINGS, &text)?;
     }
     Ok(FullConfig::of_file(&path)?)
 }

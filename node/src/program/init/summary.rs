@@ -37,7 +37,10 @@ pub(super) fn describe(folder: &Folder, settings: &FullConfig, before: Option<&N
     }];
     for name in folder.record.files.keys() {
         if folder.path(&format!("{name}.new")).exists() {
-            parts.push(proposal(folder, name));
+            parts.push(format!(
+                "Kept {name}, because you have edited it. Take over the changes from {name}.new, \
+                 delete that file, and run init again."
+            ));
         }
     }
     if folder.record.compatibility.is_none() {
@@ -74,23 +77,6 @@ pub(super) fn describe(folder: &Folder, settings: &FullConfig, before: Option<&N
         None => parts.push("For production, add --nodes and --domain.".to_owned()),
     }
     parts.join("\n\n") + "\n"
-}
-
-/// Says how to take `NAME.new` over. It can replace a file whose whole text it contains.
-fn proposal(folder: &Folder, name: &str) -> String {
-    let new_name = format!("{name}.new");
-    let kept =
-        format!("Kept {name}, because you have edited it. Take over the changes from {new_name}");
-    match (folder.read(name), folder.read(&new_name)) {
-        (Ok(Some(old)), Ok(Some(new))) if name == SETTINGS && new.starts_with(&old) => {
-            let from = shell_path(folder, &new_name);
-            let to = shell_path(folder, name);
-            format!(
-                "{kept}.\nIt has your text and the new lines. Move it, and run init again:\n  mv {from} {to}"
-            )
-        }
-        _ => format!("{kept}, delete that file, and run init again."),
-    }
 }
 
 fn development(folder: &Folder, settings: &FullConfig) -> String {
@@ -154,15 +140,11 @@ fn production(
 
 /// The command that runs a script of the folder.
 fn script(folder: &Folder, name: &str) -> String {
-    // Git for Windows loses the permission to execute a file.
-    format!("bash {}", shell_path(folder, name))
-}
-
-fn shell_path(folder: &Folder, name: &str) -> String {
     // Git Bash needs slashes.
     let path = folder.path(name).to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
     let prefix = if path.starts_with('-') { "./" } else { "" };
-    format!("{prefix}{}", shell_word(&path))
+    // Git for Windows loses the permission to execute a file.
+    format!("bash {prefix}{}", shell_word(&path))
 }
 
 fn installation(folder: &Folder, nodes: &Nodes) -> String {
