@@ -50,7 +50,6 @@ impl Backbone {
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             let dialer = options.dialer.clone();
-            let lease = options.cluster.lease;
             let raft = Arc::new(Raft::start(options).await?);
             let (peers, inbound) = Peers::new(
                 PeersConfig::default(),
@@ -60,7 +59,7 @@ impl Backbone {
                 stop.clone(),
             );
             raft.watch_links(peers.clone());
-            let tunnels = Tunnels::with_lease(peers.clone(), lease);
+            let tunnels = Tunnels::new(peers.clone());
             let routes = raft.routes().add_service(peers.service()).add_service(tunnels.service());
             let served = net::serve(incoming, routes, stop.clone().cancelled_owned());
             let serving = async move {

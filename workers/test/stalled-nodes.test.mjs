@@ -83,25 +83,6 @@ describe("a stall", { concurrency: 3 }, () => {
     assert.deepEqual(notesOf(site), ["first", "once"]);
   });
 
-  test("a relay outlasts a pause that breaks the link to the owner", async (t) => {
-    const { site, healthy, sick } = await startSite(t, { "cluster.lease": "20s" });
-    await addWorker(site, healthy);
-    const query = "/socket.io/?EIO=4&transport=polling";
-    const { sid } = JSON.parse((await (await fetch(sick.url + query)).text()).slice(1));
-    const relayed = (options) => fetch(`${healthy.url}${query}&sid=${sid}`, options).then((it) => it.text());
-    const poll = relayed();
-    await site.until("a relay", () => sick.metric("flotilla_relays_from_nodes"));
-
-    const before = healthy.output.length;
-    sick.process.child.kill("SIGSTOP");
-    const post = relayed({ method: "POST", body: "40" });
-    await healthy.until("the lost link", () => healthy.output.includes("lost the link to the peer", before));
-    // The pings of the relay can be half a second behind those of the link.
-    await sick.pause(1);
-    assert.equal(await post, "ok");
-    assert.match(await poll, /^40\{"sid"/);
-  });
-
   test("an asyncio worker moves its link before it has worked off a backlog", async (t) => {
     const { site, healthy, sick } = await startSite(t, { "cluster.lease": "20s" });
     const env = { FLOTILLA_PREFERRED_NODE: sick.workersUrl, RELIEF: join(site.directory, "relief") };

@@ -19,9 +19,8 @@ use futures_util::stream::BoxStream;
 use proto::relay_client::RelayClient;
 use proto::relay_server::{Relay, RelayServer};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -29,21 +28,11 @@ use super::tunnel::{ByteCounters, OpenGuard, Tunnel};
 use super::{Member, Peers};
 use crate::engineio::Sid;
 use crate::metrics;
-use crate::net::Patience;
 use crate::state::NodeId;
 
 /// How long the owner may take to accept a tunnel. The request may wait for a new connection, or
 /// behind the data of other tunnels. The connection itself detects a silent owner earlier.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A relay outlasts at most this silence, even with a longer lease.
-const LONGEST_SILENCE: Duration = Duration::from_secs(8);
-
-/// After a cut, TCP needs a moment to send its segments again.
-const RESEND_MARGIN: Duration = Duration::from_millis(500);
-
-/// How long a request waits for an owner that has ended. That node may still respond.
-const ENDED_OWNER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many accepted tunnels may wait for this node to serve them. Beyond that, the opening nodes
 /// wait until their timeout.
@@ -55,8 +44,6 @@ pub struct Tunnels(Arc<TunnelsShared>);
 
 struct TunnelsShared {
     peers: Peers,
-    /// How long a live owner may be silent.
-    max_silence: Duration,
     /// HTTP/2 connections for tunnels only, by owner.
     channels: Mutex<BTreeMap<NodeId, (Member, Channel)>>,
     /// The receiver of `accepting`. One task reads it.
@@ -88,15 +75,9 @@ pub enum OpenError {
 impl Tunnels {
     /// Creates tunnels between the nodes that `peers` knows.
     pub fn new(peers: Peers) -> Self {
-        Self::with_lease(peers, Duration::ZERO)
-    }
-
-    /// Like [`new`](Self::new). The tunnels outlast a silence that the owner's lease outlasts.
-    pub(crate) fn with_lease(peers: Peers, lease: Duration) -> Self {
         let (accepting, accepted) = mpsc::channel(MAX_WAITING_TUNNELS);
         Self(Arc::new(TunnelsShared {
             peers,
-            max_silence: lease.min(LONGEST_SILENCE) + RESEND_MARGIN,
             channels: Mutex::default(),
             accepted: AsyncMutex::new(accepted),
             accepting,
@@ -112,29 +93,18 @@ impl Tunnels {
 
     /// Opens a tunnel to the node that owns `sid`, for the client with the address `client`.
     pub async fn open(&self, sid: Sid, client: SocketAddr) -> Result<Tunnel, OpenError> {
-        let link = self.0.peers.0.links.load().get(&sid.owner()).cloned();
-        let link = link.ok_or(OpenError::UnknownOwner)?;
-        let owner = link.to();
-        let channel = self.channel(owner, link.stopped())?;
+        let (owner, channel) = self.channel(sid.owner())?;
         self.0.peers.note_needed(owner.node);
         let (outbound, queue) = Tunnel::queue(Some(proto::Opening {
-            hello: Some(self.0.peers.0.me.hello(owner)),
+            hello: Some(self.0.peers.0.me.hello(&owner)),
             sid: Bytes::copy_from_slice(sid.as_bytes()),
             client: client.to_string().into(),
         }));
         let open = OpenGuard::new(&self.0.opened_count);
         let mut relay = RelayClient::new(channel);
-        let ended = async {
-            sleep(ENDED_OWNER_TIMEOUT).await;
-            link.stopped().cancelled().await;
-        };
-        let answer = tokio::select! {
-            biased;
-            answer = relay.open(ReceiverStream::new(queue)) => answer,
-            _ = timeout(OPEN_TIMEOUT.max(self.0.max_silence), ended) => {
-                return Err(OpenError::Unreachable("no answer in time".to_owned()));
-            }
-        };
+        let answer = timeout(OPEN_TIMEOUT, relay.open(ReceiverStream::new(queue))).await;
+        let answer =
+            answer.map_err(|_elapsed| OpenError::Unreachable("no answer in time".to_owned()))?;
         let answer =
             answer.map_err(|status| OpenError::Unreachable(status.message().to_owned()))?;
         let counts = ByteCounters {
@@ -145,21 +115,21 @@ impl Tunnels {
     }
 
     /// The HTTP/2 connection for tunnels to `owner`. It connects when it is first used.
-    fn channel(&self, owner: &Member, ended: &CancellationToken) -> Result<Channel, OpenError> {
+    fn channel(&self, owner: NodeId) -> Result<(Member, Channel), OpenError> {
         let peers = &self.0.peers.0;
         let links = peers.links.load();
+        let member = links.get(&owner).ok_or(OpenError::UnknownOwner)?.to();
         let mut channels = self.0.channels.lock().expect("no code panics under this lock");
-        if let Some((known, channel)) = channels.get(&owner.node)
-            && known == owner
+        if let Some((known, channel)) = channels.get(&owner)
+            && known == member
         {
-            return Ok(channel.clone());
+            return Ok((member.clone(), channel.clone()));
         }
-        let patience = Patience { max_silence: self.0.max_silence, peer_ended: ended.clone() };
-        let channel = peers.dialer.patient_relay_channel(&owner.address, patience);
+        let channel = peers.dialer.relay_channel(&member.address);
         let channel = channel.map_err(|error| OpenError::Unreachable(error.to_string()))?;
         channels.retain(|node, _| links.contains_key(node));
-        channels.insert(owner.node, (owner.clone(), channel.clone()));
-        Ok(channel)
+        channels.insert(owner, (member.clone(), channel.clone()));
+        Ok((member.clone(), channel))
     }
 
     /// The next tunnel from another node. `None` after [`close`](Self::close).
