@@ -3,7 +3,6 @@
 import contextlib
 import secrets
 import shutil
-import socket
 import subprocess
 import tempfile
 import unittest
@@ -12,14 +11,9 @@ from pathlib import Path
 import requests
 import yaml
 
-from deployment import until
+from deployment import reserve_port, until
 
 PROGRAMS = ["etcd", "kube-apiserver", "kube-controller-manager", "helm", "openssl"]
-
-
-def free_ports(count):
-    with contextlib.ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
 
 
 class ControlPlane(contextlib.ExitStack):
@@ -30,7 +24,7 @@ class ControlPlane(contextlib.ExitStack):
         self.processes = {}
         self.token = secrets.token_hex()
         self.kubeconfig, self.certificate, key = (self.directory / name for name in ("kubeconfig", "server.crt", "server.key"))
-        *ports, port = free_ports(3)
+        *ports, port = (reserve_port(self.enter_context) for _ in range(3))
         etcd, peers = (f"http://127.0.0.1:{each}" for each in ports)
         self.url = f"https://{address}:{port}"
 

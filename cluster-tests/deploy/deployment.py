@@ -6,10 +6,12 @@ import os
 import re
 import shlex
 import shutil
+import socket
 import subprocess
 import sys
 import time
 import unittest
+from collections.abc import Callable
 from pathlib import Path
 
 import yaml
@@ -27,6 +29,14 @@ FLOTILLA = NODES[0]["cmd"][0] if NODES else os.environ["FLOTILLA_BIN"]
 
 # All settings with their defaults, from the table of the documentation.
 SETTINGS = dict(re.findall(r"^\| `([a-z0-9_.]+)` \| (?:`([^`]*)`)?", (ROOT / "docs/settings.md").read_text(), re.MULTILINE))
+
+
+def reserve_port(enter_context: Callable[[socket.socket], socket.socket]) -> int:
+    """The port stays bound without a listener until the context ends. Linux then gives it only to a server that names it."""
+    holder = enter_context(socket.socket())
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind(("127.0.0.1", 0))
+    return int(holder.getsockname()[1])
 
 
 def documents(path):

@@ -3,7 +3,6 @@
 import json
 import re
 import shutil
-import socket
 import subprocess
 import tempfile
 import time
@@ -13,7 +12,7 @@ from pathlib import Path
 import requests
 import yaml
 
-from deployment import DEPLOY, FLOTILLA, NODES, ROOT, documents
+from deployment import DEPLOY, FLOTILLA, NODES, ROOT, documents, reserve_port
 
 PATIENCE = 60
 
@@ -36,12 +35,6 @@ def sent(target):
     """The text that Grafana sends for a query."""
     values = {"job": "flotilla", "namespace": "", "cluster": "", "__rate_interval": "1m"}
     return re.sub(r"\$(\w+)", lambda variable: values[variable[1]], target["expr"])
-
-
-def free_address():
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{free.getsockname()[1]}"
 
 
 def scrape(admin):
@@ -111,7 +104,8 @@ class Files(unittest.TestCase):
 class OwnCluster(unittest.TestCase):
     def test_killed_voter_is_down_also_without_a_quorum(self):
         directory = self.enterContext(tempfile.TemporaryDirectory())
-        seeds, admins, nodes = [free_address() for _ in range(3)], [free_address() for _ in range(3)], []
+        addresses = [f"127.0.0.1:{reserve_port(self.enterContext)}" for _ in range(6)]
+        seeds, admins, nodes = addresses[:3], addresses[3:], []
         for number, (seed, admin) in enumerate(zip(seeds, admins, strict=True)):
             own = ["--name", f"n{number}", "--data-dir", f"{directory}/{number}", "--admin", admin, "--cluster-address", seed]
             common = ["--listen", "127.0.0.1:0", "--seeds", ",".join(seeds), "--bootstrap-expect", "3", "--durability", "os"]
@@ -139,7 +133,7 @@ class RunningCluster(unittest.TestCase):
         del configuration["scrape_configs"][0]["static_configs"]
         configuration["scrape_configs"][0]["file_sd_configs"] = [{"files": [str(cls.discovered)], "refresh_interval": "1s"}]
         (directory / "prometheus.yml").write_text(yaml.safe_dump(configuration))
-        address = free_address()
+        address = f"127.0.0.1:{reserve_port(cls.enterClassContext)}"
         cls.api = f"http://{address}/api/v1"
         command = ["prometheus", f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/data"]
         prometheus = subprocess.Popen([*command, f"--web.listen-address={address}", "--log.level=warn"])

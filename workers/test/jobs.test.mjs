@@ -7,6 +7,7 @@ import { test } from "node:test";
 import { next } from "./lib/clients.mjs";
 import { path, startCluster, until, within } from "./lib/cluster.mjs";
 import { launch } from "./lib/launch.mjs";
+import { reservedPort } from "./lib/ports.mjs";
 import { connected, serve } from "./lib/servers.mjs";
 
 const FIVE_EMITS = `for (let number = 0; number < 5; number++) io.to("staff").emit("report", number);`;
@@ -82,10 +83,7 @@ test("a server that has not started", async (t) => {
   const overloaded = await listen(t, (_request, response) =>
     response.writeHead(503, { "retry-after": "600" }).end('{"error":{"code":"NoQuorum","happened":"no"}}'),
   );
-  const closed = createServer().listen(0, "127.0.0.1");
-  await once(closed, "listening");
-  const unreachable = `http://127.0.0.1:${closed.address().port}`;
-  closed.close();
+  const unreachable = `http://127.0.0.1:${await reservedPort(t)}`;
   for (const [port, FLOTILLA_PUSH_URL] of Object.entries({
     working: variables.FLOTILLA_PUSH_URL,
     overloaded,

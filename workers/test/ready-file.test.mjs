@@ -5,6 +5,7 @@ import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { path, startCluster } from "./lib/cluster.mjs";
+import { reservedPort } from "./lib/ports.mjs";
 
 const KINDS = {
   "Node.js": ["ready-file.js", "SIGUSR2", {}],
@@ -15,7 +16,11 @@ const KINDS = {
 
 for (const [name, [app, startSignal, env]] of Object.entries(KINDS)) {
   test(`${name} writes the file at its first link, also as a standby, and says when it is back`, async (t) => {
-    const cluster = await startCluster(t, 1, { "gateway.placement": "single", "raft.durability": "os" });
+    const cluster = await startCluster(t, 1, {
+      "gateway.address": `127.0.0.1:${await reservedPort(t)}`,
+      "gateway.placement": "single",
+      "raft.durability": "os",
+    });
     const [node] = cluster.nodes;
     const file = join(cluster.directory, "ready");
     const load = async (variables) => {
@@ -51,7 +56,7 @@ for (const [name, [app, startSignal, env]] of Object.entries(KINDS)) {
     await next.until("the warning", () => /no link to the node/i.test(next.output));
     assert.ok(!existsSync(file), "a worker without a link has no file");
 
-    await cluster.resume(node, { "gateway.address": node.addresses.gateway });
+    await cluster.resume(node);
     for (const worker of [standby, next]) {
       const lastReport = () => worker.output.match(/(no link|linked) to the node/gi).at(-1);
       await worker.until("the report of the link", () => lastReport() === "linked to the node");

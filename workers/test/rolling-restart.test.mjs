@@ -4,18 +4,14 @@ import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { balancer } from "./lib/balancer.mjs";
 import { Cluster, until } from "./lib/cluster.mjs";
-import { portReserver } from "./lib/ports.mjs";
 import { allGoOn, spawnUnchanged, startTalker, untilLinked } from "./lib/unchanged.mjs";
 
 /** Three nodes that keep their data and their addresses for workers. */
 async function start(t, settings) {
   const cluster = new Cluster();
   t.after(() => cluster.stop());
-  const reserve = await portReserver(t);
   while (cluster.nodes.length < 3) {
-    const addresses = {};
-    for (const key of ["gateway.address", "cluster.address"]) addresses[key] = `127.0.0.1:${await reserve()}`;
-    await cluster.addNode({ "raft.durability": "os", ...addresses, ...settings });
+    await cluster.addNode({ "raft.durability": "os", "gateway.address": await cluster.reserve(), ...settings });
   }
   return cluster.start(3);
 }

@@ -14,6 +14,7 @@ import { describe, test } from "node:test";
 import { WebSocket } from "ws";
 import { Cluster, until, within } from "./lib/cluster.mjs";
 import { startKeyed } from "./lib/keyed.mjs";
+import { reservedPort } from "./lib/ports.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 
 const OPENSSL = "req -x509 -newkey ed25519 -nodes -subj /CN=shop.example -keyout -";
@@ -27,7 +28,8 @@ async function listen(t, server, scheme = "http") {
   const accepted = [];
   server.on("connection", (socket) => accepted.push(socket.on("error", () => socket.destroy())));
   t.after(() => (server.close(), accepted.forEach((socket) => socket.destroy())));
-  await once(server.listen(0, "127.0.0.1"), "listening");
+  // A test closes the server, and expects that its port then refuses connections.
+  await once(server.listen(await reservedPort(t), "127.0.0.1"), "listening");
   return Object.assign(server, { accepted, url: `${scheme}://127.0.0.1:${server.address().port}` });
 }
 

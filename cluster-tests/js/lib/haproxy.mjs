@@ -2,8 +2,9 @@
 
 import { spawn } from "node:child_process";
 import { writeFile } from "node:fs/promises";
-import { createServer, connect } from "node:net";
+import { connect } from "node:net";
 import { join } from "node:path";
+import { reservedPort } from "../../../workers/test/lib/ports.mjs";
 import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { until } from "./until.mjs";
 
@@ -18,8 +19,9 @@ const MODES = {
 };
 
 /** Starts HAProxy before `nodes`, with its files in `directory`; resolves to `{url, stop}` once it takes clients. */
-export async function startBalancer(mode, nodes, directory, serverOptions = "", port) {
-  port ??= await freePort();
+export async function startBalancer(mode, nodes, directory, serverOptions = "") {
+  const releases = [];
+  const port = await reservedPort({ after: (release) => releases.push(release) });
   const file = join(directory, `haproxy-${mode}.cfg`);
   await writeFile(file, configuration(MODES[mode], port, nodes, serverOptions));
   const child = trackStart(spawn(HAPROXY, ["-db", "-f", file], { stdio: "inherit" }));
@@ -34,6 +36,7 @@ export async function startBalancer(mode, nodes, directory, serverOptions = "", 
     url: `http://127.0.0.1:${port}`,
     stop: () => {
       child.kill("SIGTERM");
+      for (const release of releases) release();
       return ended;
     },
   };
@@ -54,15 +57,6 @@ listen flotilla
   balance roundrobin
 ${servers.join("\n")}
 `;
-}
-
-function freePort() {
-  return new Promise((resolve) => {
-    const server = createServer().listen(0, "127.0.0.1", () => {
-      const { port } = server.address();
-      server.close(() => resolve(port));
-    });
-  });
 }
 
 function isOpen(port) {

@@ -4,7 +4,6 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { writeFileSync } from "node:fs";
-import { createServer } from "node:net";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import WebSocket from "ws";
@@ -66,11 +65,7 @@ async function connects(node, auths) {
   return (cpu(node) - before) / auths.length;
 }
 
-async function startNchan(directory) {
-  const probe = createServer();
-  await once(probe.listen(0, "127.0.0.1"), "listening");
-  const address = `127.0.0.1:${probe.address().port}`;
-  await once(probe.close(), "close");
+async function startNchan(directory, address) {
   const paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((name) => `${name}_temp_path ${directory};`);
   writeFileSync(
     join(directory, "nginx.conf"),
@@ -85,7 +80,7 @@ async function startNchan(directory) {
 }
 
 const [cluster, plain] = [new Cluster(), new Cluster()];
-const nchan = await startNchan(cluster.directory);
+const nchan = await startNchan(cluster.directory, await cluster.reserve());
 try {
   const common = { "raft.durability": "os", "node.threads": 1, "outbox.max_packets": 10_000_000, "outbox.max_bytes": 2 ** 30 };
   const [node] = (await cluster.start(1, { ...SETTINGS, ...common })).nodes;

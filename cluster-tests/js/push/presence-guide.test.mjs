@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { createHmac } from "node:crypto";
-import { once } from "node:events";
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
@@ -13,6 +12,7 @@ import { isDeepStrictEqual, promisify } from "node:util";
 import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
 import { openBrowser } from "../lib/pages.mjs";
 import { NEWEST_COMPATIBILITY } from "../../../workers/test/lib/compatibility.mjs";
+import { reservedPort } from "../../../workers/test/lib/ports.mjs";
 import { until } from "../lib/until.mjs";
 import { ok, open as openClient, tokenFor } from "./push.mjs";
 
@@ -38,14 +38,6 @@ const OTHER_SECRET = `whsec_${"A".repeat(32)}`;
 const CALM = { "cluster.lease": "20s", "raft.propose_timeout": "30s", "raft.durability": "memory", "webhook.timeout": "30s",
   "raft.election_timeout_min": "1s", "raft.election_timeout_max": "2s" };
 
-async function freeAddress() {
-  const server = createServer().listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const { port } = server.address();
-  await once(server.close(), "close");
-  return `127.0.0.1:${port}`;
-}
-
 const IMPORTS = { "@flotilla/client": "/dist/index.js", "socket.io-client": "/node_modules/socket.io-client/dist/socket.io.esm.min.js" };
 
 /** Serves `index.html` with the client package, in place of Vite. */
@@ -68,8 +60,10 @@ class Folder {
   #site = servePage(this.cwd);
   /** The addresses of the page, and those that take their places. */
   #addresses = new Map();
+  #test;
 
   constructor(t) {
+    this.#test = t;
     t.after(async () => {
       this.#site.close().closeAllConnections();
       await Promise.all(this.#processes.map((running) => running.stop("SIGKILL")));
@@ -78,7 +72,7 @@ class Folder {
   }
 
   async #chooseBackendAddress() {
-    this.backend = await freeAddress();
+    this.backend = `127.0.0.1:${await reservedPort(this.#test)}`;
     this.#addresses.set("127.0.0.1:8000", this.backend).set('"127.0.0.1", 8000', `"127.0.0.1", ${this.backend.split(":")[1]}`);
   }
 

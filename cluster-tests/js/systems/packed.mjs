@@ -84,6 +84,8 @@ export async function survivesKill(t, command) {
   const settings = {
     ...SLOW,
     apps: "relay",
+    // A program for Windows may be unable to listen on a reserved port.
+    "cluster.address": undefined,
     "cluster.secret": `secret-${cluster.key}`,
     "listen.tls.certificate": join(cluster.directory, "certificate.pem"),
     "listen.tls.key": join(cluster.directory, "key.pem"),

@@ -10,6 +10,7 @@ import { text as readText } from "node:stream/consumers";
 import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { COMPATIBILITY } from "./compatibility.mjs";
+import { reservedPort } from "./ports.mjs";
 import { trackStart } from "./starts.mjs";
 import { until, within } from "./until.mjs";
 import { anonymousKiB } from "./usage.mjs";
@@ -133,6 +134,10 @@ export class Cluster {
   directory = mkdtempSync(join(tmpdir(), "flotilla-workers-"));
   nodes = [];
   #processes = [];
+  /** @type {(() => unknown)[]} */
+  #portReleases = [];
+  /** @type {Promise<unknown>} */
+  #lastReservation = Promise.resolve();
 
   /** `programs` has the program of each node, where that is not `FLOTILLA`. */
   constructor(programs = []) {
@@ -147,11 +152,25 @@ export class Cluster {
     return this;
   }
 
+  /**
+   * Resolves to an address that no other process is given until `stop`, also while its server is down.
+   * Calls resolve in their order, so nodes that are added together are numbered in that order.
+   * @returns {Promise<string>}
+   */
+  async reserve() {
+    const hooks = { after: (release) => this.#portReleases.push(release) };
+    this.#lastReservation = this.#lastReservation.then(() => reservedPort(hooks));
+    return `127.0.0.1:${await this.#lastReservation}`;
+  }
+
   /** Resolves to a ready node. After `start(3)`, it is a learner. */
-  addNode(settings, patience) {
+  async addNode(settings, patience) {
+    // `resume` needs this port again. Other systems may not let a server listen on a reserved port.
+    const reserved = process.platform === "linux" && { "cluster.address": await this.reserve() };
     const name = `n${this.nodes.length + 1}`;
     const seeds = this.nodes.length > 0 && { "cluster.seeds": this.nodes[0].addresses.cluster };
-    const all = { ...SETTINGS, "node.name": name, data_dir: join(this.directory, name), ...seeds, ...settings };
+    const own = { "node.name": name, data_dir: join(this.directory, name), ...reserved };
+    const all = { ...SETTINGS, ...own, ...seeds, ...settings };
     return this.#startNode(this.nodes.length, this.programs[this.nodes.length] ?? FLOTILLA, all, patience);
   }
 
@@ -209,6 +228,7 @@ export class Cluster {
 
   async stop() {
     await Promise.all(this.#processes.map((running) => running.stop("SIGKILL")));
+    for (const release of this.#portReleases.splice(0)) release();
     rmSync(this.directory, { recursive: true, force: true });
   }
 }
