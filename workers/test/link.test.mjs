@@ -270,3 +270,16 @@ test("a worker warns once if the same bytes wait for many checks, but not if its
   assert.deepEqual(check(100_000, 0), []);
   assert.match(check(100_000, 80_000).join("\n"), /^Emits pile up in this worker: \d+ bytes wait for the node at.*$/);
 });
+
+test("long and short frames keep their order in one message, also if a long one is first or last", async (t) => {
+  const { io, link } = await start(t, await scriptedNode(t));
+  const messages = [];
+  link.ws.on("message", (text) => messages.push(JSON.parse(text).filter((frame) => frame[0] === "emit")));
+  const long = "⛵".repeat(3000);
+  for (const texts of [[long], ["a", long, `${long}!`, "b"], [long, "c", long], ["d"]]) {
+    for (const text of texts) io.emit("text", text);
+    const emits = await until("the emits", () => messages.splice(0).find((frames) => frames.length > 0));
+    const sent = emits.map((frame) => frame.find((field) => field?.[0] === "text")[1]);
+    assert.deepEqual(sent, texts);
+  }
+});

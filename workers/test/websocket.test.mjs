@@ -11,7 +11,7 @@ import { WebSocketClient } from "../node/lib/websocket.js";
 import { until } from "./lib/cluster.mjs";
 
 /** Around each change of the header's size, of the mask's alignment, and of the writer's memory. */
-const LENGTHS = [0, 1, 2, 3, 4, 5, 125, 126, 127, 21_845, 21_846, 65_535, 65_536, 65_537, 300_000];
+const LENGTHS = [0, 1, 2, 3, 4, 5, 7, 8, 9, 125, 126, 127, 21_845, 21_846, 65_535, 65_536, 65_537, 300_000];
 
 const frame = (opcode, payload, fin = true) => Buffer.concat(Sender.frame(Buffer.from(payload), { opcode, fin }));
 
@@ -108,6 +108,27 @@ test("the writer's frames have changing masks, and another implementation reads 
   }
   const frames = Array.from({ length: 5000 }, () => writer.write(Opcode.TEXT, "", true).join());
   assert.ok(new Set(frames).size > 4990);
+});
+
+test("the writer joins the parts of a text, also at the limit of its memory", () => {
+  const limit = Math.floor((4 * 1024 * 1024) / 3);
+  const writer = new FrameWriter();
+  for (const mayReuse of [true, false]) {
+    for (const length of [0, 7, 30_000, limit - 2, limit - 1]) {
+      const parts = ["⛵", "", "⛵".repeat(length), "⛵"];
+      const read = [];
+      const receiver = new Receiver({ isServer: true }).on("message", (data) => read.push(String(data)));
+      receiver.write(Buffer.from(writer.write(Opcode.TEXT, parts, mayReuse)));
+      assert.ok(read.length === 1 && read[0] === parts.join(""), `a part of ${length} characters`);
+    }
+  }
+});
+
+test("large frames share the writer's memory", () => {
+  const writer = new FrameWriter();
+  const memoryOf = (payload) => writer.write(Opcode.TEXT, payload, true).buffer;
+  const parts = Array(100).fill("a".repeat(7000));
+  assert.ok(memoryOf(parts) === memoryOf(parts.join("")));
 });
 
 test("messages that wait for a slow peer are not overwritten", async (t) => {

@@ -37,6 +37,8 @@ const ENVELOPE_BYTES = 64;
 const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
 /** The kernel takes a write of this size at once, although TLS still counts it as unsent. */
 const KERNEL_BYTES = 64 * 1024;
+/** Longer frames go to the WebSocket one by one. Joining 40 frames of 7 kB took ten times as long as encoding them. */
+const MAX_JOINED_LENGTH = 2048;
 const RESOLVED = Promise.resolve();
 const NO_MESSAGE = [0];
 /** Replaces a frame that must only count for `done`. */
@@ -87,7 +89,10 @@ class Link {
   #inbox = [];
   #position = 0;
   #handled = 0;
+  /** The frames of the next message, each after a comma. */
   #frames = "";
+  /** @type {string[]} the text before `#frames`, if the message has long frames */
+  #earlierParts = [];
   /** @type {Buffer[]} */
   #attachments = [];
   #bytes = 0;
@@ -357,7 +362,11 @@ class Link {
     }
     if (this.#bytes + bytes > this.#maxBytes) this.#sendMessage();
     this.#bytes += bytes;
-    this.#frames += `,${frame}`;
+    if (frame.length <= MAX_JOINED_LENGTH) this.#frames += `,${frame}`;
+    else {
+      this.#earlierParts.push(`${this.#frames},`, frame);
+      this.#frames = "";
+    }
     if (attachments.length > 0) for (const attachment of attachments) this.#attachments.push(attachment);
     this.scheduleFlush();
     if (!this.#isReceiving && !this.#isReportScheduled && performance.now() >= this.#reportAt) this.#scheduleReport();
@@ -398,11 +407,13 @@ class Link {
     if (this.#handled > 0) this.#frames += `,["done",${this.#handled}]`;
     this.#handled = 0;
     this.#frames += last;
-    if (this.#frames !== "") this.#sendMessage();
+    if (this.#frames !== "" || this.#earlierParts.length > 0) this.#sendMessage();
   }
 
   #sendMessage() {
-    this.#ws.send(`[${this.#attachments.length}${this.#frames}]`);
+    const head = `[${this.#attachments.length}`;
+    if (this.#earlierParts.length === 0) this.#ws.send(`${head}${this.#frames}]`);
+    else this.#ws.send([head, ...this.#earlierParts.splice(0), `${this.#frames}]`]);
     if (this.#attachments.length > 0) for (const attachment of this.#attachments.splice(0)) this.#ws.send(attachment);
     this.#frames = "";
     this.#bytes = 0;

@@ -15,8 +15,14 @@ const LENGTH_IN_8 = 127;
 
 /** The writer puts a payload here. The longest header fits before it, and the mask applies to aligned words. */
 const PAYLOAD_OFFSET = 16;
-const REUSED_BYTES = 64 * 1024;
+/** Words of 8 bytes are masked twice as fast as words of 4. */
+const WORD_BYTES = 8;
+/** The writer's memory grows from the first size to the second. New memory for each frame would triple its cost. */
+const FIRST_REUSED_BYTES = 64 * 1024;
+const MAX_REUSED_BYTES = 4 * 1024 * 1024;
 const NO_BYTES = Buffer.alloc(0);
+
+/** @typedef {string | string[] | Buffer} Payload An array has the parts of one text. */
 
 /**
  * @typedef {object} FrameHandler
@@ -111,41 +117,89 @@ class FrameReader {
 class FrameMemory {
   /** @param {number} payloadBytes */
   constructor(payloadBytes) {
-    const words = Math.ceil((PAYLOAD_OFFSET + payloadBytes) / 4);
+    this.payloadBytes = payloadBytes;
+    const words = Math.ceil((PAYLOAD_OFFSET + payloadBytes) / WORD_BYTES);
     // Node.js aligns the slices of its pool to 8 bytes.
-    this.bytes = Buffer.allocUnsafe(4 * words);
-    this.words = new Int32Array(this.bytes.buffer, this.bytes.byteOffset, words);
+    this.bytes = Buffer.allocUnsafe(WORD_BYTES * words);
+    this.words = new BigInt64Array(this.bytes.buffer, this.bytes.byteOffset, words);
+    /** The two halves of the word before the payload. The second one is the frame's mask. */
+    this.maskSlots = new Int32Array(this.bytes.buffer, this.bytes.byteOffset + PAYLOAD_OFFSET - WORD_BYTES, 2);
+  }
+
+  /**
+   * @param {Payload} payload
+   * @returns {number} its length in bytes
+   */
+  put(payload) {
+    if (typeof payload === "string") return this.bytes.write(payload, PAYLOAD_OFFSET);
+    if (!Array.isArray(payload)) return payload.copy(this.bytes, PAYLOAD_OFFSET);
+    return payload.reduce((length, part) => length + this.bytes.write(part, PAYLOAD_OFFSET + length), 0);
+  }
+
+  /**
+   * @param {number} mask is applied to the payload. The header must be written afterwards
+   * @param {number} length of the payload
+   */
+  mask(mask, length) {
+    const { words, maskSlots } = this;
+    maskSlots[0] = mask;
+    maskSlots[1] = mask;
+    const first = PAYLOAD_OFFSET / WORD_BYTES;
+    const end = first + Math.ceil(length / WORD_BYTES);
+    const doubleMask = words[first - 1];
+    for (let word = first; word < end; word++) words[word] ^= doubleMask;
   }
 }
 
+/**
+ * One unit of UTF-16 takes at most three bytes.
+ * @param {Payload} payload
+ * @returns {number}
+ */
+function maxBytesOf(payload) {
+  if (Array.isArray(payload)) return payload.reduce((sum, part) => sum + 3 * part.length, 0);
+  return typeof payload === "string" ? 3 * payload.length : payload.length;
+}
+
+/** @param {Payload} payload */
+const bytesOf = (payload) =>
+  Array.isArray(payload) ? payload.reduce((sum, part) => sum + Buffer.byteLength(part), 0) : Buffer.byteLength(payload);
+
 class FrameWriter {
-  #reused = new FrameMemory(REUSED_BYTES);
+  #reused = new FrameMemory(FIRST_REUSED_BYTES);
   /** Clients choose much of the payload, so a proxy is safe only with masks that they cannot predict. */
   #masks = new Int32Array(2048);
   #masksLeft = 0;
 
   /**
    * @param {number} opcode
-   * @param {string | Buffer} payload
+   * @param {Payload} payload
    * @param {boolean} mayReuse whether all earlier frames may be overwritten
    * @returns {Uint8Array} a final, masked frame
    */
   write(opcode, payload, mayReuse) {
-    const isText = typeof payload === "string";
-    // One unit of UTF-16 takes at most three bytes.
-    const fits = mayReuse && payload.length * (isText ? 3 : 1) <= REUSED_BYTES;
-    const { bytes, words } = fits ? this.#reused : new FrameMemory(Buffer.byteLength(payload));
-    const length = isText ? bytes.write(payload, PAYLOAD_OFFSET) : payload.copy(bytes, PAYLOAD_OFFSET);
-    const end = PAYLOAD_OFFSET + length;
-    const mask = (words[PAYLOAD_OFFSET / 4 - 1] = this.#nextMask());
-    for (let word = PAYLOAD_OFFSET / 4; 4 * word < end; word++) words[word] ^= mask;
+    const memory = this.#memoryFor(payload, mayReuse);
+    const length = memory.put(payload);
+    memory.mask(this.#nextMask(), length);
+    const { bytes } = memory;
     const lengthBytes = length <= MAX_SHORT_LENGTH ? 0 : length <= 0xffff ? 2 : 8;
     const start = PAYLOAD_OFFSET - 4 - lengthBytes - 2;
     bytes[start] = FINAL | opcode;
     bytes[start + 1] = MASKED | (lengthBytes === 0 ? length : lengthBytes === 2 ? LENGTH_IN_2 : LENGTH_IN_8);
     if (lengthBytes === 2) bytes.writeUInt16BE(length, start + 2);
     else if (lengthBytes === 8) bytes.writeBigUInt64BE(BigInt(length), start + 2);
-    return bytes.subarray(start, end);
+    return bytes.subarray(start, PAYLOAD_OFFSET + length);
+  }
+
+  /**
+   * @param {Payload} payload
+   * @param {boolean} mayReuse
+   */
+  #memoryFor(payload, mayReuse) {
+    const maxBytes = maxBytesOf(payload);
+    if (!mayReuse || maxBytes > MAX_REUSED_BYTES) return new FrameMemory(bytesOf(payload));
+    if (maxBytes > this.#reused.payloadBytes) this.#reused = new FrameMemory(Math.min(2 * maxBytes, MAX_REUSED_BYTES));
+    return this.#reused;
   }
 
   #nextMask() {

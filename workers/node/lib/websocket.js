@@ -86,9 +86,9 @@ class WebSocketClient {
     return this.#state === "open";
   }
 
-  /** @param {string | Buffer} data */
+  /** @param {import("./websocket-frames").Payload} data */
   send(data) {
-    this.#write(typeof data === "string" ? Opcode.TEXT : Opcode.BINARY, data);
+    this.#write(typeof data === "string" || Array.isArray(data) ? Opcode.TEXT : Opcode.BINARY, data);
   }
 
   pong() {
@@ -200,7 +200,7 @@ class WebSocketClient {
 
   /**
    * @param {number} opcode
-   * @param {string | Buffer} payload
+   * @param {import("./websocket-frames").Payload} payload
    */
   #write(opcode, payload) {
     if (!this.isOpen) return;
