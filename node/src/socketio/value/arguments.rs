@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::binary::{needs_to_value, to_value};
 use super::value_context::without_context;
+use super::with_bytes::{BytesFor, RAW_VALUE, ValueWithBytes};
 use crate::socketio::Elements;
 
 /// Deserializes arguments. A tuple takes one argument for each field, any other type takes the
@@ -15,20 +16,30 @@ pub(super) struct ArgumentListDeserializer<'a> {
     elements: Elements<'a>,
     /// The number of arguments that have been read.
     taken: usize,
-    attachments: Option<&'a [Bytes]>,
+    reading: Reading<'a>,
+}
+
+/// How the arguments are read. `decode` in `mod.rs` tries the cheapest way first.
+#[derive(Clone, Copy)]
+pub(super) enum Reading<'a> {
+    /// Directly from the text.
+    Text,
+    /// By way of a [`Value`], where this is needed to read all strings and these attachments.
+    Value(&'a [Bytes]),
+    /// Like `Value`, and the attachments can be read as serde's bytes.
+    Bytes(&'a [Bytes], BytesFor),
 }
 
 impl<'a> ArgumentListDeserializer<'a> {
-    /// `attachments` has the meaning that it has for [`ArgumentDeserializer::new`].
-    pub(super) fn new(elements: Elements<'a>, attachments: Option<&'a [Bytes]>) -> Self {
-        Self { elements, taken: 0, attachments }
+    pub(super) fn new(elements: Elements<'a>, reading: Reading<'a>) -> Self {
+        Self { elements, taken: 0, reading }
     }
 
     fn next(&mut self) -> (ArgumentDeserializer<'a>, Position) {
         self.taken += 1;
         let element = self.elements.next();
         let position = Position { number: self.taken, is_missing: element.is_none() };
-        (ArgumentDeserializer::new(element.unwrap_or("null"), self.attachments), position)
+        (ArgumentDeserializer::new(element.unwrap_or("null"), self.reading), position)
     }
 }
 
@@ -58,30 +69,29 @@ impl Position {
 /// Deserializes one argument.
 pub(super) struct ArgumentDeserializer<'a> {
     text: &'a str,
-    attachments: Option<&'a [Bytes]>,
+    reading: Reading<'a>,
 }
 
 /// Where the value of an argument is read from.
 enum Source<'a> {
     Text(&'a str),
     Value(Value),
+    Bytes(ValueWithBytes),
 }
 
-/// The name under which `serde_json` deserializes a `RawValue`. [`Raw`](crate::socketio::Raw) uses
-/// one.
-const RAW_VALUE: &str = "$serde_json::private::RawValue";
-
 impl<'a> ArgumentDeserializer<'a> {
-    /// Without `attachments`, reads directly from the text. With the attachments of the payload,
-    /// goes by way of a [`Value`] where this is needed to read all strings and binary data.
-    pub(super) fn new(text: &'a str, attachments: Option<&'a [Bytes]>) -> Self {
-        Self { text, attachments }
+    pub(super) fn new(text: &'a str, reading: Reading<'a>) -> Self {
+        Self { text, reading }
     }
 
     fn source(&self) -> Result<Source<'a>, serde_json::Error> {
-        match self.attachments {
-            Some(attachments) if needs_to_value(self.text, attachments) => {
+        match self.reading {
+            Reading::Value(attachments) if needs_to_value(self.text, attachments) => {
                 to_value(self.text, attachments).map(Source::Value)
+            }
+            Reading::Bytes(attachments, bytes_for) if needs_to_value(self.text, attachments) => {
+                let value = to_value(self.text, attachments)?;
+                Ok(Source::Bytes(ValueWithBytes { value, bytes_for }))
             }
             _ => Ok(Source::Text(self.text)),
         }
@@ -97,6 +107,7 @@ macro_rules! read {
             }
             // The value contains no placeholders, so it is read like any JSON.
             Source::Value(value) => without_context(|| value.$method($($argument),*)),
+            Source::Bytes(value) => without_context(|| value.$method($($argument),*)),
         }
     };
 }

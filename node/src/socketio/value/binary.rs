@@ -123,6 +123,12 @@ fn insert_objects(value: &mut Value, attachments: &[Bytes]) {
     }
 }
 
+/// Returns the bytes for which `value` is a binary object.
+pub(super) fn bytes_of(value: &Value) -> Option<Vec<u8>> {
+    let object = value.as_object().filter(|object| object.len() == 1)?;
+    STANDARD.decode(object.get(KEY)?.as_str()?).ok()
+}
+
 /// Returns the attachment for which `value` is a placeholder.
 fn attachment_of<'a>(value: &Value, attachments: &'a [Bytes]) -> Option<&'a Bytes> {
     let object = value.as_object()?;

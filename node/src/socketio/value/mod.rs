@@ -7,19 +7,20 @@ pub(super) mod javascript;
 pub(super) mod raw;
 mod shape;
 mod value_context;
+mod with_bytes;
 
-use bytes::Bytes;
 use bytestring::ByteString;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, ser};
 
 use super::json::surrogates::has_unpaired_surrogate;
 use super::{Elements, Payload};
-use arguments::{ArgumentDeserializer, ArgumentListDeserializer};
+use arguments::{ArgumentDeserializer, ArgumentListDeserializer, Reading};
 use binary::{has_valid_placeholders, take_objects};
 use javascript::write_json;
 use shape::Shape;
 use value_context::{EncodedBinaries, decoding, encoding, without_context};
+use with_bytes::BytesFor;
 
 /// Encodes an event, or an ack if there is no name. A tuple or an array of fixed size stands for
 /// several arguments, and `()` for none. Any other value, also a `Vec` or a slice, stands for one.
@@ -98,17 +99,15 @@ pub fn from_element<T: DeserializeOwned>(
     payload: &Payload,
     element: &str,
 ) -> Result<T, serde_json::Error> {
-    decode(payload, element, |attachments| {
-        T::deserialize(ArgumentDeserializer::new(element, attachments))
-    })
+    decode(payload, element, |reading| T::deserialize(ArgumentDeserializer::new(element, reading)))
 }
 
 fn from_elements<'a, T: Deserialize<'a>>(
     payload: &'a Payload,
     elements: Elements<'a>,
 ) -> Result<T, serde_json::Error> {
-    decode(payload, &payload.json, |attachments| {
-        T::deserialize(ArgumentListDeserializer::new(elements.clone(), attachments))
+    decode(payload, &payload.json, |reading| {
+        T::deserialize(ArgumentListDeserializer::new(elements.clone(), reading))
     })
 }
 
@@ -117,23 +116,44 @@ fn from_elements<'a, T: Deserialize<'a>>(
 /// The first reading takes the values directly from `text`. It has two faults: it fails if a
 /// string contains an unpaired surrogate, and it leaves placeholders instead of binary data in a
 /// [`Value`](serde_json::Value). The second reading gets the attachments. It has neither fault,
-/// but it costs more.
+/// but it costs more. A type such as `bytes::Bytes` fails in both, and needs [`decode_bytes`].
 fn decode<'a, T>(
     payload: &'a Payload,
     text: &str,
-    read: impl Fn(Option<&'a [Bytes]>) -> Result<T, serde_json::Error>,
+    read: impl Fn(Reading<'a>) -> Result<T, serde_json::Error>,
 ) -> Result<T, serde_json::Error> {
-    let (first, has_unread_attachments) = decoding(payload, || read(None));
-    let is_incomplete = match &first {
-        Ok(_) => has_unread_attachments,
-        Err(_) => has_unpaired_surrogate(text),
+    let (first, has_unread_attachments) = decoding(payload, || read(Reading::Text));
+    let second = || decoding(payload, || read(Reading::Value(&payload.attachments))).0;
+    let failure = match first {
+        Ok(value) if !has_unread_attachments => return Ok(value),
+        // The second reading may fail for a type that borrows strings from the payload.
+        Ok(value) => return second().or(Ok(value)),
+        Err(_) if has_unpaired_surrogate(text) => second(),
+        failure => failure,
     };
-    if !is_incomplete {
-        return first;
+    failure.or_else(|error| decode_bytes(payload, &read, error))
+}
+
+/// Calls `read` with attachments as serde's bytes, after the other readings have failed with
+/// `error`.
+#[cold]
+fn decode_bytes<'a, T>(
+    payload: &'a Payload,
+    read: &impl Fn(Reading<'a>) -> Result<T, serde_json::Error>,
+    error: serde_json::Error,
+) -> Result<T, serde_json::Error> {
+    if payload.attachments.is_empty() {
+        return Err(error);
     }
-    let (second, _) = decoding(payload, || read(Some(payload.attachments.as_slice())));
-    // The second reading may fail for a type that borrows strings from the payload.
-    if second.is_err() && first.is_ok() { first } else { second }
+    let read =
+        |bytes_for| decoding(payload, || read(Reading::Bytes(&payload.attachments, bytes_for))).0;
+    let typed = read(BytesFor::ByteTypes).or_else(|typed| {
+        read(BytesFor::AnyTypeButText).and_then(|_trial| read(BytesFor::AnyType)).or(Err(typed))
+    });
+    // Only `error` has a position in the text. But it must not blame bytes that can be read.
+    typed.map_err(
+        |typed| if error.to_string().contains("expected byte array") { typed } else { error },
+    )
 }
 
 #[cfg(test)]

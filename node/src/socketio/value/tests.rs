@@ -1,5 +1,8 @@
 //! Tests how values become payloads, and payloads values.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use serde::ser::{Error as _, Serializer};
 use serde_json::{Value, json};
 
@@ -269,4 +272,105 @@ fn payload_may_be_encoded_while_another_one_is() {
     }
     let payload = to_payload(None, &(Nested, binary("last"))).unwrap();
     assert_eq!(payload.attachments, ["outer", "last"]);
+}
+
+/// Asks for bytes as `bytes::Bytes` does, whose feature `serde` this crate does not enable.
+#[derive(Debug, PartialEq)]
+struct Buffer(Vec<u8>);
+
+impl<'de> Deserialize<'de> for Buffer {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Visitor;
+        impl serde::de::Visitor<'_> for Visitor {
+            type Value = Buffer;
+
+            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str("byte array")
+            }
+
+            fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Buffer, E> {
+                Ok(Buffer(bytes.to_vec()))
+            }
+        }
+        deserializer.deserialize_byte_buf(Visitor)
+    }
+}
+
+/// Reads an event whose arguments have `@` for the attachment `x`.
+fn with_bytes<T: DeserializeOwned>(arguments: &str) -> Result<T, serde_json::Error> {
+    let arguments = arguments.replace('@', r#"{"_placeholder":true,"num":0}"#);
+    from_event(&event(&format!(r#"["a",{arguments}]"#), &["x"]))
+}
+
+#[test]
+fn bytes_are_read_at_any_depth_and_beside_other_types() {
+    #[derive(Debug, PartialEq, Deserialize)]
+    enum Part {
+        Empty,
+        File(Buffer),
+        Named { file: Option<Buffer> },
+    }
+    #[derive(Deserialize)]
+    struct Mail {
+        parts: BTreeMap<u8, Vec<Part>>,
+        binary: Binary,
+        value: Value,
+        raw: Raw,
+        text: String,
+    }
+    let x = || Buffer(b"x".to_vec());
+    assert_eq!(with_bytes::<Buffer>("@").unwrap(), x());
+    assert_eq!(with_bytes::<(u8, (Buffer,))>("1,[@]").unwrap(), (1, (x(),)));
+    let mail: Mail = with_bytes(
+        r#"{"parts":{"7":["Empty",{"File":@},{"Named":{"file":@}},{"Named":{"file":null}}]},
+        "binary":@,"value":[@],"raw":[1],"text":"\ud83d","unknown":@}"#,
+    )
+    .unwrap();
+    let named = |file| Part::Named { file };
+    assert_eq!(mail.parts[&7], [Part::Empty, Part::File(x()), named(Some(x())), named(None)]);
+    assert_eq!((mail.binary, mail.value), (binary("x"), json!([{"_flotilla_binary": "eA=="}])));
+    assert_eq!((encoded(None, &mail.raw), mail.text), ("[[1]]".into(), "\u{fffd}".into()));
+}
+
+#[test]
+fn bytes_are_read_in_the_types_that_serde_buffers() {
+    #[derive(Debug, PartialEq, Deserialize)]
+    #[serde(tag = "type")]
+    enum Tagged {
+        File { file: Buffer },
+        Say { text: String },
+    }
+    #[derive(Debug, PartialEq, Deserialize)]
+    #[serde(untagged)]
+    enum Untagged {
+        Number(u8),
+        File(Buffer),
+    }
+    #[derive(Deserialize)]
+    struct Flattened {
+        #[serde(flatten)]
+        rest: BTreeMap<String, Buffer>,
+    }
+    let x = || Buffer(b"x".to_vec());
+    assert_eq!(
+        with_bytes::<Tagged>(r#"{"file":@,"type":"File"}"#).unwrap(),
+        Tagged::File { file: x() }
+    );
+    assert_eq!(
+        with_bytes::<Vec<Untagged>>("[1,@]").unwrap(),
+        [Untagged::Number(1), Untagged::File(x())]
+    );
+    assert!(with_bytes::<Tagged>(r#"{"text":@,"type":"Say"}"#).is_err(), "bytes are no string");
+    assert_eq!(with_bytes::<Flattened>(r#"{"a":@}"#).unwrap().rest["a"], x());
+}
+
+#[test]
+fn error_beside_bytes_names_the_real_mistake() {
+    let explained = |error| argument_errors::explain_arguments(&error);
+    let error = with_bytes::<(Buffer, u8)>(r#"@,"seven""#).unwrap_err();
+    assert!(explained(error).starts_with("argument 2 should be a whole number"));
+    let error = with_bytes::<Vec<Buffer>>("[@,{}]").unwrap_err();
+    assert_eq!(explained(error), "argument 1 should be binary data, not an object");
+    let error = with_bytes::<String>("@").unwrap_err();
+    assert_eq!(explained(error), "argument 1 should be a string, not an object");
 }
