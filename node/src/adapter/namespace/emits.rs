@@ -307,9 +307,14 @@ impl Adapter {
 
     /// Proposes a change that may add any socket to rooms. Until it is applied or has failed, an
     /// ack waits for pending packets whatever their rooms are.
-    pub(in crate::adapter) fn propose_join_matching(self: &Arc<Self>, joins: Change) -> Receipt {
+    /// `pending` is dropped then.
+    pub(in crate::adapter) fn propose_join_matching(
+        self: &Arc<Self>,
+        joins: Change,
+        pending: impl Send + 'static,
+    ) -> Receipt {
         self.pending_packets.begin_join();
-        self.propose_until_done(joins, PendingJoinGuard(self.clone()))
+        self.propose_until_done(joins, (PendingJoinGuard(self.clone()), pending))
     }
 
     /// Proposes a change, and drops `pending` once the change is done or has failed.

@@ -1,6 +1,7 @@
 //! The adapter of one namespace on one node. This file has its state. Its operations are in:
 //!
 //! - `sockets`: proposes new sockets, joins and leaves, and the ends of sockets.
+//! - `matching_joins`: remembers the joins of many sockets until they are applied.
 //! - `emits`: sends a packet through the log or directly, and queues the ack of a handler behind it.
 //! - `direct_routes`: chooses the nodes that get a direct packet.
 //! - `direct_order`: holds changes back until earlier direct packets have arrived.
@@ -14,6 +15,7 @@ mod direct_routes;
 pub(super) mod emits;
 pub(super) mod fan_out;
 mod lag_checks;
+mod matching_joins;
 pub(super) mod probes;
 pub(super) mod sockets;
 mod watchers;
@@ -47,6 +49,7 @@ use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::open::Change;
 use crate::state::{Namespace, NodeId, SocketId, State, Target};
+use matching_joins::MatchingJoins;
 
 type LastRoomsListener = Box<dyn Fn(SocketId, Vec<ByteString>) + Send + Sync>;
 
@@ -78,6 +81,7 @@ pub struct Adapter {
     pub(super) recovery: Option<Recovery>,
     next_ack_id: AtomicU64,
     pub(super) pending_packets: PendingPackets,
+    matching_joins: Arc<MatchingJoins>,
     /// How many sockets have listeners for outgoing events. Usually 0.
     sockets_with_listeners: AtomicUsize,
     /// Projectors, which replace packets to certain rooms by other packets. Usually none.
@@ -118,6 +122,7 @@ impl Adapter {
             recovery: recovery.map(|(config, limit)| Recovery::new(config, limit)),
             next_ack_id: AtomicU64::new(0),
             pending_packets: PendingPackets::default(),
+            matching_joins: Arc::default(),
             sockets_with_listeners: AtomicUsize::new(0),
             projections: ArcSwap::default(),
             session_listener: OnceLock::new(),

@@ -394,11 +394,10 @@ impl Adapter {
         if !self.admits_room_names(&rooms) {
             return Receipt::resolved(Ok(Outcome::RoomNameTooLong));
         }
-        self.propose_join_matching(Change::JoinMatching {
-            namespace: self.name.clone(),
-            target: target.into(),
-            rooms,
-        })
+        let pending = self.matching_joins.begin(&target, &rooms);
+        let namespace = self.name.clone();
+        let joins = Change::JoinMatching { namespace, target: target.into(), rooms };
+        self.propose_join_matching(joins, pending)
     }
 
     /// Like `join_matching` or `leave_matching`. Later changes can overtake this one, until the
@@ -424,7 +423,7 @@ impl Adapter {
 
     /// Proposes the rights of a new token for a connected socket.
     pub(crate) fn renew_login(self: &Arc<Self>, login: Login) -> Receipt {
-        self.propose_join_matching(Change::Login(Box::new(login)))
+        self.propose_join_matching(Change::Login(Box::new(login)), ())
     }
 
     /// The committed rooms of a socket of this node, with its pending joins and leaves applied. So
@@ -448,6 +447,21 @@ impl Adapter {
     /// The rooms of a socket of this node, also those that it is about to join or leave.
     pub(crate) fn local_rooms_of(&self, socket: SocketId) -> Vec<ByteString> {
         self.local.rooms_of(&socket)
+    }
+
+    /// The rooms that a socket of this node may be in, once the pending calls of this node are
+    /// applied. A room can occur twice.
+    pub(crate) fn possible_rooms(&self, socket: SocketId) -> Rooms {
+        // The calls are read before the state, so that a call that ends meanwhile is not missed.
+        let matching_joins = self.matching_joins.pending();
+        let mut rooms = Rooms::from_iter(self.local.rooms_of(&socket));
+        if let Some(row) = self.view().socket(socket) {
+            rooms.extend(row.rooms().map(ByteString::from));
+        }
+        for join in matching_joins {
+            join.apply_if_possible(socket, &mut rooms);
+        }
+        rooms
     }
 
     pub fn leave_matching(&self, target: Target, mut rooms: Rooms) -> Receipt {

@@ -220,6 +220,18 @@ impl Socket {
         }
     }
 
+    /// Leaves all rooms, except the one that is named after the socket's id. Unlike
+    /// [`rooms`](Self::rooms), this includes the earlier joins of this node that you have not
+    /// awaited.
+    pub fn leave_all(&self) -> Agreed {
+        let mut rooms = self.adapter().possible_rooms(self.id());
+        self.change_middleware_rooms(|collected| rooms.extend(collected.joined.iter().cloned()));
+        // A client of Socket.IO 2 has a second id, which is a room too.
+        let client_id = self.client_id();
+        rooms.retain(|room| *room != client_id);
+        self.leave(without_duplicates(rooms))
+    }
+
     /// Changes the rooms that are collected while middleware runs. Returns `None` once they are
     /// taken, or the socket is no longer connecting.
     fn change_middleware_rooms<R>(
