@@ -1,82 +1,207 @@
-//! An axum application that embeds a node. Its pages and its sockets share one port.
+//! A shop: an axum service whose routes and sockets share one port, one login and one database.
+//! `docs/server-api/axum.md` explains it.
 //!
 //! ```sh
 //! cargo run --example axum -- --data-dir target/axum
-//! curl localhost:3001/say/hello # sends an event to all clients
+//! curl -c cookies -X POST localhost:3001/login/ann
+//! curl -b cookies -X POST localhost:3001/orders/tea # Ann's sockets get the event `ordered`
 //! ```
 //!
-//! It accepts the same settings as the program `flotilla`, so you can also start several nodes as a
-//! cluster.
+//! It accepts the settings of the program `flotilla`, so several copies can form a cluster.
 
-use std::error::Error;
 use std::net::SocketAddr;
-use std::process::ExitCode;
+use std::path::PathBuf;
+use std::time::Duration;
 
+use anyhow::Context as _;
 use axum::Router;
-use axum::extract::{ConnectInfo, Path, Request, State};
-use axum::middleware::{Next, from_fn};
-use axum::response::Response;
-use axum::routing::get;
+use axum::extract::ConnectInfo;
 use flotilla::Program;
 use flotilla::prelude::*;
-use tokio::net::TcpListener;
+use flotilla::server::SessionSource;
+use tokio::io::AsyncWriteExt as _;
 
-type Failure = Box<dyn Error + Send + Sync>;
-
-/// Data about a visitor, which the application's middleware adds to each request.
-#[derive(Clone)]
-struct Visitor {
-    language: String,
+/// Stands for a database pool. It appends rows to a file.
+#[derive(Clone, clap::Args)]
+struct Database {
+    /// The file with the rows
+    #[arg(long = "database", default_value = "target/shop.txt")]
+    file: PathBuf,
+    /// The time that a row takes
+    #[arg(long, default_value_t = 0)]
+    latency_ms: u64,
 }
 
-fn sockets(io: &Io) {
-    io.of("/").on_connect(async |socket: Socket| {
-        // The handshake has the extensions that middleware has added to the request.
-        let visitor = socket.handshake().extensions.get::<Visitor>();
-        let language = visitor.map_or("en", |visitor| &visitor.language);
-        socket.emit("greeting", if language.starts_with("de") { "Hallo" } else { "Hello" });
-    });
-    io.of("/").on("where am I", async |socket: Socket, ack: Ack| {
-        ack.send(&socket.handshake().address.ip()).expect("an address is JSON");
-    });
-}
-
-async fn recognize(mut request: Request, next: Next) -> Response {
-    let language = request.headers().get("accept-language");
-    let language = language.and_then(|language| language.to_str().ok()).unwrap_or("en");
-    let visitor = Visitor { language: language.to_owned() };
-    request.extensions_mut().insert(visitor);
-    next.run(request).await
-}
-
-/// Sends an event to all clients of the cluster. Responds when the event has been committed.
-async fn say(State(io): State<Io>, Path(text): Path<String>) -> String {
-    match io.emit("said", &text).await {
-        Ok(()) => "said".to_owned(),
-        Err(error) => error.to_string(),
+impl Database {
+    async fn insert(&self, row: String) -> anyhow::Result<()> {
+        tracing::info!(row, "inserting");
+        tokio::time::sleep(Duration::from_millis(self.latency_ms)).await;
+        let file = tokio::fs::File::options().create(true).append(true).open(&self.file).await;
+        let mut file = file.context("the database is unavailable")?;
+        file.write_all(format!("{row}\n").as_bytes()).await?;
+        Ok(file.flush().await?)
     }
 }
 
-fn application(node: &Node) -> Router {
-    let layer = node
+#[derive(Clone)]
+struct User(String);
+
+impl User {
+    fn of(session: &Session) -> Option<Self> {
+        Some(Self(session.value("user").as_str()?.to_owned()))
+    }
+}
+
+mod sockets {
+    use flotilla::extractors::{Extension, Rejection, State};
+    use flotilla::prelude::*;
+
+    use super::{Database, User};
+
+    pub(crate) fn register(io: &Io, database: Database) {
+        io.set_state(database);
+        io.of("/").guard(login).on("order", order).on_disconnect(last_seen);
+    }
+
+    async fn login(socket: Socket, session: Session) -> Result<(), Rejection> {
+        let user = User::of(&session).ok_or_else(|| Rejection::new("log in first"))?;
+        session.set("has_connected", true).await?;
+        socket.set_extension(user);
+        Ok(())
+    }
+
+    async fn order(
+        State(database): State<Database>,
+        Extension(User(user)): Extension<User>,
+        Data(item): Data<String>,
+        ack: Ack,
+    ) -> anyhow::Result<()> {
+        database.insert(format!("{user:?} orders {item:?}")).await?;
+        Ok(ack.send("saved")?)
+    }
+
+    async fn last_seen(
+        State(database): State<Database>,
+        Extension(User(user)): Extension<User>,
+    ) -> anyhow::Result<()> {
+        database.insert(format!("{user:?} has left")).await
+    }
+}
+
+mod routes {
+    use axum::extract::{Path, State};
+    use axum::http::StatusCode;
+    use axum::routing::{get, post};
+    use axum::{Extension, Router};
+    use flotilla::prelude::*;
+    use serde_json::json;
+
+    use super::{Database, User};
+
+    pub(crate) fn router(io: Io, database: Database) -> Router {
+        Router::new()
+            .route("/", get(async || "the shop is open"))
+            .route("/login/{name}", post(login))
+            .route("/orders/{item}", post(order))
+            .with_state((io, database))
+    }
+
+    /// A real login checks a password first.
+    async fn login(
+        Extension(session): Extension<Session>,
+        Path(name): Path<String>,
+    ) -> Result<(), StatusCode> {
+        let session = session.regenerate().await.map_err(unavailable)?;
+        session.set("user", name).await.map_err(unavailable)
+    }
+
+    async fn order(
+        State((io, database)): State<(Io, Database)>,
+        Extension(session): Extension<Session>,
+        Path(item): Path<String>,
+    ) -> Result<StatusCode, StatusCode> {
+        let User(user) = User::of(&session).ok_or(StatusCode::UNAUTHORIZED)?;
+        database.insert(format!("{user:?} orders {item:?}")).await.map_err(unavailable)?;
+        // The order is stored, so a failed emit must not make the caller repeat it.
+        if let Err(error) = io.of("/").session(json!({"user": user})).emit("ordered", item).await {
+            tracing::warn!(%error, "the user's sockets were not told");
+        }
+        Ok(StatusCode::CREATED)
+    }
+
+    fn unavailable(error: impl std::fmt::Display) -> StatusCode {
+        tracing::warn!("request failed: {error:#}");
+        StatusCode::SERVICE_UNAVAILABLE
+    }
+}
+
+fn settings(config: &mut FullConfig) {
+    config.drain_handlers = true;
+    config.base.session.sources = vec![SessionSource::Cookie];
+    config.base.session.index = vec!["user".to_owned()];
+    config.base.session.require_signed = !config.base.session.secrets.is_empty();
+}
+
+async fn start(config: FullConfig, database: Database) -> anyhow::Result<(Node, Router)> {
+    let node = Node::embed_full(config, |io| sockets::register(io, database.clone())).await?;
+    let socket_io = node
         .layer()
         .with_address(|extensions| extensions.get::<ConnectInfo<SocketAddr>>().map(|info| info.0));
-    Router::new()
-        .route("/", get(async || "a page of the application"))
-        .route("/say/{text}", get(say))
-        .with_state(node.io().clone())
-        .layer(layer)
-        .layer(from_fn(recognize))
+    let app = routes::router(node.io().clone(), database);
+    let app = app.layer(node.session_layer()).layer(socket_io);
+    Ok((node, app))
 }
 
-pub(crate) async fn serve(listener: TcpListener, config: FullConfig) -> Result<(), Failure> {
-    let node = Node::embed_full(config, sockets).await?;
-    let application = application(&node).into_make_service_with_connect_info::<SocketAddr>();
-    let serve = |drained| axum::serve(listener, application).with_graceful_shutdown(drained);
-    Ok(node.run_with(serve).await?)
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    let (config, database) = Program::new().configure(settings).parse_with::<Database>();
+    let listener = flotilla::net::listen(config.base.listen.address)?;
+    let (node, app) = start(config, database).await?;
+    let app = app.into_make_service_with_connect_info::<SocketAddr>();
+    Ok(node.run_with(|drained| axum::serve(listener, app).with_graceful_shutdown(drained)).await?)
 }
 
-fn main() -> ExitCode {
-    Program::new()
-        .run(async |config| serve(flotilla::net::listen(config.base.listen.address)?, config).await)
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+    use axum::http::{Request, StatusCode};
+    use flotilla::testing::{self, TestClient, TestError};
+    use tokio::net::TcpListener;
+    use tokio::task::JoinSet;
+    use tower::ServiceExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn user_orders_by_socket_and_by_route() -> anyhow::Result<()> {
+        let data = tempfile::tempdir()?;
+        let mut config = testing::config(data.path());
+        settings(&mut config);
+        let database = Database { file: data.path().join("shop.txt"), latency_ms: 0 };
+        let (node, app) = start(config, database.clone()).await?;
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let address = listener.local_addr()?;
+        let mut server = JoinSet::new();
+        server.spawn(axum::serve(listener, app.clone()).into_future());
+        node.ready().await;
+
+        let stranger = TestClient::connect(address).await;
+        assert!(matches!(stranger, Err(TestError::Rejected(_))), "{stranger:?}");
+
+        let login = app.clone().oneshot(Request::post("/login/ann").body(Body::empty())?).await?;
+        let cookie = login.headers()["set-cookie"].to_str()?.split(';').next().unwrap_or_default();
+        let mut client = TestClient::builder(address).header("cookie", cookie).connect().await?;
+        assert_eq!(client.ask::<String>("order", "tea").await?, "saved");
+
+        let order = Request::post("/orders/cake").header("cookie", cookie).body(Body::empty())?;
+        assert_eq!(app.oneshot(order).await?.status(), StatusCode::CREATED);
+        let event = client.next_event().await?;
+        assert_eq!((event.name(), event.data::<String>()?.as_str()), ("ordered", "cake"));
+
+        drop(client);
+        node.drain().await?;
+        let rows = tokio::fs::read_to_string(database.file).await?;
+        assert_eq!(rows, "\"ann\" orders \"tea\"\n\"ann\" orders \"cake\"\n\"ann\" has left\n");
+        Ok(())
+    }
 }

@@ -8,6 +8,7 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use flotilla::Program;
+use flotilla::extractors::Rejection;
 use flotilla::prelude::*;
 use serde::Deserialize;
 use tokio::net::TcpListener;
@@ -19,16 +20,16 @@ struct Login {
     name: String,
 }
 
-async fn guard(socket: Socket) -> Result<(), ConnectError> {
-    match socket.auth::<Login>() {
-        Ok(login) if !login.name.is_empty() => Ok(()),
-        _ => Err(ConnectError::new("who are you?")),
+async fn require_name(login: Result<Auth<Login>, ExtractError>) -> Result<(), Rejection> {
+    match login {
+        Ok(Auth(login)) if !login.name.is_empty() => Ok(()),
+        _ => Err(Rejection::new("who are you?")),
     }
 }
 
 fn votes(io: &Io) {
     io.of("/votes")
-        .with(guard)
+        .guard(require_name)
         .on("follow", async |socket: Socket, Data(poll): Data<String>, ack: Ack| {
             let followed = socket.join(poll).await;
             ack.send(&followed.is_ok())
@@ -58,5 +59,6 @@ pub(crate) async fn serve(listener: TcpListener, config: FullConfig) -> Result<(
 
 fn main() -> ExitCode {
     Program::new()
+        .configure(|config| config.drain_handlers = true)
         .run(async |config| serve(flotilla::net::listen(config.base.listen.address)?, config).await)
 }

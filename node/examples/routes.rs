@@ -149,7 +149,8 @@ fn pages(app: &Routes, node: &Node) -> Result<Router, Failure> {
 
 /// Sets up sessions as in express.io: a client sends a signed cookie, or a whole cookie header in
 /// the query of the handshake.
-fn with_sessions(FullConfig { base: config, .. }: &mut FullConfig) {
+fn with_sessions(FullConfig { base: config, drain_handlers, .. }: &mut FullConfig) {
+    *drain_handlers = true;
     config.session.sources = vec![SessionSource::Cookie, SessionSource::Query];
     config.session.cookie.name = "connect.sid".to_owned();
     config.session.query_parameter = "cookie".to_owned();

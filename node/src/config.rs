@@ -26,6 +26,7 @@ mod presence_checks;
 mod publish_checks;
 mod report;
 mod secrets;
+mod set_aside;
 mod setting;
 mod setting_checks;
 mod settings_file;

@@ -19,6 +19,15 @@ pub(crate) fn write_with_causes(error: &dyn Error, f: &mut Formatter<'_>) -> fmt
     Ok(())
 }
 
+/// Displays an error with its causes.
+pub(crate) struct WithCauses<'a>(pub(crate) &'a dyn Error);
+
+impl fmt::Display for WithCauses<'_> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write_with_causes(self.0, f)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,6 +17,8 @@
 //! | To | Start at |
 //! | --- | --- |
 //! | write an application | [`server::Io`], or a dialect in [`apps`] |
+//! | give handlers shared state | [`extractors`] |
+//! | test it | [`testing`] |
 //! | run it | [`main`], or [`Program`] for flags, a runtime or an HTTP server of your own |
 //! | start and stop nodes yourself | [`node::Node`] |
 //! | change settings | [`config::FullConfig`] |
@@ -27,6 +29,7 @@
 pub mod application;
 pub mod apps;
 pub mod config;
+pub mod extractors;
 pub mod limits;
 pub mod net;
 pub mod node;
@@ -35,6 +38,7 @@ pub mod scheduling;
 pub mod server;
 pub mod socketio;
 pub mod telemetry;
+pub mod testing;
 
 // Internals that the releases have offered. They stay public, so that programs keep compiling.
 #[doc(hidden)]

@@ -123,6 +123,15 @@ impl Node {
         Self::start_parts(false, config, infallible(register)).await
     }
 
+    /// Like [`embed_full`](Self::embed_full), with a `register` that can fail. The node then stops
+    /// before it has served a client.
+    pub async fn try_embed<E: From<StartError>>(
+        config: FullConfig,
+        register: impl FnOnce(&Io) -> Result<(), E>,
+    ) -> Result<Self, E> {
+        Self::start_parts(false, config, register).await
+    }
+
     /// Stops a node that has not served clients yet. This frees its ports and its data directory.
     fn abort_start(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {

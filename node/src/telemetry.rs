@@ -6,12 +6,13 @@ mod text_fields;
 mod unique_keys;
 
 use std::fmt::{self, Write as _};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 
 use metrics::{Key, Label, Metadata, Recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use tokio::runtime::Handle;
-use tracing::{Event, Subscriber};
+use tracing::{Event, Subscriber, error};
 use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
@@ -23,6 +24,7 @@ use crate::errors::write_with_causes;
 use crate::interim_log;
 use crate::metrics::events::{EventSeries, OTHER_EVENTS, write_series};
 use crate::metrics::{self as ours, Delays, NodeGauges, Sample};
+use crate::server::Io;
 use text_fields::TextFields;
 use unique_keys::UniqueKeys;
 
@@ -117,6 +119,8 @@ pub struct Exporter {
     recorder: PrometheusRecorder,
     gauges: Box<dyn Fn() -> NodeGauges + Send + Sync>,
     events: Box<dyn Fn() -> Vec<EventSeries> + Send + Sync>,
+    /// The server of a program that may have metrics of its own.
+    application: Option<Io>,
 }
 
 const METADATA: Metadata<'static> =
@@ -130,7 +134,7 @@ impl Exporter {
             recorder.describe_counter(name.into(), Some(unit), help.into());
         }
         let events = Box::new(|| vec![EventSeries::new(OTHER_EVENTS)]);
-        Self { recorder, gauges: Box::new(gauges), events }
+        Self { recorder, gauges: Box::new(gauges), events, application: None }
     }
 
     pub(crate) fn with_events(
@@ -138,6 +142,10 @@ impl Exporter {
         events: impl Fn() -> Vec<EventSeries> + Send + Sync + 'static,
     ) -> Self {
         Self { events: Box::new(events), ..self }
+    }
+
+    pub(crate) fn with_application(self, io: Io) -> Self {
+        Self { application: Some(io), ..self }
     }
 
     pub fn render(&self) -> String {
@@ -153,7 +161,20 @@ impl Exporter {
         }
         write_series(&(self.events)(), &mut text);
         ours::write_gauges(&(self.gauges)(), &mut text);
+        if let Some(io) = &self.application {
+            write_own_metrics(io, &mut text);
+        }
         text
+    }
+}
+
+/// A panic in the program's code must not take the node's metrics away.
+fn write_own_metrics(io: &Io, text: &mut String) {
+    for render in io.own_metrics().iter() {
+        match catch_unwind(AssertUnwindSafe(|| render())) {
+            Ok(own) => text.extend(["\n", own.trim_end(), "\n"]),
+            Err(_panic) => error!("the function of add_metrics panicked"),
+        }
     }
 }
 

@@ -70,6 +70,8 @@ pub struct Cluster {
     pub(super) arrived_markers: watch::Sender<BTreeMap<NodeId, u64>>,
     encoder: Encoder,
     tasks: TaskTracker,
+    /// The handlers and the middleware of the application that wait for something.
+    pub(crate) handlers: TaskTracker,
     pub(super) shutdown: CancellationToken,
     /// Cancelled when a delivery task panics.
     failed: CancellationToken,
@@ -114,6 +116,7 @@ impl Cluster {
             arrived_markers: watch::Sender::default(),
             encoder,
             tasks,
+            handlers: TaskTracker::new(),
             shutdown,
             failed: CancellationToken::new(),
             shards,
@@ -334,6 +337,11 @@ impl Cluster {
     /// Runs a background task until it ends or the node stops.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(work));
+    }
+
+    /// Like [`spawn`](Self::spawn), for code of the application. A drain can wait for it.
+    pub(crate) fn spawn_handler(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.handlers.spawn(self.shutdown.clone().run_until_cancelled_owned(work));
     }
 
     /// Like [`spawn`](Self::spawn), but also works outside of a tokio runtime.

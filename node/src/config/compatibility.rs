@@ -1,17 +1,9 @@
 //! The setting `compatibility`: the release whose behaviour the application expects.
 
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 
-use super::{FullConfig, SettingsReport};
+use super::FullConfig;
 use crate::compatibility::Compatibility;
-
-/// The value that `Config::load` has read last. The closed `Config` cannot carry it to the node,
-/// and the programs that need the setting must not have to change.
-static OF_CLOSED_CONFIG: Mutex<Option<String>> = Mutex::new(None);
-
-pub(super) fn of_closed_config() -> Option<String> {
-    OF_CLOSED_CONFIG.lock().unwrap_or_else(PoisonError::into_inner).clone()
-}
 
 pub(super) fn is_valid(config: &FullConfig) -> bool {
     config.expected_version().is_none_or(|version| Compatibility::parse(version).is_some())
@@ -37,14 +29,6 @@ impl FullConfig {
 
     pub(crate) fn selected_release(&self) -> Compatibility {
         self.expected_version().and_then(Compatibility::parse).unwrap_or_default()
-    }
-}
-
-impl SettingsReport {
-    /// Keeps `compatibility` for the nodes that start with only a `Config`.
-    pub(crate) fn set_compatibility_aside(&mut self) {
-        let mut kept = OF_CLOSED_CONFIG.lock().unwrap_or_else(PoisonError::into_inner);
-        *kept = self.config.compatibility.take();
     }
 }
 

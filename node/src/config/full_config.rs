@@ -49,13 +49,6 @@ pub(crate) struct Development {
     pub(crate) member: Option<Arc<DevMember>>,
 }
 
-impl From<Arc<Config>> for FullConfig {
-    fn from(base: Arc<Config>) -> Self {
-        let compatibility = super::compatibility::of_closed_config();
-        Self { compatibility, ..Arc::unwrap_or_clone(base).into() }
-    }
-}
-
 impl Default for FullConfig {
     fn default() -> Self {
         Config::default().into()

@@ -27,6 +27,8 @@ settings! {
     /// Connections that a shutdown closes in a second. By default, they close evenly over half of
     /// `drain_timeout`
     "drain_rate" => base.drain_rate, bounds = "1 to 1000000";
+    /// A shutdown waits for [Rust handlers and your HTTP server](server-api/axum.md#shutdown)
+    "drain_handlers" => drain_handlers: bool = false;
     /// Release whose [behaviour](upgrading.md#compatibility) the application expects. The same on
     /// every node
     "compatibility" => compatibility: Option<String> = None,

@@ -231,6 +231,8 @@ pub(crate) enum ServerCause {
     SocketRecovered,
     #[error("the session of a new socket was unavailable")]
     SessionUnavailable,
+    #[error("middleware has asked the client to try again")]
+    MiddlewareRetry,
     #[error("all sessions together have session.max_total_bytes")]
     SessionsFull,
     #[error("the cluster did not commit a new socket")]
@@ -297,6 +299,7 @@ impl ServerCause {
             Self::Disconnected
             | Self::SocketRecovered
             | Self::SessionUnavailable
+            | Self::MiddlewareRetry
             | Self::TokenExpired
             | Self::TokenExpiring
             | Self::RightsIncomplete

@@ -52,11 +52,13 @@ impl AdminView {
         // Labels are static. These are a few bytes, once for each node.
         let version: &str = self.compatibility.to_string().leak();
         let cluster = self.io.cluster().clone();
+        let io = self.io.clone();
         Exporter::of_node(move || NodeGauges {
             compatibility: vec![(version, 1.0)],
             ..self.gauges()
         })
         .with_events(move || cluster.events.series(Instant::now()))
+        .with_application(io)
     }
 
     fn gauges(&self) -> NodeGauges {

@@ -18,6 +18,8 @@
 //!    Finally it cuts the clients off. `drain_schedule.rs` has a table of these deadlines.
 //! 5. The events that wait for the webhook are still sent. The calls in the responses need the log,
 //!    so a node with `webhook.events` refuses no changes in step 4.
+//! 6. With `drain_handlers`, the application's HTTP server is asked to end, and the node waits for
+//!    it and for the handlers. Their calls need the log too.
 
 use std::fmt;
 use std::pin::pin;
@@ -26,6 +28,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::Node;
@@ -49,6 +52,14 @@ impl fmt::Debug for DrainError {
 
 /// How often a draining node checks whether its connections have ended.
 const DRAIN_POLL: Duration = Duration::from_millis(20);
+
+/// The HTTP server of an application that embeds the node.
+#[derive(Clone, Default)]
+pub(super) struct ApplicationServer {
+    /// Resolves [`Drained`](super::Drained).
+    pub(super) must_end: CancellationToken,
+    pub(super) has_ended: CancellationToken,
+}
 
 /// Stops all parts at once if a drain is dropped. Nothing else could stop them afterwards.
 struct AbortOnDrop<'a>(&'a Node);
@@ -87,13 +98,19 @@ impl Node {
     /// that are still connected. After nine tenths, it no longer waits for changes that the
     /// cluster has not agreed on.
     ///
+    /// Handlers that still run after the clients have left are dropped. With `drain_handlers`, they
+    /// have until three quarters of `drain_timeout` to finish.
+    ///
     /// If the future is dropped during the drain, the node stops at once, as in a crash.
     pub async fn drain(self) -> Result<(), DrainError> {
-        self.drain_boxed().await
+        self.drain_boxed(None).await
     }
 
     /// The future is boxed, so that programs do not compile it again.
-    fn drain_boxed(self) -> BoxFuture<'static, Result<(), DrainError>> {
+    pub(super) fn drain_boxed(
+        self,
+        server: Option<ApplicationServer>,
+    ) -> BoxFuture<'static, Result<(), DrainError>> {
         Box::pin(async move {
             let abort = AbortOnDrop(&self);
             self.drain_requested.cancel();
@@ -105,15 +122,22 @@ impl Node {
             let start = Instant::now();
             let window = self.drain_window();
             let schedule = DrainSchedule::new(start, timeout, window);
-            let drained = tokio::time::timeout(timeout, self.stop_parts(window, &schedule)).await;
+            let stopping = self.stop_parts(window, &schedule, server);
+            let drained = tokio::time::timeout(timeout, stopping).await;
             self.stop_tasks.cancel();
             self.backbone.raft.stop().await;
             std::mem::forget(abort);
-            drained.map_err(|_elapsed| DrainError { remaining: self.tasks.len(), timeout })
+            let remaining = self.tasks.len() + self.backbone.cluster.handlers.len();
+            drained.map_err(|_elapsed| DrainError { remaining, timeout })
         })
     }
 
-    async fn stop_parts(&self, window: Duration, schedule: &DrainSchedule) {
+    async fn stop_parts(
+        &self,
+        window: Duration,
+        schedule: &DrainSchedule,
+        server: Option<ApplicationServer>,
+    ) {
         let raft = &self.backbone.raft;
         raft.announce_drain().await;
         self.backbone.cluster.ends.stop_pacing();
@@ -125,6 +149,9 @@ impl Node {
             self.stop_accepting.cancel();
             self.transport.cut_off();
         }
+        if self.config.drain_handlers {
+            self.finish_application(server, schedule.abandon_workers).await;
+        }
         self.finish_client_events(schedule.abandon_workers).await;
         if let Some(gateway) = &self.gateway
             && timeout_at(schedule.abandon_workers, gateway.finish()).await.is_err()
@@ -134,11 +161,51 @@ impl Node {
         if timeout_at(schedule.abandon_changes, raft.drain()).await.is_err() {
             warn!("drain timed out while waiting for proposals to be committed");
         }
+        self.warn_of_running_handlers();
         self.stop_tasks.cancel();
         self.tasks.close();
         if timeout_at(schedule.cut_off_clients, self.tasks.wait()).await.is_err() {
             self.transport.cut_off();
             self.tasks.wait().await;
+        }
+        let handlers = &self.backbone.cluster.handlers;
+        handlers.close();
+        handlers.wait().await;
+    }
+
+    /// Waits for the requests, the handlers and the session writes of the application.
+    async fn finish_application(&self, server: Option<ApplicationServer>, deadline: Instant) {
+        let finished = async {
+            if let Some(server) = server {
+                server.must_end.cancel();
+                server.has_ended.cancelled().await;
+            }
+            // Each of these can start the next one. A connection that was cut off has not started
+            // its disconnect handlers yet.
+            while self.transport.connection_count() > 0
+                || !self.backbone.cluster.handlers.is_empty()
+                || !self.io.pending_writes().is_empty()
+            {
+                tokio::time::sleep(DRAIN_POLL).await;
+            }
+        };
+        if timeout_at(deadline, finished).await.is_err() {
+            warn!("drain timed out while waiting for the application; raise drain_timeout");
+        }
+    }
+
+    fn warn_of_running_handlers(&self) {
+        let handlers @ 1.. = self.backbone.cluster.handlers.len() else { return };
+        if self.config.drain_handlers {
+            warn!(
+                handlers,
+                "drain cancels running handlers, because the wait of drain_handlers is over"
+            );
+        } else {
+            warn!(
+                handlers,
+                "drain cancels running handlers; set drain_handlers = true to wait for them"
+            );
         }
     }
 
@@ -186,7 +253,7 @@ impl Node {
         if timeout_at(schedule.refuse_changes, &mut all_left).await.is_ok() {
             return;
         }
-        if self.client_events.is_none() {
+        if self.client_events.is_none() && !self.config.drain_handlers {
             self.backbone.raft.refuse_changes();
         }
         if timeout_at(schedule.mark_overdue, &mut all_left).await.is_err() {

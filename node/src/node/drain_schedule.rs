@@ -28,7 +28,7 @@ pub(super) struct DrainSchedule {
     pub(super) mark_overdue: Instant,
     /// The node closes the remaining connections.
     pub(super) cut_off_clients: Instant,
-    /// The node stops waiting for the webhook, and for the workers of the gateway.
+    /// The node stops waiting for the application, the webhook and the workers of the gateway.
     pub(super) abandon_workers: Instant,
     /// The node stops waiting for raft to commit its last changes and to transfer leadership.
     pub(super) abandon_changes: Instant,

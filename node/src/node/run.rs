@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::drain::ApplicationServer;
 use super::{DrainError, Node};
 use crate::config::{Args, FullConfig, Reread};
 use crate::errors::write_with_causes;
@@ -23,6 +24,9 @@ use crate::system::{Hangups, StopSignals};
 type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Resolves once the drain of a node has ended. The HTTP server of its application can end then.
+///
+/// With the setting `drain_handlers`, it resolves once the clients have left. The node then waits
+/// for the server, so that the last requests can still emit.
 pub type Drained = BoxFuture<'static, ()>;
 
 /// Why a node failed while it ran or stopped. A program that returns this error from `main` exits
@@ -134,7 +138,8 @@ impl Node {
     /// Like [`run`](Self::run), for a node [inside an application](Self::embed) with its own HTTP
     /// server, which `serve` starts. The server continues while the node drains, because polling
     /// clients come through it. It must end when [`Drained`] resolves, and has the rest of
-    /// `drain_timeout` for that. If the server ends earlier, the node drains.
+    /// `drain_timeout` for that, or with `drain_handlers` until three quarters of it. If the server
+    /// ends earlier, the node drains.
     ///
     /// With axum:
     ///
@@ -187,7 +192,7 @@ impl Node {
         Err(failure)
     }
 
-    /// Waits for a reason to stop, and drains the node. Then `drain_ended` tells `server` to end.
+    /// Waits for a reason to stop, and drains the node. `drain_ended` tells `server` to end.
     pub(super) async fn run_beside(
         self,
         mut signals: BoxStream<'static, ()>,
@@ -210,16 +215,21 @@ impl Node {
         let mut second_signal = signals.skip(usize::from(!had_signal));
         info!("draining");
         let until = Instant::now() + self.config.base.drain_delay + self.config.base.drain_timeout;
+        let application = ApplicationServer { must_end: drain_ended, ..Default::default() };
+        let cut_off = CancellationToken::new();
         let draining = async {
-            let _ends_server = drain_ended.drop_guard();
-            self.drain().await
+            let _ends_server = application.must_end.drop_guard_ref();
+            // With this setting, the server has had its time when the drain ends.
+            let _cuts_off = self.config.drain_handlers.then(|| cut_off.drop_guard_ref());
+            self.drain_boxed(Some(application.clone())).await
         };
         let serving = async {
+            let _has_ended = application.has_ended.drop_guard_ref();
             if server.is_terminated() {
                 return Ok(());
             }
-            let served = timeout_at(until, &mut server).await;
-            served.unwrap_or_else(|_elapsed| {
+            let served = timeout_at(until, cut_off.run_until_cancelled(&mut server)).await;
+            served.ok().flatten().unwrap_or_else(|| {
                 warn!("requests to the application are cut off");
                 Ok(())
             })

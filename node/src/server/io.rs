@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::base::connect_error::ConnectError;
 use super::base::server_settings::Settings;
+use super::handlers::guard::{self, Middleware};
 use super::namespace::{middleware, server_side};
 use super::objects::server_object::Io;
 use super::objects::socket_object::Socket;
@@ -33,6 +34,11 @@ impl Io {
         let middleware = middleware::boxed(middleware);
         self.add_middleware(&middleware);
         self
+    }
+
+    /// Like [`with`](Self::with): see [`NamespaceHandle::guard`](super::NamespaceHandle::guard).
+    pub fn guard<Args>(&self, middleware: impl Middleware<Args>) -> &Self {
+        self.with(guard::adapt(middleware))
     }
 
     /// Whether a namespace, a parent of dynamic ones, or middleware has been registered.

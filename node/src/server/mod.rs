@@ -14,7 +14,7 @@
 //! | --- | --- |
 //! | `io.of(/regex/)`, `io.of(fn)` | [`Io::of_pattern`], [`Io::of_when`] |
 //! | `io._nsps`, `io.on("new_namespace")` | [`Io::namespaces`], [`Io::on_new_namespace`] |
-//! | `use` | [`NamespaceHandle::with`], [`Socket::with`]; for all namespaces [`Io::with`] |
+//! | `use` | [`NamespaceHandle::guard`], [`Socket::with`]; for all namespaces [`Io::guard`] |
 //! | `on("connection")`, `once("connection")` | [`NamespaceHandle::on_connect`], [`NamespaceHandle::on_connect_once`] |
 //! | `socket.on("event")` | [`NamespaceHandle::on`] for all sockets, [`Socket::on`] for one |
 //! | `on("disconnecting")`, `on("disconnect")`, `on("error")` | [`Socket::on_disconnecting`], [`Socket::on_disconnect`], [`Socket::on_error`]; the same of a namespace |
@@ -99,6 +99,7 @@ pub use handlers::ack::Ack;
 pub use handlers::extract::{Auth, Data, EventName, FromContext, Transport};
 pub use handlers::handler::{Handler, HandlerArgs, HandlerFn};
 pub use handlers::handler_result::HandlerResult;
+pub(crate) use handlers::{guard, stored_values};
 pub use namespace::dynamic::{InvalidPattern, ParentNamespace, ParentOperator};
 pub(crate) use namespace::namespace_table::NamespaceGuard;
 pub use objects::handler_call::{AckOnce, Context, Event, Occasion, ServerEvent};

@@ -18,13 +18,13 @@ use crate::common::{capture_log, start_with, until};
 use crate::support::{Node, message};
 
 /// The debug log of this thread, which also runs the tasks of the node.
-struct Log {
+pub(crate) struct Log {
     file: NamedTempFile,
     _guard: DefaultGuard,
 }
 
 impl Log {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         Self::with_filter("flotilla=debug")
     }
 
@@ -37,7 +37,7 @@ impl Log {
         Self { file, _guard: tracing::subscriber::set_default(log) }
     }
 
-    fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         fs::read_to_string(self.file.path()).unwrap()
     }
 

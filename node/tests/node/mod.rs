@@ -1,7 +1,8 @@
 //! Tests a node as its operator sees it: settings, logs, limits, encryption, start and stop.
 
-mod disconnect_logs;
+pub(crate) mod disconnect_logs;
 pub(crate) mod drain;
+mod drain_handlers;
 mod encryption;
 mod init;
 mod limits;

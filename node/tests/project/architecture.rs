@@ -10,8 +10,10 @@ use regex::Regex;
 use super::import_circles::Modules;
 
 /// Top to bottom; a part may use those below it.
-const PARTS: [&str; 29] = [
+const PARTS: [&str; 31] = [
     "released",
+    "testing",
+    "extractors",
     "program",
     "application",
     "node",

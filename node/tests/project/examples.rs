@@ -7,12 +7,12 @@ use crate::common::client::Client;
 use crate::common::{capture_log, spawn, start_full, until};
 use flotilla::config::{AdminConfig, Config, FullConfig};
 use flotilla::raft::config::{ClusterConfig, Durability, RaftConfig};
-use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
+// This example brings its own test.
 #[allow(dead_code, reason = "the tests do not call `main`")]
 #[path = "../../examples/axum.rs"]
 mod axum_application;
@@ -28,7 +28,6 @@ type Failure = Box<dyn Error + Send + Sync>;
 /// An example that serves a listener of the test.
 struct Running {
     address: SocketAddr,
-    admin: SocketAddr,
     serving: JoinHandle<Result<(), Failure>>,
     _data: TempDir,
 }
@@ -56,10 +55,7 @@ where
         request(address, handshake).await.starts_with("HTTP/1.1 200").then_some(())
     })
     .await;
-    let addresses = std::fs::read(data.path().join("addresses.json")).unwrap();
-    let addresses: Value = serde_json::from_slice(&addresses).unwrap();
-    let admin = addresses["admin"].as_str().unwrap().parse().unwrap();
-    Running { address, admin, serving, _data: data }
+    Running { address, serving, _data: data }
 }
 
 /// Sends a request on a new stream and returns the whole response.
@@ -76,26 +72,6 @@ async fn connect(address: SocketAddr, namespace: &str) -> Client {
     let mut client = Client::open(address).await;
     client.connect(namespace, r#"{"name":"ann"}"#).await;
     client
-}
-
-#[tokio::test]
-async fn axum_application_serves_pages_and_sockets_on_one_port() {
-    let app = run(axum_application::serve).await;
-    let page = request(app.address, "GET / HTTP/1.1").await;
-    assert!(page.ends_with("a page of the application"), "{page}");
-
-    let mut client = Client::open(app.address).await;
-    client.connect("/", "").await;
-    client.expect(r#"2["greeting","Hello"]"#).await;
-    client.send(r#"21["where am I"]"#).await;
-    client.expect(r#"31["127.0.0.1"]"#).await;
-    assert!(request(app.address, "GET /say/hello HTTP/1.1").await.ends_with("said"));
-    client.expect(r#"2["said","hello"]"#).await;
-
-    let asked = request(app.admin, "POST /drain HTTP/1.1").await;
-    assert!(asked.starts_with("HTTP/1.1 202"), "{asked}");
-    client.expect_closed().await;
-    app.serving.await.unwrap().unwrap();
 }
 
 #[tokio::test]

@@ -33,7 +33,7 @@ const FOREIGN: [&str; 10] = [
     "socket.connect()",
     "socket.disconnect()",
     "socket.emit_with_ack::<_, V>(…)?",
-    "socket.leave_all()",
+    "bytes::Bytes",
     "socket.ns()",
 ];
 

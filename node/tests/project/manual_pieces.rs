@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use flotilla::apps::controllers::{Controller, SocketServer};
 use flotilla::apps::routes::{Request, Routes, Table};
+use flotilla::extractors::Rejection;
 use flotilla::prelude::*;
 use flotilla::server::{Projector, SessionId};
+use flotilla::testing::TestClient;
 use flotilla::{Program, apps, node};
 use serde_json::json;
 
@@ -29,6 +31,7 @@ async fn program(node: Node, other: Node, config: FullConfig, chat: fn(&Io)) -> 
     flotilla::telemetry::start_log(&config.base.log)?;
     tracing::info!("a line");
     tracing_subscriber::fmt().with_test_writer();
+    Node::try_embed(FullConfig::default(), |_io| Ok::<_, StartError>(()));
     node.layer().into_service();
     node.session_layer();
     node.run();
@@ -55,6 +58,8 @@ fn server(io: &Io, name: &str, mode: DeliveryMode, id: SessionId) -> Done {
     io.of("/").session(json!({"team": "red"})).emit("news", 1);
     io.with(async |socket: Socket| Ok::<_, ConnectError>(()));
     io.close();
+    let error = "the database is down";
+    let _ = (Rejection::new("no"), Rejection::retry(error), TestClient::builder);
     io.of(name);
     io.of("/chat");
     io.of_mode(name, mode);
@@ -77,7 +82,8 @@ async fn socket<T: Clone + Send + Sync + 'static>(io: &Io, socket: Socket, room:
     socket.to(room);
     socket.broadcast();
     socket.join(room).await;
-    socket.leave(socket.rooms());
+    socket.rooms();
+    socket.leave_all();
     socket.data();
     socket.set_extension(7);
     socket.extension::<T>();
@@ -87,6 +93,7 @@ async fn socket<T: Clone + Send + Sync + 'static>(io: &Io, socket: Socket, room:
     socket.conn().queued();
     drop(socket.drained());
     socket.disconnect(true);
+    socket.disconnect(false);
     let _ = (Duration::MAX, AckError::Partial { answers: Vec::new() });
 }
 

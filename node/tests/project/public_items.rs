@@ -16,6 +16,9 @@ use super::architecture::sources;
 /// Only the code that the macros of the same version generate names these modules.
 const MACRO_MODULES: [&str; 4] = ["glue", "by_type", "api_macro", "controller_macro"];
 
+/// Handlers take these apart in their parameters, as in `State(pool)`. An open type forbids that.
+const EXTRACTORS: [&str; 3] = ["State", "Extension", "HttpExtension"];
+
 const FEATURE: &str = "feature = \"planted-bugs\"";
 
 type Names = BTreeSet<String>;
@@ -200,7 +203,8 @@ impl Check {
         let is_generic = generics.type_params().next().is_some();
         let is_released = self.released.items.contains(&name)
             && (is_generic || self.released.members.contains(&members));
-        if !is_open && !is_released {
+        let is_extractor = is_generic && EXTRACTORS.contains(&&*name);
+        if !is_open && !is_released && !is_extractor {
             self.closed_types.push(name);
         }
     }

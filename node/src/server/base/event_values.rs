@@ -74,7 +74,22 @@ pub enum ExtractError {
     #[error("arguments have another shape")]
     Shape(#[source] serde_json::Error),
     /// The handler takes a type that does not exist for this call, for example `Data` in a
-    /// connect handler.
-    #[error("{0} is not part of this occasion")]
+    /// connect handler, or a `State` that the application has not set.
+    #[error("{}", describe_absent(.0))]
     Absent(&'static str),
+}
+
+/// `name` is that of an extractor. For a stored value, it is the whole name of the generic type.
+fn describe_absent(name: &str) -> String {
+    let (path, parameters) = name.split_at(name.find('<').unwrap_or(name.len()));
+    let (extractor, fix) =
+        match path.strip_prefix("flotilla::").and_then(|it| it.rsplit("::").next()) {
+            Some(it @ "State") => (it, "store it with Io::set_state"),
+            Some(it @ "Extension") => {
+                (it, "store it with Socket::set_extension, also after a recovery")
+            }
+            Some(it @ "HttpExtension") => (it, "add the layer that inserts it after Node::layer"),
+            _ => return format!("{name} is not part of this occasion"),
+        };
+    format!("{extractor}{parameters} is missing; {fix}")
 }

@@ -173,7 +173,9 @@ where
 async fn run_middleware(socket: &Socket, middleware: Vec<BoxMiddleware>) -> bool {
     // The gateway measures the middleware of workers, and can name the worker.
     let runs_here = !middleware.is_empty() && socket.namespace_inner().recovery_checker().is_none();
-    let _timer = runs_here.then(|| socket.cluster().handler_waits.start_timer());
+    let cluster = socket.cluster();
+    let _running =
+        runs_here.then(|| (cluster.handler_waits.start_timer(), cluster.handlers.token()));
     for run in middleware {
         let result = AssertUnwindSafe(async { run(socket.clone()).await }).catch_unwind().await;
         let result = result.unwrap_or_else(|_panic| {

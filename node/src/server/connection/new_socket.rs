@@ -223,7 +223,7 @@ impl ConnectionSockets {
         self.dynamic_count += u32::from(entry.is_dynamic());
         self.sockets.insert(entry);
         let connecting = connect::connect(socket, arrival, token, middleware, claim);
-        handler::run_in_place(Box::pin(connecting), self.io.cluster(), None);
+        handler::run_own_work(Box::pin(connecting), self.io.cluster());
     }
 
     /// Returns the id of a new socket. If the client knows the socket by another id (Engine.IO 3),

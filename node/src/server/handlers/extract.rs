@@ -20,6 +20,7 @@ use crate::socketio::{Payload, from_event};
 /// | Type | Handlers |
 /// | --- | --- |
 /// | [`Socket`], [`Io`], [`NamespaceHandle`], [`Session`], [`Auth`] | all |
+/// | [`State`](crate::extractors::State), [`Extension`](crate::extractors::Extension), [`HttpExtension`](crate::extractors::HttpExtension) | all |
 /// | [`Data`], [`Args`], [`EventName`], [`Ack`] | of events |
 /// | [`Reason`] | `on_disconnecting`, `on_disconnect`, `on_close` |
 /// | [`EventError`] | `on_error` |
@@ -28,7 +29,8 @@ use crate::socketio::{Payload, from_event};
     message = "a handler cannot take `{Self}`",
     label = "this handler has an argument of the type `{Self}`",
     note = "take what the client sent as `Data`: `Data(name): Data<String>`, not `name: String`",
-    note = "`Data` holds owned values: `Data<String>`, not `Data<&str>`"
+    note = "`Data` holds owned values: `Data<String>`, not `Data<&str>`",
+    note = "take `State` and `Extension` from `flotilla::extractors`, not from axum or the controllers"
 )]
 pub trait FromContext: Sized {
     fn from_context(context: &Context<'_>) -> Result<Self, ExtractError>;

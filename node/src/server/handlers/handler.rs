@@ -25,6 +25,7 @@ use crate::state::SocketId;
 ///
 /// If you add or remove a handler while an event is handled, the change applies from the next event
 /// on. A panic ends only its handler. When the node stops, it drops the handlers that still run.
+/// With the setting `drain_handlers`, it first waits for them.
 ///
 /// An event that arrives while the node closes its connection for a planned operation, such as a
 /// drain, gets no ack. If it came by WebSocket, its handler still runs.
@@ -32,7 +33,8 @@ use crate::state::SocketId;
     message = "a handler has to be an `async` function with up to six arguments",
     label = "this cannot handle an event",
     note = "write `async` before a closure: `async |socket: Socket| …`",
-    note = "a handler runs many times: clone what it uses up, and keep what it changes in a `Mutex`"
+    note = "a handler runs many times: clone what it uses up, and keep what it changes in a `Mutex`",
+    note = "instead of capturing a shared value, take it as `flotilla::extractors::State`"
 )]
 pub trait Handler<Args>: Send + Sync + 'static {
     fn call(&self, context: &Context<'_>) -> Result<HandlerFuture, ExtractError>;
@@ -147,16 +149,27 @@ pub(crate) fn call_in_place(call: impl FnOnce() -> HandlerFuture, cluster: &Clus
 
 /// Polls the future once in the task of the caller. If it has not finished then, it continues in a
 /// task of its own. If it panics, the log names `socket`.
-pub(crate) fn run_in_place(mut future: HandlerFuture, cluster: &Cluster, socket: Option<SocketId>) {
-    match poll_once(&mut future) {
-        Ok(Poll::Ready(())) => {}
-        Ok(Poll::Pending) => cluster.spawn(async move {
-            if AssertUnwindSafe(future).catch_unwind().await.is_err() {
-                log_panic(socket);
-            }
-        }),
-        Err(_) => log_panic(socket),
+fn run_in_place(future: HandlerFuture, cluster: &Cluster, socket: Option<SocketId>) {
+    if let Some(rest) = begin(future, socket) {
+        cluster.spawn_handler(rest);
     }
+}
+
+/// Like [`run_in_place`], for work of the node itself. A drain does not wait for it.
+pub(crate) fn run_own_work(future: HandlerFuture, cluster: &Cluster) {
+    if let Some(rest) = begin(future, None) {
+        cluster.spawn(rest);
+    }
+}
+
+/// Polls the future once, and returns the work that remains.
+fn begin(mut future: HandlerFuture, socket: Option<SocketId>) -> Option<impl Future<Output = ()>> {
+    let polled = poll_once(&mut future).inspect_err(|_panic| log_panic(socket)).ok()?;
+    polled.is_pending().then_some(async move {
+        if AssertUnwindSafe(future).catch_unwind().await.is_err() {
+            log_panic(socket);
+        }
+    })
 }
 
 /// Like [`run_in_place`], for work that a client has caused. While the work waits, it counts
@@ -174,7 +187,7 @@ pub(crate) fn run_for_event(mut future: HandlerFuture, socket: &Socket, event: O
     let waiting = socket.recipient().outbox.count_waiting_handler(bytes);
     let event = event.map(keep_name);
     let sender = socket.clone();
-    socket.cluster().spawn(async move {
+    socket.cluster().spawn_handler(async move {
         if AssertUnwindSafe(future).catch_unwind().await.is_err() {
             report_panic(&sender, event.as_ref());
         }
@@ -240,7 +253,7 @@ fn log(context: &Context<'_>, error: &ExtractError) {
 }
 
 /// Names the argument and the expected type, if the client's data does not fit.
-fn explain(error: &ExtractError) -> String {
+pub(super) fn explain(error: &ExtractError) -> String {
     match error {
         ExtractError::Shape(cause) if argument_number(cause).is_some() => explain_arguments(cause),
         // Not about the arguments of an event, but for example about `Auth`.

@@ -19,7 +19,7 @@ use crate::server::session::SessionUpdate;
 ///
 /// - `()`: the usual case.
 /// - `Result<(), E>` with any error that implements `Display`. The node logs the error with the
-///   name of the event. If the client waits for an ack, and no handler sends one, the client gets
+///   name of the event, and with `{:#}`, which shows the causes of an `anyhow` error. If the client waits for an ack, and no handler sends one, the client gets
 ///   `{"error": {"message": …}}`. Errors of catch-all listeners are only logged.
 /// - [`Agreed`] or [`SessionUpdate`], which `emit`, `join` and similar calls return. The node
 ///   drops this value. To report a failure, await the call and return its `Result`.
@@ -119,9 +119,9 @@ impl ErrorReport {
         // Most of these errors are messages of the application for its clients. The node cannot
         // know how severe they are.
         if WARNINGS.admit(event) {
-            warn!(event, namespace, %socket, error = error.to_string(), "handler failed");
+            warn!(event, namespace, %socket, error = format!("{error:#}"), "handler failed");
         } else {
-            debug!(event, namespace, %sid, %socket, error = error.to_string(), "handler failed");
+            debug!(event, namespace, %sid, %socket, error = format!("{error:#}"), "handler failed");
         }
         let message = error.to_string();
         let failure = Activity::EventProblem(&self.event, EventProblem::Failed(&message));

@@ -2,5 +2,7 @@
 
 pub(super) mod ack;
 pub(super) mod extract;
+pub(crate) mod guard;
 pub(super) mod handler;
 pub(super) mod handler_result;
+pub(crate) mod stored_values;

@@ -23,6 +23,7 @@ use crate::server::base::token_refusals;
 use crate::server::broadcast::into_rooms::IntoRooms;
 use crate::server::broadcast::operator::Operator;
 use crate::server::broadcast::receipts::Agreed;
+use crate::server::handlers::guard::{self, Middleware};
 use crate::server::handlers::handler;
 use crate::server::handlers::handler::Handler;
 use crate::server::objects::handler_call::ServerEvent;
@@ -104,7 +105,7 @@ impl ParentSearch {
             let _ = result.set(first);
             outbox.nudge();
         };
-        handler::run_in_place(Box::pin(search), io.cluster(), None);
+        handler::run_own_work(Box::pin(search), io.cluster());
         Self { name, auth, found }
     }
 
@@ -202,6 +203,11 @@ impl ParentNamespace {
     {
         self.0.registry().with(middleware);
         self
+    }
+
+    /// Like [`with`](Self::with): see [`NamespaceHandle::guard`].
+    pub fn guard<Args>(&self, middleware: impl Middleware<Args>) -> &Self {
+        self.with(guard::adapt(middleware))
     }
 
     /// Returns the children that exist on this node, sorted by name.

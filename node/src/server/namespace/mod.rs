@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::base::connect_error::ConnectError;
 use super::base::listeners::ListenerId;
+use super::handlers::guard::{self, Middleware};
 use super::handlers::handler::Handler;
 use super::objects::handler_call::ServerEvent;
 use super::objects::namespace_object::{EventSink, NamespaceHandle, NamespaceInner};
@@ -180,6 +181,12 @@ impl NamespaceHandle {
     {
         self.0.registry().with(middleware);
         self
+    }
+
+    /// Like [`with`](Self::with), for middleware that takes extractors, and that can ask the client
+    /// to [retry](crate::extractors::Rejection). Both kinds run in the order of registration.
+    pub fn guard<Args>(&self, middleware: impl Middleware<Args>) -> &Self {
+        self.with(guard::adapt(middleware))
     }
 
     /// Creates a companion for each socket that connects from now on, after the connect handlers

@@ -1,11 +1,13 @@
 //! The data of the server: its namespaces, and the settings, hooks and sessions that they share.
 
+use std::any::{Any, TypeId};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytestring::ByteString;
+use foldhash::fast::FixedState;
 
 use super::handler_call::BoxMiddleware;
 use super::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
@@ -58,7 +60,13 @@ pub(in crate::server) struct IoInner {
     pub(in crate::server) is_closed: AtomicBool,
     pub(in crate::server) socket_gone: Mutex<Option<Arc<DepartedHook>>>,
     presence_hook: ArcSwapOption<PresenceHook>,
+    states: ArcSwap<StatesByType>,
+    own_metrics: ArcSwap<Vec<RenderMetrics>>,
 }
+
+type StatesByType = hashbrown::HashMap<TypeId, Arc<dyn Any + Send + Sync>, FixedState>;
+
+pub(crate) type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 
 pub(in crate::server) type NewNamespace = Arc<dyn Fn(NamespaceHandle) + Send + Sync>;
 
@@ -89,6 +97,8 @@ impl Io {
             is_closed: AtomicBool::new(false),
             socket_gone: Mutex::default(),
             presence_hook: ArcSwapOption::empty(),
+            states: ArcSwap::default(),
+            own_metrics: ArcSwap::default(),
         }))
     }
 
@@ -102,6 +112,35 @@ impl Io {
 
     pub(crate) fn middleware(&self) -> Vec<BoxMiddleware> {
         Vec::clone(&self.0.middleware.load())
+    }
+
+    /// Shares a value, such as a database pool, with all handlers and middleware of this node. They
+    /// take it as [`State`](crate::extractors::State). A later value of the same type replaces it.
+    pub fn set_state<T: Send + Sync + 'static>(&self, value: T) -> &Self {
+        let value = Arc::new(value);
+        self.0.states.rcu(|all| {
+            let mut all = StatesByType::clone(all);
+            all.insert(TypeId::of::<T>(), value.clone());
+            all
+        });
+        self
+    }
+
+    /// Returns the value of this type that [`set_state`](Self::set_state) has stored.
+    pub fn get_state<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        self.0.states.load().get(&TypeId::of::<T>())?.clone().downcast().ok()
+    }
+
+    /// Adds the program's own metrics to `/metrics` of the admin port. Each scrape calls `render`,
+    /// which must return the text format of Prometheus, and must not block.
+    pub fn add_metrics(&self, render: impl Fn() -> String + Send + Sync + 'static) -> &Self {
+        let render: RenderMetrics = Arc::new(render);
+        self.0.own_metrics.rcu(|all| [all.as_slice(), std::slice::from_ref(&render)].concat());
+        self
+    }
+
+    pub(crate) fn own_metrics(&self) -> Arc<Vec<RenderMetrics>> {
+        self.0.own_metrics.load_full()
     }
 
     /// Returns the hooks for the HTTP requests of this node: middleware, handshakes, headers and

@@ -109,7 +109,8 @@ impl<T: FromContext> Inject for T {
 }
 
 /// A value that the application shares between its handlers.
-/// [`SocketServer::state`](super::SocketServer::state) sets it.
+/// [`SocketServer::state`](super::SocketServer::state) sets it. Without such a value, the handler
+/// gets that of [`Io::set_state`](crate::server::Io::set_state).
 ///
 /// If `T` is a tuple struct, its first field is `state.0.0`.
 #[derive(Debug)]
@@ -131,6 +132,7 @@ impl<T> Deref for State<T> {
 
 impl<T: Send + Sync + 'static> Inject for State<T> {
     fn inject(call: &Call<'_>) -> Result<Self, ExtractError> {
-        call.shared.find_state().map(Self).ok_or(ExtractError::Absent("State"))
+        let state = call.shared.find_state().or_else(|| call.context.socket.io().get_state());
+        state.map(Self).ok_or(ExtractError::Absent("State"))
     }
 }

@@ -15,6 +15,7 @@ use super::instance::{Binding, Instance};
 use super::sequence::{AnySequence, DefaultSequence, Sequence};
 use super::server_state::{ServerState, WaitingLimits};
 use crate::errors::write_with_causes;
+use crate::server::guard::{self, Middleware};
 use crate::server::{
     Companion, ConnectError, ExtractError, InvalidPattern, Io, NamespaceHandle, ParentNamespace,
     Socket,
@@ -51,6 +52,11 @@ pub enum Routed {
 }
 
 impl Routed {
+    /// Like [`with`](Self::with): see [`NamespaceHandle::guard`].
+    pub fn guard<Args>(&self, middleware: impl Middleware<Args>) -> &Self {
+        self.with(guard::adapt(middleware))
+    }
+
     /// Adds middleware, which decides whether a client may connect. It runs after the middleware
     /// that was added before.
     pub fn with<F, Fut>(&self, middleware: F) -> &Self

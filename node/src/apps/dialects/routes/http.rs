@@ -58,7 +58,7 @@ impl Routes {
         let (answer, answered) = oneshot::channel();
         let call = HttpCall { routes: self.clone(), parts, answer: Mutex::new(Some(answer)) };
         let request = Request::of_http(self.state.clone(), route, event, call);
-        self.io.cluster().spawn(request.serve(found));
+        self.io.cluster().spawn_handler(request.serve(found));
         match timeout_at(deadline, answered).await {
             Ok(Ok(response)) => response,
             // The route has ended and no clone of the request is left, so no response can follow.

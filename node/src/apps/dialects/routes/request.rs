@@ -15,6 +15,7 @@ use super::route_error::{ErrorBody, MAX_FORWARDS, RouteError};
 use super::router::BoxRoute;
 use super::{Params, Routes, RoutesState, cookies};
 use crate::adapter::{Activity, EventProblem};
+use crate::errors::WithCauses;
 use crate::limits::WarningLimit;
 use crate::metrics;
 use crate::server::{
@@ -272,9 +273,11 @@ impl Request {
             // Most of these errors are messages of the application for its clients. The node
             // cannot know how severe they are.
             _ if WARNINGS.admit(&self.route) => {
-                warn!(socket, ?route, error = message, "route failed");
+                warn!(socket, ?route, error = WithCauses(failed).to_string(), "route failed");
             }
-            _ => debug!(sid, socket, ?route, error = message, "route failed"),
+            _ => {
+                debug!(sid, socket, ?route, error = WithCauses(failed).to_string(), "route failed")
+            }
         }
         match &self.inner.source {
             RequestSource::Socket { ack, .. } => {

@@ -39,6 +39,10 @@ impl PendingWrites {
         Self { sessions: Mutex::default(), max_bytes, total_limit: TotalLimit::default() }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().is_empty()
+    }
+
     /// Returns the object and its revision, with the pending writes of this node.
     pub(in crate::server) fn read(&self, cluster: &Cluster, id: SessionId) -> (Object, u64) {
         if let Some(pending) = self.lock().get(&id) {

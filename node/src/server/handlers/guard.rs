@@ -1,0 +1,254 @@
+//! Middleware that takes extractors, and that can ask its client to retry.
+
+use std::fmt::{self, Display};
+use std::future::ready;
+
+use futures_util::future::{BoxFuture, Either};
+use futures_util::{FutureExt as _, TryFutureExt as _};
+use serde_json::Value;
+use tracing::{debug, warn};
+
+use super::handler::{HandlerArgs, HandlerFn, explain};
+use crate::engineio::ServerCause;
+use crate::errors::ErrorKind;
+use crate::limits::WarningLimit;
+use crate::raft::ProposeError;
+use crate::server::base::connect_error::ConnectError;
+use crate::server::base::error::Error;
+use crate::server::base::event_values::ExtractError;
+use crate::server::base::session_store::session_results::SessionError;
+use crate::server::broadcast::ack_emit::AckError;
+use crate::server::broadcast::receipts::EmitError;
+use crate::server::objects::handler_call::{Context, MiddlewareFuture, Occasion};
+use crate::server::objects::socket_object::Socket;
+
+/// The argument of [`NamespaceHandle::guard`](crate::server::NamespaceHandle::guard): an async
+/// function with up to six [extractors](crate::server::FromContext) that returns
+/// `Result<(), Rejection>`.
+///
+/// If an extractor fails, the function does not run, and the client is rejected.
+#[diagnostic::on_unimplemented(
+    message = "middleware has to be an `async` function that returns `Result<(), Rejection>`",
+    label = "this cannot check a client",
+    note = "it takes up to six extractors, such as `Socket`, `Auth<T>` and `State<T>`"
+)]
+pub trait Middleware<Args>: Send + Sync + 'static {
+    fn check(&self, context: &Context<'_>, _: Sealed) -> BoxFuture<'static, Result<(), Rejection>>;
+}
+
+/// Keeps programs from implementing or calling [`Middleware`], so that its method can change.
+#[expect(unnameable_types, reason = "this seals the trait")]
+pub struct Sealed(());
+
+impl<F, Args> Middleware<Args> for F
+where
+    F: HandlerFn<Args> + Send + Sync + 'static,
+    F::Returned: Future<Output = Result<(), Rejection>> + Send + 'static,
+    Args: HandlerArgs,
+{
+    fn check(&self, context: &Context<'_>, _: Sealed) -> BoxFuture<'static, Result<(), Rejection>> {
+        Box::pin(match Args::extract(context) {
+            Ok(args) => Either::Left(self.call_with(args)),
+            Err(error) => Either::Right(ready(Err(error.into()))),
+        })
+    }
+}
+
+/// Why [`Middleware`] does not admit a client: for good, or for now.
+///
+/// `?` converts the errors of emits, joins and session writes. Their temporary failures, such as a
+/// missing quorum, ask for a [retry](Self::retry).
+#[derive(Debug)]
+pub struct Rejection(Verdict);
+
+#[derive(Debug)]
+enum Verdict {
+    Refuse(ConnectError),
+    Retry(String),
+    /// A bug of the application, whose description is only for the log.
+    Bug(String),
+}
+
+impl Rejection {
+    /// Sends the client a `connect_error`. Official clients do not try again after that.
+    pub fn new(message: impl Into<String>) -> Self {
+        ConnectError::new(message).into()
+    }
+
+    /// Like [`new`](Self::new), with details (`err.data` in Socket.IO).
+    pub fn with_data(message: impl Into<String>, data: Value) -> Self {
+        ConnectError::with_data(message, data).into()
+    }
+
+    /// Closes the client's connection with all its sockets, so that the client reconnects. Use it
+    /// for a temporary failure: `database.find(id).await.map_err(Rejection::retry)?`.
+    ///
+    /// The node logs `cause`, and does not send it to the client.
+    pub fn retry(cause: impl Display) -> Self {
+        Self(Verdict::Retry(format!("{cause:#}")))
+    }
+
+    /// Whether the client is asked to retry.
+    pub fn is_retry(&self) -> bool {
+        matches!(self.0, Verdict::Retry(_))
+    }
+
+    fn of(error: &impl Display, is_temporary: bool) -> Self {
+        if is_temporary { Self::retry(error) } else { Self::new(error.to_string()) }
+    }
+
+    /// Acts on the rejection, and returns the error that ends the socket.
+    fn apply_to(self, socket: &Socket) -> ConnectError {
+        match self.0 {
+            Verdict::Refuse(error) => error,
+            Verdict::Retry(cause) => {
+                log_failure(socket, &cause);
+                // A closed outbox drops the `connect_error`, after which the client would give up.
+                if socket.recipient().is_connecting() {
+                    socket.recipient().outbox.close_because(ServerCause::MiddlewareRetry);
+                }
+                ConnectError::new("middleware has asked the client to try again")
+            }
+            Verdict::Bug(description) => {
+                log_failure(socket, &description);
+                ConnectError::new("internal server error")
+            }
+        }
+    }
+}
+
+/// Logs a warning once a minute for each namespace, and otherwise a debug message.
+fn log_failure(socket: &Socket, error: &str) {
+    static WARNINGS: WarningLimit = WarningLimit::new();
+    let namespace = socket.namespace_name();
+    let sid = &socket.handshake().sid;
+    if WARNINGS.admit(namespace) {
+        warn!(namespace, socket = %socket.id(), error, "middleware failed");
+    } else {
+        debug!(namespace, %sid, socket = %socket.id(), error, "middleware failed");
+    }
+}
+
+/// Converts `middleware` to the function that `with` takes.
+pub(crate) fn adapt<Args>(
+    middleware: impl Middleware<Args>,
+) -> impl Fn(Socket) -> MiddlewareFuture + Send + Sync + 'static {
+    let check: Box<Check> = Box::new(move |context| middleware.check(context, Sealed(())));
+    erased(check)
+}
+
+type Check = dyn Fn(&Context<'_>) -> BoxFuture<'static, Result<(), Rejection>> + Send + Sync;
+
+fn erased(check: Box<Check>) -> impl Fn(Socket) -> MiddlewareFuture + Send + Sync + 'static {
+    move |socket| {
+        let checking = check(&Context { socket: &socket, occasion: Occasion::Connect });
+        checking.map_err(move |rejection| rejection.apply_to(&socket)).boxed()
+    }
+}
+
+impl Display for Rejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Verdict::Refuse(error) => error.fmt(f),
+            Verdict::Retry(text) | Verdict::Bug(text) => f.write_str(text),
+        }
+    }
+}
+
+impl std::error::Error for Rejection {}
+
+impl From<ConnectError> for Rejection {
+    fn from(error: ConnectError) -> Self {
+        Self(Verdict::Refuse(error))
+    }
+}
+
+impl From<ExtractError> for Rejection {
+    fn from(error: ExtractError) -> Self {
+        match error {
+            ExtractError::Shape(_) => Self::new(explain(&error)),
+            ExtractError::Absent(_) => Self(Verdict::Bug(error.to_string())),
+        }
+    }
+}
+
+impl From<ProposeError> for Rejection {
+    fn from(error: ProposeError) -> Self {
+        Self::retry(error)
+    }
+}
+
+impl From<EmitError> for Rejection {
+    fn from(error: EmitError) -> Self {
+        use EmitError::{Draining, NoQuorum, Overloaded, Timeout};
+        Self::of(&error, matches!(error, NoQuorum | Timeout | Draining | Overloaded))
+    }
+}
+
+impl From<SessionError> for Rejection {
+    fn from(error: SessionError) -> Self {
+        use SessionError::{Conflict, Contended, Propose};
+        Self::of(&error, matches!(error, Propose(_) | Contended | Conflict { .. }))
+    }
+}
+
+impl From<AckError> for Rejection {
+    fn from(error: AckError) -> Self {
+        match error {
+            AckError::Emit(error) => error.into(),
+            _ => Self::of(&error, matches!(error, AckError::Partial { .. })),
+        }
+    }
+}
+
+impl From<Error> for Rejection {
+    fn from(error: Error) -> Self {
+        let is_temporary = matches!(
+            error.kind(),
+            ErrorKind::NoQuorum
+                | ErrorKind::Timeout
+                | ErrorKind::Draining
+                | ErrorKind::QueueFull
+                | ErrorKind::SessionsFull
+                | ErrorKind::SessionConflict
+                | ErrorKind::SessionContended
+                | ErrorKind::TooManySessionWrites
+                | ErrorKind::Upgrading
+        );
+        Self::of(&error, is_temporary)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_temporary_failures_ask_for_a_retry_in_each_type_of_error() {
+        let retries = |kind: ErrorKind| {
+            [
+                Rejection::from(Error::from(kind)).is_retry(),
+                Rejection::from(EmitError::of(kind.into())).is_retry(),
+                Rejection::from(AckError::Emit(EmitError::of(kind.into()))).is_retry(),
+            ]
+        };
+        for kind in
+            [ErrorKind::NoQuorum, ErrorKind::Timeout, ErrorKind::Draining, ErrorKind::QueueFull]
+        {
+            assert_eq!(retries(kind), [true; 3], "{kind}");
+            assert!(Rejection::from(SessionError::of(kind)).is_retry(), "{kind}");
+        }
+        for kind in [ErrorKind::TooManyRooms, ErrorKind::Reserved] {
+            assert_eq!(retries(kind), [false; 3], "{kind}");
+        }
+        for (kind, is_retry) in [
+            (ErrorKind::SessionsFull, true),
+            (ErrorKind::SessionContended, true),
+            (ErrorKind::SessionOver, false),
+            (ErrorKind::SessionTooDeep, false),
+        ] {
+            assert_eq!(Rejection::from(SessionError::of(kind)).is_retry(), is_retry, "{kind}");
+            assert_eq!(Rejection::from(Error::from(kind)).is_retry(), is_retry, "{kind}");
+        }
+    }
+}
