@@ -49,22 +49,22 @@ function withServers(config, nodes) {
   return result;
 }
 
-/** The file of `flotilla init`, without TLS, the change of the user, the application's pages and the HTTP API. */
-function productionHaproxy() {
+/** The file of `flotilla init`, without the change of the user and the HTTP API. @param {string} backend */
+function initHaproxy(backend) {
   const cwd = mkdtempSync(join(tmpdir(), "flotilla-init-"));
-  execFileSync(FLOTILLA, ["init", "--nodes=10.0.0.1,10.0.0.2,10.0.0.3", "--domain=chat.example.com"], { cwd });
+  const flags = [`--backend=${backend}`, "--nodes=10.0.0.1,10.0.0.2,10.0.0.3", "--domain=chat.example.com"];
+  execFileSync(FLOTILLA, ["init", ...flags], { cwd });
   const config = readFileSync(join(cwd, "flotilla/haproxy.cfg"), "utf8");
   rmSync(cwd, { recursive: true });
-  return config
-    .replace(/^(backend pages|listen push)\n( .*\n)*/gm, "")
-    .replace(/^ +(user|group|default_backend) .*\n/gm, "");
+  return config.replace(/^listen push\n( .*\n)*|^ +(user|group) .*\n/gm, "");
 }
 
-/** @param {"production" | "tcp" | "http"} variant @param {string} address */
+/** @param {"production" | "rust" | "tcp" | "http"} variant @param {string} address */
 export function haproxyConfig(variant, nodes, address) {
   const [tcp, httpDefaults] = codeBlocks("HAProxy");
   const variants = {
-    production: productionHaproxy,
+    production: () => initHaproxy("node").replace(/^backend pages\n( .*\n)*|^ +default_backend .*\n/gm, ""),
+    rust: () => initHaproxy("rust"),
     tcp: () => tcp,
     http: () => httpDefaults + find(tcp, /^(listen .*)/ms),
   };

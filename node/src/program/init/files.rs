@@ -220,11 +220,21 @@ fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig, own_worker: 
         };
         nodes.list_at(port, "\n", line)
     };
-    let (default_backend, pages) = if backend.has_workers() {
-        let options = page_options(backend, nodes, settings);
-        ("pages", format!("\nbackend pages\n{options}{}\n", servers(3000, 3000, "1s")))
-    } else {
-        ("nodes", String::new())
+    let node_servers = servers(3001, 4001, node_interval);
+    let (default_backend, pages) = match backend {
+        Backend::Node | Backend::Python => {
+            let options = page_options(backend, nodes, settings);
+            ("pages", format!("\nbackend pages\n{options}{}\n", servers(3000, 3000, "1s")))
+        }
+        Backend::Rust => {
+            let values = [("SILENT_NODES", silent_nodes), ("SERVERS", &node_servers)];
+            ("pages", fill(include_str!("templates/rust-pages.cfg"), &values))
+        }
+        Backend::Http => ("nodes", String::new()),
+    };
+    let unready_rule = match backend {
+        Backend::Rust => "  use_backend unready_pages if { nbsrv(pages) eq 0 }\n",
+        _ => "",
     };
     let path = settings.base.engine.path.trim_end_matches('/');
     let values = [
@@ -232,11 +242,12 @@ fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig, own_worker: 
         // HAProxy has the quotes of the shell.
         ("PATH", &shell_word(path)),
         ("PATH_PREFIX", &shell_word(&format!("{path}/"))),
+        ("UNREADY_RULE", unready_rule),
         ("DEFAULT_BACKEND", default_backend),
         ("KEEP_ALIVE", keep_alive),
         ("SILENT_NODES", silent_nodes),
         ("OWN_WORKER", own_worker),
-        ("NODE_SERVERS", &servers(3001, 4001, node_interval)),
+        ("NODE_SERVERS", &node_servers),
         ("PAGES", &pages),
         ("PUSH_SERVERS", &servers(7001, 4001, "1s")),
     ];
