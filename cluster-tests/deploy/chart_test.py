@@ -98,6 +98,22 @@ class Chart(unittest.TestCase):
             self.assertEqual(objects["Service flotilla"]["spec"]["ports"][0]["appProtocol"], "kubernetes.io/ws")
         self.assertNotIn("appProtocol", rendered(EVERYTHING)["Service flotilla"]["spec"]["ports"][0])
 
+    def test_paths_of_a_rust_program_lead_to_the_nodes_only_on_request(self):
+        route = {"enabled": True, "parentRefs": [{"name": "public"}], "rule": {"retry": {"codes": [503]}}}
+        values = {"ingress": {"enabled": True, "host": "shop.example.com"}, "httpRoute": route}
+        for paths in ([], ["/"], ["/api", "/login"]):
+            objects = rendered(values | {"program": {"paths": paths}})
+            kubernetes_validate.validate(objects["Ingress flotilla"], "1.28", strict=True)
+            (host,) = objects["Ingress flotilla"]["spec"]["rules"]
+            nodes = {"service": {"name": "flotilla", "port": {"name": "clients"}}}
+            found = [(each["path"], each["backend"]) for each in host["http"]["paths"]]
+            self.assertEqual(found, [(path, nodes) for path in ["/socket.io", *paths]])
+            first, *others = objects["HTTPRoute flotilla"]["spec"]["rules"]
+            matches = [{"path": {"type": "PathPrefix", "value": path}} for path in paths]
+            self.assertEqual(others, [{"matches": matches, "backendRefs": first["backendRefs"]}] if paths else [])
+        with self.assertRaisesRegex(HelmError, "already leads to workers.port"):
+            rendered(EVERYTHING | {"program": {"paths": ["/"]}})
+
     def test_chart_works_with_the_defaults_of_a_release_in_place_of_its_own(self):
         # As with --reuse-values, each new key is absent.
         released = released_chart("0.1.8", self.enterContext(tempfile.TemporaryDirectory()))

@@ -100,6 +100,11 @@ workers:
   priorityClassName: ""
   serviceAccountName: ""
 
+# For a Rust program with HTTP routes of its own.
+program:
+  # The Ingress or the HTTPRoute also sends these path prefixes to the nodes: [/], or [/api, /login]
+  paths: []
+
 # The Service for clients.
 service:
   type: ClusterIP
@@ -125,7 +130,7 @@ httpRoute:
   parentRefs: []
   hostnames: []
   annotations: {}
-  # Further fields of the rule that leads to the nodes, such as timeouts, filters or sessionPersistence.
+  # Further fields of the rule for Socket.IO, such as timeouts, filters or sessionPersistence.
   rule: {}
 
 # Further objects of the release, such as a NetworkPolicy. The chart creates them as they are written.

@@ -15,6 +15,7 @@ does not have may be missing, and a path to it needs parentheses: (.Values.push)
     {{- include "flotilla.planSettings" . }}
     {{- include "flotilla.planIsolation" . }}
     {{- include "flotilla.planRebalance" . }}
+    {{- include "flotilla.planPaths" . }}
     {{- include "flotilla.checkScaling" . }}
     {{- include "flotilla.planSecrets" . }}
   {{- end }}
@@ -36,6 +37,14 @@ does not have may be missing, and a path to it needs parentheses: (.Values.push)
     {{- $installed = dict "replicas" (int .spec.replicas) "variables" $variables "isRolledOut" $isRolledOut "storage" $storage }}
   {{- end }}
   {{- $_ := set .plan "installed" $installed }}
+{{- end }}
+
+{{/* Sets `.plan.programPaths` to the paths that lead to the nodes, beside that of Socket.IO. */}}
+{{- define "flotilla.planPaths" }}
+  {{- $_ := set .plan "programPaths" ((.Values.program).paths | default list) }}
+  {{- if and (has "/" .plan.programPaths) (.Values.workers).enabled (.Values.workers).port }}
+    {{- fail "program.paths: the path / already leads to workers.port. Name longer prefixes, such as /api" }}
+  {{- end }}
 {{- end }}
 
 {{/* Under another name, the nodes would get empty volumes and new secrets, and Helm would delete the old secrets. */}}

@@ -30,6 +30,18 @@ spec:
       {{- with $route.rule }}
       {{- toYaml . | nindent 6 }}
       {{- end }}
+    {{- with .plan.programPaths }}
+    {{- /* Without the fields of `rule`: its retries could run a route twice. */}}
+    - matches:
+        {{- range . }}
+        - path:
+            type: PathPrefix
+            value: {{ quote . }}
+        {{- end }}
+      backendRefs:
+        - name: {{ include "flotilla.fullname" $ }}
+          port: {{ include "flotilla.clientPort" $ }}
+    {{- end }}
     {{- if and (.Values.workers).enabled .Values.workers.port }}
     - matches:
         - path:

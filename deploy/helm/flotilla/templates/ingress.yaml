@@ -25,13 +25,15 @@ spec:
     - host: {{ quote $host }}
       http:
         paths:
-          - path: {{ get .plan.settings "engine.path" | default "/socket.io" | quote }}
+          {{- range prepend .plan.programPaths (get .plan.settings "engine.path" | default "/socket.io") | uniq }}
+          - path: {{ quote . }}
             pathType: {{ $ingress.pathType | default "Prefix" }}
             backend:
               service:
-                name: {{ include "flotilla.fullname" . }}
+                name: {{ include "flotilla.fullname" $ }}
                 port:
                   name: clients
+          {{- end }}
           {{- if and (.Values.workers).enabled .Values.workers.port }}
           - path: /
             pathType: Prefix
