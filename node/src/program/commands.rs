@@ -1,5 +1,6 @@
 //! Defines the command line of a program, and carries out its commands.
 
+use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -8,6 +9,7 @@ use tokio::runtime::Builder;
 
 use super::admin_commands::{self, Configure};
 use super::init::{InitFlags, init};
+use super::own_arguments::{self, Clash};
 use super::terminal::{Failure, print_notices, print_warnings, program_name, random_digits};
 use super::{
     dev_cluster, drain_command, explain_command, manual, push_command, rebalance_command,
@@ -72,10 +74,51 @@ const ORDER: [&str; 17] = [
     "recover",
 ];
 
-/// `add_flags` adds the program's own flags.
-pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> clap::Command {
+/// Returns the definition of the command line, and what `words` say. `add_own` adds the program's
+/// own flags and commands.
+pub(super) fn parse(
+    add_own: fn(clap::Command) -> clap::Command,
+    words: &[OsString],
+) -> Result<(clap::Command, ArgMatches), clap::Error> {
     // clap names a group after its struct, and the struct of the program may be an `Args` too.
-    let node = add_flags(Args::command().mut_group("Args", |group| group.id("flotilla::Args")));
+    let node = Args::command().mut_group("Args", |group| group.id("flotilla::Args"));
+    let all = add_own(node.clone());
+    let later = later_names(&all, words);
+    let (all, clashes) = own_arguments::find_clashes(&node, all, &later);
+    if let Some(clash) = clashes.iter().find(|it| it.prevents_parsing()) {
+        return Err(clash.to_error());
+    }
+    print_notices(&Vec::from_iter(clashes.iter().map(Clash::to_string)));
+    let command_line = command_line(all);
+    let matches = own_arguments::parse(&command_line, words, is_own_command)?;
+    let flags = innermost_flags(&matches);
+    match clashes.iter().find(|it| it.prevents_reading(flags, !is_asked(&matches))) {
+        Some(clash) => Err(clash.to_error()),
+        None => Ok((command_line, matches)),
+    }
+}
+
+/// The commands that [`command_line`] adds. For `dev`, also the flags that do not give way.
+fn later_names(all: &clap::Command, words: &[OsString]) -> clap::Command {
+    let commands = ProgramCommand::augment_subcommands(clap::Command::new("later"));
+    let dev =
+        commands.find_subcommand("dev").filter(|_| words.get(1).is_some_and(|it| it == "dev"));
+    let flags = dev.into_iter().flat_map(clap::Command::get_arguments);
+    let flags = Vec::from_iter(flags.filter(|it| it.get_id() != NODES_ID).cloned());
+    commands.subcommands(init_command(all)).args(flags)
+}
+
+fn is_own_command(name: &str) -> bool {
+    !(Command::has_subcommand(name) || ProgramCommand::has_subcommand(name) || name == "init")
+}
+
+/// The chosen command, unless it is one of the program's own.
+fn node_command(matches: &ArgMatches) -> Option<(&str, &ArgMatches)> {
+    matches.subcommand().filter(|(name, _)| !is_own_command(name))
+}
+
+/// `node` has the flags of a node and of the program.
+fn command_line(node: clap::Command) -> clap::Command {
     let flags: Vec<_> = node.get_arguments().map(|flag| flag.clone().required(false)).collect();
     let about = node.get_about().cloned().unwrap_or_default();
     let with_settings = |command: clap::Command| {
@@ -83,8 +126,7 @@ pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> cla
     };
     // The variants of `Command` are closed, so they cannot have these fields.
     let switch = |name, help| Arg::new(name).long(name).help(help).action(ArgAction::SetTrue);
-    // For a program with positional arguments, the word `init` may be a value.
-    let init = node.get_positionals().next().is_none().then(init_command);
+    let init = init_command(&node);
     let program = ProgramCommand::augment_subcommands(node.subcommands(init))
         .about(about)
         .display_name(program_name())
@@ -106,37 +148,49 @@ pub(super) fn command_line(add_flags: fn(clap::Command) -> clap::Command) -> cla
         .mut_subcommand("drain", |drain| {
             drain.arg(switch("wait", "Wait until the node has stopped"))
         });
-    ORDER.iter().enumerate().fold(with_many_files(program), |program, (place, name)| {
+    let program = program.mut_args(with_many_files).mut_subcommands(|command| {
+        if is_own_command(command.get_name()) { command } else { all_with_many_files(command) }
+    });
+    ORDER.iter().enumerate().fold(program, |program, (place, name)| {
         program.mut_subcommand(name, |command| command.display_order(place + 1))
     })
 }
 
-fn init_command() -> clap::Command {
+fn init_command(node: &clap::Command) -> Option<clap::Command> {
     let about =
         "Write the settings of a new application. With --nodes, also the files for its cluster";
-    <InitFlags as clap::Args>::augment_args(clap::Command::new("init"))
-        .about(about)
-        .display_order(0)
+    let init = <InitFlags as clap::Args>::augment_args(clap::Command::new("init"));
+    // For a program with positional arguments, the word `init` may be a value.
+    node.get_positionals().next().is_none().then(|| init.about(about).display_order(0))
 }
 
-/// Lets each `--config` be repeated. The closed structs of the flags get only its first value.
-fn with_many_files(command: clap::Command) -> clap::Command {
-    let repeated = |flag: Arg| match flag.get_help().filter(|_| flag.get_id() == "config") {
+/// Lets `--config` be repeated. The closed structs of the flags get only its first value.
+fn with_many_files(flag: Arg) -> Arg {
+    match flag.get_help().filter(|_| flag.get_id() == "config") {
         Some(help) => {
             let help = format!("{help}; may be repeated, and later files win key by key");
             flag.help(help).action(ArgAction::Append)
         }
         None => flag,
-    };
-    command.mut_args(repeated).mut_subcommands(with_many_files)
+    }
+}
+
+fn all_with_many_files(command: clap::Command) -> clap::Command {
+    command.mut_args(with_many_files).mut_subcommands(all_with_many_files)
+}
+
+/// The flags of the node's command or of its subcommand, or else those of the program.
+fn innermost_flags(matches: &ArgMatches) -> &ArgMatches {
+    match node_command(matches) {
+        Some((_, flags)) => flags.subcommand().map_or(flags, |(_, inner)| inner),
+        None => matches,
+    }
 }
 
 /// The values of `--config`, of the program or of its command.
 fn settings_files(matches: &ArgMatches) -> Vec<PathBuf> {
-    match matches.subcommand() {
-        Some((_, flags)) => settings_files(flags),
-        None => matches.try_get_many("config").into_iter().flatten().flatten().cloned().collect(),
-    }
+    let files = innermost_flags(matches).try_get_many("config");
+    files.into_iter().flatten().flatten().cloned().collect()
 }
 
 /// The flags of a node: those of the command `dev`, or else those of the program.
@@ -147,7 +201,7 @@ pub(super) fn node_flags(matches: &ArgMatches) -> &ArgMatches {
 /// Whether the command line asks for something else than a node.
 pub(super) fn is_asked(matches: &ArgMatches) -> bool {
     let flags = node_flags(matches);
-    flags.subcommand().is_some() || flags.get_flag("check_config") || dev_nodes(matches).is_some()
+    node_command(flags).is_some() || flags.get_flag("check_config") || dev_nodes(matches).is_some()
 }
 
 /// The value of `dev --nodes`, unless this process is one of these nodes.
@@ -179,10 +233,11 @@ pub(super) fn run(
         let args = Args::from_arg_matches(flags)?;
         Ok(SettingsReport::read_files(&args, files, Reader::Node)?.changed_by(change))
     };
-    if files.is_empty() && matches!(matches.subcommand_name(), None | Some("settings" | "token")) {
+    let command = node_command(matches);
+    if files.is_empty() && matches!(command, None | Some(("settings" | "token", _))) {
         print_notices(installed::notice().as_slice());
     }
-    match matches.subcommand() {
+    match command {
         None | Some(("dev", _)) => {
             let settings = settings_reader(matches)?()?.changed_by(change);
             match dev_nodes(matches).filter(|_| !node_flags(matches).get_flag("check_config")) {
@@ -283,16 +338,109 @@ fn settings(settings: &SettingsReport) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use clap::Args as _;
+
     use super::*;
+
+    type AddOwn = fn(clap::Command) -> clap::Command;
+
+    fn read(add_own: AddOwn, line: &str) -> Result<ArgMatches, String> {
+        let words = Vec::from_iter(line.split(' ').map(OsString::from));
+        parse(add_own, &words).map(|(_, matches)| matches).map_err(|error| error.to_string())
+    }
 
     #[test]
     fn arguments_of_the_program_win_over_newer_names() {
-        let own = command_line(|node| node.arg(Arg::new("mode")));
-        let matches = own.try_get_matches_from(["app", "init"]).unwrap();
+        let matches = read(|node| node.arg(Arg::new("mode")), "app init").unwrap();
         assert_eq!(matches.get_one::<String>("mode").unwrap(), "init");
 
-        let own = command_line(|node| node.arg(Arg::new("peers").long("peers").alias("nodes")));
-        let matches = own.try_get_matches_from(["app", "dev", "--nodes", "a"]).unwrap();
+        let own: AddOwn = |node| node.arg(Arg::new("peers").long("peers").alias("nodes"));
+        let matches = read(own, "app dev --nodes a").unwrap();
         assert_eq!(node_flags(&matches).get_one::<String>("peers").unwrap(), "a");
+    }
+
+    #[derive(clap::Args)]
+    struct Own {
+        #[command(subcommand)]
+        task: Option<Task>,
+        #[arg(short, long)]
+        static_dir: Option<String>,
+    }
+
+    #[derive(Debug, PartialEq, Subcommand)]
+    enum Task {
+        Migrate {
+            /// The program's own file
+            #[arg(long)]
+            config: Option<PathBuf>,
+        },
+    }
+
+    #[test]
+    fn own_command_goes_to_the_program_with_the_flags_before_it() {
+        for (line, files) in [
+            ("app migrate --config own", &[][..]),
+            ("app --config a --static-dir x --config b migrate --config own", &["a", "b"]),
+        ] {
+            let matches = read(Own::augment_args, line).unwrap();
+            assert!(!is_asked(&matches), "{line}");
+            let task = Own::from_arg_matches(node_flags(&matches)).unwrap().task;
+            assert_eq!(task, Some(Task::Migrate { config: Some("own".into()) }));
+            assert_eq!(settings_files(&matches), Vec::from_iter(files.iter().map(PathBuf::from)));
+            assert!(settings_reader(&matches).is_ok());
+        }
+    }
+
+    #[test]
+    fn commands_of_the_node_stay_beside_own_commands() {
+        for line in ["app status", "app --check-config", "app --check-config migrate"] {
+            assert!(is_asked(&read(Own::augment_args, line).unwrap()), "{line}");
+        }
+        assert!(read(Own::augment_args, "app --config ignored status").is_err());
+    }
+
+    #[test]
+    fn short_flag_of_the_node_wins_and_the_own_long_form_stays() {
+        for start in ["app", "app dev"] {
+            let line = format!("{start} -s log.format=json --static-dir public");
+            let matches = read(Own::augment_args, &line).unwrap();
+            let flags = node_flags(&matches);
+            assert_eq!(Args::from_arg_matches(flags).unwrap().set, ["log.format=json"]);
+            assert_eq!(Own::from_arg_matches(flags).unwrap().static_dir.unwrap(), "public");
+        }
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    fn clash_names_the_flag_and_the_way_out() {
+        let cases: [(AddOwn, &str); 10] = [
+            (|node| node.arg(Arg::new("config").long("config")), "flag --config"),
+            (|node| node.arg(Arg::new("file").long("config")), "flag --config"),
+            (|node| node.arg(Arg::new("bind").long("bind").alias("listen")), "flag --listen"),
+            (|node| node.arg(Arg::new("name").long("shop")), "field `name`"),
+            (|node| node.arg(Arg::new("size").short('s')), "flag -s"),
+            (|node| node.arg(Arg::new("host").short('h').long("host")), "flag -h"),
+            (|node| node.arg(Arg::new("open").long("no-tokens")), "flag --no-tokens"),
+            (|node| node.subcommand(clap::Command::new("status")), "command `status`"),
+            (|node| node.subcommand(clap::Command::new("dev")), "command `dev`"),
+            (|node| node.subcommand(clap::Command::new("setup").alias("init")), "command `init`"),
+        ];
+        for (add_own, name) in cases {
+            let message = read(add_own, "app dev").unwrap_err();
+            assert!(message.contains(&format!("{name} clashes")), "{message}");
+            assert!(message.contains("rename it"), "{message}");
+        }
+    }
+
+    #[test]
+    fn changes_that_clap_accepts_are_no_clash() {
+        let cases: [AddOwn; 3] = [
+            |node| node.mut_arg("listen", |it| it.default_value("0.0.0.0:80")),
+            |node| node.disable_help_flag(true).arg(Arg::new("host").short('h')),
+            |node| node.arg(Arg::new("open").long("no-tokens")),
+        ];
+        for add_own in cases {
+            read(add_own, "app").unwrap();
+        }
     }
 }

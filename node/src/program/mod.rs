@@ -7,6 +7,7 @@ mod drain_command;
 mod explain_command;
 mod init;
 mod manual;
+mod own_arguments;
 mod push_command;
 mod rebalance_command;
 mod status_command;
@@ -158,10 +159,11 @@ impl Program {
         self.parse_with::<()>().0
     }
 
-    /// Also returns the program's own flags: a struct with `#[derive(clap::Args)]`.
+    /// Also returns the program's own flags and subcommand: a struct with `#[derive(clap::Args)]`.
     pub fn parse_with<Flags: clap::Args>(self) -> (FullConfig, Flags) {
-        let command_line = commands::command_line(Flags::augment_args);
-        let matches = command_line.clone().get_matches();
+        let words = Vec::from_iter(std::env::args_os());
+        let (command_line, matches) =
+            commands::parse(Flags::augment_args, &words).unwrap_or_else(|error| error.exit());
         let ended = if commands::is_asked(&matches) {
             // A command may build a runtime, which a thread of another runtime must not do.
             let run = || match commands::run(command_line, &matches, &*self.configure) {
