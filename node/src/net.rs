@@ -8,6 +8,7 @@ mod dns;
 mod frame_cursor;
 mod grpc_server;
 mod http_client;
+mod patience;
 mod pending_connections;
 mod port_guards;
 mod progress;
@@ -25,6 +26,7 @@ pub(crate) use grpc_server::{WINDOW, incoming_with_tls};
 #[doc(hidden)]
 pub use http_client::send_request;
 pub(crate) use http_client::{PooledClient, send_request_through};
+pub(crate) use patience::Patience;
 pub(crate) use port_guards::{Admission, GuardedAcceptor, bearer, http_server, relay_header};
 pub(crate) use progress::Progress;
 #[doc(hidden)]

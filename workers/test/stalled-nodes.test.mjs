@@ -83,6 +83,38 @@ describe("a stall", { concurrency: 3 }, () => {
     assert.deepEqual(notesOf(site), ["first", "once"]);
   });
 
+  /** Stops the owner of a connection while the other node relays a poll. */
+  async function stopOwner(t, settings) {
+    const { site, healthy, sick } = await startSite(t, { "cluster.lease": "20s", ...settings });
+    await addWorker(site, healthy);
+    const query = "/socket.io/?EIO=4&transport=polling";
+    const { sid } = JSON.parse((await (await fetch(sick.url + query)).text()).slice(1));
+    const relayed = (options) => fetch(`${healthy.url}${query}&sid=${sid}`, options).then((it) => it.text());
+    const poll = relayed();
+    await site.until("a relay", () => sick.metric("flotilla_relays_from_nodes"));
+
+    const before = healthy.output.length;
+    sick.process.child.kill("SIGSTOP");
+    return { healthy, sick, relayed, poll, before };
+  }
+
+  test("by default, a relay ends before its silent owner is declared dead", async (t) => {
+    const { healthy, sick, poll } = await stopOwner(t);
+    assert.match(await poll, /Session ID unknown/);
+    assert.doesNotMatch(healthy.output, /declaring a node dead/);
+    sick.process.child.kill("SIGCONT");
+  });
+
+  test("with cluster.relay_timeout, a relay outlasts a pause that breaks the link to the owner", async (t) => {
+    const { healthy, sick, relayed, poll, before } = await stopOwner(t, { "cluster.relay_timeout": "8s" });
+    const post = relayed({ method: "POST", body: "40" });
+    await healthy.until("the lost link", () => healthy.output.includes("lost the link to the peer", before));
+    // The pings of the relay can be half a second behind those of the link.
+    await sick.pause(1);
+    assert.equal(await post, "ok");
+    assert.match(await poll, /^40\{"sid"/);
+  });
+
   test("an asyncio worker moves its link before it has worked off a backlog", async (t) => {
     const { site, healthy, sick } = await startSite(t, { "cluster.lease": "20s" });
     const env = { FLOTILLA_PREFERRED_NODE: sick.workersUrl, RELIEF: join(site.directory, "relief") };

@@ -88,6 +88,8 @@ export const CHOICES = {
   packageClients: { values: SWITCH, fits: ({ handlers }, isOn) => !isOn || handlers !== "rust" },
   // The mode of HAProxy, which has no sticky sessions. Without it, a client takes the next node for each connection.
   balancer: { values: [false, "tcp", "http"] },
+  // It acts only behind a balancer. Releases refuse this setting, so site.mjs gives it only to the other nodes.
+  relayTimeout: { values: [false, "8s"] },
 };
 
 /** A hand-written set-up for production, as choices. Its files and the variables of its workers come from manual-configs.mjs. */

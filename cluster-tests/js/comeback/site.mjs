@@ -62,6 +62,7 @@ export class Site extends Deployment {
     await this.useMachines();
     for (const [at, node] of this.nodes.entries()) {
       if (this.#isReleased("releasedNodes", at)) node.program = programOf(NEWEST_RELEASE);
+      else if (setup.relayTimeout) node.settings["cluster.relay_timeout"] = setup.relayTimeout;
       this.#recordFaults("node", node);
     }
     // Workers must cope with nodes that are still starting.

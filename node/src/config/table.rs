@@ -104,6 +104,12 @@ settings! {
         bounds = "`1s` to 1 day",
         default = "never",
         is_valid = |config| config.rebalance_after.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
+    /// A [relayed connection](balancer.md#relayed-requests) outlasts this silence of its owner, but at
+    /// most `cluster.lease`
+    "cluster.relay_timeout" => relay_timeout: Option<Duration> = None,
+        bounds = "`2s` to `8s`",
+        default = "1 to 1.5 s",
+        is_valid = |config| config.relay_timeout.is_none_or(|it| (2000..=8000).contains(&it.as_millis()));
     /// Highest [feature level](upgrading.md#feature-levels) that the node agrees to
     "cluster.max_feature_level" => base.cluster.max_feature_level,
         bounds = "from 1",

@@ -50,6 +50,7 @@ const SWITCHES: &[&str] = &[
 ];
 const DURATIONS: &[&str] = &[
     "cluster.lease",
+    "cluster.relay_timeout",
     "drain_delay",
     "drain_timeout",
     "engine.cookie.max_age",

@@ -12,6 +12,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::byte_stream::BoxedIo;
 use super::dns;
 use super::grpc_server::WINDOW;
+use super::patience::Patience;
 use super::progress::Progress;
 use super::tls::{NodeTls, find_mismatch};
 use super::watched_stream::{PONG_TIMEOUT, WatchedStream};
@@ -128,18 +129,28 @@ impl Dialer {
         address: &str,
         progress: Progress,
     ) -> Result<Channel, InvalidAddress> {
-        self.channel_with(address, WINDOW, WINDOW, progress)
+        self.channel_with(address, WINDOW, WINDOW, progress, Patience::default())
     }
 
     /// Returns a channel for many streams, some of which are not read for a while. Each stream has
     /// a small flow-control window, so about 16,000 unread streams fit into the window of the
     /// connection.
     pub fn relay_channel(&self, address: &str) -> Result<Channel, InvalidAddress> {
+        self.patient_relay_channel(address, Patience::default())
+    }
+
+    /// Like [`relay_channel`](Self::relay_channel), with more time for a silent peer.
+    pub(crate) fn patient_relay_channel(
+        &self,
+        address: &str,
+        patience: Patience,
+    ) -> Result<Channel, InvalidAddress> {
         self.channel_with(
             address,
             RELAY_STREAM_WINDOW,
             RELAY_CONNECTION_WINDOW,
             Progress::default(),
+            patience,
         )
     }
 
@@ -149,10 +160,11 @@ impl Dialer {
         stream_window: u32,
         connection_window: u32,
         progress: Progress,
+        patience: Patience,
     ) -> Result<Channel, InvalidAddress> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_| InvalidAddress { address: address.to_owned() })?
-            .connect_timeout(CONNECT_TIMEOUT)
+            .connect_timeout(CONNECT_TIMEOUT.max(patience.max_silence))
             .http2_keep_alive_interval(CLIENT_PING_INTERVAL)
             .keep_alive_timeout(PONG_TIMEOUT)
             .initial_stream_window_size(stream_window)
@@ -160,9 +172,10 @@ impl Dialer {
         let dial = self.dial.clone();
         let connector = tower::service_fn(move |uri| {
             let (stream, progress) = (dial(uri), progress.clone());
+            let patience = patience.clone();
             async move {
                 let watched = WatchedStream::of_client(stream.await?, CLIENT_MAX_SILENCE, progress);
-                Ok::<_, io::Error>(TokioIo::new(watched))
+                Ok::<_, io::Error>(TokioIo::new(watched.with_patience(patience)))
             }
         });
         Ok(endpoint.connect_with_connector_lazy(connector))

@@ -18,12 +18,15 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 use tonic::transport::server::Connected;
 
 use super::byte_stream::BoxedIo;
 use super::frame_cursor::{FrameCursor, SeenFrames, receipt};
+use super::patience::Patience;
 use super::progress::Progress;
 
 /// HTTP/2's own limit for a pong. It is so long that this stream decides.
@@ -48,6 +51,9 @@ pub(super) struct WatchedStream {
     io: BoxedIo,
     progress: Progress,
     max_silence: Duration,
+    patience: Patience,
+    /// The start of a silence that has exceeded `max_silence`, and the end of the patience with it.
+    overtime: Option<(Instant, BoxFuture<'static, ()>)>,
     incoming: FrameCursor,
     outgoing: FrameCursor,
     /// Since when a pong is due.
@@ -93,6 +99,8 @@ impl WatchedStream {
             io,
             progress: Progress::default(),
             max_silence,
+            patience: Patience::default(),
+            overtime: None,
             incoming: FrameCursor::of_client(),
             outgoing: FrameCursor::of_server(),
             ping_sent: None,
@@ -104,6 +112,10 @@ impl WatchedStream {
             unwritten: &[],
             read_ahead: Vec::new(),
         }
+    }
+
+    pub(super) fn with_patience(self, patience: Patience) -> Self {
+        Self { patience, ..self }
     }
 
     fn note_read(&mut self, bytes: &[u8], context: &mut Context<'_>) -> io::Result<()> {
@@ -207,11 +219,21 @@ impl WatchedStream {
         };
         let long = self.max_silence * LARGE_FACTOR;
         let is_large = self.last_large.is_some_and(|last| last + long > since);
-        let deadline = since.max(self.last_sign) + if is_large { long } else { self.max_silence };
+        let silent_since = since.max(self.last_sign);
+        let deadline = silent_since + if is_large { long } else { self.max_silence };
         if self.timer.deadline() != deadline {
             self.timer.as_mut().reset(deadline);
         }
-        self.timer.as_mut().poll(context).is_ready()
+        self.timer.as_mut().poll(context).is_ready() && self.is_patience_over(silent_since, context)
+    }
+
+    fn is_patience_over(&mut self, silent_since: Instant, context: &mut Context<'_>) -> bool {
+        let mut end = match self.overtime.take() {
+            Some((since, end)) if since == silent_since => end,
+            _ => self.patience.clone().run_out(silent_since).boxed(),
+        };
+        self.overtime = end.poll_unpin(context).is_pending().then_some((silent_since, end));
+        self.overtime.is_none()
     }
 
     /// Call this only after a read has found nothing. Otherwise a pause of this process would look
@@ -345,6 +367,20 @@ mod tests {
         let start = Instant::now();
         assert_eq!(failure(&mut client).await, io::ErrorKind::TimedOut);
         assert_eq!(start.elapsed(), SILENCE);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn patience_lasts_until_its_limit_or_the_end_of_the_peer() {
+        for (peer_ends_after, expected) in [(0, 1), (3, 3), (60, 8)] {
+            let (client, _server) = connect(1 << 20).await;
+            let patience = Patience { max_silence: 8 * SILENCE, ..Patience::default() };
+            let mut client = client.with_patience(patience.clone());
+            client.write_all(&PING).await.unwrap();
+            let start = Instant::now();
+            let ends = sleep(peer_ends_after * SILENCE).map(|()| patience.peer_ended.cancel());
+            let fails = failure(&mut client).map(|kind| (kind, start.elapsed()));
+            assert_eq!(tokio::join!(ends, fails).1, (io::ErrorKind::TimedOut, expected * SILENCE));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -266,7 +266,12 @@ async fn start_backbone(
     let encoder = Encoder::new(config.socketio.parser.parser());
     let release = full.selected_release();
     let stop = stop_tasks.clone();
-    Ok(Backbone::start_as(release, options, incoming, encoder, tasks.clone(), stop).await?)
+    let backbone =
+        Backbone::start_as(release, options, incoming, encoder, tasks.clone(), stop).await?;
+    if let Some(timeout) = full.relay_timeout {
+        backbone.tunnels.outlast_silence(timeout.min(config.cluster.lease));
+    }
+    Ok(backbone)
 }
 
 fn server_settings(config: &Config) -> Settings {

@@ -64,6 +64,11 @@ impl PeerLink {
         &self.to
     }
 
+    /// Cancelled when this incarnation of the peer has ended, or this node stops.
+    pub(super) fn stopped(&self) -> &CancellationToken {
+        &self.stop
+    }
+
     pub(super) fn peer_name(&self) -> Option<&str> {
         self.peer_name.as_deref()
     }

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,8 +19,9 @@ use futures_util::stream::BoxStream;
 use proto::relay_client::RelayClient;
 use proto::relay_server::{Relay, RelayServer};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -28,11 +29,18 @@ use super::tunnel::{ByteCounters, OpenGuard, Tunnel};
 use super::{Member, Peers};
 use crate::engineio::Sid;
 use crate::metrics;
+use crate::net::Patience;
 use crate::state::NodeId;
 
 /// How long the owner may take to accept a tunnel. The request may wait for a new connection, or
 /// behind the data of other tunnels. The connection itself detects a silent owner earlier.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// After a cut, TCP needs a moment to send its segments again.
+const RESEND_MARGIN: Duration = Duration::from_millis(500);
+
+/// How long a patient request waits for an owner that has ended. That node may still respond.
+const ENDED_OWNER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many accepted tunnels may wait for this node to serve them. Beyond that, the opening nodes
 /// wait until their timeout.
@@ -44,6 +52,8 @@ pub struct Tunnels(Arc<TunnelsShared>);
 
 struct TunnelsShared {
     peers: Peers,
+    /// How long a live owner may be silent, if that is longer than for other links.
+    max_silence: OnceLock<Duration>,
     /// HTTP/2 connections for tunnels only, by owner.
     channels: Mutex<BTreeMap<NodeId, (Member, Channel)>>,
     /// The receiver of `accepting`. One task reads it.
@@ -78,6 +88,7 @@ impl Tunnels {
         let (accepting, accepted) = mpsc::channel(MAX_WAITING_TUNNELS);
         Self(Arc::new(TunnelsShared {
             peers,
+            max_silence: OnceLock::new(),
             channels: Mutex::default(),
             accepted: AsyncMutex::new(accepted),
             accepting,
@@ -91,20 +102,32 @@ impl Tunnels {
         self.0.peers.0.peers_known.wait().await;
     }
 
+    /// Lets tunnels outlast this silence of a live owner. Call this once, before the first tunnel.
+    pub(crate) fn outlast_silence(&self, silence: Duration) {
+        self.0.max_silence.get_or_init(|| silence + RESEND_MARGIN);
+    }
+
     /// Opens a tunnel to the node that owns `sid`, for the client with the address `client`.
     pub async fn open(&self, sid: Sid, client: SocketAddr) -> Result<Tunnel, OpenError> {
-        let (owner, channel) = self.channel(sid.owner())?;
+        let link = self.0.peers.0.links.load().get(&sid.owner()).cloned();
+        let link = link.ok_or(OpenError::UnknownOwner)?;
+        let owner = link.to();
+        let channel = self.channel(owner, link.stopped())?;
         self.0.peers.note_needed(owner.node);
         let (outbound, queue) = Tunnel::queue(Some(proto::Opening {
-            hello: Some(self.0.peers.0.me.hello(&owner)),
+            hello: Some(self.0.peers.0.me.hello(owner)),
             sid: Bytes::copy_from_slice(sid.as_bytes()),
             client: client.to_string().into(),
         }));
         let open = OpenGuard::new(&self.0.opened_count);
         let mut relay = RelayClient::new(channel);
-        let answer = timeout(OPEN_TIMEOUT, relay.open(ReceiverStream::new(queue))).await;
-        let answer =
-            answer.map_err(|_elapsed| OpenError::Unreachable("no answer in time".to_owned()))?;
+        let answer = tokio::select! {
+            biased;
+            answer = relay.open(ReceiverStream::new(queue)) => answer,
+            () = self.open_timeout(link.stopped()) => {
+                return Err(OpenError::Unreachable("no answer in time".to_owned()));
+            }
+        };
         let answer =
             answer.map_err(|status| OpenError::Unreachable(status.message().to_owned()))?;
         let counts = ByteCounters {
@@ -114,22 +137,31 @@ impl Tunnels {
         Ok(Tunnel::new(answer.into_inner(), outbound, counts, Some(open)))
     }
 
+    /// Resolves when the owner has had enough time to accept a tunnel.
+    async fn open_timeout(&self, owner_ended: &CancellationToken) {
+        let Some(max_silence) = self.0.max_silence.get() else { return sleep(OPEN_TIMEOUT).await };
+        let rest = OPEN_TIMEOUT.max(*max_silence) - ENDED_OWNER_TIMEOUT;
+        sleep(ENDED_OWNER_TIMEOUT).await;
+        owner_ended.run_until_cancelled(sleep(rest)).await;
+    }
+
     /// The HTTP/2 connection for tunnels to `owner`. It connects when it is first used.
-    fn channel(&self, owner: NodeId) -> Result<(Member, Channel), OpenError> {
+    fn channel(&self, owner: &Member, ended: &CancellationToken) -> Result<Channel, OpenError> {
         let peers = &self.0.peers.0;
         let links = peers.links.load();
-        let member = links.get(&owner).ok_or(OpenError::UnknownOwner)?.to();
         let mut channels = self.0.channels.lock().expect("no code panics under this lock");
-        if let Some((known, channel)) = channels.get(&owner)
-            && known == member
+        if let Some((known, channel)) = channels.get(&owner.node)
+            && known == owner
         {
-            return Ok((member.clone(), channel.clone()));
+            return Ok(channel.clone());
         }
-        let channel = peers.dialer.relay_channel(&member.address);
+        let max_silence = self.0.max_silence.get().copied().unwrap_or_default();
+        let patience = Patience { max_silence, peer_ended: ended.clone() };
+        let channel = peers.dialer.patient_relay_channel(&owner.address, patience);
         let channel = channel.map_err(|error| OpenError::Unreachable(error.to_string()))?;
         channels.retain(|node, _| links.contains_key(node));
-        channels.insert(owner, (member.clone(), channel.clone()));
-        Ok((member.clone(), channel))
+        channels.insert(owner.node, (owner.clone(), channel.clone()));
+        Ok(channel)
     }
 
     /// The next tunnel from another node. `None` after [`close`](Self::close).

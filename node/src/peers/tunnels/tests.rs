@@ -91,7 +91,7 @@ async fn read_end(tunnel: &mut Tunnel) -> std::io::Result<usize> {
 async fn until(what: &str, condition: impl Fn() -> bool) {
     let wait = async {
         while !condition() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            sleep(Duration::from_millis(1)).await;
         }
     };
     timeout(WAIT_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
