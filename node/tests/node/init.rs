@@ -374,6 +374,37 @@ fn only_a_new_balancer_file_gets_the_header_for_retries() {
 }
 
 #[test]
+fn workers_of_an_old_folder_prefer_their_own_node_only_on_request() {
+    let project = Project::new();
+    project.init(&CLUSTER);
+    let variables_after_install = || {
+        let install = project.read("install");
+        let choice = install.lines().find(|line| line.starts_with("prefers_own_node=")).unwrap();
+        let functions = project.read("releases.sh").replace("/etc/flotilla/", "flotilla/");
+        let call = "host_of() { echo $1; }; address=10.0.0.1; prefer_own_node";
+        project.write("compatibility.env", "FLOTILLA_PREFERRED_NODE=stale\n");
+        let mut shell = Command::new("bash");
+        shell.arg("-euc").arg([choice, &functions, call].join("\n"));
+        stdout(shell.current_dir(project.0.path()).output().unwrap());
+        project.read("compatibility.env")
+    };
+    assert_eq!(variables_after_install(), "FLOTILLA_PREFERRED_NODE=10.0.0.1:6001\n");
+
+    project.write("install", "# The script of a release.\n");
+    project.init(&[]);
+    let dir = project.0.path().join("flotilla");
+    fs::rename(dir.join("install.new"), dir.join("install")).unwrap();
+    project.init(&[]);
+    assert_eq!(variables_after_install(), "");
+
+    let chosen = project.read("install").replace("own_node='false'", "own_node='true'");
+    project.write("install", &chosen);
+    project.init(&[]);
+    assert!(!project.init(&["--nodes=10.0.0.1,10.0.0.2,10.0.0.4"]).contains(".new"));
+    assert_eq!(variables_after_install(), "FLOTILLA_PREFERRED_NODE=10.0.0.1:6001\n");
+}
+
+#[test]
 fn pages_avoid_standbys_only_with_the_compatibility_that_has_it() {
     let project = Project::new();
     project.init(&["--shared-state"]);

@@ -91,6 +91,7 @@ pub(super) fn write_cluster(
         ("BACKEND", name.as_str().unwrap_or_default()),
         ("DOMAIN", domain),
         ("IS_CAUTIOUS", &is_cautious.to_string()),
+        ("PREFERS_OWN_NODE", &prefers_own_node(folder).to_string()),
         ("NODES", &nodes.list(" ", |it| format!("'{it}'"))),
     ];
     let scripts = [
@@ -101,6 +102,12 @@ pub(super) fn write_cluster(
         ("deploy", include_str!("templates/deploy")),
     ];
     scripts.into_iter().try_for_each(|(name, text)| folder.write(name, &fill(text, &values)))
+}
+
+/// The nodes do not spread workers that prefer a node, so an old `install` keeps its choice.
+fn prefers_own_node(folder: &Folder) -> bool {
+    let old = folder.read("install").ok().flatten();
+    old.is_none_or(|it| String::from_utf8_lossy(&it).contains("\nprefers_own_node='true'"))
 }
 
 /// A node refuses a secret for tokens if it checks none.

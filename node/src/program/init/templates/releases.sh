@@ -161,8 +161,9 @@ adopt_running_release() {
 
 # The unit of each earlier release reads this file too, and the id of a release does not depend on it.
 prefer_own_node() {
-    sed -i '/^FLOTILLA_PREFERRED_NODE=/d' /etc/flotilla/compatibility.env &&
-        echo "FLOTILLA_PREFERRED_NODE=$(host_of "$address"):6001" >> /etc/flotilla/compatibility.env
+    sed -i '/^FLOTILLA_PREFERRED_NODE=/d' /etc/flotilla/compatibility.env || return
+    ${prefers_own_node:-false} || return 0
+    echo "FLOTILLA_PREFERRED_NODE=$(host_of "$address"):6001" >> /etc/flotilla/compatibility.env
 }
 
 # Fails if the application does not become a worker: start_app RELEASE VARIABLES_FILE UNIT_FILE
