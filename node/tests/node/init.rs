@@ -163,6 +163,49 @@ fn recovery_flag_keeps_edited_settings_and_repeats_a_discarded_proposal() {
 }
 
 #[test]
+fn printed_move_adds_recovery_to_edited_settings() {
+    for line_end in ["\n", "\r\n"] {
+        let project = Project::new();
+        project.init(&[&CLUSTER[..], &["--no-recovery"]].concat());
+        let edited = project.read("settings.toml") + "[engine]\npath = \"/live\" # mine";
+        let edited = edited.replace('\n', line_end);
+        project.write("settings.toml", &edited);
+        let path = project.0.path().join("flotilla/settings.toml");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+        assert_has(&project.init(&["--recovery"]), "\n  mv ");
+        assert!(!project.read("settings.toml.new").contains("mine"));
+
+        let printed = project.init(&[]);
+        let command = printed.lines().find(|line| line.starts_with("  mv ")).unwrap();
+        let mut shell = Command::new("sh");
+        stdout(shell.args(["-c", command]).current_dir(project.0.path()).output().unwrap());
+        let printed = project.init(&[]);
+        assert_has(&printed, "Recovery is on");
+        assert!(!printed.contains(".new"), "{printed}");
+        assert!(project.read("settings.toml").starts_with(&(edited + line_end)));
+        assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o640);
+    }
+}
+
+#[test]
+fn merged_settings_are_offered_only_while_they_lose_nothing() {
+    let project = Project::new();
+    let has_merged = || project.files().contains_key("settings.toml.merged.new");
+    project.init(&["--no-recovery"]);
+    let edited = project.read("settings.toml") + "# mine\n";
+    project.write("settings.toml", &edited);
+    assert_has(&project.init(&["--recovery"]), "  mv ");
+    project.write("settings.toml", &(edited + "# later\n"));
+    assert!(!project.init(&[]).contains("  mv "));
+    assert!(!project.init(&["--recovery", "--shared-state"]).contains("  mv ") && !has_merged());
+
+    assert_has(&project.init(&["--recovery"]), "  mv ");
+    let dir = project.0.path().join("flotilla");
+    fs::rename(dir.join("settings.toml.new"), dir.join("settings.toml")).unwrap();
+    assert!(!project.init(&[]).contains(".new") && !has_merged());
+}
+
+#[test]
 fn quick_starts_leave_recovery_out_and_the_production_guide_keeps_the_choice() {
     let run_page = |project: &Project, page: &str| {
         let text = fs::read_to_string(format!("{}/../{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();

@@ -14,6 +14,8 @@ use crate::config::{FullConfig, Placement};
 use crate::program::terminal::{Failure, random_digits};
 
 pub(super) const SETTINGS: &str = "settings.toml";
+/// The user's settings, and the block for recovery. Git ignores this file like all proposals.
+pub(super) const MERGED_SETTINGS: &str = "settings.toml.merged.new";
 pub(super) const SECRETS: &str = "secrets.env";
 pub(super) const TOKEN_SECRET: &str = "FLOTILLA_AUTH__SECRETS";
 const WORKER_KEYS: &str = "FLOTILLA_GATEWAY__KEYS";
@@ -50,7 +52,7 @@ pub(super) fn settings(
     window_limit: &str,
     choices: SettingsChoices,
 ) -> String {
-    let recovery = fill(include_str!("templates/recovery.toml"), &[("MAX_BYTES", window_limit)]);
+    let recovery = recovery_block(window_limit);
     let quoted = serde_json::Value::from(compatibility).to_string();
     let mut text = fill(include_str!("templates/settings.toml"), &[("COMPATIBILITY", &quoted)]);
     let blocks = [
@@ -60,6 +62,20 @@ pub(super) fn settings(
     ];
     text.extend(blocks.into_iter().filter_map(|(is_chosen, block)| is_chosen.then_some(block)));
     text
+}
+
+fn recovery_block(window_limit: &str) -> String {
+    fill(include_str!("templates/recovery.toml"), &[("MAX_BYTES", window_limit)])
+}
+
+/// The user's text, followed by the block for recovery. Returns `None` if that is no valid TOML, as
+/// after `recovery = false`.
+pub(super) fn with_recovery(old: &[u8]) -> Option<String> {
+    let old = str::from_utf8(old).ok()?;
+    let line_end = if old.contains("\r\n") { "\r\n" } else { "\n" };
+    let text = old.to_owned() + &recovery_block(&window_limit(None)).replace('\n', line_end);
+    let parsed = Figment::from(Toml::string(text.trim_start_matches('\u{feff}')));
+    parsed.extract::<serde_json::Value>().is_ok().then_some(text)
 }
 
 /// Writes the files for production.

@@ -104,6 +104,18 @@ impl Folder {
         self.replace(name, text, 0o600)
     }
 
+    /// Writes a file with the permissions of `model`, whose text may contain secrets.
+    pub(super) fn replace_like(&self, name: &str, text: &str, model: &str) -> Result<(), Failure> {
+        let permissions = self.explain(model, fs::metadata(self.path(model)))?.permissions();
+        self.replace(name, text, 0o600)?;
+        self.explain(name, fs::set_permissions(self.path(name), permissions))
+    }
+
+    pub(super) fn remove(&self, name: &str) -> Result<(), Failure> {
+        let path = self.path(name);
+        if path.is_file() { self.explain(name, fs::remove_file(path)) } else { Ok(()) }
+    }
+
     /// Takes all permissions from other users. An empty name is the folder itself.
     pub(super) fn make_private(&self, name: &str) -> Result<(), Failure> {
         self.explain(name, system::make_private(&self.path(name)))

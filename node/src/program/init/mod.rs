@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::terminal::{Failure, print_notices};
 use crate::compatibility::Compatibility;
 use crate::config::{FullConfig, Placement, SettingsReport};
-use files::{SECRETS, SETTINGS, SettingsChoices};
+use files::{MERGED_SETTINGS, SECRETS, SETTINGS, SettingsChoices};
 use folder::Folder;
 use machines::{Machines, Nodes};
 
@@ -151,7 +151,27 @@ fn write_settings(
         }
         folder.write(SETTINGS, &text)?;
     }
+    update_merged_settings(folder, found, wanted)?;
     Ok(FullConfig::of_file(&path)?)
+}
+
+/// If only recovery is added to an edited file, proposes the user's text with that block. This is a
+/// second file, because scripts move `settings.toml.new` into place and then repeat their edits.
+fn update_merged_settings(
+    folder: &Folder,
+    found: SettingsChoices,
+    wanted: SettingsChoices,
+) -> Result<(), Failure> {
+    let is_proposed = folder.path(&format!("{SETTINGS}.new")).exists();
+    if is_proposed && wanted == found {
+        return Ok(());
+    }
+    let adds_only_recovery = wanted == SettingsChoices { has_recovery: true, ..found };
+    let old = folder.read(SETTINGS)?.filter(|_| is_proposed && adds_only_recovery);
+    match old.as_deref().and_then(files::with_recovery) {
+        Some(text) => folder.replace_like(MERGED_SETTINGS, &text, SETTINGS),
+        None => folder.remove(MERGED_SETTINGS),
+    }
 }
 
 fn usage(problem: &str) -> Failure {

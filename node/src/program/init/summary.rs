@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::Backend;
-use super::files::{self, SECRETS, SETTINGS, TOKEN_SECRET, shell_word};
+use super::files::{self, MERGED_SETTINGS, SECRETS, SETTINGS, TOKEN_SECRET, shell_word};
 use super::folder::Folder;
 use super::machine_changes;
 use super::machines::{Machines, Nodes};
@@ -41,6 +41,7 @@ pub(super) fn describe(folder: &Folder, settings: &FullConfig, before: Option<&N
                 "Kept {name}, because you have edited it. Take over the changes from {name}.new, \
                  delete that file, and run init again."
             ));
+            parts.extend(merged_settings(folder).filter(|_| name == SETTINGS));
         }
     }
     if folder.record.compatibility.is_none() {
@@ -77,6 +78,20 @@ pub(super) fn describe(folder: &Folder, settings: &FullConfig, before: Option<&N
         None => parts.push("For production, add --nodes and --domain.".to_owned()),
     }
     parts.join("\n\n") + "\n"
+}
+
+/// Offers the merged file, unless the user has edited the settings since it was written.
+fn merged_settings(folder: &Folder) -> Option<String> {
+    let expected = files::with_recovery(&folder.read(SETTINGS).ok()??)?;
+    let from = shell_path(folder, MERGED_SETTINGS);
+    let to = shell_path(folder, SETTINGS);
+    let proposal = shell_path(folder, &format!("{SETTINGS}.new"));
+    (folder.read(MERGED_SETTINGS).ok()?? == expected.as_bytes()).then(|| {
+        format!(
+            "{MERGED_SETTINGS} has your text and the block for recovery. To take it over:\n  \
+             mv {from} {to} && rm {proposal}"
+        )
+    })
 }
 
 fn development(folder: &Folder, settings: &FullConfig) -> String {
@@ -140,11 +155,15 @@ fn production(
 
 /// The command that runs a script of the folder.
 fn script(folder: &Folder, name: &str) -> String {
+    // Git for Windows loses the permission to execute a file.
+    format!("bash {}", shell_path(folder, name))
+}
+
+fn shell_path(folder: &Folder, name: &str) -> String {
     // Git Bash needs slashes.
     let path = folder.path(name).to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
     let prefix = if path.starts_with('-') { "./" } else { "" };
-    // Git for Windows loses the permission to execute a file.
-    format!("bash {prefix}{}", shell_word(&path))
+    format!("{prefix}{}", shell_word(&path))
 }
 
 fn installation(folder: &Folder, nodes: &Nodes) -> String {
