@@ -3,5 +3,6 @@
 mod api;
 mod api_attribute;
 mod controllers;
+mod event_metrics;
 mod routes;
 mod routes_http;

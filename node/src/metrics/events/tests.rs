@@ -162,6 +162,41 @@ fn few_missing_acks_inside_the_last_burst_are_no_symptom() {
 }
 
 #[test]
+fn late_ack_of_an_older_event_does_not_make_answered_bursts_look_stuck() {
+    let mut traffic = Traffic::with_baseline();
+    traffic.play(1, &[("save", AckAfter(2))]);
+    traffic.play(1, &[HUNG; 5]);
+    // The newest events get their acks first, and the oldest one last.
+    for _ in 0..995 {
+        traffic.last_id += 1;
+        traffic.monitor.handle_event(SOCKET, "save", Some((traffic.last_id, traffic.now)));
+        traffic.monitor.handle_ack(SOCKET, traffic.last_id, traffic.now);
+    }
+    traffic.play(45, &[]);
+    assert_eq!(traffic.play(900, &[]), []);
+}
+
+#[test]
+fn acks_out_of_order_get_the_times_of_their_own_events() {
+    let mut traffic = Traffic::new();
+    for seconds in [9, 4, 0] {
+        traffic.play(1, &[("save", AckAfter(seconds)), ("x", AckAfter(9 - seconds))]);
+    }
+    traffic.play(12, &[]);
+    traffic.monitor.handle_ack(SOCKET, 1, traffic.now);
+    let mut text = String::new();
+    write_series(&traffic.monitor.series(traffic.now), &mut text);
+    for line in [
+        r#"flotilla_event_ack_duration_seconds_count{event="save"} 3"#,
+        r#"flotilla_event_ack_duration_seconds_sum{event="save"} 13"#,
+        r#"flotilla_event_ack_duration_seconds_sum{event="other"} 14"#,
+        r#"flotilla_event_acks_awaited{event="save"} 0"#,
+    ] {
+        assert!(text.lines().any(|written| written == line), "{line} in\n{text}");
+    }
+}
+
+#[test]
 fn long_acks_excuse_waits_only_if_their_name_is_listed() {
     let mut traffic = Traffic::new();
     traffic.play(100, &[("export", AckAfter(60))]);

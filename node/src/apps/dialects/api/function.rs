@@ -145,8 +145,8 @@ impl Exported {
         Self { names: names.into(), caller: Arc::new(caller) }
     }
 
-    /// Calls the function with the arguments of an event. A panic of the function is returned as
-    /// an error.
+    /// Calls the function with the arguments of an event. Fails if they do not fit. A panic of the
+    /// function becomes the error of the answer.
     pub(super) fn call(
         &self,
         context: &Context<'_>,
@@ -154,8 +154,10 @@ impl Exported {
     ) -> Result<Answer, ApiError> {
         let socket = context.socket.id();
         let called = AssertUnwindSafe(|| (self.caller)(context, payload));
-        let answer =
-            std::panic::catch_unwind(called).unwrap_or_else(|_panic| Err(panicked(socket)))?;
+        let answer = match std::panic::catch_unwind(called) {
+            Ok(answer) => answer?,
+            Err(_panic) => return Ok(Box::pin(std::future::ready(Err(panicked(socket))))),
+        };
         Ok(Box::pin(async move {
             AssertUnwindSafe(answer)
                 .catch_unwind()
