@@ -240,6 +240,27 @@ fn only_new_settings_get_the_large_window() {
 }
 
 #[test]
+fn only_a_new_folder_for_rust_drains_handlers_and_a_rewrite_keeps_the_choice() {
+    for (first_backend, is_removed, expected) in
+        [("rust", false, true), ("rust", true, false), ("node", false, false)]
+    {
+        let project = Project::new();
+        project.init(&["--backend", first_backend]);
+        if is_removed {
+            let text = project.read("settings.toml").replace("drain_handlers = true\n", "");
+            project.write("settings.toml", &text);
+        }
+        project.init(&[&CLUSTER[..], &["--backend=rust", "--no-recovery"]].concat());
+        let rewritten = if is_removed { "settings.toml.new" } else { "settings.toml" };
+        assert_eq!(project.read(rewritten).contains("drain_handlers"), expected);
+
+        fs::remove_file(project.0.path().join("flotilla/settings.toml")).unwrap();
+        project.init(&[]);
+        assert_has(&project.node_settings(), &format!("drain_handlers = {expected} "));
+    }
+}
+
+#[test]
 fn folder_with_the_name_of_a_script_is_kept() {
     let project = Project::new();
     fs::create_dir_all(project.0.path().join("flotilla/deploy")).unwrap();

@@ -26,11 +26,16 @@ pub(super) struct SettingsChoices {
     pub(super) has_recovery: bool,
     pub(super) has_shared_state: bool,
     pub(super) has_tokens: bool,
+    pub(super) drains_handlers: bool,
 }
 
 impl SettingsChoices {
-    pub(super) const DEFAULT: Self =
-        Self { has_recovery: true, has_shared_state: false, has_tokens: false };
+    pub(super) const DEFAULT: Self = Self {
+        has_recovery: true,
+        has_shared_state: false,
+        has_tokens: false,
+        drains_handlers: false,
+    };
 }
 
 /// The lines for `recovery.max_bytes`. `old` is a file that has recovery already. It keeps its value,
@@ -56,6 +61,8 @@ pub(super) fn settings(
     let quoted = serde_json::Value::from(compatibility).to_string();
     let mut text = fill(include_str!("templates/settings.toml"), &[("COMPATIBILITY", &quoted)]);
     let blocks = [
+        // This key must precede all tables.
+        (choices.drains_handlers, include_str!("templates/drain-handlers.toml")),
         (choices.has_recovery, &*recovery),
         (choices.has_shared_state, include_str!("templates/shared-state.toml")),
         (choices.has_tokens, include_str!("templates/tokens.toml")),

@@ -21,6 +21,8 @@ const RECORD: &str = "init.json";
 pub(super) struct Record {
     pub(super) backend: Backend,
     pub(super) compatibility: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) drains_handlers: bool,
     pub(super) machines: Option<Machines>,
     /// The SHA-256 of the text that `init` has made last for each file.
     pub(super) files: BTreeMap<String, String>,

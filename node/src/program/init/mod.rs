@@ -84,6 +84,7 @@ pub(super) fn init(flags: InitFlags) -> Result<(), Failure> {
     let settings = write_settings(&mut folder, &flags, backend)?;
     folder.record.backend = backend;
     folder.record.compatibility = settings.compatibility.clone().filter(|it| !it.is_empty());
+    folder.record.drains_handlers = settings.drain_handlers;
     let before = std::mem::replace(&mut folder.record.machines, machines.clone());
     let written = machines
         .as_ref()
@@ -131,12 +132,18 @@ fn write_settings(
         has_recovery: old.recovery.is_some(),
         has_shared_state: old.placement == Some(Placement::Single),
         has_tokens: old.auth.is_on(),
+        drains_handlers: old.drain_handlers,
     });
     let was_http = folder.record.backend == Backend::Http;
     let wanted = SettingsChoices {
         has_recovery: flags.recovery || (found.has_recovery && !flags.no_recovery),
         has_shared_state: (found.has_shared_state || flags.shared_state) && backend.has_workers(),
         has_tokens: backend == Backend::Http || (found.has_tokens && !was_http),
+        drains_handlers: match &old {
+            Some(old) => old.drain_handlers,
+            None if folder.record.files.is_empty() => backend == Backend::Rust,
+            None => folder.record.drains_handlers,
+        },
     };
     if old.is_none() || wanted != found {
         let recorded = folder.record.compatibility.clone();
