@@ -6,9 +6,10 @@ import { AFTER_CALM, ALWAYS, check } from "./checks.mjs";
 import { read } from "./history.mjs";
 import { KNOWN } from "./known.mjs";
 import { LIST_RULES } from "./list-checks.mjs";
+import { MONITORING_RULES } from "./monitoring-checks.mjs";
 import { CHOICES } from "./setups.mjs";
 
-const RULES = { ...ALWAYS, ...AFTER_CALM };
+const RULES = { ...ALWAYS, ...AFTER_CALM, ...MONITORING_RULES };
 const SETUP = { handlers: "webhook", nodes: 1, workers: 1, handover: "seamless", placement: "single", presence: "1s", tokens: "renewed" };
 
 const event = (type, fields) => ({ type, tab: "ann", ...fields });
@@ -35,10 +36,43 @@ const request = (note, fields) => event("request", { socket: "ann", note, ...fie
 const parts = (indexes, user = "ann") => indexes.map((index) => event("part", { run: "w1:1", index, user }));
 const mark = (state, process, socket = "ann") => event("mark", { state, process, socket });
 const lateEnd = [mark("online", "w1"), mark("online", "w2"), mark("offline", "w1")];
+const NO_COUNTS = { events: 0, failures: 0, acks: 0, awaited: 0, lostWorkers: 0 };
+/** Without `counts`, the node is of a release. */
+const reading = (counts, traces = {}, process = "n1-1") => event("reading", { counts: counts ? { [process]: { ...NO_COUNTS, ...counts } } : {}, traces });
+const nextStep = (isLast) => event("step", { isLast });
+const stop = (part, cause) => event("trouble", { part, cause });
+const trace = (reasons, isListed = false) => ({ ann: { reasons, isListed } });
 const ANN = ["user:ann ann"];
 
 /** For each rule, histories that are wrong if their argument is true. Each continues after Ann has connected. */
 const CASES = {
+  overcounted: {
+    "an event counts twice": (bad) => [ask("echo"), bad ? [] : event("probe"), reading({ events: 2 })],
+    "an event counts again after a restart": (bad) => [ask("echo"), reading({ events: 1 }), reading({ events: +bad }, {}, "n1-2")],
+    "an ack is still awaited after it came": (bad) => [ask("echo"), reading({ events: 1, acks: 1, awaited: +bad })],
+  },
+  uncounted: {
+    "an ack is not counted": (bad) => [ask("echo"), reading({ events: 1, acks: +!bad })],
+    "a node that has not restarted lacks an event": (bad) => [reading({}), nextStep(), ask("echo"), reading({}, {}, bad ? "n1-1" : "n1-2")],
+    "a node that is not of a release lacks an event": (bad) => [ask("echo"), reading(bad && {})],
+  },
+  awaiting: {
+    "a node awaits an ack of an ended connection": (bad) => [ask("echo", {}, null), bad ? reconnect("ann") : [], reading({ awaited: 1 })],
+    "a node awaits an ack in the last step": (bad) => [nextStep(bad), reading({ awaited: 1 })],
+  },
+  falseFailure: { "a handler counts as failed": (bad) => [reading({ failures: +bad })] },
+  lostWorkers: {
+    "a planned stop counts": (bad) => [stop("worker", bad ? "SIGTERM" : "SIGKILL"), reading({ lostWorkers: 1 })],
+    "a kill does not count": (bad) => [stop("worker", "SIGKILL"), bad ? [] : stop("node", "SIGKILL"), reading({})],
+    "a kill counts twice": (bad) => [reading({ lostWorkers: 1 }), nextStep(), stop("worker", "SIGKILL"), reading({ lostWorkers: bad ? 3 : 2 })],
+  },
+  untraced: {
+    "an end leaves no trace": (bad) => [event("disconnect"), reading({}, trace(bad ? [] : ["transport close"]))],
+    "a socket is neither listed nor ended": (bad) => [event("disconnect"), reading({}, trace([], !bad))],
+    "a node that has not restarted lacks an end": (bad) => [reading({}), event("disconnect"), reading({}, trace([]), bad ? "n1-1" : "n1-2")],
+    "an end has no reason": (bad) => [event("disconnect"), reading({}, trace([bad ? null : "transport close"]))],
+  },
+  endedEarly: { "a connected socket has an end": (bad) => [reading({}, trace(["ping timeout"])), bad ? [] : reconnect("ann"), ask("echo")] },
   doubled: {
     "a note comes again after a recovery": (bad) => [emit(1), got([1]), reconnect("ann"), got(bad ? [1] : [])],
     "a note comes more often than it was tried": (bad) => [say(1), bad ? [] : say(1), got([1, 1])],
@@ -172,7 +206,7 @@ const CASES = {
   },
 };
 
-const eventsOf = (history) => [event("step", { isLast: true }), open("ann"), history].flat(Infinity).map((one, at) => ({ at, ...one }));
+const eventsOf = (history) => [event("step", { isLast: true }), open("ann"), history].flat(Infinity).map((one, at) => ({ at, began: at, ...one }));
 
 const ALL = CHOICES.compatibility.values;
 const FROM_0_1_5 = ALL.slice(ALL.indexOf("0.1.5"));
@@ -202,7 +236,7 @@ for (const [rule, name, versions, history] of VERSIONED) {
 for (const [rule, find] of Object.entries(RULES)) {
   for (const [name, history] of Object.entries(CASES[rule])) {
     test(`${rule}: the checker notices that ${name}`, () => {
-      const setup = ["stalled", "forgotten"].includes(rule) || rule in LIST_RULES ? { ...SETUP, handlers: "node", handover: "reconnect", compatibility: rule === "forgotten" ? "0.1.8" : "0.1.7" } : SETUP;
+      const setup = ["stalled", "forgotten", "falseFailure"].includes(rule) || rule in LIST_RULES ? { ...SETUP, handlers: "node", handover: "reconnect", compatibility: rule === "forgotten" ? "0.1.8" : "0.1.7" } : SETUP;
       const findings = (bad) => check({ [rule]: find }, read(eventsOf(history(bad))), setup).map(({ text }) => text);
       assert.deepEqual(findings(false), []);
       assert.notDeepEqual(findings(true), []);

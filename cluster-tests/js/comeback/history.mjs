@@ -10,7 +10,8 @@
  * - `listing`: the `ids` in all pages of the call `sockets`;
  * - `mark`: a `process` has written the `state` of a `socket` to the list of users. `return`: a user of a killed node has a new `socket`;
  * - `exception`: a log line shows a `cause` that may break the order of that list, in one `process` or in all;
- * - `members`: the presence that a node or the backend has.
+ * - `members`: the presence that a node or the backend has;
+ * - `probe`: a client that is no tab has sent an event. `reading`: the nodes' metrics and ended sockets, from monitor.mjs.
  */
 
 /** A node notices a half-open connection at its ping timeout. The grace period follows. */
@@ -90,7 +91,8 @@ export function read(events) {
   const changes = all.filter(({ name }) => !["emit", "echo", "stream", "page"].includes(name));
   const ofType = (wanted) => events.filter(({ type }) => type === wanted);
   const lists = { requests: ofType("request"), listings: ofType("listing"), marks: ofType("mark"), returns: ofType("return"), exceptions: ofType("exception") };
-  return { tabs: [...tabs.values()], calls: all, ...lists, changes, notes, publishes, views, steps, now: events.at(-1).at };
+  const monitoring = { probes: ofType("probe"), readings: ofType("reading") };
+  return { tabs: [...tabs.values()], calls: all, ...lists, ...monitoring, changes, notes, publishes, views, steps, now: events.at(-1).at };
 }
 
 /** The troubles of all steps that overlap this time. @param {Story} story @param {number} from @param {number} to @returns {Event[]} */

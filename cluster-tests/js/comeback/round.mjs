@@ -12,6 +12,8 @@ import { AFTER_CALM, AFTER_WHOLE, ALWAYS, check, time } from "./checks.mjs";
 import { FAULTS } from "./faults.mjs";
 import { History, LINGER, read } from "./history.mjs";
 import { KNOWN } from "./known.mjs";
+import { Monitor } from "./monitor.mjs";
+import { MONITORING_RULES } from "./monitoring-checks.mjs";
 import { Provider } from "./provider.mjs";
 import { choicesOf, drawAction, drawFaults, drawSetup } from "./seeds.mjs";
 import { hasWorkers } from "./setups.mjs";
@@ -41,6 +43,7 @@ export class Round {
     this.site = new Site(this);
     this.users = new Users(this);
     this.backend = new Backend(this);
+    this.monitor = new Monitor(this);
   }
 
   /** Resolves to a summary. @param {number} steps */
@@ -99,6 +102,8 @@ export class Round {
     this.history.add("calm");
     for (const tab of this.users.tabs) tab.doubtRooms();
     await this.#until(AFTER_CALM);
+    await this.monitor.read();
+    await this.#until(MONITORING_RULES);
     this.#assert([]);
   }
 
@@ -115,7 +120,7 @@ export class Round {
       waiting = findings.map(({ who }) => who);
       // Trouble that a busy machine causes is a further fault, so the time starts again.
       const since = Math.min(Math.max(lastReload, story.steps.at(-1).troubles.at(-1)?.at ?? 0), began + 2 * PATIENCE);
-      if (findings.some(({ rule }) => now - since > PATIENCE + (rule === "presence" ? LINGER : 0))) this.#assert(findings);
+      if (findings.some(({ rule }) => now - since > PATIENCE + (["presence", "awaiting"].includes(rule) ? LINGER : 0))) this.#assert(findings);
       this.#probe(findings);
       for (const { who } of now - lastReload > STUCK ? findings.filter((finding) => this.#isKnown(finding, story)) : []) {
         this.users.reload(this.users.named(who));
@@ -133,6 +138,7 @@ export class Round {
     for (const who of all("who", "stalled")) this.users.named(who).ask("stream");
     for (const room of all("room", "deaf")) this.backend.emit(room);
     for (const who of all("who", "presence")) if (!this.users.named(who)) this.backend.readMembers(who);
+    if (findings.some(({ rule }) => rule in MONITORING_RULES)) void this.monitor.read();
     if (all("who", "misplaced").size === 0) return;
     for (const tab of this.users.tabs) tab.ask("echo");
     this.site.loadPages();

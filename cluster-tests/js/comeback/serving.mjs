@@ -9,7 +9,11 @@ import { read } from "./history.mjs";
 
 const ACK_TIMEOUT = 5000;
 
-const getsAck = (client) => client.timeout(ACK_TIMEOUT).emitWithAck("echo").then(() => true, () => false);
+/** @param {import("./history.mjs").History} history @param {Socket} client */
+function getsAck(history, client) {
+  history.add("probe");
+  return client.timeout(ACK_TIMEOUT).emitWithAck("echo").then(() => true, () => false);
+}
 
 /** Opens a client that does not reconnect. @param {Round} round @param {string} url @param {object} [extraQuery] @returns {Promise<Socket>} */
 export async function openIdle({ setup, provider }, url, extraQuery) {
@@ -27,7 +31,7 @@ export async function connectIdle(round, { id, url }) {
   async function attempt() {
     const client = await openIdle(round, url);
     refusal = await new Promise((resolve) => client.on("connect", resolve).on("connect_error", resolve).io.on("close", resolve));
-    if (client.connected && (await getsAck(client))) return client;
+    if (client.connected && (await getsAck(round.history, client))) return client;
     client.close();
   }
   return round.site.until(`a new client at ${id}`, attempt, () => `${refusal}`);
@@ -74,7 +78,7 @@ export async function untilServed({ history, setup, site, users, backend }, idle
   idle.on("msg", () => (hasNote = true));
   async function probeIdle() {
     if (!idle.connected) return true;
-    if (hasNote) return getsAck(idle);
+    if (hasNote) return getsAck(history, idle);
     backend.emit(idle.id);
     await delay(300);
   }
