@@ -88,8 +88,9 @@ export const CHOICES = {
   packageClients: { values: SWITCH, fits: ({ handlers }, isOn) => !isOn || handlers !== "rust" },
   // The mode of HAProxy, which has no sticky sessions. Without it, a client takes the next node for each connection.
   balancer: { values: [false, "tcp", "http"] },
-  // It acts only behind a balancer. Releases refuse this setting, so site.mjs gives it only to the other nodes.
+  // It acts only behind a balancer.
   relayTimeout: { values: [false, "8s"] },
+  drainHandlers: { values: SWITCH },
 };
 
 /** A hand-written set-up for production, as choices. Its files and the variables of its workers come from manual-configs.mjs. */
@@ -118,3 +119,9 @@ export function settingsOf(setup) {
   const publish = { "publish.events": "cursor", "publish.rooms": "doc:*" };
   return Object.assign(publish, ...Object.entries(setup).map(([name, value]) => value && CHOICES[name]?.settings?.(value, setup)));
 }
+
+/** The settings that the nodes of the last release would refuse. @param {Setup} setup */
+export const unreleasedSettingsOf = ({ relayTimeout, drainHandlers }) => ({
+  ...(relayTimeout && { "cluster.relay_timeout": relayTimeout }),
+  ...(drainHandlers && { drain_handlers: true }),
+});

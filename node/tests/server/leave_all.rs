@@ -1,10 +1,14 @@
 //! Tests that `leave_all` keeps program order.
 
+use std::collections::BTreeSet;
+
 use flotilla::prelude::*;
+use proptest::strategy::{Strategy as _, ValueTree as _};
+use proptest::test_runner::TestRunner;
 use serde_json::json;
 
 use crate::common::client::Client;
-use crate::common::{TestNode, start_with};
+use crate::common::{TestNode, start_with, until};
 
 /// Returns the rooms of the socket without its own, once the earlier calls are applied.
 async fn rooms(socket: &Socket) -> Vec<String> {
@@ -74,4 +78,36 @@ async fn client_of_socket_io_2_is_still_reached_by_its_own_id() {
     client.expect("0/old,").await;
     client.send(r#"2/old,["clear"]"#).await;
     client.expect(r#"2/old,["reached"]"#).await;
+}
+
+#[tokio::test]
+async fn random_calls_take_effect_in_their_order() {
+    let node = start().await;
+    let _client = node.connect().await;
+    let namespace = node.io().of("/");
+    let socket = until("the socket", async || namespace.sockets().pop()).await;
+    socket.leave_all().await.unwrap();
+    let mut runner = TestRunner::default();
+    let calls = proptest::collection::vec((0..6, "[abc]", "[abc]"), 1..12);
+    let mut expected = BTreeSet::new();
+    for _ in 0..100 {
+        let calls = calls.new_tree(&mut runner).unwrap().current();
+        for (call, room, other) in &calls {
+            match call {
+                0 => drop((socket.join(room), expected.insert(room.clone()))),
+                1 => drop((socket.leave(room), expected.remove(room))),
+                2 => drop((namespace.sockets_join(room), expected.insert(room.clone()))),
+                3 => {
+                    namespace.to(other).sockets_join(room);
+                    expected.extend(expected.contains(other).then(|| room.clone()));
+                }
+                4 => {
+                    socket.leave_all();
+                    expected.clear();
+                }
+                _ => tokio::task::yield_now().await,
+            }
+        }
+        assert_eq!(BTreeSet::from_iter(rooms(&socket).await), expected, "{calls:?}");
+    }
 }
