@@ -94,6 +94,10 @@ async fn missing_value_is_named_by_its_type_but_not_to_the_client() {
                 },
             )
             .on("order", async |_: State<Pool>, ack: Ack| ack.send("ran"));
+        io.of("/guarded").guard(async |Auth(auth): Auth<Value>| match auth["retry"].as_str() {
+            Some(cause) => Err(Rejection::retry(cause)),
+            None => Ok(()),
+        });
         io.of("/guarded").guard(async |_: State<Pool>| Ok(()));
     })
     .await;
@@ -114,8 +118,13 @@ async fn missing_value_is_named_by_its_type_but_not_to_the_client() {
     let answer: Value = client.ask("order", ()).await.unwrap();
     assert_eq!(answer, json!({"error": {"message": "internal server error"}}));
     let guarded = TestClient::builder(node.node.addresses().listen).namespace("/guarded");
-    assert_eq!(rejection(guarded.connect().await).message, "internal server error");
+    assert_eq!(rejection(guarded.clone().connect().await).message, "internal server error");
     assert_eq!(log.text().matches("::Pool> is missing").count(), 2, "{}", log.text());
+
+    // The warning about the missing value must not hide this one.
+    guarded.auth(json!({"retry": "no database"})).connect().await.unwrap_err();
+    let is_warning = |line: &str| line.contains("WARN") && line.contains("no database");
+    assert!(log.text().lines().any(is_warning), "{}", log.text());
 }
 
 #[tokio::test]

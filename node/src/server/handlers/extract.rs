@@ -30,6 +30,7 @@ use crate::socketio::{Payload, from_event};
     label = "this handler has an argument of the type `{Self}`",
     note = "take what the client sent as `Data`: `Data(name): Data<String>`, not `name: String`",
     note = "`Data` holds owned values: `Data<String>`, not `Data<&str>`",
+    note = "for an optional value, take `Result<T, ExtractError>`, not `Option<T>`",
     note = "take `State` and `Extension` from `flotilla::extractors`, not from axum or the controllers"
 )]
 pub trait FromContext: Sized {

@@ -102,7 +102,7 @@ impl Rejection {
         match self.0 {
             Verdict::Refuse(error) => error,
             Verdict::Retry(cause) => {
-                log_failure(socket, &cause);
+                log_failure(&RETRY_WARNINGS, socket, &cause);
                 // A closed outbox drops the `connect_error`, after which the client would give up.
                 if socket.recipient().is_connecting() {
                     socket.recipient().outbox.close_because(ServerCause::MiddlewareRetry);
@@ -110,19 +110,22 @@ impl Rejection {
                 ConnectError::new("middleware has asked the client to try again")
             }
             Verdict::Bug(description) => {
-                log_failure(socket, &description);
+                log_failure(&BUG_WARNINGS, socket, &description);
                 ConnectError::new("internal server error")
             }
         }
     }
 }
 
+/// Apart from [`BUG_WARNINGS`], so that clients without an extension cannot hide an outage.
+static RETRY_WARNINGS: WarningLimit = WarningLimit::new();
+static BUG_WARNINGS: WarningLimit = WarningLimit::new();
+
 /// Logs a warning once a minute for each namespace, and otherwise a debug message.
-fn log_failure(socket: &Socket, error: &str) {
-    static WARNINGS: WarningLimit = WarningLimit::new();
+fn log_failure(warnings: &WarningLimit, socket: &Socket, error: &str) {
     let namespace = socket.namespace_name();
     let sid = &socket.handshake().sid;
-    if WARNINGS.admit(namespace) {
+    if warnings.admit(namespace) {
         warn!(namespace, socket = %socket.id(), error, "middleware failed");
     } else {
         debug!(namespace, %sid, socket = %socket.id(), error, "middleware failed");
