@@ -184,6 +184,13 @@ impl Cluster {
         self.adapters.read().expect("nothing panics while it holds the adapters").get(name).cloned()
     }
 
+    /// The first in the order of their names.
+    pub(super) fn first_direct_namespace(&self) -> Option<Namespace> {
+        let adapters = self.adapters.read().expect("nothing panics while it holds the adapters");
+        let direct = adapters.values().filter(|adapter| adapter.mode == DeliveryMode::Direct);
+        direct.map(|adapter| &adapter.name).min().cloned()
+    }
+
     /// Removes the adapter of a namespace that has no sockets on this node. Its delivery task
     /// ends. Code that still holds the adapter gets the new one from
     /// [`Adapter::current_or_create`].

@@ -90,6 +90,20 @@ impl Adapter {
 }
 
 impl Cluster {
+    /// Says if the cluster is too large for a direct namespace of this node.
+    pub(crate) fn direct_namespace_warning(&self) -> Option<String> {
+        let nodes = self.live_peers().len() + 1;
+        if nodes <= MAX_SMALL_CLUSTER {
+            return None;
+        }
+        let name = self.first_direct_namespace()?;
+        Some(format!(
+            "the namespace {name:?} has direct delivery, which suits up to \
+             {MAX_SMALL_CLUSTER} nodes. On {nodes}, a client can miss emits to a room that it has \
+             just joined. Confirm the join before you tell the client, or use replicated delivery"
+        ))
+    }
+
     /// Lets the links drop the packets that have no recipient on this node. Such a packet then
     /// wakes only the thread that reads it.
     pub(crate) fn drop_unwanted_packets(self: &Arc<Self>) {

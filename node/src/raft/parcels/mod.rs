@@ -41,7 +41,7 @@ use super::network::wire::encode_change;
 use crate::metrics;
 use crate::net::Progress;
 use crate::state::open::{Change, Proposal};
-use crate::state::{FeatureLevel, Keepers, NodeId, NodeStatus, Owner, State};
+use crate::state::{FeatureLevel, Keepers, NodeId, NodeIds, NodeStatus, Owner, State};
 use crate::ticks::every;
 pub(crate) use calls::WantedPackets;
 use keepers::KeeperChoice;
@@ -67,6 +67,9 @@ const MAX_STALL: Duration = Duration::from_secs(2);
 
 /// The recipients of this many packets of a parcel are considered as its keepers.
 const SAMPLED_PACKETS: usize = 8;
+
+/// The recipients of this many packets tell how many nodes would fetch from a parcel.
+const COUNTED_PACKETS: usize = 32;
 
 /// When a node makes parcels, and how many it keeps.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -182,10 +185,16 @@ impl Parcels {
         let parcel_bytes = self.settings.load().parcel_bytes;
         let min_bytes = (parcel_bytes > 0).then(|| parcel_bytes.div_ceil(nodes - 1))?;
         let keys = self.view.read_state(|state| state.session_keys().clone());
-        Packing::plan(&proposal.changes, min_bytes, &keys, |namespace| {
+        let packing = Packing::plan(&proposal.changes, min_bytes, &keys, |namespace| {
             self.outputs.has_packet_filter(namespace)
                 && !self.view.read_state(|state| state.keeps_packets_of(namespace))
-        })
+        })?;
+        let pays = self.view.read_state(|state| {
+            let sample = packing.packed(&proposal.changes).take(COUNTED_PACKETS);
+            let fetchers = sample.flat_map(|change| recipients(state, change));
+            packing.pays(min_bytes, fetchers.filter(|node| *node != proposal.node))
+        });
+        pays.then_some(packing)
     }
 
     /// The number and the keepers of a new parcel. `None` if too few nodes can keep it.
@@ -292,10 +301,10 @@ fn is_decided(state: &State, sender: Owner, first_seq: u64) -> bool {
 }
 
 /// The nodes that probably want a packet or a notice.
-fn recipients(state: &State, change: &Change) -> Vec<NodeId> {
+fn recipients(state: &State, change: &Change) -> NodeIds {
     match change {
-        Change::Packet(packet) => state.nodes_of_target(&packet.namespace, &packet.target).to_vec(),
-        Change::Notice(notice) => vec![notice.to],
-        _ => Vec::new(),
+        Change::Packet(packet) => state.nodes_of_target(&packet.namespace, &packet.target),
+        Change::Notice(notice) => NodeIds::from_slice(&[notice.to]),
+        _ => NodeIds::new(),
     }
 }

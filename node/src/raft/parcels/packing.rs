@@ -11,7 +11,7 @@ use crate::raft::apply::own_packets::PackedRun;
 use crate::raft::network::wire::max_change_wire_bytes;
 use crate::state::open::{Change, Proposal};
 use crate::state::{
-    Keepers, Namespace, Packet, SessionKeys, TargetHash, Ticket, node_hash, room_hash,
+    Keepers, Namespace, NodeId, Packet, SessionKeys, TargetHash, Ticket, node_hash, room_hash,
 };
 
 /// A smaller run stays in the log: its ticket would cost each node as much as its packets.
@@ -70,6 +70,26 @@ impl Packing {
         let min_run_bytes = MIN_RUN_BYTES.min(min_bytes);
         runs.retain(|run| run.bytes >= min_run_bytes && may_pack(&run.ticket.namespace));
         (runs.iter().map(|run| run.bytes).sum::<usize>() >= min_bytes).then_some(Self(runs))
+    }
+
+    /// Whether the parcel has `min_bytes` for each node that would fetch from it. A fetch of a few
+    /// small packets costs more than they cost in the log. `fetchers` may repeat a node.
+    pub(super) fn pays(&self, min_bytes: usize, fetchers: impl Iterator<Item = NodeId>) -> bool {
+        let max_fetchers = self.0.iter().map(|run| run.bytes).sum::<usize>() / min_bytes;
+        // Packets that have `min_bytes` each would fill the leader's network, whoever gets them.
+        if max_fetchers >= self.0.iter().map(|run| run.changes.len()).sum() {
+            return true;
+        }
+        let mut counted = SmallVec::<[NodeId; 16]>::new();
+        for node in fetchers {
+            if !counted.contains(&node) {
+                counted.push(node);
+            }
+            if counted.len() > max_fetchers {
+                return false;
+            }
+        }
+        true
     }
 
     /// The changes that go into the parcel, in their order there.
@@ -244,6 +264,28 @@ mod tests {
         changes[1] = Change::NodeDraining;
         assert_eq!(shape(&pack(changes.clone(), 8 * bytes).0), [0, 0, 8]);
         assert_eq!(pack(changes.clone(), 8 * bytes + 1).0, changes);
+    }
+
+    fn pays(packets: usize, min_bytes: usize, fetchers: &[NodeId]) -> bool {
+        let keys = SessionKeys::new(["user"]);
+        let packing = Packing::plan(&vec![to_room(); packets], min_bytes, &keys, |_| true);
+        packing.unwrap().pays(min_bytes, fetchers.iter().copied())
+    }
+
+    #[test]
+    fn parcel_needs_its_minimum_size_for_each_node_that_fetches() {
+        let min_bytes = 10 * max_change_wire_bytes(&to_room());
+        assert!(pays(10, min_bytes, &[]));
+        assert!(pays(10, min_bytes, &[2, 2, 2]));
+        assert!(!pays(29, min_bytes, &[2, 3, 2, 4]));
+        assert!(pays(30, min_bytes, &[2, 3, 2, 4]));
+    }
+
+    #[test]
+    fn packets_that_each_have_the_minimum_size_pay_for_any_number_of_nodes() {
+        let everybody: Vec<NodeId> = (2..500).collect();
+        assert!(pays(2, max_change_wire_bytes(&to_room()), &everybody));
+        assert!(pays(2, 1, &everybody));
     }
 
     #[test]

@@ -110,6 +110,7 @@ impl ServiceMonitor {
         let workers_optional = !self.cluster.has(Behaviour::StatusNeedsWorkers);
         let mut status = ServiceStatus::of(reports, workers_optional);
         status.table_warnings.extend(self.table_warnings(TableUsage::is_replicated));
+        status.table_warnings.extend(self.cluster.direct_namespace_warning());
         status
     }
 
