@@ -10,7 +10,7 @@ export const hasWorkers = ({ handlers }) => handlers === "node" || handlers === 
 /** @param {Setup} setup */
 export const hasWebhook = ({ handlers, presence }) => handlers === "webhook" || Boolean(presence);
 
-/** The first value of `compatibility` with each behaviour that the checks depend on, as CHANGELOG.md lists it. */
+/** The first value of `compatibility` with each behaviour that the checks depend on, as docs/compatibility.md lists it. */
 const BEHAVIOURS = {
   retry_without_worker: "0.1.3",
   retry_after_connect_error: "0.1.3",

@@ -67,7 +67,7 @@ export const ALLOWED = {
     },
   },
   missingNamespace: {
-    link: "../CHANGELOG.md#behaviour-of-015",
+    link: "compatibility.md#behaviour-of-015",
     quote: "The call fails after 5 s",
     avoids: ({ method }, { plan: { setup }, namespace }) =>
       method === "serverSideEmitWithAck" &&
@@ -90,24 +90,24 @@ export const ALLOWED = {
   },
   /** So a program confirms a change before another process emits. With 0.1.5, it only awaits the change. */
   confirmedRooms: {
-    link: "../CHANGELOG.md#behaviour-of-015",
+    link: "compatibility.md#behaviour-of-015",
     quote: "an emit of another process can overtake the change",
   },
   awaitedRooms: {
-    link: "../CHANGELOG.md#behaviour-of-016",
+    link: "compatibility.md#behaviour-of-016",
     quote: "while other handlers run",
     normalises: (key, value, { compatibility }) =>
       key === "log" && compatibility === "0.1.5" ? value.filter(({ what }) => what !== "overlap") : value,
   },
   callsAfterHandover: {
-    link: "../CHANGELOG.md#behaviour-of-016",
+    link: "compatibility.md#behaviour-of-016",
     quote: "These calls reach nobody",
     avoids: (_call, { plan, isStopping }) =>
       Boolean(isStopping) && ["none", "0.1.5"].includes(plan.setup.compatibility),
   },
   /** Without the newer behaviour, the interpreter changes no rooms when its handlers run again after a handover. */
   secondRun: {
-    link: "../CHANGELOG.md#behaviour-of-015",
+    link: "compatibility.md#behaviour-of-015",
     quote: "The second run restores rooms",
   },
   /** Official servers send all of these emits. `withoutDropped` in compare.mjs lets ours omit some, but not move them. */
@@ -135,7 +135,7 @@ export const ALLOWED = {
   },
   /** Officially, the room can only have guests in other processes. */
   pythonEmitToOwnSid: {
-    link: "../CHANGELOG.md#behaviour-of-015",
+    link: "compatibility.md#behaviour-of-015",
     quote: "The emit reaches only that client",
     officially(call, { plan, place, label, offline }) {
       const rooms = [call.options?.to?.$tuple ?? call.options?.to ?? call.options?.room].flat();
@@ -194,7 +194,7 @@ export const ALLOWED = {
     },
   },
   pythonRemovalOfGuests: {
-    link: "../CHANGELOG.md#behaviour-of-015",
+    link: "compatibility.md#behaviour-of-015",
     quote: "The call also affects the other sockets in the room of that name",
     avoids({ on, method, args }, caller) {
       if (caller.plan.setup.compatibility !== "none") return false;
@@ -205,7 +205,7 @@ export const ALLOWED = {
     },
   },
   pythonOrderInConnect: {
-    link: "../CHANGELOG.md#behaviour-of-015",
+    link: "compatibility.md#behaviour-of-015",
     quote: "so the later calls overtake them",
     avoids: (call, { plan, place, script, earlier }) =>
       plan.setup.language === "python" &&
