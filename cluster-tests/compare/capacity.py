@@ -25,6 +25,7 @@ FLOTILLA = "Flotilla"
 PEER = "Node.js with Redis"
 # As many as `flotilla init` chooses for five or more machines.
 MAX_VOTERS = 5
+DEFAULT_CAP = 0.1
 # What a client receives in a batch must fit into the buffers of its connection.
 BATCH_BYTES = 48_000
 BATCH_MESSAGES = 20
@@ -153,7 +154,7 @@ def compare_sizes(options: argparse.Namespace) -> list[dict[str, Any]]:
         with contextlib.ExitStack() as groups, contextlib.ExitStack() as running:
             clusters = [start_flotilla(running, binary, n) if binary else start_peer(running, n) for n in counts]
             for pid in (pid for cluster in clusters for pid in cluster.pids if options.cgroup):
-                cap(groups, options.cgroup, [pid], options.cap)
+                cap(groups, options.cgroup, [pid], options.cap or DEFAULT_CAP)
             for load in (load for load in chosen if binary or not load.prefix):
                 results = measure(clusters, load, options.rounds, 1 if binary else PEER_WARM_UP_BATCHES)
                 cells = " | ".join(cell([figures[key] for figures in results]) for key in COSTS)

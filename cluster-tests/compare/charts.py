@@ -112,8 +112,10 @@ def comparison(reports: dict[str, dict[str, list[dict[str, Any]]]], shown: Compa
     top, bar, row = 96, 13, 13 * len(servers) + 12
     bottom = top + row * len(ratios)
 
+    left_edge = max(150, 60 + 6.5 * max(map(len, ratios)))
+
     def x_of(ratio: float) -> float:
-        return 150 + (WIDTH - 210) * (math.log2(ratio) - lowest) / (highest - lowest)
+        return left_edge + (WIDTH - 60 - left_edge) * (math.log2(ratio) - lowest) / (highest - lowest)
 
     for power in range(lowest, highest + 1):
         chart.box(x_of(2**power), top, 1, bottom - top, GRID)

@@ -3,7 +3,7 @@
 Three nodes vote. One follower and one learner have clients (of three nodes, both followers), which send bursts.
 The figures are for each emit, less the cost of the idle cluster. They are medians of rounds, in which two clusters
 alternate: one with parcels, and one without them or with another build.
-Then capacity.py and steady.py compare the sizes.
+Then capacity.py compares the sizes, and closed_loop.py or steady.py their steady rates.
 """
 
 import argparse
@@ -19,13 +19,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import capacity
+import closed_loop
 import steady
 from crowd import UPGRADE, frame
 from nodes import PATIENT, Node, start_nodes
 from processes import cpu_micros
 
 SETTINGS = ["apps=relay", *PATIENT]
-LOAD_NAMES = ("mix", *capacity.LOAD_NAMES)
+LOAD_NAMES = ("mix", "busy", *capacity.LOAD_NAMES)
 CLIENTS = 20
 MAX_BURST, MAX_BURST_BYTES = 100, 80_000
 WARM_UP_SECONDS, IDLE_SECONDS, PATIENCE_SECONDS = 0.3, 1.5, 30
@@ -227,15 +228,21 @@ def main() -> None:
     group.add_argument("--clients", type=int, default=1800, help="in a whole cluster")
     group.add_argument("--urls", type=names, help="loads this running cluster instead: http://host:port,…")
     group.add_argument("--cgroup", type=Path, help="caps each server, in a new group below this one")
-    group.add_argument("--cap", type=float, default=0.1, help="the cores of each server, with --cgroup")
+    group.add_argument("--cap", type=float, help="the cores of each server. Default: 0.1, and 0.05 in the closed loop")
     group.add_argument("--capacity-json", type=Path, help="a file for the table")
-    group = parser.add_argument_group("steady rates", "These also take --loads, --urls, --cgroup and --cap.")
+    group = parser.add_argument_group(
+        "steady rates", "They need --cgroup and a C compiler, or --urls. They also take --loads and --cap."
+    )
+    group.add_argument("--systems", type=names, default=",".join(closed_loop.SYSTEMS), help="default: %(default)s")
+    group.add_argument("--starts", type=int, default=1, help="starts each system this often, and prints ranges")
     group.add_argument("--clients-per-node", type=int, default=600)
-    group.add_argument("--bound-ms", type=float, default=50, help="for 99 %% of the deliveries, with a whole core")
+    group.add_argument("--bound-ms", type=float, help="searches for the rate at which 99 %% take at most this long")
     group.add_argument("--steady-json", type=Path, help="a file for the table")
     options = parser.parse_args()
-    if options.clients_per_node < 10 or options.bound_ms <= 0:
+    if options.clients_per_node < 10 or (options.bound_ms is not None and options.bound_ms <= 0):
         parser.error("--clients-per-node must be at least 10, and --bound-ms more than 0")
+    if not set(options.systems) <= set(closed_loop.SYSTEMS):
+        parser.error(f"--systems: choose from {', '.join(closed_loop.SYSTEMS)}")
     if options.only == "steady" and not (options.urls or options.cgroup):
         parser.error("--only steady needs --cgroup, such as /sys/fs/cgroup/cpu, or --urls")
     if not set(options.loads) <= set(LOAD_NAMES):
@@ -246,20 +253,20 @@ def main() -> None:
         parser.error("--urls: expected http://host:port for each node, without TLS")
     if options.urls and options.only == "parcels":
         parser.error("--urls cannot measure parcels; leave out --only")
-    if options.cap < 0.05:
+    if options.cap is not None and options.cap < 0.05:
         parser.error("--cap: a server needs at least 0.05 cores")
     if options.nodes and min(options.nodes) < 3:
         parser.error("--nodes: a cluster needs at least 3 nodes")
     if not all(1 <= size <= 60_000 for size in options.bytes):
         parser.error("--bytes: a message has 1 to 60000 bytes")
-    if options.rounds < 1 or options.seconds <= 0:
-        parser.error("--rounds and --seconds must be more than 0")
+    if min(options.rounds, options.starts) < 1 or options.seconds <= 0:
+        parser.error("--rounds, --starts and --seconds must be more than 0")
     if options.only in (None, "parcels") and not options.urls:
         compare_parcels(options)
     if options.only in (None, "capacity"):
         capacity.run(options)
     if options.only in (None, "steady"):
-        steady.run(options)
+        (steady if options.urls or options.bound_ms else closed_loop).run(options)
 
 
 if __name__ == "__main__":

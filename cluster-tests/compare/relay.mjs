@@ -24,6 +24,12 @@ if (url !== undefined) {
 }
 const io = new Server(http, options);
 
+/** Takes 0.6 ms of CPU time on any machine, whatever its cap and its clocks. */
+function compute() {
+  const start = process.cpuUsage();
+  for (let used = process.cpuUsage(start); used.user + used.system < 600;) used = process.cpuUsage(start);
+}
+
 io.on("connection", (socket) => {
   socket.on("echo", (...args) => args.pop()(...args));
   socket.on("join", (room, ack) => {
@@ -36,6 +42,14 @@ io.on("connection", (socket) => {
   });
   socket.on("bcast", (data) => io.emit("msg", data));
   socket.on("room", (room, data) => io.to(room).emit("msg", data));
+  socket.on("busy-echo", (data, ack) => {
+    compute();
+    ack(data);
+  });
+  socket.on("busy-room", (room, data) => {
+    compute();
+    io.to(room).emit("msg", data);
+  });
   // `socket.emit` uses Redis only with recovery.
   socket.on("dm", (id, data) => (id === socket.id ? socket : io.to(id)).emit("msg", data));
 });

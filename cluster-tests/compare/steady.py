@@ -1,7 +1,7 @@
 """Finds the highest steady rate at which a cluster makes 99 % of its deliveries within a bound.
 
-A machine is a server with its worker, or one Redis. All machines get the same share of a core. That slows their time
-down, so the bound grows by the same factor, and rates are scaled to a whole core. All sizes run at the same time.
+This is the method for --urls and --bound-ms. Machines that it starts get the same share of a core, but keep their
+clocks. The bound grows by the inverse of that share, and rates are scaled to a whole core. All sizes run together.
 """
 
 import argparse
@@ -9,19 +9,18 @@ import contextlib
 import json
 import math
 import multiprocessing
-import secrets
 import sys
 import threading
 import time
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict, dataclass
 
-from capacity import FLOTILLA, MAX_VOTERS, PEER, has_peer
-from nodes import PATIENT, environment, flatten, free_port, init_settings, start_nodes, wait_for_page
-from processes import OFFICIAL, cap, raise_open_files, start_plain_redis, start_synced_redis, started
+from capacity import DEFAULT_CAP, FLOTILLA, PEER, has_peer
+from processes import cap, raise_open_files
 from schedule import ScheduledCrowd
+from sites import STREAMS, Nodes, Site, start_flotilla, start_redis_site
 
-STREAMS = "Node.js with Redis Streams"
+DEFAULT_BOUND_MS = 50
 # The first rate of each search, for three machines with one core each.
 FIRST_RATES = {"mix": 9000, "ten": 18_000, "one": 50_000}
 MIX_BYTES = 200
@@ -30,7 +29,7 @@ WIDENING, PRECISION, MAX_STEPS = 1.4, 1.05, 24
 # A rate above the capacity builds a backlog, which must exceed the bound within a step.
 BOUNDS_IN_STEP, MIN_STEP_SECONDS = 10, 5
 # This rate for each server lets V8 compile, and fills the recovery window.
-WARM_UP_RATE, WARM_UP_SECONDS, WINDOW = 500, 16, "recovery.max_bytes=8 MiB"
+WARM_UP_RATE, WARM_UP_SECONDS = 500, 16
 # The first steps under a cap can fail far below the capacity. So half of the first rate runs there for this time.
 SETTLING_SECONDS = 30
 BUSY_GENERATOR = 0.8
@@ -40,46 +39,12 @@ Load = tuple[str, int]
 
 
 @dataclass
-class Site:
-    urls: list[str]
-    # The pids of each machine. Empty for a cluster that was running already.
-    machines: list[list[int]]
-
-
-@dataclass
 class Rate:
     """Actions a second. 0 if no rate has held."""
 
     per_second: float
     # Whether the cluster may carry more, because the generator was the limit.
     is_lower_bound: bool
-
-
-def start_flotilla(running: contextlib.ExitStack, binary: str, count: int, has_workers: bool) -> Site:
-    key = secrets.token_hex(16)
-    gateway = ["apps=gateway", "gateway.address=127.0.0.1:0", f"gateway.keys={json.dumps([key])}"]
-    settings = ["raft.durability=fsync", "node.scheduling=inherit", *PATIENT, *flatten(init_settings(binary, []))]
-    settings += [WINDOW, "engine.ping_interval=25s", *(gateway if has_workers else ["apps=relay"])]
-    nodes = start_nodes(running, binary, count, settings, max_voters=MAX_VOTERS if count >= MAX_VOTERS else 3)
-    site = Site([node.url for node in nodes], [[node.pid] for node in nodes])
-    for node, machine in zip(nodes, site.machines, strict=True) if has_workers else []:
-        link = {"FLOTILLA_URL": f"ws://{node.addresses['gateway']}", "FLOTILLA_KEY": key}
-        machine.append(start_official(running, link)[1])
-        wait_for_page(node, "/metrics", "\nflotilla_workers 1")
-    return site
-
-
-def start_official(running: contextlib.ExitStack, variables: dict[str, str]) -> tuple[str, int]:
-    """Returns the URL and the pid."""
-    port = free_port()
-    pid = running.enter_context(started([*OFFICIAL, str(port)], port, environment() | variables))
-    return f"http://127.0.0.1:{port}", pid
-
-
-def start_redis_site(running: contextlib.ExitStack, system: str, count: int) -> Site:
-    pids, variables = start_synced_redis(running) if system == STREAMS else start_plain_redis(running)
-    servers = [start_official(running, variables) for _ in range(count)]
-    return Site([url for url, _ in servers], [[pid] for pid in pids] + [[pid] for _, pid in servers])
 
 
 def first_rate(crowd: ScheduledCrowd, load: Load, cores: float) -> float:
@@ -187,10 +152,11 @@ def start_site(
     if system in (PEER, STREAMS):
         return start_redis_site(running, system, count)
     binary = options.flotilla if system == FLOTILLA else options.baseline
-    return start_flotilla(running, binary, count, has_workers=loads[0][0] == "mix")
+    return start_flotilla(running, Nodes(binary, has_workers=loads[0][0] == "mix"), count)
 
 
 def run(options: argparse.Namespace) -> None:
+    options.cap, options.bound_ms = options.cap or DEFAULT_CAP, options.bound_ms or DEFAULT_BOUND_MS
     counts = [len(options.urls)] if options.urls else options.nodes or [3, 9]
     files = options.clients_per_node * max(counts) + 500
     if not (options.urls or options.cgroup):

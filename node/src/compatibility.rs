@@ -1,7 +1,7 @@
 //! The behaviours that the setting `compatibility` selects.
 //!
 //! The table is closed: 0.1.9 is the last value. Each row of [`Behaviour`] has one in
-//! `CHANGELOG.md`. Other code asks for the behaviour, never for a version.
+//! `docs/compatibility.md`. Other code asks for the behaviour, never for a version.
 
 use std::fmt;
 

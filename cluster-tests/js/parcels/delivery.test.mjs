@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { after, test } from "node:test";
-import { connectAll, unique } from "../lib/client.mjs";
+import { connectAll, fence, unique } from "../lib/client.mjs";
 import { KEY, ok } from "../push/push.mjs";
 import { counted, heardBy, membersOf, message, namesIn, packed, range, start, withParcels } from "./parcels.mjs";
 
@@ -186,4 +186,23 @@ test("a node with raft.parcel_bytes = 0 makes no parcels, but fetches those of o
     assert.deepEqual(await heardBy(clients), forAll(range(5)));
   });
   assert.equal(await packed([switchedOff]), 0);
+});
+
+test("small packets travel in a parcel if one node wants them, and stay in the log if all do", async (t) => {
+  const room = unique("room");
+  const clients = await membersOf(t, nodes, room);
+  async function burst(rooms, receivers) {
+    const small = (number) => ({ emit: { to: { rooms }, event: "msg", args: [{ number, text: "x".repeat(200) }] } });
+    await ok(sender, "batch", { calls: range(80).map(small) });
+    await fence(clients[0], clients);
+    for (const client of receivers) assert.deepEqual(client.inbox.splice(0).map(({ number }) => number), range(80));
+  }
+  const before = await packed(nodes);
+  await burst([room], clients);
+  assert.equal(await packed(nodes), before);
+
+  await inParcels(async () => {
+    // A keeper fetches nothing, so each node takes its turn.
+    for (const client of clients) await burst([client.id], [client]);
+  });
 });

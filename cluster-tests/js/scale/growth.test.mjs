@@ -81,3 +81,49 @@ for capacity in 200, 900, 5000:
     [true, true, true],
   );
 });
+
+test("the closed loop counts each delivery of its loads", async (t) => {
+  const { nodes } = await startCluster(t, 3, { apps: "relay" });
+  const { stdout } = await python(
+    `import sys, loop_crowd
+crowd = loop_crowd.LoopCrowd(sys.argv[1:], 30)
+for load in "one", "ten", "all":
+    totals = crowd.run_loop(load, 200, 100, 0.3)
+    in_flight = crowd.missing
+    crowd.drain()
+    print((totals.deliveries + in_flight) / totals.actions)`,
+    ...nodes.map(({ url }) => url),
+  );
+  // A broadcast also reaches the sender of each node.
+  assert.equal(stdout, "1.0\n10.0\n33.0\n");
+});
+
+test("the closed loop finds the rate that has its latency, scaled to one core", async () => {
+  const { stdout } = await python(`import closed_loop, loop_crowd, sites
+class Crowd:
+    def run_loop(self, load, size, in_flight, seconds):
+        # With 0.1 s of its own, a delivery takes 0.5 s if 400 are in flight. That makes 800 a second.
+        count = in_flight / (0.1 + in_flight / 1000) * seconds
+        return loop_crowd.Totals(seconds, count, count, in_flight * seconds)
+    def drain(self): pass
+row = closed_loop.hold_latency(Crowd(), sites.Site(list("abc"), [[]]), ("mix", 200), 0.05)
+print(round(row["per_second"], -2), row["latency_ms"])`);
+  assert.equal(stdout, "16000 25.0\n");
+});
+
+test("the slow clock stretches the timers of a process, and not what it sees of them", async () => {
+  const timer = `const start = performance.now();
+setTimeout(() => console.log(performance.now() - start), 50);`;
+  const { stdout } = await python(
+    `import contextlib, os, subprocess, sys, time, slow_clock
+with contextlib.ExitStack() as running:
+    clock = slow_clock.SlowClock(running)
+    slow_clock.NOTICE_NANOS = 0
+    clock.slow_down(20)
+    start = time.monotonic()
+    seen = float(subprocess.check_output(sys.argv[1:], env=os.environ | clock.variables))
+    print(seen >= 49, 1000 * (time.monotonic() - start) >= 20 * seen)`,
+    ...[process.execPath, "-e", timer],
+  );
+  assert.equal(stdout, "True True\n");
+});

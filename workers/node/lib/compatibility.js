@@ -1,7 +1,7 @@
 // Names the behaviours that `compatibility` selects, and the version that introduced each.
 "use strict";
 
-/** CHANGELOG.md has the same rows. */
+/** docs/compatibility.md has the same rows. */
 const BEHAVIOURS = {
   one_server: "0.1.2",
   retry_after_middleware_failure: "0.1.3",

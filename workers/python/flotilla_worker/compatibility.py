@@ -1,4 +1,4 @@
-"""The behaviours that the setting `compatibility` selects. CHANGELOG.md describes each."""
+"""The behaviours that the setting `compatibility` selects. docs/compatibility.md describes each."""
 
 import os
 import re
