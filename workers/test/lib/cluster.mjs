@@ -2,7 +2,7 @@
 
 import { spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { existsSync, mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { get } from "node:http";
 import { devNull, tmpdir } from "node:os";
 import { join } from "node:path";
@@ -20,7 +20,15 @@ export { until, within };
 /** The absolute form of a path below `workers/`. */
 export const path = (relative) => fileURLToPath(new URL(`../../${relative}`, import.meta.url));
 
-export const FLOTILLA = process.env.FLOTILLA_BIN ?? path("../target/debug/flotilla");
+/** The program of `cargo build` or that of `make cluster`, whichever is newer. */
+function newestBuild() {
+  const debug = path("../target/debug/flotilla");
+  const quick = path("../target/quick/flotilla");
+  const builtAt = (file) => statSync(file, { throwIfNoEntry: false })?.mtimeMs ?? 0;
+  return builtAt(quick) > builtAt(debug) ? quick : debug;
+}
+
+export const FLOTILLA = process.env.FLOTILLA_BIN ?? newestBuild();
 // These processes reach no registry, and Node.js parses the certificates for one at each start.
 // Python must cache its bytecode: our package and the launchers are installed without it.
 const NOT_INHERITED = /^(FLOTILLA_|NODE_EXTRA_CA_CERTS$|PYTHONDONTWRITEBYTECODE$)/;
