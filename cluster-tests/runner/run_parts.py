@@ -18,6 +18,7 @@ import sys
 import time
 import tomllib
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from fnmatch import fnmatch
 from pathlib import Path
@@ -70,6 +71,7 @@ class Part:
     complete_in_ci: bool = False
     minutes: float | None = None
     paths: list[str] = field(default_factory=list)
+    markdown: list[str] = field(default_factory=lambda: ["*"])
 
     @property
     def deadline_minutes(self) -> float:
@@ -82,6 +84,10 @@ class Part:
     def excess(self, cpu_seconds: float) -> int:
         """The CPU seconds above the usual ones."""
         return 0 if self.cpu is None else max(0, round(cpu_seconds) - self.cpu)
+
+    def reads(self, path: str) -> bool:
+        """Whether a change of this file can change the part's result."""
+        return not path.endswith(".md") or any(fnmatch(path, pattern) for pattern in self.markdown)
 
     def script(self) -> str:
         """A script for Bash that runs all commands, and fails if one of them does."""
@@ -114,7 +120,7 @@ class Part:
 
     @property
     def stamp(self) -> Path:
-        """Has the digest of the tree on which the part has passed."""
+        """Has the digest of the files on which the part has passed."""
         return LOGS / f"{self.name}.passed"
 
 
@@ -130,7 +136,7 @@ def sizes_of(name: str, entry: dict[str, Any]) -> list[Part]:
     if "daily" in entry or "full" in entry:
         entry = {"takes": {"suite": 1, "heavy": 1}} | entry
     own: dict[str, Any] = {"tier": "named"} | {key: value for key, value in entry.items() if key not in SIZES}
-    inherited = {key: entry[key] for key in ("needs", "tools", "takes") if key in entry}
+    inherited = {key: entry[key] for key in ("needs", "tools", "takes", "markdown") if key in entry}
     others = []
     for size in filter(entry.__contains__, SIZES):
         fields = {"tier": size} | entry[size]
@@ -179,14 +185,18 @@ def count_slots(per_core: dict[str, float], suites: int | None) -> dict[str, int
     return slots | ({"suite": suites, "heavy": suites} if suites else {})
 
 
-def tree_digest(variant: str) -> str:
-    """A digest of all files of the project."""
-    digest = hashlib.sha256(variant.encode())
-    for path in map(Path, project_files()):
+def file_digests() -> dict[str, str]:
+    """For each file of the project, a digest of its path, its mode and its content."""
+    digests = {}
+    for path in project_files():
         with contextlib.suppress(FileNotFoundError, IsADirectoryError):
-            content = path.read_bytes()
-            digest.update(f"\0{path}\0{os.access(path, os.X_OK)}\0{len(content)}\0".encode() + content)
-    return digest.hexdigest()
+            header = f"{path}\0{os.access(path, os.X_OK)}\0".encode()
+            digests[path] = hashlib.sha256(header + Path(path).read_bytes()).hexdigest()
+    return digests
+
+
+def digest_of(strings: Iterable[str]) -> str:
+    return hashlib.sha256("\0".join(strings).encode()).hexdigest()
 
 
 def changed_paths(since: str) -> list[str]:
@@ -263,7 +273,7 @@ def parse_rotation(text: str) -> str:
         raise argparse.ArgumentTypeError(
             f"there is no group {text}. Set CI_GROUP to one of {', '.join(ROTATING_GROUPS)}"
         )
-    digest = git("rev-parse", "HEAD")[0] if is_clone() else tree_digest("")
+    digest = git("rev-parse", "HEAD")[0] if is_clone() else digest_of(file_digests().values())
     return ROTATING_GROUPS[int(digest, 16) % len(ROTATING_GROUPS)]
 
 
@@ -279,7 +289,7 @@ class Run:
         self.variant = variant
         self.has_deadlines = has_deadlines
         self.must_be_complete = is_ci()
-        self.tree = tree_digest(variant)
+        self.files = file_digests()
         self.started = time.monotonic()
         self.running: dict[int, Running] = {}
         self.passed: list[str] = []
@@ -292,9 +302,12 @@ class Run:
         self.cpu_seconds = 0.0
         self.excess_seconds = 0
 
+    def input_digest(self, part: Part, files: dict[str, str]) -> str:
+        return digest_of([self.variant, *(digest for path, digest in files.items() if part.reads(path))])
+
     def has_passed_before(self, name: str) -> bool:
-        stamp = self.parts[name].stamp
-        return stamp.exists() and stamp.read_text() == self.tree
+        part = self.parts[name]
+        return part.stamp.exists() and part.stamp.read_text() == self.input_digest(part, self.files)
 
     def choose(self, wanted: list[str], skips_passed: bool) -> list[Part]:
         """The parts to run, in the order of the table. A build runs again whenever a part needs it."""
@@ -376,8 +389,9 @@ class Run:
         print(f"\n== {part.name} has {'passed' if status == 0 else 'FAILED'} after {seconds:.0f} s")
         print(part.log.read_text(errors="replace"), flush=True)
         # If a file has changed meanwhile, it is unknown which tree was tested.
-        if status == 0 and not part.skipped_tests() and self.tree == tree_digest(self.variant):
-            part.stamp.write_text(self.tree)
+        digest = self.input_digest(part, self.files)
+        if status == 0 and not part.skipped_tests() and digest == self.input_digest(part, file_digests()):
+            part.stamp.write_text(digest)
 
     def run(self, waiting: list[Part]) -> None:
         """Leaves in `waiting` what could not start."""

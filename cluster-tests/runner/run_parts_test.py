@@ -51,8 +51,8 @@ after-bad = { group = "1", cpu = 20, needs = ["bad"], paths = ["docs/*"] }
 good = { needs = ["build"], takes = { suite = 2 }, background = true }
 left = { takes = { suite = 1 }, paths = ["src/*"] }
 right = { takes = { suite = 1 }, paths = ["other/*"] }
-alone = { takes = { suite = 99 } }
-lonely = { alone = true }
+alone = { takes = { suite = 99 }, markdown = ["docs/read.md"] }
+lonely = { alone = true, markdown = [] }
 costly = { cpu = 0 }
 endless = {}
 stuck = { minutes = 0.02, takes = { suite = 2 } }
@@ -202,6 +202,17 @@ class Runner(unittest.TestCase):
         self.assertEqual(self.run_parts("good", "--skip-passed", "--variant=NODES=5"), everything)
         self.environment["CI"] = "true"
         self.assertEqual(self.run_parts("good", "--skip-passed", "--variant=NODES=5"), everything)
+
+    def test_change_of_markdown_repeats_only_the_parts_that_read_it(self) -> None:
+        arguments = ["build", "alone", "lonely", "--skip-passed"]
+        self.run_parts(*arguments)
+        for name, repeated in {
+            "docs/other.md": ["build"],
+            "docs/read.md": ["build", "alone"],
+            "docs/example.py": ["build", "alone", "lonely"],
+        }.items():
+            self.write(name)
+            self.assertCountEqual(self.run_parts(*arguments)[1], repeated, name)
 
     def test_failure_cancels_an_earlier_pass(self) -> None:
         self.write("target/repaired")
@@ -376,7 +387,7 @@ class Table(unittest.TestCase):
         with contextlib.chdir(ROOT):
             files = project_files()
         for name, part in self.parts.items():
-            for pattern in part.paths:
+            for pattern in part.paths + part.markdown:
                 self.assertTrue(any(fnmatch(file, pattern) for file in files), f"{name}: {pattern}")
 
     def test_workflow_calls_existing_targets_and_all_shards(self) -> None:
