@@ -26,6 +26,7 @@ FAKE = """cargo cc c++ node npm chromium haproxy nginx redis-server openssl pkg-
 IN_EVERY_RUN = """rust-check js-check python-check shell-check unit-test sim-test cluster-test client-test
     workers-test.daily workers-test push-test.daily push-test presence-test comeback-test.daily parity-test.daily
     api-check files-check"""
+REPLACED = {"comeback-test.daily", "parity-test.daily"}
 BUILDS = list(tomllib.loads((HERE / "parts.toml").read_text())["builds"])
 
 
@@ -181,9 +182,15 @@ class Tiers(Machine):
         self.assertLessEqual(set(IN_EVERY_RUN.split()), always)
         left_out = ["fuzz-test", "released-suites-test", "slow-unit-test"]
         rotating = [name for group in groups for name in group]
-        self.assertCountEqual([*always, *rotating, *left_out], self.suites_of("test-all"))
+        self.assertCountEqual([*always - REPLACED, *rotating, *left_out], self.suites_of("test-all"))
         long = ["faults-test.long", "upgrades-test.long", "long-readme"]
         self.assertCountEqual([*rotating, *left_out[:2], *long], self.suites_of("test-release"))
+
+    def test_full_size_replaces_the_daily_one_unless_both_are_named(self) -> None:
+        self.empty_the_parts()
+        self.assertEqual(self.suites_of("test-ci", "CI_GROUP=1") & {"parity-test", *REPLACED}, {"parity-test"})
+        both = {"parity-test", "parity-test.daily"}
+        self.assertEqual(self.suites_of("test", f"PARTS={' '.join(both)}"), both)
 
     def test_shorter_commands_have_each_long_part_once(self) -> None:
         self.empty_the_parts()

@@ -63,6 +63,7 @@ class Part:
     run: list[str] = field(default_factory=list)
     env: dict[str, str] = field(default_factory=dict)
     includes: list[str] = field(default_factory=list)
+    replaces: list[str] = field(default_factory=list)
     needs: list[str] = field(default_factory=list)
     tools: list[str] = field(default_factory=list)
     takes: dict[str, int] = field(default_factory=dict)
@@ -216,6 +217,11 @@ def with_portions(parts: dict[str, Part], names: list[str]) -> set[str]:
     """Adds the parts that run a portion of these suites, except for those of `make test`."""
     portions = [*with_includes(parts, names), *(f"{name}.daily" for name in names)]
     return {*names, *(name for name in portions if name in parts and parts[name].tier != "daily")}
+
+
+def without_replaced(parts: dict[str, Part], names: list[str]) -> list[str]:
+    replaced = {each for name in names for each in parts[name].replaces}
+    return [name for name in names if name not in replaced]
 
 
 def tools_of(parts: dict[str, Part], names: list[str]) -> set[str]:
@@ -510,6 +516,8 @@ def main() -> int:
     if options.groups is not None and not named:
         wanted = [name for name in wanted if parts[name].group in [*options.groups.split(","), options.rotate]]
     wanted = [name for name in wanted if name not in with_portions(parts, excepted)]
+    if not named:
+        wanted = without_replaced(parts, wanted)
     if options.shard:
         wanted = shard(parts, wanted, *options.shard)
     waiting = run.check_tools(tools_table, run.choose(wanted, options.skip_passed and not is_ci()))
@@ -523,7 +531,7 @@ def main() -> int:
     if options.tiers == "daily" and not named:
         full = [part for part in parts.values() if part.tier == "full"]
         left_out = [part.name for part in full if part.run or part.name.endswith("-check")]
-        print(f"LEFT OUT, and run by `make test-all`: {' '.join(left_out)}")
+        print(f"LEFT OUT, and run by `make test-all`: {' '.join(without_replaced(parts, left_out))}")
     if options.rotate and not named:
         rotating = [name for name in wanted if parts[name].group == options.rotate]
         print(f"GROUP {options.rotate} of {len(ROTATING_GROUPS)}: {' '.join(rotating)}")
