@@ -17,7 +17,7 @@ DEV_ARGS ?=
 # The build that `make dev`, `make cluster`, `make run` and the examples run: `quick` compiles fast, `release` runs fast.
 # Only `make test` also takes `dev`. It then uses the lightly optimised build of the other suites, and also runs the slow unit tests.
 PROFILE ?= quick
-# The rotating group of `make test-ci` and `make test-group`, from 1 to 4. By default, the commit selects it.
+# The rotating group of `make test-ci` and `make test-group`, from 1 to 7. By default, the commit selects it.
 CI_GROUP ?=
 # Options of `make test`, `test-all` and `test-long`: other parts to run; 1 skips those that have passed on this tree; how many suites run at once.
 PARTS ?=
@@ -371,7 +371,7 @@ test-seeds: ## From test-long: the generated tests, fuzzing and the soak, with n
 
 test-release: export FLOTILLA_REQUIRE_RELEASES = 1
 test-release: ## What a release needs besides CI: all groups, the fault table, all upgrades, the last release's suites, and the README.
-	@$(RUN_PARTS) --complete --tiers=full,long --groups=1,2,3,4,release $(PARTS)
+	@$(RUN_PARTS) --complete --tiers=full,long --groups=1,2,3,4,5,6,7,release $(PARTS)
 
 test-variants: ## From test-long: the long variants of the simulation, and of the tests of workers and of scale.
 	@$(RUN_LONG) --groups=variants $(PARTS)

@@ -9,6 +9,8 @@ import tomllib
 import unittest
 from pathlib import Path
 
+from run_parts import ROTATING_GROUPS
+
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 RELEASES = list(tomllib.loads((ROOT / "cluster-tests/released/suites/suites.toml").read_text())["releases"].values())
@@ -174,9 +176,9 @@ class Tiers(Machine):
         self.assertCountEqual(self.suites_of("test", "SHARD=1/1"), [*daily, *left_out])
         self.assertTrue(self.suites_of("test-long").isdisjoint([*daily, *left_out]))
 
-    def test_four_runs_of_ci_have_all_suites_but_those_of_a_release(self) -> None:
+    def test_runs_of_ci_together_have_all_suites_but_those_of_a_release(self) -> None:
         self.empty_the_parts()
-        groups = [self.suites_of("test-group", f"CI_GROUP={number}") for number in range(1, 5)]
+        groups = [self.suites_of("test-group", f"CI_GROUP={number}") for number in ROTATING_GROUPS]
         always = self.suites_of("test-ci", "CI_GROUP=4") - groups[3]
         self.assertIn("make test-group CI_GROUP=4\n", self.output)
         self.assertLessEqual(set(IN_EVERY_RUN.split()), always)

@@ -43,7 +43,7 @@ SIZES = ("daily", "full", "long")
 MAKE = ["make", "--no-print-directory"]
 BASH = ["bash", "-O", "extglob", "-uo", "pipefail", "-c"]
 COMMANDS = Path(__file__).with_name("commands.sh")
-ROTATING_GROUPS = ("1", "2", "3", "4")
+ROTATING_GROUPS = ("1", "2", "3", "4", "5", "6", "7")
 # With more cores, the longest suite decides how long a run takes.
 MAX_CORES = 8
 POLL_SECONDS = 0.05

@@ -16,11 +16,12 @@ from pathlib import Path
 from unittest import mock
 
 from project_files import project_files
-from run_parts import count_slots, read_parts, with_needs
+from run_parts import ROTATING_GROUPS, count_slots, read_parts, with_needs, without_replaced
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 WORKFLOW = ROOT / ".github/workflows/ci.yml"
+CPU_SECONDS_OF_CI = 5400
 
 MAKEFILE = """
 .PHONY: build good bad after-bad left right alone endless stuck brief whole lonely costly
@@ -180,10 +181,11 @@ class Runner(unittest.TestCase):
         self.write("target/repaired")
         commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=self.root, text=True)
         self.run_parts("--groups=", "--rotate=")
-        self.assertTrue(self.output.endswith(f"make test-group CI_GROUP={int(commit, 16) % 4 + 1}\n"), self.output)
+        group = int(commit, 16) % len(ROTATING_GROUPS) + 1
+        self.assertTrue(self.output.endswith(f"make test-group CI_GROUP={group}\n"), self.output)
         self.assertEqual(self.run_parts("--groups=", "--rotate=1"), (0, ["build", "bad", "after-bad"]))
-        self.assertIn("GROUP 1 of 4: after-bad\n", self.output)
-        self.assertEqual(self.run_parts("--groups=", "--rotate=5"), (2, []))
+        self.assertIn(f"GROUP 1 of {len(ROTATING_GROUPS)}: after-bad\n", self.output)
+        self.assertEqual(self.run_parts("--groups=", "--rotate=0"), (2, []))
 
     def test_second_run_can_skip_what_has_passed(self) -> None:
         self.run_parts("good", "bad")
@@ -333,6 +335,17 @@ class Table(unittest.TestCase):
     def test_each_part_of_test_all_has_its_usual_cpu_time(self) -> None:
         lacking = [name for name, part in self.parts.items() if part.tier in ("daily", "full") and part.cpu is None]
         self.assertEqual(lacking, [])
+
+    def test_each_run_of_ci_fits_its_cpu_time(self) -> None:
+        # CI has one build, on which unit-test includes the slow tests.
+        parts = {name: part for name, part in self.parts.items() if name not in ("programs", "slow-unit-test")}
+        for group in ROTATING_GROUPS:
+            names = [name for name, part in parts.items() if part.group in ("always", group)]
+            seconds = sum(parts[name].cpu or 0 for name in without_replaced(parts, names))
+            self.assertLessEqual(seconds, CPU_SECONDS_OF_CI, f"move a suite out of group {group}, or add a group")
+
+    def test_script_of_ci_accepts_each_group(self) -> None:
+        self.assertIn(f"^[1-{ROTATING_GROUPS[-1]}]?$", (ROOT / ".ci/run").read_text())
 
     def test_no_part_needs_one_of_another_rotating_group(self) -> None:
         for name, part in self.parts.items():
