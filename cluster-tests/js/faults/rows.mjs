@@ -66,8 +66,10 @@ const workerFaults = (role) => RULES.map((rule) => at(role, `worker-${rule}`, "w
 
 const culpritsOf = (roles, { parts }) => [...roles].filter((role) => parts.every((part) => part.includes(role)));
 
+const hashOf = (label) => createHash("sha256").update(label).digest().readUInt32BE();
+
 /** Spreads a choice over the rows. It depends only on the row's name, so a new row changes no other row. */
-const pick = (label, choices) => choices[createHash("sha256").update(label).digest().readUInt32BE() % choices.length];
+const pick = (label, choices) => choices[hashOf(label) % choices.length];
 
 /** @param {string} group @param {Setup} setup @param {Fault[]} faults @returns {Row[]} */
 function rowsOf(group, setup, faults) {
@@ -151,3 +153,17 @@ export const ROWS = [
     links("dropped", [...between("A", "B"), ...between("C", "D")]),
   ]),
 ];
+
+const ROTATING_ROWS = 17;
+
+/**
+ * The rows for the check of a release: all without `compatibility`, and the next few of the others.
+ * @param {number} turn counts the releases, so that a fix of a failed row does not select other rows
+ */
+export function rowsOfRelease(turn) {
+  const fixed = ROWS.filter(({ setup }) => setup.hasNoCompatibility);
+  // The order of the hashes mixes the set-ups and the faults.
+  const others = ROWS.filter((row) => !fixed.includes(row)).sort((a, b) => hashOf(a.name) - hashOf(b.name));
+  const first = turn * ROTATING_ROWS;
+  return [...fixed, ...Array.from({ length: ROTATING_ROWS }, (_, at) => others[(first + at) % others.length])];
+}

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { COMBINATIONS, OVERLOAD_ROWS, pairsOf } from "./overload/rows.mjs";
-import { ROWS } from "./rows.mjs";
+import { ROWS, rowsOfRelease } from "./rows.mjs";
 
 const culpritsOf = (name) => ROWS.find((row) => row.name === name).culprits.join("");
 
@@ -28,6 +28,15 @@ test("the overload rows have each pair of choices, and are far fewer than the co
     [],
   );
   assert.ok(OVERLOAD_ROWS.length < COMBINATIONS.length / 10);
+});
+
+test("each release has the rows without compatibility, and ten releases in a row have all rows", () => {
+  const turns = Array.from({ length: 10 }, (_, at) => rowsOfRelease(7 + at).map(({ name }) => name));
+  for (const names of turns) {
+    assert.equal(new Set(names).size, 21);
+    assert.equal(names.filter((name) => name.startsWith("no-compatibility/")).length, 4);
+  }
+  assert.equal(new Set(turns.flat()).size, ROWS.length);
 });
 
 test("a kill cures a fault only if the node has a part in all of it", () => {

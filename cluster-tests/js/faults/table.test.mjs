@@ -1,4 +1,4 @@
-// Runs rows of the fault table side by side. `ROWS` is a regular expression for their names.
+// Runs rows of the fault table side by side. `ROWS` is a regular expression for their names, or `release`.
 
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
@@ -6,13 +6,13 @@ import { once } from "node:events";
 import { availableParallelism } from "node:os";
 import { test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
-import { NEWEST_RELEASE, hasSources, releasedProgram } from "../../../workers/test/lib/releases.mjs";
+import { NEWEST_RELEASE, RELEASES, hasSources, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { COMBINATIONS, OVERLOAD_ROWS } from "./overload/rows.mjs";
-import { ROWS } from "./rows.mjs";
+import { ROWS, rowsOfRelease } from "./rows.mjs";
 
 const TABLE = [...OVERLOAD_ROWS, ...ROWS];
 const PATTERN = process.env.ROWS || "^known/";
-const LANES = Number(process.env.LANES || 6 * availableParallelism());
+const LANES = Number(process.env.LANES || 3 * availableParallelism());
 
 /** Starting a row takes most of its CPU time, so the lanes start one after another. */
 const STAGGER = 3000;
@@ -20,6 +20,14 @@ const STAGGER = 3000;
 /** A flood keeps a core busy for seconds. Beside many other rows, its clients would even miss their pings. */
 const FLOOD_LANES = Math.min(LANES, availableParallelism());
 const isFlood = ({ name }) => name.includes("-flood-");
+
+function selectedRows() {
+  if (PATTERN === "release") return [...OVERLOAD_ROWS, ...rowsOfRelease(Object.keys(RELEASES).length)];
+  return [
+    ...TABLE.filter(({ name }) => new RegExp(PATTERN).test(name)),
+    ...COMBINATIONS.filter(({ name }) => PATTERN.split("|").includes(name)),
+  ];
+}
 
 /** One process, which is replaced after a failed row. */
 class Lane {
@@ -52,10 +60,7 @@ test(
   { concurrency: true },
   async (t) => {
     if (process.env.RELEASED === "1" && !(releasedProgram(t, NEWEST_RELEASE) && hasSources(t, NEWEST_RELEASE))) return;
-    const rows = new Set([
-      ...TABLE.filter(({ name }) => new RegExp(PATTERN).test(name)),
-      ...COMBINATIONS.filter(({ name }) => PATTERN.split("|").includes(name)),
-    ]);
+    const rows = new Set(selectedRows());
     const names = [...rows].map(({ name }) => name);
     assert.ok(names.length > 0, `no row matches ROWS=${PATTERN}`);
     const failed = new Set(names);
