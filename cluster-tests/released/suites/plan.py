@@ -126,6 +126,23 @@ def make_plan(table: dict[str, Any]) -> list[Job]:
     return sorted(jobs.values(), key=lambda job: suites.index(job.suite))
 
 
+@cache
+def rewritten_since(commit: str) -> set[str]:
+    """The files in which today's tree has changed or removed a line of the commit."""
+    rows = (row.split("\t", 2) for row in git("diff", "--numstat", "--no-renames", "-z", commit).split("\0") if row)
+    return {path for _added, removed, path in rows if removed != "0"}
+
+
+def shorten(jobs: list[Job], whole: list[str], without: list[str]) -> list[Job]:
+    """`short` in suites.toml explains the rule."""
+    return [
+        job
+        for job in jobs
+        if job.file not in without
+        and (job.suite.name in whole or job.file in rewritten_since(RELEASES[job.releases[-1]]))
+    ]
+
+
 def select(jobs: list[Job], releases: list[str], suites: list[str], files: list[str]) -> list[Job]:
     chosen = [job for job in jobs if job.is_among(releases, suites, files)]
     unused = [name for name in releases if not any(name in job.releases for job in chosen)]

@@ -14,12 +14,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from execute import SWITCH, Executor
-from plan import HERE, ROOT, Job, PlanError, lacks_programs, make_plan, select
+from plan import HERE, ROOT, Job, PlanError, lacks_programs, make_plan, select, shorten
 from results import Expected, problems, problems_with_switch
 from tree import unpack
 
 # isort: split
-from history import MissingReleaseError, is_selected, lacks_sources, report_skip
+from history import MissingReleaseError, lacks_sources, report_skip
 
 
 @dataclass
@@ -83,7 +83,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--releases", nargs="*", default=[], help="versions, such as 0.1.2")
     parser.add_argument("--suites", nargs="*", default=[], help="names from suites.toml")
     parser.add_argument("--files", nargs="*", default=[], help="parts of the paths of test files")
-    parser.add_argument("--short", action="store_true", help="only the part that `make test-all` runs")
+    parser.add_argument("--short", action="store_true", help="only the files that `short` in suites.toml selects")
     parser.add_argument("--list", action="store_true", help="prints the selected files, and runs nothing")
     parser.add_argument("--jobs", type=int, default=2, help="how many files run at once")
     parser.add_argument("--deadline", type=float, default=900, help="seconds for each file")
@@ -111,8 +111,7 @@ def main() -> int:
     for entry in listed:
         entry.check(jobs)
     if options.short:
-        short = [row for row in table["short"] if is_selected(row[0])]
-        jobs = [job for release, suite, file in short for job in select(jobs, [release], [suite], [file])]
+        jobs = shorten(jobs, **table["short"])
     jobs = select(jobs, options.releases, options.suites, options.files)
     if options.list:
         print(*jobs, sep="\n")

@@ -9,7 +9,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from execute import Executor
-from plan import HERE, Job, PlanError, Suite, lacks_programs, make_plan, select
+from plan import HERE, Job, PlanError, Suite, lacks_programs, make_plan, rewritten_since, select, shorten
 from results import Expected, from_output
 from run import judge
 
@@ -97,6 +97,19 @@ class Plans(unittest.TestCase):
         # 0.1.3 has changed only a library of this file.
         [delivery] = select(jobs, ["0.1.2"], ["parcels"], ["/delivery."])
         self.assertEqual(delivery.releases, ["0.1.2"])
+
+    def test_short_run_has_all_of_the_workers_and_the_rewritten_files_but_no_production_guide(self) -> None:
+        jobs = select(make_plan(self.table), ["0.1.9"], [], [])
+        rewritten = "cluster-tests/js/push/calls.test.mjs"
+        guides = self.table["short"]["without"]
+        self.assertLessEqual(set(guides), {job.file for job in jobs})
+        with patch("plan.rewritten_since", return_value={rewritten, *guides}):
+            short = shorten(jobs, **self.table["short"])
+        self.assertEqual(short, select(jobs, [], ["workers"], []) + select(jobs, [], [], [rewritten]))
+
+    def test_file_that_has_only_grown_is_not_rewritten(self) -> None:
+        with patch("plan.git", return_value="3\t0\tgrown\0" + "1\t1\tchanged\0" + "0\t9\tremoved\0"):
+            self.assertEqual(rewritten_since("a made-up commit"), {"changed", "removed"})
 
     def test_unknown_names_and_forgotten_files_are_refused(self) -> None:
         jobs = make_plan(self.table)
