@@ -25,7 +25,7 @@ SKIP_PASSED ?=
 SUITES ?=
 # 1 lets `make test-all` and `test-ci` leave out the parts of `make test`.
 SKIP_DAILY ?=
-# Further parts that `make test-all` leaves out.
+# Further parts that `make test-all` and `test-release` leave out.
 EXCEPT ?=
 # 2/4 runs the second quarter of the parts. 0 lifts their deadlines, as the options for long runs do.
 SHARD ?=
@@ -370,8 +370,14 @@ test-seeds: ## From test-long: the generated tests, fuzzing and the soak, with n
 	@exec $(MAKE) --no-print-directory test-long LONG_GROUP=seeds MINUTES=$(or $(MINUTES),45)
 
 test-release: export FLOTILLA_REQUIRE_RELEASES = 1
-test-release: ## What a release needs besides CI: all groups, the fault table, all upgrades, the last release's suites, and the README.
-	@$(RUN_PARTS) --complete --tiers=full,long --groups=1,2,3,4,5,6,7,release $(PARTS)
+# With more clusters at once, the load alone can fail a test. The last group tests only the runner.
+test-release: export ROUNDS := $(or $(ROUNDS),4)
+test-release: ## What a release needs besides CI, in about an hour after its builds. SKIP_PASSED=1 resumes it.
+	@$(RUN_PARTS) $(if $(SUITES),,--suites $$(nproc)) $(EXCEPT:%=--except %) --complete --tiers=full,long,named \
+		--groups=1,2,3,4,5,6,release --first long-readme --first release-seeds $(PARTS)
+
+test-release-long: ## From test-long: the whole fault table, all rounds of upgrades, and all suites of the last release.
+	@$(RUN_LONG) --groups=release-long $(PARTS)
 
 test-variants: ## From test-long: the long variants of the simulation, and of the tests of workers and of scale.
 	@$(RUN_LONG) --groups=variants $(PARTS)

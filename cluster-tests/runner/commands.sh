@@ -49,6 +49,22 @@ draw_seed() {
   echo "SEED=$seed repeats the random inputs of make ${part:?}"
 }
 
+# These tests of the simulation search for planted bugs, compare two runs, or have only fixed seeds.
+sim_tests_without_new_seeds=(_found seed_repeats_ sockets_of_a_dead_leader node_that_dies_during_a_move users_stay_connected
+  recoveries_wait_for_old_sockets only_a_refused_leader recovered_socket_that_ends)
+
+# Runs $1 consecutive seeds. A file keeps the first one until all have passed, so that a second try cannot replace a failing seed.
+sim_with_new_seeds() {
+  local kept=target/$part.seed each
+  [ -n "${SEED-}" ] || [ ! -f "$kept" ] || SEED=$(< "$kept")
+  draw_seed
+  [ -f "$kept" ] || echo "$seed" > "$kept"
+  for ((each = seed; each < seed + $1; each++)); do
+    FLOTILLA_SIM_SEED=$each sim_test "${sim_tests_without_new_seeds[@]/#/--skip=}" || return
+  done
+  [ "$(< "$kept")" != "$seed" ] || rm "$kept"
+}
+
 # The unit tests share one process, and some of them start several nodes.
 prepare_tests() {
   draw_seed

@@ -185,8 +185,38 @@ class Tiers(Machine):
         left_out = ["fuzz-test", "released-suites-test", "slow-unit-test"]
         rotating = [name for group in groups for name in group]
         self.assertCountEqual([*always - REPLACED, *rotating, *left_out], self.suites_of("test-all"))
-        long = ["faults-test.long", "upgrades-test.long", "long-readme"]
-        self.assertCountEqual([*rotating, *left_out[:2], *long], self.suites_of("test-release"))
+        own = ["long-readme", "release-seeds", "release-suites", "release-faults", "release-upgrades"]
+        self.assertCountEqual(
+            [*rotating, "released-suites-test", *own], [*self.suites_of("test-release"), "runner-test"]
+        )
+
+    def test_release_check_builds_first_begins_with_new_seeds_and_resumes(self) -> None:
+        self.empty_the_parts()
+        self.suites_of("test-release")
+        builds, _, suites = self.output.partition("== long-readme starts")
+        self.assertIn("== fault-programs has passed", builds)
+        self.assertLessEqual(set(re.findall(r"(?m)^== (\S+) starts", builds)), set(BUILDS))
+        events = re.findall(r"(?m)^== (\S+) (?:starts|has passed)", suites)
+        self.assertEqual(events[:3], ["long-readme", "release-seeds", "release-seeds"])
+        self.assertTrue(set(events).isdisjoint(BUILDS))
+        (self.tree / "CONTRIBUTING.md").touch()
+        repeated = self.suites_of("test-release", "SKIP_PASSED=1")
+        self.assertEqual(repeated, {"packages-test", "second-month-test", "site-test", "windows-check"})
+
+    def test_new_seeds_stay_until_they_have_passed(self) -> None:
+        self.empty_the_builds()
+        (self.bin / "rm").symlink_to(shutil.which("rm"))
+        (self.tree / "target").mkdir()
+
+        def seeds(status: int, *arguments: str) -> list[int]:
+            self.script(self.bin / "cargo", f'[ "$1" != test ] || {{ echo "ran $FLOTILLA_SIM_SEED"; exit {status}; }}')
+            self.assertEqual(self.make("release-seeds", *arguments), status, self.output)
+            return [int(seed) for seed in re.findall(r"(?m)^ran (\d+)$", self.output)]
+
+        [failed] = seeds(2)
+        self.assertEqual(seeds(0, "SEED=7"), [7, 8, 9, 10, 11])
+        self.assertEqual(seeds(0), list(range(failed, failed + 5)))
+        self.assertNotEqual(seeds(0)[0], failed)
 
     def test_full_size_replaces_the_daily_one_unless_both_are_named(self) -> None:
         self.empty_the_parts()
@@ -196,7 +226,7 @@ class Tiers(Machine):
 
     def test_shorter_commands_have_each_long_part_once(self) -> None:
         self.empty_the_parts()
-        commands = ["test-seeds", "test-release", "test-variants", "test-older"]
+        commands = ["test-seeds", "test-release", "test-release-long", "test-variants", "test-older"]
         ran = [name for command in commands for name in self.suites_of(command) if "long" in name]
         self.assertCountEqual([*ran, "long-systems"], self.suites_of("test-long"))
 

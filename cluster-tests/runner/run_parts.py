@@ -264,6 +264,14 @@ def shard(parts: dict[str, Part], names: list[str], number: int, count: int) -> 
     return [name for name in names if name not in needed][number - 1 :: count]
 
 
+def stages(due: list[Part], first: list[str]) -> list[list[Part]]:
+    """A stage begins when the one before it has ended. The last one has all parts."""
+    if not first:
+        return [list(due)]
+    builds = [part for part in due if not part.run]
+    return [builds, *([part] for name in first for part in due if part.name == name), list(due)]
+
+
 def parse_shard(text: str) -> tuple[int, int]:
     found = re.fullmatch(r"(\d+)/(\d+)", text)
     if not found or not 1 <= int(found[1]) <= int(found[2]):
@@ -399,11 +407,11 @@ class Run:
         if status == 0 and not part.skipped_tests() and digest == self.input_digest(part, file_digests()):
             part.stamp.write_text(digest)
 
-    def run(self, waiting: list[Part]) -> None:
-        """Leaves in `waiting` what could not start."""
+    def run(self, waiting: list[Part], stage: list[Part]) -> None:
+        """Runs the waiting parts of the stage. Leaves in `waiting` what could not start."""
         while True:
             for part in list(waiting):
-                if self.can_start(part):
+                if part in stage and self.can_start(part):
                     waiting.remove(part)
                     self.start(part)
             if not self.running:
@@ -467,10 +475,11 @@ def print_advice(parts: dict[str, Part], done: list[str], since: str) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("parts", nargs="*", help="by default those of the tiers")
-    parser.add_argument("--tiers", default="daily,full", help="daily, full or long, with commas")
+    parser.add_argument("--tiers", default="daily,full", help="daily, full, long or named, with commas")
     parser.add_argument("--groups", help="only these groups of the tiers, with commas")
     parser.add_argument("--rotate", type=parse_rotation, help="a further group. If empty, the commit selects it")
     parser.add_argument("--except", dest="excepted", action="append", default=[], help="a part to leave out")
+    parser.add_argument("--first", action="append", default=[], help="runs it after all builds, before other suites")
     parser.add_argument("--direct", metavar="SUITE", help="runs it in the terminal, if `parts` also have their tools")
     parser.add_argument("--list", action="store_true", help="only prints the suites")
     parser.add_argument("--table", type=Path, default=Path(__file__).with_name("parts.toml"))
@@ -491,7 +500,7 @@ def main() -> int:
     parts, aliases = read_parts(table)
     names = [aliases.get(name, name) for name in options.parts]
     excepted = [aliases.get(name, name) for name in options.excepted]
-    unknown = [name for name in names + excepted if name not in parts]
+    unknown = [name for name in names + excepted + options.first if name not in parts]
     tools_table = options.table.with_name("tools.toml")
     direct = aliases.get(options.direct, options.direct)
     if direct and not (direct in parts and parts[direct].run):
@@ -524,7 +533,8 @@ def main() -> int:
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     try:
-        run.run(waiting)
+        for stage in stages(waiting, options.first):
+            run.run(waiting, stage)
     except KeyboardInterrupt:
         run.interrupt()
     run.print_summary(waiting)
