@@ -55,7 +55,10 @@ def run_step(crowd: LoopCrowd, load: Load, in_flight: float, seconds: float) -> 
     """Lasts longer if nothing arrives in time, and fails if that goes on."""
     totals = crowd.run_loop(*load, in_flight, seconds)
     if not totals.deliveries:
+        start = time.monotonic()
+        totals.deliveries = crowd.missing
         crowd.drain()
+        totals.seconds += time.monotonic() - start
     return totals
 
 
@@ -80,8 +83,6 @@ def hold_latency(crowd: LoopCrowd, site: Site, load: Load, cores: float) -> Row:
     used = [(end - start) / totals.seconds / cores for start, end in zip(before, cpu_seconds(), strict=True)]
     generator = (time.process_time() - own_before) / totals.seconds
     crowd.drain()
-    if not totals.deliveries:
-        raise RuntimeError(f"the load {load[0]} has had no delivery in time")
     return {
         "load": load[0],
         "bytes": load[1],
@@ -189,7 +190,7 @@ def missing_need(options: argparse.Namespace) -> str | None:
 def span(figures: list[float], digits: int) -> str:
     """The lowest and the highest figure, each with this many significant digits."""
     rounded = sorted({float(f"{figure:.{digits}g}") for figure in (min(figures), max(figures))})
-    return " to ".join(f"{figure:,.{max(0, digits - len(str(int(figure))))}f}" for figure in rounded)
+    return " to ".join(f"{figure:,.{max(0, digits - 1 - math.floor(math.log10(figure or 1)))}f}" for figure in rounded)
 
 
 def cells(rows: list[Row], digits: int = 3) -> list[str]:

@@ -243,6 +243,8 @@ def main() -> None:
         parser.error("--clients-per-node must be at least 10, and --bound-ms more than 0")
     if not set(options.systems) <= set(closed_loop.SYSTEMS):
         parser.error(f"--systems: choose from {', '.join(closed_loop.SYSTEMS)}")
+    if (options.urls or options.bound_ms) and (options.starts != 1 or options.systems != list(closed_loop.SYSTEMS)):
+        parser.error("--starts and --systems need the closed loop; leave out --urls and --bound-ms")
     if options.only == "steady" and not (options.urls or options.cgroup):
         parser.error("--only steady needs --cgroup, such as /sys/fs/cgroup/cpu, or --urls")
     if not set(options.loads) <= set(LOAD_NAMES):

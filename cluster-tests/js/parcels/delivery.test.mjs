@@ -191,18 +191,25 @@ test("a node with raft.parcel_bytes = 0 makes no parcels, but fetches those of o
 test("small packets travel in a parcel if one node wants them, and stay in the log if all do", async (t) => {
   const room = unique("room");
   const clients = await membersOf(t, nodes, room);
-  async function burst(rooms, receivers) {
-    const small = (number) => ({ emit: { to: { rooms }, event: "msg", args: [{ number, text: "x".repeat(200) }] } });
+  async function burst(to, receivers) {
+    const small = (number) => ({ emit: { to, event: "msg", args: [{ number, text: "x".repeat(200) }] } });
     await ok(sender, "batch", { calls: range(80).map(small) });
     await fence(clients[0], clients);
     for (const client of receivers) assert.deepEqual(client.inbox.splice(0).map(({ number }) => number), range(80));
   }
   const before = await packed(nodes);
-  await burst([room], clients);
+  await burst({ rooms: [room] }, clients);
   assert.equal(await packed(nodes), before);
 
   await inParcels(async () => {
     // A keeper fetches nothing, so each node takes its turn.
-    for (const client of clients) await burst([client.id], [client]);
+    for (const client of clients) await burst({ rooms: [client.id] }, [client]);
+  });
+  await inParcels(async () => {
+    for (const client of clients) {
+      const username = unique("ann");
+      await client.done("login", username);
+      await burst({ session: { username } }, [client]);
+    }
   });
 });

@@ -303,7 +303,7 @@ fn is_decided(state: &State, sender: Owner, first_seq: u64) -> bool {
 /// The nodes that probably want a packet or a notice.
 fn recipients(state: &State, change: &Change) -> NodeIds {
     match change {
-        Change::Packet(packet) => state.nodes_of_target(&packet.namespace, &packet.target),
+        Change::Packet(packet) => state.likely_nodes_of_target(&packet.namespace, &packet.target),
         Change::Notice(notice) => NodeIds::from_slice(&[notice.to]),
         _ => NodeIds::new(),
     }

@@ -26,6 +26,7 @@ pub(super) struct Packing(Vec<Run>);
 struct Run {
     changes: Range<usize>,
     bytes: usize,
+    largest_bytes: usize,
     ticket: Ticket,
 }
 
@@ -75,11 +76,11 @@ impl Packing {
     /// Whether the parcel has `min_bytes` for each node that would fetch from it. A fetch of a few
     /// small packets costs more than they cost in the log. `fetchers` may repeat a node.
     pub(super) fn pays(&self, min_bytes: usize, fetchers: impl Iterator<Item = NodeId>) -> bool {
-        let max_fetchers = self.0.iter().map(|run| run.bytes).sum::<usize>() / min_bytes;
-        // Packets that have `min_bytes` each would fill the leader's network, whoever gets them.
-        if max_fetchers >= self.0.iter().map(|run| run.changes.len()).sum() {
+        // Such a packet burdens the leader's network, whoever gets it.
+        if self.0.iter().any(|run| run.largest_bytes >= min_bytes) {
             return true;
         }
+        let max_fetchers = self.0.iter().map(|run| run.bytes).sum::<usize>() / min_bytes;
         let mut counted = SmallVec::<[NodeId; 16]>::new();
         for node in fetchers {
             if !counted.contains(&node) {
@@ -137,12 +138,14 @@ impl Run {
         let (keepers, hashes, counts, session_keys) = Default::default();
         let ticket =
             Ticket { namespace, parcel: 0, keepers, first: 0, hashes, counts, session_keys };
-        Self { changes: at..at, bytes: 0, ticket }
+        Self { changes: at..at, bytes: 0, largest_bytes: 0, ticket }
     }
 
     fn add(&mut self, change: &Change, audience: &Audience<'_>) {
         self.changes.end += 1;
-        self.bytes += max_change_wire_bytes(change);
+        let bytes = max_change_wire_bytes(change);
+        self.bytes += bytes;
+        self.largest_bytes = self.largest_bytes.max(bytes);
         let Ticket { hashes, counts, session_keys, .. } = &mut self.ticket;
         hashes.extend_from_slice(&audience.hashes);
         counts.push(audience.hashes.len() as u32);
@@ -282,10 +285,14 @@ mod tests {
     }
 
     #[test]
-    fn packets_that_each_have_the_minimum_size_pay_for_any_number_of_nodes() {
-        let everybody: Vec<NodeId> = (2..500).collect();
-        assert!(pays(2, max_change_wire_bytes(&to_room()), &everybody));
-        assert!(pays(2, 1, &everybody));
+    fn packet_of_the_minimum_size_pays_for_any_number_of_nodes() {
+        let large = packet("/", rooms(&["r".repeat(1000).as_str()]), None);
+        let (size, keys) = (max_change_wire_bytes(&large), SessionKeys::new(["user"]));
+        let changes = [to_room(), large, to_room()];
+        for (min_bytes, expected) in [(1, true), (size, true), (size + 1, false)] {
+            let packing = Packing::plan(&changes, min_bytes, &keys, |_| true).unwrap();
+            assert_eq!(packing.pays(min_bytes, 2..500), expected, "{min_bytes}");
+        }
     }
 
     #[test]

@@ -103,6 +103,19 @@ impl State {
         sorted(nodes)
     }
 
+    /// An estimate. For a target without rooms, it follows a few matches in the session index.
+    pub(crate) fn likely_nodes_of_target(&self, namespace: &str, target: &Target) -> NodeIds {
+        const SAMPLED_SOCKETS: usize = 16;
+        let Some(indexed) = self.indexed_sockets(target).filter(|_| target.rooms.is_empty()) else {
+            return self.nodes_of_target(namespace, target);
+        };
+        let owners = indexed.take(SAMPLED_SOCKETS).filter_map(|id| {
+            let row = self.sockets.get(id).filter(|row| *row.scope.namespace == *namespace)?;
+            self.owner_of(id, row)
+        });
+        sorted(owners.map(|owner| owner.node).collect())
+    }
+
     fn add_nodes_of_room(&self, namespace: &str, room: &str, nodes: &mut NodeIds) {
         if let Some(room) = self.sockets.room(namespace, room) {
             let is_live = |node: &NodeId| self.ended.is_empty() || self.alive(*node).is_some();
