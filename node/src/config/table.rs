@@ -158,7 +158,9 @@ settings! {
     "raft.gather_interval" => base.raft.gather_interval,
         bounds = "at most `raft.heartbeat_interval`";
     /// On five nodes or more, the packets of a proposal travel as a [parcel](guarantees.md#parcels)
-    /// if the leader would otherwise send this many bytes of them. `0`: never
+    /// if the leader would otherwise send this many bytes of them, multiplied by the number of
+    /// other nodes with recipients. One packet that costs the leader this much is enough. `0`:
+    /// never. `1`: always
     "raft.parcel_bytes" => parcel_bytes: usize = DEFAULT_PARCEL_BYTES;
     /// A change that is not committed in this time fails: `NoQuorum` if it was never sent, else
     /// `Timeout`. [Large packets](guarantees.md#slow-links-and-large-packets) extend it
