@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterable
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from typing import Any
 
 from capacity import FLOTILLA, PEER, has_peer
@@ -95,13 +95,22 @@ def hold_latency(crowd: LoopCrowd, site: Site, load: Load, cores: float) -> Row:
     }
 
 
+def wait_for_others(crowd: LoopCrowd, together: threading.Barrier) -> None:
+    """Answers pings meanwhile, because a larger cluster can take a minute longer to warm up."""
+    with ThreadPoolExecutor(1) as thread:
+        waiting = thread.submit(together.wait)
+        while not waiting.done():
+            crowd.read(0.05)
+        waiting.result()
+
+
 def generate(site: Site, loads: list[Load], options: argparse.Namespace, together: threading.Barrier) -> list[Row]:
     """Runs in a process of its own. The machines are slowed between the first two waits."""
     try:
         with contextlib.closing(LoopCrowd(site.urls, options.clients_per_node * len(site.urls))) as crowd:
             for name in dict.fromkeys([*(["mix"] if loads[0][0] in NODE_LOADS else []), *(name for name, _ in loads)]):
                 warm_up(crowd, (name, MIX_BYTES))
-            together.wait()
+            wait_for_others(crowd, together)
             rows = []
             for load in loads:
                 together.wait()
