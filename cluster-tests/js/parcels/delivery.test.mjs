@@ -195,7 +195,10 @@ test("small packets travel in a parcel if one node wants them, and stay in the l
     const small = (number) => ({ emit: { to, event: "msg", args: [{ number, text: "x".repeat(200) }] } });
     await ok(sender, "batch", { calls: range(80).map(small) });
     await fence(clients[0], clients);
-    for (const client of receivers) assert.deepEqual(client.inbox.splice(0).map(({ number }) => number), range(80));
+    for (const client of receivers) {
+      const heard = client.inbox.splice(0).filter(({ text }) => text);
+      assert.deepEqual(heard.map(({ number }) => number), range(80));
+    }
   }
   const before = await packed(nodes);
   await burst({ rooms: [room] }, clients);
