@@ -98,6 +98,9 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
 
   const first = await installedApps();
   await survive("a deployment from a checkout by Git for Windows, without secrets", async () => {
+    // A folder of an older `init` prefers the machine's node only after the step in the changelog.
+    await paste(`grep -x "prefers_own_node='false'" flotilla/install
+      sed -i /^prefers_own_node=/s/false/true/ flotilla/install; flotilla init`);
     await paste(`echo '// second-version' >> app.js
       git init --quiet; git -c core.fileMode=false add flotilla app.js package*.json flotilla-[cs]*.tgz
       git -c core.autocrlf=true checkout-index --all --prefix=checkout/`);
