@@ -24,7 +24,7 @@ from loop_crowd import LoopCrowd, Totals
 from processes import cap, cpu_micros, raise_open_files
 from sites import STREAMS, Nodes, Site, start_flotilla, start_redis_site
 from slow_clock import SlowClock
-from steady import BUSY_GENERATOR, MIX_BYTES, Load
+from steady import BUSY_GENERATOR, MIX_BYTES, Load, failing_together
 
 PLAIN = "Flotilla without recovery"
 SYSTEMS = {"plain": PLAIN, "redis": PEER, "recovery": FLOTILLA, "streams": STREAMS}
@@ -106,22 +106,18 @@ def wait_for_others(crowd: LoopCrowd, together: threading.Barrier) -> None:
 
 def generate(site: Site, loads: list[Load], options: argparse.Namespace, together: threading.Barrier) -> list[Row]:
     """Runs in a process of its own. The machines are slowed between the first two waits."""
-    try:
-        with contextlib.closing(LoopCrowd(site.urls, options.clients_per_node * len(site.urls))) as crowd:
-            for name in dict.fromkeys([*(["mix"] if loads[0][0] in NODE_LOADS else []), *(name for name, _ in loads)]):
-                warm_up(crowd, (name, MIX_BYTES))
-            wait_for_others(crowd, together)
-            rows = []
-            for load in loads:
-                together.wait()
-                rows.append(hold_latency(crowd, site, load, options.cap))
+    clients = options.clients_per_node * len(site.urls)
+    with failing_together(together), contextlib.closing(LoopCrowd(site.urls, clients)) as crowd:
+        for name in dict.fromkeys([*(["mix"] if loads[0][0] in NODE_LOADS else []), *(name for name, _ in loads)]):
+            warm_up(crowd, (name, MIX_BYTES))
+        wait_for_others(crowd, together)
+        rows = []
+        for load in loads:
             together.wait()
-            return rows
-    except threading.BrokenBarrierError:
-        return []
-    except BaseException:
-        together.abort()
-        raise
+            rows.append(hold_latency(crowd, site, load, options.cap))
+        together.wait()
+        return rows
+    return []
 
 
 def kill(sites: Iterable[Site]) -> None:
@@ -154,18 +150,13 @@ def measure_start(system: str, loads: list[Load], options: argparse.Namespace) -
         with multiprocessing.Manager() as manager, ProcessPoolExecutor(len(sites)) as pool:
             together = manager.Barrier(len(sites) + 1)
             jobs = [(name, pool.submit(generate, site, loads, options, together)) for name, site in sites]
-            try:
+            with failing_together(together):
                 together.wait()
                 clock.slow_down(1 / options.cap)
                 for machine in (machine for _, site in sites for machine in site.machines):
                     cap(groups, options.cgroup, machine, options.cap)
                 for _ in range(len(loads) + 1):
                     together.wait()
-            except threading.BrokenBarrierError:
-                pass
-            except BaseException:
-                together.abort()
-                raise
             try:
                 return [{"system": name} | row for name, job in jobs for row in job.result()]
             except (RuntimeError, OSError) as error:

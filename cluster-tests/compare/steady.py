@@ -12,6 +12,7 @@ import multiprocessing
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict, dataclass
 
@@ -78,29 +79,37 @@ def search(crowd: ScheduledCrowd, load: Load, cores: float, bound: float) -> Rat
     return Rate(held / cores, is_busy)
 
 
+@contextlib.contextmanager
+def failing_together(together: threading.Barrier) -> Iterator[None]:
+    """An error breaks the barrier, which ends this block in the other processes without an error."""
+    try:
+        yield
+    except threading.BrokenBarrierError:
+        pass
+    except BaseException:
+        together.abort()
+        raise
+
+
 def generate(
     site: Site, loads: list[Load], options: argparse.Namespace, together: threading.Barrier
 ) -> dict[Load, Rate]:
     """Runs in a process of its own. The caps are set between the two waits."""
     cores = options.cap if site.machines else 1
-    try:
-        with contextlib.closing(ScheduledCrowd(site.urls, options.clients_per_node * len(site.urls))) as crowd:
-            if not site.machines and ("mix", MIX_BYTES) in loads and not crowd.has_logins():
-                print("Skipping mix: it needs cluster-tests/compare/relay.mjs as the application.")
-                loads = [load for load in loads if load[0] != "mix"]
-            for name, _ in loads[:1]:
-                first = (name if name == "mix" else "one", MIX_BYTES)
-                warm_up(crowd, first, WARM_UP_RATE * len(site.urls), WARM_UP_SECONDS)
-            together.wait()
-            together.wait()
-            if site.machines and loads[0][0] == "mix":
-                warm_up(crowd, loads[0], first_rate(crowd, loads[0], cores) / 2, SETTLING_SECONDS)
-            return {load: search(crowd, load, cores, options.bound_ms / 1000 / cores) for load in loads}
-    except threading.BrokenBarrierError:
-        return {}
-    except BaseException:
-        together.abort()
-        raise
+    clients = options.clients_per_node * len(site.urls)
+    with failing_together(together), contextlib.closing(ScheduledCrowd(site.urls, clients)) as crowd:
+        if not site.machines and ("mix", MIX_BYTES) in loads and not crowd.has_logins():
+            print("Skipping mix: it needs cluster-tests/compare/relay.mjs as the application.")
+            loads = [load for load in loads if load[0] != "mix"]
+        for name, _ in loads[:1]:
+            first = (name if name == "mix" else "one", MIX_BYTES)
+            warm_up(crowd, first, WARM_UP_RATE * len(site.urls), WARM_UP_SECONDS)
+        together.wait()
+        together.wait()
+        if site.machines and loads[0][0] == "mix":
+            warm_up(crowd, loads[0], first_rate(crowd, loads[0], cores) / 2, SETTLING_SECONDS)
+        return {load: search(crowd, load, cores, options.bound_ms / 1000 / cores) for load in loads}
+    return {}
 
 
 def measure(
@@ -109,16 +118,11 @@ def measure(
     with multiprocessing.Manager() as manager, ProcessPoolExecutor(len(sites)) as pool:
         together = manager.Barrier(len(sites) + 1)
         jobs = [pool.submit(generate, site, loads, options, together) for site in sites]
-        try:
+        with failing_together(together):
             together.wait()
             for machine in (machine for site in sites for machine in site.machines):
                 cap(groups, options.cgroup, machine, options.cap)
             together.wait()
-        except threading.BrokenBarrierError:
-            pass
-        except BaseException:
-            together.abort()
-            raise
         try:
             return [job.result() for job in jobs]
         except (RuntimeError, OSError) as error:
