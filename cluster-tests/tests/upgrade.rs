@@ -270,161 +270,64 @@ async fn data_opens_whole(release: Release) {
 
 /// The upgrades from the releases before the last one. CI skips this module by its name.
 mod older_releases {
+    use super::Route::{Direct, WithRollback};
     use super::*;
 
-    #[tokio::test]
-    async fn cluster_of_0_1_0_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(release("0.1.0"), Route::WithRollback)).await;
+    /// Makes a test of each row.
+    macro_rules! tests {
+        ($($(#[$attribute:meta])* $name:ident: $story:expr;)*) => {$(
+            #[tokio::test]
+            $(#[$attribute])*
+            async fn $name() {
+                LocalSet::new().run_until($story).await;
+            }
+        )*};
     }
 
-    #[tokio::test]
-    async fn cluster_of_0_1_1_is_upgraded_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(release("0.1.1"), Route::Direct)).await;
+    macro_rules! long_tests {
+        ($($name:ident: $story:expr;)*) => {
+            tests! { $(#[ignore = "`make upgrades-test` runs it"] $name: $story;)* }
+        };
     }
 
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_1_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(release("0.1.1"), Route::WithRollback)).await;
+    async fn without_compatibility(version: &str, route: Route) {
+        story(release(version), route).await;
     }
 
-    #[tokio::test]
-    async fn cluster_of_0_1_2_is_upgraded_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(release("0.1.2"), Route::Direct)).await;
+    async fn with_compatibility(version: &str, route: Route) {
+        story_with(release(version), route, version).await;
     }
 
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_2_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(release("0.1.2"), Route::WithRollback)).await;
+    tests! {
+        from_0_1_0_and_back: without_compatibility("0.1.0", WithRollback);
+        from_0_1_1: without_compatibility("0.1.1", Direct);
+        from_0_1_2: without_compatibility("0.1.2", Direct);
+        from_0_1_3: without_compatibility("0.1.3", Direct);
+        from_0_1_4: without_compatibility("0.1.4", Direct);
+        from_0_1_5_with_compatibility: with_compatibility("0.1.5", Direct);
+        from_0_1_6_with_compatibility: with_compatibility("0.1.6", Direct);
+        from_0_1_7_with_compatibility: with_compatibility("0.1.7", Direct);
+        from_0_1_8_and_back_with_compatibility: with_compatibility("0.1.8", WithRollback);
+        from_0_1_8_with_parcels: story_with_parcels(release("0.1.8"));
     }
 
-    #[tokio::test]
-    async fn cluster_of_0_1_3_is_upgraded_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(release("0.1.3"), Route::Direct)).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_3_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(release("0.1.3"), Route::WithRollback)).await;
-    }
-
-    #[tokio::test]
-    async fn cluster_of_0_1_4_is_upgraded_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(release("0.1.4"), Route::Direct)).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_4_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(release("0.1.4"), Route::WithRollback)).await;
-    }
-
-    #[tokio::test]
-    async fn cluster_of_0_1_5_is_upgraded_with_its_compatibility_and_loses_nothing() {
-        LocalSet::new().run_until(story_with(release("0.1.5"), Route::Direct, "0.1.5")).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_5_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing()
-    {
-        LocalSet::new().run_until(story_with(release("0.1.5"), Route::WithRollback, "0.1.5")).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_5_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(release("0.1.5"), Route::WithRollback)).await;
-    }
-
-    #[tokio::test]
-    async fn cluster_of_0_1_6_is_upgraded_with_its_compatibility_and_loses_nothing() {
-        LocalSet::new().run_until(story_with(release("0.1.6"), Route::Direct, "0.1.6")).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_6_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing()
-    {
-        LocalSet::new().run_until(story_with(release("0.1.6"), Route::WithRollback, "0.1.6")).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_6_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(release("0.1.6"), Route::WithRollback)).await;
-    }
-
-    #[tokio::test]
-    async fn cluster_of_0_1_7_is_upgraded_with_its_compatibility_and_loses_nothing() {
-        LocalSet::new().run_until(story_with(release("0.1.7"), Route::Direct, "0.1.7")).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_7_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing()
-    {
-        LocalSet::new().run_until(story_with(release("0.1.7"), Route::WithRollback, "0.1.7")).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_7_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(release("0.1.7"), Route::WithRollback)).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_2_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-        LocalSet::new().run_until(story_with_parcels(release("0.1.2"))).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_3_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-        LocalSet::new().run_until(story_with_parcels(release("0.1.3"))).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_4_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-        LocalSet::new().run_until(story_with_parcels(release("0.1.4"))).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_5_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-        LocalSet::new().run_until(story_with_parcels(release("0.1.5"))).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_6_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-        LocalSet::new().run_until(story_with_parcels(release("0.1.6"))).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_7_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-        LocalSet::new().run_until(story_with_parcels(release("0.1.7"))).await;
-    }
-
-    #[tokio::test]
-    async fn cluster_of_0_1_8_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing()
-    {
-        LocalSet::new().run_until(story_with(release("0.1.8"), Route::WithRollback, "0.1.8")).await;
-    }
-
-    #[tokio::test]
-    #[ignore = "`make upgrades-test` runs it"]
-    async fn cluster_of_0_1_8_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-        LocalSet::new().run_until(story(release("0.1.8"), Route::WithRollback)).await;
-    }
-
-    #[tokio::test]
-    async fn cluster_of_0_1_8_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-        LocalSet::new().run_until(story_with_parcels(release("0.1.8"))).await;
+    long_tests! {
+        from_0_1_1_and_back: without_compatibility("0.1.1", WithRollback);
+        from_0_1_2_and_back: without_compatibility("0.1.2", WithRollback);
+        from_0_1_3_and_back: without_compatibility("0.1.3", WithRollback);
+        from_0_1_4_and_back: without_compatibility("0.1.4", WithRollback);
+        from_0_1_5_and_back_with_compatibility: with_compatibility("0.1.5", WithRollback);
+        from_0_1_5_and_back: without_compatibility("0.1.5", WithRollback);
+        from_0_1_6_and_back_with_compatibility: with_compatibility("0.1.6", WithRollback);
+        from_0_1_6_and_back: without_compatibility("0.1.6", WithRollback);
+        from_0_1_7_and_back_with_compatibility: with_compatibility("0.1.7", WithRollback);
+        from_0_1_7_and_back: without_compatibility("0.1.7", WithRollback);
+        from_0_1_2_with_parcels: story_with_parcels(release("0.1.2"));
+        from_0_1_3_with_parcels: story_with_parcels(release("0.1.3"));
+        from_0_1_4_with_parcels: story_with_parcels(release("0.1.4"));
+        from_0_1_5_with_parcels: story_with_parcels(release("0.1.5"));
+        from_0_1_6_with_parcels: story_with_parcels(release("0.1.6"));
+        from_0_1_7_with_parcels: story_with_parcels(release("0.1.7"));
+        from_0_1_8_and_back: without_compatibility("0.1.8", WithRollback);
     }
 }
