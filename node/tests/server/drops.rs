@@ -74,6 +74,31 @@ async fn rejected_socket_keeps_no_new_handler() {
     assert_keeps_no_handler(&rejected.recv().await.unwrap());
 }
 
+#[tokio::test]
+async fn waiting_handler_does_not_keep_the_extensions_of_its_socket() {
+    let notes = Notes::default();
+    let handler_notes = notes.clone();
+    let node = start(move |io: &Io| {
+        let notes = handler_notes.clone();
+        io.of("/").on("subscribe", move |socket: Socket| {
+            let (sender, dropped) = tokio::sync::oneshot::channel::<()>();
+            socket.set_extension(sender);
+            let notes = notes.clone();
+            async move {
+                note(&notes, "waits");
+                dropped.await.unwrap_err();
+                note(&notes, "dropped");
+            }
+        });
+    })
+    .await;
+    let mut client = node.connect().await;
+    client.send(r#"2["subscribe"]"#).await;
+    noted(&notes, 1).await;
+    client.send("1").await;
+    assert_eq!(noted(&notes, 2).await, ["waits", "dropped"]);
+}
+
 /// Makes a call when it is dropped, and notes whether the call returned.
 struct CallOnDrop {
     call: Arc<dyn Fn() + Send + Sync>,

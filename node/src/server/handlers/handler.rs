@@ -16,7 +16,7 @@ use crate::limits::{WarningLimit, shorten};
 use crate::metrics;
 use crate::server::base::event_values::ExtractError;
 use crate::server::objects::handler_call::{BoxHandler, Context, HandlerFuture, Occasion};
-use crate::server::objects::socket_object::Socket;
+use crate::server::objects::socket_object::{Reporter, Socket};
 use crate::socketio::{Payload, argument_number, explain_arguments};
 use crate::state::SocketId;
 
@@ -178,7 +178,7 @@ pub(crate) fn run_for_event(mut future: HandlerFuture, socket: &Socket, event: O
     match poll_once(&mut future) {
         Ok(Poll::Ready(())) => return,
         Ok(Poll::Pending) => {}
-        Err(_) => return report_panic(socket, event),
+        Err(_) => return report_panic(socket.reporter(), socket.cluster(), event),
     }
     let bytes = event.map_or(0, |event| {
         event.json.len() + event.attachments.iter().map(|part| part.len()).sum::<usize>()
@@ -186,10 +186,11 @@ pub(crate) fn run_for_event(mut future: HandlerFuture, socket: &Socket, event: O
     let timer = event.map(|_| socket.cluster().handler_waits.start_timer());
     let waiting = socket.recipient().outbox.count_waiting_handler(bytes);
     let event = event.map(keep_name);
-    let sender = socket.clone();
+    // The task must not own the socket: the handler may wait until an extension is dropped.
+    let (reporter, cluster) = (socket.reporter(), socket.cluster().clone());
     socket.cluster().spawn_handler(async move {
         if AssertUnwindSafe(future).catch_unwind().await.is_err() {
-            report_panic(&sender, event.as_ref());
+            report_panic(reporter, &cluster, event.as_ref());
         }
         drop((waiting, timer));
     });
@@ -212,11 +213,11 @@ fn poll_once(future: &mut HandlerFuture) -> std::thread::Result<Poll<()>> {
 }
 
 #[cold]
-fn report_panic(socket: &Socket, event: Option<&Payload>) {
+fn report_panic(reporter: Reporter, cluster: &Cluster, event: Option<&Payload>) {
     if let Some(name) = event.and_then(Payload::event_name) {
-        socket.report(Activity::EventProblem(&name, PANIC));
+        reporter.report(cluster, Activity::EventProblem(&name, PANIC));
     }
-    log_panic(Some(socket.id()));
+    log_panic(Some(reporter.id));
 }
 
 fn log_panic(socket: Option<SocketId>) {

@@ -60,6 +60,24 @@ pub(in crate::server) struct SocketInner {
     wants_error_acks: AtomicBool,
 }
 
+/// Reports for a socket without keeping it alive.
+#[derive(Clone, Copy)]
+pub(in crate::server) struct Reporter {
+    pub(in crate::server) id: SocketId,
+    key: u64,
+}
+
+impl Reporter {
+    /// Tells the operators who watch the socket. Also counts the failure of an event's handler.
+    #[inline]
+    pub(in crate::server) fn report(self, cluster: &Cluster, activity: Activity<'_>) {
+        if let Activity::EventProblem(name, EventProblem::Failed(_)) = activity {
+            cluster.events.handle_failure(self.key, name);
+        }
+        cluster.observer.tell(|observer| observer.handle_activity(self.id, activity));
+    }
+}
+
 /// The last token that a client has shown for a socket.
 #[derive(Clone)]
 pub(in crate::server) struct HeldToken {
@@ -247,13 +265,14 @@ impl Socket {
         }
     }
 
-    /// Tells the operators who watch this socket. Also counts the failure of an event's handler.
+    #[inline]
+    pub(in crate::server) fn reporter(&self) -> Reporter {
+        Reporter { id: self.id(), key: self.recipient().key() }
+    }
+
     #[inline]
     pub(crate) fn report(&self, activity: Activity<'_>) {
-        if let Activity::EventProblem(name, EventProblem::Failed(_)) = activity {
-            self.cluster().events.handle_failure(self.recipient().key(), name);
-        }
-        self.tell_watchers(activity);
+        self.reporter().report(self.cluster(), activity);
     }
 
     #[inline]
