@@ -242,6 +242,14 @@ test("with the older rules, a kept object or array is outdated, but a timer in i
   }
 });
 
+test("a worker with the older rules keeps the last value at a node that would end the socket for it", () => {
+  const saved = new SavedData({ user: { idle: null } }, { ...rulesOf(OLD), isOutdatedDataFatal: true });
+  const user = {};
+  user.self = user;
+  assert.equal(saved.update({ user, count: 1 }, true), '{"user":{"idle":null},"count":1}');
+  assert.equal(saved.isOutdated, false);
+});
+
 test("a restored Buffer also has the fields of its JSON", () => {
   const { key } = roundTrip({ key: Buffer.from([1, 2]) }).restored;
   assert.deepEqual([key, key.type, key.data], [Buffer.from([1, 2]), "Buffer", [1, 2]]);

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { WebSocket } from "ws";
 import { KeptRequests } from "../node/lib/kept-requests.js";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
@@ -138,6 +139,22 @@ test("middleware of the engine does not see the check's values, and its own stay
   const { request } = await keptSocket(server);
   assert.deepEqual([request.user, request.session], ["ann", 2]);
 });
+
+for (const hasMiddleware of [false, true]) {
+  test(`a kept request has all values of a repeated parameter, middleware: ${hasMiddleware}`, async (t) => {
+    const cluster = await startCluster(t, 1);
+    const allowRequest = (request, decide) => decide(null, Boolean((request._query.edited = "z")));
+    const io = await serve(t, cluster, { allowRequest });
+    if (hasMiddleware) io.engine.use((_request, _response, proceed) => proceed());
+    const connection = next(io, "connection");
+    const url = `${cluster.nodes[0].url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket`;
+    const client = new WebSocket(`${url}&room=a&room=b&edited=x&edited=y`);
+    t.after(() => client.terminate());
+    client.once("message", () => client.send("40"));
+    const { room, edited } = (await connection).handshake.query;
+    assert.deepEqual([room, edited], [["a", "b"], "z"]);
+  });
+}
 
 test("kept requests are bounded in number and time", () => {
   const requests = new KeptRequests();

@@ -120,6 +120,10 @@ test("the request and the transport lack only the listed members", async (t) => 
     for (const name of ["name", "protocol", "readyState"])
       assert.equal(conn.transport[name], reference.conn.transport[name]);
     await Promise.all([next(client, "disconnect"), new Promise((resolve) => conn.transport.close(resolve))]);
+    for (const name of ["sid", "protocol", "readyState"]) {
+      conn.transport[name] = "assigned";
+      assert.equal(conn.transport[name], "assigned");
+    }
   }
 });
 

@@ -20,6 +20,7 @@ const { printWarning } = require("./warnings");
  * @typedef {object} DataRules
  * @property {number} maxDataBytes
  * @property {boolean} hasRecovery
+ * @property {boolean} [isOutdatedDataFatal] whether the node ends such a socket at each reconnect, not only at a crash
  * @property {ReadonlySet<string>} behaviours
  */
 

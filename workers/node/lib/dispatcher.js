@@ -4,7 +4,7 @@
 const { inspect } = require("node:util");
 const { version } = require("../package.json");
 const { Adoptions } = require("./adoptions");
-const { selectBehaviours } = require("./compatibility");
+const { DEFAULT_VERSION, isAtLeast, selectBehaviours } = require("./compatibility");
 const { Connect } = require("./connect-frame");
 const { CutHandlers } = require("./cut-handlers");
 const { reportDropped } = require("./dropped-events");
@@ -114,6 +114,7 @@ class Dispatcher {
   stoppedAt = 0;
   maxDataBytes = Infinity;
   hasRecovery = false;
+  isOutdatedDataFatal = false;
   /** Whether the nodes replicate `socket.data`. */
   copiesData = false;
   /** @type {Set<string>} the optional parts of the protocol that the node has */
@@ -309,6 +310,7 @@ class Dispatcher {
     this.features = new Set(welcome.features);
     this.maxDataBytes = welcome.max_data_bytes;
     this.hasRecovery = Boolean(welcome.settings?.recovery || recoverySetting(welcome.settings));
+    this.isOutdatedDataFatal = isAtLeast(welcome.compatibility || DEFAULT_VERSION, "0.1.9");
     this.copiesData = this.features.has("data_copies");
     if (!this.features.has("namespaces")) this.#namespaces = undefined;
     this.placement = welcome.placement ?? null;

@@ -6,7 +6,14 @@ const { EventEmitter } = require("node:events");
 const cors = require("cors");
 const { Backpressure } = require("./backpressure");
 const { HeldFrames } = require("./held-frames");
-const { KeptRequests, inputOf, warnOfLostValues, watchRequest, withoutAddedKeys } = require("./kept-requests");
+const {
+  KeptRequests,
+  completeQuery,
+  inputOf,
+  warnOfLostValues,
+  watchRequest,
+  withoutAddedKeys,
+} = require("./kept-requests");
 const { end, unfinishedDisconnect } = require("./life-cycle");
 const { RequestSocket, createRequest } = require("./request");
 const { HandshakeResponse, warnOfFailedEnd } = require("./response");
@@ -276,6 +283,7 @@ class Connection extends EventEmitter {
     const kept = details.request_id === undefined ? undefined : engine.keptRequests.take(details.request_id);
     const close = () => this.close();
     if (kept) RequestSocket.attach(kept.request.socket, close);
+    if (kept && details.query) completeQuery(kept, details.query);
     this.#lacksCheckedRequest = details.request_id !== undefined && !kept;
     this.request = kept?.request ?? createRequest(details, { ...dispatcher.localEnd, close });
     engine.clients[this.id] = this;

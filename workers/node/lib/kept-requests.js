@@ -62,6 +62,16 @@ function repeatChanges(target, before, after) {
 }
 
 /**
+ * The check has seen only the last value of a repeated parameter. The connection's query has all of them.
+ * @param {KeptRequest} kept
+ * @param {object} query
+ */
+function completeQuery({ request, input }, query) {
+  repeatChanges(/** @type {any} */ (request)._query, input._query, query);
+  input._query = query;
+}
+
+/**
  * Runs the middleware of `io.engine.use` without the check's values, as on npm's server, where it comes first.
  * Otherwise express-session would skip its work. A key that both set gets the middleware's value, as in other workers.
  * @template T
@@ -129,4 +139,4 @@ class KeptRequests {
   }
 }
 
-module.exports = { KeptRequests, inputOf, warnOfLostValues, watchRequest, withoutAddedKeys };
+module.exports = { KeptRequests, completeQuery, inputOf, warnOfLostValues, watchRequest, withoutAddedKeys };

@@ -184,7 +184,7 @@ class SavedData {
   #keepLastValue(data, key, keptBefore) {
     const field = keptBefore?.has(key) ? keptBefore.get(key) : savedField(key, this.#text, this.#types);
     (this.#keptFields ??= new Map()).set(key, field);
-    if (field && mayHideChanges(field, data)) this.isOutdated = true;
+    if (field && !this.#rules.isOutdatedDataFatal && mayHideChanges(field, data)) this.isOutdated = true;
     return field;
   }
 

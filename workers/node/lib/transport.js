@@ -36,12 +36,33 @@ class Transport extends EventEmitter {
     return this.#connection.id;
   }
 
+  set sid(value) {
+    this.#assign("sid", value);
+  }
+
   get protocol() {
     return this.#connection.protocol;
   }
 
+  set protocol(value) {
+    this.#assign("protocol", value);
+  }
+
   get readyState() {
     return this.#connection.transport === this ? this.#connection.readyState : "closed";
+  }
+
+  set readyState(value) {
+    this.#assign("readyState", value);
+  }
+
+  /**
+   * These are plain fields on npm's server, so programs may assign them.
+   * @param {string} name
+   * @param {unknown} value
+   */
+  #assign(name, value) {
+    Object.defineProperty(this, name, { value, configurable: true, enumerable: true, writable: true });
   }
 
   /** @param {() => void} [callback] */

@@ -217,7 +217,8 @@ class Socket:
         if not isinstance(self.data, dict):
             return False
         try:
-            self._send_data(*savable_text(self.data, self._saved_data, self._link.leaves_keys_out))
+            text, is_outdated = savable_text(self.data, self._saved_data, self._link.leaves_keys_out)
+            self._send_data(text, is_outdated and not self._link.copies.is_outdated_data_fatal)
         except JSON_ERRORS as error:
             log.error("the data of socket %s cannot be saved. %s", self.id, error)
             return False

@@ -14,10 +14,10 @@ UNSAVED = ["data_unsaved", 1]
 
 
 class Client:
-    def __init__(self, data, features=("data_copies",), leaves_keys_out=False):
+    def __init__(self, data, features=("data_copies",), leaves_keys_out=False, compatibility=None):
         self.outbox = Outbox(2**20, wake=lambda: None)
         link = LinkParts(self.outbox, note_emit=lambda _target: None)
-        link.note_welcome({"features": features})
+        link.note_welcome({"features": features, "compatibility": compatibility})
         link.leaves_keys_out = leaves_keys_out
         frame = ["connect", 1, 1, "sid", "/", 0, {}, {}, [], data]
         self.socket = Socket(self.outbox, Questions(), frame, has_sessions=False, link=link)
@@ -66,6 +66,10 @@ def test_value_that_is_json_again_is_sent_even_if_it_equals_the_last_one():
 
 def test_node_without_copies_gets_no_report():
     assert UNSAVED not in Client({"roles": ["admin"]}, features=()).save(roles=[NOT_JSON])
+
+
+def test_node_that_would_end_the_socket_at_each_reconnect_gets_no_report():
+    assert UNSAVED not in Client({"roles": ["admin"]}, compatibility="0.1.9").save(roles=[NOT_JSON])
 
 
 def test_key_that_is_left_out_is_not_outdated():
