@@ -79,16 +79,8 @@ services:
     image: nginx:1.28-alpine
     depends_on: [n1, n2, n3]
     ports: ["127.0.0.1:8080:80"]
-    # nginx.conf names the DNS server of Docker, and Podman has another one.
-    command:
-      - sh
-      - -ec
-      - |
-        dns=$$(sed -n '/^nameserver [0-9.]*$$/ { s/.* //p; q; }' /etc/resolv.conf)
-        sed "s/127.0.0.11/$${dns:-127.0.0.11}/" /etc/nginx/chat.conf > /etc/nginx/conf.d/default.conf
-        exec nginx -p /tmp -e stderr -c /etc/nginx/nginx.conf -g 'daemon off;'
     volumes:
-      - ../workers/example/nginx.conf:/etc/nginx/chat.conf:ro
+      - ../workers/example/nginx.conf:/etc/nginx/conf.d/default.conf:ro
       - ../workers/example/index.html:/srv/chat/index.html:ro
       - ../workers/example/page.mjs:/srv/chat/page.mjs:ro
 

@@ -81,6 +81,11 @@ class Compose(unittest.TestCase):
         in_guest(f"{printed('curl 127.0.0.1:7001')} --fail-with-body --silent")
         until("healthy nodes", lambda: all(inspect(name)["State"]["Health"]["Status"] == "healthy" for name in NODES))
 
+    def test_with_the_file_for_podman_nginx_reaches_the_nodes(self):
+        compose("--file deploy/compose.podman.yaml up --detach --no-deps balancer")
+        self.assertEqual(inspect("balancer")["Path"], "sh")
+        until("a node behind nginx", self.upstream)
+
     def test_clients_stay_connected_while_the_workers_are_replaced(self):
         with self.chatting(stays_connected=True):
             compose("up --detach --no-deps --force-recreate worker")

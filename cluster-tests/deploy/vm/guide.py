@@ -52,10 +52,11 @@ def stand_ins():
     (compose,) = documents(DEPLOY / "compose.yaml")
     named = {name: service.get("image") for name, service in compose["services"].items()}
     idle = (["idle"], {"Cmd": ["/busybox", "sh", "-c", "trap exit TERM; /busybox sleep inf & wait"]})
+    nginx = {"Cmd": ["nginx", "-p", "/tmp", "-e", "stderr", "-c", "/etc/nginx/nginx.conf", "-g", "daemon off;"]}
     return {
         last_stage(DEPLOY / "Dockerfile").split()[1]: (["debian"], {}),
         last_stage(ROOT / "workers/example/Dockerfile").split()[1]: (["debian", "node"], {}),
-        named["balancer"]: (["debian", "nginx"], {}),
+        named["balancer"]: (["debian", "nginx"], nginx),
         named["prometheus"]: idle,
         named["grafana"]: idle,
         IDLE_IMAGE: idle,
