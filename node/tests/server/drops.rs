@@ -79,11 +79,10 @@ async fn waiting_handler_does_not_keep_the_extensions_of_its_socket() {
     let notes = Notes::default();
     let handler_notes = notes.clone();
     let node = start(move |io: &Io| {
-        let notes = handler_notes.clone();
         io.of("/").on("subscribe", move |socket: Socket| {
             let (sender, dropped) = tokio::sync::oneshot::channel::<()>();
             socket.set_extension(sender);
-            let notes = notes.clone();
+            let notes = handler_notes.clone();
             async move {
                 note(&notes, "waits");
                 dropped.await.unwrap_err();
