@@ -193,9 +193,8 @@ export class Play extends Deployment {
     const handler = this.#handlers.find(({ process }) => process.name === name);
     this.began = Date.now();
     this.#look();
-    let turn = 0;
     // Clients go on sending light events, so that a connection that is not served loses something.
-    const timers = [setInterval(() => this.#look(), LOOK_INTERVAL), setInterval(() => crowd.send(turn++, 0), 500)];
+    const timers = [setInterval(() => this.#look(), LOOK_INTERVAL), this.#sendLightEvents()];
     await Promise.all([
       crowd.load.run(crowd, this.#handlers.length / crowd.load.ms).then(() => (this.loadEnded = Date.now())),
       delay(choices.load === "double" ? 30_000 : 10_000).then(() => MIDDLES[choices.middle](this, handler)),
@@ -203,6 +202,11 @@ export class Play extends Deployment {
     await this.#untilSettled(({ ms }) => ms > 0);
     timers.forEach(clearInterval);
     await this.#untilSettled(() => true);
+  }
+
+  #sendLightEvents() {
+    let turn = 0;
+    return setInterval(() => this.crowd.send(turn++, 0), 500);
   }
 
   /** Gives up when nothing moves any more. The checks then say what is missing. */
@@ -239,7 +243,10 @@ export class Play extends Deployment {
     await this.#untilServed();
     await untilHealthy(this);
     const warnings = async () => (await this.nodes[0].status()).warnings;
-    await this.until("the end of the warnings", async () => (await warnings())?.length === 0, warnings);
+    const haveEnded = async () => (await warnings())?.length === 0;
+    // If the late acks come in one burst, their event looks rare. Its warning then lasts until a later ack is in time.
+    const timer = this.#sendLightEvents();
+    await this.until("the end of the warnings", haveEnded, warnings).finally(() => clearInterval(timer));
     this.assertNoError();
   }
 }
