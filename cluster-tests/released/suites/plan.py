@@ -41,7 +41,6 @@ class Suite:
     env: dict[str, str] = field(default_factory=dict)
     command: str | None = None
     prepare: str | None = None
-    alone: bool = False
 
 
 @dataclass

@@ -125,8 +125,7 @@ def main() -> int:
     prepare(executor, jobs, table["releases"])
     pool = ThreadPoolExecutor(options.jobs)
     try:
-        verdicts = list(pool.map(lambda job: judge(executor, job, listed), (it for it in jobs if not it.suite.alone)))
-        verdicts += [judge(executor, job, listed) for job in jobs if job.suite.alone]
+        verdicts = list(pool.map(lambda job: judge(executor, job, listed), jobs))
     finally:
         executor.interrupted.set()
         pool.shutdown(cancel_futures=True)
