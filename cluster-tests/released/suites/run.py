@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the JavaScript and Python suites of the releases, unchanged, against today's node and worker packages."""
+"""Runs the JavaScript and Python suites of the releases against today's node and worker packages."""
 
 import argparse
 import re
@@ -12,11 +12,12 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from execute import SWITCH, Executor
 from plan import HERE, ROOT, Job, PlanError, lacks_programs, make_plan, select, shorten
 from results import Expected, problems, problems_with_switch
-from tree import unpack
+from tree import repair, unpack
 
 # isort: split
 from history import MissingReleaseError, lacks_sources, report_skip
@@ -46,12 +47,15 @@ def judge(executor: Executor, job: Job, listed: list[Expected]) -> Verdict:
     return Verdict(job, counts, found)
 
 
-def prepare(executor: Executor, jobs: list[Job], commits: dict[str, str]) -> None:
+def prepare(executor: Executor, jobs: list[Job], table: dict[str, Any]) -> None:
     if not (executor.programs / "flotilla").exists():
         raise PlanError(f"{executor.programs} has no node. Run `make programs`")
     shutil.rmtree(executor.output, ignore_errors=True)
     for release in {job.releases[-1] for job in jobs}:
-        unpack(commits[release], executor.tree(release), executor.programs)
+        unpack(table["releases"][release], executor.tree(release), executor.programs)
+        for entry in table["repair"]:
+            if release in entry["releases"]:
+                repair(executor.tree(release), entry["commit"])
     for name, command in {job.suite.name: job.suite.prepare for job in jobs}.items():
         log = executor.output / f"{name}.log"
         if command and executor.call(["bash", "-c", command], ROOT, executor.environment(), log) != 0:
@@ -122,7 +126,7 @@ def main() -> int:
             jobs.remove(job)
 
     executor = Executor(ROOT / "target/released-suites" / options.name, options.programs.resolve(), options.deadline)
-    prepare(executor, jobs, table["releases"])
+    prepare(executor, jobs, table)
     pool = ThreadPoolExecutor(options.jobs)
     try:
         verdicts = list(pool.map(lambda job: judge(executor, job, listed), jobs))

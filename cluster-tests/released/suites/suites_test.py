@@ -9,9 +9,10 @@ from pathlib import Path
 from unittest.mock import patch
 
 from execute import Executor
-from plan import HERE, Job, PlanError, Suite, lacks_programs, make_plan, rewritten_since, select, shorten
+from plan import HERE, Job, PlanError, Suite, git, lacks_programs, make_plan, rewritten_since, select, shorten
 from results import Expected, from_output
 from run import judge
+from tree import repair
 
 # isort: split
 import history
@@ -110,6 +111,23 @@ class Plans(unittest.TestCase):
     def test_file_that_has_only_grown_is_not_rewritten(self) -> None:
         with patch("plan.git", return_value="3\t0\tgrown\0" + "1\t1\tchanged\0" + "0\t9\tremoved\0"):
             self.assertEqual(rewritten_since("a made-up commit"), {"changed", "removed"})
+
+    def test_each_repair_fits_its_releases_once(self) -> None:
+        for entry in self.table["repair"]:
+            files = git("show", "--format=", "--name-only", entry["commit"]).splitlines()
+            for release in entry["releases"]:
+                tree = Path(self.enterContext(tempfile.TemporaryDirectory()))
+                released = {tree / file: git("show", f"{history.RELEASES[release]}:{file}") for file in files}
+                for path, text in released.items():
+                    path.parent.mkdir(parents=True, exist_ok=True)
+                    path.write_text(text)
+                repair(tree, entry["commit"])
+                self.assertEqual([path for path, text in released.items() if path.read_text() == text], [])
+                self.assertRaisesRegex(PlanError, "does not fit", repair, tree, entry["commit"])
+
+    def test_repair_may_not_adapt_an_application(self) -> None:
+        with patch("tree.git", return_value="workers/test/acks.test.mjs\nworkers/test/apps/chat.mjs\n"):
+            self.assertRaisesRegex(PlanError, "changes workers/test/apps/chat.mjs", repair, HERE, "a made-up commit")
 
     def test_unknown_names_and_forgotten_files_are_refused(self) -> None:
         jobs = make_plan(self.table)

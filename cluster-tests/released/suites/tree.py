@@ -4,7 +4,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from plan import PACKAGES, ROOT
+from plan import PACKAGES, ROOT, TEST_FILES, PlanError, git, matching
 
 SHARED = [
     "cluster-tests/js/node_modules",
@@ -21,6 +21,17 @@ SHARED = [
 def link(path: Path, target: Path) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.symlink_to(target)
+
+
+def repair(tree: Path, commit: str) -> None:
+    """Applies a later commit to a release. It may change only tests, because applications stand for those of users."""
+    files = set(git("show", "--format=", "--name-only", commit).splitlines())
+    if others := files - matching(files, TEST_FILES):
+        raise PlanError(f"the repair {commit} in suites.toml may change only tests, but changes {min(others)}")
+    patch = git("diff-tree", "--patch", commit)
+    done = subprocess.run(["git", "apply"], cwd=tree, input=patch, capture_output=True, encoding="utf-8")
+    if done.returncode != 0:
+        raise PlanError(f"the repair {commit} in suites.toml does not fit {tree.name}: {done.stderr.strip()}")
 
 
 def unpack(commit: str, tree: Path, programs: Path) -> None:
