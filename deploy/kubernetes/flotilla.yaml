@@ -143,7 +143,7 @@ spec:
               app.kubernetes.io/instance: flotilla
       containers:
         - name: flotilla
-          image: flotilla:0.1.10
+          image: flotilla:0.1.11
           imagePullPolicy: IfNotPresent
           ports:
             - name: clients
