@@ -396,6 +396,9 @@ class Chart(unittest.TestCase):
     def test_values_of_0_1_9_give_the_same_settings_and_immutable_fields(self):
         self.compare_with_release("0.1.9", {"existingSecret": "mine", "workers": WORKERS, "settings": {"compatibility": "0.1.9"}})
 
+    def test_values_of_0_1_10_give_the_same_settings_and_immutable_fields(self):
+        self.compare_with_release("0.1.10", {"existingSecret": "mine", "workers": WORKERS, "settings": {"compatibility": "0.1.9"}})
+
     def test_unchanged_values_install_the_pods_of_0_1_4(self):
         self.compare_pods_with_release("0.1.4")
 
@@ -413,6 +416,9 @@ class Chart(unittest.TestCase):
 
     def test_unchanged_values_install_the_pods_of_0_1_9(self):
         self.compare_pods_with_release("0.1.9")
+
+    def test_unchanged_values_install_the_pods_of_0_1_10(self):
+        self.compare_pods_with_release("0.1.10")
 
     def compare_pods_with_release(self, version):
         chart = released_chart(version, self.enterContext(tempfile.TemporaryDirectory()))

@@ -316,12 +316,17 @@ class Rollouts(unittest.TestCase):
     def test_release_of_0_1_9_keeps_its_compatibility(self):
         self.upgrade_with_compatibility_of("0.1.9")
 
-    def upgrade_with_compatibility_of(self, version):
+    @upgrades_from("0.1.10")
+    def test_release_of_0_1_10_keeps_its_compatibility(self):
+        self.upgrade_with_compatibility_of("0.1.10", compatibility="0.1.9")
+
+    def upgrade_with_compatibility_of(self, version, compatibility=None):
+        compatibility = compatibility or version
         chart = released_chart(version, self.enterContext(tempfile.TemporaryDirectory()))
-        self.upgrade({"settings": {"compatibility": version}}, chart=chart)
+        self.upgrade({"settings": {"compatibility": compatibility}}, chart=chart)
         secrets = self.kubelet.secrets()
         self.upgrade({}, "--reuse-values")
-        self.assertEqual(self.variable("COMPATIBILITY"), version)
+        self.assertEqual(self.variable("COMPATIBILITY"), compatibility)
         self.assertEqual(self.kubelet.secrets(), secrets)
 
     def test_subchart_of_0_1_2_is_not_renamed(self):

@@ -8,7 +8,7 @@ import { existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from "no
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
 import { fileURLToPath } from "node:url";
-import { NEWEST_RELEASE } from "../../workers/test/lib/releases.mjs";
+import { NEWEST_COMPATIBILITY } from "../../workers/test/lib/compatibility.mjs";
 import { until } from "../../workers/test/lib/until.mjs";
 
 const { io } = createRequire(new URL("../js/", import.meta.url))("socket.io-client");
@@ -22,7 +22,7 @@ rmSync(data, { recursive: true, force: true });
 
 async function startNode(/** @type {string[]} */ settings) {
   const flags = ["--listen", "--admin", "--cluster-address"].flatMap((flag) => [flag, "127.0.0.1:0"]);
-  const all = ["raft.snapshot_interval=100", `compatibility=${NEWEST_RELEASE}`, ...settings].flatMap((setting) => ["--set", setting]);
+  const all = ["raft.snapshot_interval=100", `compatibility=${NEWEST_COMPATIBILITY}`, ...settings].flatMap((setting) => ["--set", setting]);
   const child = spawn(program, ["--data-dir", data, "--log", "warn", ...flags, ...all], { stdio: "inherit" });
   process.on("exit", () => child.kill("SIGKILL"));
   await until("the addresses", () => existsSync(`${data}/addresses.json`));

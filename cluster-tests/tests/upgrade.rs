@@ -307,8 +307,9 @@ mod older_releases {
         from_0_1_5_with_compatibility: with_compatibility("0.1.5", Direct);
         from_0_1_6_with_compatibility: with_compatibility("0.1.6", Direct);
         from_0_1_7_with_compatibility: with_compatibility("0.1.7", Direct);
-        from_0_1_8_and_back_with_compatibility: with_compatibility("0.1.8", WithRollback);
-        from_0_1_8_with_parcels: story_with_parcels(release("0.1.8"));
+        from_0_1_8_with_compatibility: with_compatibility("0.1.8", Direct);
+        from_0_1_9_and_back_with_compatibility: with_compatibility("0.1.9", WithRollback);
+        from_0_1_9_with_parcels: story_with_parcels(release("0.1.9"));
     }
 
     long_tests! {
@@ -322,12 +323,15 @@ mod older_releases {
         from_0_1_6_and_back: without_compatibility("0.1.6", WithRollback);
         from_0_1_7_and_back_with_compatibility: with_compatibility("0.1.7", WithRollback);
         from_0_1_7_and_back: without_compatibility("0.1.7", WithRollback);
+        from_0_1_8_and_back_with_compatibility: with_compatibility("0.1.8", WithRollback);
+        from_0_1_8_and_back: without_compatibility("0.1.8", WithRollback);
+        from_0_1_9_and_back: without_compatibility("0.1.9", WithRollback);
         from_0_1_2_with_parcels: story_with_parcels(release("0.1.2"));
         from_0_1_3_with_parcels: story_with_parcels(release("0.1.3"));
         from_0_1_4_with_parcels: story_with_parcels(release("0.1.4"));
         from_0_1_5_with_parcels: story_with_parcels(release("0.1.5"));
         from_0_1_6_with_parcels: story_with_parcels(release("0.1.6"));
         from_0_1_7_with_parcels: story_with_parcels(release("0.1.7"));
-        from_0_1_8_and_back: without_compatibility("0.1.8", WithRollback);
+        from_0_1_8_with_parcels: story_with_parcels(release("0.1.8"));
     }
 }

@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { NEWEST_COMPATIBILITY } from "../../../workers/test/lib/compatibility.mjs";
-import { NEWEST_RELEASE } from "../../../workers/test/lib/releases.mjs";
 import { ACTIONS } from "./actions.mjs";
 import { FAULTS } from "./faults.mjs";
 import { SHORT, choicesOf, drawAction, drawFaults, drawSetup, longRun, pairsOf } from "./seeds.mjs";
@@ -52,8 +51,8 @@ test("the rounds of CI have each value of each choice, and the production guide"
   assertDrawn([...ALL_CHOICES.map((choice) => choice.join("=")), "production=true"], (_, setup) => choicesOf(setup));
 });
 
-test("current workers run with the newest compatibility in both languages, with that of the last release, and without any", () => {
-  const wanted = [`node ${NEWEST_COMPATIBILITY}`, `python ${NEWEST_COMPATIBILITY}`, NEWEST_RELEASE, false];
+test("current workers run with the newest compatibility in both languages, and without any", () => {
+  const wanted = [`node ${NEWEST_COMPATIBILITY}`, `python ${NEWEST_COMPATIBILITY}`, false];
   const hasCurrentWorker = ({ workers, releasedWorkers }) => workers > (releasedWorkers ? 1 : 0);
   assertDrawn(wanted, (_, setup) => (hasCurrentWorker(setup) ? [setup.compatibility, `${setup.handlers} ${setup.compatibility}`] : []));
 });

@@ -89,8 +89,8 @@ export const CHOICES = {
   // The mode of HAProxy, which has no sticky sessions. Without it, a client takes the next node for each connection.
   balancer: { values: [false, "tcp", "http"] },
   // It acts only behind a balancer.
-  relayTimeout: { values: [false, "8s"] },
-  drainHandlers: { values: SWITCH },
+  relayTimeout: { values: [false, "8s"], settings: (timeout) => ({ "cluster.relay_timeout": timeout }) },
+  drainHandlers: { values: SWITCH, settings: () => ({ drain_handlers: true }) },
 };
 
 /** A hand-written set-up for production, as choices. Its files and the variables of its workers come from manual-configs.mjs. */
@@ -119,9 +119,3 @@ export function settingsOf(setup) {
   const publish = { "publish.events": "cursor", "publish.rooms": "doc:*" };
   return Object.assign(publish, ...Object.entries(setup).map(([name, value]) => value && CHOICES[name]?.settings?.(value, setup)));
 }
-
-/** The settings that the nodes of the last release would refuse. @param {Setup} setup */
-export const unreleasedSettingsOf = ({ relayTimeout, drainHandlers }) => ({
-  ...(relayTimeout && { "cluster.relay_timeout": relayTimeout }),
-  ...(drainHandlers && { drain_handlers: true }),
-});

@@ -11,7 +11,7 @@ import { Deployment } from "../lib/deployment.mjs";
 import { HAS_MANY_CORES } from "../lib/machine.mjs";
 import { workerEnvironment } from "../lib/manual-configs.mjs";
 import { KEY } from "../push/push.mjs";
-import { MAX_AGE, hasWorkers, settingsOf, unreleasedSettingsOf } from "./setups.mjs";
+import { MAX_AGE, hasWorkers, settingsOf } from "./setups.mjs";
 
 /** After this time, the operator interrupts a rebalance. The nodes then need a moment to notice. */
 const REBALANCE_TIME = 14_000;
@@ -62,7 +62,6 @@ export class Site extends Deployment {
     await this.useMachines();
     for (const [at, node] of this.nodes.entries()) {
       if (this.#isReleased("releasedNodes", at)) node.program = programOf(NEWEST_RELEASE);
-      else Object.assign(node.settings, unreleasedSettingsOf(setup));
       this.#recordFaults("node", node);
     }
     // Workers must cope with nodes that are still starting.

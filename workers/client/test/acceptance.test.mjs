@@ -151,7 +151,7 @@ describe("the package on nodes", { concurrency: true }, () => {
 
   const releases = [
     "0.1.3",
-    ...(IS_TIMED || process.env.LONG ? ["0.1.4", "0.1.5", "0.1.6", "0.1.7", "0.1.8"] : []),
+    ...(IS_TIMED || process.env.LONG ? ["0.1.4", "0.1.5", "0.1.6", "0.1.7", "0.1.8", "0.1.9"] : []),
     NEWEST_RELEASE,
   ];
   for (const release of [undefined, ...releases.filter(isSelected)]) {
