@@ -153,6 +153,19 @@ test("warnings that 0.1.5 lacks change the verdict of --check-config only with 0
   assert.match(outputWith({ "auth.secrets": URL_AS_SECRET }), /see the warnings\n$/);
 });
 
+test("a variable changes the verdict of --check-config only if it resembles a key of 0.1.6", () => {
+  for (const [name, verdict] of [
+    ["FLOTILLA_METRICS_PORT", "the settings are right\n"],
+    ["FLOTILLA_RECOVERY", "the settings are right\n"],
+    ["FLOTILLA_RELAY_TIMEOUT", "the settings are right\n"],
+    ["FLOTILLA_LISTEN_PORT", "a node would start, but see the warnings\n"],
+  ]) {
+    const { stdout, stderr } = spawnSync(FLOTILLA, ["--check-config"], { encoding: "utf8", env: { [name]: "4001" } });
+    assert.equal(stdout, verdict, name);
+    assert.ok(stderr.includes(`${name} is ignored`), stderr);
+  }
+});
+
 test("a node with open doors starts, and names them", async (t) => {
   const password = "a long password of your own";
   const settings = {

@@ -13,7 +13,7 @@ use super::listing::{self, Row};
 use super::places::{Override, Places, Source};
 use super::setting_checks::SettingProblem;
 use super::table::SETTINGS;
-use super::variables::suggests_recovery;
+use super::variables::suggests_later_key;
 use super::{App, Config, ConfigError, FullConfig, setting};
 use crate::compatibility::Behaviour;
 use crate::net::Certificates;
@@ -74,12 +74,12 @@ impl SettingsReport {
     /// The number of these warnings that do not change the verdict of `--check-config`.
     pub(crate) fn tolerated_warnings(&self) -> usize {
         let config = &self.config;
-        let of_recovery = self.source_warnings.iter().filter(|it| suggests_recovery(it)).count();
+        let of_variables = self.source_warnings.iter().filter(|it| suggests_later_key(it)).count();
         if config.selected_release().has(Behaviour::AllWarningsCount) {
-            return of_recovery;
+            return of_variables;
         }
         let patterns = config.auth.warnings().filter(|(key, _)| *key == "auth.namespaces");
-        of_recovery
+        of_variables
             + patterns.chain(config.sample_secrets()).chain(open_ports(&config.base)).count()
     }
 

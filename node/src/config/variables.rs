@@ -8,6 +8,9 @@ use super::{Args, ConfigError, listing, setting};
 
 const PREFIX: &str = "FLOTILLA_";
 
+/// Stands between the variable and the advice in a warning.
+const IS_IGNORED: &str = " is ignored; ";
+
 /// Variables of workers, emitters, applications and the build that look like settings.
 const OF_OTHER_PROGRAMS: [&str; 8] = [
     "CLIENT_DIR",
@@ -19,6 +22,10 @@ const OF_OTHER_PROGRAMS: [&str; 8] = [
     "TLS_CA",
     "URL",
 ];
+
+/// Only a variable that resembles one of these keys changes the verdict of `--check-config`.
+/// Never add a key: a program that is older than the key may use such a variable for itself.
+const KEYS_OF_0_1_6: &str = include_str!("keys_of_0_1_6.txt");
 
 /// Returns the environment variables of this process. Fails if one sets a key but is not text.
 pub(super) fn of_process() -> Result<Vec<(String, String)>, ConfigError> {
@@ -48,19 +55,23 @@ pub(super) fn read(
         if let Some(key) = key_of(&name) {
             let place = place_of(&name);
             overrides.push(Override { key, text, place, source: Source::Environment });
-        } else if let Some(advice) = advice(&name, &text) {
-            warnings.push(format!("{} is ignored; {advice}", place_of(&name)));
+        } else if let Some(advice) = advice(&name, &text, listing::all_keys) {
+            warnings.push(warning_of(&name, &advice));
         }
     }
     overrides.sort_by(|a, b| a.key.cmp(&b.key));
     overrides
 }
 
-/// Whether this warning of [`read`] suggests a key of `[recovery]`. A program that is older than
-/// that section may use the variable for itself.
-pub(super) fn suggests_recovery(warning: &str) -> bool {
-    let advice = warning.split_once(" is ignored; ");
-    advice.is_some_and(|(_, advice)| advice.contains(&variable_of("recovery.")))
+/// Whether this is a warning of [`read`] about a variable that resembles no key of 0.1.6.
+pub(super) fn suggests_later_key(warning: &str) -> bool {
+    let old_keys = || KEYS_OF_0_1_6.lines().map(str::to_owned).collect::<Vec<_>>();
+    let variable = warning.strip_prefix(&place_of("")).and_then(|it| it.split_once(IS_IGNORED));
+    variable.is_some_and(|(variable, _)| advice(variable, "", old_keys).is_none())
+}
+
+fn warning_of(variable: &str, advice: &str) -> String {
+    format!("{}{IS_IGNORED}{advice}", place_of(variable))
 }
 
 fn place_of(variable: &str) -> String {
@@ -91,8 +102,8 @@ fn is_service_link(name: &str, value: &str) -> bool {
         || name.contains("_SERVICE_PORT")
 }
 
-/// Returns the fix for a variable that sets no key, if it was probably meant to.
-fn advice(variable: &str, value: &str) -> Option<String> {
+/// Returns the fix for a variable that sets no key, if it was probably meant to set one of `keys`.
+fn advice(variable: &str, value: &str, keys: fn() -> Vec<String>) -> Option<String> {
     let upper = variable.to_ascii_uppercase();
     let name = upper.strip_prefix(PREFIX)?;
     // The build reads this variable too, and `make` leaves it set.
@@ -104,7 +115,7 @@ fn advice(variable: &str, value: &str) -> Option<String> {
     if name == "config" || name == "config_file" {
         return Some("name the settings file with --config".to_owned());
     }
-    let keys = listing::all_keys();
+    let keys = keys();
     let letters = |text: &str| text.replace(['_', '.', '-'], "");
     let is_spelled = |key: &str| letters(key) == letters(&name);
     let spell = |key: &str| format!("to set {key}, write {}", variable_of(key));
@@ -172,11 +183,36 @@ mod tests {
     }
 
     #[test]
-    fn near_misses_of_recovery_are_told_apart() {
+    fn near_misses_of_later_keys_are_told_apart() {
+        let is_later = |name| suggests_later_key(&warnings(&format!("{PREFIX}{name}"), "1")[0]);
         for name in ["RECOVERY", "RECOVERY_MAX_AGE", "RECOVERY_MODE", "SKIP_MIDDLEWARES"] {
-            assert!(suggests_recovery(&warnings(&format!("{PREFIX}{name}"), "1")[0]), "{name}");
+            assert!(is_later(name), "{name}");
         }
-        assert!(!suggests_recovery(&warnings("FLOTILLA_SEEDS", "1")[0]));
+        for name in ["METRICS", "METRICS_PORT", "METRICS_EVENTS", "RELAY_TIMEOUT"] {
+            assert!(is_later(name), "{name}");
+        }
+        for name in ["SEEDS", "SECRET", "LISTEN_PORT", "CLUSTER_RELAY_TIMEOUT", "CONFIG"] {
+            assert!(!is_later(name), "{name}");
+        }
+        assert!(!suggests_later_key("environment variable FLOTILLA_CLUSTER__SECRET is empty"));
+    }
+
+    #[test]
+    fn near_misses_of_future_keys_are_told_apart_without_an_edit() {
+        let future_keys = || {
+            let added = ["tracing.endpoint", "cluster.zone", "dry_run"].map(str::to_owned);
+            listing::all_keys().into_iter().chain(added).collect::<Vec<_>>()
+        };
+        for name in ["TRACING", "TRACING_ENDPOINT", "TRACING_PORT", "ENDPOINT", "ZONE", "DRYRUN"] {
+            let variable = format!("{PREFIX}{name}");
+            let advice = advice(&variable, "1", future_keys).expect(name);
+            assert!(suggests_later_key(&warning_of(&variable, &advice)), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_keys_of_0_1_6_gain_no_key() {
+        assert_eq!(KEYS_OF_0_1_6.lines().count(), 179);
     }
 
     #[test]
