@@ -10,8 +10,8 @@ import { ask, connect } from "../lib/clients.mjs";
 import { FLOTILLA, PATIENT, Process, argumentsOf, path, until } from "../lib/cluster.mjs";
 import { portReserver } from "../lib/ports.mjs";
 
-// The printed command must quote this name.
-const FOLDER = mkdtempSync(join(tmpdir(), "flotilla's metrics "));
+// The printed command must quote this name, and `rule_files` must not take it for a pattern.
+const FOLDER = mkdtempSync(join(tmpdir(), "flotilla's metrics [x] *? "));
 after(() => rmSync(FOLDER, { recursive: true, maxRetries: 5 }));
 
 const { panels } = JSON.parse(readFileSync(path("../deploy/grafana/overview.json"), "utf8"));

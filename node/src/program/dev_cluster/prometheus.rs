@@ -11,7 +11,9 @@ const ALERTS: &str = include_str!("alerts.yml");
 const HEAD: &str = "\
 # Written again at each start of the cluster.
 global: { scrape_interval: 5s, evaluation_interval: 5s }
-rule_files: [alerts.yml]
+";
+
+const JOB: &str = "\
 scrape_configs:
   - job_name: flotilla
     static_configs:
@@ -27,7 +29,7 @@ pub(crate) fn write_config(
     nodes: impl Iterator<Item = (String, String)>,
 ) -> io::Result<String> {
     let dir = std::path::absolute(dir)?;
-    let mut config = HEAD.to_owned();
+    let mut config = format!("{HEAD}rule_files: [{}]\n{JOB}", alerts_pattern(&dir));
     for (name, admin) in nodes {
         // The ports can differ in the next run, which must not look like further nodes.
         config +=
@@ -38,6 +40,27 @@ pub(crate) fn write_config(
     let file = flag("config.file", &dir.join("prometheus.yml"));
     let data = flag("storage.tsdb.path", &dir.join("prometheus-data"));
     Ok(format!("prometheus {file} {data} --web.listen-address={ADDRESS}"))
+}
+
+/// Returns the entry of `rule_files`, as YAML. Prometheus joins a relative entry to `dir`, and then
+/// reads the whole path as a glob pattern. So special characters in `dir` need an absolute entry.
+fn alerts_pattern(dir: &Path) -> String {
+    let path = dir.join("alerts.yml").display().to_string();
+    let mut pattern = String::new();
+    for character in path.chars() {
+        match character {
+            '[' => pattern.push_str("[[]"),
+            '?' => pattern.push_str("[?]"),
+            // Prometheus refuses a `*` in a folder, even in brackets. This range contains it.
+            '*' => pattern.push_str("[)-+]"),
+            '\\' if !cfg!(windows) => pattern.push_str(r"\\"),
+            _ => pattern.push(character),
+        }
+    }
+    if pattern == path {
+        return "alerts.yml".to_owned();
+    }
+    format!("'{}'", pattern.replace('\'', "''"))
 }
 
 /// Quotes the flag for a POSIX shell or PowerShell, if the path needs that.
