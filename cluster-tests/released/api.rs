@@ -1190,3 +1190,24 @@ const _: () = { use flotilla::config::FullConfig as T; fn check(value: T) { matc
 // 0.1.8
 
 // 0.1.9
+
+// 0.1.10
+const _: () = { use flotilla::config::FullConfig as T; fn check(value: T) { match value { T { base: _, has_push_app: _, push: _, auth: _, drain_handlers: _, compatibility: _, proxy_protocol: _, isolation_timeout: _, rebalance_after: _, relay_timeout: _, parcel_bytes: _, websocket_compression: _, max_session_total_bytes: _, recovery: _, metrics_events: _, placement: _, prefer_own_workers: _, presence_rooms: _, presence_keys: _, presence_grace: _, presence_notify: _, webhook_url: _, webhook_secrets: _, webhook_events: _, webhook_timeout: _, webhook_max_requests: _, publish_events: _, publish_rooms: _, publish_keys: _, publish_rate: _, .. } => () } let _ = T::check; let _ = T::load; let _ = T::load_for_command; } };
+use flotilla::extractors as _;
+use flotilla::extractors::Extension as _;
+use flotilla::extractors::HttpExtension as _;
+use flotilla::extractors::Middleware as _;
+use flotilla::extractors::Rejection as _;
+const _: () = { use flotilla::extractors::Rejection as T; fn check(value: T) { match value { T { .. } => () } let _ = T::is_retry; } };
+use flotilla::extractors::State as _;
+const _: () = { use flotilla::prelude::Socket as T; fn check(value: T) { match value { T { .. } => () } let _ = T::broadcast; let _ = T::client_id; let _ = T::compress; let _ = T::conn; let _ = T::data; let _ = T::disconnect; let _ = T::drained; let _ = T::emit_payload; let _ = T::event_names; let _ = T::handshake; let _ = T::handshake_details; let _ = T::id; let _ = T::io; let _ = T::is_connected; let _ = T::itself; let _ = T::leave_all; let _ = T::listeners; let _ = T::listeners_any; let _ = T::listeners_any_outgoing; let _ = T::local; let _ = T::namespace; let _ = T::namespace_name; let _ = T::off; let _ = T::recovered; let _ = T::remove_all_listeners; let _ = T::remove_listener; let _ = T::rooms; let _ = T::session; let _ = T::timeout; let _ = T::volatile; } };
+use flotilla::testing as _;
+use flotilla::testing::TestClient as _;
+const _: () = { use flotilla::testing::TestClient as T; fn check(value: T) { match value { T { .. } => () } let _ = T::builder; let _ = T::connect; let _ = T::id; let _ = T::next_event; } };
+use flotilla::testing::TestClientBuilder as _;
+const _: () = { use flotilla::testing::TestClientBuilder as T; fn check(value: T) { match value { T { .. } => () } let _ = T::auth; let _ = T::connect; let _ = T::header; let _ = T::namespace; let _ = T::path; let _ = T::timeout; } };
+use flotilla::testing::TestError as _;
+const _: () = { use flotilla::testing::TestError as T; fn check(value: T) { match value { T::Rejected(_) | T::Disconnected | T::Timeout(_) | T::Shape { json: _, source: _, .. } | T::Encode(_) | T::Connection(_) | _ => () } } };
+use flotilla::testing::TestEvent as _;
+const _: () = { use flotilla::testing::TestEvent as T; fn check(value: T) { match value { T { .. } => () } let _ = T::name; } };
+use flotilla::testing::config as _;
