@@ -100,4 +100,9 @@ test("only the single node without a worker refuses a handshake, and only if the
     assert.deepEqual(await statuses({ "Flotilla-Retry": "1" }), [200, 200, last]);
     assert.deepEqual(await statuses(), [200, 200, 200]);
   }
+  const counts = (name) => Promise.all(cluster.nodes.map((node) => node.metric(name)));
+  assert.deepEqual(await counts("flotilla_worker_handshakes_passed_on_total"), [0, 0, 1]);
+  // Operators may have alerts on these two, which a deployment must not fire.
+  assert.deepEqual(await counts("flotilla_handshakes_refused_total"), [0, 0, 0]);
+  assert.deepEqual(await counts("flotilla_worker_clients_turned_away_total"), [0, 0, 0]);
 });

@@ -20,6 +20,9 @@ declare_counters! {
     "flotilla_worker_emits_dropped_total" { pub(crate) static EMITS_DROPPED; }
     /// Clients that were told to try again, because no worker took them in time.
     "flotilla_worker_clients_turned_away_total" { pub(crate) static CLIENTS_TURNED_AWAY; }
+    /// Handshakes with the header `Flotilla-Retry` that got a 503 while the worker of this node
+    /// restarted. The load balancer takes them to another node.
+    "flotilla_worker_handshakes_passed_on_total" { pub(crate) static HANDSHAKES_PASSED_ON; }
     /// Clients that were disconnected, because their worker had dropped their socket, or this
     /// node could not reach it.
     "flotilla_worker_sockets_unserved_total" { pub(crate) static SOCKETS_UNSERVED; }

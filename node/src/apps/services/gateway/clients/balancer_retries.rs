@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::apps::services::gateway::Gateway;
+use crate::metrics::worker_metrics::HANDSHAKES_PASSED_ON;
 use crate::server::Handshake;
 
 /// With this header, a balancer promises to retry at another node after the status 503.
@@ -25,15 +26,20 @@ impl Gateway {
     }
 
     /// True only if each other node has a worker, so that no second node refuses the handshake.
+    /// Counts the refusal.
     pub(super) fn leaves_to_other_node(&self, handshake: &Handshake) -> bool {
         let is_restarting = handshake.headers.iter().any(|(name, _)| &**name == HEADER)
             && self.node.placement.is_none()
             && self.seconds_without_worker.load(Ordering::Relaxed) < RESTART_SECONDS
             && !self.has_staying_worker();
-        is_restarting && {
+        let leaves = is_restarting && {
             let others = self.io.cluster().live_peers();
             !others.is_empty() && others.into_iter().all(|node| self.has_staying_worker_at(node))
+        };
+        if leaves {
+            HANDSHAKES_PASSED_ON.add(1);
         }
+        leaves
     }
 
     fn has_staying_worker(&self) -> bool {
