@@ -28,6 +28,33 @@ const CLOSE_CHECK_MS = 50;
 const CHECK_PATH = "active";
 const NO_ACTIVE_WORKER = "no active worker can take this request";
 
+/** The global agents can lead to a company's proxy, which must not get the clients' cookies. These have their defaults. */
+const AGENT_OPTIONS = { keepAlive: true, timeout: 5000 };
+const HTTP_AGENT = new http.Agent(AGENT_OPTIONS);
+const HTTPS_AGENT = new https.Agent(AGENT_OPTIONS);
+/** An application can set these for all its requests, in `https.globalAgent.options`. */
+const TLS_OPTIONS = [
+  "ca",
+  "cert",
+  "key",
+  "pfx",
+  "passphrase",
+  "secureContext",
+  "rejectUnauthorized",
+  "checkServerIdentity",
+  "servername",
+];
+
+/**
+ * @param {URL} node
+ * @returns {https.RequestOptions} for a request that goes straight to the node
+ */
+function directOptions({ protocol }) {
+  if (protocol !== "https:") return { agent: HTTP_AGENT };
+  const globalOptions = Object.entries(https.globalAgent?.options ?? {});
+  return { ...Object.fromEntries(globalOptions.filter(([name]) => TLS_OPTIONS.includes(name))), agent: HTTPS_AGENT };
+}
+
 /** @type {(options: ServerOptions) => Middleware} It answers a preflight itself, and passes an error to refuse an origin. */
 const corsOf = (options) => (options.cors ? cors(options.cors) : (_request, _response, next) => next());
 
@@ -346,7 +373,7 @@ class ClientProxy {
     if (!address && this.#worker.isStopped) endKeepAlive(client);
     if (!address || !this.#open.has(client)) return undefined;
     const target = { server: address.node, path: `${address.path}/${rest}`, secret: address.secret };
-    const upstream = this.#repeat(request, target, client);
+    const upstream = this.#repeat(request, target, client, directOptions(address.node));
     return upstream?.on("error", () => client.destroy());
   }
 
@@ -354,7 +381,7 @@ class ClientProxy {
    * @param {http.IncomingMessage} request
    * @param {Target} target
    * @param {Duplex | http.ServerResponse} client
-   * @param {http.RequestOptions} [more]
+   * @param {http.RequestOptions} more says how to connect
    */
   #repeat(request, { server, path, secret }, client, more) {
     const options = { ...this.#worker.options.tls, method: request.method, path, timeout: 0, ...more };
