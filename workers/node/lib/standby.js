@@ -6,7 +6,7 @@ const { Server: TlsServer } = require("node:tls");
 const { ActivePort, TlsError } = require("./active-port");
 const { ATTEMPT_MS } = require("./questions");
 const { clearInterval, delay, performance, setInterval } = require("./timers");
-const { warnOnce } = require("./warnings");
+const { printOnce, warnOnce } = require("./warnings");
 
 /** @import { IncomingMessage } from "node:http" */
 /**
@@ -48,6 +48,12 @@ const unreachable = (cause) => ({
   reason: `it cannot pass a request on to the active worker: ${cause}. ${ADDRESS_FIX}`,
 });
 
+/** @param {number} seconds since the start of the process */
+const oldData = (seconds) =>
+  `This standby takes over from another worker. It loaded its data ${seconds} s ago, at its start, and does not know what the other worker has changed since. ` +
+  "An application that loads saved data at its start should run as one process: use `flotilla init --app-on ADDRESS`. " +
+  "See docs/production.md#an-application-for-one-process";
+
 /** @param {string} host */
 const isLoopback = (host) => host.startsWith("127.") || host === "[::1]";
 
@@ -63,6 +69,8 @@ class Standby {
   #hasLease = false;
   #leaseEndedAt = -Infinity;
   #hasSeenOthers = false;
+  /** A lease cannot show that, because the first active worker of a cluster also begins as a standby. */
+  #hasSeenOtherActive = false;
   #hasListened = false;
   /** @type {ActivePort | Obstacle | "here"} */
   #lastActive = NO_ACTIVE_WORKER;
@@ -98,7 +106,10 @@ class Standby {
       if (this.#lastActive !== NO_ACTIVE_WORKER) this.#missingSince = undefined;
       this.#doubt();
     }
-    if (this.#worker.hasSingleKey) return this.#confirm("here");
+    if (this.#worker.hasSingleKey) {
+      if (this.#hasSeenOtherActive) printOnce("takeover", oldData(Math.round(performance.now() / 1000)));
+      return this.#confirm("here");
+    }
     if (this.#lastActive === "here") this.#doubt();
     if (this.#missingSince !== undefined && !this.#answersItself) this.#ask();
   }
@@ -263,7 +274,11 @@ class Standby {
     const { link, questions } = this.#worker;
     if (!link) return;
     /** @param {(Address | null)[]} values */
-    const answer = ([address]) => address && this.#confirm(this.#worker.hasSingleKey ? "here" : this.#read(address));
+    const answer = ([address]) => {
+      if (!address) return;
+      this.#hasSeenOtherActive = true;
+      this.#confirm(this.#worker.hasSingleKey ? "here" : this.#read(address));
+    };
     link.send("server_emit", "/", [ACTIVE_EVENT], questions.ask({ answer }, ATTEMPT_MS));
   }
 

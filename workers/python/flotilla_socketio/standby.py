@@ -117,6 +117,7 @@ class Standby:
             self._doubt()
             self._has_lease = True
         if self._bridge.has_single_key:
+            self._bridge.emits.takeover.note_active()
             return self._confirm(Outcome.HERE)
         if self._last_active is Outcome.HERE:
             self._doubt()
@@ -268,6 +269,7 @@ class Standby:
 
     def _note_answer(self, answer: dict[str, Any] | None) -> None:
         if answer:
+            self._bridge.emits.takeover.note_other_active()
             self._confirm(Outcome.HERE if self._bridge.has_single_key else self._read(answer["url"], answer["machine"]))
 
     def _read(self, url: str | None, machine: str) -> Destination:

@@ -22,6 +22,7 @@ from .session import has_sessions
 from .settings import log
 from .socket import LinkParts, Socket
 from .standby_emits import StandbyEmits
+from .takeover import Announcements
 
 Handler = Callable[..., object]
 # A client must not be able to call these handlers by sending an event.
@@ -65,6 +66,7 @@ class Dispatcher:
         self._spawn = spawn
         self._on_end = on_end
         self._emits = emits
+        self._announcements = Announcements(emits.takeover, outbox)
         self._confirmations = confirmations
         self._presence, self._members = presence, members
         self._sockets: dict[int, Socket] = {}
@@ -106,12 +108,15 @@ class Dispatcher:
                     socket.connection["remote"] = socket.connection_number not in local
             case ["lease", _, is_active, *_]:
                 self._emits.note_role(is_active is True)
+                self._announcements.receive(frame)
                 if self._emits.is_muted:
                     self._confirmations.settle_all(None)
             case ["workers", count, *_]:
                 self._emits.worker_count = count
+                self._announcements.receive(frame)
                 self._others.receive(frame, self.outbox)
             case ["server_event", *_]:
+                self._announcements.receive(frame)
                 self._others.receive(frame, self.outbox)
             case ["connect", *_]:
                 self._add(Connect.read(frame))

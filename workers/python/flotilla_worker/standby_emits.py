@@ -9,6 +9,7 @@ from .backlog import Backlog
 from .outbox import Outbox
 from .payload import Payload
 from .settings import ConfigurationError
+from .takeover import Takeover
 
 STANDBY_EMITS = (
     "this standby has sent an emit or a change to the clients of the active worker. If that comes from its own memory, "
@@ -33,6 +34,7 @@ class StandbyEmits:
         if choice not in ("", "local", "cluster"):
             raise ConfigurationError(f"FLOTILLA_STANDBY_EMITS is {choice!r}. Set it to local or cluster")
         self.worker_count = 1
+        self.takeover = Takeover(log)
         self._is_local, self._should_warn = choice == "local", not choice
         self._log = log
         self._backlog = Backlog(log)
