@@ -13,6 +13,7 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from flotilla_worker import ConfigurationError
+from flotilla_worker.forks import keep_from_children
 
 from .blocking_socket import Stream, open_stream
 
@@ -80,7 +81,10 @@ class ActivePort:
         with self._attempt():
             if probe and not self._is_scheme_known:
                 await asyncio.to_thread(self._probe, "threading", probe)
-            return await asyncio.wait_for(asyncio.open_connection(host, port, ssl=is_secure or None), DIAL_TIMEOUT)
+            opening = asyncio.open_connection(host, port, ssl=is_secure or None)
+            reader, writer = await asyncio.wait_for(opening, DIAL_TIMEOUT)
+            keep_from_children(writer.get_extra_info("socket"))
+            return reader, writer
 
     def connect_blocking(self, async_mode: str, probe: bytes) -> Stream:
         with self._attempt():

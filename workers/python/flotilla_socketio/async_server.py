@@ -20,6 +20,7 @@ from flotilla_worker.settings import NODE_WAIT
 from . import contexts, fronts, middleware, outermost, process
 from .base_server import SUSPEND_ADVICE, BaseServer, prepare
 from .bridge import Bridge
+from .client_connections import kept_from_children
 from .environ import separate_underscores
 from .launch import launch
 from .listeners import Listener
@@ -152,12 +153,15 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         environ = self.eio._async["translate_request"](*args, **options)
         if inspect.isawaitable(environ):
             environ = await environ
-        deadline = time.monotonic() + LINK_WAIT
-        while self._is_serving and not self.bridge.client_port and time.monotonic() < deadline:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-        if environ and self.bridge.compatibility.has("underscore_headers"):
-            separate_underscores(environ)
-        return await self._proxy.forward(self.bridge.client_port, environ) if environ else None
+        if not environ:
+            return None
+        with kept_from_children(environ):
+            deadline = time.monotonic() + LINK_WAIT
+            while self._is_serving and not self.bridge.client_port and time.monotonic() < deadline:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            if self.bridge.compatibility.has("underscore_headers"):
+                separate_underscores(environ)
+            return await self._proxy.forward(self.bridge.client_port, environ)
 
     async def emit(
         self,

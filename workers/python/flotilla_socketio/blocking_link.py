@@ -1,6 +1,7 @@
 """Keeps one link to the cluster with threads or greenlets. The counterpart of `flotilla_worker.link`."""
 
 import contextlib
+import os
 import threading
 import time
 from collections import deque
@@ -12,6 +13,7 @@ from websockets.frames import Frame as WireFrame
 from websockets.frames import Opcode
 from websockets.uri import parse_uri
 
+from flotilla_worker import forks
 from flotilla_worker.death_check import CHECK_WAIT, DeathCheck, is_check_response
 from flotilla_worker.link_core import LinkCore, Node, OpenReceiver, ends_move
 from flotilla_worker.outbox import Message
@@ -38,6 +40,8 @@ READ_SECONDS = 0.1
 # An emit is overdue if its greenlet has kept the reader from running for so many seconds since an earlier emit.
 # python-socketio never switches in an emit, so a short loop over shared state must not either. A lease lasts 3 s.
 OVERDUE_SECONDS = 1
+# Any long time will do for a greenlet that sleeps for ever.
+PARKED_SECONDS = 3600
 
 
 class Dialled(NamedTuple):
@@ -47,9 +51,23 @@ class Dialled(NamedTuple):
     frames: list[Frame]
 
 
+def park_in_child(eio: Any, pid: int) -> None:
+    """Never returns in a forked child of the process `pid`.
+
+    Greenlets survive a fork. Those of the link would run the `disconnect` handlers of the parent's sockets, and dial.
+    """
+    while os.getpid() != pid:
+        eio.sleep(PARKED_SECONDS)
+
+
 def dial(eio: Any, nodes: Nodes, url: str, ticket: str | None = None) -> Dialled:
     """With the `ticket` of a move, the node must continue the present link."""
-    websocket = open_websocket(eio, url, nodes.headers, nodes.dial_seconds)
+    for dials in range(1, forks.MAX_DIALS + 1):
+        fork_steps = forks.steps()
+        websocket = open_websocket(eio, url, nodes.headers, nodes.dial_seconds)
+        if fork_steps == forks.steps() or dials == forks.MAX_DIALS:
+            break
+        websocket.stream.socket.close()
     stream = websocket.stream
     try:
         stream.socket.settimeout(NODE_WAIT)
@@ -66,10 +84,13 @@ def open_websocket(eio: Any, url: str, headers: dict[str, str], seconds: float) 
     """Each address of the host gets `seconds`."""
 
     def attempt(address: str | None = None) -> BlockingWebSocket:
+        park_in_child(eio, pid)
         stream = open_stream(eio.async_mode, uri.host, uri.port, uri.secure, seconds, address)
+        park_in_child(eio, pid)
         return BlockingWebSocket(eio, stream, url, headers, seconds)
 
     uri = parse_uri(url)
+    pid = os.getpid()
     try:
         return attempt()
     except (OSError, WebSocketException) as error:
@@ -132,10 +153,12 @@ class BlockingUplink:
     def serve(self, nodes: Nodes) -> None:
         """Serves until `is_stopping`. Raises `ConfigurationError` for a refusal before the first link."""
         self._native_id = threading.get_native_id()
+        pid = os.getpid()
         # The link of an earlier start may still linger.
         while self.threads.link and self.threads.link.has_handed_over:
             self.eio.sleep(POLL_SECONDS)
         while not self.is_stopping:
+            park_in_child(self.eio, pid)
             self.threads.deadlocks.ticks += 1
             try:
                 dialled = dial(self.eio, nodes, nodes.next_url())
@@ -167,6 +190,7 @@ class BlockingLink:
         self._write_lock = threading.RLock()
         self._has_work = uplink.eio.create_event()
         self._native_id = threading.get_native_id()
+        self._pid = os.getpid()
         self._read_began = time.monotonic()
         self._core = LinkCore(uplink, nodes, dialled.node, self._note_output, time.monotonic)
         self._watch(dialled.websocket)
@@ -204,6 +228,7 @@ class BlockingLink:
             self._eio.start_background_task(self._linger, reader)
             self._is_lingering = True
         except (OSError, WebSocketException):
+            park_in_child(self._eio, self._pid)
             self._has_ended = True
             self._core.receive(self._take_frames())
             for _ in self._core.salvage():
@@ -294,6 +319,7 @@ class BlockingLink:
 
     def _check_death(self, check: DeathCheck) -> None:
         for url in check.urls(self._nodes.other_urls()):
+            park_in_child(self._eio, self._pid)
             if self._has_ended:
                 return
             try:
@@ -305,6 +331,7 @@ class BlockingLink:
     def _probe(self, reads: int) -> None:
         """Looks for a node that responds, as long as the linked one stays silent."""
         for url in self._nodes.other_urls():
+            park_in_child(self._eio, self._pid)
             if self._has_ended or reads != self._core.liveness.reads:
                 return
             with contextlib.suppress(OSError, WebSocketException):
@@ -330,6 +357,7 @@ class BlockingLink:
 
     def _work(self) -> None:
         """One turn."""
+        park_in_child(self._eio, self._pid)
         if self._failure:
             raise self._failure
         if (ticket := self._core.receive(self._take_frames())) is not None:
@@ -377,6 +405,7 @@ class BlockingLink:
         dialled = None
         try:
             for url in self._nodes.urls_for_move(self._core.is_return):
+                park_in_child(self._eio, self._pid)
                 if dialled or self._has_ended or self._core.is_leaving:
                     break
                 try:

@@ -13,6 +13,7 @@ from websockets.frames import Frame, Opcode
 from websockets.protocol import State
 from websockets.uri import parse_uri
 
+from flotilla_worker.forks import keep_from_children
 from flotilla_worker.settings import NODE_WAIT
 
 # The package that has `socket` and `ssl`, for each `async_mode`.
@@ -43,6 +44,7 @@ def open_stream(
     """`address` selects one of the addresses of `host`."""
     package = PACKAGES.get(async_mode, "")
     connection = importlib.import_module(f"{package}socket").create_connection((address or host, port), timeout)
+    keep_from_children(connection)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if is_secure:
         ssl = importlib.import_module(f"{package}ssl")

@@ -18,6 +18,7 @@ import h11
 from flotilla_worker.settings import log
 
 from . import middleware
+from .client_connections import keep_uvicorn_socket
 from .environ import Environ
 from .exchange import PART_BYTES, BrokenResponseError, Exchange, Head, Request
 from .proxy import body_length
@@ -209,6 +210,8 @@ class ASGIFront:
         self._own_path = middleware.find_path(app, server) or "/"
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
+        if b"EIO=" in scope.get("query_string", b""):
+            keep_uvicorn_socket(receive)
         if not await serve_asgi(self._standby, scope.get("root_path", "") + self._own_path, scope, receive, send):
             await self.app(scope, receive, send)
 

@@ -14,6 +14,7 @@ from websockets.exceptions import WebSocketException
 from websockets.frames import CloseCode
 
 from flotilla_worker.compatibility import Compatibility
+from flotilla_worker.forks import keep_from_children
 from flotilla_worker.settings import NODE_WAIT
 
 from .active_port import Address, address_in
@@ -211,6 +212,7 @@ class AsyncProxy:
         with dialling(node):
             opening = asyncio.open_connection(node.host, node.port, ssl=node.is_secure or None)
             reader, writer = await asyncio.wait_for(opening, NODE_WAIT)
+        keep_from_children(writer.get_extra_info("socket"))
         self._closers.add(writer.close)
         try:
             writer.write(node.request(environ, peer_address(environ), body))
@@ -234,6 +236,7 @@ class AsyncProxy:
                 ping_interval=None,
                 **tls,
             )
+        keep_from_children(upstream.transport.get_extra_info("socket"))
 
         async def pass_up(client: Any) -> None:
             with contextlib.suppress(Exception):

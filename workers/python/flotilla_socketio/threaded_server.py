@@ -2,6 +2,7 @@
 
 import atexit
 import contextvars
+import os
 import threading
 import time
 from collections.abc import Callable
@@ -17,8 +18,9 @@ from flotilla_worker.settings import NODE_WAIT
 
 from . import fronts, process
 from .base_server import SUSPEND_ADVICE, BaseServer, prepare
-from .blocking_link import BlockingUplink
+from .blocking_link import BlockingUplink, park_in_child
 from .bridge import Bridge
+from .client_connections import kept_from_children
 from .environ import Environ
 from .launch import launch
 from .options import parameters
@@ -116,8 +118,14 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         if not (bridge := self.bridge):
             return super().handle_request(environ, start_response)
         self._start()
-        self._wait_until(lambda: bridge.client_port or not self._is_serving, LINK_WAIT)
-        return self._proxy.forward(bridge.client_port, environ, start_response)
+        pid = os.getpid()
+        try:
+            with kept_from_children(environ):
+                self._wait_until(lambda: bridge.client_port or not self._is_serving, LINK_WAIT)
+                return self._proxy.forward(bridge.client_port, environ, start_response)
+        finally:
+            # The child's web server would log that it cannot respond to the parent's client.
+            park_in_child(self.eio, pid)
 
     def emit(
         self,

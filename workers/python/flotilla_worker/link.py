@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import os
 import socket
 import threading
 import time
@@ -15,6 +16,7 @@ from websockets.frames import Opcode
 from websockets.protocol import State
 from websockets.uri import parse_uri
 
+from . import forks
 from .death_check import CHECK_WAIT, DeathCheck, is_check_response
 from .link_core import LinkCore, Node, OpenReceiver, ends_move
 from .liveness import LEASE_SETTLE, Liveness
@@ -41,6 +43,10 @@ class WatchedConnection(ClientConnection):
         self.unread_messages = 0
         # Called after each read, and when the connection has ended.
         self.on_input: Callable[[], None] = lambda: None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        forks.keep_from_children(transport.get_extra_info("socket"))
+        super().connection_made(transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
@@ -109,7 +115,12 @@ class Dialled(NamedTuple):
 
 async def dial(nodes: Nodes, url: str, ticket: str | None = None) -> Dialled:
     """With the `ticket` of a move, the node must continue the present link."""
-    websocket = await open_websocket(url, nodes.headers, nodes.dial_seconds)
+    for dials in range(1, forks.MAX_DIALS + 1):
+        fork_steps = forks.steps()
+        websocket = await open_websocket(url, nodes.headers, nodes.dial_seconds)
+        if fork_steps == forks.steps() or dials == forks.MAX_DIALS:
+            break
+        websocket.transport.abort()
     try:
         await websocket.send(nodes.hello(url, ticket))
         frames = await in_time(websocket.read_frames(), NODE_WAIT)
@@ -244,7 +255,9 @@ class Uplink:
 
     async def serve(self, nodes: Nodes) -> None:
         """Serves until `stop`. Raises `ConfigurationError` if the nodes refuse the worker before its first link."""
-        while not self._is_stopping:
+        # A forked child that goes on running the parent's loop must not become a second worker.
+        pid = os.getpid()
+        while not self._is_stopping and os.getpid() == pid:
             failure = None
             try:
                 await self._serve_node(nodes)

@@ -17,15 +17,35 @@ elif KIND == "eventlet":
 
 import asyncio  # noqa: E402
 import contextlib  # noqa: E402
+import multiprocessing  # noqa: E402
+import time  # noqa: E402
 
 import socketio  # noqa: E402
 
 database = {"is_open": KIND not in ("mounted", "aiohttp", "sanic")}
 
 
+def fork(*_: object) -> None:
+    """Starts a child that ends at once, and one that outlives its parent. The sleeps let inherited greenlets run."""
+
+    def stay() -> None:
+        time.sleep(0.2)
+        print("the child runs", flush=True)
+        time.sleep(600)
+
+    for target in (int, stay):
+        multiprocessing.get_context("fork").Process(target=target, name="forked").start()
+
+
+def note_disconnect(*_: object) -> None:
+    if multiprocessing.current_process().name == "forked":
+        print("a child has run disconnect", flush=True)
+
+
 def async_server(async_mode):
     sio = socketio.AsyncServer(async_mode=async_mode)
     sio.on("connect", lambda *_: database["is_open"])
+    sio.on("fork", fork)
     sio.on("who", lambda sid: [os.getpid(), sio.get_environ(sid).get("asgi.scope", {}).get("user")])
 
     @sio.event
@@ -107,6 +127,8 @@ else:
 
     app = Flask(__name__)
     sio = SocketIO(app, async_mode=os.environ.get("ASYNC_MODE", KIND))
+    sio.on_event("fork", fork)
+    sio.on_event("disconnect", note_disconnect)
     sio.on_event("who", lambda: [os.getpid(), None])
 
     @sio.event
