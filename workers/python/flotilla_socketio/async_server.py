@@ -17,7 +17,7 @@ from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
 from flotilla_worker.settings import NODE_WAIT
 
-from . import contexts, fronts, middleware, outermost, process
+from . import contexts, fronts, middleware, outermost, process, two_servers
 from .base_server import SUSPEND_ADVICE, BaseServer, prepare
 from .bridge import Bridge
 from .client_connections import kept_from_children
@@ -308,6 +308,7 @@ class ASGIApp(asgi.ASGIApp):  # type: ignore[misc]
 
         async def send_event(event: Message) -> None:
             if event["type"] == "lifespan.startup.complete":
+                two_servers.check_lifespan(server, self)
                 server._start("a web server has started its ASGIApp")
             await send(event)
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from types import FrameType, FunctionType
 from typing import Any, NamedTuple
 
+from . import two_servers
 from .fronts import ASGIFront
 from .middleware import NO_MIDDLEWARE, Message, asgi_replay
 from .patching import wrap
@@ -89,10 +90,12 @@ def connect(server: Any) -> None:
     """Lets handshakes pass the application's middleware, and puts the front before it."""
     bridge = server.bridge
     for web in _uvicorns:
+        two_servers.check_application(server, web.config.loaded_app)
         bridge.replay = bridge.replay or asgi_replay(web.config.loaded_app, server, getattr(web.lifespan, "state", {}))
         if not isinstance(web.config.loaded_app, ASGIFront):
             web.config.loaded_app = ASGIFront(web.config.loaded_app, server)
     if not _uvicorns and (lifespan := Lifespan.find()):
+        two_servers.check_application(server, lifespan.app)
         bridge.replay = bridge.replay or asgi_replay(lifespan.app, server, lifespan.scope.get("state", {}))
         # Starlette calls this attribute for each request.
         if (stack := getattr(lifespan.app, "middleware_stack", None)) and not isinstance(stack, ASGIFront):

@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable
 from typing import Any
+from weakref import WeakValueDictionary
 
 from socketio import middleware, server  # type: ignore[import-untyped]
 
@@ -16,7 +17,7 @@ from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
 from flotilla_worker.settings import NODE_WAIT
 
-from . import fronts, process
+from . import fronts, process, two_servers
 from .base_server import SUSPEND_ADVICE, BaseServer, prepare
 from .blocking_link import BlockingUplink, park_in_child
 from .bridge import Bridge
@@ -33,8 +34,11 @@ from .threads import Threads, run_blocking
 
 # Seconds for which an emit lets the other greenlets run.
 EMIT_PAUSE = 0.01
+CALLED_START = "it has called start()"
 # A request of Flask's test client must not make its process a worker.
 is_test_request = contextvars.ContextVar("flotilla_is_test_request", default=False)
+# WSGI does not tell which application a web server has loaded.
+wsgi_apps: WeakValueDictionary[int, Any] = WeakValueDictionary()
 
 
 class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
@@ -57,7 +61,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
 
     def start(self) -> None:
         """Begins to take clients, without waiting for a node. A process that accepts connections calls it by itself."""
-        self._start("it has called start()", may_restart=True)
+        self._start(CALLED_START, may_restart=True)
 
     def _start(self, reason: str = "its application has received a request", may_restart: bool = False) -> None:
         """A request does not restart the server, because requests still arrive while the web server shuts down."""
@@ -67,6 +71,10 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
             if self.bridge.is_serving or (self.bridge.is_started and not may_restart):
                 return
             process.check_alone(self)
+            for app in list(wsgi_apps.values()):
+                # A program that has chosen its server with `start` may never serve another server's application.
+                if reason != CALLED_START or app.engineio_app is self:
+                    two_servers.check_application(self, app)
             self._uplink.is_stopping = self._uplink.is_exiting = False
             self.bridge.note_start()
         atexit.unregister(self.shutdown)
@@ -227,6 +235,10 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
 
 class WSGIApp(middleware.WSGIApp):  # type: ignore[misc]
     """If `launch.py` has not noticed the web server, the first request starts the worker."""
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        wsgi_apps[id(self)] = self
 
     def __call__(self, environ: Environ, start_response: Callable[..., object]) -> Any:
         if isinstance(self.engineio_app, Server):

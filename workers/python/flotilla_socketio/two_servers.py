@@ -1,0 +1,82 @@
+"""Ends a process that serves two Socket.IO servers with different handlers. One would get the clients of the other."""
+
+import inspect
+from collections.abc import Iterable, Iterator
+from types import CodeType
+from typing import Any
+
+from flotilla_worker import ConfigurationError
+
+from . import process
+from .settings import role
+
+# The attributes in which wrappers and routers have the applications behind them.
+INNER_APPS = ("other_asgi_app", "wsgi_app", "app", "router")
+
+
+def attribute(owner: object, name: str) -> Any:
+    """Runs no code of the application. A lazy proxy could raise, or invent attributes without end."""
+    return inspect.getattr_static(owner, name, None)
+
+
+def mounts_in(app: object, prefix: str, outer: tuple[int, ...]) -> Iterator[tuple[str, Any]]:
+    """Yields paths and their servers, in the order in which a request passes them."""
+    if app is None or id(app) in outer:
+        return
+    outer = (*outer, id(app))
+    if server := attribute(app, "engineio_server") or attribute(app, "engineio_app"):
+        path = attribute(app, "engineio_path") or "/"
+        yield path if path.startswith(f"{prefix}/") else prefix + path, server
+    for name in INNER_APPS:
+        yield from mounts_in(attribute(app, name), prefix, outer)
+    routes = attribute(app, "routes")
+    for route in routes if isinstance(routes, list) else ():
+        path = attribute(route, "path")
+        yield from mounts_in(route, prefix + (path.rstrip("/") if isinstance(path, str) else ""), outer)
+
+
+def served_by(app: object) -> list[Any]:
+    """The cluster's servers that requests can reach. An earlier path hides the later ones that begin with it."""
+    reachable: dict[str, Any] = {}
+    for path, server in mounts_in(app, "", ()):
+        if not path.startswith(tuple(reachable)):
+            reachable[path] = server
+    return [server for server in reachable.values() if server in process.servers]
+
+
+def instructions(code: CodeType) -> object:
+    """Equal for the same source text at two places."""
+    constants = tuple(instructions(value) if isinstance(value, CodeType) else value for value in code.co_consts)
+    return code.co_code, code.co_names, constants
+
+
+def behaviour_of(handler: Any) -> object:
+    code = getattr(inspect.unwrap(handler), "__code__", None)
+    return instructions(code) if isinstance(code, CodeType) else getattr(handler, "__qualname__", "")
+
+
+def handlers_of(server: Any) -> set[tuple[str, str, object]]:
+    """Compares code, because the logins of two servers usually have the same name: `connect`."""
+    handlers = [(space, *pair) for space, events in server.handlers.items() for pair in events.items()]
+    for space, instance in server.namespace_handlers.items():
+        handlers += [(space, *pair) for pair in inspect.getmembers(type(instance), inspect.isfunction)]
+    return {(space, name, behaviour_of(handler)) for space, name, handler in handlers}
+
+
+def check_handlers(chosen: Any, served: Iterable[Any]) -> None:
+    """`chosen` gets all clients, so it must have each handler of the other servers."""
+    if role() != "job" and any(other is not chosen and handlers_of(other) - handlers_of(chosen) for other in served):
+        process.fail(ConfigurationError(process.TWO_SERVERS))
+
+
+def check_application(chosen: Any, app: object) -> None:
+    """An application that does not serve `chosen` may be left over from an earlier test."""
+    if len(process.servers) > 1 and chosen in (served := served_by(app)):
+        check_handlers(chosen, served)
+
+
+def check_lifespan(server: Any, app: object) -> None:
+    """Called before a lifespan starts `server`. An exception would not do: uvicorn ignores one in a lifespan."""
+    if len(process.servers) > 1:
+        chosen = next((other for other in process.servers if other.bridge.is_serving), server)
+        check_handlers(chosen, [server, *served_by(app)])

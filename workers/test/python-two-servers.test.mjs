@@ -1,0 +1,89 @@
+// A Python process exits if it serves two Socket.IO servers with different handlers, and only then.
+
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+import { within } from "./lib/cluster.mjs";
+import { launch } from "./lib/launch.mjs";
+import { scriptedNode } from "./lib/scripted.mjs";
+
+const CONNECTION = { id: "c", url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
+
+/** Both `connect` handlers have the same name. */
+const SERVERS = `
+import flotilla_socketio as socketio
+from flotilla_socketio import ASGIApp, WSGIApp
+def create(has_login, kind=socketio.AsyncServer, async_mode="asgi"):
+    sio = kind(async_mode=async_mode)
+    sio.on("connect", (lambda sid, environ, auth: auth == {"token": "secret"}) if has_login else lambda *_: True)
+    return sio
+def threaded(has_login):
+    return create(has_login, socketio.Server, "threading")
+def mounted(**servers):
+    from starlette.applications import Starlette
+    from starlette.routing import Mount
+    return Starlette(routes=[Mount(f"/{path}", ASGIApp(sio, socketio_path="")) for path, sio in servers.items()])
+def serve(app):
+    if isinstance(app, WSGIApp):
+        from werkzeug.serving import make_server
+        make_server("127.0.0.1", 0, app).serve_forever()
+    import uvicorn
+    uvicorn.run(app, port=0)
+`;
+
+const REFUSED = {
+  "nested in ASGI": `serve(ASGIApp(create(True), ASGIApp(create(False), socketio_path="status")))`,
+  "nested, and only the outer one gets the lifespan": `
+serve(ASGIApp(create(False), ASGIApp(create(True), socketio_path="members"), on_startup=print))`,
+  "mounted side by side": `serve(mounted(members=create(True), status=create(False)))`,
+  "nested in WSGI": `serve(WSGIApp(threaded(True), WSGIApp(threaded(False), socketio_path="status")))`,
+};
+
+const ACCEPTED = {
+  "one server at two paths": `
+unused, sio = socketio.AsyncServer(async_mode="asgi"), create(True)
+serve(ASGIApp(sio, ASGIApp(sio, socketio_path="old")))`,
+  "two servers with the same handlers": `serve(ASGIApp(create(True), ASGIApp(create(True), socketio_path="old")))`,
+  "a second server that nobody serves": `
+app = ASGIApp(create(True))
+unused = ASGIApp(create(False), app, socketio_path="debug")
+serve(app)`,
+  "a second server whose path is hidden": `serve(ASGIApp(create(True), ASGIApp(create(False)), on_startup=print))`,
+  "a second server without handlers": `
+serve(mounted(members=create(True), unused=socketio.AsyncServer(async_mode="asgi")))`,
+};
+
+async function start(t, code) {
+  const node = await scriptedNode(t);
+  return [launch(t, ["python", "-c", SERVERS + code], { FLOTILLA_URL: node.workersUrl }), node];
+}
+
+describe("a Python process", { concurrency: 2 }, () => {
+  for (const [name, code] of Object.entries(REFUSED)) {
+    test(`exits with two different servers: ${name}`, async (t) => {
+      const [app] = await start(t, code);
+      assert.equal(await within("the exit", app.ended, () => app.output), 3);
+      assert.match(app.output, /two Socket.IO servers with different handlers/);
+    });
+  }
+
+  for (const [name, code] of Object.entries(ACCEPTED)) {
+    test(`checks its clients with ${name}`, async (t) => {
+      const [app, node] = await start(t, code);
+      await app.says(/Uvicorn running/);
+      const connect = (number, token) => [
+        "connect",
+        number,
+        number,
+        `s${number}`,
+        "/",
+        0,
+        { token },
+        CONNECTION,
+        [],
+        {},
+      ];
+      const link = await node.link({}, connect(1, "wrong"), connect(2, "secret"));
+      assert.equal((await link.take("accept"))[1], 2);
+    });
+  }
+});
