@@ -315,6 +315,15 @@ groups:
         annotations:
           summary: "a worker at {{ $labels.instance }} is overloaded, so its clients wait. flotilla status names it"
           runbook: docs/runbook.md#flotillaworkeroverloaded
+      - alert: FlotillaSecondWorker
+        expr: |
+          sum by (cluster, namespace, job) (flotilla_workers) > 1
+          and on (cluster, namespace, job) flotilla_gateway_one_process == 1
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the application is for one process, but {{ $value }} workers run, each with its own data"
+          runbook: docs/runbook.md#flotillasecondworker
       - alert: FlotillaWebhookBacklog
         expr: flotilla_webhook_queue_age_seconds >= 10
         for: 2m

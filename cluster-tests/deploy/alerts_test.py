@@ -220,6 +220,13 @@ class Alerts(unittest.TestCase):
         self.check(nodes, {4: "", 7: "NoWorkers"})
         self.check(of_0_1_1(nodes), {4: "", 7: "NoWorkers"})
 
+    def test_second_worker_matters_only_to_an_application_for_one_process(self):
+        for is_one_process, expected in [(1, "SecondWorker"), (0, "")]:
+            nodes = change(healthy(), {"flotilla_gateway_enabled": steady(1), "flotilla_gateway_one_process": steady(is_one_process)})
+            nodes[0]["flotilla_workers"] = steady(1)
+            nodes[1]["flotilla_workers"] = then(0, *[1] * 4, 0)
+            self.check(nodes, {-1: "", 1: "", 3: expected, 4: ""})
+
     def test_cluster_that_gives_up_its_gateway_needs_no_workers(self):
         self.check(change(healthy(), {"flotilla_gateway_enabled": then(1, 0), "flotilla_workers": then(1, 0)}), {5: ""})
 

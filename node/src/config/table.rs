@@ -328,6 +328,8 @@ settings! {
     /// Which clients [must have the same worker](worker-placement.md). The same on every node
     "gateway.placement" => placement: Option<Placement> = None,
         bounds = "`single`, `namespace`, `query:NAME` or `cookie:NAME`";
+    /// The application runs as [one process](production.md#an-application-for-one-process). Its shutdown does not wait for sleeping clients, and a second worker causes a warning
+    "gateway.one_process" => one_process: bool = false;
     /// Give new clients to the [workers of this node](workers.md), if it has any
     "gateway.prefer_own_workers" => prefer_own_workers: Option<bool> = None,
         default = "`true` with direct delivery; otherwise by [`compatibility`](upgrading.md#compatibility)";

@@ -29,6 +29,7 @@ fn refused(key: &str, value: &str) -> String {
 const SWITCHES: &[&str] = &[
     "cluster.allow_plain",
     "admin_ui.readonly",
+    "gateway.one_process",
     "gateway.prefer_own_workers",
     "gateway.redeliver",
     "engine.add_trailing_slash",

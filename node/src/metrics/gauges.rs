@@ -68,6 +68,8 @@ declare_gauges! {
         "flotilla_detached_data_bytes" { detached_data_bytes: u64 }
         /// Workers with a link to this node.
         "flotilla_workers" { workers: u64 }
+        /// 1 with `gateway.one_process`, else 0.
+        "flotilla_gateway_one_process" { has_one_process: bool }
         /// Workers of other nodes that this node can use.
         "flotilla_remote_workers" { remote_workers: u64 }
         /// Sockets of this node that workers serve, including ended ones whose end no worker has

@@ -161,6 +161,7 @@ pub(super) fn start_gateway(
         lease: config.cluster.lease,
         drain_pace: Pace { rate: config.drain_rate, limit: config.drain_timeout / 2 },
         placement: placement.clone(),
+        has_one_process: full.one_process,
         // A worker at another node would add the hop that direct delivery saves.
         prefers_own_workers: full
             .prefer_own_workers

@@ -193,6 +193,7 @@ impl ServiceStatus {
         }
         status.table_warnings.extend(event_warnings(&all_findings));
         status.table_warnings.extend(GatewayReport::loss_warning(&gateways));
+        status.table_warnings.extend(GatewayReport::second_process_warning(&gateways));
         if gateways.is_empty() {
             status.workers_unknown.clear();
             return status;

@@ -28,6 +28,7 @@
 //! | --- | --- | --- |
 //! | an event and its ack | `routing/router/` | `worker_commands.rs`, `replies.rs` |
 //! | which worker gets a client | `routing/worker_pool.rs`, `routing/choice.rs`, `routing/kept_requests.rs`, `placing.rs`; `../legacy.rs` selects the `WorkerChoice` | |
+//! | which worker runs `allowRequest` | `server_hooks.rs`, `checking_worker.rs` | |
 //! | a worker that stops or dies | `routing/router/lost_workers.rs` | `agent_task.rs` |
 //! | a node that dies | `remote_workers.rs` | `channels.rs`, `death_checks.rs` |
 //! | a worker that moves to another node | | `move_requests.rs`, `link_moves.rs` |
@@ -169,6 +170,8 @@ pub(crate) struct NodeDetails {
     /// How fast the clients of a node that stops may reconnect.
     pub(crate) drain_pace: Pace,
     pub(crate) placement: Option<Placement>,
+    /// The setting `gateway.one_process`.
+    pub(crate) has_one_process: bool,
     /// The setting `gateway.prefer_own_workers`.
     pub(crate) prefers_own_workers: Option<bool>,
     /// Whether `presence.notify` is `application`.

@@ -1,6 +1,7 @@
 //! Describes the workers of this node, for `flotilla status` and the gauges.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -40,12 +41,28 @@ pub(crate) struct GatewayReport {
     pub(crate) has_lost_worker: bool,
     /// The workers that this node has lost within `LOSS_WINDOW`.
     pub(crate) recent_losses: u64,
+    /// The setting `gateway.one_process`.
+    pub(crate) has_one_process: bool,
 }
 
 impl GatewayReport {
     /// Whether there is no worker, although a client needs one.
     pub(crate) fn client_waits(&self) -> bool {
         self.cluster_workers == 0 && (self.waiting_clients > 0 || self.has_turned_away)
+    }
+
+    pub(crate) fn second_process_warning(nodes: &[(String, Self)]) -> Option<String> {
+        let workers = nodes.iter().flat_map(|(_, report)| &report.workers);
+        // A worker that moves its link can be in the reports of two nodes.
+        let names: BTreeSet<_> = workers.filter(|it| !it.is_stopping).map(|it| &*it.name).collect();
+        let is_expected = names.len() < 2 || !nodes.iter().any(|(_, it)| it.has_one_process);
+        (!is_expected).then(|| {
+            format!(
+                "the application is for one process, but {} workers run, each with its own data; \
+                 stop all but one",
+                names.len()
+            )
+        })
     }
 
     pub(crate) fn loss_warning(nodes: &[(String, Self)]) -> Option<String> {
@@ -122,6 +139,7 @@ impl Gateway {
             has_turned_away: is_recent && cluster_workers == 0,
             has_lost_worker: router.has_lost_worker,
             recent_losses,
+            has_one_process: self.node.has_one_process,
         }
     }
 
@@ -135,6 +153,7 @@ impl Gateway {
         let paused = router.table.queues().filter(|queue| queue.is_paused());
         NodeGauges {
             workers: own as u64,
+            has_one_process: self.node.has_one_process,
             remote_workers: (router.workers.unreleased().count() - own) as u64,
             worker_sockets: router.table.socket_count() as u64,
             worker_pending_frames: router.workers.pending_items(),

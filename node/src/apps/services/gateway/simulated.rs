@@ -61,6 +61,7 @@ impl SimulatedGateway {
             lease: ClusterConfig::default().lease,
             drain_pace: Pace { rate: None, limit: Duration::ZERO },
             placement,
+            has_one_process: false,
             prefers_own_workers: None,
             notifies_workers: false,
             compatibility: compatibility.map(str::to_owned),

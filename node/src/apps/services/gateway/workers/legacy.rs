@@ -14,7 +14,7 @@ use crate::adapter::Adapter;
 use crate::apps::services::gateway::protocol::{WorkerCommand, WorkerFrame};
 use crate::state::{FeatureLevel, Target};
 
-/// Runs only with `Legacy::abandons_slow_closes`.
+/// Runs only with `Legacy::abandons_slow_closes` or `gateway.one_process`.
 pub(super) struct QuietTimer(pub(super) Pin<Box<Sleep>>);
 
 impl QuietTimer {

@@ -103,7 +103,9 @@ impl Channels {
             return self.pass_on(link, number, frame);
         }
         let now = Instant::now();
-        let awaits_client = !link.gateway.legacy.abandons_slow_closes;
+        // The next process starts only after this one, so all clients would wait for a sleeping one.
+        let awaits_client =
+            !link.gateway.legacy.abandons_slow_closes && !link.gateway.node.has_one_process;
         let delay = link.phase.plan_close(awaits_client, now);
         if link.phase.paces_closes() {
             link.gateway.wait_for_workers_until(now + delay + TIME_AFTER_CLOSE);
