@@ -86,6 +86,14 @@ class Chart(unittest.TestCase):
         for each in objects.values():
             kubernetes_validate.validate(each, "1.28", strict=True)
 
+    def test_values_for_one_process_recreate_one_worker_with_its_volume(self):
+        objects = self.objects_of_the_guide()
+        deployment = objects["Deployment flotilla-workers"]
+        self.assertEqual([deployment["spec"]["replicas"], deployment["spec"]["strategy"]], [1, {"type": "Recreate"}])
+        self.assertIn({"name": "data", "persistentVolumeClaim": {"claimName": "chat-data"}}, deployment["spec"]["template"]["spec"]["volumes"])
+        self.assertEqual(node(objects, OWN_SECRET)[0]["FLOTILLA_GATEWAY__ONE_PROCESS"], "true")
+        kubernetes_validate.validate(deployment, "1.28", strict=True)
+
     def test_http_route_leads_to_the_ports_of_the_services(self):
         (block,) = (block for block in blocks("deploy/helm/README.md") if "httpRoute" in block)
         for values in ({"workers": WORKERS | {"port": 8080}}, EVERYTHING):

@@ -185,6 +185,23 @@ class Rollouts(unittest.TestCase):
         until("the end of the node", lambda: workers() and "flotilla-0" not in self.kubelet.running)
         self.assertEqual(readiness(), [True, True])
 
+    def test_recreated_worker_starts_only_after_the_old_ones_have_ended(self):
+        def workers():
+            self.kubelet.step()
+            return {name for name in self.kubelet.running if "workers" in name}
+
+        def is_replaced(old):
+            found = workers()
+            self.assertTrue(found <= old or len(found) == 1, found)
+            return found and not found & old
+
+        values = {"replicas": 1, "workers": {"enabled": True, "image": {"repository": "chat", "tag": "1"}}}
+        self.roll_out(values)
+        until("two linked workers", lambda: len(workers()) == 2 and "\nflotilla_workers 2" in requests.get(f"{self.url(4001)}/metrics", timeout=60).text)
+        old = workers()
+        self.upgrade(values, "--set=workers.replicas=1", "--set=workers.strategy=Recreate", "--set=workers.image.tag=2")
+        until("the new worker", lambda: is_replaced(old))
+
     def test_installed_volumes_keep_their_size(self):
         self.upgrade({})
         self.assertIn("keep their size of 2Gi", self.upgrade(printed_values()))

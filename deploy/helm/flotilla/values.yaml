@@ -61,6 +61,8 @@ workers:
     tag: ""
     pullPolicy: IfNotPresent
   replicas: 2
+  # Recreate ends the old pods before it starts new ones, as an application for one process needs.
+  strategy: RollingUpdate
   command: []
   args: []
   # The port of its own HTTP server, if it has pages. The Ingress sends all other paths there.

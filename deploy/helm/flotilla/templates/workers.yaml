@@ -62,8 +62,12 @@ spec:
   # An old worker stops only when a new one has run for a while. A worker with a wrong key ends before that.
   minReadySeconds: 10
   strategy:
+    {{- if eq (toString $workers.strategy) "Recreate" }}
+    type: Recreate
+    {{- else }}
     rollingUpdate:
       maxUnavailable: 0
+    {{- end }}
   selector:
     matchLabels:
       {{- include "flotilla.workerLabels" . | nindent 6 }}
