@@ -131,7 +131,7 @@ def main(program: Path) -> None:
 {NOTICE}
 The manual is in {ROOT / "docs"}.
 
-Stop the demo, and start three nodes. If your application was written for one process, give init --shared-state.
+Stop the demo, and start three nodes. If your application was written for one process, start it only once.
   {enter}
   {flotilla} init --no-recovery{" --backend python" if python else ""}
   {flotilla} dev --config flotilla/settings.toml --nodes 3 --no-tokens

@@ -53,6 +53,16 @@ export const npmInstall = ({ paste }, packages) =>
       printf 'cache=/tmp/npm-cache\\noffline=true\\n' | ssh root@$N 'cat > .npmrc'
     done`);
 
+/** The machines reach no index, so they get the wheels from the computer. */
+export function pipDownload({ paste, write }, packages) {
+  const versions = path("../../../workers/requirements.txt");
+  const pip = "nsenter --target 1 --net /usr/bin/python3 -m pip";
+  write("pip.conf", "[global]\nno-index = true\nfind-links = /tmp/wheels\n");
+  return paste(`grep -oE '^[a-zA-Z0-9_-]+==\\S+' ${versions} > versions.txt
+    ${pip} download --quiet --dest wheels --constraint versions.txt ${packages} "$(echo ./flotilla_worker-*.whl)[socketio]"
+    ${onAll("scp -r wheels root@$N:; ssh root@$N 'cat > /etc/pip.conf' < pip.conf")}`);
+}
+
 /** Starts numbered-clients.mjs. `survive` is a subtest in which clients must reconnect, and miss nothing. */
 export async function watchClients(t, { paste, eventually }, pauseMs = 200) {
   await paste(`node ${path("numbered-clients.mjs")} ${pauseMs} >&2 &`);

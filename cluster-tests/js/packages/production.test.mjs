@@ -10,6 +10,7 @@ import {
   npmInstall,
   onAll,
   page,
+  pipDownload,
   runFailing,
   runLoop,
   status,
@@ -306,13 +307,7 @@ app.other_asgi_app = who
 `;
       write("main.py", blocks("python", "python")[0] + who);
       write("requirements.txt", "uvicorn");
-      // The machines reach no index, so they get the wheels from the computer.
-      const versions = path("../../../workers/requirements.txt");
-      const pip = "nsenter --target 1 --net /usr/bin/python3 -m pip";
-      write("pip.conf", "[global]\nno-index = true\nfind-links = /tmp/wheels\n");
-      await paste(`grep -oE '^[a-zA-Z0-9_-]+==\\S+' ${versions} > versions.txt
-      ${pip} download --quiet --dest wheels --constraint versions.txt uvicorn gunicorn flask-socketio "$(echo ./flotilla_worker-*.whl)[socketio]"
-      ${onAll("scp -r wheels root@$N:; ssh root@$N 'cat > /etc/pip.conf' < pip.conf")}`);
+      await pipDownload(shell, "uvicorn gunicorn flask-socketio");
       await paste(INIT + ADD_PYTHON_APP + "touch flotilla/app/old-page.html");
       await installFirst(shell);
       await assertNoGaps(t, shell, `echo '# second-version' >> main.py\n${ADD_PYTHON_APP}`);

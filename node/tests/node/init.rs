@@ -466,6 +466,63 @@ fn workers_of_an_old_folder_prefer_their_own_node_only_on_request() {
     project.init(&[]);
     assert!(!project.init(&["--nodes=10.0.0.1,10.0.0.2,10.0.0.4"]).contains(".new"));
     assert_eq!(variables_after_install(), "FLOTILLA_PREFERRED_NODE=10.0.0.1:6001\n");
+
+    // The value is no command.
+    project.write("install", &chosen.replace("own_node='true'", "own_node='echo'"));
+    assert_eq!(variables_after_install(), "");
+}
+
+#[test]
+fn app_on_selects_one_machine_until_a_run_with_all() {
+    let (project, reference) = (Project::new(), Project::new());
+    assert_has(&reference.init(&CLUSTER), "add --app-on");
+    let printed = project.init(&[&CLUSTER[..], &["--app-on=10.0.0.2"]].concat());
+    assert_has(&printed, "has no failover");
+    assert_has(&printed, "for N in 10.0.0.2 10.0.0.1 10.0.0.3;");
+    assert_has(&project.init(&[]), "Changed no file");
+    assert_has(&project.node_settings(), "gateway.one_process = true");
+    let balancer = project.read("haproxy.cfg");
+    let pages = Vec::from_iter(balancer.lines().filter(|line| line.contains(":3000")));
+    assert_eq!(pages, ["  server 10.0.0.2 10.0.0.2:3000"]);
+
+    assert_has(&project.init(&["--app-on=all"]), "deploy --force");
+    for name in ["cluster.toml", "haproxy.cfg", "flotilla-app.service", "install", "deploy"] {
+        assert_eq!(project.read(name), reference.read(name));
+    }
+}
+
+#[test]
+fn app_on_refuses_what_would_lose_the_application() {
+    let project = Project::new();
+    let refusal = |flags: &[&str]| {
+        let output = project.flotilla().arg("init").args(flags).output().unwrap();
+        assert!(!output.status.success(), "{flags:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    assert_has(&refusal(&["--app-on=10.0.0.1"]), "needs --nodes");
+    project.init(&[&CLUSTER[..], &["--app-on=10.0.0.3"]].concat());
+    let before = project.files();
+    assert_has(&refusal(&["--app-on=10.0.0.4"]), "one of 10.0.0.1, 10.0.0.2, 10.0.0.3");
+    assert_has(&refusal(&["--app-on=10.0.0.1,10.0.0.2"]), "one IP address");
+    assert_has(&refusal(&["--app-on=10.0.0.1", "--backend=http"]), "is for workers");
+    assert_has(&refusal(&["--nodes=10.0.0.1,10.0.0.2,10.0.0.4"]), "add --app-on");
+    assert_has(&refusal(&["--shared-state"]), "--app-on all");
+    assert_eq!(project.files(), before);
+
+    project.write("install", &(project.read("install") + "# mine\n"));
+    assert_has(&refusal(&["--app-on=10.0.0.1"]), "do not deploy yet");
+    assert_has(&refusal(&[]), "do not deploy yet");
+    project.write("install", &(project.read("install.new") + "# mine\n"));
+    project.init(&[]);
+}
+
+#[test]
+fn shared_state_says_what_a_standby_does_not_know() {
+    let project = Project::new();
+    assert_has(&project.init(&["--shared-state"]), "does not know");
+    let printed = project.init(&[&CLUSTER[..], &["--app-on=10.0.0.1"]].concat());
+    assert_has(&printed, "remove `placement`");
+    assert!(!project.read("haproxy.cfg").contains("standby"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Fills the templates of `init`. A placeholder in a template is a name between two `@`.
 
 use std::fs;
+use std::net::{IpAddr, SocketAddr};
 
 use figment::Figment;
 use figment::providers::{Format as _, Toml};
@@ -89,22 +90,23 @@ pub(super) fn with_recovery(old: &[u8]) -> Option<String> {
 pub(super) fn write_cluster(
     folder: &mut Folder,
     backend: Backend,
-    Machines { nodes, domain }: &Machines,
+    machines: &Machines,
     settings: &FullConfig,
 ) -> Result<(), Failure> {
+    let Machines { nodes, domain, app_on } = machines;
     // The user adds the key of the certificate, and an application that may contain secrets.
     folder.make_private("")?;
     folder.write(".gitignore", include_str!("templates/gitignore"))?;
     folder.write(".gitattributes", include_str!("templates/gitattributes"))?;
     write_secrets(folder, backend, settings)?;
-    folder.write("cluster.toml", &cluster_settings(backend, nodes))?;
+    folder.write("cluster.toml", &cluster_settings(backend, machines))?;
     folder.write("flotilla.conf", &node_unit(backend))?;
     if backend.has_workers() {
-        folder.write("flotilla-app.service", &app_unit(backend, nodes, settings))?;
+        folder.write("flotilla-app.service", &app_unit(backend, machines, settings))?;
         folder.explain("app", fs::create_dir_all(folder.path("app")))?;
     }
     let own_worker = own_worker_lines(backend, folder.read("haproxy.cfg")?.as_deref());
-    folder.write("haproxy.cfg", &balancer(backend, nodes, settings, own_worker))?;
+    folder.write("haproxy.cfg", &balancer(backend, machines, settings, own_worker))?;
     let targets = nodes.list_at(4001, ", ", |it| format!("\"{it}\""));
     let prometheus = fill(include_str!("templates/prometheus.yml"), &[("TARGETS", &targets)]);
     folder.write("prometheus.yml", &prometheus)?;
@@ -115,8 +117,13 @@ pub(super) fn write_cluster(
         ("DOMAIN", domain),
         ("IS_CAUTIOUS", &is_cautious.to_string()),
         ("PREFERS_OWN_NODE", &prefers_own_node(folder).to_string()),
-        ("NODES", &nodes.list(" ", |it| format!("'{it}'"))),
+        // If the application cannot start, `deploy` stops before it has changed another machine.
+        ("NODES", &nodes.with_first(*app_on).list(" ", |it| format!("'{it}'"))),
+        ("APP_ON", &app_on.map(|it| it.to_string()).unwrap_or_default()),
     ];
+    if app_on.is_some() {
+        folder.write("one-process.sh", include_str!("templates/one-process.sh"))?;
+    }
     let scripts = [
         ("install", include_str!("templates/install")),
         ("releases.sh", include_str!("templates/releases.sh")),
@@ -169,7 +176,7 @@ pub(super) fn secret(folder: &Folder, name: &str) -> Result<Option<String>, Fail
     Ok(value.map(|value| value.trim().trim_matches(['"', '\'']).to_owned()))
 }
 
-fn cluster_settings(backend: Backend, nodes: &Nodes) -> String {
+fn cluster_settings(backend: Backend, Machines { nodes, app_on, .. }: &Machines) -> String {
     let apps = match backend {
         Backend::Node | Backend::Python => "\"gateway\"",
         Backend::Http => "\"push\"",
@@ -181,7 +188,8 @@ fn cluster_settings(backend: Backend, nodes: &Nodes) -> String {
         ("VOTERS", &nodes.voters().to_string()),
         ("ADDRESSES", &nodes.list(", ", |it| format!("\"{it}\""))),
     ];
-    fill(include_str!("templates/cluster.toml"), &values)
+    let one_process = app_on.map(|_| include_str!("templates/one-process.toml"));
+    fill(include_str!("templates/cluster.toml"), &values) + one_process.unwrap_or_default()
 }
 
 fn node_unit(backend: Backend) -> String {
@@ -192,18 +200,23 @@ fn node_unit(backend: Backend) -> String {
     fill(include_str!("templates/flotilla.conf"), &[("PROGRAM", program), ("DIRECTORY", directory)])
 }
 
-fn app_unit(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
+fn app_unit(backend: Backend, machines: &Machines, settings: &FullConfig) -> String {
+    let Machines { nodes, app_on, .. } = machines;
     let mut variables = vec![if backend == Backend::Python {
         "PYTHONUNBUFFERED=1 PATH=/opt/flotilla/current/venv/bin:/usr/local/bin:/usr/bin:/bin"
     } else {
         "NODE_ENV=production"
     }];
     variables.extend(standby_variable(settings));
+    // Clients wait while the only process stops or is down.
+    variables.extend(app_on.map(|_| "FLOTILLA_WORKER_DRAIN_TIMEOUT=1000"));
+    let restart_seconds = if app_on.is_some() { "1" } else { "3" };
     let values = [
         ("VARIABLES", &*variables.join(" ")),
         ("WORKER_URLS", &nodes.list_at(6001, ",", |it| format!("ws://{it}"))),
         ("PUSH_URLS", &nodes.list_at(7001, ",", |it| format!("http://{it}"))),
         ("TRUSTED_BALANCERS", &trusted_balancers(nodes, settings)),
+        ("RESTART_SECONDS", restart_seconds),
     ];
     fill(include_str!("templates/flotilla-app.service"), &values)
 }
@@ -230,7 +243,13 @@ fn own_worker_lines(backend: Backend, old: Option<&[u8]>) -> &'static str {
     if is_chosen && backend.has_workers() { include_str!("templates/own-worker.cfg") } else { "" }
 }
 
-fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig, own_worker: &str) -> String {
+fn balancer(
+    backend: Backend,
+    machines: &Machines,
+    settings: &FullConfig,
+    own_worker: &str,
+) -> String {
+    let Machines { nodes, app_on, .. } = machines;
     // The interval is also the time in which a check must connect. Two checks must outlast a
     // network that pauses for 2 s.
     let (silent_nodes, node_interval) =
@@ -245,7 +264,7 @@ fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig, own_worker: 
         ""
     };
     let servers = |port, check, interval| {
-        let line = |it: std::net::SocketAddr| {
+        let line = |it: SocketAddr| {
             format!("  server {} {it} check port {check} inter {interval}", it.ip())
         };
         nodes.list_at(port, "\n", line)
@@ -253,8 +272,12 @@ fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig, own_worker: 
     let node_servers = servers(3001, 4001, node_interval);
     let (default_backend, pages) = match backend {
         Backend::Node | Backend::Python => {
-            let options = page_options(backend, nodes, settings);
-            ("pages", format!("\nbackend pages\n{options}{}\n", servers(3000, 3000, "1s")))
+            let options = page_options(backend, settings);
+            let targets = match *app_on {
+                Some(address) => only_page_server(address),
+                None => standby_options(nodes, settings) + &servers(3000, 3000, "1s") + "\n",
+            };
+            ("pages", format!("\nbackend pages\n{options}{targets}"))
         }
         Backend::Rust => {
             let values = [("SILENT_NODES", silent_nodes), ("SERVERS", &node_servers)];
@@ -285,7 +308,7 @@ fn balancer(backend: Backend, nodes: &Nodes, settings: &FullConfig, own_worker: 
 }
 
 /// HAProxy's lines for the application's own HTTP requests.
-fn page_options(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> String {
+fn page_options(backend: Backend, settings: &FullConfig) -> String {
     let mut lines = String::new();
     let release = settings.selected_release();
     if backend == Backend::Python && release.has(Behaviour::PagesTrustBalancers) {
@@ -294,14 +317,24 @@ fn page_options(backend: Backend, nodes: &Nodes, settings: &FullConfig) -> Strin
     if backend == Backend::Python && release.has(Behaviour::PagesHaveOneScheme) {
         lines += include_str!("templates/scheme-headers.cfg");
     }
-    if settings.placement == Some(Placement::Single) && release.has(Behaviour::PagesAvoidStandbys) {
-        let path = settings.base.engine.path.trim_end_matches('/');
-        let check_path = shell_word(&format!("{path}/active"));
-        let loopback = if nodes.are_ipv6() { "[::1]" } else { "127.0.0.1" };
-        let values = [("CHECK_PATH", &*check_path), ("LOOPBACK", loopback)];
-        lines += &fill(include_str!("templates/active-worker.cfg"), &values);
-    }
     lines
+}
+
+fn standby_options(nodes: &Nodes, settings: &FullConfig) -> String {
+    let avoids_standbys = settings.selected_release().has(Behaviour::PagesAvoidStandbys);
+    if settings.placement != Some(Placement::Single) || !avoids_standbys {
+        return String::new();
+    }
+    let path = settings.base.engine.path.trim_end_matches('/');
+    let check_path = shell_word(&format!("{path}/active"));
+    let loopback = if nodes.are_ipv6() { "[::1]" } else { "127.0.0.1" };
+    let values = [("CHECK_PATH", &*check_path), ("LOOPBACK", loopback)];
+    fill(include_str!("templates/active-worker.cfg"), &values)
+}
+
+fn only_page_server(address: IpAddr) -> String {
+    let server = format!("{address} {}", SocketAddr::new(address, 3000));
+    fill(include_str!("templates/one-process.cfg"), &[("SERVER", &server)])
 }
 
 /// Quotes a text if a shell would not read it as one literal word.

@@ -6,13 +6,18 @@ pub(super) const NO_SHARED_MACHINE: &str = "\
 No machine of the previous list stays, so these machines form a new, empty cluster.
 To move a running cluster, restore the previous list, and replace one machine at a time.";
 
-/// `deploy` is the command that runs the script of that name. Returns `None` without a change, or
-/// if no machine stays.
+/// `deploy` is the command that runs the script of that name, and `option` its option. Returns
+/// `None` without a change, or if no machine stays.
 ///
 /// New machines come first, and the others restart last. While a dead machine is a voter, the
 /// cluster may need every other voter for its quorum.
-pub(super) fn steps(before: &Nodes, machines: &Machines, deploy: &str) -> Option<String> {
-    let Machines { nodes, domain } = machines;
+pub(super) fn steps(
+    before: &Nodes,
+    machines: &Machines,
+    deploy: &str,
+    option: &str,
+) -> Option<String> {
+    let Machines { nodes, domain, .. } = machines;
     let (kept, added) = nodes.split_by(before);
     let (_, dropped) = before.split_by(nodes);
     if added.is_empty() && dropped.is_empty() {
@@ -31,7 +36,7 @@ pub(super) fn steps(before: &Nodes, machines: &Machines, deploy: &str) -> Option
     }
     if !added.is_empty() {
         steps.push(format!(
-            "Open all firewalls for {added}, and install:\n  {deploy} {added} --keep-app"
+            "Open all firewalls for {added}, and install:\n  {deploy} {added} {option}"
         ));
     }
     for address in &dropped {
@@ -44,7 +49,7 @@ pub(super) fn steps(before: &Nodes, machines: &Machines, deploy: &str) -> Option
         ));
     }
     let kept = kept.join(" ");
-    steps.push(format!("Give the other machines the new list:\n  {deploy} {kept} --keep-app"));
+    steps.push(format!("Give the other machines the new list:\n  {deploy} {kept} {option}"));
     if !added.is_empty() {
         steps.push(format!("Add the public address of {added} to the DNS records of {domain}."));
     }

@@ -13,6 +13,9 @@ pub(super) struct Machines {
     pub(super) nodes: Nodes,
     #[serde(deserialize_with = "read_domain")]
     pub(super) domain: String,
+    /// The only machine that runs the application. With `None`, each one does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) app_on: Option<IpAddr>,
 }
 
 /// At least three different addresses of one family.
@@ -31,6 +34,17 @@ impl Nodes {
 
     pub(super) fn are_ipv6(&self) -> bool {
         self.0[0].is_ipv6()
+    }
+
+    pub(super) fn contains(&self, address: IpAddr) -> bool {
+        self.0.contains(&address)
+    }
+
+    /// The same addresses, beginning with `first`.
+    pub(super) fn with_first(&self, first: Option<IpAddr>) -> Self {
+        let mut addresses = self.0.clone();
+        addresses.sort_by_key(|it| Some(*it) != first);
+        Self(addresses)
     }
 
     /// Returns the addresses that `other` has too, and those that it lacks.

@@ -2,6 +2,7 @@
 //!
 //! The scripts in `templates/` must also work with the packages of older releases.
 
+mod app_machine;
 mod files;
 mod folder;
 mod machine_changes;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::terminal::{Failure, print_notices};
 use crate::compatibility::Compatibility;
 use crate::config::{FullConfig, Placement, SettingsReport};
+use app_machine::AppOn;
 use files::{MERGED_SETTINGS, SECRETS, SETTINGS, SettingsChoices};
 use folder::Folder;
 use machines::{Machines, Nodes};
@@ -36,7 +38,7 @@ pub(super) struct InitFlags {
     #[arg(long, conflicts_with = "no_recovery")]
     recovery: bool,
 
-    /// Give all clients to one worker, for an application that keeps shared state in memory
+    /// Give all clients to one worker, and keep the others as standbys. Not for an application that loads saved data at its start
     #[arg(long)]
     shared_state: bool,
 
@@ -52,6 +54,11 @@ pub(super) struct InitFlags {
     #[arg(long, value_name = "NAME", value_parser = machines::parse_domain)]
     #[arg(help_heading = "For production")]
     domain: Option<String>,
+
+    /// Run the application as one process, on this machine of --nodes. `all` runs it on each machine again
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "shared_state")]
+    #[arg(help_heading = "For production")]
+    app_on: Option<AppOn>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize, clap::ValueEnum)]
@@ -80,7 +87,7 @@ pub(super) fn init(flags: InitFlags) -> Result<(), Failure> {
     if flags.shared_state && !backend.has_workers() {
         return Err(usage("--shared-state is for workers in Node.js or Python; leave it out"));
     }
-    let machines = choose_machines(&flags, folder.record.machines.as_ref())?;
+    let machines = choose_machines(&flags, backend, folder.record.machines.as_ref())?;
     let settings = write_settings(&mut folder, &flags, backend)?;
     folder.record.backend = backend;
     folder.record.compatibility = settings.compatibility.clone().filter(|it| !it.is_empty());
@@ -92,30 +99,38 @@ pub(super) fn init(flags: InitFlags) -> Result<(), Failure> {
     // Also after a failure, because the next run would take the written files for edited ones.
     folder.save_record()?;
     written?;
-    let summary = summary::describe(&folder, &settings, before.as_ref().map(|it| &it.nodes));
+    let summary = summary::describe(&folder, &settings, before.as_ref());
     write!(io::stdout(), "{summary}")?;
     // `install` reports the errors, because only it has all settings of a node.
     if let Ok(read) = SettingsReport::of_service(&[folder.path(SETTINGS)], &folder.path(SECRETS)) {
         print_notices(read.notices());
     }
-    Ok(())
+    app_machine::check_edited_files(&folder)
 }
 
 /// A flag that is left out keeps the value of the last run.
 fn choose_machines(
     flags: &InitFlags,
+    backend: Backend,
     last: Option<&Machines>,
 ) -> Result<Option<Machines>, Failure> {
     let nodes = flags.nodes.clone().or_else(|| last.map(|it| it.nodes.clone()));
     let domain = flags.domain.clone().or_else(|| last.map(|it| it.domain.clone()));
     match (nodes, domain) {
+        (None, None) if flags.app_on.is_some() => Err(usage(
+            "--app-on needs --nodes and --domain. In development, start your application only once",
+        )),
         (None, None) => Ok(None),
         (Some(_), None) => Err(usage("--nodes needs --domain, the name to which clients connect")),
         (None, Some(_)) => Err(usage("--domain needs --nodes, the addresses of the machines")),
         (Some(nodes), Some(_)) if last.is_none() && nodes.could_form_two_clusters() => {
             Err(usage("so many new nodes could form two clusters; start with up to nine"))
         }
-        (Some(nodes), Some(domain)) => Ok(Some(Machines { nodes, domain })),
+        (Some(nodes), Some(domain)) => {
+            let app_on =
+                app_machine::choose(flags, backend, &nodes, last).map_err(|it| usage(&it))?;
+            Ok(Some(Machines { nodes, domain, app_on }))
+        }
     }
 }
 

@@ -3,12 +3,13 @@
 use std::fs;
 
 use super::Backend;
+use super::app_machine;
 use super::files::{self, MERGED_SETTINGS, SECRETS, SETTINGS, TOKEN_SECRET, shell_word};
 use super::folder::Folder;
 use super::machine_changes;
 use super::machines::{Machines, Nodes};
 use crate::compatibility::Compatibility;
-use crate::config::FullConfig;
+use crate::config::{FullConfig, Placement};
 use crate::program::terminal::program_name;
 
 const RECOVERY: &str = "\
@@ -23,11 +24,21 @@ Recovery is off, so a client that reconnects gets a new socket, and misses the e
 const TURN_ON: &str = "To turn it on, check your code with docs/checklist.md, and add --recovery.";
 
 const SHARED_STATE: &str = "\
-Workers share no memory. If your clients share state in variables, add --shared-state.
-Each worker runs your timers and feeds, and each machine has its own files: docs/checklist.md.";
+Workers share no memory. Each runs your timers and feeds, and each machine has its own files.
+If your application was written for one process, start it only once: in production, add --app-on.
+For standbys with --shared-state, or for several workers, read docs/checklist.md.";
+
+const STANDBYS: &str = "\
+A standby starts long before it takes over, and has the files of its own machine. So it does not know
+what the active worker has saved. If your application loads saved data at its start, a standby serves
+and saves old data. Start such an application only once: in production, add --app-on.";
 
 /// Returns paragraphs. `before` has the machines of the last run.
-pub(super) fn describe(folder: &Folder, settings: &FullConfig, before: Option<&Nodes>) -> String {
+pub(super) fn describe(
+    folder: &Folder,
+    settings: &FullConfig,
+    before: Option<&Machines>,
+) -> String {
     let backend = folder.record.backend;
     let dir = folder.dir.display();
     let mut parts = vec![if folder.written.is_empty() {
@@ -62,22 +73,48 @@ pub(super) fn describe(folder: &Folder, settings: &FullConfig, before: Option<&N
             [NO_RECOVERY, TURN_ON].join("\n")
         });
     }
-    let may_lack_placement = backend.has_workers() && settings.placement.is_none();
-    parts.extend(may_lack_placement.then(|| SHARED_STATE.to_owned()));
+    parts.extend(workers(folder, settings));
     parts.push(development(folder, settings));
     match &folder.record.machines {
         Some(machines) => {
             let deploy = script(folder, "deploy");
-            let steps = before.and_then(|it| machine_changes::steps(it, machines, &deploy));
-            parts.extend(production(folder, machines, settings, steps.is_none()));
-            parts.push(steps.unwrap_or_else(|| installation(folder, &machines.nodes)));
-            if before.is_some_and(|it| machines.nodes.split_by(it).0.is_empty()) {
+            let before_with_workers = before.filter(|_| backend.has_workers());
+            let moving =
+                before_with_workers.and_then(|it| app_machine::move_steps(it, machines.app_on));
+            let is_moving = moving.is_some();
+            let option = if is_moving { "--force" } else { "--keep-app" };
+            let steps =
+                before.and_then(|it| machine_changes::steps(&it.nodes, machines, &deploy, option));
+            parts.extend(production(folder, machines, settings, steps.is_none() || is_moving));
+            parts.extend(moving);
+            parts.push(steps.unwrap_or_else(|| {
+                if is_moving {
+                    format!(
+                        "Then deploy the application in the folder:\n  {deploy} --force\n\
+                         If it does not run yet, leave out --force."
+                    )
+                } else {
+                    installation(folder, &machines.nodes.with_first(machines.app_on))
+                }
+            }));
+            if before.is_some_and(|it| machines.nodes.split_by(&it.nodes).0.is_empty()) {
                 parts.push(machine_changes::NO_SHARED_MACHINE.to_owned());
             }
         }
         None => parts.push("For production, add --nodes and --domain.".to_owned()),
     }
     parts.join("\n\n") + "\n"
+}
+
+/// Says what the workers of this set-up do not share.
+fn workers(folder: &Folder, settings: &FullConfig) -> Option<String> {
+    let has_standbys = settings.placement == Some(Placement::Single);
+    match folder.record.machines.as_ref().and_then(|it| it.app_on) {
+        _ if !folder.record.backend.has_workers() => None,
+        Some(address) => Some(app_machine::describe(address, has_standbys)),
+        None if has_standbys => Some(STANDBYS.to_owned()),
+        None => settings.placement.is_none().then(|| SHARED_STATE.to_owned()),
+    }
 }
 
 /// Offers the merged file, unless the user has edited the settings since it was written.
@@ -121,7 +158,7 @@ fn production(
     settings: &FullConfig,
     needs_app: bool,
 ) -> Vec<String> {
-    let Machines { nodes, domain } = machines;
+    let Machines { nodes, domain, .. } = machines;
     let backend = folder.record.backend;
     let dir = folder.dir.display();
     let mut parts = Vec::new();

@@ -162,8 +162,21 @@ adopt_running_release() {
 # The unit of each earlier release reads this file too, and the id of a release does not depend on it.
 prefer_own_node() {
     sed -i '/^FLOTILLA_PREFERRED_NODE=/d' /etc/flotilla/compatibility.env || return
-    ${prefers_own_node:-false} || return 0
+    [[ ${prefers_own_node-} == true ]] || return 0
     echo "FLOTILLA_PREFERRED_NODE=$(host_of "$address"):6001" >> /etc/flotilla/compatibility.env
+}
+
+restart_count() { systemctl show --property=NRestarts --value flotilla-app; }
+
+wait_for_worker() {
+    local end=$((SECONDS + patience)) limit=''
+    # Nobody serves the clients of one process meanwhile, so a release that has exited twice gets no more time.
+    [[ -z ${app_on-} ]] || limit=$(($(restart_count) + 2))
+    until has_own_worker; do
+        ((SECONDS < end)) || return 1
+        [[ -z $limit ]] || (($(restart_count) < limit)) || return 1
+        sleep 0.5
+    done
 }
 
 # Fails if the application does not become a worker: start_app RELEASE VARIABLES_FILE UNIT_FILE
@@ -176,11 +189,12 @@ start_app() {
         systemctl stop flotilla-app &&
         ln -sfT "$1" /opt/flotilla/current &&
         systemctl start flotilla-app &&
-        { ! $is_complete || within "$patience" has_own_worker; }
+        { ! $is_complete || wait_for_worker; }
 }
 
 # Starts $release, or else the last good one: replace_app VARIABLES_FILE UNIT_FILE
 replace_app() {
+    local began=$SECONDS
     say "restarting the application on $address"
     if start_app "$release" "$@"; then
         $is_complete || return 0
@@ -188,7 +202,8 @@ replace_app() {
         within 5 listens 3000 || say "warning: the application does not listen at $address on port 3000, so HAProxy sends it no pages" >&2
         return 0
     fi
-    say "the application is no worker after $patience s. Does start load Flotilla's package? See journalctl -u flotilla-app" >&2
+    local waited=$((SECONDS - began < patience ? SECONDS - began : patience))
+    say "the application is no worker after $waited s. Does start load Flotilla's package? See journalctl -u flotilla-app" >&2
     is_release $good/release || exit 1
     # With --app-only, a new key may be the fault. Otherwise, the node may no longer accept the old one.
     if [[ $task == --app-only ]]; then cp $good/{app.env,flotilla-app.service} "$stage/"; else stage_record $good; fi

@@ -1,0 +1,174 @@
+// Runs an application for one process on the files of `init --app-on`, beside an official server that is restarted.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
+import { obstacle, openShell, path } from "./computer.mjs";
+import { CALM, blocks, npmInstall, onAll, page, pipDownload, runFailing, runLoop, status } from "./guide.mjs";
+
+const [INIT, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, , DEPLOY] = blocks("production", "sh");
+const APP_ON = /(?<=`)flotilla init --app-on 10\.0\.0\.1(?=`)/.exec(page("production"))[0];
+const MACHINES = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
+const DATA = "/var/lib/flotilla-app/goals.json";
+const OFFICIAL = {
+  "Node.js": "node app.js",
+  Python: `${path("../../../workers/.venv/bin/python")} -m uvicorn main:app --port 3100 --log-level error`,
+};
+
+const ready = (count) => Array(count).fill("is ready");
+const median = (numbers) => numbers.toSorted((one, other) => one - other)[Math.floor(numbers.length / 2)];
+
+test("an application for one process loses no saved data", { skip: obstacle() }, async (t) => {
+  const shell = openShell(t);
+  const { paste, eventually, write } = shell;
+  let home = "10.0.0.1";
+  const onHome = (command) => paste(`ssh root@${home} '${command}'`);
+  const report = async (port) => JSON.parse((await eventually(`curl -s 127.0.0.1:${port}`, /^\{.*/))[0]);
+  const installedOn = async () =>
+    (await paste(onAll("ssh root@$N test ! -e /etc/systemd/system/flotilla-app.service || echo $N"))).trim();
+  const startOfficial = (language) => paste(`DATA=official PORT=3100 ${OFFICIAL[language]} >&2 & OFFICIAL=$!`);
+  const stopOfficial = (signal) => paste(`kill -${signal} $OFFICIAL; wait $OFFICIAL || true`);
+
+  /** Waits until all clients of one side get acks again. Resolves to their report. */
+  async function assertSaved(port = 9000, read = () => onHome(`cat ${DATA}`)) {
+    const found = await report(port);
+    const stored = new Set(JSON.parse(await read()));
+    assert.deepEqual(
+      found.acknowledged.filter((goal) => !stored.has(goal)),
+      [],
+    );
+    return found;
+  }
+
+  async function assertServesAlone() {
+    assert.equal(await installedOn(), home);
+    await eventually(STATUS.trim(), RegExp(`WORKER.*\n\\S+ +${home} +alive .*\n\n[^]*All is well`));
+    const pages = onAll("curl -fs --resolve chat.example.com:443:$N https://chat.example.com; echo");
+    assert.match(await paste(pages), /^(\d+ goals\n){3}$/);
+  }
+
+  /** Each step ends the process of both sides. After a kill, both start again a second later. */
+  async function compare(t, language, addApp) {
+    const steps = [
+      ["a restart", "TERM", () => onHome("systemctl restart flotilla-app")],
+      ["kill -9", "KILL", () => onHome("kill -9 $(cat /run/flotilla-app.main-pid)")],
+      ["a deployment", "TERM", () => runLoop(shell, `${addApp}echo 2 > flotilla/app/version\n${DEPLOY}`, ready(1))],
+      [
+        "a rollback",
+        "TERM",
+        () => runLoop(shell, "rm flotilla/app/version; bash flotilla/deploy --rollback", ready(1)),
+      ],
+    ];
+    await startOfficial(language);
+    for (const [name, signal, step] of steps)
+      await t.test(`${language}: each acknowledged change outlasts ${name}`, async (t) => {
+        const before = await report(9000);
+        await step();
+        const ours = await assertSaved();
+        assert.ok(ours.connects.every((count, index) => count > before.connects[index]));
+
+        await report(9001);
+        await stopOfficial(signal);
+        if (signal === "KILL") await paste("sleep 1");
+        await startOfficial(language);
+        const official = await assertSaved(9001, () => paste("cat official/goals.json"));
+        const figures = ({ waits }) => `median ${median(waits)} ms, longest ${Math.max(...waits)} ms`;
+        t.diagnostic(`waits with Flotilla: ${figures(ours)}; official: ${figures(official)}`);
+      });
+    await stopOfficial("TERM");
+    assert.equal(await onHome("find /opt/flotilla/current/app/ -maxdepth 1 -name version"), "");
+    await assertServesAlone();
+  }
+
+  for (const name of ["app.js", "main.py"]) write(name, readFileSync(path(`goals/${name}`)));
+  await paste("npm init --yes; rm flotilla-node-*.tgz; flotilla init --no-recovery; mkdir official");
+  await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
+  await paste(`${INIT}${ADD_NODE_APP}${APP_ON}
+    printf '%s\\n' '${CALM}' FLOTILLA_DRAIN_DELAY=0s >> flotilla/secrets.env
+    ${onAll("ssh root@$N touch /run/flotilla-app.supervised")}`);
+  await runLoop(shell, INSTALL, ["is set up", "is set up", "is ready"]);
+  await assertServesAlone();
+  await paste(`node ${path("goals/clients.mjs")} 9000 https://chat.example.com https://10.0.0.{2,3} >&2 &
+    node ${path("goals/clients.mjs")} 9001 http://127.0.0.1:3100{,,} >&2 &`);
+  await compare(t, "Node.js", ADD_NODE_APP);
+
+  await t.test("a release that keeps exiting fails long before --wait, and the old one serves again", async () => {
+    await paste("cp -R flotilla broken; echo 'exit 1' > broken/start");
+    assert.match(await runFailing(shell, "bash broken/deploy --app-only --wait 99999"), /went back to the last good/);
+    await assertSaved();
+  });
+
+  await t.test("the loss of another machine disconnects only its clients, and stops no deployment", async () => {
+    const before = await report(9000);
+    const onThird = await paste(
+      "curl -s 10.0.0.3:4001/status | jq '.members[] | select(.name == \"10.0.0.3\").sockets'",
+    );
+    await paste("ssh root@10.0.0.3 'kill -9 $(cat /run/flotilla.main-pid)'");
+    const { ids } = await assertSaved();
+    assert.ok(ids.filter((id, index) => id !== before.ids[index]).length <= Number(onThird));
+    await paste("mv $MACHINES/10.0.0.3.pid away.pid");
+    await runLoop(shell, DEPLOY, ready(1));
+    await paste("mv away.pid $MACHINES/10.0.0.3.pid; ssh root@10.0.0.3 systemctl start flotilla");
+    await assertServesAlone();
+  });
+
+  await t.test("install works with the edited releases.sh of each release", async (t) => {
+    await paste("cp flotilla/releases.sh .");
+    for (const release of ["0.1.8", "0.1.9", "0.1.10"]) {
+      const program = releasedProgram(t, release);
+      if (!program) continue;
+      await paste(`${program} init --dir old-${release} --nodes ${MACHINES} --domain chat.example.com
+        sed 's/--omit=dev/& --legacy-peer-deps/' old-${release}/releases.sh > flotilla/releases.sh; flotilla init`);
+      assert.doesNotMatch(await runLoop(shell, `bash flotilla/deploy ${home} --keep-app`, ready(1)), /not found/);
+      assert.equal(await onHome("grep -c PREFERRED_NODE=10.0.0.1: /etc/flotilla/compatibility.env"), "1\n");
+      await assertSaved();
+    }
+    await paste("mv releases.sh flotilla/");
+  });
+
+  await t.test("a move needs --force, leaves the application in place if it fails, and keeps the data", async () => {
+    const steps = (await paste("flotilla init --app-on 10.0.0.2"))
+      .split("application moves")[1]
+      .match(/(?<=^ {2}).*/gm);
+    for (const options of ["", "--keep-app", "--app-only --force"]) {
+      const output = await runFailing(shell, `bash flotilla/deploy ${options}`);
+      assert.match(output, /nothing was replaced.*copy \/var\/lib\/flotilla-app from 10\.0\.0\.1.*--force/);
+    }
+    assert.match(await runFailing(shell, "bash flotilla/deploy 10.0.0.2 --force"), /still runs on another machine/);
+    await paste("rm -r broken; cp -R flotilla broken; echo 'exit 1' > broken/start");
+    assert.match(
+      await runFailing(shell, "bash broken/deploy --force"),
+      /starting the application again on 10\.0\.0\.1/,
+    );
+    await assertServesAlone();
+
+    await runLoop(shell, steps.join("\n"));
+    home = "10.0.0.2";
+    await assertSaved();
+    await assertServesAlone();
+  });
+
+  write("requirements.txt", "uvicorn");
+  await pipDownload(shell, "uvicorn");
+  await runLoop(shell, `rm -r flotilla/app\n${ADD_PYTHON_APP}bash flotilla/deploy --app-only`, ready(1));
+  await compare(t, "Python", "");
+
+  await t.test("the ways to all machines and back need --force too", async () => {
+    await paste(`flotilla init --backend node --app-on all; ${ADD_NODE_APP}`);
+    assert.match(await runFailing(shell, INSTALL), /would move from 10\.0\.0\.2 to each machine/);
+    await runLoop(shell, "bash flotilla/deploy 10.0.0.3 --force", ready(1));
+    await eventually(STATUS.trim(), /for one process, but 2 workers run/);
+    await paste("flotilla init --app-on 10.0.0.2");
+    assert.match(
+      await runFailing(shell, "bash flotilla/deploy 10.0.0.3"),
+      /would move from each machine to 10\.0\.0\.2/,
+    );
+    assert.match(
+      await runLoop(shell, "bash flotilla/deploy --force"),
+      /stopping the application on 10\.0\.0\.2 10\.0\.0\.3/,
+    );
+    await assertServesAlone();
+    assert.equal((await status(shell)).workers.length, 1);
+  });
+});
