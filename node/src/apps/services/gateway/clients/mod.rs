@@ -6,6 +6,7 @@
 
 mod awaited_ends;
 mod balancer_retries;
+mod checking_worker;
 mod data_copies;
 mod dropped_events;
 mod handshake_check;

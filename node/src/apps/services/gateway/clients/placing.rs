@@ -9,6 +9,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use tracing::warn;
 
 use super::routing::{BucketUses, KeyStep, UseReport};
+use crate::apps::services::gateway::placement::SINGLE_KEY;
 use crate::apps::services::gateway::{Gateway, Placement};
 use crate::limits::WarningLimit;
 use crate::metrics::{Table, TableUsage};
@@ -119,9 +120,13 @@ impl Gateway {
         lacks_names
     }
 
-    /// Returns the buckets to ask for, and whether connections still wait.
+    /// Returns the buckets to ask for, and whether connections or checks still wait.
     fn place_known_keys(&self, uses: &BucketUses) -> (Vec<u16>, bool) {
-        let keys = self.router().waiting.keys();
+        let has_waiting_checks = self.poll_waiting_checks();
+        let mut keys = self.router().waiting.keys();
+        if has_waiting_checks && keys.is_empty() {
+            keys.push(SINGLE_KEY);
+        }
         if !keys.is_empty() && self.level() < FeatureLevel::THIRD && WARNINGS.admit("level") {
             warn!("clients wait, because gateway.placement needs feature level 3 on all nodes");
         }
@@ -140,6 +145,6 @@ impl Gateway {
                 KeyStep::AwaitWorker => {}
             }
         }
-        (wanted, shell.waiting.has_keys())
+        (wanted, has_waiting_checks || shell.waiting.has_keys())
     }
 }

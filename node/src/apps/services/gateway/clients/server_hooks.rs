@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::checking_worker::CheckingWorker;
 use super::handshake_check::LateCheck;
 use super::routing::{
     Facts, Item, KeptRequest, MAX_LOST_WORKERS, Router, SocketStart, WorkerId, WorkerQuestion,
@@ -18,7 +19,7 @@ use super::routing::{
 use super::socket_handle::VerdictSender;
 use crate::adapter::Activity;
 use crate::apps::services::gateway::protocol::{
-    ConnectionNumber, Json, OLDEST_CLAIM, SocketNumber, Verdict,
+    Abilities, ConnectionNumber, Json, OLDEST_CLAIM, SocketNumber, Verdict,
 };
 use crate::apps::services::gateway::{Gateway, Placement};
 use crate::engineio::ServerCause;
@@ -215,7 +216,8 @@ impl Gateway {
     /// A refused handshake is the best answer while there is no worker: the official client
     /// reports a `connect_error`, and also tries again. But a handshake names no namespace, so it
     /// must pass if this node serves any namespace without workers. It has no token either, so
-    /// with tokens it passes until a client with a valid one has waited in vain.
+    /// with tokens it passes until a client with a valid one has waited in vain. Standbys cannot
+    /// check a handshake, so the same handshakes pass during a failover. The others wait for its end.
     async fn check_handshake(
         self: Arc<Self>,
         handshake: Handshake,
@@ -224,20 +226,27 @@ impl Gateway {
             return Err(HandshakeRefusal::Unavailable("this node has no worker; try another node"));
         }
         let mut extensions = Extensions::new();
-        let worker = self.router().workers.available(Instant::now());
-        let has_waited = self.has_waited_in_vain.fetch_and(worker.is_none(), Ordering::Relaxed);
+        let worker = self.checking_worker();
+        let is_missing = worker == CheckingWorker::Missing;
+        let has_waited = self.has_waited_in_vain.fetch_and(is_missing, Ordering::Relaxed);
         let must_pass = || {
             (self.io.tokens().is_some() && !has_waited)
                 || self.legacy.refuses_without_worker
                 || !self.io.has_only_children_of(&self.parent)
         };
-        match worker {
-            Some(worker) if !self.checks_requests(worker) => return Ok(extensions),
-            None if must_pass() => {
-                extensions.insert(LateCheck::default());
+        let is_late = match worker {
+            CheckingWorker::Found(id) if !self.checks_requests(id) => return Ok(extensions),
+            CheckingWorker::Found(_) => false,
+            CheckingWorker::OnlyStandbys if !self.any_worker(|it| it.checks_requests) => {
                 return Ok(extensions);
             }
-            Some(_) | None => {}
+            // Without `admits`, a recovery would skip the late check.
+            CheckingWorker::OnlyStandbys => must_pass() && self.any_worker(|it| it.admits),
+            CheckingWorker::Missing => must_pass(),
+        };
+        if is_late {
+            extensions.insert(LateCheck::default());
+            return Ok(extensions);
         }
         match self.stopping.run_until_cancelled(self.verdict(handshake_question(&handshake))).await
         {
@@ -278,12 +287,27 @@ impl Gateway {
         self.router().workers.get(worker).is_none_or(|worker| worker.abilities.checks_requests)
     }
 
-    async fn wait_for_worker(&self) -> Result<WorkerId, NoWorker> {
+    fn any_worker(&self, has: impl Fn(&Abilities) -> bool) -> bool {
+        self.router().workers.active().any(|worker| has(&worker.abilities))
+    }
+
+    /// Like a CONNECT, a check waits for a failover beyond `gateway.no_worker_timeout`.
+    async fn wait_for_checking_worker(&self) -> Result<WorkerId, NoWorker> {
+        loop {
+            match self.checking_worker() {
+                CheckingWorker::Found(worker) => return Ok(worker),
+                CheckingWorker::OnlyStandbys => self.wait_for_active_worker().await,
+                CheckingWorker::Missing => self.wait_for_worker().await?,
+            }
+        }
+    }
+
+    async fn wait_for_worker(&self) -> Result<(), NoWorker> {
         let waiting = async {
             loop {
                 let changed = self.signals.worker_available.notified();
-                if let Some(worker) = self.router().workers.available(Instant::now()) {
-                    return worker;
+                if self.router().workers.available(Instant::now()).is_some() {
+                    return;
                 }
                 changed.await;
             }
@@ -294,13 +318,13 @@ impl Gateway {
         })
     }
 
-    /// Asks any worker to allow a handshake or a namespace. Asks another if the worker is lost.
+    /// Asks a worker to allow a handshake or a namespace. Asks another if the worker is lost.
     /// A slow worker has as much time as for its middleware.
     async fn verdict(&self, question: WorkerQuestion) -> Result<(Verdict, WorkerId), NoWorker> {
         let asking = async {
             let mut lost_workers = 0;
             while lost_workers < MAX_LOST_WORKERS {
-                let worker = self.wait_for_worker().await?;
+                let worker = self.wait_for_checking_worker().await?;
                 if matches!(question, WorkerQuestion::Handshake(_)) && !self.checks_requests(worker)
                 {
                     return Ok((Verdict::Accepted, worker));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 use std::ops::Deref;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use tokio::sync::{Notify, oneshot, watch};
@@ -26,6 +26,9 @@ use crate::server::{Conn, Socket};
 pub(crate) struct Signals {
     pub(super) worker_available: Notify,
     pub(super) placement_due: Notify,
+    /// Whether a check waits for `failover_ended`. See `checking_worker.rs`.
+    pub(super) awaits_active_worker: AtomicBool,
+    pub(super) failover_ended: Notify,
     pub(super) outbox_watched: Notify,
     pub(super) data_changed: Notify,
     pub(super) end_query_due: Notify,

@@ -62,6 +62,11 @@ impl SocketProgress {
         self.phase == ConnectPhase::Served && !self.has_ended
     }
 
+    /// Whether it is connected, but no worker has run its `connection` handlers.
+    pub(crate) fn awaits_handlers(&self) -> bool {
+        self.phase == ConnectPhase::Connected && !self.has_ended
+    }
+
     pub(crate) fn has_ended(&self) -> bool {
         self.has_ended
     }

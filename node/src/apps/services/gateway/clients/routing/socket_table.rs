@@ -58,6 +58,11 @@ impl RoutedSocket {
         self.connection
     }
 
+    /// Whether another worker keeps the request of its handshake.
+    pub(super) fn lacks_request_at(&self, worker: WorkerId) -> bool {
+        self.details.preferred_worker.is_some_and(|keeper| keeper != worker)
+    }
+
     /// Turns an [`Item::Announce`] into the item that the present worker needs, if it needs one.
     pub(super) fn announce(&mut self, number: SocketNumber) -> Option<Item> {
         let bytes = self.details.handshake_bytes;
@@ -80,7 +85,7 @@ pub(crate) struct RoutedConnection {
 }
 
 impl RoutedConnection {
-    pub(super) fn placement_key(&self) -> Option<u64> {
+    pub(crate) fn placement_key(&self) -> Option<u64> {
         self.key.1
     }
 }

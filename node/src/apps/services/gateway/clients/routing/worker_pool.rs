@@ -217,11 +217,12 @@ impl WorkerPool {
         worker.queue.takes_clients(&self.config) && !worker.queue.is_leaving
     }
 
-    /// Whether a worker gets the connection whose request it keeps. Refusals and a crowded queue are
-    /// no obstacle: they counted when the worker was chosen for the check.
+    /// Whether a worker gets the connection whose request it keeps. Refusals and a crowded or full
+    /// queue are no obstacle: they counted when the worker was chosen for the check. Another worker
+    /// would close the connection, and its client would add a handshake to the load.
     pub(super) fn takes_checked_client(&self, id: WorkerId) -> bool {
         self.get(id).is_some_and(|it| {
-            self.is_open(it) && !(it.sockets().is_hung() && self.has_healthy_worker())
+            it.queue.stays() && !(it.sockets().is_hung() && self.has_healthy_worker())
         })
     }
 
@@ -252,6 +253,11 @@ impl WorkerPool {
             let available = self.iter().filter(|worker| worker.queue.is_available());
             available.min_by_key(|worker| worker.queue.pending()).map(|worker| worker.id)
         })
+    }
+
+    /// The worker of this agent, unless it stops, moves its link or is out of reach.
+    pub(crate) fn staying(&self, agent: u64) -> Option<WorkerId> {
+        self.iter().find(|it| it.agent == agent && it.queue.stays()).map(|it| it.id)
     }
 
     /// With an `agent`, only its worker can be chosen.

@@ -216,6 +216,22 @@ fn worker_that_keeps_the_request_gets_the_connection_until_it_hangs() {
     }
 }
 
+#[test]
+fn worker_whose_closes_lack_a_request_still_counts_as_healthy() {
+    let (mut test, healthy, _) = Test::serving(of(NEWEST), Abilities::default());
+    let keeper = test.worker(2);
+    test.preferred_worker = Some(keeper);
+    for (sid, expected) in (2..).zip([keeper, keeper, keeper, healthy, healthy]) {
+        let socket = test.socket(sid, sid, SocketStart::InMiddleware);
+        assert_eq!(test.router.table.worker_of(socket), Some(expected));
+        if expected == healthy {
+            test.reply(healthy, socket, WorkerReply::Close { planned_in: None });
+            test.close(socket);
+        }
+        test.router.handle_second(&test.facts);
+    }
+}
+
 fn new_socket_waits_for_a_worker_and_its_verdict(release: Compatibility) {
     let mut test = Test::new(release);
     let socket = test.socket(1, 1, SocketStart::InMiddleware);

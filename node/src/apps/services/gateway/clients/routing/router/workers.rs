@@ -158,9 +158,7 @@ impl Router {
             WorkerReply::Close { planned_in: Some(delay) } => {
                 self.plan_close(id, connection, delay)
             }
-            WorkerReply::Close { planned_in: None } => {
-                self.actions.push(Action::Close(connection, ServerCause::WorkerClosed))
-            }
+            WorkerReply::Close { planned_in: None } => self.close_for_worker(id, connection),
             WorkerReply::CheckEmit(emit) if !self.serves(id, socket) => {
                 self.finish_check_emit(id, emit.request, None)
             }
@@ -202,7 +200,9 @@ impl Router {
                 for (socket, routed) in self.table.sockets_in([&ConnectionNumber(of)]) {
                     let is_taken_over = routed.progress.is_decided() && !facts.is_held(socket);
                     // With the handover `reconnect`, a healthy worker closes these connections.
-                    if is_taken_over && worker.abilities.reconnects {
+                    // Each healthy worker closes those whose request it lacks.
+                    if (is_taken_over && worker.abilities.reconnects) || routed.lacks_request_at(id)
+                    {
                         sockets.forget(socket.0);
                     } else {
                         sockets.handle_failure(socket.0);
@@ -351,6 +351,17 @@ impl Router {
         if self.workers.get_mut(id).is_some_and(|worker| worker.outbox_watches.queue(socket)) {
             self.push_to(id, Item::Outbox(socket));
         }
+    }
+
+    /// Handles an unplanned `close`. A worker that lacks the connection's request has not run the
+    /// `connection` handlers, and a recovered socket would skip their set-up.
+    fn close_for_worker(&mut self, id: WorkerId, number: ConnectionNumber) {
+        for (socket, routed) in self.table.sockets_in([&number]) {
+            if routed.lacks_request_at(id) && routed.progress.awaits_handlers() {
+                self.actions.push(Action::Socket(socket, SocketStep::SetRecoverable(false)));
+            }
+        }
+        self.actions.push(Action::Close(number, ServerCause::WorkerClosed));
     }
 
     /// Closes a connection of a worker that stops. The worker still gets the client's last events.
