@@ -1,4 +1,5 @@
 // Handlers see what `allowRequest` has put on the request, because the worker that ran it gets the connection.
+// Otherwise the client repeats its handshake.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -6,12 +7,16 @@ import { WebSocket } from "ws";
 import { KeptRequests } from "../node/lib/kept-requests.js";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
+import { untilConnected } from "./lib/connect.mjs";
 import { printedWarnings } from "./lib/printed-warnings.mjs";
 import { rawClient } from "./lib/raw-client.mjs";
-import { connectFrame, scriptedServer } from "./lib/scripted-server.mjs";
+import { rawWorker } from "./lib/raw-worker.mjs";
+import { connectFrame, scriptedServer, sync } from "./lib/scripted-server.mjs";
 import { serve } from "./lib/servers.mjs";
+import { slowClient } from "./lib/slow-client.mjs";
 
 const REQUEST = { url: "/?user=ann", headers: {}, address: "127.0.0.1" };
+const RECONNECTING = { reconnection: true, reconnectionDelay: 10, reconnectionDelayMax: 50 };
 
 /** `beforeVerdict` can delay the check. */
 async function serveLogins(t, cluster, node, beforeVerdict) {
@@ -78,14 +83,127 @@ test("a worker whose middleware refuses everybody gets few clients, and the othe
   assert.deepEqual(new Set(names), new Set(["ann"]));
 });
 
-test("a client goes to another worker if the checking one has left", async (t) => {
+for (const transport of ["websocket", "polling"]) {
+  test(`a client repeats its handshake if the checking worker has left, by ${transport}`, async (t) => {
+    const cluster = await startCluster(t, 1);
+    const first = await serveLogins(t, cluster);
+    const { client, proceed } = await slowClient(t, cluster.nodes[0].url, {
+      query: { user: "ann" },
+      transports: [transport],
+    });
+    let checks = 0;
+    const second = await serveLogins(t, cluster, undefined, () => (checks += 1));
+    const users = [];
+    second.use((socket, admit) => admit(void users.push(socket.request.user?.name())));
+    await first.close();
+    proceed();
+    assert.equal(await ask(await untilConnected(client), "who"), "ann");
+    assert.deepEqual([users, checks], [["ann"], 1]);
+  });
+}
+
+test("another worker serves the connection if the check has set no values", async (t) => {
   const cluster = await startCluster(t, 1);
-  const first = await serveLogins(t, cluster);
+  const allowRequest = t.mock.fn((_request, decide) => decide(null, true));
+  const first = await serve(t, cluster, { allowRequest });
   const client = await rawClient(t, cluster.nodes[0].url);
-  const second = await serveLogins(t, cluster, undefined, () => assert.fail("a second check"));
+  await serve(t, cluster, { allowRequest });
   await first.close();
   client.send("connect", "/", {});
-  assert.equal((await next(second, "connection")).request.user, undefined);
+  await client.first("connect", "/");
+  assert.equal(allowRequest.mock.callCount(), 1);
+});
+
+test("a worker without the request closes the connection, except with a key or at a seamless handover", async (t) => {
+  printedWarnings(t);
+  for (const [expected, handover, socket, placement, details] of [
+    ["close", "seamless", { stage: 0 }],
+    ["close", "seamless", { stage: 2, check: "optional" }],
+    ["accept", "seamless", { stage: 1 }],
+    ["accept", "seamless", { stage: 2 }],
+    ["close", "reconnect", { stage: 0 }],
+    ["close", "reconnect", { stage: 1 }],
+    ["close", "reconnect", { stage: 2, auth: { pid: "p" } }],
+    ["accept", "reconnect", { stage: 0 }, "query"],
+    ["accept", "reconnect", { stage: 0 }, "namespace"],
+    ["close", "reconnect", { stage: 0 }, "single", { active_worker_checks: true }],
+    // A node of 0.1.10 would let a standby check each further handshake, too.
+    ["accept", "reconnect", { stage: 0 }, "single"],
+    // An older node names no request.
+    ["accept", "reconnect", { stage: 0 }, null, { request_id: undefined }],
+  ]) {
+    const { io, link } = await scriptedServer(t, { placement }, { flotilla: { handover } });
+    const middleware = t.mock.fn((_request, _response, proceed) => proceed());
+    io.engine.use(middleware);
+    const frame = connectFrame(1, socket);
+    Object.assign(frame[7], { request_id: "r1" }, details);
+    link.send(frame);
+    const [kind] = await until("a verdict", () => link.frames.find(([kind]) => ["accept", "close"].includes(kind)));
+    const message = JSON.stringify([handover, socket, placement, details]);
+    assert.deepEqual([kind, middleware.mock.callCount()], [expected, expected === "close" ? 0 : 1], message);
+    link.send(["closed", 1, "transport close"]);
+    await io.close();
+  }
+});
+
+test("a later namespace closes no connection that has its request, or was handed over seamlessly", async (t) => {
+  printedWarnings(t);
+  const allowRequest = (request, decide) => decide(null, Boolean((request.user = "ann")));
+  const server = await scriptedServer(t, {}, { allowRequest });
+  const { io, link } = server;
+  const send = (s, options) => {
+    const frame = connectFrame(s, options);
+    frame[7].request_id = `r${options.c}`;
+    link.send(frame);
+  };
+  const users = [];
+  io.of("/later").use((socket, admit) => admit(void users.push(socket.request.user)));
+  await keptSocket(server);
+  link.send(["disconnected", 1, "client namespace disconnect"]);
+  send(2, { c: 1, stage: 0, namespace: "/later" });
+  send(3, { c: 3, stage: 2 });
+  send(4, { c: 3, stage: 0, namespace: "/later" });
+  await until("both sockets", () => users.length === 2);
+  assert.deepEqual(users, ["ann", undefined]);
+  assert.ok(!(await sync(link)).some(([kind]) => kind === "close"));
+});
+
+test("a full worker keeps the connection whose handshake it has checked", async (t) => {
+  const cluster = await startCluster(t, 1, { "gateway.max_pending_frames": 1 });
+  const [node] = cluster.nodes;
+  const keeper = await rawWorker(t, cluster, node, { allow_request: true });
+  keeper.stallsAt = ([kind]) => kind === "request";
+  const opening = rawClient(t, node.url);
+  keeper.send(["verdict", (await keeper.take("request"))[1], { keeps_request: true }]);
+  const client = await opening;
+  // The keeper has sent no `done`, so it is full.
+  const other = await serveLogins(t, cluster);
+  client.send("connect", "/", {});
+  // The other worker refuses this namespace, after the node has chosen the worker of the first socket.
+  client.send("connect", "/unknown", {});
+  await client.until("a refusal", () => client.isClosed || client.all("connect_error", "/unknown").length > 0);
+  assert.deepEqual([client.isClosed, other.engine.clientsCount], [false, 0]);
+  keeper.resume();
+  await client.first("connect", "/");
+});
+
+test("a socket that is closed before its connection handlers does not recover", async (t) => {
+  const cluster = await startCluster(t, 1, { "recovery.max_age": "1m" });
+  const [node] = cluster.nodes;
+  const keeper = await rawWorker(t, cluster, node, { allow_request: true });
+  keeper.stallsAt = ([kind]) => kind === "connected";
+  const client = open(t, node.url, { ...RECONNECTING, query: { user: "ann" } });
+  keeper.send(["verdict", (await keeper.take("request"))[1], { keeps_request: true }]);
+  await untilConnected(client);
+  const allowRequest = (request, decide) => decide(null, Boolean((request.user = "ann")));
+  const options = { allowRequest, connectionStateRecovery: { maxDisconnectionDuration: 60_000 } };
+  const io = await serve(t, cluster, { ...options, flotilla: { handover: "reconnect" } });
+  io.emit("with an offset");
+  await next(client, "with an offset");
+  const served = next(io, "connection");
+  keeper.ws.terminate();
+  const { recovered, request } = await served;
+  assert.deepEqual([recovered, request.user], [false, "ann"]);
 });
 
 test("a handshake from before the first worker is checked once for all its namespaces", async (t) => {
@@ -165,6 +283,29 @@ test("kept requests are bounded in number and time", () => {
   );
   requests.expire(performance.now() + 60_001);
   assert.equal(requests.take(10_000), undefined);
+});
+
+test("a request outlasts a long socketio.connect_timeout", async (t) => {
+  const { io } = await scriptedServer(
+    t,
+    { settings: { "socketio.connect_timeout": 300_000 } },
+    { connectTimeout: 300_000 },
+  );
+  const { keptRequests } = io.engine;
+  keptRequests.keep("r1", {});
+  keptRequests.expire(performance.now() + 300_000);
+  assert.ok(keptRequests.take("r1"));
+});
+
+test("a burst beyond the limit ends, although each client without its request repeats the handshake", () => {
+  const requests = new KeptRequests();
+  const waiting = [];
+  const handshake = () => requests.keep(waiting.push(waiting.length) - 1, {});
+  for (let count = 0; count < 15_000; count += 1) handshake();
+  for (const id of waiting) {
+    if (!requests.take(id)) handshake();
+    assert.ok(waiting.length < 30_000, "the clients keep dropping each other's requests");
+  }
 });
 
 test("middleware sees the client's input, and handlers see the check's edits of it", async (t) => {

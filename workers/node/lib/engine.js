@@ -24,7 +24,7 @@ const { warnOfIgnored, warnOfSilentEvent, warnOnce } = require("./warnings");
 /** @import { SocketHandle } from "./handle" */
 /** @import { RequestDetails } from "./request" */
 /**
- * @typedef {RequestDetails & { id: string, protocol: number, transport: string, issued: number, remote: boolean, epoch?: number | null, request_id?: string }} ConnectionDetails
+ * @typedef {RequestDetails & { id: string, protocol: number, transport: string, issued: number, remote: boolean, epoch?: number | null, request_id?: string, active_worker_checks?: boolean }} ConnectionDetails
  * @typedef {(request: IncomingMessage, response: ServerResponse, next: (error?: unknown) => void) => void} Middleware
  * @typedef {{ type: number, nsp?: string, id?: number, data?: any }} Packet
  */
@@ -256,6 +256,7 @@ class Connection extends EventEmitter {
   /** @type {HeldFrames | undefined} */
   heldFrames;
   #dispatcher;
+  /** @type {Promise<"admitted" | "refused" | "failed">} after "failed", the client must connect again */
   #admission;
   #isAnnounced = false;
   #lacksCheckedRequest;
@@ -265,9 +266,11 @@ class Connection extends EventEmitter {
    * @param {import("./dispatcher").Dispatcher} dispatcher
    * @param {number} number
    * @param {ConnectionDetails} details
-   * @param {boolean} isNew false if another worker has had the connection
+   * @param {object} arrival
+   * @param {boolean} arrival.isNew false if another worker has had the connection
+   * @param {boolean} arrival.repeatsLostCheck whether the connection closes if it lacks the values of `allowRequest`
    */
-  constructor(engine, dispatcher, number, details, isNew) {
+  constructor(engine, dispatcher, number, details, { isNew, repeatsLostCheck }) {
     super();
     this.on("newListener", this.#noteListener);
     this.server = engine;
@@ -290,7 +293,9 @@ class Connection extends EventEmitter {
     engine.clientsCount += 1;
     const endsResponse = isNew && dispatcher.behaviours.has("handshake_response_ends");
     const admit = () => engine.admit(this.request, details, endsResponse);
-    this.#admission = kept && engine.middlewares.length > 0 ? withoutAddedKeys(kept, admit) : admit();
+    // The middlewares do not run for a connection that closes, because they may use up a ticket.
+    if (this.#lacksCheckedRequest && repeatsLostCheck) this.#admission = Promise.resolve("failed");
+    else this.#admission = kept && engine.middlewares.length > 0 ? withoutAddedKeys(kept, admit) : admit();
   }
 
   /**
@@ -306,9 +311,7 @@ class Connection extends EventEmitter {
     if (outcome === "refused") return handle.refuse({ message: "Bad request" });
     if (handle.hasEnded) return;
     if (this.#lacksCheckedRequest)
-      warnOfLostValues(
-        "this worker does not have that request, as with placement, after a handover or a failure, after 60 s, or beyond 10,000 waiting handshakes",
-      );
+      warnOfLostValues("this worker does not have that request, as with placement or after a seamless handover");
     handlesByAuth.set(auth, handle);
     // For protocol 3, Socket.IO would connect to "/" by itself and look for `auth` in the name. The node has done both.
     this.protocol = 4;

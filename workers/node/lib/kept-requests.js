@@ -10,8 +10,14 @@ const { printOnce } = require("./warnings");
 
 /** Beyond this number, the oldest request is dropped. */
 const MAX_REQUESTS = 10_000;
-/** Longer than the 45 s that a client has for its first CONNECT by default. */
-const MAX_AGE_MS = 60_000;
+/**
+ * Up to this many of the dropped requests stay nevertheless. The client of a dropped request repeats its handshake, and
+ * so drops the next request. If all were dropped, no client of a large burst might ever connect.
+ */
+const MAX_SPARED = 5000;
+const DEFAULT_CONNECT_TIMEOUT_MS = 45_000;
+/** A request is kept this much longer than its client has for the first CONNECT. */
+const AGE_MARGIN_MS = 15_000;
 const EXPIRY_INTERVAL_MS = 5000;
 
 /** @param {string} cause */
@@ -95,8 +101,17 @@ async function withoutAddedKeys({ request, addedKeys, input }, runMiddlewares) {
 class KeptRequests {
   /** @type {Map<string, KeptRequest & { keptAt: number }>} the oldest first */
   #requests = new Map();
+  /** @type {Map<string, KeptRequest & { keptAt: number }>} see `MAX_SPARED` */
+  #spared = new Map();
+  #dropCount = 0;
+  #maxAgeMs = DEFAULT_CONNECT_TIMEOUT_MS + AGE_MARGIN_MS;
   /** @type {NodeJS.Timeout | undefined} */
   #timer;
+
+  /** @param {unknown} connectTimeoutMs the node's `socketio.connect_timeout` */
+  outlast(connectTimeoutMs) {
+    this.#maxAgeMs = Math.max(Number(connectTimeoutMs) || 0, DEFAULT_CONNECT_TIMEOUT_MS) + AGE_MARGIN_MS;
+  }
 
   /**
    * @param {string | undefined} id nothing from a node that cannot tell which connection the request belongs to
@@ -108,24 +123,35 @@ class KeptRequests {
       warnOfLostValues("a client's node is older than 0.1.10");
       return false;
     }
-    const [oldest] = this.#requests.set(id, { ...kept, keptAt: performance.now() }).keys();
-    if (this.#requests.size > MAX_REQUESTS) this.#requests.delete(oldest);
+    this.#requests.set(id, { ...kept, keptAt: performance.now() });
+    if (this.#requests.size > MAX_REQUESTS) this.#dropOldest();
     this.#scheduleExpiry();
     return true;
   }
 
+  /** Spares every second request, so that abandoned handshakes take longer to fill the reserve. */
+  #dropOldest() {
+    const [[id, kept]] = this.#requests;
+    this.#requests.delete(id);
+    this.#dropCount += 1;
+    if (this.#dropCount % 2 === 0 && this.#spared.size < MAX_SPARED) this.#spared.set(id, kept);
+  }
+
   /** @param {string} id */
   take(id) {
-    const kept = this.#requests.get(id);
+    const kept = this.#requests.get(id) ?? this.#spared.get(id);
     this.#requests.delete(id);
+    this.#spared.delete(id);
     return kept;
   }
 
   /** @param {number} now */
   expire(now) {
-    for (const [id, { keptAt }] of this.#requests) {
-      if (now - keptAt < MAX_AGE_MS) break;
-      this.#requests.delete(id);
+    for (const requests of [this.#spared, this.#requests]) {
+      for (const [id, { keptAt }] of requests) {
+        if (now - keptAt < this.#maxAgeMs) break;
+        requests.delete(id);
+      }
     }
   }
 
@@ -134,7 +160,7 @@ class KeptRequests {
     this.#timer = setTimeout(() => {
       this.#timer = undefined;
       this.expire(performance.now());
-      if (this.#requests.size > 0) this.#scheduleExpiry();
+      if (this.#requests.size + this.#spared.size > 0) this.#scheduleExpiry();
     }, EXPIRY_INTERVAL_MS).unref();
   }
 }
