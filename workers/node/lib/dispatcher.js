@@ -104,7 +104,7 @@ class Dispatcher {
   dataUsers = new Set();
   /** @type {Set<SocketHandle>} the sockets whose saved `data` may have an old state of a shared collection */
   lagging = new Set();
-  sharedCollections = new SharedCollections();
+  sharedCollections = new SharedCollections((number) => this.handles.has(number));
   /** @type {Set<import("./backpressure").Backpressure>} those that send a mark at the end of this message */
   dueMarks = new Set();
   runningHandlers = 0;

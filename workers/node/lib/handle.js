@@ -421,7 +421,7 @@ class SocketHandle {
   #save(pass) {
     if (this.hasEnded) return;
     const { copiesData, hasRecovery, lagging, sharedCollections } = this.dispatcher;
-    const cache = new CacheLookup(sharedCollections, this.id, pass);
+    const cache = new CacheLookup(sharedCollections, this.number, pass);
     const json = this.#savedData.update(this.#data, copiesData, cache);
     this.#hasChangedRooms = false;
     this.hasCachedData = cache.hasCached || this.#savedData.isOversized;

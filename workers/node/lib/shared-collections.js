@@ -1,8 +1,11 @@
-// Caches the encoded form of each `Set` and `Map` that several sockets have in `socket.data`, or that cannot be saved.
+// Caches the encoded form of each large `Set` and `Map` that several sockets have in `socket.data`, or that cannot be saved.
 // Without the cache, a room with 100 players would be encoded for each event, at 20 times the event's own cost.
 "use strict";
 
 /** @import { Collection, EncodedCollection } from "./typed-values" */
+
+/** A collection up to this size is encoded for each event, so that a crash loses none of its acknowledged changes. */
+const MAX_EXACT_BYTES = 1024;
 
 /**
  * Identifies a synchronous loop of saves. No handler runs during it, so one encoding is exact for all its sockets.
@@ -10,16 +13,26 @@
  */
 
 /**
+ * @typedef {[collection: Collection, size: number][]} Sizes of a collection and of those inside it, when it was encoded
+ * @typedef {{ encoded: EncodedCollection, sizes: Sizes, epoch: number, pass?: Pass }} Cached
+ */
+
+/**
  * @typedef {object} Entry
- * @property {string} firstSocket
- * @property {boolean} isShared
- * @property {{ encoded: EncodedCollection, size: number, epoch: number, pass?: Pass }} [cached]
+ * @property {number} lastSocket that has saved the collection
+ * @property {number} [otherSocket] the one before that
+ * @property {Cached} [cached]
  */
 
 class SharedCollections {
   /** @type {WeakMap<Collection, Entry>} */
   entries = new WeakMap();
   epoch = 0;
+
+  /** @param {(socket: number) => boolean} [isOpen] an ended socket shares nothing, as after the reload of a page */
+  constructor(isOpen = () => true) {
+    this.isOpen = isOpen;
+  }
 
   expire() {
     this.epoch += 1;
@@ -35,17 +48,19 @@ class CacheLookup {
   /** How many shared collections the save has met. */
   sharedCount = 0;
   #cache;
-  #socketId;
+  #socket;
   #pass;
+  /** @type {Sizes | undefined} of the collection that is being encoded */
+  #sizes;
 
   /**
    * @param {SharedCollections} cache
-   * @param {string} socketId
+   * @param {number} socket
    * @param {Pass} [pass] nothing if the save may lag
    */
-  constructor(cache, socketId, pass) {
+  constructor(cache, socket, pass) {
     this.#cache = cache;
-    this.#socketId = socketId;
+    this.#socket = socket;
     this.#pass = pass;
   }
 
@@ -58,31 +73,53 @@ class CacheLookup {
    * @param {() => EncodedCollection} encode
    */
   get(collection, encode) {
-    const { entries, epoch } = this.#cache;
-    let entry = entries.get(collection);
-    if (!entry) entries.set(collection, (entry = { firstSocket: this.#socketId, isShared: false }));
-    entry.isShared ||= entry.firstSocket !== this.#socketId;
-    let encoded = this.#reuse(entry, collection.size);
-    if (!encoded) {
-      encoded = encode();
-      const isKept = entry.isShared || !encoded.json;
-      entry.cached = isKept ? { encoded, size: collection.size, epoch, pass: this.#pass } : undefined;
-    }
+    const entry = this.#noteUse(collection);
+    const isShared = entry.otherSocket !== undefined && this.#cache.isOpen(entry.otherSocket);
+    let { cached } = entry;
+    if (cached && this.#mayReuse(cached, isShared)) this.isLagging ||= this.mayLag;
+    else cached = this.#encode(collection, encode);
+    const { encoded, sizes } = cached;
+    entry.cached = isShared || !encoded.json ? cached : undefined;
+    if (this.#sizes) for (const size of sizes) this.#sizes.push(size);
     if (entry.cached) this.hasCached = true;
-    if (entry.isShared && encoded.json) this.sharedCount += 1;
+    if (isShared && encoded.json) this.sharedCount += 1;
     return encoded;
   }
 
+  /** @param {Collection} collection */
+  #noteUse(collection) {
+    const { entries } = this.#cache;
+    let entry = entries.get(collection);
+    if (!entry) entries.set(collection, (entry = { lastSocket: this.#socket }));
+    if (entry.lastSocket !== this.#socket) entry.otherSocket = entry.lastSocket;
+    entry.lastSocket = this.#socket;
+    return entry;
+  }
+
   /**
-   * @param {Entry} entry
-   * @param {number} size of the collection now
+   * @param {Collection} collection
+   * @param {() => EncodedCollection} encode calls `get` for each collection inside
+   * @returns {Cached}
    */
-  #reuse({ cached, isShared }, size) {
-    if (!cached) return undefined;
-    if (this.#pass) return cached.pass === this.#pass ? cached.encoded : undefined;
-    if (cached.epoch !== this.#cache.epoch || (!isShared && size < cached.size)) return undefined;
-    this.isLagging = true;
-    return cached.encoded;
+  #encode(collection, encode) {
+    const outerSizes = this.#sizes;
+    /** @type {Sizes} */
+    const sizes = (this.#sizes = [[collection, collection.size]]);
+    const encoded = encode();
+    this.#sizes = outerSizes;
+    return { encoded, sizes, epoch: this.#cache.epoch, pass: this.#pass };
+  }
+
+  /**
+   * @param {Cached} cached
+   * @param {boolean} isShared
+   */
+  #mayReuse({ encoded, sizes, epoch, pass }, isShared) {
+    if (this.#pass) return pass === this.#pass;
+    if (epoch !== this.#cache.epoch || encoded.bytes <= MAX_EXACT_BYTES) return false;
+    // More items do not make a collection savable.
+    if (!encoded.json) return sizes.every(([collection, size]) => collection.size >= size);
+    return isShared && sizes.every(([collection, size]) => collection.size === size);
   }
 }
 
