@@ -11,9 +11,11 @@ const [INIT, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, , DEPLOY] = blocks("
 const APP_ON = /(?<=`)flotilla init --app-on 10\.0\.0\.1(?=`)/.exec(page("production"))[0];
 const MACHINES = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 const DATA = "/var/lib/flotilla-app/goals.json";
+// By default, uvicorn waits for the open polls of the official server.
+const QUICK_STOP = "--timeout-graceful-shutdown 0 --log-level critical";
 const OFFICIAL = {
   "Node.js": "node app.js",
-  Python: `${path("../../../workers/.venv/bin/python")} -m uvicorn main:app --port 3100 --log-level error`,
+  Python: `${path("../../../workers/.venv/bin/python")} -m uvicorn main:app --port 3100 ${QUICK_STOP}`,
 };
 
 const ready = (count) => Array(count).fill("is ready");
