@@ -114,7 +114,7 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
   }
 
   for (const [what, env, message] of [
-    ["no HTTP server listens", { NEVER_LISTENS: "1" }, /Call io.start\(\)/],
+    ["no HTTP server listens", { NEVER_LISTENS: "1" }, /slow start.*Call io.start\(\)/],
     ["FLOTILLA_SERVER names no server", { FLOTILLA_SERVER: "2" }, /takes no clients.*FLOTILLA_SERVER/],
   ]) {
     test(`says why it takes no clients: ${what}`, async (t) => {
@@ -158,7 +158,7 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
     const cluster = await startCluster(t, 1);
     const outfile = join(cluster.directory, "bundle.cjs");
     await build({ entryPoints: [path("test/apps/launched/app.js")], bundle: true, platform: "node", outfile });
-    await launch(t, ["node", outfile], REGISTER, cluster).says(/cannot reach into a bundle/);
+    await launch(t, ["node", outfile], REGISTER, cluster).says(/slow start.*cannot reach into a bundle/);
   });
 
   test("names each copy of Socket.IO that has another major version", async (t) => {

@@ -11,6 +11,7 @@ const { printOnce, warn } = require("./warnings");
 const PATIENCE_MS = 5000;
 const NO_SERVER =
   "This process has FLOTILLA_URL, but has created no Socket.IO server so far, so it takes no clients. " +
+  "That is right during a slow start. Otherwise the server may be bundled. " +
   'register cannot reach into a bundle: mark socket.io as external, or import "@flotilla/socket.io" in its place. ' +
   "If a request creates the server, as in an API route of Next.js, send that request after each start";
 const PLAIN_CHILD =
@@ -22,7 +23,7 @@ const NOT_CHOSEN =
   "keeps each of its Socket.IO servers out of the cluster";
 const NOT_STARTED =
   "A Socket.IO server takes no clients of the cluster so far, because it has no HTTP server that listens. " +
-  "Call io.start() when its handlers are ready. " +
+  "That is right during a slow start. Does the application never listen? Call io.start() when its handlers are ready. " +
   "For a job that only emits, FLOTILLA_ROLE=job ends this warning. Its calls arrive if it has FLOTILLA_PUSH_URL and " +
   "FLOTILLA_COMPATIBILITY=0.1.7, or uses @flotilla/socket.io/emitter";
 
