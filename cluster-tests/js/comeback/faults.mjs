@@ -4,7 +4,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { newKey, sign } from "./provider.mjs";
 import { assertNobodyIsClosed, connectIdle, untilServed } from "./serving.mjs";
 import { has, hasWebhook, hasWorkers, keepsList } from "./setups.mjs";
-import { breakLogins, crashWorkers, killNode } from "./user-faults.mjs";
+import { breakLogins, crashWorkers, holdHandshakes, killNode } from "./user-faults.mjs";
 
 /**
  * @typedef {object} Kind
@@ -59,6 +59,16 @@ const rule = ["dropped", "refused"];
 const nodeIn = ({ roles }, role) => roles[role] ?? roles.otherFollower;
 
 const delaySyncs = (node, seconds, during) => node.inject(`syncs of ${seconds} s`, () => node.machine.delaySyncs(seconds, during));
+
+/** Lets the fault happen between the handshakes of some guests and their CONNECTs. @param {Kind} kind @returns {Kind} */
+const beforeConnects = (kind) => ({
+  ...kind,
+  prepare: holdHandshakes,
+  async run(round, values, connectGuests) {
+    await kind.run(round, values);
+    await connectGuests?.();
+  },
+});
 
 /** The pairs for `Site.block`. */
 const directions = (one, other, way) => ({ both: [[one, other], [other, one]], out: [[one, other]], in: [[other, one]] })[way];
@@ -174,8 +184,8 @@ export const FAULTS = {
     run: ({ roles }, { node, sectors }) => roles[node].restart("SIGKILL", 0, () => roles[node].machine.tearWrite(sectors)),
   },
 
-  "all workers restart slowly": { fits: hasWorkers, values: { signal }, run: ({ site }, { signal }) => restart(site.workers, signal, 9) },
-  "a worker is restarted": { fits: hasWorkers, values: { signal }, run: ({ roles }, { signal }) => roles.worker.restart(signal, 0) },
+  "all workers restart slowly": beforeConnects({ fits: hasWorkers, values: { signal }, run: ({ site }, { signal }) => restart(site.workers, signal, 9) }),
+  "a worker is restarted": beforeConnects({ fits: hasWorkers, values: { signal }, run: ({ roles }, { signal }) => roles.worker.restart(signal, 0) }),
   "a worker pauses": { fits: hasWorkers, values: { seconds: [2, 9] }, run: ({ roles }, { seconds }) => roles.worker.pause(seconds) },
   "a worker's node is killed": {
     fits: hasWorkers,
@@ -202,7 +212,7 @@ export const FAULTS = {
       await Promise.all(programs.map((program) => (how === "dies" ? dieSilently(program, seconds) : program.pause(seconds))));
     },
   },
-  "the last worker crashes": { ...LASTING, isAlone: true, fits: hasWorkers, run: crashWorkers },
+  "the last worker crashes": beforeConnects({ ...LASTING, isAlone: true, fits: hasWorkers, run: crashWorkers }),
   "the logins of a worker are broken": {
     ...LASTING,
     isAlone: true,

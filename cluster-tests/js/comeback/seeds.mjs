@@ -9,7 +9,7 @@ import { CHOICES, PRODUCTION, valuesOf } from "./setups.mjs";
 /** @typedef {{kind: string, values: Record<string, any>}} Drawn An entry of `FAULTS` or `ACTIONS`, with one of each of its values. */
 
 /** The rounds of CI. The first one has the set-up `PRODUCTION`. */
-export const SHORT = { seeds: [900384, 87, 162, 748, 2879, 3256, 11656, 11729, 12356, 14386, 263434], steps: 3 };
+export const SHORT = { seeds: [900384, 87, 162, 748, 2879, 3256, 11656, 11729, 12356, 14386, 263434, 2379], steps: 3 };
 
 /** Sorts by a hash of each item. So a new entry in a table changes only the draws that it wins. */
 function shuffled(label, items, weightOf = () => 1) {

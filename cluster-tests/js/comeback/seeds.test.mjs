@@ -6,7 +6,8 @@ import { NEWEST_COMPATIBILITY } from "../../../workers/test/lib/compatibility.mj
 import { ACTIONS } from "./actions.mjs";
 import { FAULTS } from "./faults.mjs";
 import { SHORT, choicesOf, drawAction, drawFaults, drawSetup, longRun, pairsOf } from "./seeds.mjs";
-import { CHOICES, valuesOf } from "./setups.mjs";
+import { CHOICES, repeatsLostChecks, valuesOf } from "./setups.mjs";
+import { holdHandshakes } from "./user-faults.mjs";
 
 const range = (length) => [...Array(length).keys()];
 const NAMES = Object.keys(CHOICES);
@@ -41,6 +42,11 @@ test("the rounds of CI have each kind of fault", () => {
 test("the rounds of CI have a rebalance that can move clients with recovery", () => {
   const canMove = (setup) => setup.recovery;
   assertDrawn(["rebalance"], (seed, setup, step) => drawFaults(seed, setup, step).map(({ values }) => values.thenRebalance && canMove(setup) && "rebalance"));
+});
+
+test("the rounds of CI stop a worker between a handshake and its CONNECT", () => {
+  const isChecked = (setup) => setup.checkedRequests && repeatsLostChecks(setup) && !setup.releasedWorkers;
+  assertDrawn(["stop"], (seed, setup, step) => drawFaults(seed, setup, step).map(({ kind }) => FAULTS[kind].prepare === holdHandshakes && isChecked(setup) && "stop"));
 });
 
 test("the rounds of CI have each action within the first turns of a step", () => {

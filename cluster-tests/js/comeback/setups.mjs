@@ -28,6 +28,9 @@ export const has = ({ compatibility }, behaviour) => (compatibility || "0.1.4").
 /** Whether the promises of 0.1.7 for the list of users and for broken workers apply. @param {Setup} setup */
 export const keepsList = (setup) => hasWorkers(setup) && (setup.strict || has(setup, "ends_come_first"));
 
+/** Whether a current worker closes a new connection that lacks the values of `allowRequest`. At a node of 0.1.10, a standby checks. @param {Setup} setup */
+export const repeatsLostChecks = ({ placement, releasedNodes }) => !placement || !releasedNodes;
+
 /** Whether sessions have `user`. @param {Setup} setup */
 export const hasSessions = ({ tokens, presence }) => Boolean(tokens || presence);
 
@@ -72,6 +75,8 @@ export const CHOICES = {
   // The node that each worker prefers: that of its own machine, or that of the next one.
   preferred: { values: [false, "own", "next"], fits: hasWorkers },
   placement: { values: [false, "single", "namespace", "query:team"], fits: hasWorkers, settings: (key) => ({ "gateway.placement": key }) },
+  // The application's `allowRequest` puts the user on the request. Placement by key loses such values.
+  checkedRequests: { values: SWITCH, fits: ({ handlers, placement }, isOn) => handlers === "node" && (!isOn || !placement || placement === "single") },
   // With these two, the first, third and fifth process are of the last release.
   releasedWorkers: { values: SWITCH, fits: hasWorkers },
   releasedNodes: { values: SWITCH },

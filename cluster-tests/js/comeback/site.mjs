@@ -11,7 +11,7 @@ import { Deployment } from "../lib/deployment.mjs";
 import { HAS_MANY_CORES } from "../lib/machine.mjs";
 import { workerEnvironment } from "../lib/manual-configs.mjs";
 import { KEY } from "../push/push.mjs";
-import { MAX_AGE, hasWorkers, settingsOf } from "./setups.mjs";
+import { MAX_AGE, hasWorkers, repeatsLostChecks, settingsOf } from "./setups.mjs";
 
 /** After this time, the operator interrupts a rebalance. The nodes then need a moment to notice. */
 const REBALANCE_TIME = 14_000;
@@ -139,6 +139,9 @@ export class Site extends Deployment {
       const packages = this.#isReleased("releasedWorkers", at) ? released : undefined;
       const preferred = { own: this.nodes[at], next: this.nodes[(at + 1) % setup.nodes] }[setup.preferred];
       const variables = { ...env, FLOTILLA_PREFERRED_NODE: preferred?.workersUrl };
+      // Workers of 0.1.10 serve a client without these values.
+      if (setup.checkedRequests)
+        variables.REQUEST_VALUES = repeatsLostChecks(setup) && !packages ? "required" : "optional";
       this.#recordFaults("worker", await this.addWorker(file, { env: variables, packages }));
     }
   }

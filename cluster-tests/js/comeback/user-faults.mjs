@@ -2,6 +2,7 @@
 
 import { rmSync } from "node:fs";
 import { setTimeout as delay } from "node:timers/promises";
+import { io } from "socket.io-client";
 import { connectIdle, openIdle } from "./serving.mjs";
 import { keepsList } from "./setups.mjs";
 
@@ -32,6 +33,35 @@ export async function killNode(round, node, seconds, previous) {
     });
   }
   await node.restart("SIGKILL", seconds, () => previous && comeBack());
+}
+
+/**
+ * Opens two guests at each node, which send no CONNECT after their handshakes. The result lets them send it, and
+ * resolves when each has its verdict. The application checks that their sockets have the values of `allowRequest`.
+ * @param {Round} round @returns {Promise<(() => Promise<void>) | undefined>}
+ */
+export async function holdHandshakes({ provider, setup, site }) {
+  if (!setup.checkedRequests) return undefined;
+  const query = { user: "visitor", team: "visitors" };
+  let release;
+  const released = new Promise((resolve) => (release = resolve));
+  const auth = (send) => released.then(async () => send({ token: await provider?.issue({ ...query, seconds: 600 }) }));
+  const options = {
+    forceNew: true,
+    transports: ["websocket"],
+    reconnectionDelayMax: 1000,
+    query: { ...query, slow: true },
+    auth,
+  };
+  const guests = [...site.nodes, ...site.nodes].map(({ url }) => io(url + setup.namespace, options));
+  for (const guest of guests) guest.on("connect", () => guest.close());
+  await site.until("the handshakes of slow guests", () =>
+    guests.every((guest) => guest.io.engine?.readyState === "open"),
+  );
+  return async () => {
+    release();
+    await site.until("the slow guests to come back by themselves", () => !guests.some((guest) => guest.active));
+  };
 }
 
 /** Resolves to a new client, once its login has succeeded, failed, or begun to hang. */

@@ -6,10 +6,33 @@ const { createServer } = require("node:http");
 const { setTimeout: delay } = require("node:timers/promises");
 const { Server } = require("socket.io");
 
-const { MAX_AGE, NAMESPACE, PORT, TYPED_DATA, FLOTILLA_SESSION_KEYS, FLOTILLA_WORKER_NAME: worker } = process.env;
+const { MAX_AGE, NAMESPACE, PORT, REQUEST_VALUES, TYPED_DATA, FLOTILLA_HANDOVER, FLOTILLA_SESSION_KEYS, FLOTILLA_WORKER_NAME: worker } = process.env;
 const http = createServer((_request, response) => response.end(worker));
-const io = new Server(http, MAX_AGE ? { connectionStateRecovery: { maxDisconnectionDuration: Number(MAX_AGE) } } : {});
+const io = new Server(http, {
+  ...(MAX_AGE && { connectionStateRecovery: { maxDisconnectionDuration: Number(MAX_AGE) } }),
+  ...(REQUEST_VALUES && { allowRequest }),
+});
 const chat = io.of(NAMESPACE);
+
+function allowRequest(request, decide) {
+  request.user = request._query.user;
+  decide(null, true);
+}
+
+/** Whether this is the first run of the middleware for a slow guest, in any worker. */
+function isNewGuest({ handshake, id }) {
+  if (!handshake.query.slow || existsSync(`guest-${id}`)) return false;
+  appendFileSync(`guest-${id}`, "");
+  return true;
+}
+
+/** A seamless handover may lose the values, and a recovery without a worker skips `allowRequest`. */
+function assertChecked(socket) {
+  const { handshake, recovered, request } = socket;
+  const mayLackValues = recovered || (FLOTILLA_HANDOVER === "seamless" && !isNewGuest(socket));
+  if (REQUEST_VALUES === "required" && !mayLackValues && request.user !== handshake.query.user)
+    throw new Error("a handler runs without the values of allowRequest");
+}
 
 const answer = (ack, fields) => ack({ worker, ...fields });
 
@@ -60,6 +83,7 @@ const mark = (socket, state, details) => appendFileSync("users.jsonl", `${JSON.s
 const logins = (how) => existsSync(`logins-${how}-${worker}`);
 
 chat.use(async (socket, next) => {
+  assertChecked(socket);
   if (logins("hang")) mark(socket, "hanging", { guest: socket.handshake.query.guest });
   while (logins("hang")) await delay(100);
   // After an error for `next`, the client would not retry.
