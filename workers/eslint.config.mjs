@@ -27,7 +27,7 @@ export default [
   { files: ["**/example/page.mjs"], languageOptions: { globals: globals.browser } },
   // Some functions of these tests run in a page.
   {
-    files: ["cluster-tests/**/*.mjs", "node/src/**/*.js"],
+    files: ["cluster-tests/**/*.mjs", "node/src/**/*.{js,mjs}"],
     languageOptions: { globals: globals.browser },
     rules: { "no-unused-vars": ["error", { argsIgnorePattern: "^_", varsIgnorePattern: "^_" }] },
   },

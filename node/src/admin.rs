@@ -1,9 +1,10 @@
 //! Serves operators over HTTP, on a port of its own: health, readiness, metrics, the status of the
-//! cluster, and requests that change something.
+//! cluster with a page that shows it, and requests that change something.
 
 mod access;
 mod cluster_report;
 mod readiness_thread;
+mod status_page;
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -119,7 +120,7 @@ impl Admin {
         }
     }
 
-    /// Also serves `/status`, `/leave` and `/remove`.
+    /// Also serves `/status`, `/leave` and `/remove`, and the status page at `/`.
     pub fn with_operations(mut self, operations: impl Operations) -> Self {
         self.operations = Some(Box::new(operations));
         self
@@ -278,6 +279,9 @@ impl Admin {
         let method = &head.method;
         let reads = method == Method::GET || method == Method::HEAD;
         match head.uri.path() {
+            "/" if reads && self.operations.is_some() && status_page::is_wanted(&head.headers) => {
+                status_page::response()
+            }
             "/metrics" if reads => {
                 let mut response = plain(StatusCode::OK, self.exporter.render());
                 let format = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");

@@ -72,6 +72,37 @@ fn other_paths_and_methods_are_refused() {
     assert_eq!(ask(&admin, Method::HEAD, "/healthz").status(), StatusCode::OK);
 }
 
+#[test]
+fn only_a_browser_gets_the_status_page() {
+    const BROWSER: &str = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
+    const JAVA: &str = "text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2";
+    let ask_for = |admin: &Admin, method: Method, path: &str, accept: &str| {
+        let request = Request::builder().method(method).uri(path).header("accept", accept);
+        admin.answer(&request.body(()).unwrap().into_parts().0, Source::Proxy)
+    };
+    let without_status = admin(|| Ok(()));
+    let admin = admin(|| Ok(())).with_operations(TwoNodes);
+    let admin = admin.with_token(Some("a-token-of-an-operator".into()));
+
+    let page = ask_for(&admin, Method::GET, "/", BROWSER);
+    assert_eq!(page.status(), StatusCode::OK);
+    assert_eq!(page.headers()[CONTENT_TYPE], "text/html; charset=utf-8");
+    let policy = page.headers()["content-security-policy"].to_str().unwrap();
+    assert!(policy.starts_with("default-src 'none';") && !policy.contains("unsafe"), "{policy}");
+    assert!(!page.headers().contains_key("access-control-allow-origin"));
+
+    let others = [
+        ask(&admin, Method::GET, "/"),
+        ask_for(&admin, Method::GET, "/", "*/*"),
+        ask_for(&admin, Method::GET, "/", "application/json, text/html; q=0"),
+        ask_for(&admin, Method::GET, "/", JAVA),
+        ask_for(&admin, Method::POST, "/", BROWSER),
+        ask_for(&admin, Method::GET, "/index.html", BROWSER),
+        ask_for(&without_status, Method::GET, "/", BROWSER),
+    ];
+    assert_eq!(others.map(|response| response.status()), [StatusCode::NOT_FOUND; 7]);
+}
+
 async fn get(address: std::net::SocketAddr, path: &str) -> String {
     send(address, &format!("GET {path}"), "", "").await
 }
