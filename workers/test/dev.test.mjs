@@ -228,6 +228,8 @@ test("the greeting comes first, with the metrics and the settings that are not r
     // A filter of the developer shows the whole start.
     if (flags.length > 0) assert.equal(node.output.includes("node is up"), isRead, node.output);
     assert.match(await (await fetch(/Metrics +(\S+)/.exec(node.output)[1])).text(), /^flotilla_connections /m);
+    const page = await fetch(/Status +(\S+)/.exec(node.output)[1], { headers: { accept: "text/html" } });
+    assert.match(await page.text(), /<title>Flotilla</);
     await node.stop("SIGINT");
   }
 });

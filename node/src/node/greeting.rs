@@ -16,6 +16,7 @@ impl Node {
         }
         let greeting = Greeting {
             clients: self.addresses.listen,
+            admin: self.addresses.admin,
             metrics: vec![format!("http://{}/metrics", self.addresses.admin)],
             gateway: self.gateway_address(),
             push: self.push_address,
@@ -35,6 +36,7 @@ impl Node {
 /// What the greeting says beyond the settings.
 pub(crate) struct Greeting {
     pub(crate) clients: SocketAddr,
+    pub(crate) admin: SocketAddr,
     /// The lines that say where the metrics are.
     pub(crate) metrics: Vec<String>,
     pub(crate) gateway: Option<SocketAddr>,
@@ -56,6 +58,7 @@ impl Greeting {
             let login = format!("user {}, password {password}", base.admin_ui.username);
             rows.push(("Admin UI", format!("{url}/admin  ({login})")));
         }
+        rows.push(("Status", format!("http://{}/  (open it in a browser)", self.admin)));
         let heading = |name| std::iter::once(name).chain(std::iter::repeat(""));
         rows.extend(heading("Metrics").zip(self.metrics));
         let tokens = match (config.auth.is_on(), config.are_tokens_optional()) {

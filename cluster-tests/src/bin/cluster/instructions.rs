@@ -67,6 +67,7 @@ async fn next_steps(
     if let Some(password) = admin_password {
         lines.push(format!("  Admin UI  {url}/admin/   username: admin   password: {password}"));
     }
+    lines.push(format!("  Status    {}/   each node has this page on its own port", node.admin));
     if let Some(push) = node.push.as_ref().filter(|_| arguments.push) {
         lines.push(format!(
             "\nTo reach the page from a backend:\n  curl {push}/v1/emit -d '{DEMO_EMIT}'"

@@ -71,6 +71,7 @@ async fn serve(config: &FullConfig, count: usize) -> Result<(), Failure> {
         addresses.write(&base.data_dir, [("gateway", gateway), ("push", push_address)])?;
         let greeting = Greeting {
             clients: clients.address,
+            admin: admin.address,
             metrics,
             gateway,
             push: push_address,
