@@ -4,7 +4,8 @@ use super::machines::{Machines, Nodes};
 
 pub(super) const NO_SHARED_MACHINE: &str = "\
 No machine of the previous list stays, so these machines form a new, empty cluster.
-To move a running cluster, restore the previous list, and replace one machine at a time.";
+To move a running cluster, restore the previous list, and replace one machine at a time.
+For a second environment, use a new --dir, so that it gets its own secrets.";
 
 /// `deploy` is the command that runs the script of that name, and `option` its option. Returns
 /// `None` without a change, or if no machine stays.
