@@ -169,6 +169,14 @@ pub(super) fn reason(error: &io::Error) -> String {
         Error::AlertReceived(alert) => {
             format!("the other node refuses the certificate in cluster.tls: {alert:?}")
         }
+        // The library's messages contain the current time, so each would count as a new reason.
+        Error::InvalidCertificate(CertificateError::ExpiredContext { .. }) => {
+            "the certificate in cluster.tls of the other node has expired: renew it".to_owned()
+        }
+        Error::InvalidCertificate(CertificateError::NotValidYetContext { .. }) => {
+            "the certificate in cluster.tls of the other node is not valid yet: check the clocks"
+                .to_owned()
+        }
         error => format!("check cluster.tls on both nodes: {error}"),
     }
 }
