@@ -1,5 +1,6 @@
 //! Tells operators about the cluster and what is wrong with it, and takes members out of it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -74,8 +75,11 @@ impl Operations for NodeOperations {
             members,
             problems: Vec::new(),
         };
-        report.problems =
-            problems(&report, readiness.err(), raft.findings(), &raft.catching_up(), &stats);
+        let (mut findings, mut others) = (raft.wait_reasons(), raft.findings());
+        others.retain(|other| !findings.contains(other));
+        findings.extend(others);
+        report.problems = problems(&report, readiness.err(), findings, &raft.catching_up(), &stats);
+        report.problems.extend(missing_voters(&report.members, &raft.running_members()));
         report.problems.extend(self.admin_view.keys_status().problem(&self.name));
         report.problems.extend(presence::backlog_problem(&view.presence().queue, raft.now_ms()));
         if raft.has_withdrawn() {
@@ -241,7 +245,7 @@ fn problems(
         problems.retain(|problem| !problem.starts_with(&format!("the clock of {node} ")));
         problems.push(format!("the clock of {node} is {seconds} s from the cluster's time"));
     }
-    if stats.feature_level < stats.known_feature_level {
+    if !members.is_empty() && stats.feature_level < stats.known_feature_level {
         let (agreed, known) = (stats.feature_level, stats.known_feature_level);
         problems.push(format!(
             "the cluster stays at feature level {agreed} until all members agree to {known}"
@@ -301,6 +305,30 @@ fn quorum_problem(members: &[MemberReport]) -> Option<String> {
     } else {
         None
     }
+}
+
+/// Names the voters that a cluster without a quorum waits for. A member in `running` can look
+/// unreachable, because only a quorum can store its new address.
+fn missing_voters(members: &[MemberReport], running: &BTreeSet<NodeId>) -> Option<String> {
+    let runs = |member: &&MemberReport| is_reachable(member) || running.contains(&member.id);
+    let voters = || members.iter().filter(|member| member.role != LEARNER);
+    let needed = (voters().count() / 2 + 1).saturating_sub(voters().filter(runs).count());
+    if needed == 0 || members.is_empty() {
+        return None;
+    }
+    let names = |members: Vec<&MemberReport>| {
+        let mut names: Vec<&str> = members.into_iter().map(|it| it.name.as_str()).collect();
+        names.sort_by_key(|name| (name.len(), *name));
+        names.join(", ")
+    };
+    let missing = names(voters().filter(|member| !runs(member)).collect());
+    let mut text =
+        format!("for a quorum, {needed} of these voters must start or become reachable: {missing}");
+    let waiting = names(members.iter().filter(runs).filter(|it| !is_reachable(it)).collect());
+    if !waiting.is_empty() {
+        text += &format!(". These nodes run, and only wait for the quorum: {waiting}");
+    }
+    Some(text)
 }
 
 #[cfg(test)]
@@ -406,6 +434,24 @@ mod tests {
         let one_of_five =
             problems_of(vec![first, reachable(2), reachable(3), reachable(4), gone(5)]);
         assert_eq!(one_of_five.len(), 1, "{one_of_five:?}");
+    }
+
+    #[test]
+    fn cluster_without_a_quorum_names_the_voters_that_must_start() {
+        let members = [
+            member("n1", 1, LEARNER, "alive"),
+            member("n2", 2, LEARNER, UNREACHABLE),
+            member("n3", 3, "voter", UNREACHABLE),
+            member("n5", 5, "voter", DOWN),
+            member("n4", 4, "voter", UNREACHABLE),
+        ];
+        assert_eq!(
+            missing_voters(&members, &[2, 3].into()).unwrap(),
+            "for a quorum, 1 of these voters must start or become reachable: n4, n5. These nodes \
+             run, and only wait for the quorum: n2, n3"
+        );
+        assert_eq!(missing_voters(&members, &[3, 4].into()), None);
+        assert_eq!(missing_voters(&[], &BTreeSet::new()), None);
     }
 
     #[test]

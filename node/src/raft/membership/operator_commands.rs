@@ -1,5 +1,6 @@
 //! Lists the members of the raft group for operators, and removes one that is gone for good.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -72,6 +73,11 @@ impl Raft {
         members.collect()
     }
 
+    /// The other members that are known to run, also those at an address that is not stored yet.
+    pub(crate) fn running_members(&self) -> BTreeSet<NodeId> {
+        self.shared.contacts.running()
+    }
+
     /// The snapshot or the large entries that this node receives now.
     pub(crate) fn own_catch_up(&self) -> Option<CatchUp> {
         self.shared.own_catch_up()
@@ -89,6 +95,12 @@ impl Raft {
     /// The mistakes that this node and the other members have found, each with its fix.
     pub(crate) fn findings(&self) -> Vec<String> {
         self.shared.findings.all()
+    }
+
+    /// For whom this node waits, and why. Empty once it has a cluster.
+    pub(crate) fn wait_reasons(&self) -> Vec<String> {
+        let is_waiting = self.shared.members().is_empty();
+        if is_waiting { self.shared.wait_reasons.sentences() } else { Vec::new() }
     }
 
     /// Whether that node or this one has announced its stop, so that their link is expected to end.
