@@ -7,6 +7,9 @@ use std::fmt::{self, Formatter};
 
 pub use kind::ErrorKind;
 
+/// Ends each message about a disk that is full, or soon will be.
+pub(crate) const FULL_DISK_REMEDY: &str = "enlarge the disk, or delete files outside of data_dir";
+
 /// Writes an error and its causes in one line.
 ///
 /// If `main` returns an error, Rust prints its `Debug` text. So errors that reach `main` call this

@@ -5,9 +5,10 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::config::ConfigError;
-use crate::errors::write_with_causes;
+use crate::errors::{FULL_DISK_REMEDY, write_with_causes};
 use crate::net::listen_advice;
 use crate::raft::RaftStartError;
+use crate::system::names_full_disk;
 
 /// Why a node does not start.
 #[derive(thiserror::Error)]
@@ -16,7 +17,7 @@ pub enum StartError {
     Setting(#[from] ConfigError),
     #[error("cannot listen on {address} ({setting}); {}", listen_advice(.source))]
     Listen { setting: &'static str, address: String, source: io::Error },
-    #[error("cannot write {}; set data_dir to a directory of this node", path.display())]
+    #[error("cannot write {}; {}", path.display(), write_advice(.source))]
     Write { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Raft(#[from] RaftStartError),
@@ -30,6 +31,14 @@ pub enum StartError {
          package `@socket.io/admin-ui`"
     )]
     AdminUi(#[source] io::Error),
+}
+
+fn write_advice(error: &io::Error) -> &'static str {
+    if names_full_disk(&error.to_string()) {
+        FULL_DISK_REMEDY
+    } else {
+        "set data_dir to a directory of this node"
+    }
 }
 
 impl fmt::Debug for StartError {

@@ -31,13 +31,14 @@ mod parcels;
 mod proposals;
 mod storage;
 
+use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -54,6 +55,7 @@ use lifecycle::service::RaftService;
 use membership::raft_shared::RaftShared;
 use network::transfers::RECENT;
 use parcels::Parcels;
+use storage::Storage;
 
 /// [`crate::state`], for applications that use it by this path.
 pub use crate::state;
@@ -355,7 +357,7 @@ impl Raft {
         loop {
             let state = metrics.borrow_watched().running_state.clone();
             if let Err(error) = state {
-                let reason = self.shared.outputs.failure(&error);
+                let reason = self.shared.storage.explain(self.shared.outputs.failure(&error));
                 error!(reason, "consensus has failed");
                 return reason;
             }
@@ -393,7 +395,23 @@ impl Raft {
         let released = self.shared.log_released.cancelled();
         if tokio::time::timeout(STOP_TIMEOUT, released).await.is_err() {
             warn!("the raft log was not closed in time");
+        } else if let Err(error) = self.sync_closed_log().await {
+            warn!(%error, "could not sync the raft log, so a reboot deletes the data of this node");
         }
+    }
+
+    /// Lets data that was written with `os` survive a reboot.
+    async fn sync_closed_log(&self) -> io::Result<()> {
+        let storage = self.shared.storage.clone();
+        if !matches!(storage, Storage::Directory { durability: config::Durability::Os, .. }) {
+            return Ok(());
+        }
+        // A late call of another node must not write the identity at the same time.
+        let _identity = self.shared.identity.lock().await;
+        let (sender, synced) = oneshot::channel();
+        // The disk may hang, and a runtime that ends would wait for a thread of its pool.
+        std::thread::Builder::new().spawn(move || sender.send(storage.mark_synced()))?;
+        tokio::time::timeout(HUNG_AT_STOP, synced).await?.map_err(io::Error::other)?
     }
 
     /// Ends consensus at once, as a crash would.

@@ -15,6 +15,19 @@ pub(crate) use unix::*;
 #[cfg(windows)]
 pub(crate) use windows::*;
 
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DiskSpace {
+    /// Without the space that is reserved for root.
+    pub(crate) free_bytes: u64,
+    pub(crate) size_bytes: u64,
+}
+
+/// Whether `text` contains the system's error for a full disk. openraft keeps only such texts.
+pub(crate) fn names_full_disk(text: &str) -> bool {
+    let message = |code| std::io::Error::from_raw_os_error(code).to_string();
+    FULL_DISK_ERRORS.into_iter().any(|code| text.contains(&message(code)))
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs::{self, File};

@@ -8,15 +8,22 @@ use std::os::unix::fs::{
 };
 use std::path::Path;
 
+use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::DiskSpace;
 
 /// Whether a directory can be renamed while a file in it is open.
 pub(crate) const RENAMES_OPEN_DIRECTORIES: bool = true;
 
 /// The shell command that kills a process, without the process id.
 pub(crate) const KILL_COMMAND: &str = "kill -9";
+
+/// The codes of the errors for a full disk and an exhausted quota.
+pub(super) const FULL_DISK_ERRORS: [i32; 2] =
+    [Errno::NOSPC.raw_os_error(), Errno::DQUOT.raw_os_error()];
 
 /// `OPEN_MAX` of macOS.
 const MACOS_OPEN_FILES: u64 = 10_240;
@@ -43,6 +50,15 @@ pub(crate) fn sync_file(path: &Path) -> io::Result<()> {
 /// Makes the names of new and renamed files durable.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
+}
+
+/// The space of the file system that holds `path`. This blocks while the disk hangs.
+pub(crate) fn disk_space(path: &Path) -> io::Result<DiskSpace> {
+    let disk = rustix::fs::statvfs(path)?;
+    Ok(DiskSpace {
+        free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+        size_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+    })
 }
 
 /// Fails if the file exists.

@@ -11,9 +11,14 @@ use std::path::Path;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::signal::windows::{CtrlBreak, CtrlC, CtrlClose, ctrl_break, ctrl_c, ctrl_close};
 
+use super::DiskSpace;
+
 pub(crate) const RENAMES_OPEN_DIRECTORIES: bool = false;
 
 pub(crate) const KILL_COMMAND: &str = "taskkill /F /PID";
+
+/// `ERROR_DISK_FULL` and `ERROR_HANDLE_DISK_FULL`.
+pub(super) const FULL_DISK_ERRORS: [i32; 2] = [112, 39];
 
 /// For PowerShell.
 pub(crate) fn export_command(name: &str, value: &str) -> String {
@@ -50,6 +55,11 @@ pub(crate) fn sync_file(path: &Path) -> io::Result<()> {
 /// Windows documents no sync for a directory. So a power cut can lose the newest names.
 pub(crate) fn sync_directory(_path: &Path) -> io::Result<()> {
     Ok(())
+}
+
+/// Rust's standard library does not offer this.
+pub(crate) fn disk_space(_path: &Path) -> io::Result<DiskSpace> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 pub(crate) fn create_file(path: &Path, _mode: u32) -> io::Result<File> {

@@ -8,7 +8,10 @@
 //! - The entries in a snapshot that the node takes are durable before the snapshot.
 //! - An entry is durable before `log_mark` names it, and a vote before its `mark` does.
 //! - The file of `log_mark` is durable before the log has zeros ahead of its records.
+//! - With `os`, the identity names the machine's boot before the log is written. A clean stop
+//!   removes that name after the log is durable.
 
+pub(super) mod fresh_id;
 pub(super) mod identity;
 pub(super) mod leftovers;
 pub(super) mod log;
@@ -25,6 +28,7 @@ use std::{fs, io};
 use super::base::planted::{Planted, PlantedBug};
 use super::base::types::Snapshot;
 use super::config::Durability;
+use crate::errors::FULL_DISK_REMEDY;
 use crate::system;
 use identity::{DataState, Identity};
 use log::{LogStore, MemoryLog, OnDamage};
@@ -182,13 +186,51 @@ impl Storage {
             delete_data(path)?;
             return self.store_new_identity(machine);
         }
-        // `raft.durability` was changed since the last start.
+        // The last stop has synced the log, or `raft.durability` was changed since the last start.
         if machine.is_none() {
             sync(path)?;
         }
         let identity = Identity { machine, ..identity };
         self.store_identity(&identity)?;
         Ok(identity)
+    }
+
+    /// Syncs a closed log that was written with `os`, and notes that in the identity. The data then
+    /// survives a reboot. The next start removes the note.
+    pub(crate) fn mark_synced(&self) -> io::Result<()> {
+        let Self::Directory { path, durability: Durability::Os } = self else { return Ok(()) };
+        let Some(identity) = Identity::read(path)?.filter(|it| it.machine.is_some()) else {
+            return Ok(());
+        };
+        let _lock = log::lock(&path.join(LOG_DIRECTORY))?;
+        // Another process may have used the directory before this one got the lock.
+        if Identity::read(path)?.as_ref() != Some(&identity) {
+            return Ok(());
+        }
+        sync(path)?;
+        Identity { machine: None, ..identity }.write(path)
+    }
+
+    /// Removes the note of [`mark_synced`](Self::mark_synced) that the previous process has made
+    /// since `identity` was loaded. The caller has opened the log, and so holds its lock.
+    pub(crate) fn mark_unsynced(&self, identity: &Identity) -> io::Result<()> {
+        if identity.machine.is_some()
+            && self.stored_identity()?.is_some_and(|stored| stored.machine.is_none())
+        {
+            self.store_identity(identity)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the directory and the remedy to the reason of a failure, if the disk is full.
+    pub(crate) fn explain(&self, reason: String) -> String {
+        match self {
+            Self::Directory { path, .. } if system::names_full_disk(&reason) => {
+                let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
+                format!("{reason}. The disk of {} is full; {FULL_DISK_REMEDY}", path.display())
+            }
+            _ => reason,
+        }
     }
 
     fn store_new_identity(&self, machine: Option<String>) -> io::Result<Identity> {
@@ -334,6 +376,23 @@ mod tests {
             assert_eq!(identity.machine.is_some(), durability == Durability::Os);
             assert_eq!(files(directory.path()).unwrap(), files_before);
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn data_counts_as_synced_only_while_no_process_has_the_log_open() {
+        let directory = tempfile::tempdir().unwrap();
+        let storage = storage(directory.path(), Durability::Os);
+        let is_synced = || storage.stored_identity().unwrap().unwrap().machine.is_none();
+        let identity = storage.load_or_reset_identity().unwrap();
+        // The previous process ends its stop between two steps of this start.
+        storage.mark_synced().unwrap();
+        assert!(is_synced());
+        let _log = storage.open_log_of(&identity).unwrap();
+        storage.mark_unsynced(&identity).unwrap();
+        assert!(!is_synced());
+        assert_eq!(storage.mark_synced().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        assert!(!is_synced());
     }
 
     #[cfg(target_os = "linux")]

@@ -47,6 +47,7 @@ pub(in crate::raft) async fn start_consensus(
 ) -> Result<StartedConsensus, RaftStartError> {
     let storage_error = |error| RaftStartError::storage(options.data_dir.clone(), error);
     let mut log = storage.open_log_of(identity).map_err(storage_error)?;
+    storage.mark_unsynced(identity).map_err(storage_error)?;
     if let Storage::Directory { path, .. } = storage {
         remove_leftovers(path);
     }
@@ -74,7 +75,8 @@ pub(in crate::raft) async fn start_consensus(
     let network = ConnectionFactory { client_pool: client_pool.clone(), disk: disk.clone() };
     let consensus = Consensus::new(identity.node, Arc::new(config), network, log, machine)
         .await
-        .map_err(|error| RaftStartError::Consensus { reason: outputs.failure(&error) })?;
+        .map_err(|error| storage.explain(outputs.failure(&error)))
+        .map_err(|reason| RaftStartError::Consensus { reason })?;
     let interval = options.raft.snapshot_interval;
     let compaction = Compaction {
         consensus: consensus.clone(),

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use crate::errors::FULL_DISK_REMEDY;
 use crate::net::Dialer;
 use crate::raft::base::cluster_clock::Clock;
 use crate::raft::config::{ClusterConfig, InvalidRaftSetting, RaftConfig};
@@ -76,6 +77,10 @@ impl RaftStartError {
             io::ErrorKind::WouldBlock => Self::InUse { directory },
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
                 Self::Damaged { directory, source }
+            }
+            kind @ (io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                let source = io::Error::new(kind, format!("{source}; {FULL_DISK_REMEDY}"));
+                Self::Storage { directory, source }
             }
             _ => Self::Storage { directory, source },
         }
