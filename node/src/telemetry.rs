@@ -1,7 +1,9 @@
 //! Starts the log, and exports the metrics for Prometheus.
 
+mod line_queue;
 #[cfg(test)]
 mod manual_tests;
+mod standard_error;
 mod text_fields;
 mod unique_keys;
 
@@ -22,11 +24,16 @@ use crate::apps::routes::most_detailed_log_level;
 use crate::config::{LogConfig, LogFormat};
 use crate::errors::write_with_causes;
 use crate::interim_log;
-use crate::metrics::events::{EventSeries, OTHER_EVENTS, write_series};
+use crate::metrics::events::EventMonitor;
 use crate::metrics::{self as ours, Delays, NodeGauges, Sample};
 use crate::server::Io;
+use standard_error::{QueuedStderr, Starter};
 use text_fields::TextFields;
 use unique_keys::UniqueKeys;
+
+pub(crate) use standard_error::{
+    flush_log, report_dropped_lines, unread_log_warning, write_last_line,
+};
 
 /// Why the log cannot start.
 #[derive(thiserror::Error)]
@@ -51,13 +58,27 @@ static STARTED_BY_NODE: OnceLock<LogConfig> = OnceLock::new();
 /// A node starts the log too, unless the program has a logger. So a program needs this function
 /// only to log before it starts a node, or from its own threads without [`Node::run`].
 ///
+/// This log is synchronous: a thread that logs waits until standard error takes the line. The log
+/// that a node or a [`Program`](crate::Program) starts has a queue, and outlasts a stalled reader.
+///
 /// [`Node::run`]: crate::node::Node::run
 pub fn start_log(config: &LogConfig) -> Result<(), LogError> {
     if STARTED_BY_NODE.get() == Some(config) && interim_log::make_global() {
+        standard_error::bypass_queue();
         return Ok(());
     }
     let subscriber = subscriber(config, std::io::stderr)?;
     Ok(tracing::subscriber::set_global_default(subscriber)?)
+}
+
+/// Like [`start_log`], but with the queue.
+pub(crate) fn start_log_of_program(config: &LogConfig) -> Result<(), LogError> {
+    if STARTED_BY_NODE.get() == Some(config) && interim_log::make_global() {
+        return Ok(());
+    }
+    tracing::subscriber::set_global_default(subscriber(config, || QueuedStderr)?)?;
+    standard_error::start_queue(Starter::Program);
+    Ok(())
 }
 
 /// Starts the log for a node, unless the program has a logger already. The program may still set
@@ -68,9 +89,10 @@ pub(crate) async fn start_log_of_node(config: &LogConfig) {
         return;
     }
     if !interim_log::thread_has_logger()
-        && let Ok(subscriber) = subscriber(config, std::io::stderr)
+        && let Ok(subscriber) = subscriber(config, || QueuedStderr)
         && STARTED_BY_NODE.set(config.clone()).is_ok()
     {
+        standard_error::start_queue(Starter::Node);
         interim_log::start(subscriber);
     }
     interim_log::use_on_this_thread();
@@ -118,7 +140,7 @@ impl<S: Subscriber> Layer<S> for ApplicationLevel {
 pub struct Exporter {
     recorder: PrometheusRecorder,
     gauges: Box<dyn Fn() -> NodeGauges + Send + Sync>,
-    events: Box<dyn Fn() -> Vec<EventSeries> + Send + Sync>,
+    events: Box<dyn Fn() -> String + Send + Sync>,
     /// The server of a program that may have metrics of its own.
     application: Option<Io>,
 }
@@ -133,14 +155,11 @@ impl Exporter {
         for Sample { name, unit, help, .. } in ours::counters() {
             recorder.describe_counter(name.into(), Some(unit), help.into());
         }
-        let events = Box::new(|| vec![EventSeries::new(OTHER_EVENTS)]);
+        let events = Box::new(|| EventMonitor::default().render(tokio::time::Instant::now()));
         Self { recorder, gauges: Box::new(gauges), events, application: None }
     }
 
-    pub(crate) fn with_events(
-        self,
-        events: impl Fn() -> Vec<EventSeries> + Send + Sync + 'static,
-    ) -> Self {
+    pub(crate) fn with_events(self, events: impl Fn() -> String + Send + Sync + 'static) -> Self {
         Self { events: Box::new(events), ..self }
     }
 
@@ -159,7 +178,7 @@ impl Exporter {
         {
             write_histogram(name, help, delays, &mut text);
         }
-        write_series(&(self.events)(), &mut text);
+        text += &(self.events)();
         ours::write_gauges(&(self.gauges)(), &mut text);
         if let Some(io) = &self.application {
             write_own_metrics(io, &mut text);

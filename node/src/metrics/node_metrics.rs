@@ -179,6 +179,11 @@ declare_counters! {
     /// 1 if this node has dropped a half-written record of its log at the start.
     "flotilla_raft_torn_writes_total" { pub(crate) static TORN_WRITES; }
 
+    // The log.
+
+    /// Lines of the log that were lost, because standard error was not read, or failed.
+    "flotilla_log_lines_dropped_total" { pub(crate) static LOG_LINES_DROPPED; }
+
     // Links between nodes.
 
     /// Messages to other nodes.

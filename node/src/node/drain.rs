@@ -34,6 +34,7 @@ use tracing::{info, warn};
 use super::Node;
 use super::drain_schedule::DrainSchedule;
 use crate::errors::write_with_causes;
+use crate::telemetry::flush_log;
 use crate::transport::Pace;
 
 /// Some tasks had not ended when the drain timeout expired.
@@ -127,6 +128,7 @@ impl Node {
             self.stop_tasks.cancel();
             self.backbone.raft.stop().await;
             std::mem::forget(abort);
+            flush_log();
             let remaining = self.tasks.len() + self.backbone.cluster.handlers.len();
             drained.map_err(|_elapsed| DrainError { remaining, timeout })
         })

@@ -20,6 +20,7 @@ use crate::config::{Args, FullConfig, Reread};
 use crate::errors::write_with_causes;
 use crate::interim_log;
 use crate::system::{Hangups, StopSignals};
+use crate::telemetry::flush_log;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -180,7 +181,10 @@ impl Node {
                 }
                 Err(error) => return self.drain_and_fail(RunError::Signals(error)).await,
             }
-            self.run_beside(signals.into_stream(), server, drain_ended).await
+            let ended = self.run_beside(signals.into_stream(), server, drain_ended).await;
+            // The program may print the error next, and exit.
+            flush_log();
+            ended
         })
     }
 

@@ -29,7 +29,7 @@ use crate::limits::raise_open_files;
 use crate::node::{Node, Signals};
 use crate::scheduling::schedule;
 use crate::server::Io;
-use crate::telemetry::{LogError, start_log};
+use crate::telemetry::{LogError, start_log_of_program};
 use terminal::{Failure, exit_code, is_closed_pipe, print_warnings};
 
 /// Makes a program a whole node, with the commands, flags, settings, signals and runtime of the
@@ -213,7 +213,7 @@ impl Program {
             }
             Ok(new)
         })));
-        match start_log(&config.base.log) {
+        match start_log_of_program(&config.base.log) {
             Ok(()) | Err(LogError::Installed(_)) => {}
             Err(error) => return Err(error.into()),
         }

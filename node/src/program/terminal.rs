@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use crate::config::ConfigError;
 use crate::random;
+use crate::telemetry::{flush_log, write_last_line};
 
 pub(super) type Failure = Box<dyn Error>;
 
@@ -23,7 +24,10 @@ pub(super) fn is_closed_pipe(failure: &Failure) -> bool {
 
 /// Reports a failure, and returns the exit code.
 pub(super) fn exit_code(result: Result<(), Failure>) -> u8 {
-    let Err(failure) = result else { return 0 };
+    let Err(failure) = result else {
+        flush_log();
+        return 0;
+    };
     if let Some(usage) = failure.downcast_ref::<clap::Error>() {
         usage.exit();
     }
@@ -37,8 +41,7 @@ fn report(failure: &dyn Error) {
     for cause in std::iter::successors(failure.source(), |&cause| cause.source()) {
         text.push_str(&format!(": {cause}"));
     }
-    // If this fails, there is no other place to report the error.
-    let _ = writeln!(io::stderr(), "flotilla: {text}");
+    write_last_line(&format!("flotilla: {text}"));
 }
 
 pub(super) fn print_warnings(warnings: &[String]) {
