@@ -5,6 +5,7 @@
 
 mod admin_view;
 mod built_in_apps;
+mod disk_space;
 mod drain;
 mod drain_schedule;
 mod greeting;
@@ -248,6 +249,11 @@ impl Node {
         self.tasks.spawn(self.stop_tasks.clone().run_until_cancelled_owned(watching));
     }
 
+    fn watch_log(&self) {
+        let reporting = crate::telemetry::report_dropped_lines();
+        self.tasks.spawn(self.stop_tasks.clone().run_until_cancelled_owned(reporting));
+    }
+
     fn start_rebalancer(&self, view: AdminView) -> Arc<Rebalancer> {
         let settings = RebalanceSettings {
             node_name: self.config.base.node.name.clone(),
@@ -269,6 +275,8 @@ impl Node {
             tokens: self.io.tokens().cloned(),
             transport: self.transport.clone(),
             health: self.health.clone(),
+            disk: self.watch_disk(),
+            certificates: self.reloadable.certificates.clone(),
             drain_requested: self.drain_requested.clone(),
             has_client_port,
             max_session_bytes: self.config.max_session_total_bytes,
@@ -284,9 +292,15 @@ impl Node {
         let admin = admin.with_health(move || healthy.health()).with_operations(operations);
         let events = self.client_events.clone();
         let name = self.config.base.node.name.clone();
-        let tables = move || admin_view.table_usage();
-        let monitor =
-            ServiceMonitor::start(self.io.cluster(), name, self.gateway.clone(), events, tables);
+        let machine = admin_view.clone();
+        let monitor = ServiceMonitor::start(
+            self.io.cluster(),
+            name,
+            self.gateway.clone(),
+            events,
+            move || admin_view.table_usage(),
+            move |name| machine.machine_warnings(name),
+        );
         let admin = admin.with_monitor(monitor);
         let admin = admin.with_compatibility(self.config.selected_release().in_effect());
         let has_admin_ui = self.config.base.apps.contains(&App::Admin);

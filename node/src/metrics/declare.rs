@@ -187,6 +187,13 @@ impl GaugeValue for u64 {
     }
 }
 
+/// An unknown value has no row.
+impl GaugeValue for Option<u64> {
+    fn rows(&self) -> Rows<f64> {
+        self.iter().flat_map(GaugeValue::rows).collect()
+    }
+}
+
 impl GaugeValue for f64 {
     fn rows(&self) -> Rows<f64> {
         vec![("", *self)]

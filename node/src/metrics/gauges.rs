@@ -105,6 +105,14 @@ declare_gauges! {
         "flotilla_clock_offset_seconds" { clock_offset_seconds: f64 }
         /// Age of the write or sync of the log that has not ended. 0 if there is none.
         "flotilla_raft_open_sync_seconds" { open_sync_seconds: f64 }
+        /// Free space on the disk of `data_dir`. Missing on Windows, and with the durability
+        /// `memory`.
+        "flotilla_disk_free_bytes" { disk_free_bytes: Option<u64> }
+        /// Size of the disk of `data_dir`. Missing like the free space.
+        "flotilla_disk_size_bytes" { disk_size_bytes: Option<u64> }
+        /// 1 while the status warns of that disk, because less than 20 % and less than 5 GB are free,
+        /// else 0.
+        "flotilla_disk_low" { is_disk_low: bool }
         /// How long this node has known of a log entry that it has not applied.
         "flotilla_raft_lag_seconds" { lag_seconds: f64 }
         /// 1 while this node has let its clients and workers go because of a fault, else 0.

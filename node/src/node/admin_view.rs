@@ -1,11 +1,12 @@
 //! Collects what a node shows at its admin port: gauges, health and readiness.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::disk_space::DiskWatch;
 use super::health::Health;
 use crate::apps::gateway::Gateway;
 use crate::apps::push::ClientEvents;
@@ -15,10 +16,11 @@ use crate::compatibility::Compatibility;
 use crate::limits;
 use crate::metrics::waits::long_seconds;
 use crate::metrics::{NodeGauges, TableUsage};
+use crate::net::Certificates;
 use crate::raft::{GroupMember, OutOfService, Role, Sickness, Status};
 use crate::server::Io;
 use crate::state::NodeStatus;
-use crate::telemetry::Exporter;
+use crate::telemetry::{Exporter, unread_log_warning};
 use crate::transport::Transport;
 
 /// A disk that hangs for this long fails `/healthz`, so that a supervisor replaces the node.
@@ -34,6 +36,8 @@ pub(super) struct AdminView {
     pub(super) client_events: Option<Arc<ClientEvents>>,
     pub(super) tokens: Option<Arc<Tokens>>,
     pub(super) health: Health,
+    pub(super) disk: DiskWatch,
+    pub(super) certificates: Certificates,
     /// Cancelled once the node is to stop.
     pub(super) drain_requested: CancellationToken,
     /// Whether the node has its own port for clients. That port refuses clients while too many
@@ -57,7 +61,7 @@ impl AdminView {
             compatibility: vec![(version, 1.0)],
             ..self.gauges()
         })
-        .with_events(move || cluster.events.series(Instant::now()))
+        .with_events(move || cluster.events.render(Instant::now()))
         .with_application(io)
     }
 
@@ -75,6 +79,7 @@ impl AdminView {
         let (outboxes, largest_bytes) = self.transport.outbox_sizes();
         let windows = view.window_stats();
         let health = raft.health_stats();
+        let disk = self.disk.reading();
         let keys = self.keys_status();
         let queue = &view.presence().queue;
         let waited_ms =
@@ -114,6 +119,9 @@ impl AdminView {
             members_clock_offset_seconds: health.members_clock_offset.as_secs_f64(),
             clock_offset_seconds: stats.clock_difference_ms as f64 / 1000.0,
             open_sync_seconds: health.open_sync.as_secs_f64(),
+            disk_free_bytes: disk.map(|it| it.space.free_bytes),
+            disk_size_bytes: disk.map(|it| it.space.size_bytes),
+            is_disk_low: disk.is_some_and(|it| it.is_low),
             lag_seconds: health.lag.as_secs_f64(),
             is_out_of_service: raft.is_out_of_service(),
             parcel_store_bytes: raft.parcel_stats().stored_bytes as f64,
@@ -147,6 +155,19 @@ impl AdminView {
 
     pub(super) fn table_usage(&self) -> Vec<TableUsage> {
         super::tables::usage(self)
+    }
+
+    /// The warnings about the disk, the log and the certificates of this node, whose name is `node`.
+    pub(super) fn machine_warnings(&self, node: &str) -> Vec<String> {
+        let certificates = self.certificates.warnings(SystemTime::now()).into_iter();
+        let certificates =
+            certificates.map(|it| format!("{} of {node}: {}", it.setting, it.problem));
+        self.disk
+            .warning(node)
+            .into_iter()
+            .chain(unread_log_warning(node))
+            .chain(certificates)
+            .collect()
     }
 
     pub(super) fn keys_status(&self) -> KeysStatus {

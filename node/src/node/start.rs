@@ -52,6 +52,7 @@ impl Node {
 
     fn serve(&self, Listeners { clients, admin, push }: Listeners) {
         self.watch_health();
+        self.watch_log();
         self.watch_certificates();
         self.watch_recovery_windows();
         if let Some((port, push)) = push.zip(self.reloadable.push.clone()) {
@@ -240,6 +241,7 @@ fn new_server(backbone: &Backbone, full: &FullConfig) -> Io {
         io.let_clients_publish(rules);
     }
     io.cluster().events.set_listed_names(&full.metrics_events);
+    io.report_denied_handshakes();
     io.cluster().set_presence_rooms(PresenceRooms::new(&full.presence_rooms));
     io
 }

@@ -6,13 +6,16 @@
 //! - `explanation`: whom a target reaches, and why not. No I/O
 //! - `verdict`: whom an emit has reached
 //! - `recording`: the lines of one watch on one node
+//! - `all_sockets`: the lines of a watch of all sockets
 //! - `recorder`: the hooks that fill the recordings
 //! - `event_warnings`: the sentences about failing and slow events
+//! - `silent_nodes`: the nodes that count as alive, but answer no request
 //! - `service_status`: the workers and queues of all nodes, for the command `status`
 //!
 //! A watch works like the admin UI. The command polls one node, which asks all nodes. Each node
 //! records while it is asked. The command keeps the cursors, so a lost response loses no line.
 
+mod all_sockets;
 mod event_warnings;
 mod explanation;
 mod history;
@@ -21,6 +24,7 @@ mod recording;
 mod redaction;
 mod secret_names;
 mod service_status;
+mod silent_nodes;
 mod subject;
 mod verdict;
 
@@ -124,6 +128,9 @@ impl Diagnostics {
     pub(crate) async fn watch(&self, body: &[u8]) -> Result<String, String> {
         let request: &WatchRequest = &serde_json::from_slice(body).map_err(invalid)?;
         request.filter.subject.iter().try_for_each(Subject::check)?;
+        if request.filter.all && request.filter.subject.is_some() {
+            return Err("a watch has either all sockets or a subject, not both".to_owned());
+        }
         let members = self.io.cluster().raft().members();
         if members.is_empty() {
             return Err("this node is not in a cluster yet; see flotilla status".to_owned());
@@ -137,10 +144,16 @@ impl Diagnostics {
 
     async fn lines_of(&self, node: NodeId, request: &WatchRequest) -> Result<NodeLines, String> {
         let response = self.io.cluster().call(&WATCH, node, request, ANSWER_TIMEOUT).await;
-        response.map_err(|failure| match failure {
+        let lines = response.map_err(|failure| match failure {
             CallFailure::OldVersion(_) => format!("it {failure}, and watch needs 0.1.4"),
             _ => format!("it {failure}"),
-        })?
+        })??;
+        if request.filter.all && !lines.all {
+            return Err("it is too old for --all, which needs 0.1.11; watch its clients with \
+                        --user, --room or --socket"
+                .to_owned());
+        }
+        Ok(lines)
     }
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::event_warnings::{MAX_FINDINGS, event_warnings};
+use super::silent_nodes::SilentNodes;
 use crate::adapter::{CallFailure, Cluster, NodeCall};
 use crate::apps::services::gateway::{Gateway, GatewayReport, WorkerReport};
 use crate::apps::services::push::ClientEvents;
@@ -19,7 +20,7 @@ use crate::metrics::waits::long_seconds;
 use crate::raft::GroupMember;
 use crate::ticks::sleep_about;
 
-const REPORT: NodeCall<(), NodeServices> = NodeCall::new(",status", "services", "0.1.5");
+pub(super) const REPORT: NodeCall<(), NodeServices> = NodeCall::new(",status", "services", "0.1.5");
 
 /// Operators ask for the status just when a node hangs, so it must not wait long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -61,15 +62,18 @@ pub(crate) struct ServiceStatus {
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct NodeServices {
+pub(super) struct NodeServices {
     gateway: Option<GatewayReport>,
     wait_warnings: Vec<String>,
     findings: Vec<Finding>,
     /// How long the oldest event has waited for the webhook, if that is too long.
     webhook_backlog_seconds: Option<u64>,
-    /// About the tables that are not replicated, slow peers, and dropped copies of data.
+    /// About the machine, the tables that are not replicated, slow peers, and dropped copies of data.
     table_warnings: Vec<String>,
 }
+
+/// Takes the name of this node.
+type MachineWarnings = dyn Fn(&str) -> Vec<String> + Send + Sync;
 
 pub(crate) struct ServiceMonitor {
     cluster: Arc<Cluster>,
@@ -77,6 +81,8 @@ pub(crate) struct ServiceMonitor {
     gateway: Option<Arc<Gateway>>,
     client_events: Option<Arc<ClientEvents>>,
     tables: Box<dyn Fn() -> Vec<TableUsage> + Send + Sync>,
+    machine_warnings: Box<MachineWarnings>,
+    silent_nodes: Arc<SilentNodes>,
 }
 
 impl ServiceMonitor {
@@ -86,10 +92,17 @@ impl ServiceMonitor {
         gateway: Option<Arc<Gateway>>,
         client_events: Option<Arc<ClientEvents>>,
         tables: impl Fn() -> Vec<TableUsage> + Send + Sync + 'static,
+        machine_warnings: impl Fn(&str) -> Vec<String> + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let tables = Box::new(tables);
-        let monitor =
-            Arc::new(Self { cluster: cluster.clone(), node_name, gateway, client_events, tables });
+        let monitor = Arc::new(Self {
+            cluster: cluster.clone(),
+            node_name,
+            gateway,
+            client_events,
+            tables: Box::new(tables),
+            machine_warnings: Box::new(machine_warnings),
+            silent_nodes: SilentNodes::start(cluster),
+        });
         cluster.spawn(cluster.handler_waits.clone().watch());
         cluster.spawn(collect_events(cluster.clone()));
         cluster.register(&REPORT, &monitor, |monitor, ()| ready(monitor.own_services()));
@@ -98,7 +111,8 @@ impl ServiceMonitor {
 
     pub(crate) async fn status(&self) -> ServiceStatus {
         let raft = self.cluster.raft();
-        let reports = raft.members().into_iter().map(|GroupMember { node, name, .. }| async move {
+        let members = raft.members();
+        let reports = members.iter().cloned().map(|GroupMember { node, name, .. }| async move {
             let is_down = raft.read_state(|state| state.alive(node).is_none());
             if is_down && node != raft.node_id() {
                 return (name, Err(CallFailure::Unreachable));
@@ -106,9 +120,18 @@ impl ServiceMonitor {
             (name, self.cluster.call(&REPORT, node, &(), RESPONSE_TIMEOUT).await)
         });
         let mut reports = join_all(reports).await;
+        let silent_warnings: Vec<String> = (members.iter().zip(&reports))
+            .filter(|(_, (_, report))| matches!(report, Err(CallFailure::NoResponse)))
+            .filter_map(|(member, _)| self.silent_nodes.warning(member.node, &member.name))
+            .collect();
         reports.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
         let workers_optional = !self.cluster.has(Behaviour::StatusNeedsWorkers);
         let mut status = ServiceStatus::of(reports, workers_optional);
+        status.table_warnings.extend(silent_warnings);
+        if members.iter().all(|member| member.node != raft.node_id()) {
+            // These warnings may explain why this node cannot join.
+            status.table_warnings.extend((self.machine_warnings)(&self.node_name));
+        }
         status.table_warnings.extend(self.table_warnings(TableUsage::is_replicated));
         status.table_warnings.extend(self.cluster.direct_namespace_warning());
         status
@@ -144,6 +167,7 @@ impl ServiceMonitor {
             gateway: self.gateway.as_deref().map(Gateway::report),
             webhook_backlog_seconds: backlog.map(|wait| wait.as_secs()),
             table_warnings: [
+                (self.machine_warnings)(&self.node_name),
                 self.table_warnings(|usage| !usage.is_replicated()),
                 self.cluster.lag_warnings(&self.node_name),
                 self.gateway.iter().flat_map(|it| it.copy_warnings(&self.node_name)).collect(),
@@ -156,6 +180,9 @@ impl ServiceMonitor {
 async fn collect_events(cluster: Arc<Cluster>) {
     loop {
         sleep_about(Duration::from_secs(1)).await;
+        let raft = cluster.raft();
+        let sockets = raft.read_state(|state| state.sockets_of(raft.node_id()));
+        cluster.events.note_sockets(sockets as u64, Instant::now());
         cluster.events.collect(Instant::now());
     }
 }
