@@ -345,7 +345,8 @@ function nodeCard(status, member) {
       { class: "sockets" },
       html("b", {}, numbers.format(sockets)),
       sockets === 1 ? " socket " : " sockets ",
-      trendOf(name),
+      // The cluster counts the sockets of a lost node until it declares that node dead.
+      state === "unreachable" ? html("span", { class: "trend" }, "last known") : trendOf(name),
     ),
     dotsFor(sockets),
     hasWorkers(status) && workersOf(status, member),
