@@ -113,7 +113,11 @@ pub(crate) trait Observer: Send + Sync {
         change: SocketChange<'_>,
     );
 
-    fn handle_activity(&self, socket: SocketId, activity: Activity<'_>);
+    /// `namespace` is `None` only for the panic of a handler.
+    fn handle_activity(&self, namespace: Option<&str>, socket: SocketId, activity: Activity<'_>);
+
+    /// A worker's handler has failed after the node had forgotten its socket.
+    fn handle_late_failure(&self, event: &str, error: &str);
 
     fn handle_refusal(&self, refused: RefusedConnect<'_>);
 

@@ -1,4 +1,4 @@
-//! The command `watch`, which prints what happens to a user, a room or a socket on all nodes.
+//! The command `watch`, which prints what happens to a user, a room or any socket on all nodes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -21,9 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args)]
 #[command(
-    group(ArgGroup::new("subject").args(["user", "room", "socket"])),
-    group(ArgGroup::new("any").args(["user", "room", "socket", "event"]).multiple(true).required(true)),
-    after_help = "Example:\n  flotilla watch --user 7 --event paid"
+    group(ArgGroup::new("subject").args(["user", "room", "socket", "all"])),
+    group(ArgGroup::new("any").args(["user", "room", "socket", "all", "event"]).multiple(true).required(true)),
+    after_help = "Example:\n  flotilla watch --user 7 --event paid\n  flotilla watch --all --event save"
 )]
 pub(super) struct WatchFlags {
     /// The sockets whose session has this user
@@ -35,6 +35,9 @@ pub(super) struct WatchFlags {
     /// The socket with this id
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     socket: Option<String>,
+    /// The events of all sockets, with their acks and errors. The event `connect` has the logins
+    #[arg(long)]
+    all: bool,
     /// Leave out other events. Show each emit of this one, and why it misses the user or socket
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     event: Option<String>,
@@ -50,18 +53,19 @@ pub(super) struct WatchFlags {
 
 /// Runs until a signal or a closed pipe ends it. Only a failure of the first poll is an error.
 pub(super) fn watch(flags: WatchFlags, configure: Configure<'_>) -> Result<(), Failure> {
-    let WatchFlags { user, room, socket, event, payloads, json, node } = flags;
+    let WatchFlags { user, room, socket, all, event, payloads, json, node } = flags;
     let subjects = [user.map(Subject::User), room.map(Subject::Room), socket.map(Subject::Socket)];
-    let filter = WatchFilter { subject: subjects.into_iter().flatten().next(), event, payloads };
+    let subject = subjects.into_iter().flatten().next();
+    let filter = WatchFilter { subject, event, payloads, all };
     let mut request = WatchRequest { id: random::number(), filter, cursors: Vec::new() };
     let client = AdminClient::new(&node, configure)?;
     let mut nodes = BTreeMap::<NodeId, WatchedNode>::new();
     loop {
         let time = timestamp(SystemTime::now());
-        let (reports, absence) = match client.post("/watch", &json!(request)) {
-            Ok(answer) => (serde_json::from_str(&answer)?, "it has left the cluster".to_owned()),
+        let (reports, absence) = match poll(&client, &request) {
+            Ok(reports) => (reports, "it has left the cluster".to_owned()),
             Err(failure) if nodes.is_empty() => return Err(failure),
-            Err(failure) => (Vec::<NodeReport>::new(), failure.to_string()),
+            Err(failure) => (Vec::new(), failure.to_string()),
         };
         let mut answers = BTreeMap::new();
         for NodeReport { id, name, lines } in reports {
@@ -83,6 +87,17 @@ pub(super) fn watch(flags: WatchFlags, configure: Configure<'_>) -> Result<(), F
         request.cursors = nodes.values().filter_map(|node| node.cursor).collect();
         std::thread::sleep(POLL_INTERVAL);
     }
+}
+
+fn poll(client: &AdminClient, request: &WatchRequest) -> Result<Vec<NodeReport>, Failure> {
+    let reports: Vec<NodeReport> = serde_json::from_str(&client.post("/watch", &json!(request))?)?;
+    // An older node does not pass the flag on to the others.
+    if request.filter.all && reports.iter().flat_map(|report| &report.lines).any(|it| !it.all) {
+        return Err("the asked node is too old for --all, which needs 0.1.11; name a newer node \
+                    with --admin, or use --user, --room or --socket"
+            .into());
+    }
+    Ok(reports)
 }
 
 #[derive(Default)]

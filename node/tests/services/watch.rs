@@ -29,9 +29,8 @@ async fn watch_names_why_an_event_was_not_handled() {
     let mut client = Client::open(addresses.listen).await;
     client.connect("/", "").await;
 
-    let filter = json!({"subject": {"room": "watched"}, "payloads": false});
-    let request = json!({"id": 1, "filter": filter, "cursors": []}).to_string();
-    let lines = async || {
+    let lines_of = async |id: u64, filter: Value| {
+        let request = json!({"id": id, "filter": filter, "cursors": []}).to_string();
         let sent = roaming::send(addresses.admin, "POST /watch HTTP/1.1\r\n", request.as_bytes());
         let reports: Value =
             serde_json::from_str(&roaming::receive(sent.await).await.body).unwrap();
@@ -39,7 +38,11 @@ async fn watch_names_why_an_event_was_not_handled() {
         let parse = |line: Value| serde_json::from_str::<Value>(line.as_str().unwrap()).unwrap();
         lines.into_iter().map(parse).collect::<Vec<_>>()
     };
+    let lines =
+        async || lines_of(1, json!({"subject": {"room": "watched"}, "payloads": false})).await;
+    let lines_of_all = async || lines_of(2, json!({"all": true, "payloads": false})).await;
     until("the watched socket", async || lines().await.pop()).await;
+    lines_of_all().await;
 
     for (event, kind, why) in [
         ("unknown", "drop", "no handler has this event"),
@@ -56,6 +59,8 @@ async fn watch_names_why_an_event_was_not_handled() {
         let is_wanted = |line: &Value| line["event"] == event && line["kind"] == kind;
         let line = until(event, async || lines().await.into_iter().find(is_wanted)).await;
         assert_eq!(line["why"], why);
+        let line = until(event, async || lines_of_all().await.into_iter().find(is_wanted)).await;
+        assert!(line["why"].as_str().unwrap().starts_with(why), "{line}");
     }
 
     client.send(r#"21["fails"]"#).await;

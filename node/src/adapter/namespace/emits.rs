@@ -82,9 +82,10 @@ impl Adapter {
 
     /// Passes a client's ack to the node that waits for it.
     pub fn handle_ack(&self, recipient: &Recipient, id: u64, payload: Payload) {
-        self.cluster
-            .observer
-            .tell(|it| it.handle_activity(recipient.id, Activity::ClientAck(id, &payload)));
+        self.cluster.observer.tell(|observer| {
+            let activity = Activity::ClientAck(id, &payload);
+            observer.handle_activity(Some(&self.name), recipient.id, activity);
+        });
         if let Some(requester) = recipient.take_pending_ack(id) {
             self.cluster.report_ack(requester, AckReport::Answer(recipient.id, payload));
         }

@@ -375,7 +375,8 @@ impl Adapter {
                 range = Some((range.map_or(position, |(first, _)| first), position));
                 self.cluster.observer.tell(|observer| {
                     let payload = packet.to_payload();
-                    observer.handle_activity(recipient.id, Activity::Replayed(&payload));
+                    let activity = Activity::Replayed(&payload);
+                    observer.handle_activity(Some(&self.name), recipient.id, activity);
                 });
             }
             for part in parts {

@@ -11,10 +11,9 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::recording::{
-    Budget, Entry, Lines, NodeLines, Recording, WatchFilter, WatchRequest, WatchedSocket,
+    Budget, Entry, Lines, NodeLines, Recording, WatchFilter, WatchRequest, WatchedSocket, kind_of,
 };
 use super::redaction::{self, name, names};
-use super::secret_names::is_secret_event;
 use super::subject::{Subject, user_of};
 use super::verdict::Emit;
 use crate::adapter::{
@@ -22,6 +21,7 @@ use crate::adapter::{
 };
 use crate::apps::services::admin_ui;
 use crate::limits::WarningLimit;
+use crate::metrics::events::CONNECT_EVENT;
 use crate::server::Io;
 use crate::socketio::Payload;
 use crate::state::{Namespace, Packet, SocketId, State, Target, USER_KEY};
@@ -75,7 +75,7 @@ impl Recorder {
                 self.add_present_sockets(&watch);
             }
             let entries = lock(&watch.recording).take_entries();
-            Ok(lines.add_and_read(entries, &request))
+            Ok(NodeLines { all: watch.filter.all, ..lines.add_and_read(entries, &request) })
         });
         polled.await.map_err(|error| error.to_string())?
     }
@@ -143,14 +143,33 @@ impl Recorder {
     }
 
     fn add_problem(&self, socket: SocketId, event: &str, problem: EventProblem<'_>) {
-        for watch in self.watches.load().iter().filter(|watch| watch.filter.shows_name(event)) {
+        // Released scripts know the failure of a connect handler by this name.
+        let shown = if event == CONNECT_EVENT { "connection" } else { event };
+        let activity = Activity::EventProblem(shown, problem);
+        let shows = |filter: &WatchFilter| filter.shows_name(event) || filter.shows_name(shown);
+        for watch in self.watches.load().iter().filter(|watch| shows(&watch.filter)) {
+            lock(&watch.recording).add_for(socket, Budget::Packets, kind_of(activity), |entry| {
+                entry.with_activity(activity, &watch.filter)
+            });
+        }
+    }
+
+    /// Notes an activity in the watches of all sockets.
+    fn add_for_all(&self, namespace: Option<&str>, socket: SocketId, activity: Activity<'_>) {
+        for watch in self.watches.load().iter().filter(|watch| watch.filter.all) {
+            let filter = &watch.filter;
             let mut recording = lock(&watch.recording);
-            if recording.sockets.contains_key(&socket) {
-                let (kind, why) = describe(event, problem);
-                recording.add_for(socket, Budget::Packets, kind, |entry| {
-                    entry.with(json!({"event": name(event), "why": why}))
-                });
+            let Some(budget) = recording.awaited.select(filter, socket, activity) else { continue };
+            if recording.skip_if_full(budget) {
+                continue;
             }
+            drop(recording);
+            let fields =
+                socket_fields(namespace, Some(socket), self.user_in_state(socket).as_ref());
+            let entry = Entry::new(kind_of(activity)).with(fields);
+            let mut recording = lock(&watch.recording);
+            let entry = recording.awaited.complete(entry, filter, socket, activity);
+            recording.add(budget, || entry);
         }
     }
 
@@ -159,13 +178,13 @@ impl Recorder {
     }
 }
 
-fn socket_fields(namespace: &str, socket: Option<SocketId>, user: Option<&Value>) -> Value {
+fn socket_fields(namespace: Option<&str>, socket: Option<SocketId>, user: Option<&Value>) -> Value {
     let user = user.map(|user| redaction::session_value(USER_KEY, user));
-    json!({"socket": socket, "user": user, "namespace": name(namespace)})
+    json!({"socket": socket, "user": user, "namespace": namespace.map(name)})
 }
 
 fn watched(namespace: &str, socket: &Arc<Recipient>, user: Option<&Value>) -> WatchedSocket {
-    let fields = socket_fields(namespace, Some(socket.id), user);
+    let fields = socket_fields(Some(namespace), Some(socket.id), user);
     WatchedSocket { recipient: Arc::downgrade(socket), fields }
 }
 
@@ -193,23 +212,6 @@ fn log_if_unheard(emit: &Emit, event: &Payload, after: &State) {
     }
 }
 
-/// The kind of the line, and its sentence.
-fn describe(event: &str, problem: EventProblem<'_>) -> (&'static str, String) {
-    let with_error = |sentence: &str, error: &str| {
-        if error.is_empty() || is_secret_event(event) {
-            return sentence.to_owned();
-        }
-        format!("{sentence}: {}", redaction::error_message(error))
-    };
-    match problem {
-        EventProblem::NoListener => ("drop", "no handler has this event".to_owned()),
-        EventProblem::Rejected(error) => ("drop", with_error("middleware has rejected it", error)),
-        EventProblem::Dropped(why) => ("drop", why.to_owned()),
-        EventProblem::Failed(error) => ("error", with_error("its handler has failed", error)),
-        EventProblem::NoWorker => ("waiting", "no worker serves this client".to_owned()),
-    }
-}
-
 impl Observer for Recorder {
     fn handle_change(
         &self,
@@ -228,6 +230,14 @@ impl Observer for Recorder {
         };
         let user = session.and_then(|session| session.object.get(USER_KEY));
         for watch in self.watches.load().iter().filter(|_| !self.is_hidden(namespace)) {
+            if watch.filter.all
+                && watch.filter.shows_name(CONNECT_EVENT)
+                && matches!(change, SocketChange::Connected { .. })
+            {
+                lock(&watch.recording).add(Budget::Packets, || {
+                    Entry::new(kind).with(socket_fields(Some(namespace), Some(id), user))
+                });
+            }
             let Some(subject) = &watch.filter.subject else { continue };
             let has_room = subject.is_among(rooms.unwrap_or_default());
             let is_named = has_room || subject.is_user(user) || subject.is_socket(id);
@@ -251,19 +261,22 @@ impl Observer for Recorder {
         }
     }
 
-    fn handle_activity(&self, socket: SocketId, activity: Activity<'_>) {
-        let (kind, budget, event) = match activity {
-            Activity::Event(event, _) => ("event", Budget::Packets, Some(event)),
-            Activity::EventDropped(event, _) => ("drop", Budget::Packets, Some(event)),
-            Activity::Replayed(event) => ("replay", Budget::Packets, Some(event)),
+    fn handle_activity(&self, namespace: Option<&str>, socket: SocketId, activity: Activity<'_>) {
+        if namespace.is_some_and(|name| self.is_hidden(name)) {
+            return;
+        }
+        self.add_for_all(namespace, socket, activity);
+        let (budget, event) = match activity {
+            Activity::Event(event, _)
+            | Activity::EventDropped(event, _)
+            | Activity::Replayed(event) => (Budget::Packets, Some(event)),
             Activity::EventProblem(event, problem) => {
                 return self.add_problem(socket, event, problem);
             }
-            Activity::Ack(..) => ("ack", Budget::Packets, None),
-            Activity::ClientAck(..) => ("client_ack", Budget::Packets, None),
-            Activity::Disconnected(..) => ("disconnect", Budget::Changes, None),
+            Activity::Ack(..) | Activity::ClientAck(..) => (Budget::Packets, None),
+            Activity::Disconnected(..) => (Budget::Changes, None),
         };
-        for watch in self.watches.load().iter() {
+        for watch in self.watches.load().iter().filter(|watch| !watch.filter.all) {
             let filter = &watch.filter;
             let is_shown = match event {
                 Some(event) => filter.shows_event(event),
@@ -283,27 +296,19 @@ impl Observer for Recorder {
                 Activity::ClientAck(id, _) => acks.from_client.take(id),
                 _ => false,
             };
-            recording.add_for(socket, budget, kind, |entry| match activity {
-                Activity::Event(event, id) => {
-                    entry.with_event(event, filter).with(json!({"ack": id}))
-                }
-                Activity::EventDropped(event, why) => {
-                    entry.with_event(event, filter).with(json!({"why": why}))
-                }
-                Activity::EventProblem(..) => entry,
-                Activity::Replayed(event) => entry.with_event(event, filter),
-                Activity::Ack(id, pieces, attachments) => {
-                    let (json, attachments) = (pieces.concat().into(), attachments.to_vec());
-                    entry
-                        .with_ack(id, &Payload { json, attachments }, filter)
-                        .hide_arguments_if(!is_visible_ack)
-                }
-                Activity::ClientAck(id, ack) => {
-                    entry.with_ack(id, ack, filter).hide_arguments_if(!is_visible_ack)
-                }
-                Activity::Disconnected(reason, cause) => {
-                    entry.with(json!({"reason": reason, "why": cause.map(ToString::to_string)}))
-                }
+            let is_ack = matches!(activity, Activity::Ack(..) | Activity::ClientAck(..));
+            recording.add_for(socket, budget, kind_of(activity), |entry| {
+                entry.with_activity(activity, filter).hide_arguments_if(is_ack && !is_visible_ack)
+            });
+        }
+    }
+
+    fn handle_late_failure(&self, event: &str, error: &str) {
+        let activity = Activity::EventProblem(event, EventProblem::Failed(error));
+        let shows = |filter: &WatchFilter| filter.all && filter.shows_name(event);
+        for watch in self.watches.load().iter().filter(|watch| shows(&watch.filter)) {
+            lock(&watch.recording).add(Budget::Changes, || {
+                Entry::new(kind_of(activity)).with_activity(activity, &watch.filter)
             });
         }
     }
@@ -311,7 +316,16 @@ impl Observer for Recorder {
     fn handle_refusal(&self, refused: RefusedConnect<'_>) {
         let RefusedConnect { namespace, socket, auth, is_recovery, reason } = refused;
         let user = socket.and_then(|id| self.user_in_state(id)).or_else(|| claimed_user(auth?));
+        let entry = |why: Value| {
+            Entry::new(if is_recovery { "not_recovered" } else { "refused" })
+                .with(socket_fields(Some(namespace), socket, user.as_ref()))
+                .with(json!({"why": why}))
+        };
         for watch in self.watches.load().iter() {
+            if watch.filter.all && watch.filter.shows_name(CONNECT_EVENT) {
+                lock(&watch.recording)
+                    .add(Budget::Changes, || entry(redaction::message_start(reason).into()));
+            }
             let Some(subject) = &watch.filter.subject else { continue };
             let is_member = |id| {
                 let raft = self.io.cluster().raft();
@@ -322,11 +336,7 @@ impl Observer for Recorder {
             if subject.is_user(user.as_ref())
                 || socket.is_some_and(|id| subject.is_socket(id) || is_member(id))
             {
-                lock(&watch.recording).add(Budget::Changes, || {
-                    Entry::new(if is_recovery { "not_recovered" } else { "refused" })
-                        .with(socket_fields(namespace, socket, user.as_ref()))
-                        .with(json!({"why": name(reason)}))
-                });
+                lock(&watch.recording).add(Budget::Changes, || entry(name(reason)));
             }
         }
     }
@@ -339,7 +349,8 @@ impl Observer for Recorder {
         ack_id: Option<u64>,
         is_volatile: bool,
     ) {
-        for watch in self.watches.load().iter().filter(|watch| watch.filter.shows_event(event)) {
+        let shows = |filter: &WatchFilter| !filter.all && filter.shows_event(event);
+        for watch in self.watches.load().iter().filter(|watch| shows(&watch.filter)) {
             let mut recording = lock(&watch.recording);
             let ack_id = ack_id.filter(|_| watch.filter.payloads);
             let is_hidden = ack_id.is_some() && redaction::is_hidden_event(event);

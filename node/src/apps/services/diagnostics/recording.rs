@@ -12,10 +12,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::all_sockets::AwaitedAcks;
 use super::redaction;
+use super::secret_names::is_secret_event;
 use super::subject::Subject;
 use super::verdict::Emit;
-use crate::adapter::Recipient;
+use crate::adapter::{Activity, EventProblem, Recipient};
 use crate::apps::services::admin_ui::hidden_values::HIDDEN;
 use crate::apps::services::admin_ui::journal::{Journal, JournalCursor};
 use crate::random;
@@ -42,6 +44,9 @@ pub(crate) struct WatchFilter {
     pub(crate) subject: Option<Subject>,
     pub(crate) event: Option<String>,
     pub(crate) payloads: bool,
+    /// All sockets, in place of a subject. Nodes before 0.1.11 ignore this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) all: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -60,6 +65,9 @@ pub(crate) struct NodeLines {
     pub(crate) continues: bool,
     /// JSON objects.
     pub(crate) lines: Vec<String>,
+    /// Confirms [`WatchFilter::all`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) all: bool,
 }
 
 pub(crate) fn timestamp(time: SystemTime) -> String {
@@ -78,6 +86,7 @@ impl WatchFilter {
     pub(super) fn shows_emit(&self, target: &Target, event: &Payload) -> bool {
         match (&self.event, &self.subject) {
             (None, Some(subject)) => subject.is_named_by(target),
+            (None, None) if self.all => false,
             _ => self.shows_event(event),
         }
     }
@@ -111,7 +120,30 @@ impl Entry {
             .hide_arguments_if(filter.payloads && redaction::is_hidden_event(event))
     }
 
-    pub(super) fn with_ack(self, id: u64, ack: &Payload, filter: &WatchFilter) -> Self {
+    /// The caller hides the arguments of an ack, if its event has secrets.
+    pub(super) fn with_activity(self, activity: Activity<'_>, filter: &WatchFilter) -> Self {
+        match activity {
+            Activity::Event(event, id) => self.with_event(event, filter).with(json!({"ack": id})),
+            Activity::EventDropped(event, why) => {
+                self.with_event(event, filter).with(json!({"why": why}))
+            }
+            Activity::EventProblem(event, problem) => {
+                let why = describe(event, problem, filter);
+                self.with(json!({"event": redaction::name(event), "why": why}))
+            }
+            Activity::Replayed(event) => self.with_event(event, filter),
+            Activity::Ack(id, pieces, attachments) => {
+                let (json, attachments) = (pieces.concat().into(), attachments.to_vec());
+                self.with_ack(id, &Payload { json, attachments }, filter)
+            }
+            Activity::ClientAck(id, ack) => self.with_ack(id, ack, filter),
+            Activity::Disconnected(reason, cause) => {
+                self.with(json!({"reason": reason, "why": cause.map(ToString::to_string)}))
+            }
+        }
+    }
+
+    fn with_ack(self, id: u64, ack: &Payload, filter: &WatchFilter) -> Self {
         self.with(json!({"ack": id})).with_arguments(ack, ack.elements().text(), filter)
     }
 
@@ -145,6 +177,39 @@ impl Entry {
     }
 }
 
+/// The kind of an activity's line.
+pub(super) fn kind_of(activity: Activity<'_>) -> &'static str {
+    match activity {
+        Activity::Event(..) => "event",
+        Activity::EventProblem(_, EventProblem::Failed(_)) => "error",
+        Activity::EventProblem(_, EventProblem::NoWorker) => "waiting",
+        Activity::EventDropped(..) | Activity::EventProblem(..) => "drop",
+        Activity::Replayed(_) => "replay",
+        Activity::Ack(..) => "ack",
+        Activity::ClientAck(..) => "client_ack",
+        Activity::Disconnected(..) => "disconnect",
+    }
+}
+
+fn describe(event: &str, problem: EventProblem<'_>, filter: &WatchFilter) -> String {
+    let with_error = |sentence: &str, error: &str| {
+        if filter.all && is_secret_event(event) {
+            return format!("{sentence}; the error may quote a secret, see the application's log");
+        }
+        if error.is_empty() || is_secret_event(event) {
+            return sentence.to_owned();
+        }
+        format!("{sentence}: {}", redaction::error_message(error))
+    };
+    match problem {
+        EventProblem::NoListener => "no handler has this event".to_owned(),
+        EventProblem::Rejected(error) => with_error("middleware has rejected it", error),
+        EventProblem::Dropped(why) => why.to_owned(),
+        EventProblem::Failed(error) => with_error("its handler has failed", error),
+        EventProblem::NoWorker => "no worker serves this client".to_owned(),
+    }
+}
+
 /// A socket of the subject on this node.
 pub(super) struct WatchedSocket {
     /// The socket is forgotten when its connection has dropped this.
@@ -158,6 +223,12 @@ pub(super) enum Budget {
     Packets,
     Changes,
     Emits,
+}
+
+impl Budget {
+    fn limit(self) -> usize {
+        [MAX_PACKETS, MAX_CHANGES, MAX_EMITS][self as usize]
+    }
 }
 
 /// The ids of the events whose acks may be shown. The ack of any other event may have a secret,
@@ -191,6 +262,8 @@ pub(super) struct SocketAcks {
 pub(super) struct Recording {
     pub(super) sockets: HashMap<SocketId, WatchedSocket>,
     acks: HashMap<SocketId, SocketAcks>,
+    /// Only for a watch of all sockets.
+    pub(super) awaited: AwaitedAcks,
     entries: Vec<Entry>,
     /// For each [`Budget`], including the skipped entries.
     counts: [usize; 3],
@@ -199,7 +272,14 @@ pub(super) struct Recording {
 impl Recording {
     fn admit(counts: &mut [usize; 3], budget: Budget) -> bool {
         counts[budget as usize] += 1;
-        counts[budget as usize] <= [MAX_PACKETS, MAX_CHANGES, MAX_EMITS][budget as usize]
+        counts[budget as usize] <= budget.limit()
+    }
+
+    /// Counts a line as skipped if its budget is used up, and returns whether it did.
+    pub(super) fn skip_if_full(&mut self, budget: Budget) -> bool {
+        let is_full = self.counts[budget as usize] >= budget.limit();
+        self.counts[budget as usize] += usize::from(is_full);
+        is_full
     }
 
     pub(super) fn add(&mut self, budget: Budget, entry: impl FnOnce() -> Entry) {
@@ -265,6 +345,6 @@ impl Lines {
         let unread = self.journal.unread(&request.cursors);
         let continues = unread.is_some();
         let lines = unread.or_else(|| self.journal.unread(&[self.start])).unwrap_or_default();
-        NodeLines { cursor: self.journal.end(), continues, lines }
+        NodeLines { cursor: self.journal.end(), continues, lines, all: false }
     }
 }

@@ -75,14 +75,20 @@ fn hide_by_form(text: &str) -> String {
     PAIR.replace_all(&text, hide).into_owned()
 }
 
-/// The start of an application's error. It ends at a word like `password`, which its value may
-/// follow in any form.
-pub(super) fn error_message(message: &str) -> String {
+/// The start of a message, without the secrets that have a known form.
+pub(super) fn message_start(message: &str) -> String {
     let start = |text: &str, bytes| {
         text.char_indices().find(|(at, _)| *at >= bytes).map_or(text.len(), |(at, _)| at)
     };
     let mut message = hide_by_form(&message[..start(message, SEARCHED_ERROR_BYTES)]);
     message.truncate(start(&message, SHOWN_ERROR_BYTES));
+    message
+}
+
+/// The start of an application's error. It ends at a word like `password`, which its value may
+/// follow in any form.
+pub(super) fn error_message(message: &str) -> String {
+    let message = message_start(message);
     let mut shown = String::new();
     for word in message.split_inclusive(|it: char| !it.is_ascii_alphabetic() && it != '_') {
         shown += word;
