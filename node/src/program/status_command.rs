@@ -1,11 +1,20 @@
 //! The command `status`, which shows the members and workers of the cluster, and what is wrong.
 
+use std::io::{self, IsTerminal as _};
+
 use super::admin_commands::{AdminClient, Configure};
 use super::terminal::{Failure, print_escaped};
 use crate::admin::{ClusterReport, MemberReport, StatusReport};
 use crate::apps::diagnostics::WorkerStatus;
 use crate::compatibility::{self, Behaviour, Compatibility};
 use crate::config::AskedNode;
+
+/// Who reads the output, judged by whether it goes to a terminal.
+#[derive(Clone, Copy, PartialEq)]
+enum Reader {
+    Person,
+    Script,
+}
 
 /// With `check`, a problem of the cluster is a failure of the command.
 pub(super) fn status(
@@ -16,8 +25,12 @@ pub(super) fn status(
 ) -> Result<(), Failure> {
     let response = AdminClient::new(node, configure)?.get("/status")?;
     let status: StatusReport = serde_json::from_str(&response)?;
-    let lines =
-        if json { response.lines().map(str::to_owned).collect() } else { describe(&status) };
+    let reader = if io::stdout().is_terminal() { Reader::Person } else { Reader::Script };
+    let lines = if json {
+        response.lines().map(str::to_owned).collect()
+    } else {
+        describe(&status, reader)
+    };
     lines.iter().try_for_each(|line| print_escaped(line))?;
     match status.cluster.problems.first().or_else(|| status.workers_awaited.first()) {
         Some(first) if check => Err(format!("the cluster has a problem: {first}").into()),
@@ -26,8 +39,8 @@ pub(super) fn status(
 }
 
 /// Lays out a report for people.
-fn describe(status: &StatusReport) -> Vec<String> {
-    let StatusReport { cluster, warnings, degraded, workers, workers_unknown, .. } = status;
+fn describe(status: &StatusReport, reader: Reader) -> Vec<String> {
+    let StatusReport { cluster, warnings, workers, workers_unknown, .. } = status;
     let ClusterReport { node, clients, feature_level, members, problems, .. } = cluster;
     let headings = ["NAME", "ROLE", "STATE", "VERSION", "SOCKETS", "LAG", "ADDRESS"];
     let mut members: Vec<&MemberReport> = members.iter().collect();
@@ -46,14 +59,10 @@ fn describe(status: &StatusReport) -> Vec<String> {
         lines.push(format!("Compatibility: {}", compatibility::describe(value, newer)));
     }
     lines.push(format!("{node} has {clients} clients. Feature level: {feature_level}"));
+    let selected = status.compatibility.as_deref().and_then(Compatibility::parse);
+    let warns_first = selected.is_some_and(|it| it.has(Behaviour::StatusWarnsFirst));
     if problems.is_empty() {
-        // Scripts wait for "All is well", so a warning about a setting does not change it.
-        if !degraded || status.workers_optional {
-            lines.push("All is well".to_owned());
-        }
-        if *degraded || !status.workers_awaited.is_empty() {
-            lines.push("No problems".to_owned());
-        }
+        lines.extend(verdict(status, reader, if warns_first { "above" } else { "below" }));
     }
     let list = |(heading, items): (&str, &Vec<String>)| {
         let items = items.iter().map(|item| format!("- {item}"));
@@ -62,10 +71,27 @@ fn describe(status: &StatusReport) -> Vec<String> {
     let lists = [("Problems:", problems), ("Warnings:", warnings)];
     let mut blocks: Vec<_> =
         lists.into_iter().filter(|(_, items)| !items.is_empty()).map(list).collect();
-    let selected = status.compatibility.as_deref().and_then(Compatibility::parse);
-    let warns_first = selected.is_some_and(|it| it.has(Behaviour::StatusWarnsFirst));
     blocks.insert(if warns_first { blocks.len() } else { 0 }, lines);
     blocks.join(&String::new())
+}
+
+/// The verdict about a cluster without problems. `place` says where the warnings stand.
+fn verdict(status: &StatusReport, reader: Reader, place: &str) -> Vec<String> {
+    let is_well = !status.degraded || status.workers_optional;
+    let lacks_service = status.degraded || !status.workers_awaited.is_empty();
+    let phrases = [is_well.then_some("All is well"), lacks_service.then_some("No problems")];
+    let phrases = phrases.into_iter().flatten().map(str::to_owned);
+    let count = match status.warnings.len() {
+        0 => return phrases.collect(),
+        1 => format!("1 warning {place} needs attention"),
+        count => format!("{count} warnings {place} need attention"),
+    };
+    match reader {
+        // Deployments wait for these exact lines, also when they bring the fix for a warning.
+        Reader::Script => [count].into_iter().chain(phrases).collect(),
+        Reader::Person if lacks_service => vec![format!("No problems, but {count}")],
+        Reader::Person => vec![count],
+    }
 }
 
 /// Sorts `n2` before `n10`.
@@ -131,7 +157,7 @@ mod tests {
             ..ClusterReport::default()
         };
         let mut status = StatusReport { cluster, ..StatusReport::default() };
-        let text = |status: &StatusReport| describe(status).join("\n");
+        let text = |status: &StatusReport| describe(status, Reader::Script).join("\n");
         let table = "\
 NAME       ROLE   STATE  VERSION  SOCKETS  LAG  ADDRESS
 long-name  voter  down   0.1.1    12       ?    10.0.0.1:5001
@@ -141,9 +167,14 @@ n1 has 7 clients. Feature level: 2
 ";
         assert_eq!(text(&status), format!("{table}All is well"));
         status.warnings = vec!["no worker".to_owned()];
-        assert!(text(&status).contains("All is well"));
+        let count = "1 warning below needs attention";
+        let list = "\n\nWarnings:\n- no worker";
+        let on_terminal = |status: &StatusReport| describe(status, Reader::Person).join("\n");
+        assert_eq!(text(&status), format!("{table}{count}\nAll is well{list}"));
+        assert_eq!(on_terminal(&status), format!("{table}{count}{list}"));
         status.degraded = true;
-        assert_eq!(text(&status), format!("{table}No problems\n\nWarnings:\n- no worker"));
+        assert_eq!(text(&status), format!("{table}{count}\nNo problems{list}"));
+        assert_eq!(on_terminal(&status), format!("{table}No problems, but {count}{list}"));
         status.workers_optional = true;
         assert!(text(&status).contains("All is well\nNo problems\n"));
         status.warnings.clear();
@@ -155,13 +186,14 @@ n1 has 7 clients. Feature level: 2
     fn report_begins_with_its_warnings_and_lists_the_nodes_in_order() {
         let member = |name: &str| MemberReport { name: name.to_owned(), ..MemberReport::default() };
         let members = ["n10", "n3", "n1"].map(member).into();
-        let lines = describe(&StatusReport {
+        let status = StatusReport {
             cluster: ClusterReport { members, ..ClusterReport::default() },
             warnings: vec!["no worker".to_owned()],
             degraded: true,
             compatibility: Some("0.1.9".to_owned()),
             ..StatusReport::default()
-        });
+        };
+        let lines = describe(&status, Reader::Script);
         let first_words: Vec<_> = lines.iter().filter_map(|line| line.split(' ').next()).collect();
         assert_eq!(first_words[..7], ["Warnings:", "-", "", "NAME", "n1", "n3", "n10"]);
         assert_eq!(lines.last().unwrap(), "No problems");
