@@ -7,6 +7,7 @@ import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
+import { followAdvice } from "../../../workers/test/lib/advice.mjs";
 import { Cluster, FLOTILLA, Process } from "../../../workers/test/lib/cluster.mjs";
 import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { serve } from "../../../workers/test/lib/servers.mjs";
@@ -205,7 +206,9 @@ test("a failing webhook shows in the status, and explain finds the ended socket 
   const client = await connect(t, node, { sub: "7" });
   for (let count = 0; count < 5; count++) client.emit("order");
   await node.until("the failures", async () => (await node.metric("flotilla_events_failed_total")) === 5);
-  assert.match((await node.status()).warnings.join(), /handlers fail for "order"/);
+  const advised = await followAdvice(t, node, /handlers fail for "order"/);
+  client.emit("order");
+  await prints(advised, /error .* user="7" event="order" .*500/);
   await ok(node, "disconnect", { to: USER });
   await node.until("the end", async () => (await node.metric("flotilla_connections")) === 0);
   const command = run(node, ["explain", JSON.stringify(USER)]);

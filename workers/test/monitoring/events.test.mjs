@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { followAdvice, prints } from "../lib/advice.mjs";
 import { ask, connect, next } from "../lib/clients.mjs";
 import { Cluster, FLOTILLA, Process, path, startCluster, until, untilWorkers } from "../lib/cluster.mjs";
 import { releasedProgram } from "../lib/releases.mjs";
@@ -16,6 +17,14 @@ async function startWorker(cluster, language) {
 
 async function run(node, ...args) {
   const command = new Process(FLOTILLA, [...args, "--admin", node.addresses.admin]);
+  assert.equal(await command.ended, 0, command.output);
+  return command.output;
+}
+
+/** @type {(node: { addresses: { admin: string } }) => Promise<string>} */
+async function statusOnTerminal({ addresses }) {
+  const script = "import pty, sys; pty.spawn(sys.argv[1:])";
+  const command = new Process("python3", ["-c", script, FLOTILLA, "status", "--admin", addresses.admin]);
   assert.equal(await command.ended, 0, command.output);
   return command.output;
 }
@@ -45,13 +54,19 @@ test("the client's node counts the events of a worker at another node", async (t
       await untilMetric(node, "flotilla_event_acks_awaited", 5);
       const status = await run(home, "status", "--check");
       assert.match(status, /handlers fail for "save" .*flotilla watch/);
-      assert.match(status, /^All is well$/m);
+      assert.match(status, /^\d warnings? (above|below) needs? attention\nAll is well$/m);
       assert.doesNotMatch(status, /private/);
+      const onTerminal = await statusOnTerminal(home);
+      assert.match(onTerminal, /^\d warnings? (above|below) needs? attention\r$/m);
+      assert.doesNotMatch(onTerminal, /All is well/);
+      const watch = await followAdvice(t, home, /handlers fail for "save"/);
 
       // This handler fails after its client has left.
       client.emit("save", { fails: true, ms: 1000 });
       await ask(client, "save", {});
       client.close();
+      await prints(watch, /error .*event="save" .*the private database is down/);
+      await prints(watch, /ack .* event="save" ms=\d+/);
       await untilMetric(node, "flotilla_events_failed_total", 6);
       await untilMetric(node, "flotilla_event_acks_awaited", 0);
 
@@ -63,6 +78,27 @@ test("the client's node counts the events of a worker at another node", async (t
       assert.equal(await home.metric("flotilla_workers_lost_total"), losses + 1);
     });
   }
+});
+
+test("the advice for slow and for missing acks shows them", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const [node] = cluster.nodes;
+  await startWorker(cluster, "js");
+  const clients = await Promise.all([1, 2, 3].map(() => connect(t, node.url)));
+  const emitAll = (event, plan) => [...clients, ...clients].map((client) => client.emit(event, plan, () => {}));
+  for (let count = 0; count < 15; count++) await Promise.all(["load", "search"].map((it) => ask(clients[0], it, {})));
+  // The node learns the usual times before it responds to this request.
+  await node.metric("flotilla_events_total");
+  emitAll("search", { ms: 3000 });
+  emitAll("load", { skipsAck: true });
+
+  const slow = await followAdvice(t, node, /acks are much slower than usual for "search"/);
+  emitAll("search", { ms: 1500 });
+  await prints(slow, /ack .* event="search" ms=\d{4}/);
+
+  const missing = await followAdvice(t, node, /acks that used to arrive are missing for "load"/);
+  emitAll("load", { fails: true });
+  await prints(missing, /event .* event="load" .*ack=\d+[^]*error .*the private database is down/);
 });
 
 test("explain lists the ended sockets of all nodes, and names the nodes that it lacks", async (t) => {
