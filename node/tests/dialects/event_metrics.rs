@@ -10,10 +10,13 @@ use crate::common::client::Client;
 use crate::common::{TestNode, roaming, start, until};
 
 async fn metric(node: &TestNode, name: &str) -> f64 {
+    value(node, &format!("flotilla_{name}{{event=\"other\"}} ")).await
+}
+
+async fn value(node: &TestNode, series: &str) -> f64 {
     let sent = roaming::send(node.node.addresses().admin, "GET /metrics HTTP/1.1\r\n", b"").await;
     let text = roaming::receive(sent).await.body;
-    let series = format!("flotilla_{name}{{event=\"other\"}} ");
-    text.lines().find_map(|line| line.strip_prefix(&series)).unwrap().parse().unwrap()
+    text.lines().find_map(|line| line.strip_prefix(series)).unwrap().parse().unwrap()
 }
 
 /// The events, the failures, the timed acks and the awaited acks.
@@ -94,6 +97,34 @@ async fn calls_of_an_api_are_measured() {
     let mut client = node.connect().await;
     assert!(client.text().await.starts_with(r#"2["ready""#));
     check_counts(&node, client, gate).await;
+}
+
+#[derive(Default)]
+struct Closed;
+
+#[controller("/")]
+impl Closed {
+    #[connect]
+    async fn enter(&self) -> Result<(), Error> {
+        Err(Error::new("no"))
+    }
+}
+
+#[tokio::test]
+async fn failures_of_connect_handlers_have_their_own_series() {
+    let node = start(|io: &Io| {
+        io.of("/")
+            .on_connect(async || Err::<(), _>("no"))
+            .on_connect(async || panic_now())
+            .on_connect(panic_later);
+        Api::new(io).on_connection(|_| panic_later());
+        drop(SocketServer::new(io).controller::<Closed>().unwrap());
+    })
+    .await;
+    let _client = node.connect().await;
+    let failures = async || value(&node, "flotilla_connection_handlers_failed_total ").await;
+    until("five failures", async || (failures().await == 5.0).then_some(())).await;
+    assert_eq!(metric(&node, "events_failed_total").await, 0.0);
 }
 
 #[derive(Default)]

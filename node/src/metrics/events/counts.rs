@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::failed_clients::Failures;
+
 /// The upper bounds of the histogram's buckets. The last one is exported as `+Inf`.
 pub(super) const BOUNDS_MS: [u64; 16] =
     [1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 30_000, 60_000, 120_000, 300_000];
@@ -12,6 +14,8 @@ pub(super) struct EventCounts {
     pub(super) failures: u64,
     /// The events whose ack the node has begun to await.
     pub(super) requests: u64,
+    /// The requests among them that the socket's middleware has rejected.
+    pub(super) rejected: u64,
     /// The acks that have become overdue.
     pub(super) missed: u64,
     /// The acks in each bucket, without those of lower buckets.
@@ -32,6 +36,7 @@ impl EventCounts {
         self.events += other.events;
         self.failures += other.failures;
         self.requests += other.requests;
+        self.rejected += other.rejected;
         self.missed += other.missed;
         self.buckets.iter_mut().zip(other.buckets).for_each(|(sum, count)| *sum += count);
         self.sum_micros += other.sum_micros;
@@ -70,4 +75,7 @@ pub(super) struct NameSample {
     pub(super) awaited: u64,
     /// The overdue acks among them whose events came after the name's last ack.
     pub(super) stuck: u64,
+    /// The open connections that wait for those acks, with repetitions.
+    pub(super) stuck_connections: Vec<u32>,
+    pub(super) failures: Vec<Failures>,
 }

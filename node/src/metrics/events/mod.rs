@@ -1,22 +1,28 @@
-//! Measures the rate, errors and duration of the events of this node's clients.
+//! Measures the rate, errors and duration of the events and logins of this node's clients.
 //!
 //! An event and its ack each lock one shard. All other work happens in a *collection*, once a second
 //! and before each scrape. Sockets store nothing, and the caller passes the time.
 //!
 //! - `counts`: the counters and the histogram
+//! - `failed_clients`: tells one client's failures from those of several
+//! - `logins`: notices refused logins and failing `connection` handlers
 //! - `profile`: decides whether the events of one name are failing, slow or unanswered
 //! - `shard`: the hot path, and the limits of its memory
 //! - `series`: the text for Prometheus
+//! - `visitor`: recognises a client across its connections
 
 mod counts;
+mod failed_clients;
+mod logins;
 mod profile;
 mod series;
 mod shard;
 #[cfg(test)]
 mod tests;
+mod visitor;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
@@ -24,11 +30,17 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use counts::NameSample;
+use logins::Logins;
 use profile::Profile;
-use shard::Shard;
+use series::{EventSeries, write_logins, write_series};
+use shard::{EndedSockets, Shard};
 
 pub(crate) use profile::Symptom;
-pub(crate) use series::{EventSeries, OTHER_EVENTS, write_series};
+pub(crate) use series::OTHER_EVENTS;
+pub(crate) use visitor::Visitor;
+
+/// Stands for logins and `connection` handlers. Clients cannot send an event with this name.
+pub(crate) const CONNECT_EVENT: &str = "connect";
 
 const SHARDS: usize = 16;
 
@@ -44,7 +56,15 @@ pub(crate) struct Finding {
     pub(crate) count: u64,
 }
 
-/// `socket` is a random number that identifies a socket on its connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Sender {
+    /// A random number that identifies a socket on its connection.
+    pub(crate) socket: u64,
+    /// Differs between the open connections of this node.
+    pub(crate) connection: u32,
+}
+
+/// The arguments `socket` are those of [`Sender`].
 #[derive(Default)]
 pub(crate) struct EventMonitor {
     shards: Box<[AlignedShard; SHARDS]>,
@@ -52,6 +72,8 @@ pub(crate) struct EventMonitor {
     listed: OnceLock<Vec<String>>,
     /// Locked before a shard.
     collected: Mutex<Collected>,
+    /// Locked last.
+    logins: Mutex<Logins>,
 }
 
 #[derive(Default)]
@@ -76,12 +98,12 @@ impl EventMonitor {
 
     /// `ack` has the id of the ack and the present time, if the client has asked for an ack.
     #[inline]
-    pub(crate) fn handle_event(&self, socket: u64, name: &str, ack: Option<(u64, Instant)>) {
-        let mut shard = self.shard(socket);
+    pub(crate) fn handle_event(&self, sender: Sender, name: &str, ack: Option<(u64, Instant)>) {
+        let mut shard = self.shard(sender.socket);
         let slot = shard.slot(name, self.listed());
         shard.counts(slot).events += 1;
         if let Some((id, now)) = ack {
-            shard.await_ack((socket, id), slot, now);
+            shard.await_ack(sender, id, slot, now);
         }
     }
 
@@ -90,11 +112,40 @@ impl EventMonitor {
         self.shard(socket).handle_ack((socket, id), now);
     }
 
-    /// `socket` only spreads the load over the shards.
-    pub(crate) fn handle_failure(&self, socket: u64, name: &str) {
+    /// `sender` is `None` if the socket has ended.
+    pub(crate) fn handle_failure(&self, sender: Option<Sender>, name: &str) {
+        let mut shard = self.shard(sender.map_or(0, |it| it.socket));
+        let slot = shard.slot(name, self.listed());
+        shard.handle_failure(sender, slot);
+    }
+
+    /// The socket's middleware has rejected an event, so its ack is not due.
+    pub(crate) fn handle_rejection(&self, socket: u64, name: &str) {
         let mut shard = self.shard(socket);
         let slot = shard.slot(name, self.listed());
-        shard.counts(slot).failures += 1;
+        shard.handle_rejection(socket, slot);
+    }
+
+    /// `visitor` is `None` for a recovered socket.
+    pub(crate) fn handle_admission(&self, sender: Sender, visitor: Option<Visitor>) {
+        match visitor {
+            Some(visitor) => lock(&self.logins).handle_admission(sender, visitor),
+            None => lock(&self.logins).handle_recovery(),
+        }
+    }
+
+    pub(crate) fn handle_refusal(&self, visitor: Visitor, now: Instant) {
+        lock(&self.logins).handle_refusal(visitor, now);
+    }
+
+    /// `login` is the client, if the failed handler decides about its login.
+    pub(crate) fn handle_connect_failure(&self, login: Option<Visitor>, now: Instant) {
+        lock(&self.logins).handle_failure(login, now);
+    }
+
+    /// Must be called every second, with the number of this node's sockets.
+    pub(crate) fn note_sockets(&self, count: u64, now: Instant) {
+        lock(&self.logins).note_sockets(count, now);
     }
 
     pub(crate) fn handle_end(&self, socket: u64) {
@@ -109,7 +160,8 @@ impl EventMonitor {
             let labels = self.listed().iter().map(String::as_str).chain([OTHER_EVENTS]);
             series.extend(labels.map(EventSeries::new));
         }
-        let samples = self.take_samples(profiles, now);
+        let (samples, ended) = self.take_samples(profiles, now);
+        lock(&self.logins).collect(&ended, now);
         series.iter_mut().for_each(|it| it.awaited = 0);
         for (name, sample) in &samples {
             let series = &mut series[self.series_index(name)];
@@ -121,7 +173,7 @@ impl EventMonitor {
         }
         let idle = NameSample::default();
         for (name, profile) in profiles.iter_mut() {
-            profile.update(samples.get(name).unwrap_or(&idle), now);
+            profile.update(samples.get(name).unwrap_or(&idle), &ended, now);
         }
         if profiles.len() >= MAX_PROFILES {
             let mut all = Vec::from_iter(std::mem::take(profiles));
@@ -134,39 +186,65 @@ impl EventMonitor {
         &self,
         profiles: &BTreeMap<String, Profile>,
         now: Instant,
-    ) -> BTreeMap<String, NameSample> {
+    ) -> (BTreeMap<String, NameSample>, EndedSockets) {
+        let mut all_ended = EndedSockets::default();
         let mut samples = BTreeMap::<String, NameSample>::new();
         for AlignedShard(shard) in self.shards.iter() {
             let expectation_of = |name: &str| profiles.get(name)?.expectation();
-            lock(shard).collect(now, expectation_of, |name, sample| {
+            let ended = lock(shard).collect(now, expectation_of, |name, sample| {
                 let sum = samples.entry(name.to_owned()).or_default();
                 sum.counts.add(&sample.counts);
                 sum.awaited += sample.awaited;
                 sum.stuck += sample.stuck;
+                sum.stuck_connections.extend(&sample.stuck_connections);
+                sum.failures.extend(&sample.failures);
                 sum.last_answered = sum.last_answered.max(sample.last_answered);
             });
+            all_ended.extend(ended);
         }
-        samples
+        (samples, all_ended)
     }
 
-    pub(crate) fn series(&self, now: Instant) -> Vec<EventSeries> {
+    /// Returns the metrics in the text format of Prometheus.
+    pub(crate) fn render(&self, now: Instant) -> String {
+        let mut text = String::new();
+        write_series(&self.series(now), &mut text);
+        write_logins(&lock(&self.logins), now, &mut text);
+        text
+    }
+
+    fn series(&self, now: Instant) -> Vec<EventSeries> {
         self.collect(now);
-        let mut series = lock(&self.collected).series.clone();
-        for Finding { event, symptom, .. } in self.findings(now) {
-            series[self.series_index(&event)].symptoms.push(symptom);
+        let collected = lock(&self.collected);
+        let mut series = collected.series.clone();
+        for (name, profile) in &collected.profiles {
+            let is_listed = self.is_listed(name);
+            let series = &mut series[self.series_index(name)];
+            series.symptoms.extend(profile.symptoms(is_listed, now).map(|(symptom, _)| symptom));
+            series.failing_clients = series.failing_clients.max(profile.failing_clients(now));
+            series.stalled_clients = series.stalled_clients.max(profile.stalled_clients(is_listed));
         }
         series
     }
 
-    /// The symptoms at the last collection. Those with the most events come first.
+    /// The symptoms at the last collection. Those of logins come first, then those with the most
+    /// events.
     pub(crate) fn findings(&self, now: Instant) -> Vec<Finding> {
         let mut findings = Vec::new();
         for (name, profile) in &lock(&self.collected).profiles {
             let finding = |(symptom, count)| Finding { event: name.clone(), symptom, count };
-            findings.extend(profile.symptoms(now).map(finding));
+            findings.extend(profile.symptoms(self.is_listed(name), now).map(finding));
         }
         findings.sort_by_key(|finding| Reverse(finding.count));
-        findings
+        let logins = lock(&self.logins);
+        let of_logins = [
+            (Symptom::RefusedLogins, logins.locked_out(now)),
+            (Symptom::FailingConnections, logins.failures(now)),
+        ];
+        let finding = |(symptom, count): (_, Option<_>)| {
+            Some(Finding { event: CONNECT_EVENT.to_owned(), symptom, count: count? })
+        };
+        of_logins.into_iter().filter_map(finding).chain(findings).collect()
     }
 
     /// The longest normal wait for listed events that are slow by design. Usually zero.
@@ -178,6 +256,10 @@ impl EventMonitor {
             .filter_map(|it| it.long_ack_limit(now))
             .max()
             .unwrap_or_default()
+    }
+
+    fn is_listed(&self, name: &str) -> bool {
+        self.series_index(name) < self.listed().len()
     }
 
     fn series_index(&self, name: &str) -> usize {
@@ -194,6 +276,10 @@ impl EventMonitor {
     fn shard(&self, socket: u64) -> MutexGuard<'_, Shard> {
         lock(&self.shards[socket as usize % SHARDS].0)
     }
+}
+
+fn count_distinct(connections: impl Iterator<Item = u32>) -> u64 {
+    connections.collect::<BTreeSet<_>>().len() as u64
 }
 
 #[inline]

@@ -9,7 +9,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::count_distinct;
 use super::counts::{EventCounts, NameSample};
+use super::failed_clients::FailedClients;
+use super::shard::EndedSockets;
 
 /// The baseline is the best of the last three periods. So a change counts as usual after that time.
 const PERIOD: Duration = Duration::from_secs(600);
@@ -22,15 +25,19 @@ const MIN_ACKS: u64 = 10;
 pub(super) const MEMORY: Duration = Duration::from_secs(3600);
 
 const MIN_SLOW: Duration = Duration::from_secs(1);
-const MIN_OVERDUE: Duration = Duration::from_secs(10);
+pub(super) const MIN_OVERDUE: Duration = Duration::from_secs(10);
 
 /// A symptom needs this many events, and this share of the events in the window.
 const MIN_AFFECTED: u64 = 5;
-const MIN_PERCENT: u64 = 20;
+pub(super) const MIN_PERCENT: u64 = 20;
 const WINDOW: Duration = Duration::from_secs(30);
 
 /// The symptom of a rare event lasts this long without a further event, so that an alert can fire.
 const RARE_WINDOW: Duration = Duration::from_secs(300);
+
+/// Some frameworks send all messages under one name, and acknowledge only some. So a name that
+/// `metrics.events` does not list must show this many acks in a row, before each ack counts as due.
+const RELIABLE_ACKS: u64 = 1000;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -40,6 +47,9 @@ pub(crate) enum Symptom {
     Failing,
     MissingAcks,
     SlowAcks,
+    /// Only for the event `connect`, like the next one.
+    RefusedLogins,
+    FailingConnections,
     /// In the report of a newer node.
     #[serde(other)]
     Unknown,
@@ -68,7 +78,11 @@ pub(super) struct Profile {
     failed: RecentShare,
     missed: RecentShare,
     slow: RecentShare,
+    failed_clients: FailedClients,
     stuck: u64,
+    stuck_clients: u64,
+    /// The acks since the last overdue one.
+    acks_in_a_row: u64,
     /// All acks and failures. A name that a client has invented usually has none.
     pub(super) weight: u64,
 }
@@ -86,22 +100,29 @@ impl Profile {
             failed: RecentShare::default(),
             missed: RecentShare::default(),
             slow: RecentShare::default(),
+            failed_clients: FailedClients::default(),
             stuck: 0,
+            stuck_clients: 0,
+            acks_in_a_row: 0,
             weight: 0,
         }
     }
 
-    pub(super) fn update(&mut self, sample: &NameSample, now: Instant) {
+    pub(super) fn update(&mut self, sample: &NameSample, ended: &EndedSockets, now: Instant) {
         let counts = &sample.counts;
         let acks = counts.acks();
         let slow = self.expectation().map_or(0, |it| counts.acks_above(it.slow_after));
         self.failed.add(counts.failures, counts.events, now);
         self.missed.add(counts.missed, counts.missed + acks, now);
         self.slow.add(slow, acks, now);
+        self.failed_clients.update(&sample.failures, ended, now);
         self.stuck = sample.stuck;
+        self.stuck_clients = count_distinct(sample.stuck_connections.iter().copied());
         self.last_answered = self.last_answered.max(sample.last_answered);
         self.weight += acks + counts.failures;
         if acks > 0 {
+            let has_gap = counts.missed > 0 || self.stalled_at.is_some();
+            self.acks_in_a_row = if has_gap { 0 } else { self.acks_in_a_row + acks };
             self.acked_at = now;
             self.stalled_at = None;
         } else if counts.missed > 0 {
@@ -112,7 +133,9 @@ impl Profile {
 
     fn learn(&mut self, counts: &EventCounts, now: Instant) {
         if self.stalled_at.is_some_and(|at| now - at >= MEMORY) {
-            *self = Self { failed: std::mem::take(&mut self.failed), ..Self::new(now) };
+            let Self { failed, failed_clients, .. } = std::mem::replace(self, Self::new(now));
+            self.failed = failed;
+            self.failed_clients = failed_clients;
         }
         self.current.add(counts);
         let acks = self.current.acks();
@@ -120,7 +143,8 @@ impl Profile {
             return;
         }
         // The first acks must all arrive, because a small sample often reaches 90 % by chance.
-        let is_complete = acks * 10 >= self.current.requests * 9 + MIN_ACKS;
+        let requests = self.current.requests.saturating_sub(self.current.rejected);
+        let is_complete = acks * 10 >= requests * 9 + MIN_ACKS;
         let mut usual = self.current.percentile(95).filter(|_| is_complete);
         if self.periods.is_empty() {
             usual = usual.into_iter().chain(self.early).min();
@@ -155,10 +179,26 @@ impl Profile {
         (usual > MIN_OVERDUE && now - self.acked_at < WINDOW).then(|| usual * 2)
     }
 
+    /// The connected clients that the symptom `Failing` affects.
+    pub(super) fn failing_clients(&self, now: Instant) -> u64 {
+        self.failed.excessive_share(now).map_or(0, |share| self.failed_clients.count(&share))
+    }
+
+    /// The connected clients that wait in vain, if all acks of a reliable name have stopped.
+    pub(super) fn stalled_clients(&self, is_listed: bool) -> u64 {
+        let is_reliable = is_listed || self.acks_in_a_row >= RELIABLE_ACKS;
+        if is_reliable { self.stuck_clients } else { 0 }
+    }
+
     /// Each symptom, with the number of recent events that have it.
-    pub(super) fn symptoms(&self, now: Instant) -> impl Iterator<Item = (Symptom, u64)> {
+    pub(super) fn symptoms(
+        &self,
+        is_listed: bool,
+        now: Instant,
+    ) -> impl Iterator<Item = (Symptom, u64)> {
         // Clients that await each ack send nothing more, so their events leave the window.
-        let stuck = Some(self.stuck).filter(|count| *count >= MIN_AFFECTED);
+        let is_lasting = self.stuck_clients > 1 || self.stalled_clients(is_listed) > 0;
+        let stuck = Some(self.stuck).filter(|count| is_lasting && *count >= MIN_AFFECTED);
         let all = [
             (Symptom::Failing, self.failed.excess(now)),
             (Symptom::MissingAcks, self.missed.excess(now).max(stuck)),
@@ -170,7 +210,14 @@ impl Profile {
 
 /// A sliding window over affected events. For a rare event, it reaches further back.
 #[derive(Default)]
-struct RecentShare(VecDeque<Second>);
+pub(super) struct RecentShare(VecDeque<Second>);
+
+/// The sums over the window.
+pub(super) struct Share {
+    pub(super) since: Instant,
+    pub(super) affected: u64,
+    pub(super) total: u64,
+}
 
 struct Second {
     began_at: Instant,
@@ -179,7 +226,7 @@ struct Second {
 }
 
 impl RecentShare {
-    fn add(&mut self, affected: u64, total: u64, now: Instant) {
+    pub(super) fn add(&mut self, affected: u64, total: u64, now: Instant) {
         if affected + total == 0 {
             return;
         }
@@ -196,7 +243,12 @@ impl RecentShare {
     }
 
     /// The number of affected events, if they are too many.
-    fn excess(&self, now: Instant) -> Option<u64> {
+    pub(super) fn excess(&self, now: Instant) -> Option<u64> {
+        self.excessive_share(now).map(|share| share.affected)
+    }
+
+    fn excessive_share(&self, now: Instant) -> Option<Share> {
+        let mut since = now;
         let mut affected = 0;
         let mut total = 0;
         let last = self.0.back()?;
@@ -210,7 +262,9 @@ impl RecentShare {
             }
             affected += second.affected;
             total += second.total;
+            since = second.began_at;
         }
-        (affected >= MIN_AFFECTED && affected * 100 >= total * MIN_PERCENT).then_some(affected)
+        let is_excessive = affected >= MIN_AFFECTED && affected * 100 >= total * MIN_PERCENT;
+        is_excessive.then_some(Share { since, affected, total })
     }
 }

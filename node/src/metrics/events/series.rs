@@ -1,6 +1,9 @@
-//! Writes the metrics with the label `event` in the text format of Prometheus.
+//! Writes the metrics of events and logins in the text format of Prometheus.
+
+use tokio::time::Instant;
 
 use super::counts::{BOUNDS_MS, EventCounts};
+use super::logins::Logins;
 use super::profile::Symptom;
 
 /// The label of all names that `metrics.events` does not list.
@@ -15,6 +18,9 @@ pub(crate) struct EventSeries {
     pub(super) awaited: u64,
     /// One entry for each name and symptom.
     pub(super) symptoms: Vec<Symptom>,
+    /// The maximum over the names, because one client can use many of them.
+    pub(super) failing_clients: u64,
+    pub(super) stalled_clients: u64,
 }
 
 impl EventSeries {
@@ -30,8 +36,7 @@ impl EventSeries {
 
 pub(crate) fn write_series(all: &[EventSeries], text: &mut String) {
     let mut write = |name: &str, help: &str, value: fn(&EventSeries) -> u64| {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        *text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
+        write_head(name, help, text);
         for series in all {
             *text += &format!("{name}{{event=\"{}\"}} {}\n", series.label, value(series));
         }
@@ -65,7 +70,45 @@ pub(crate) fn write_series(all: &[EventSeries], text: &mut String) {
         "Event names whose acks are much slower than usual.",
         |it| it.names_with(Symptom::SlowAcks),
     );
+    write(
+        "flotilla_event_clients_failing",
+        "Connected clients that a failing event name affects.",
+        |it| it.failing_clients,
+    );
+    write(
+        "flotilla_event_clients_stalled",
+        "Connected clients that wait for an event name whose acks used to be reliable, and have \
+         all stopped.",
+        |it| it.stalled_clients,
+    );
     write_histogram(all, text);
+}
+
+pub(super) fn write_logins(logins: &Logins, now: Instant, text: &mut String) {
+    let mut write = |name: &str, help: &str, value: u64| {
+        write_head(name, help, text);
+        *text += &format!("{name} {value}\n\n");
+    };
+    write(
+        "flotilla_logins_failing",
+        "1 if logins used to succeed, and nearly all are now refused, else 0.",
+        logins.locked_out(now).is_some().into(),
+    );
+    write(
+        "flotilla_connection_handlers_failed_total",
+        "Runs of a `connection` handler that have thrown, panicked or returned an error.",
+        logins.total_failures,
+    );
+    write(
+        "flotilla_connection_handlers_failing",
+        "1 if `connection` handlers often fail, else 0.",
+        logins.failures(now).is_some().into(),
+    );
+}
+
+fn write_head(name: &str, help: &str, text: &mut String) {
+    let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+    *text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
 }
 
 fn write_histogram(all: &[EventSeries], text: &mut String) {

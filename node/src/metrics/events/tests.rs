@@ -11,12 +11,14 @@ enum Outcome {
     AckAfter(u64),
     NoAck,
     ErrorAck,
+    Rejected,
 }
-use Outcome::{AckAfter, ErrorAck, NoAck};
+use Outcome::{AckAfter, ErrorAck, NoAck, Rejected};
 
 const FAST: (&str, Outcome) = ("save", AckAfter(0));
 const HUNG: (&str, Outcome) = ("save", NoAck);
 const SOCKET: u64 = 7;
+const SENDER: Sender = Sender { socket: SOCKET, connection: 1 };
 
 struct Traffic {
     monitor: EventMonitor,
@@ -62,16 +64,36 @@ impl Traffic {
 
     fn send(&mut self, name: &str, outcome: Outcome) {
         self.last_id += 1;
-        self.monitor.handle_event(SOCKET, name, Some((self.last_id, self.now)));
+        self.monitor.handle_event(SENDER, name, Some((self.last_id, self.now)));
         let seconds = match outcome {
             AckAfter(seconds) => seconds,
             NoAck => return,
+            Rejected => return self.monitor.handle_rejection(SOCKET, name),
             ErrorAck => {
-                self.monitor.handle_failure(SOCKET, name);
+                self.monitor.handle_failure(Some(SENDER), name);
                 0
             }
         };
         self.due.insert((self.now + Duration::from_secs(seconds), self.last_id));
+    }
+
+    /// Sends events that get no ack. Each ten sockets share a connection.
+    fn send_from(&mut self, socket: u64, name: &str, count: u64, fails: bool) {
+        let sender = Sender { socket, connection: socket as u32 / 10 };
+        for _ in 0..count {
+            self.last_id += 1;
+            self.monitor.handle_event(sender, name, (!fails).then_some((self.last_id, self.now)));
+            if fails {
+                self.monitor.handle_failure(Some(sender), name);
+            }
+        }
+    }
+
+    /// The failing and the stalled clients.
+    fn clients(&self) -> (u64, u64) {
+        let series = self.monitor.series(self.now);
+        let sum = |value: fn(&EventSeries) -> u64| series.iter().map(value).sum();
+        (sum(|it| it.failing_clients), sum(|it| it.stalled_clients))
     }
 
     fn awaited(&self) -> usize {
@@ -109,6 +131,63 @@ fn acks_that_are_absent_or_long_by_design_are_no_symptom() {
     }
     assert!(traffic.awaited() <= 2 * 300 + 2 * 60);
     assert_eq!(traffic.after(140, &[HUNG]), [MissingAcks]);
+}
+
+#[test]
+fn rejected_events_are_no_symptom_and_hide_no_incident() {
+    let mut traffic = Traffic::new();
+    let events = [("save", AckAfter(3)), ("save", Rejected), ("save", Rejected)];
+    assert_eq!(traffic.play(120, &events), []);
+    assert_eq!(traffic.after(60, &[HUNG, ("save", Rejected)]), [MissingAcks]);
+}
+
+#[test]
+fn rejections_of_events_without_an_ack_excuse_no_later_event() {
+    let mut traffic = Traffic::with_baseline();
+    (0..100).for_each(|_| traffic.monitor.handle_rejection(SOCKET, "save"));
+    traffic.play(1, &[]);
+    assert_eq!(traffic.after(20, &[HUNG]), [MissingAcks]);
+}
+
+#[test]
+fn failing_clients_are_open_connections() {
+    for (sockets, ends, expected) in
+        [([10, 20, 30], false, 3), ([10, 11, 12], false, 1), ([10, 20, 30], true, 0)]
+    {
+        let mut traffic = Traffic::new();
+        for socket in sockets {
+            traffic.send_from(socket, "x", 5, true);
+            traffic.send_from(socket, "y", 5, true);
+            traffic.play(1, &[]);
+            if ends {
+                traffic.monitor.handle_end(socket);
+            }
+        }
+        assert_eq!(traffic.play(1, &[]), [Failing]);
+        assert_eq!(traffic.clients(), (expected, 0));
+    }
+}
+
+#[test]
+fn flood_of_one_client_does_not_make_rare_failures_of_others_count() {
+    let mut traffic = Traffic::with_baseline();
+    traffic.send_from(10, "save", 500, true);
+    (2..6).for_each(|client| traffic.send_from(client * 10, "save", 1, true));
+    assert_eq!(traffic.play(1, &[FAST; 100]), [Failing]);
+    assert_eq!(traffic.clients(), (1, 0));
+}
+
+#[test]
+fn clients_stall_only_if_all_acks_of_a_reliable_name_stop() {
+    for (name, acks, later_acks, expected) in
+        [("save", 1, 0, 3), ("save", 1, 1, 0), ("call", 2, 0, 0), ("call", 100, 0, 3)]
+    {
+        let mut traffic = Traffic::new();
+        traffic.play(10, &vec![(name, AckAfter(0)); acks]);
+        (1..4).for_each(|client| traffic.send_from(client * 10, name, 5, false));
+        assert_eq!(traffic.play(20, &vec![(name, AckAfter(0)); later_acks]), [MissingAcks]);
+        assert_eq!(traffic.clients(), (0, expected), "{name} after {acks} acks a second");
+    }
 }
 
 #[test]
@@ -169,7 +248,7 @@ fn late_ack_of_an_older_event_does_not_make_answered_bursts_look_stuck() {
     // The newest events get their acks first, and the oldest one last.
     for _ in 0..995 {
         traffic.last_id += 1;
-        traffic.monitor.handle_event(SOCKET, "save", Some((traffic.last_id, traffic.now)));
+        traffic.monitor.handle_event(SENDER, "save", Some((traffic.last_id, traffic.now)));
         traffic.monitor.handle_ack(SOCKET, traffic.last_id, traffic.now);
     }
     traffic.play(45, &[]);

@@ -391,8 +391,7 @@ fn reject(socket: &Socket, error: &ConnectError) {
 
 fn report_refusal(socket: &Socket, error: &ConnectError) {
     log_refusal(&socket.handshake().sid, socket.namespace_name(), error);
-    let refused = RefusedConnect::new(socket.namespace_name(), socket.raw_auth(), &error.message);
-    socket.cluster().observer.tell(|observer| observer.handle_refusal(refused));
+    socket.report_refusal(&error.message);
 }
 
 /// The error's data stays out of the log, because middleware may put anything there.

@@ -76,7 +76,7 @@ impl ConnectionSockets {
             self.handle_token(socket, ack_id, payload);
         } else {
             let ack = ack_id.map(|id| (id, Instant::now()));
-            self.io.cluster().events.handle_event(socket.recipient().key(), &name, ack);
+            self.io.cluster().events.handle_event(socket.reporter().sender, &name, ack);
             dispatch::event(socket, &name, ack_id, payload);
         }
     }

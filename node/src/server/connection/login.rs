@@ -65,6 +65,8 @@ pub(super) async fn log_in(
             debug!(sid = %socket.handshake().sid, %refusal, "token refused");
             if let Some(error) = token_refusals::refuse(refusal, &socket.recipient().outbox) {
                 socket.reject(&error);
+            } else {
+                socket.report_refusal(&refusal.to_string());
             }
         }
     }

@@ -159,6 +159,7 @@ impl ConnectionSockets {
             self.session = socket.session_id();
         }
         self.shared.connected_sockets.fetch_add(1, Ordering::Relaxed);
+        socket.report_admission();
         let context = Context { socket, occasion: Occasion::Connect };
         let namespace = socket.namespace_inner();
         for listener in namespace.handlers().connect.all() {

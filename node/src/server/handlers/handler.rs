@@ -14,6 +14,7 @@ use super::handler_result::{HandlerResult, UnitByDefault};
 use crate::adapter::{Activity, Cluster, EventProblem};
 use crate::limits::{WarningLimit, shorten};
 use crate::metrics;
+use crate::metrics::events::CONNECT_EVENT;
 use crate::server::base::event_values::ExtractError;
 use crate::server::objects::handler_call::{BoxHandler, Context, HandlerFuture, Occasion};
 use crate::server::objects::socket_object::{Reporter, Socket};
@@ -113,6 +114,7 @@ pub(crate) fn run(handler: &BoxHandler, context: &Context<'_>, cluster: &Cluster
     match called {
         Ok(Ok(future)) => match context.occasion {
             Occasion::Event { payload, .. } => run_for_event(future, context.socket, Some(payload)),
+            Occasion::Connect => run_for_connect(future, context.socket),
             _ => run_in_place(future, cluster, Some(context.socket.id())),
         },
         Ok(Err(error)) => {
@@ -130,13 +132,38 @@ pub(crate) fn run(handler: &BoxHandler, context: &Context<'_>, cluster: &Cluster
     }
 }
 
-const PANIC: EventProblem<'_> = EventProblem::Failed("it has panicked");
+const PANIC_TEXT: &str = "it has panicked";
+const PANIC: EventProblem<'_> = EventProblem::Failed(PANIC_TEXT);
 
 /// Tells the operators who watch the socket.
 fn report_failure(context: &Context<'_>, problem: EventProblem<'_>) {
-    if let Occasion::Event { name, .. } = context.occasion {
-        context.socket.report(Activity::EventProblem(name, problem));
+    let name = match context.occasion {
+        Occasion::Event { name, .. } => name,
+        // A client whose `auth` does not fit a connect handler must cause no alarm.
+        Occasion::Connect if matches!(problem, EventProblem::Failed(PANIC_TEXT)) => CONNECT_EVENT,
+        _ => return,
+    };
+    context.socket.report(Activity::EventProblem(name, problem));
+}
+
+/// Like [`run_in_place`], and counts a panic.
+fn run_for_connect(mut future: HandlerFuture, socket: &Socket) {
+    let reporter = socket.reporter();
+    let report_panic = move |cluster: &Cluster| {
+        reporter.report(cluster, Activity::EventProblem(CONNECT_EVENT, PANIC));
+        log_panic(Some(reporter.id));
+    };
+    match poll_once(&mut future) {
+        Ok(Poll::Ready(())) => return,
+        Ok(Poll::Pending) => {}
+        Err(_) => return report_panic(socket.cluster()),
     }
+    let cluster = socket.cluster().clone();
+    socket.cluster().spawn_handler(async move {
+        if AssertUnwindSafe(future).catch_unwind().await.is_err() {
+            report_panic(&cluster);
+        }
+    });
 }
 
 /// Like [`run`], for a handler that takes no arguments from a context.

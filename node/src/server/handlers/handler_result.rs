@@ -9,6 +9,7 @@ use tracing::{debug, warn};
 use super::ack::ErrorAck;
 use crate::adapter::{Activity, EventProblem};
 use crate::limits::{WarningLimit, shorten};
+use crate::metrics::events::CONNECT_EVENT;
 use crate::server::base::event_values::ExtractError;
 use crate::server::broadcast::receipts::Agreed;
 use crate::server::objects::handler_call::{Context, HandlerFuture, Occasion};
@@ -97,6 +98,7 @@ struct ErrorReport {
     event: ByteString,
     /// False for a connect or a disconnect, which the metrics of events do not count.
     is_event: bool,
+    is_connect: bool,
     ack: Option<ErrorAck>,
 }
 
@@ -108,6 +110,7 @@ impl ErrorReport {
             socket: context.socket.clone(),
             event,
             is_event,
+            is_connect: matches!(context.occasion, Occasion::Connect),
             ack: ErrorAck::of(&context.occasion),
         }
     }
@@ -127,6 +130,9 @@ impl ErrorReport {
         let failure = Activity::EventProblem(&self.event, EventProblem::Failed(&message));
         if self.is_event {
             self.socket.report(failure);
+        } else if self.is_connect {
+            self.socket
+                .report(Activity::EventProblem(CONNECT_EVENT, EventProblem::Failed(&message)));
         } else {
             self.socket.tell_watchers(failure);
         }

@@ -20,6 +20,7 @@ use crate::adapter::{
     Activity, Adapter, Cluster, Encoded, EventProblem, Phase, PidBinding, Recipient,
 };
 use crate::auth::{Credentials, HeldLogin, Rights};
+use crate::metrics::events::{CONNECT_EVENT, Sender};
 use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::base::listeners::{EventListeners, Listeners};
 use crate::server::base::session_store::sessions::SessionRef;
@@ -64,17 +65,31 @@ pub(in crate::server) struct SocketInner {
 #[derive(Clone, Copy)]
 pub(in crate::server) struct Reporter {
     pub(in crate::server) id: SocketId,
-    key: u64,
+    pub(in crate::server) sender: Sender,
 }
 
 impl Reporter {
     /// Tells the operators who watch the socket. Also counts the failure of an event's handler.
     #[inline]
     pub(in crate::server) fn report(self, cluster: &Cluster, activity: Activity<'_>) {
-        if let Activity::EventProblem(name, EventProblem::Failed(_)) = activity {
-            cluster.events.handle_failure(self.key, name);
+        self.count(cluster, activity, || true);
+        cluster.observer.tell(|observer| observer.handle_activity(None, self.id, activity));
+    }
+
+    #[inline]
+    fn count(self, cluster: &Cluster, activity: Activity<'_>, is_connected: impl Fn() -> bool) {
+        let Activity::EventProblem(name, problem) = activity else { return };
+        let events = &cluster.events;
+        match problem {
+            EventProblem::Failed(_) if name == CONNECT_EVENT => {
+                events.handle_connect_failure(None, Instant::now())
+            }
+            EventProblem::Failed(_) => {
+                events.handle_failure(is_connected().then_some(self.sender), name)
+            }
+            EventProblem::Rejected(_) => events.handle_rejection(self.sender.socket, name),
+            EventProblem::NoListener | EventProblem::Dropped(_) | EventProblem::NoWorker => {}
         }
-        cluster.observer.tell(|observer| observer.handle_activity(self.id, activity));
     }
 }
 
@@ -267,17 +282,21 @@ impl Socket {
 
     #[inline]
     pub(in crate::server) fn reporter(&self) -> Reporter {
-        Reporter { id: self.id(), key: self.recipient().key() }
+        let connection = (Arc::as_ptr(&self.0.shared).addr() >> 4) as u32;
+        Reporter { id: self.id(), sender: Sender { socket: self.recipient().key(), connection } }
     }
 
     #[inline]
     pub(crate) fn report(&self, activity: Activity<'_>) {
-        self.reporter().report(self.cluster(), activity);
+        self.reporter().count(self.cluster(), activity, || self.is_connected());
+        self.tell_watchers(activity);
     }
 
     #[inline]
     pub(crate) fn tell_watchers(&self, activity: Activity<'_>) {
-        self.cluster().observer.tell(|observer| observer.handle_activity(self.id(), activity));
+        self.cluster().observer.tell(|observer| {
+            observer.handle_activity(Some(self.namespace_name()), self.id(), activity);
+        });
     }
 
     pub(in crate::server) fn own(&self) -> Option<MutexGuard<'_, OwnState>> {

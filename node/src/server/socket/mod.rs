@@ -10,6 +10,7 @@
 
 pub(super) mod companions;
 pub(super) mod conn;
+mod login_reports;
 pub(super) mod socket_listeners;
 
 use std::any::TypeId;

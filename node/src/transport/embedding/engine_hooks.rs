@@ -12,6 +12,7 @@ use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response, header};
 
 use crate::engineio::RequestError;
+use crate::metrics::events::Visitor;
 
 use crate::transport::connection::connection_registry::Connections;
 use crate::transport::connection_handler::Handshake;
@@ -39,6 +40,7 @@ pub(crate) struct EngineHooks {
     middleware: Vec<Arc<Middleware>>,
     allow_request: Option<Arc<AllowRequest>>,
     pub(crate) check_handshake: Option<Arc<CheckHandshake>>,
+    pub(crate) report_refusal: Option<Arc<ReportRefusal>>,
     initial_headers: Vec<Arc<EditHeaders>>,
     headers: Vec<Arc<EditHeaders>>,
     connection: Vec<Arc<OnConnection>>,
@@ -50,6 +52,7 @@ type Middleware = dyn Fn(Exchange) -> BoxFuture<'static, Result<Exchange, Halt>>
 type AllowRequest = dyn Fn(Parts) -> BoxFuture<'static, Result<(), Forbidden>> + Send + Sync;
 type CheckHandshake =
     dyn Fn(Handshake) -> BoxFuture<'static, Result<Extensions, HandshakeRefusal>> + Send + Sync;
+type ReportRefusal = dyn Fn(Visitor, &str) + Send + Sync;
 type EditHeaders = dyn Fn(&mut HeaderMap, &Parts) + Send + Sync;
 type OnConnection = dyn Fn(&Arc<Handshake>) + Send + Sync;
 type OnError = dyn Fn(&ConnectionError) + Send + Sync;
@@ -253,6 +256,11 @@ impl Engine {
     /// the rate limits, and returns extensions for the handshake. It does not see the final `sid`.
     pub(crate) fn check_handshake(&self, check: Arc<CheckHandshake>) {
         self.register(|hooks| hooks.check_handshake = Some(check.clone()));
+    }
+
+    /// Sets the function that gets the client and the reason of each handshake that is denied.
+    pub(crate) fn report_refusals(&self, report: Arc<ReportRefusal>) {
+        self.register(|hooks| hooks.report_refusal = Some(report.clone()));
     }
 
     /// Serves the minified client also to pages that ask for `socket.io.js`.

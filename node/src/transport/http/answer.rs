@@ -159,6 +159,15 @@ impl RefusedRequest {
         Self { code: RequestError::BadRequest, context, headers: HeaderMap::new() }
     }
 
+    /// The reason, unless the request itself is invalid.
+    pub(crate) fn denial(&self) -> Option<&str> {
+        match self.context.as_ref()? {
+            ErrorContext::Forbidden { message } => Some(message.as_deref().unwrap_or("Forbidden")),
+            ErrorContext::MiddlewareFailure => Some("middleware of Engine.IO has failed"),
+            _ => None,
+        }
+    }
+
     /// Sets additional headers for the response.
     pub(crate) fn with_headers(self, headers: HeaderMap) -> Self {
         Self { headers, ..self }

@@ -21,6 +21,7 @@ use super::worker_proxy::restore_headers;
 use crate::adapter::{Deflate, Encoded, Outbox};
 use crate::engineio::{Encoding, RequestError, Sid, TransportKind, TrustProxy, open_packet};
 use crate::limits::ExceededRate;
+use crate::metrics::events::Visitor;
 use crate::transport::connection::ConnectionTask;
 use crate::transport::connection::connection_registry::{ConnectionHandle, RegistryGuard};
 use crate::transport::connection_handler::{ConnectionHandler, Denied, Handshake, Refusal};
@@ -92,8 +93,17 @@ impl Transport {
         let is_upgrade = websocket::is_upgrade(request.headers());
         let info = RequestInfo::new(&request, address, is_upgrade, hooks);
         let origin_hook = hooks.allow_origin.as_deref();
+        let visitor = self.visitor(&request, address);
+        let report_denial = |reason: Option<&str>| {
+            if let (Some(report), Some(visitor), Some(reason)) =
+                (&hooks.report_refusal, visitor, reason)
+            {
+                report(visitor, reason);
+            }
+        };
         if self.config.check_origin && !self.cors.accepts_page(&request, origin_hook) {
             let refused = RefusedRequest::from(Forbidden::from("Origin not allowed"));
+            report_denial(refused.denial());
             return (self.refuse(refused, &info, hooks), headers);
         }
         // hyper would send the 101, and then end the stream. A relay would hide the version.
@@ -119,14 +129,29 @@ impl Transport {
                 (Arc::clone(&self).serve_engine(request, address, hooks).await, headers)
             }
             Err(Halt::Failed) => (Err(RefusedRequest::middleware_failure()), headers),
-            Err(Halt::Answered(response)) => return (response.map(Full::new), headers),
+            Err(Halt::Answered(response)) => {
+                let status = response.status();
+                report_denial(status.canonical_reason().filter(|_| status.as_u16() >= 400));
+                return (response.map(Full::new), headers);
+            }
         };
+        report_denial(served.as_ref().err().and_then(RefusedRequest::denial));
         match served {
             Ok(response) => (self.complete(response, &info, hooks).await, headers),
             // The official server sends this response without the headers from its middleware.
             Err(refused) if is_upgrade => (self.refuse(refused, &info, hooks), HeaderMap::new()),
             Err(refused) => (self.refuse(refused, &info, hooks), headers),
         }
+    }
+
+    /// `None` unless the request opens a connection.
+    fn visitor<B>(&self, request: &Request<B>, peer: SocketAddr) -> Option<Visitor> {
+        let query = request.uri().query().unwrap_or_default();
+        let headers = request.headers();
+        engineio::query_parameter(query, "sid").is_none().then(|| {
+            let address = client_address(&self.config.trust_proxy, headers, peer).ip();
+            Visitor::new(address, query, |name| headers.get(name).map(HeaderValue::as_bytes))
+        })
     }
 
     async fn serve_engine(

@@ -99,7 +99,9 @@ impl ApiHooks {
     }
 
     pub(super) async fn connection(&self, socket: &Socket) {
-        run(&self.connection, socket).await;
+        if !run(&self.connection, socket).await {
+            socket.report_failed_connection("it has panicked");
+        }
     }
 
     pub(super) async fn disconnection(&self, socket: &Socket) {
@@ -135,14 +137,18 @@ fn remove<T: Clone>(hooks: &HookList<T>, hook: HookId) -> bool {
     before.iter().any(|(id, _)| *id == hook)
 }
 
-/// Runs the hooks one after the other. If a hook panics, the next one still runs.
-async fn run(hooks: &HookList<SocketHook>, socket: &Socket) {
+/// Runs the hooks one after the other. If a hook panics, the next one still runs, and the result is
+/// false.
+async fn run(hooks: &HookList<SocketHook>, socket: &Socket) -> bool {
+    let mut has_succeeded = true;
     for (_, hook) in hooks.load_full().iter() {
         let called = AssertUnwindSafe(async { hook(socket.clone()).await });
         if called.catch_unwind().await.is_err() {
             error!(socket = %socket.id(), "a hook for clients panicked");
+            has_succeeded = false;
         }
     }
+    has_succeeded
 }
 
 /// The reason why a client is refused. The client gets the same text as from api.io's server,

@@ -134,6 +134,8 @@ impl<C: Controller> Instance<C> {
         metrics::CONTROLLER_ERRORS.add(1);
         let (sid, socket) = (&self.socket.handshake().sid, self.socket.id());
         debug!(%sid, %socket, controller = C::NAME, %error, "connect handler failed");
+        // These handlers often check a token, and their error disconnects the client.
+        self.socket.report_failed_login(error.message().unwrap_or_default());
         let waited = mem::replace(&mut *self.phase(), InstancePhase::Ended);
         drop(waited);
         self.socket.emit(EXCEPTION, error);

@@ -44,6 +44,8 @@ pub(super) fn report_unhandled(socket: &Socket, event: &DroppedEvent) {
         DropCause::HandlerFailed => EventProblem::Failed(&event.detail),
         DropCause::SocketEnded => EventProblem::Dropped("its worker had ended the socket"),
         DropCause::Cut => EventProblem::Dropped("its worker stopped while the handler ran"),
+        DropCause::ConnectionFailed => return socket.report_failed_connection(&event.detail),
+        DropCause::LoginFailed => return socket.report_failed_login(&event.detail),
         DropCause::Other => EventProblem::Dropped("its worker has dropped it"),
     };
     socket.report(Activity::EventProblem(&event.name, problem));

@@ -136,9 +136,16 @@ impl RouterShell {
                 if !self.sockets.contains_key(&number) =>
             {
                 // A handler can fail after its client has left.
-                if matches!(event.cause, DropCause::HandlerFailed) {
-                    self.cluster.events.handle_failure(number.0, &event.name);
+                let events = &self.cluster.events;
+                match event.cause {
+                    DropCause::HandlerFailed => events.handle_failure(None, &event.name),
+                    DropCause::ConnectionFailed => {
+                        events.handle_connect_failure(None, tokio::time::Instant::now())
+                    }
+                    DropCause::LoginFailed => {}
+                    _ => return None,
                 }
+                self.cluster.observer.tell(|it| it.handle_late_failure(&event.name, &event.detail));
             }
             Action::Socket(number, step) => self.sockets.get_mut(&number)?.perform(step),
             Action::EmitFromCheck(worker, socket, emit) => {

@@ -205,6 +205,10 @@ pub(crate) enum DropCause {
     HandlerFailed,
     SocketEnded,
     Cut,
+    /// A handler has failed that runs after the login.
+    ConnectionFailed,
+    /// A handler has failed that decides about the login.
+    LoginFailed,
     #[serde(other)]
     Other,
 }

@@ -158,6 +158,7 @@ impl Gateway {
             "reports",
             "direct",
             "outbox",
+            "connect_reports",
         ];
         // The node of each client must act on this one.
         if self.level() >= FeatureLevel::SIXTH {

@@ -66,5 +66,6 @@ pub(super) fn count_dropped(cause: DropCause) {
         DropCause::NoListener => DROPS_EVENT_UNHANDLED.add(1),
         DropCause::SocketEnded | DropCause::Cut | DropCause::Other => DROPS_EVENT_WORKER.add(1),
         DropCause::Rejected | DropCause::HandlerFailed => {}
+        DropCause::ConnectionFailed | DropCause::LoginFailed => {}
     }
 }

@@ -1,0 +1,50 @@
+//! Tells whether the failures of one event name hit several clients, or come from a single one.
+//!
+//! A client is an open connection. Ended ones do not count, because one client that reconnects in
+//! a loop would look like many.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use tokio::time::Instant;
+
+use super::Sender;
+use super::profile::{MIN_PERCENT, Share};
+use super::shard::EndedSockets;
+
+const MAX_ENTRIES: usize = 256;
+
+/// The failures of one socket between two collections.
+#[derive(Clone, Copy)]
+pub(super) struct Failures {
+    /// `None` once the socket has ended.
+    pub(super) sender: Option<Sender>,
+    pub(super) count: u64,
+}
+
+#[derive(Default)]
+pub(super) struct FailedClients(VecDeque<(Instant, Failures)>);
+
+impl FailedClients {
+    pub(super) fn update(&mut self, new: &[Failures], ended: &EndedSockets, now: Instant) {
+        self.0.extend(new.iter().take(MAX_ENTRIES).map(|failures| (now, *failures)));
+        self.0.drain(..self.0.len().saturating_sub(MAX_ENTRIES));
+        for (_, failures) in &mut self.0 {
+            failures.sender.take_if(|sender| ended.contains(&sender.socket));
+        }
+    }
+
+    /// The clients with failures in `share`. At most 1 if the share is harmless without the worst
+    /// client, so that one client cannot turn the rare failures of others into an incident.
+    pub(super) fn count(&self, share: &Share) -> u64 {
+        let mut by_client = BTreeMap::<Option<u32>, u64>::new();
+        for (_, Failures { sender, count }) in self.0.iter().filter(|(at, _)| *at >= share.since) {
+            *by_client.entry(sender.map(|it| it.connection)).or_default() += count;
+        }
+        let of_ended = by_client.remove(&None).unwrap_or(0);
+        let excused = of_ended + by_client.values().max().unwrap_or(&0);
+        let affected = share.affected.saturating_sub(excused);
+        let is_general = affected * 100 >= share.total.saturating_sub(excused) * MIN_PERCENT;
+        let clients = by_client.len() as u64;
+        if is_general { clients } else { clients.min(1) }
+    }
+}

@@ -1,0 +1,59 @@
+//! Recognises a client across its connections, by hashes of its address and its credentials.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::IpAddr;
+
+use serde_json::value::RawValue;
+
+/// The parameters of Engine.IO, which are no credentials.
+const ENGINE_PARAMETERS: [&str; 5] = ["EIO", "transport", "t", "sid", "b64"];
+
+/// Each hash includes the ones before it.
+#[derive(Clone, Copy)]
+pub(crate) struct Visitor {
+    /// A local or private address, which can be that of a proxy with many clients.
+    pub(super) may_be_proxy: bool,
+    pub(super) address: u64,
+    /// With the user agent.
+    pub(super) browser: u64,
+    /// With the credentials of the handshake.
+    pub(super) handshake: u64,
+    /// With the `auth` of the CONNECT. Equal to `handshake` before the CONNECT.
+    pub(super) login: u64,
+}
+
+impl Visitor {
+    pub(crate) fn new<'a>(
+        address: IpAddr,
+        query: &str,
+        header: impl Fn(&'static str) -> Option<&'a [u8]>,
+    ) -> Self {
+        let (may_be_proxy, address) = match address.to_canonical() {
+            IpAddr::V4(it) => (it.is_loopback() || it.is_private(), hash(it)),
+            // One machine may use all addresses of its /64.
+            IpAddr::V6(it) => (it.is_loopback() || it.is_unique_local(), hash(&it.octets()[..8])),
+        };
+        let browser = hash((address, header("user-agent")));
+        let is_own = |pair: &&str| {
+            !ENGINE_PARAMETERS.contains(&pair.split_once('=').map_or(*pair, |(name, _)| name))
+        };
+        let headers = hash((browser, header("cookie"), header("authorization")));
+        let handshake = query.split('&').filter(is_own).fold(headers, |sum, it| hash((sum, it)));
+        Self { may_be_proxy, address, browser, handshake, login: handshake }
+    }
+
+    /// Ignores the fields of a recovery, which differ at each attempt.
+    pub(crate) fn with_auth(self, auth: Option<&str>) -> Self {
+        let fields = auth.and_then(|it| serde_json::from_str::<BTreeMap<&str, &RawValue>>(it).ok());
+        let own = fields.into_iter().flatten().filter(|it| !matches!(it.0, "pid" | "offset"));
+        let add = |sum: u64, (name, value): (&str, &RawValue)| hash((sum, name, value.get()));
+        Self { login: own.fold(self.handshake, add), ..self }
+    }
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
