@@ -5,6 +5,9 @@ const { nextTick } = require("./timers");
 
 /** @typedef {"no_listener" | "rejected" | "handler_failed" | "socket_ended" | "cut"} Cause */
 
+/** Stands for the `connection` handlers. Clients cannot send an event with this name. */
+const CONNECT_EVENT = "connect";
+
 const MAX_NAME_CHARS = 100;
 const MAX_DETAIL_CHARS = 200;
 
@@ -16,10 +19,12 @@ const MAX_DETAIL_CHARS = 200;
  * @param {any} [error] whatever the application has thrown
  */
 function reportDropped({ features, link }, s, cause, event, error) {
-  if (!features.has("reports")) return;
+  const isConnection = cause === "handler_failed" && event === CONNECT_EVENT;
+  if (!features.has(isConnection ? "connect_reports" : "reports")) return;
   const message = typeof error === "string" ? error : error?.message;
   const detail = typeof message === "string" ? message.slice(0, MAX_DETAIL_CHARS).toWellFormed() : null;
-  link.send("dropped", s, cause, String(event).slice(0, MAX_NAME_CHARS).toWellFormed(), detail);
+  const name = String(event).slice(0, MAX_NAME_CHARS).toWellFormed();
+  link.send("dropped", s, isConnection ? "connection_failed" : cause, name, detail);
 }
 
 /**
@@ -39,4 +44,4 @@ function observeException(report) {
   nextTick(end);
 }
 
-module.exports = { observeException, reportDropped };
+module.exports = { CONNECT_EVENT, observeException, reportDropped };

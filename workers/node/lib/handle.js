@@ -4,7 +4,7 @@
 const { isDeepStrictEqual } = require("node:util");
 const { keepContext } = require("./async-context");
 const { debug } = require("./debug");
-const { observeException, reportDropped } = require("./dropped-events");
+const { CONNECT_EVENT, observeException, reportDropped } = require("./dropped-events");
 const { PacketType } = require("./engine");
 const { Cause, Origin, Phase, dropsLateEmit, end, enter, gate } = require("./life-cycle");
 const { encode, payloadBytes } = require("./payload");
@@ -322,7 +322,7 @@ class SocketHandle {
    * @param {Function} handler
    * @param {unknown} self
    * @param {unknown[]} args
-   * @param {unknown} [event] the name, if this is the handler of a client's event
+   * @param {unknown} [event] the name of the client's event, or `CONNECT_EVENT`
    */
   call(handler, self, args, event) {
     let result;
@@ -344,7 +344,7 @@ class SocketHandle {
   #follow(result, event) {
     const early = this.dispatcher.stoppedAt === 0 ? 1 : 0;
     const running = { name: event, time: this.link.readAt };
-    if (event !== undefined) (this.#runningEvents ??= new Set()).add(running);
+    if (event !== undefined && event !== CONNECT_EVENT) (this.#runningEvents ??= new Set()).add(running);
     this.#earlyHandlers += early;
     this.#runningHandlers += 1;
     this.dispatcher.runningHandlers += 1;

@@ -1,8 +1,10 @@
 // Lets a handover wait for the handlers of NestJS. It calls them through rxjs, so no listener returns their promises.
+// Also reports their errors, which NestJS catches.
 "use strict";
 
 const { createRequire } = require("node:module");
 const { fileURLToPath } = require("node:url");
+const { CONNECT_EVENT } = require("./dropped-events");
 const { handleOf } = require("./socket");
 const { warnOnce } = require("./warnings");
 
@@ -11,6 +13,9 @@ const { warnOnce } = require("./warnings");
 const ADAPTER_FILE = /[\\/]@nestjs[\\/]platform-socket\.io[\\/]adapters[\\/]io-adapter\.js$/;
 const CONTROLLER_FILE = /[\\/]@nestjs[\\/]websockets[\\/]web-sockets-controller\.js$/;
 const HOOKS = { subscribeConnectionEvent: "handleConnection", subscribeDisconnectEvent: "handleDisconnect" };
+
+/** With these classes, a handler, guard or pipe responds to its client. */
+const RESPONSE_CLASSES = ["WsException", "HttpException"];
 
 /** @type {WeakSet<object>} */
 const hooked = new WeakSet();
@@ -86,13 +91,39 @@ function hookController(controller) {
         const run = () => (isHook ? gateway(...args) : gateway[hook](...args));
         const handle = handleOf(args[0]);
         if (!handle) return run();
-        const result = handle.call(run, undefined, []);
+        const result = handle.call(run, undefined, [], hook === "handleConnection" ? CONNECT_EVENT : undefined);
         if (handle.worker.behaviours.has("all_nest_hooks_awaited")) handle.extendPhase(result);
         return result;
       };
       return subscribe.call(this, isHook ? followed : { [hook]: followed }, ...rest);
     };
   }
+}
+
+/**
+ * Whether the application has thrown this to respond to its client. An exception filter for the error's own class says
+ * so too, but not one for all errors.
+ * @param {unknown} error
+ * @param {{ exceptionMetatypes?: Function[] }[]} filters
+ */
+function isResponse(error, filters) {
+  const filtered = filters.flatMap((filter) => filter.exceptionMetatypes ?? []);
+  let type = Object(error).constructor;
+  for (; type && type !== Error && type !== Object; type = Object.getPrototypeOf(type))
+    if (RESPONSE_CLASSES.includes(type.name) || filtered.includes(type)) return true;
+  return false;
+}
+
+/** @param {any} proxy NestJS passes it the errors of handlers, also those of their Observables */
+function hookProxy(proxy) {
+  const { handleError } = proxy;
+  /** @type {(handler: any, args: any[], error: unknown) => unknown} `args` has the socket first, and the event last */
+  proxy.handleError = function (handler, args, error) {
+    const event = args.at(-1);
+    const cause = isResponse(error, handler?.filters ?? []) ? "rejected" : "handler_failed";
+    if (typeof event === "string") handleOf(args[0])?.reportDropped(cause, event, error);
+    return handleError.call(this, handler, args, error);
+  };
 }
 
 /** Does nothing unless the application has loaded NestJS. Call it from the constructor of a server. */
@@ -106,7 +137,10 @@ function watchNestHandlers() {
       if (hooked.has(prototype)) continue;
       hooked.add(prototype);
       if (IoAdapter) hookAdapter(prototype, load("rxjs"));
-      else hookController(prototype);
+      else {
+        hookController(prototype);
+        hookProxy(load("./context/ws-proxy.js").WsProxy.prototype);
+      }
     } catch (error) {
       warnOnce(
         "NestJS",

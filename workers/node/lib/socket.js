@@ -2,6 +2,7 @@
 "use strict";
 
 const { DIRECT_OF_SOCKET } = require("./direct");
+const { CONNECT_EVENT } = require("./dropped-events");
 const { handlesByAuth } = require("./engine");
 const { watchHandshake } = require("./handshake");
 const { Cause, Origin, end, gate, runFor } = require("./life-cycle");
@@ -319,7 +320,7 @@ function hookNamespace(namespace) {
     if (event === "connection") handle.noteServed();
     try {
       for (const listener of namespace.rawListeners(event))
-        handle.extendPhase(runFor(handle, () => handle.call(listener, namespace, [subject])));
+        handle.extendPhase(runFor(handle, () => handle.call(listener, namespace, [subject], CONNECT_EVENT)));
     } finally {
       if (event === "connection") followHandlers(handle);
     }

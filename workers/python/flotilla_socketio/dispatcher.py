@@ -17,7 +17,14 @@ from flotilla_worker.failures import advice, is_temporary_status, should_retry
 from flotilla_worker.life import CONNECTING, HANDOVER, LOST, SERVED, Cause, Origin, Phase
 from flotilla_worker.link_core import RELEASE_WAIT, Node
 from flotilla_worker.members import FIRST_ASK
-from flotilla_worker.open_events import BINARY_REFUSED, HANDLER_FAILED, NO_LISTENER, SOCKET_ENDED, OpenEvents
+from flotilla_worker.open_events import (
+    BINARY_REFUSED,
+    HANDLER_FAILED,
+    LOGIN_FAILED,
+    NO_LISTENER,
+    SOCKET_ENDED,
+    OpenEvents,
+)
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import JSON_ERRORS, Frame, socket_frame
 from flotilla_worker.presence import Batch
@@ -301,6 +308,7 @@ class Dispatcher:
         except Exception as error:
             refusal, should_return = {"message": "Internal error"}, should_retry(error, self._compatibility)
             if not isinstance(error, UnavailableError):
+                self.events.fail_connect(socket.number, LOGIN_FAILED, error)
                 outcome = advice(should_return, "socketio.exceptions.ConnectionRefusedError")
                 log.exception("the handler of 'connect' failed for socket %s. %s", socket.sid, outcome)
         with self._registry.lock:

@@ -11,7 +11,7 @@ from .failures import advice, should_retry
 from .life import HANDOVER, Cause, Origin, Phase
 from .link_core import Node
 from .members import FIRST_ASK, Members
-from .open_events import HANDLER_FAILED, NO_LISTENER, SOCKET_ENDED, OpenEvents
+from .open_events import CONNECTION_FAILED, HANDLER_FAILED, LOGIN_FAILED, NO_LISTENER, SOCKET_ENDED, OpenEvents
 from .other_applications import OtherApplications
 from .outbox import Outbox
 from .payload import JSON_ERRORS, Frame, encode_args, socket_frame
@@ -209,6 +209,8 @@ class Dispatcher:
             self.events.fail(number, HANDLER_FAILED, error)
             if not isinstance(error, Exception):
                 raise
+            if event == "connection":
+                self.events.fail_connect(socket.number, CONNECTION_FAILED, error)
             log.exception("the handler of %r failed for socket %s", event, socket.id)
         self.events.finish(number)
 
@@ -246,6 +248,7 @@ class Dispatcher:
         is_connected = socket._life.origin is not Origin.NEW
         should_return = False
         if not isinstance(error, RefusedError):
+            self.events.fail_connect(socket.number, LOGIN_FAILED, error)
             should_return = should_retry(error, self.compatibility)
             outcome = advice(should_return, "RefusedError")
             log.error("the handler of 'connect' failed for socket %s. %s", socket.id, outcome, exc_info=error)

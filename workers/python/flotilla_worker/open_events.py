@@ -13,6 +13,8 @@ NO_LISTENER = "no_listener"
 HANDLER_FAILED = "handler_failed"
 SOCKET_ENDED = "socket_ended"
 CUT = "cut"
+CONNECTION_FAILED = "connection_failed"
+LOGIN_FAILED = "login_failed"
 # The node counts this cause as "other".
 BINARY_REFUSED = "binary_refused"
 
@@ -41,10 +43,12 @@ class OpenEvents:
         self._log = log
         self._open: dict[int, OpenEvent] = {}
         self._has_reports = False
+        self._has_connect_reports = False
         self._closes_at_cut = False
 
     def note_welcome(self, welcome: dict[str, Any], compatibility: Compatibility) -> None:
         self._has_reports = has_reports(welcome)
+        self._has_connect_reports = "connect_reports" in welcome.get("features", ())
         self._closes_at_cut = compatibility.has("cut_handler_closes")
 
     def add(self, socket: int, connection: int, name: object, ack: int) -> int:
@@ -58,6 +62,10 @@ class OpenEvents:
     def fail(self, number: int, cause: str, error: BaseException | None = None) -> None:
         if event := self._open.pop(number, None):
             self.drop(event.socket, cause, event.name, error)
+
+    def fail_connect(self, socket: int, cause: str, error: BaseException) -> None:
+        if self._has_connect_reports:
+            self.drop(socket, cause, "connect", error)
 
     def drop(self, socket: int, cause: str, name: object, error: BaseException | None = None) -> None:
         if self._has_reports:

@@ -10,6 +10,21 @@ import socketio  # noqa: E402
 import uvicorn  # noqa: E402
 
 sio = socketio.AsyncServer(async_mode="asgi")
+broken: set[str] = set()
+
+
+@sio.on("break")
+async def break_step(_sid: str, step: str) -> None:
+    broken.clear()
+    broken.add(step)
+
+
+@sio.event
+async def connect(_sid: str, _environ: dict[str, object], _auth: object) -> None:
+    if "refusal" in broken:
+        raise socketio.exceptions.ConnectionRefusedError("the private database is down")
+    if "error" in broken:
+        raise RuntimeError("the private database is down")
 
 
 @sio.event
