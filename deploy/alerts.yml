@@ -44,7 +44,7 @@ groups:
         for: 3m
         labels: { severity: page }
         annotations:
-          summary: "voters that are down: {{ $value }}. Without a majority of its voters, the cluster has no quorum"
+          summary: "voters that are down: {{ $value }}. Start them, because further failures can cost the quorum"
           runbook: docs/runbook.md#flotillavoterdown
       - alert: FlotillaNodeExcluded
         # Counts the nodes that answer, because the cluster forgets a silent learner. FlotillaVoterDown covers the voters.
@@ -127,30 +127,36 @@ groups:
         expr: |
           sum by (cluster, namespace, job) (rate(flotilla_webhook_events_total{outcome="failed"}[5m]))
             / sum by (cluster, namespace, job) (rate(flotilla_webhook_events_total[5m])) > 0.1
+          unless sum by (cluster, namespace, job) (flotilla_event_clients_failing) < 3
         for: 5m
         labels: { severity: page }
         annotations:
           summary: "the backend fails at {{ $value | humanizePercentage }} of the events of clients. These get no ack"
           runbook: docs/runbook.md#flotillawebhookfails
       - alert: FlotillaHandlersFail
-        # A node judges each event name by itself. The counters add events that are too rare for one node to judge.
+        # One client must not page. Nodes of 0.1.10 count no clients, so the other terms keep that version's rule for them.
         expr: |
-          sum by (cluster, namespace, job, event) (flotilla_event_names_failing) > 0
+          sum by (cluster, namespace, job, event) (flotilla_event_clients_failing) >= 3
+          or sum by (cluster, namespace, job, event) (flotilla_event_names_failing unless flotilla_event_clients_failing) > 0
           or (
             sum by (cluster, namespace, job, event) (increase(flotilla_events_failed_total[5m])) >= 10
               > 0.2 * sum by (cluster, namespace, job, event) (increase(flotilla_events_total[5m]))
+            unless on (cluster, namespace, job) last_over_time(flotilla_event_clients_failing[5m])
           )
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "handlers fail at 20 % or more of some events ({{ $labels.event }}). flotilla status names them"
+          summary: "handlers fail at 20 % or more of {{ if and $labels.event (ne $labels.event \"other\") }}the event {{ $labels.event }}{{ else }}an event that flotilla status names{{ end }}"
           runbook: docs/runbook.md#flotillahandlersfail
       - alert: FlotillaAcksStopped
-        expr: sum by (cluster, namespace, job, event) (flotilla_event_names_stalled) > 0
+        # The second term is for nodes of 0.1.10.
+        expr: |
+          sum by (cluster, namespace, job, event) (flotilla_event_clients_stalled) >= 3
+          or sum by (cluster, namespace, job, event) (flotilla_event_names_stalled unless flotilla_event_clients_stalled) > 0
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "acks that used to arrive are missing for some events ({{ $labels.event }}). flotilla status names them"
+          summary: "acks have stopped for {{ if and $labels.event (ne $labels.event \"other\") }}the event {{ $labels.event }}{{ else }}an event that flotilla status names{{ end }}"
           runbook: docs/runbook.md#flotillaacksstopped
       - alert: FlotillaWorkersCrash
         expr: sum by (cluster, namespace, job) (increase(flotilla_workers_lost_total[10m])) >= 3
@@ -292,12 +298,54 @@ groups:
         annotations:
           summary: "the backend is {{ $value | humanizeDuration }} behind the events of presence. Its list of users is old"
           runbook: docs/runbook.md#flotillapresencebacklog
+      - alert: FlotillaLoginsRefused
+        expr: sum by (cluster, namespace, job) (flotilla_logins_failing) > 0
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "logins used to succeed, but nearly all are now refused. flotilla watch --all --event connect shows why"
+          runbook: docs/runbook.md#flotillaloginsrefused
+      - alert: FlotillaConnectionHandlersFail
+        expr: sum by (cluster, namespace, job) (flotilla_connection_handlers_failing) > 0
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "20 % or more of the connection handlers fail. flotilla watch --all --event connect shows the error"
+          runbook: docs/runbook.md#flotillaconnectionhandlersfail
+      - alert: FlotillaSomeHandlersFail
+        # A node judges each event name by itself. The counters add events that are too rare for one node to judge.
+        expr: |
+          (
+            sum by (cluster, namespace, job, event) (flotilla_event_names_failing and flotilla_event_clients_failing) > 0
+            or (
+              sum by (cluster, namespace, job, event) (increase(flotilla_events_failed_total[5m])) >= 10
+                > 0.2 * sum by (cluster, namespace, job, event) (increase(flotilla_events_total[5m]))
+            )
+            or on (cluster, namespace, job) sum by (cluster, namespace, job) (rate(flotilla_webhook_events_total{outcome="failed"}[5m]))
+              / sum by (cluster, namespace, job) (rate(flotilla_webhook_events_total[5m])) > 0.1
+          )
+          and on (cluster, namespace, job) flotilla_event_clients_failing
+          unless on (cluster, namespace, job) max_over_time(sum by (cluster, namespace, job, event) (flotilla_event_clients_failing)[6m:15s]) >= 3
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "handlers or the webhook often fail, perhaps only for one client. flotilla watch --all shows the errors"
+          runbook: docs/runbook.md#flotillasomehandlersfail
+      - alert: FlotillaAcksMissing
+        expr: |
+          sum by (cluster, namespace, job, event) (flotilla_event_names_stalled and flotilla_event_clients_stalled) > 0
+          unless sum by (cluster, namespace, job, event) (flotilla_event_clients_stalled) >= 3
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "acks that used to arrive are missing for {{ if and $labels.event (ne $labels.event \"other\") }}the event {{ $labels.event }}{{ else }}an event that flotilla status names{{ end }}"
+          runbook: docs/runbook.md#flotillaacksmissing
       - alert: FlotillaAcksSlow
         expr: sum by (cluster, namespace, job, event) (flotilla_event_names_slow) > 0
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: "acks of some events ({{ $labels.event }}) are much slower than usual. flotilla status names them"
+          summary: "acks are much slower than usual for {{ if and $labels.event (ne $labels.event \"other\") }}the event {{ $labels.event }}{{ else }}an event that flotilla status names{{ end }}"
           runbook: docs/runbook.md#flotillaacksslow
       - alert: FlotillaEventsWait
         # The node reports only waits that have lasted, so this rule fires at once.
@@ -338,6 +386,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot load auth.jwks, and uses the keys that it had"
           runbook: docs/runbook.md#flotillatokenkeysold
+      - alert: FlotillaDiskFillsUp
+        expr: flotilla_disk_free_bytes and flotilla_disk_low == 1
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} has only {{ $value | humanize }}B left. The node exits when it is full"
+          runbook: docs/runbook.md#flotilladiskfillsup
       - alert: FlotillaSlowDisk
         expr: |
           histogram_quantile(0.9, rate(flotilla_raft_sync_duration_seconds_bucket[5m])) > 0.1

@@ -221,11 +221,11 @@ class Alerts(unittest.TestCase):
         self.check(of_0_1_1(nodes), {4: "", 7: "NoWorkers"})
 
     def test_second_worker_matters_only_to_an_application_for_one_process(self):
-        for is_one_process, expected in [(1, "SecondWorker"), (0, "")]:
+        for is_one_process, expected in [(1, {3: "SecondWorker"}), (0, {3: ""})]:
             nodes = change(healthy(), {"flotilla_gateway_enabled": steady(1), "flotilla_gateway_one_process": steady(is_one_process)})
             nodes[0]["flotilla_workers"] = steady(1)
             nodes[1]["flotilla_workers"] = then(0, *[1] * 4, 0)
-            self.check(nodes, {-1: "", 1: "", 3: expected, 4: ""})
+            self.check(nodes, {1: "", 4: ""} | expected)
 
     def test_cluster_that_gives_up_its_gateway_needs_no_workers(self):
         self.check(change(healthy(), {"flotilla_gateway_enabled": then(1, 0), "flotilla_workers": then(1, 0)}), {5: ""})
@@ -270,6 +270,34 @@ class Alerts(unittest.TestCase):
     def test_events_of_one_name_have_a_symptom(self):
         for gauge, expected in {"failing": {1: "HandlersFail"}, "stalled": {1: "AcksStopped"}, "slow": {1: "AcksSlow"}}.items():
             self.check_one_node({f'flotilla_event_names_{gauge}{{event="other"}}': then(0, 1, 1, 0)}, {0: "", 2: ""} | expected)
+
+    def test_symptom_pages_only_for_three_clients_in_the_cluster(self):
+        for gauge, ticket, page in [("failing", {1: "SomeHandlersFail"}, {1: "HandlersFail"}), ("stalled", {1: "AcksMissing"}, {1: "AcksStopped"})]:
+            names, clients = (f'flotilla_event_{kind}_{gauge}{{event="other"}}' for kind in ("names", "clients"))
+            for affected, expected in [(0, ticket), (2, ticket), (3, page)]:
+                nodes = change(healthy(), {names: then(0, 1, 1, 0), clients: steady(0)})
+                change(nodes[:affected], {clients: then(0, 1, 1, 0)})
+                self.check(nodes, {0: "", 2: ""} | expected)
+            # Beside newer nodes, a node of 0.1.10 pages as before.
+            nodes = change(healthy(), {names: steady(0)})
+            change(nodes[1:], {clients: steady(0)})
+            nodes[0][names] = then(0, 1)
+            self.check(nodes, page)
+
+    def test_counters_of_failures_page_only_for_three_clients(self):
+        clients = 'flotilla_event_clients_failing{event="other"}'
+        rare = {"flotilla_events_total": growing(1), "flotilla_events_failed_total": then(0, *growing(1))}
+        webhook = {'flotilla_webhook_events_total{outcome="failed"}': then(0, *growing(100))}
+        for series in [rare, webhook]:
+            self.check(change(healthy(), series | {clients: steady(0)}), {8: "SomeHandlersFail"})
+        self.check(change(healthy(), webhook | {clients: then(0, 1)}), {8: "HandlersFail WebhookFails"})
+
+    def test_logins_or_connection_handlers_fail(self):
+        for gauge, expected in {"logins": {1: "LoginsRefused"}, "connection_handlers": {1: "ConnectionHandlersFail"}}.items():
+            self.check_one_node({f"flotilla_{gauge}_failing": then(0, 1, 1, 0)}, {0: "", 2: ""} | expected)
+
+    def test_disk_fills_up_and_is_enlarged(self):
+        self.check_one_node({"flotilla_disk_free_bytes": steady(10**9), "flotilla_disk_low": then(0, 1, 1, 0)}, {0: "", 1: "DiskFillsUp", 2: ""})
 
     def test_rare_events_fail_at_all_nodes(self):
         for step, expected in [(1, {6: "HandlersFail"}), (10, {6: ""})]:

@@ -1,17 +1,17 @@
 // A node outlasts the faults of its machine, or the status names them: a full disk, an unread log, a hang, a reboot.
 
 import assert from "node:assert/strict";
-import { execFileSync, spawnSync } from "node:child_process";
+import { execFileSync } from "node:child_process";
 import { mkdtempSync, readFileSync, renameSync, rmSync, statfsSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { ask, connect } from "./lib/clients.mjs";
 import { Process, startCluster, until, within } from "./lib/cluster.mjs";
+import { lacksSmallDisk, smallDisk } from "./lib/small-disk.mjs";
 
 const RELAY = { apps: "relay", "gateway.address": undefined };
 const ON_DISK = { ...RELAY, "raft.durability": "os" };
-const OWN_MOUNTS = ["--map-root-user", "--mount"];
 const MB = 1_000_000;
 
 /** @param {import("node:test").TestContext} t */
@@ -19,16 +19,6 @@ function temporaryFolder(t) {
   const folder = mkdtempSync(join(tmpdir(), "flotilla-machine-"));
   t.after(() => rmSync(folder, { recursive: true }));
   return folder;
-}
-
-/** Resolves to a folder on a file system of 20 MB, which only one process has mounted. @param {import("node:test").TestContext} t */
-async function smallDisk(t) {
-  const folder = temporaryFolder(t);
-  const script = `mount -t tmpfs -o size=${20 * MB} tmpfs "$0" && echo mounted && exec cat`;
-  const holder = new Process("unshare", [...OWN_MOUNTS, "sh", "-c", script, folder], {}, { stdio: "pipe" });
-  t.after(() => holder.stop("SIGKILL"));
-  await holder.until("the mount", () => holder.output.includes("mounted"));
-  return `/proc/${holder.pid}/root${folder}`;
 }
 
 /** Returns the settings of a certificate that has expired. @param {import("node:test").TestContext} t */
@@ -65,7 +55,7 @@ function reboot({ settings }) {
 }
 
 describe("a node's machine", { concurrency: 4 }, () => {
-  const skip = spawnSync("unshare", [...OWN_MOUNTS, "true"]).status !== 0 && "needs user namespaces";
+  const skip = lacksSmallDisk();
 
   test("each node warns of a disk that fills up, and the exit names the remedy", { skip }, async (t) => {
     const disk = await smallDisk(t);

@@ -6,9 +6,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
-import { ask, connect } from "../lib/clients.mjs";
-import { FLOTILLA, PATIENT, Process, argumentsOf, path, until } from "../lib/cluster.mjs";
+import { ask, connect, next, open } from "../lib/clients.mjs";
+import { FLOTILLA, PATIENT, Process, argumentsOf, path, startCluster, until } from "../lib/cluster.mjs";
 import { portReserver } from "../lib/ports.mjs";
+import { lacksSmallDisk, smallDisk } from "../lib/small-disk.mjs";
 
 // The printed command must quote this name, and `rule_files` must not take it for a pattern.
 const FOLDER = mkdtempSync(join(tmpdir(), "flotilla's metrics [x] *? "));
@@ -42,6 +43,11 @@ async function startPrometheus(t, command) {
     const file = join(FOLDER, ".flotilla/dev-nodes", name);
     writeFileSync(file, readFileSync(file, "utf8").replace(pattern, shorter));
   }
+  return runPrometheus(t, command);
+}
+
+/** `command` ends with a port, which this replaces. */
+async function runPrometheus(t, command) {
   const port = await (await portReserver(t))();
   const prometheus = start(t, "sh", ["-c", `exec ${command.replace(/\d+$/, port)}`]);
   await prometheus.until("its start", () => prometheus.output.includes("ready to receive"));
@@ -107,6 +113,40 @@ test("Prometheus watches the cluster of flotilla dev", async (t) => {
     await warns(/^$/);
   });
 
+  const url = printed(/Clients +(\S+)/);
+  /** Emits from each client five times a second, until the test ends. */
+  function repeat(t, senders, name, plan) {
+    const timer = setInterval(() => senders.forEach((client) => client.emit(name, plan, () => {})), 200);
+    t.after(() => clearInterval(timer));
+  }
+
+  await t.test("one bad client, a rate limit, optional acks and a bot cause no page", async (t) => {
+    const bad = await connect(t, url, { transports: ["websocket"] });
+    repeat(t, [bad], "save", { fails: true });
+    repeat(t, clients, "load", { floods: true });
+    repeat(t, clients, "search", { skipsAck: true });
+    const bot = open(t, url, { auth: { user: "bot" } }).on("connect_error", () => bot.disconnect());
+    const attempts = setInterval(() => bot.connect(), 200);
+    t.after(() => clearInterval(attempts));
+    await shows(firing("SomeHandlersFail"), firing("AcksMissing", 'event="other"'));
+    await warns(/handlers fail for "save".*\n.*missing for "search"/);
+    assert.ok(bot.refusals.length > 10);
+    assert.deepEqual(await query('last_over_time(ALERTS{severity="page", alertname!="FlotillaNoNodes"}[1h])'), []);
+    assert.deepEqual(await query('flotilla_event_acks_overdue_total{event="load"} > 0'), []);
+    assert.deepEqual(await query("max_over_time(flotilla_logins_failing[1h]) > 0"), []);
+  });
+
+  await t.test("failing connection handlers, and refused logins", async (t) => {
+    await ask(clients[0], "break", "connection");
+    const users = await Promise.all(Array.from({ length: 30 }, (_, user) => connect(t, url, { auth: { user } })));
+    await ask(clients[0], "break", "io.use");
+    for (const user of users) user.close();
+    await Promise.all(users.map((_, user) => next(open(t, url, { auth: { user } }), "connect_error")));
+    await shows(firing("ConnectionHandlersFail"), firing("LoginsRefused"));
+    await warns(/nearly all are now refused/);
+    await ask(clients[0], "break", "");
+  });
+
   await t.test("slow handlers", async () => {
     plans.search = { ms: 3000 };
     await shows(firing("AcksSlow", 'event="other"'), `${panel("Time until the ack, 95 %")} > 2.5`);
@@ -146,4 +186,24 @@ test("Prometheus watches the cluster of flotilla dev", async (t) => {
     await shows(`last_over_time(${firing("NodeDown", 'instance="n3"')}[1h])`);
     await shows(`count_over_time((${panel("Nodes")} == 2)[30s:1s])`, `${panel("Nodes")} == 3`);
   });
+});
+
+test("a disk that fills up opens a ticket", { skip: lacksSmallDisk() }, async (t) => {
+  const disk = await smallDisk(t);
+  const { nodes } = await startCluster(t, 1, { "raft.durability": "os", data_dir: join(disk, "data") });
+  const rules = readFileSync(path("../deploy/alerts.yml"), "utf8");
+  writeFileSync(join(FOLDER, "disk-alerts.yml"), rules.replaceAll("for: 1m", "for: 2s"));
+  const config = {
+    global: { scrape_interval: "1s", evaluation_interval: "1s" },
+    rule_files: ["disk-alerts.yml"],
+    scrape_configs: [{ job_name: "flotilla", static_configs: [{ targets: [nodes[0].addresses.admin] }] }],
+  };
+  writeFileSync(join(FOLDER, "disk.yml"), JSON.stringify(config));
+  const query = await runPrometheus(t, "prometheus --config.file=disk.yml --web.listen-address=127.0.0.1:0");
+  const shows = (text) => until(text, async () => (await query(text)).length > 0 || delay(300));
+
+  await shows("flotilla_disk_low == 0");
+  assert.deepEqual(await query('ALERTS{alertname="FlotillaDiskFillsUp"}'), []);
+  writeFileSync(join(disk, "other-files"), Buffer.alloc(17_000_000));
+  await shows(firing("DiskFillsUp", 'severity="ticket"'));
 });
