@@ -16,6 +16,10 @@ def create(has_login, kind=socketio.AsyncServer, async_mode="asgi"):
     sio = kind(async_mode=async_mode)
     sio.on("connect", (lambda sid, environ, auth: auth == {"token": "secret"}) if has_login else lambda *_: True)
     return sio
+def guarded(token, label=""):
+    sio = socketio.AsyncServer(async_mode="asgi")
+    sio.on("connect", lambda sid, environ, auth: print(label) or not token or auth == {"token": token})
+    return sio
 def threaded(has_login):
     return create(has_login, socketio.Server, "threading")
 def mounted(**servers):
@@ -35,6 +39,14 @@ const REFUSED = {
   "nested, and only the outer one gets the lifespan": `
 serve(ASGIApp(create(False), ASGIApp(create(True), socketio_path="members"), on_startup=print))`,
   "mounted side by side": `serve(mounted(members=create(True), status=create(False)))`,
+  "only one has a decorator as its login": `
+import functools
+def login(handler):
+    return functools.wraps(handler)(lambda sid, environ, auth: bool(auth) and handler())
+members = create(False)
+members.on("connect", login(members.handlers["/"]["connect"]))
+serve(mounted(members=members, status=create(False)))`,
+  "only one gets a token from their factory": `serve(mounted(members=guarded("secret"), status=guarded(None)))`,
   "nested in WSGI": `serve(WSGIApp(threaded(True), WSGIApp(threaded(False), socketio_path="status")))`,
 };
 
@@ -43,6 +55,12 @@ const ACCEPTED = {
 unused, sio = socketio.AsyncServer(async_mode="asgi"), create(True)
 serve(ASGIApp(sio, ASGIApp(sio, socketio_path="old")))`,
   "two servers with the same handlers": `serve(ASGIApp(create(True), ASGIApp(create(True), socketio_path="old")))`,
+  "two servers that differ in a label": `serve(mounted(new=guarded("secret", "new"), old=guarded("secret", "old")))`,
+  "two copies that each name their own server": `
+sio, legacy = create(True), create(True)
+sio.on("say", lambda sid: sio.emit("said"))
+legacy.on("say", lambda sid: legacy.emit("said"))
+serve(mounted(new=sio, old=legacy))`,
   "a second server that nobody serves": `
 app = ASGIApp(create(True))
 unused = ASGIApp(create(False), app, socketio_path="debug")

@@ -2,7 +2,8 @@
 
 import inspect
 from collections.abc import Iterable, Iterator
-from types import CodeType
+from contextlib import suppress
+from types import CodeType, NoneType
 from typing import Any
 
 from flotilla_worker import ConfigurationError
@@ -44,15 +45,29 @@ def served_by(app: object) -> list[Any]:
     return [server for server in reachable.values() if server in process.servers]
 
 
-def instructions(code: CodeType) -> object:
-    """Equal for the same source text at two places."""
-    constants = tuple(instructions(value) if isinstance(value, CodeType) else value for value in code.co_consts)
-    return code.co_code, code.co_names, constants
+def instructions(code: CodeType, variables: dict[str, Any]) -> object:
+    """Equal for the same source text at two places, also if each place names its own server."""
+    names = tuple("" if any(variables.get(name) is it for it in process.servers) else name for name in code.co_names)
+    constants = tuple(instructions(it, variables) if isinstance(it, CodeType) else it for it in code.co_consts)
+    return code.co_code, names, constants
+
+
+def switches(function: Any) -> object:
+    """Which simple arguments of its factory are set. Two different strings may be mere labels."""
+    found = []
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # The variable has no value yet.
+            found.append(not isinstance(value := cell.cell_contents, (str, bool, NoneType)) or bool(value))
+    return tuple(found)
 
 
 def behaviour_of(handler: Any) -> object:
-    code = getattr(inspect.unwrap(handler), "__code__", None)
-    return instructions(code) if isinstance(code, CodeType) else getattr(handler, "__qualname__", "")
+    """Includes each decorator, because one may be the login."""
+    handler = getattr(handler, "__func__", handler)
+    if not inspect.isfunction(handler):
+        return getattr(handler, "__qualname__", "")
+    inner = getattr(handler, "__wrapped__", None)
+    return instructions(handler.__code__, handler.__globals__), switches(handler), inner and behaviour_of(inner)
 
 
 def handlers_of(server: Any) -> set[tuple[str, str, object]]:
