@@ -145,8 +145,22 @@ test("an application for one process loses no saved data", { skip: obstacle() },
     );
     await assertServesAlone();
 
+    await paste("ssh root@10.0.0.2 touch /var/lib/flotilla-app/stale-journal");
     await runLoop(shell, steps.join("\n"));
     home = "10.0.0.2";
+    await assertSaved();
+    await assertServesAlone();
+    assert.doesNotMatch(await onHome("ls /var/lib/flotilla-app"), /stale/);
+  });
+
+  await t.test("the printed command moves the application away from a dead machine", async () => {
+    await onHome("systemctl disable --now flotilla-app; kill -9 $(cat /run/flotilla.main-pid)");
+    await paste(`ssh root@${home} cat ${DATA} | ssh root@10.0.0.1 'cat > ${DATA}'; mv $MACHINES/${home}.pid away.pid`);
+    const [, command] = /is dead.*`(.*)`/.exec(await paste("flotilla init --app-on 10.0.0.1"));
+    await runLoop(shell, command, ready(2));
+    await paste(`mv away.pid $MACHINES/${home}.pid; ssh root@${home} systemctl start flotilla`);
+    await runLoop(shell, `bash flotilla/deploy ${home} --force`, ready(1));
+    home = "10.0.0.1";
     await assertSaved();
     await assertServesAlone();
   });
@@ -158,17 +172,21 @@ test("an application for one process loses no saved data", { skip: obstacle() },
 
   await t.test("the ways to all machines and back need --force too", async () => {
     await paste(`flotilla init --backend node --app-on all; ${ADD_NODE_APP}`);
-    assert.match(await runFailing(shell, INSTALL), /would move from 10\.0\.0\.2 to each machine/);
+    assert.match(await runFailing(shell, INSTALL), /would move from 10\.0\.0\.1 to each machine/);
+    // The scripts of 0.1.10 do not know where the application runs.
+    await paste(`scp flotilla/flotilla-app.service root@10.0.0.3:
+      ssh root@10.0.0.3 'cp flotilla-app.service /etc/systemd/system/ && systemctl start flotilla-app'
+      ssh root@10.0.0.3 '! systemctl is-active --quiet flotilla-app'`);
     await runLoop(shell, "bash flotilla/deploy 10.0.0.3 --force", ready(1));
     await eventually(STATUS.trim(), /for one process, but 2 workers run/);
-    await paste("flotilla init --app-on 10.0.0.2");
+    await paste("flotilla init --app-on 10.0.0.1");
     assert.match(
       await runFailing(shell, "bash flotilla/deploy 10.0.0.3"),
-      /would move from each machine to 10\.0\.0\.2/,
+      /would move from each machine to 10\.0\.0\.1/,
     );
     assert.match(
       await runLoop(shell, "bash flotilla/deploy --force"),
-      /stopping the application on 10\.0\.0\.2 10\.0\.0\.3/,
+      /stopping the application on 10\.0\.0\.1 10\.0\.0\.3/,
     );
     await assertServesAlone();
     assert.equal((await status(shell)).workers.length, 1);

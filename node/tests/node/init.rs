@@ -509,6 +509,9 @@ fn app_on_refuses_what_would_lose_the_application() {
     assert_has(&refusal(&["--shared-state"]), "--app-on all");
     assert_eq!(project.files(), before);
 
+    let both = ["--nodes=10.0.0.1,10.0.0.2,10.0.0.4", "--app-on=10.0.0.4"];
+    assert_has(&project.init(&both), "one change at a time");
+
     project.write("install", &(project.read("install") + "# mine\n"));
     assert_has(&refusal(&["--app-on=10.0.0.1"]), "do not deploy yet");
     assert_has(&refusal(&[]), "do not deploy yet");

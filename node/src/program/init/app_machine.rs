@@ -94,32 +94,53 @@ pub(super) fn describe(address: IpAddr, has_standbys: bool) -> String {
     text
 }
 
-/// The steps before a deployment that changes the application's machines.
-pub(super) fn move_steps(before: &Machines, after: Option<IpAddr>) -> Option<String> {
-    let copy = |from: &str, to| {
-        format!(
-            "ssh root@{from} tar -c -C {DATA}/ . | \
-             ssh root@{to} 'mkdir -p {DATA} && tar -x -C {DATA}/'"
-        )
-    };
-    match (before.app_on, after) {
-        (Some(from), Some(to)) if from != to => Some(format!(
-            "The application moves from {from} to {to}. If it runs already, stop it, and copy its \
-             data:\n  ssh root@{from} systemctl disable --now flotilla-app\n  {}\n\
-             If {from} is dead, restore your backup instead, and keep that machine switched off.",
-            copy(&from.to_string(), to)
-        )),
-        (None, Some(to)) => Some(format!(
-            "If the application runs already, each machine has its own {DATA}. Stop it on all:\n  \
-             for N in {}; do ssh root@$N systemctl stop flotilla-app; done\n\
-             If another machine than {to} has the current data, copy it from that machine:\n  {}",
+/// The steps that take a running application to its new machines. `deploy` runs that script.
+pub(super) fn move_steps(before: &Machines, after: &Machines, deploy: &str) -> Option<String> {
+    let steps = match (before.app_on, after.app_on) {
+        (from, to) if from == to => return None,
+        _ if !before.nodes.has_same_addresses(&after.nodes) => {
+            return Some(format!(
+                "Both --nodes and --app-on have changed. If the cluster runs already, do not \
+                 deploy. Run init with\nthe previous values, and make one change at a time: add \
+                 machines, move the application, remove machines.\n\
+                 If it does not run yet, add your application, and run `{deploy}`."
+            ));
+        }
+        (Some(from), Some(to)) => {
+            let others = after.nodes.without(from);
+            format!(
+                "The application moves from {from} to {to}. Stop it, copy its data, and deploy \
+                 it:\n  ssh root@{from} systemctl disable --now flotilla-app\n  {}\n  \
+                 {deploy} --force\n\
+                 If that fails on {to}, go back with `ssh root@{from} systemctl enable --now \
+                 flotilla-app`.\n\
+                 If {from} is dead, keep it switched off, restore your backup on {to}, and run \
+                 `{deploy} {others} --force`.",
+                copy_command(&from.to_string(), to)
+            )
+        }
+        // All machines stop at once, because a standby would take over.
+        (None, Some(to)) => format!(
+            "So far, each machine has its own {DATA}. Stop the application on all:\n  \
+             for N in {}; do ssh -n root@$N systemctl disable --now flotilla-app & done; wait\n\
+             If another machine than {to} has the current data, copy it from there:\n  {}\n\
+             Then deploy the application:\n  {deploy} --force",
             before.nodes.list(" ", |it| it.to_string()),
-            copy("ADDRESS", to)
-        )),
-        (Some(from), None) => Some(format!(
-            "The application will run on each machine, but only {from} has its data in {DATA}.\n\
-             First move that data to a shared database or store."
-        )),
-        _ => None,
-    }
+            copy_command("ADDRESS", to)
+        ),
+        (_, None) => format!(
+            "The application will run on each machine, but only one has its data in {DATA}.\n\
+             Move that data to a shared database or store, and then deploy the application:\n  \
+             {deploy} --force"
+        ),
+    };
+    Some(format!("If the cluster does not run yet, just run `{deploy}`. Otherwise:\n{steps}"))
+}
+
+/// Sets older data aside. SQLite would apply an old journal to the copied database.
+fn copy_command(from: &str, to: IpAddr) -> String {
+    format!(
+        "ssh root@{from} tar -c -C {DATA}/ . | ssh root@{to} \
+         'D={DATA}; mkdir -p $D && mv -T --backup=numbered $D $D.old && mkdir $D && tar -x -C $D'"
+    )
 }

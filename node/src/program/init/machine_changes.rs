@@ -7,17 +7,12 @@ No machine of the previous list stays, so these machines form a new, empty clust
 To move a running cluster, restore the previous list, and replace one machine at a time.
 For a second environment, use a new --dir, so that it gets its own secrets.";
 
-/// `deploy` is the command that runs the script of that name, and `option` its option. Returns
-/// `None` without a change, or if no machine stays.
+/// `deploy` is the command that runs the script of that name. Returns `None` without a change, or
+/// if no machine stays.
 ///
 /// New machines come first, and the others restart last. While a dead machine is a voter, the
 /// cluster may need every other voter for its quorum.
-pub(super) fn steps(
-    before: &Nodes,
-    machines: &Machines,
-    deploy: &str,
-    option: &str,
-) -> Option<String> {
+pub(super) fn steps(before: &Nodes, machines: &Machines, deploy: &str) -> Option<String> {
     let Machines { nodes, domain, .. } = machines;
     let (kept, added) = nodes.split_by(before);
     let (_, dropped) = before.split_by(nodes);
@@ -37,7 +32,7 @@ pub(super) fn steps(
     }
     if !added.is_empty() {
         steps.push(format!(
-            "Open all firewalls for {added}, and install:\n  {deploy} {added} {option}"
+            "Open all firewalls for {added}, and install:\n  {deploy} {added} --keep-app"
         ));
     }
     for address in &dropped {
@@ -50,7 +45,7 @@ pub(super) fn steps(
         ));
     }
     let kept = kept.join(" ");
-    steps.push(format!("Give the other machines the new list:\n  {deploy} {kept} {option}"));
+    steps.push(format!("Give the other machines the new list:\n  {deploy} {kept} --keep-app"));
     if !added.is_empty() {
         steps.push(format!("Add the public address of {added} to the DNS records of {domain}."));
     }

@@ -40,6 +40,16 @@ impl Nodes {
         self.0.contains(&address)
     }
 
+    pub(super) fn has_same_addresses(&self, other: &Self) -> bool {
+        self.0.len() == other.0.len() && self.0.iter().all(|it| other.contains(*it))
+    }
+
+    /// The other addresses, as words of a command.
+    pub(super) fn without(&self, address: IpAddr) -> String {
+        let others = self.0.iter().filter(|it| **it != address);
+        others.map(IpAddr::to_string).collect::<Vec<_>>().join(" ")
+    }
+
     /// The same addresses, beginning with `first`.
     pub(super) fn with_first(&self, first: Option<IpAddr>) -> Self {
         let mut addresses = self.0.clone();

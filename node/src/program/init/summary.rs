@@ -78,25 +78,17 @@ pub(super) fn describe(
     match &folder.record.machines {
         Some(machines) => {
             let deploy = script(folder, "deploy");
-            let before_with_workers = before.filter(|_| backend.has_workers());
-            let moving =
-                before_with_workers.and_then(|it| app_machine::move_steps(it, machines.app_on));
-            let is_moving = moving.is_some();
-            let option = if is_moving { "--force" } else { "--keep-app" };
-            let steps =
-                before.and_then(|it| machine_changes::steps(&it.nodes, machines, &deploy, option));
-            parts.extend(production(folder, machines, settings, steps.is_none() || is_moving));
-            parts.extend(moving);
-            parts.push(steps.unwrap_or_else(|| {
-                if is_moving {
-                    format!(
-                        "Then deploy the application in the folder:\n  {deploy} --force\n\
-                         If it does not run yet, leave out --force."
-                    )
-                } else {
-                    installation(folder, &machines.nodes.with_first(machines.app_on))
-                }
-            }));
+            let with_workers = before.filter(|_| backend.has_workers());
+            let moving = with_workers.and_then(|it| app_machine::move_steps(it, machines, &deploy));
+            let steps = before.and_then(|it| machine_changes::steps(&it.nodes, machines, &deploy));
+            parts.extend(production(
+                folder,
+                machines,
+                settings,
+                steps.is_none() || moving.is_some(),
+            ));
+            let nodes = machines.nodes.with_first(machines.app_on);
+            parts.push(moving.or(steps).unwrap_or_else(|| installation(folder, &nodes)));
             if before.is_some_and(|it| machines.nodes.split_by(&it.nodes).0.is_empty()) {
                 parts.push(machine_changes::NO_SHARED_MACHINE.to_owned());
             }

@@ -3,6 +3,7 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # install sets and reads the other variables.
 
 app_unit=/etc/systemd/system/flotilla-app.service
+app_guard=$app_unit.d/other-machine.conf
 
 # Prints the address of a node that is ready.
 ready_node() {
@@ -40,6 +41,16 @@ choose_role() {
 
 is_moving() { [[ -n $installed_on && $installed_on != "$app_on" ]]; }
 
+# A move restarts no node that is up to date. So it also works while the earlier machine is dead.
+keeps_node() {
+    local file
+    is_moving && responds "$address" /readyz || return 1
+    for file in cluster.toml settings.toml; do cmp --silent $file /etc/flotilla/$file || return 1; done
+    cmp --silent secrets.env /etc/flotilla.env &&
+        cmp --silent flotilla.conf /etc/systemd/system/flotilla.service.d/init.conf &&
+        cmp --silent "$program" /usr/bin/flotilla
+}
+
 runs_alone() { ! workers_are "length > $(if has_own_worker; then echo 1; else echo 0; fi)"; }
 
 check_move() {
@@ -57,20 +68,25 @@ remove_app() {
     fi
     # deploy --keep-app must not find old code here. The data stays.
     rm -rf /opt/flotilla/{current,releases,good,previous} /etc/flotilla/app.env
+    mkdir -p $app_unit.d
+    cat > $app_guard << END
+# The application runs on another machine. An older install, as from an old checkout, must not start it here too.
+[Unit]
+ConditionPathExists=!$app_machine
+END
 }
 
 # Starts the application on its machine, and removes it from any other.
 place_app() {
     if [[ $address != "$app_on" ]]; then
         remove_app
-    elif is_moving && [[ ! -e $app_unit ]]; then
-        # After a failure, the earlier machine runs the application again. systemd must not restart it here.
-        trap 'remove_app; rm -rf "$stage"' EXIT
-        replace_app app.env flotilla-app.service
-        trap 'rm -rf "$stage"' EXIT
-    else
-        replace_app app.env flotilla-app.service
+        return
     fi
+    # After a failed move, systemd must not keep starting the application here.
+    if is_moving && [[ ! -e $app_unit ]]; then trap 'remove_app; rm -rf "$stage"' EXIT; fi
+    rm -f $app_guard
+    replace_app app.env flotilla-app.service
+    trap 'rm -rf "$stage"' EXIT
 }
 
 # The application's machine comes first, so it cannot wait for its worker in a new cluster.
