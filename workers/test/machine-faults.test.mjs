@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { ask, connect } from "./lib/clients.mjs";
-import { Process, startCluster, until, within } from "./lib/cluster.mjs";
+import { startCluster, until, within } from "./lib/cluster.mjs";
 import { lacksSmallDisk, smallDisk } from "./lib/small-disk.mjs";
 
 const RELAY = { apps: "relay", "gateway.address": undefined };
