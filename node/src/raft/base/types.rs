@@ -53,6 +53,11 @@ pub(crate) struct ProposalResult {
     pub(crate) refused: bool,
 }
 
+/// Whether this vote means the same as none. Each start stores one, to measure the disk.
+pub(in crate::raft) fn is_placeholder(vote: &Vote) -> bool {
+    vote.leader_id.term == 0 && !vote.committed
+}
+
 /// A member of the raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberInfo {

@@ -339,7 +339,8 @@ impl Raft for RaftService {
         request: Request<proto::MeetRequest>,
     ) -> Result<Response<proto::MeetReply>, Status> {
         // The caller would take the address of this node for that of the member with its id.
-        if self.shared.has_withdrawn.is_cancelled() {
+        // After the stop, a new process may have the data, and would look like a clone.
+        if self.shared.has_withdrawn.is_cancelled() || self.stop.is_cancelled() {
             return Err(Status::unavailable(TAKES_NO_PART));
         }
         Ok(Response::new(membership::meet(&self.shared, request.into_inner()).await))

@@ -186,6 +186,7 @@ async fn find_or_form_cluster(shared: &RaftShared, attempts: &mut Attempts) {
     if let Some(error) = error.as_ref().filter(|_| !is_repeated) {
         warn!(%error, "could not form or join the cluster");
     }
+    shared.wait_reasons.set_failure(error.clone());
     *last_error = error;
 }
 
@@ -225,7 +226,7 @@ fn may_take_step(
 }
 
 /// Whether other nodes may know the address of this one from an earlier process.
-fn has_fixed_address(shared: &RaftShared) -> bool {
+pub(super) fn has_fixed_address(shared: &RaftShared) -> bool {
     let cluster = &shared.cluster;
     !cluster.address.ends_with(":0")
         || cluster.advertise.is_some()
@@ -239,7 +240,7 @@ fn call_wait(shared: &RaftShared) -> Duration {
     (interval + RETRY_INTERVAL / 2).min(MAX_CALL_WAIT)
 }
 
-async fn own_report(shared: &RaftShared) -> OwnReport {
+pub(super) async fn own_report(shared: &RaftShared) -> OwnReport {
     let identity = shared.identity.lock().await;
     OwnReport {
         node: shared.me,
@@ -329,7 +330,9 @@ async fn resume_forming(shared: &RaftShared, since: Instant) -> io::Result<()> {
     let refused = answers.contains(&Some(false));
     if refused || since.elapsed() >= FORMING_TIMEOUT {
         info!(refused, "aborting the new cluster, because not all nodes agreed to join it");
-        store_identity(shared, &mut *shared.identity.lock().await, 0, 0, Vec::new())?;
+        let mut identity = shared.identity.lock().await;
+        identity.has_aborted = true;
+        store_identity(shared, &mut identity, 0, 0, Vec::new())?;
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 //! - `raft_shared` is the state that all these tasks work on.
 //! - `discovery` asks other nodes who they are, and notices mistakes of operators.
 //! - `bootstrap` finds or forms the cluster; `forming` makes the decisions.
+//! - `waiting` tells operators why a node has no cluster yet.
 //! - `member` is what every node does: it registers, renews its lease, and leaves.
 //! - `leader` is what the leader does: it grants leases, declares nodes dead, and chooses the
 //!   voters.
@@ -24,6 +25,7 @@ pub(super) mod member;
 pub(super) mod operator_commands;
 pub(super) mod quorum_watch;
 pub(super) mod raft_shared;
+mod waiting;
 
 pub(crate) use bootstrap::pledge;
 pub(crate) use discovery::peer_discovery::{meet, note_misdirected_call};
@@ -35,3 +37,4 @@ pub(crate) use member::duplicate_names::duplicate_names;
 pub(crate) use member::leave_notice::{ask_for_successor, is_removed, report_exit, still_votes};
 pub(crate) use member::member_state::MemberState;
 pub(crate) use member::registration::run_member_tasks;
+pub(crate) use waiting::WaitReasons;

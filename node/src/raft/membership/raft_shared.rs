@@ -12,9 +12,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use super::discovery::callers::Callers;
+use super::discovery::clones::AddressClaims;
 use super::discovery::findings::{Finding, Findings};
 use super::health::{Contacts, OwnHealth};
-use super::{LeaderState, MemberState};
+use super::{LeaderState, MemberState, WaitReasons};
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::compaction::SnapshotSize;
 use crate::raft::apply::state_machine::Consensus;
@@ -84,6 +85,8 @@ pub(crate) struct RaftShared {
     pub(crate) seen: Mutex<BTreeMap<NodeId, MemberInfo>>,
     /// The clusters that have called this node while it had none.
     pub(crate) callers: Mutex<Callers>,
+    pub(crate) claims: AddressClaims,
+    pub(crate) wait_reasons: WaitReasons,
     pub(crate) findings: Findings,
     /// A random number. It tells this process from another one with a copy of its data.
     pub(crate) process: u64,

@@ -159,6 +159,11 @@ impl ClientPool {
         addresses.insert(node, address.to_owned());
     }
 
+    pub(crate) fn has_learned(&self, node: NodeId, address: &str) -> bool {
+        let addresses = self.addresses.lock().expect("no code panics under this lock");
+        addresses.get(&node).is_some_and(|known| known == address)
+    }
+
     fn address(&self, node: NodeId, otherwise: &str) -> String {
         let addresses = self.addresses.lock().expect("no code panics under this lock");
         addresses.get(&node).map_or_else(|| otherwise.to_owned(), Clone::clone)

@@ -1,8 +1,9 @@
 //! The identity of a node, which is stored in its data directory. Raft's promises, such as votes,
 //! are made under this identity.
 //!
-//! A node id is a random number of 48 bits, which is drawn when a node first starts on an empty
-//! disk. So it exists before there is a log, and is almost certainly never used again.
+//! A node id is a random number of 48 bits, which is drawn at each start until the node has
+//! promised something (`fresh_id`). So it exists before there is a log, and is almost certainly
+//! never used again.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -25,6 +26,10 @@ pub(crate) struct Identity {
     /// The members of the cluster that this node is forming: id, name and address.
     #[serde(default)]
     pub(crate) founding: Vec<(NodeId, String, String)>,
+    /// This node has begun to found a cluster, and has given up. Nodes that have pledged themselves
+    /// to that cluster wait until they learn this from a node with this id.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_aborted: bool,
     /// The log holds entries that are durable. A node that has lost them must not take part: it no
     /// longer knows its votes, nor which entries it promised to keep.
     #[serde(default)]
@@ -60,7 +65,15 @@ impl Identity {
                 break id;
             }
         };
-        Self { node, cluster: 0, founder: 0, founding: Vec::new(), joined: false, machine }
+        Self {
+            node,
+            cluster: 0,
+            founder: 0,
+            founding: Vec::new(),
+            has_aborted: false,
+            joined: false,
+            machine,
+        }
     }
 
     /// How much is left of the data, if `boot` is the machine's current boot id. This depends on

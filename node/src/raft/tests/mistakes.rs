@@ -4,11 +4,13 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use flotilla_proto::raft as proto;
+
 use super::harness::{Machines, TEST_TIMEOUT, TestNode, eventually, leader, packet, start_raft};
 use super::links::Links;
 use crate::net::Dialer;
-use crate::raft::{RaftStartError, Status, recover};
-use crate::state::Outcome;
+use crate::raft::{RaftStartError, Status, membership, recover};
+use crate::state::{FeatureLevel, Outcome};
 
 async fn reports(node: &TestNode, text: &str) {
     eventually(text, || node.raft.findings().iter().any(|finding| finding.contains(text))).await;
@@ -152,6 +154,35 @@ async fn copy_of_a_data_directory_stays_out_beside_its_original_and_in_its_place
     let restored = machines.start(machine).await;
     is_kept_out(&restored, "has lost entries").await;
     reports(&nodes[1], "has lost entries").await;
+}
+
+/// A clone makes these calls if it cannot reach its original, or runs a version without the check.
+#[tokio::test(flavor = "multi_thread")]
+async fn clone_gets_the_address_of_no_member_that_responds() {
+    let mut machines = Machines::new(4, 3).await;
+    let nodes = machines.start_all().await;
+    let leading = leader(&nodes).await;
+    let address = machines.seeds[3].to_string();
+    let clone_of = |machine: usize| {
+        let (node, name) = (nodes[machine].raft.node_id(), format!("clone{machine}"));
+        Some(proto::Member { node, name, address: address.clone() })
+    };
+    let (follower, witness) = ((leading + 1) % 3, &nodes[(leading + 2) % 3]);
+
+    let request = proto::MeetRequest { from: clone_of(leading), ..Default::default() };
+    membership::meet(&witness.raft.shared, request).await;
+    reports(witness, &format!("clone{leading} is a copy of that of n{leading}")).await;
+    assert!(!witness.raft.shared.client_pool.has_learned(nodes[leading].raft.node_id(), &address));
+
+    let shared = &nodes[leading].raft.shared;
+    for (machine, text) in [(follower, "is a copy of"), (leading, "have the same id")] {
+        let feature_level = FeatureLevel::LATEST.number();
+        let request = proto::JoinRequest { member: clone_of(machine), feature_level };
+        assert!(!membership::join(shared, request).await.unwrap().accepted);
+        assert!(!shared.client_pool.has_learned(nodes[machine].raft.node_id(), &address));
+        reports(&nodes[machine], text).await;
+    }
+    assert!(shared.members().values().all(|member| member.address != address));
 }
 
 #[tokio::test(flavor = "multi_thread")]

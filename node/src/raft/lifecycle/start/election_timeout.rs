@@ -12,7 +12,7 @@ use openraft::storage::RaftLogStorage;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::raft::base::types::Vote;
+use crate::raft::base::types::{Vote, is_placeholder};
 use crate::raft::config::RaftConfig;
 use crate::raft::storage::log::LogStore;
 use crate::state::NodeId;
@@ -67,8 +67,9 @@ impl ElectionTimeouts {
 
 /// Stores the present vote again, and returns how long that took.
 async fn store_vote(node: NodeId, log: &mut LogStore) -> io::Result<Duration> {
-    // To openraft, this vote means the same as none.
-    let vote = log.read_vote().await?.unwrap_or_else(|| Vote::new(0, node));
+    // To openraft, this vote means the same as none. A stored one may have an earlier id.
+    let stored = log.read_vote().await?.filter(|vote| !is_placeholder(vote));
+    let vote = stored.unwrap_or_else(|| Vote::new(0, node));
     let start = Instant::now();
     log.save_vote(&vote).await?;
     Ok(start.elapsed())

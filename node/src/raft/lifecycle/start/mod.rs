@@ -22,17 +22,21 @@ use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::threads::OwnThreads;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{Durability, RaftConfig};
+use crate::raft::membership::discovery::clones::AddressClaims;
 use crate::raft::membership::discovery::findings::Findings;
 use crate::raft::membership::health::{Contacts, OwnHealth, watch_health};
 use crate::raft::membership::leader_watch::watch_leader;
 use crate::raft::membership::quorum_watch::watch_quorum;
 use crate::raft::membership::raft_shared::{QuorumWatch, RaftShared};
-use crate::raft::membership::{LeaderState, MemberState, run_leader_tasks, run_member_tasks};
+use crate::raft::membership::{
+    LeaderState, MemberState, WaitReasons, run_leader_tasks, run_member_tasks,
+};
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::parcels::Parcels;
 use crate::raft::proposals::batcher::Batcher;
 use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient};
 use crate::raft::proposals::{ProposalQueue, ProposeTask, QueueLimits};
+use crate::raft::storage::fresh_id::identity_for_start;
 use crate::raft::storage::log_mark::keep_log_mark;
 use crate::raft::storage::{MemoryDisk, Storage};
 use crate::random;
@@ -98,7 +102,7 @@ async fn build(
 ) -> Result<Arc<RaftShared>, RaftStartError> {
     let storage = storage(&options);
     let storage_error = |error| RaftStartError::storage(options.data_dir.clone(), error);
-    let identity = storage.load_or_reset_identity().map_err(storage_error)?;
+    let identity = identity_for_start(&storage).await.map_err(storage_error)?;
     info!(node = identity.node, cluster = identity.cluster, "starting consensus");
     let planted = options.disk.as_ref().map(MemoryDisk::planted_bug).unwrap_or_default();
     let outputs = Arc::new(ApplyOutputs::new(identity.node).with_planted_bug(planted));
@@ -156,6 +160,8 @@ async fn build(
         has_left: CancellationToken::new(),
         seen: Mutex::default(),
         callers: Mutex::default(),
+        claims: AddressClaims::default(),
+        wait_reasons: WaitReasons::default(),
         process: random::number() | 1,
         log_end_at_start: log_end,
         withdrawal: OnceLock::new(),

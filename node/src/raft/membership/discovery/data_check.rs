@@ -29,7 +29,10 @@ pub(in crate::raft::membership) async fn check_data(shared: &RaftShared) -> Opti
     let is_here = |(node, member): (&NodeId, &MemberInfo)| {
         *node == shared.me && member.address == shared.member.address
     };
-    if members.iter().all(is_here) {
+    let is_starting = !shared.client_pool.takes_part();
+    // A node with only a pledge knows no members yet, but its original may have become one.
+    let has_only_pledge = is_starting && members.is_empty();
+    if !has_only_pledge && members.iter().all(is_here) {
         return None;
     }
     let cluster = shared.client_pool.cluster();
@@ -38,7 +41,10 @@ pub(in crate::raft::membership) async fn check_data(shared: &RaftShared) -> Opti
     answers.retain(|_, report| report.cluster == cluster);
     let others = || answers.values().filter(|report| report.node != shared.me);
     // Of two processes with one id, the one at the address in the newest membership stays.
-    let newest = others().max_by_key(|report| report.has_lease);
+    // The clone of a single node has no other member to ask, so a twin that serves counts too.
+    let serving_twin =
+        || answers.values().find(|it| is_starting && it.has_lease && it.process != shared.process);
+    let newest = others().max_by_key(|report| report.has_lease).or_else(serving_twin);
     let listed = newest.map_or(&members, |report| &report.members).get(&shared.me);
     for member in listed.into_iter().chain([&shared.member]) {
         let report = match answers.get(&member.address) {
@@ -58,7 +64,6 @@ pub(in crate::raft::membership) async fn check_data(shared: &RaftShared) -> Opti
     // Only a log on disk is synced before its node acts on a registration.
     let is_on_disk = shared.sync_waiter.is_some();
     let confirmed = others().map(|report| report.confirmed_index).max().unwrap_or(0);
-    let is_starting = !shared.client_pool.takes_part();
     (is_starting && is_on_disk && confirmed > shared.log_end_at_start)
         .then_some(Finding::LostEntries)
 }

@@ -45,6 +45,10 @@ pub(crate) enum Finding {
     SecondCluster(MemberInfo),
     /// `original` runs with the same identity as this node, which advertises `own_address`.
     CopyOf { original: MemberInfo, own_address: String },
+    /// `copy` runs with the identity of another member, which responds at its listed address.
+    CopyOfMember { original: MemberInfo, copy: MemberInfo },
+    /// These two processes have one id, and this node cannot tell which is the original.
+    SameId(MemberInfo, MemberInfo),
     /// The log lacks entries that this node has confirmed.
     LostEntries,
     /// The node at `address` encrypts in another way.
@@ -64,6 +68,15 @@ pub(crate) enum Finding {
 }
 
 impl Finding {
+    /// Orders the two, so that all nodes report the same sentence.
+    pub(super) fn same_id(one: MemberInfo, other: MemberInfo) -> Self {
+        if one.address <= other.address {
+            Self::SameId(one, other)
+        } else {
+            Self::SameId(other, one)
+        }
+    }
+
     /// Whether this is a result of the health check.
     pub(crate) fn is_health(&self) -> bool {
         matches!(self, Self::SlowDisk | Self::HungDisk | Self::Sick(_) | Self::BrokenLink(_))
@@ -129,6 +142,17 @@ impl Finding {
             Self::CopyOf { original, .. } => format!(
                 "the data_dir of {me} is a copy of that of {}, which runs. {start_empty}",
                 at(original)
+            ),
+            Self::CopyOfMember { original, copy } => {
+                let own_address = copy.address.clone();
+                Self::CopyOf { original: original.clone(), own_address }.describe(&copy.name)
+            }
+            Self::SameId(one, other) => format!(
+                "{} and {} have the same id, because the data_dir of one is a copy of the \
+                 other's. Stop the copy, move the contents of its data_dir away, and start it \
+                 again. That discards the changes that it has accepted alone",
+                at(one),
+                at(other)
             ),
             Self::LostEntries => format!(
                 "the log of {me} has lost entries that it had confirmed: its data_dir was \

@@ -6,8 +6,10 @@
 //! - `peer_discovery` sends and answers the calls.
 //! - `survey` calls the addresses at which no live member is known.
 //! - `data_check` keeps a node out of its cluster if its data is a copy, or has lost entries.
+//! - `clones` notices two processes with one id, and protects the original.
 
 pub(in crate::raft) mod callers;
+pub(in crate::raft) mod clones;
 pub(in crate::raft) mod data_check;
 pub(in crate::raft) mod findings;
 pub(super) mod lost_data;

@@ -1,6 +1,8 @@
 //! Sends and answers `Meet` calls, with which nodes find each other and their cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error as _;
+use std::io;
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
@@ -9,6 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use tracing::debug;
 
+use super::clones::{choose_reports, note_caller};
 use super::findings::Finding;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::membership::forming::{PeerReport, has_seed_answered};
@@ -21,6 +24,15 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a node that takes no part in its cluster tells the members why.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+const NO_RESPONSE: &str =
+    "no response. Check that the machine runs, and that no firewall blocks this port";
+
+const REFUSED: &str = "connection refused. Check that a node runs with this cluster.address, and \
+    that no firewall rejects this port";
+
+const NO_NODE: &str = "the connection opens, but no node responds. Check that this is the \
+    cluster.address of a node, and that it encrypts like this one";
 
 /// Calls `Meet` at every address that the seeds resolve to, and at every known member. Returns the
 /// answers, and whether all seeds and members have answered.
@@ -44,16 +56,9 @@ pub(in crate::raft::membership) async fn query_peers(
     let has_answered = |address: &String| !matches!(answers.get(address), Some(None));
     let all_answered = seeds.iter().all(|seed| has_seed_answered(seed, has_answered))
         && known.into_iter().all(has_answered);
-    let mut reports: Vec<PeerReport> = Vec::new();
-    for report in answers.values().flatten() {
-        // Several addresses may lead to the same node, or to this one.
-        let is_known = reports.iter().any(|other| other.node == report.node);
-        if report.node != shared.me && !is_known {
-            shared.client_pool.learn(report.node, &report.member.address);
-            reports.push(report.clone());
-        }
-    }
-    (reports, all_answered)
+    let responses =
+        answers.iter().filter_map(|(address, report)| Some((address.as_str(), report.as_ref()?)));
+    (choose_reports(shared, responses.collect()), all_answered)
 }
 
 /// The addresses of each seed.
@@ -63,21 +68,26 @@ pub(super) async fn resolve_seeds(shared: &RaftShared) -> Vec<Vec<String>> {
 
 /// All addresses of a seed; none if its name cannot be resolved now.
 async fn resolve(shared: &RaftShared, seed: &str) -> Vec<String> {
+    try_resolve(shared, seed).await.unwrap_or_default()
+}
+
+/// All addresses of a seed, or a sentence for operators that says why it has none.
+pub(in crate::raft::membership) async fn try_resolve(
+    shared: &RaftShared,
+    seed: &str,
+) -> Result<Vec<String>, String> {
     if seed == shared.member.address {
-        return vec![seed.to_owned()];
+        return Ok(vec![seed.to_owned()]);
     }
     let found = tokio::time::timeout(ANSWER_TIMEOUT, shared.client_pool.resolve(seed)).await;
-    match found {
-        Ok(Ok(addresses)) => addresses,
-        Ok(Err(error)) => {
-            debug!(seed, %error, "a seed's name has no address");
-            Vec::new()
-        }
-        Err(_elapsed) => {
-            debug!(seed, "a seed's name was not resolved in time");
-            Vec::new()
-        }
-    }
+    let error = match found {
+        Ok(Ok(addresses)) if !addresses.is_empty() => return Ok(addresses),
+        Ok(Ok(_)) => "the name has no address".to_owned(),
+        Ok(Err(error)) => error.to_string(),
+        Err(_elapsed) => "DNS does not respond in time".to_owned(),
+    };
+    debug!(seed, error, "a seed's name has no address");
+    Err(format!("{error}. Check its spelling in cluster.seeds, and DNS"))
 }
 
 /// Waits for the answer of the node at `address`, and logs why there is none.
@@ -85,12 +95,42 @@ pub(in crate::raft::membership) async fn answer_of<T>(
     address: &str,
     call: impl Future<Output = tonic::Result<tonic::Response<T>>>,
 ) -> Option<T> {
+    try_answer_of(address, call).await.ok()
+}
+
+/// The error is a sentence for operators.
+async fn try_answer_of<T>(
+    address: &str,
+    call: impl Future<Output = tonic::Result<tonic::Response<T>>>,
+) -> Result<T, String> {
     match tokio::time::timeout(ANSWER_TIMEOUT, call).await {
-        Ok(Ok(reply)) => return Some(reply.into_inner()),
-        Ok(Err(status)) => debug!(address, %status, "a call to a node failed"),
-        Err(_elapsed) => debug!(address, "a node did not answer in time"),
+        Ok(Ok(reply)) => Ok(reply.into_inner()),
+        Ok(Err(status)) => {
+            debug!(address, %status, "a call to a node failed");
+            Err(describe_failure(&status))
+        }
+        Err(_elapsed) => {
+            debug!(address, "a node did not answer in time");
+            Err(NO_RESPONSE.to_owned())
+        }
     }
-    None
+}
+
+/// One cause must give one text, although a broken connection fails in many ways.
+fn describe_failure(status: &tonic::Status) -> String {
+    let causes = std::iter::successors(status.source(), |error| (*error).source());
+    let kind =
+        causes.filter_map(|error| error.downcast_ref::<io::Error>()).last().map(io::Error::kind);
+    match kind {
+        Some(io::ErrorKind::ConnectionRefused) => REFUSED.to_owned(),
+        Some(io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable) => NO_RESPONSE.to_owned(),
+        Some(io::ErrorKind::NetworkUnreachable) => {
+            "the network is unreachable. Check the address, and the routes".to_owned()
+        }
+        // The dialer's own error, or the response of a node that takes no part in its cluster.
+        _ if status.code() == tonic::Code::Unavailable => status.message().to_owned(),
+        _ => NO_NODE.to_owned(),
+    }
 }
 
 /// A request that tells who this node is, and which cluster it has.
@@ -115,10 +155,19 @@ pub(super) async fn query_peer(
     address: &str,
     request: proto::MeetRequest,
 ) -> Option<PeerReport> {
+    try_query_peer(shared, address, request).await.ok()
+}
+
+/// Like [`query_peer`]. The error is a sentence for operators.
+pub(in crate::raft::membership) async fn try_query_peer(
+    shared: &RaftShared,
+    address: &str,
+    request: proto::MeetRequest,
+) -> Result<PeerReport, String> {
     let call = async { shared.client_pool.client_at(address)?.meet(request).await };
-    let report = report_of(answer_of(address, call).await?)?;
+    let report = report_of(try_answer_of(address, call).await?).ok_or(NO_NODE)?;
     note_other_cluster(shared, &report);
-    Some(report)
+    Ok(report)
 }
 
 /// Notes a finding if this node and the other one are members of different clusters.
@@ -201,8 +250,8 @@ pub(crate) async fn meet(shared: &RaftShared, request: proto::MeetRequest) -> pr
             partners.extend(shared.contacts.partners());
         }
     }
-    if let Some(caller) = caller_of(request).filter(|caller| caller.node != shared.me) {
-        shared.client_pool.learn(caller.node, &caller.member.address);
+    let caller = caller_of(request).inspect(|it| note_caller(shared, it.node, &it.member));
+    if let Some(caller) = caller.filter(|caller| caller.node != shared.me) {
         note_other_cluster(shared, &caller);
         if caller.formed && members.is_empty() {
             shared.callers().note_member(caller, Instant::now());

@@ -1,7 +1,8 @@
 //! Calls the seeds and members at whose addresses no live member is known.
 //!
 //! So a node that has lost its data learns of its cluster, two clusters learn of each other, and
-//! a wrong secret is noticed. A cluster whose seeds and members are all alive makes no call.
+//! a wrong secret or a clone is noticed. A cluster whose seeds and members are all alive makes no
+//! call.
 //!
 //! The survey also reports the members that answer too slowly for the settings.
 
@@ -11,6 +12,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use super::clones::is_suspect;
 use super::findings::Finding;
 use super::peer_discovery::{ANSWER_TIMEOUT, introduction, query_peer, resolve_seeds};
 use crate::raft::membership::raft_shared::RaftShared;
@@ -88,7 +90,7 @@ fn unexplained(
     addresses.filter(|address| !is_explained(address)).cloned().collect()
 }
 
-/// Returns the node that answers at `address`.
+/// Returns the node that answers at `address`. A clone does not count, so it is called again.
 async fn visit(shared: &RaftShared, address: &str, looks_for_reason: bool) -> Option<NodeId> {
     let report = query_peer(shared, address, introduction(shared)).await;
     if report.is_none() && looks_for_reason {
@@ -97,5 +99,6 @@ async fn visit(shared: &RaftShared, address: &str, looks_for_reason: bool) -> Op
             shared.findings.note(Finding::Encryption { address: address.to_owned(), reason });
         }
     }
-    Some(report?.node)
+    let report = report?;
+    (!is_suspect(shared, address, &report).await).then_some(report.node)
 }

@@ -8,6 +8,7 @@ use tracing::{info, warn};
 
 use super::known_levels::JoinDecision;
 use crate::raft::base::types::MemberInfo;
+use crate::raft::membership::discovery::clones::accept_address;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::raft::network::wire::{WireError, member_from_wire, member_to_wire};
 use crate::state::{FeatureLevel, NodeId};
@@ -28,7 +29,9 @@ pub(crate) async fn join(
         return Ok(refuse_too_old(shared, node, &member.name, agreed));
     }
     // Before the lock: the change that holds it may need this node for its quorum.
-    shared.client_pool.learn(node, &member.address);
+    if !accept_address(shared, node, &member).await {
+        return Ok(proto::JoinReply::default());
+    }
     let _change = shared.leader_state.membership_change.lock().await;
     // The level may have risen during the wait.
     Ok(match decide(shared, level) {

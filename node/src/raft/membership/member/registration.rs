@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use flotilla_proto::raft as proto;
 use futures_util::StreamExt as _;
+use futures_util::future::join3;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
@@ -24,9 +25,11 @@ use super::lease_renewal::{LogProgress, RenewalError, RenewalStep};
 use super::status::Status;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::membership::bootstrap::{become_member, rejoin_if_removed};
+use crate::raft::membership::discovery::clones::check_claims;
 use crate::raft::membership::discovery::data_check::{check_data, stay_out, withdraw};
 use crate::raft::membership::discovery::survey::survey;
 use crate::raft::membership::raft_shared::RaftShared;
+use crate::raft::membership::waiting::explain_wait;
 use crate::raft::network::client_pool::{ConnectionKind, NodeClient};
 use crate::raft::network::wire::encode_proposal;
 use crate::raft::proposals::leader_client::{LeaderClient, Propose};
@@ -65,7 +68,7 @@ async fn take_part(shared: &RaftShared) {
         () = stay_registered(shared, shared.leader_client()) => {}
         () = warn_of_duplicates(shared) => {}
         () = rejoin_if_removed(shared) => {}
-        () = survey(shared) => {}
+        _ = join3(survey(shared), check_claims(shared), explain_wait(shared)) => {}
     }
 }
 

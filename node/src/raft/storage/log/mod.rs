@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::base::disk_times::DiskTimes;
-use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
+use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote, is_placeholder};
 use crate::raft::config::Durability;
 use crate::raft::storage::mark::Mark;
 use disk::DiskLog;
@@ -223,7 +223,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             Self::Memory(log) => log.save_vote(*vote).await,
         }
         // A node stores its present vote at the start, which is no election.
-        if is_new {
+        if is_new && !is_placeholder(vote) {
             self.disk_times().note_vote(vote.leader_id.term, began);
         }
         Ok(())
