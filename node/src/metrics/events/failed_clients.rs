@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use tokio::time::Instant;
 
-use super::Sender;
-use super::profile::{MIN_PERCENT, Share};
-use super::shard::EndedSockets;
+use super::recent_share::{MIN_PERCENT, Share};
+use super::sender::{EndedSockets, Sender};
 
 const MAX_ENTRIES: usize = 256;
 

@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::profile::RecentShare;
-use super::shard::EndedSockets;
+use super::recent_share::RecentShare;
+use super::sender::{EndedSockets, Sender, count_distinct};
 use super::visitor::Visitor;
-use super::{Sender, count_distinct};
 
 /// An alarm needs this many clients that the node has admitted before, or that many of any kind.
 const MIN_KNOWN_CLIENTS: u64 = 3;
@@ -293,8 +292,8 @@ mod tests {
                 step(self, second);
                 self.now += Duration::from_secs(1);
                 self.logins.collect(&EndedSockets::default(), self.now);
-                has_alarm |=
-                    self.logins.locked_out(self.now).or(self.logins.failures(self.now)).is_some();
+                has_alarm |= self.logins.locked_out(self.now).is_some();
+                has_alarm |= self.logins.failures(self.now).is_some();
             }
             has_alarm
         }

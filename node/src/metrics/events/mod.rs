@@ -7,6 +7,8 @@
 //! - `failed_clients`: tells one client's failures from those of several
 //! - `logins`: notices refused logins and failing `connection` handlers
 //! - `profile`: decides whether the events of one name are failing, slow or unanswered
+//! - `recent_share`: the sliding window
+//! - `sender`: the keys of sockets and connections
 //! - `shard`: the hot path, and the limits of its memory
 //! - `series`: the text for Prometheus
 //! - `visitor`: recognises a client across its connections
@@ -15,6 +17,8 @@ mod counts;
 mod failed_clients;
 mod logins;
 mod profile;
+mod recent_share;
+mod sender;
 mod series;
 mod shard;
 #[cfg(test)]
@@ -22,7 +26,7 @@ mod tests;
 mod visitor;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
@@ -32,10 +36,12 @@ use tokio::time::Instant;
 use counts::NameSample;
 use logins::Logins;
 use profile::Profile;
+use sender::EndedSockets;
 use series::{EventSeries, write_logins, write_series};
-use shard::{EndedSockets, Shard};
+use shard::Shard;
 
 pub(crate) use profile::Symptom;
+pub(crate) use sender::Sender;
 pub(crate) use series::OTHER_EVENTS;
 pub(crate) use visitor::Visitor;
 
@@ -54,14 +60,6 @@ pub(crate) struct Finding {
     pub(crate) symptom: Symptom,
     /// How many recent events have the symptom.
     pub(crate) count: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Sender {
-    /// A random number that identifies a socket on its connection.
-    pub(crate) socket: u64,
-    /// Differs between the open connections of this node.
-    pub(crate) connection: u32,
 }
 
 /// The arguments `socket` are those of [`Sender`].
@@ -276,10 +274,6 @@ impl EventMonitor {
     fn shard(&self, socket: u64) -> MutexGuard<'_, Shard> {
         lock(&self.shards[socket as usize % SHARDS].0)
     }
-}
-
-fn count_distinct(connections: impl Iterator<Item = u32>) -> u64 {
-    connections.collect::<BTreeSet<_>>().len() as u64
 }
 
 #[inline]

@@ -9,10 +9,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::count_distinct;
 use super::counts::{EventCounts, NameSample};
 use super::failed_clients::FailedClients;
-use super::shard::EndedSockets;
+use super::recent_share::{MIN_AFFECTED, RecentShare, WINDOW};
+use super::sender::{EndedSockets, count_distinct};
 
 /// The baseline is the best of the last three periods. So a change counts as usual after that time.
 const PERIOD: Duration = Duration::from_secs(600);
@@ -27,19 +27,9 @@ pub(super) const MEMORY: Duration = Duration::from_secs(3600);
 const MIN_SLOW: Duration = Duration::from_secs(1);
 pub(super) const MIN_OVERDUE: Duration = Duration::from_secs(10);
 
-/// A symptom needs this many events, and this share of the events in the window.
-const MIN_AFFECTED: u64 = 5;
-pub(super) const MIN_PERCENT: u64 = 20;
-const WINDOW: Duration = Duration::from_secs(30);
-
-/// The symptom of a rare event lasts this long without a further event, so that an alert can fire.
-const RARE_WINDOW: Duration = Duration::from_secs(300);
-
 /// Some frameworks send all messages under one name, and acknowledge only some. So a name that
 /// `metrics.events` does not list must show this many acks in a row, before each ack counts as due.
 const RELIABLE_ACKS: u64 = 1000;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -187,7 +177,7 @@ impl Profile {
     /// The connected clients that wait in vain, if all acks of a reliable name have stopped.
     pub(super) fn stalled_clients(&self, is_listed: bool) -> u64 {
         let is_reliable = is_listed || self.acks_in_a_row >= RELIABLE_ACKS;
-        if is_reliable { self.stuck_clients } else { 0 }
+        if is_reliable && self.stuck >= MIN_AFFECTED { self.stuck_clients } else { 0 }
     }
 
     /// Each symptom, with the number of recent events that have it.
@@ -205,66 +195,5 @@ impl Profile {
             (Symptom::SlowAcks, self.slow.excess(now)),
         ];
         all.into_iter().filter_map(|(symptom, count)| Some((symptom, count?)))
-    }
-}
-
-/// A sliding window over affected events. For a rare event, it reaches further back.
-#[derive(Default)]
-pub(super) struct RecentShare(VecDeque<Second>);
-
-/// The sums over the window.
-pub(super) struct Share {
-    pub(super) since: Instant,
-    pub(super) affected: u64,
-    pub(super) total: u64,
-}
-
-struct Second {
-    began_at: Instant,
-    affected: u64,
-    total: u64,
-}
-
-impl RecentShare {
-    pub(super) fn add(&mut self, affected: u64, total: u64, now: Instant) {
-        if affected + total == 0 {
-            return;
-        }
-        match self.0.back_mut().filter(|last| now - last.began_at < SECOND) {
-            Some(last) => {
-                last.affected += affected;
-                last.total += total;
-            }
-            None => self.0.push_back(Second { began_at: now, affected, total }),
-        }
-        while self.0.len() as u64 > 2 * MIN_AFFECTED && now - self.0[0].began_at >= WINDOW {
-            self.0.pop_front();
-        }
-    }
-
-    /// The number of affected events, if they are too many.
-    pub(super) fn excess(&self, now: Instant) -> Option<u64> {
-        self.excessive_share(now).map(|share| share.affected)
-    }
-
-    fn excessive_share(&self, now: Instant) -> Option<Share> {
-        let mut since = now;
-        let mut affected = 0;
-        let mut total = 0;
-        let last = self.0.back()?;
-        let is_rare =
-            self.0.iter().nth_back(1).is_some_and(|it| last.began_at - it.began_at >= WINDOW);
-        let lasts = is_rare && last.affected > 0 && now - last.began_at < RARE_WINDOW;
-        for second in self.0.iter().rev() {
-            let has_enough = (affected == 0 && !lasts) || total.max(affected) >= 2 * MIN_AFFECTED;
-            if has_enough && now - second.began_at >= WINDOW {
-                break;
-            }
-            affected += second.affected;
-            total += second.total;
-            since = second.began_at;
-        }
-        let is_excessive = affected >= MIN_AFFECTED && affected * 100 >= total * MIN_PERCENT;
-        is_excessive.then_some(Share { since, affected, total })
     }
 }

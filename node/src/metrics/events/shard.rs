@@ -4,13 +4,13 @@ use std::mem::take;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
-use hashbrown::{HashMap, HashSet};
+use hashbrown::HashMap;
 use tokio::time::Instant;
 
-use super::Sender;
 use super::counts::{EventCounts, NameSample};
 use super::failed_clients::Failures;
 use super::profile::{Expectation, MEMORY, MIN_OVERDUE};
+use super::sender::{EndedSockets, Sender};
 
 /// Further events are counted, but their acks are not measured.
 pub(super) const MAX_AWAITED: usize = 3500;
@@ -38,8 +38,6 @@ const COLLECTION_DELAY: Duration = Duration::from_secs(2);
 
 /// The keys of the socket and of the ack.
 type AckKey = (u64, u64);
-
-pub(super) type EndedSockets = HashSet<u64, RandomState>;
 
 /// The rejected events of one socket and name. A report does not say which event it is about, so
 /// each rejection excuses the next ack that becomes overdue.
