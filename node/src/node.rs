@@ -36,12 +36,13 @@ use crate::apps::push::ClientEvents;
 use crate::apps::rebalance::{RebalanceSettings, Rebalancer};
 use crate::backbone::Backbone;
 use crate::compatibility::Behaviour;
-use crate::config::{App, Config, FullConfig};
+use crate::config::{App, Config, Durability, FullConfig};
 use crate::net::ClientTls;
 use crate::raft::Status;
 use crate::server::{Io, SessionLayer};
 use crate::transport::Transport;
 use admin_view::AdminView;
+use disk_space::DiskWatch;
 use health::Health;
 use operations::NodeOperations;
 use ports::warn_of_open_admin_port;
@@ -247,6 +248,15 @@ impl Node {
             self.io.clone(),
         );
         self.tasks.spawn(self.stop_tasks.clone().run_until_cancelled_owned(watching));
+    }
+
+    fn watch_disk(&self) -> DiskWatch {
+        let watch = DiskWatch::new(&self.config.base.data_dir);
+        if self.config.base.raft.durability != Durability::Memory {
+            let watching = watch.clone().run();
+            self.tasks.spawn(self.stop_tasks.clone().run_until_cancelled_owned(watching));
+        }
+        watch
     }
 
     fn watch_log(&self) {

@@ -8,8 +8,6 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tracing::{debug, info, warn};
 
-use super::Node;
-use crate::config::Durability;
 use crate::errors::FULL_DISK_REMEDY;
 use crate::system::{self, DiskSpace};
 use crate::ticks::sleep_about;
@@ -42,6 +40,12 @@ pub(super) struct DiskWatch {
 }
 
 impl DiskWatch {
+    pub(super) fn new(data_dir: &Path) -> Self {
+        // An operator who reads the status does not know the working directory of the node.
+        let directory = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
+        Self { directory, last: Arc::default() }
+    }
+
     /// `None` if the node keeps its data in memory, or if the system does not tell the space.
     pub(super) fn reading(&self) -> Option<DiskReading> {
         *self.lock()
@@ -59,7 +63,7 @@ impl DiskWatch {
 
     /// Reads on a thread of its own, because a hung disk blocks the call. A runtime that ends would
     /// wait for a thread of its pool.
-    async fn run(self) {
+    pub(super) async fn run(self) {
         let (requests, received) = mpsc::channel::<oneshot::Sender<_>>();
         let directory = self.directory.clone();
         let respond = move || {
@@ -100,23 +104,6 @@ impl DiskWatch {
     fn lock(&self) -> MutexGuard<'_, Option<DiskReading>> {
         self.last.lock().expect("no code panics under this lock")
     }
-}
-
-impl Node {
-    pub(super) fn watch_disk(&self) -> DiskWatch {
-        let config = &self.config.base;
-        let watch = DiskWatch { directory: absolute(&config.data_dir), last: Arc::default() };
-        if config.raft.durability != Durability::Memory {
-            let watching = watch.clone().run();
-            self.tasks.spawn(self.stop_tasks.clone().run_until_cancelled_owned(watching));
-        }
-        watch
-    }
-}
-
-/// An operator who reads the status does not know the working directory of the node.
-fn absolute(path: &Path) -> PathBuf {
-    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
 fn rounded_size(bytes: u64) -> String {
