@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { followAdvice, prints } from "../lib/advice.mjs";
 import { ask, connect, next, open } from "../lib/clients.mjs";
-import { path, startCluster, until, untilWorkers } from "../lib/cluster.mjs";
+import { path, startCluster, untilWorkers } from "../lib/cluster.mjs";
 import { PUSH_KEY, startPushCluster } from "../python/push.mjs";
 
 const ENVIRONMENT = { NODE_OPTIONS: `--require "${path("node/register.js")}"`, CHECKS_HANDSHAKES: "1" };
@@ -86,6 +86,8 @@ test("errors of NestJS gateways count as failures, and their responses do not", 
   ];
   const kinds = ["ws", "http", "filtered", "observable", "error", "error", "error", "error"];
   for (const kind of kinds) await next(client.emit("save", kind), "exception");
-  await until("a warning", () => findWarning(node, /handlers fail for "save".*--all --event save /), failures);
+  const watch = await followAdvice(t, node, /handlers fail for "save"/);
   assert.deepEqual(await failures(), [5, 1]);
+  client.emit("save", "error");
+  await prints(watch, CAUSE);
 });
