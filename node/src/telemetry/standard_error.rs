@@ -1,7 +1,7 @@
 //! Connects the log of a node to standard error through a [`LineQueue`], and flushes that queue at
 //! an exit or a panic.
 
-use std::backtrace::{Backtrace, BacktraceStatus};
+use std::backtrace::Backtrace;
 use std::io::{self, Write};
 use std::panic::{self, PanicHookInfo};
 use std::sync::OnceLock;
@@ -108,11 +108,11 @@ fn flush_at_panics(starter: Starter) {
 fn panic_text(panic: &PanicHookInfo<'_>) -> String {
     let thread = thread::current();
     let name = thread.name().unwrap_or("<unnamed>");
-    let backtrace = Backtrace::capture();
-    let details = match backtrace.status() {
-        BacktraceStatus::Captured => format!("stack backtrace:\n{backtrace}"),
-        _ => "note: run with `RUST_BACKTRACE=1` environment variable to display a backtrace\n"
-            .to_owned(),
+    // `Backtrace::capture` would also obey RUST_LIB_BACKTRACE, which is not meant for panics.
+    let details = if std::env::var_os("RUST_BACKTRACE").is_some_and(|it| it != "0") {
+        format!("stack backtrace:\n{}", Backtrace::force_capture())
+    } else {
+        "note: run with `RUST_BACKTRACE=1` environment variable to display a backtrace\n".to_owned()
     };
     format!("\nthread '{name}' {panic}\n{details}")
 }

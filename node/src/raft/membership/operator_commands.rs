@@ -73,9 +73,11 @@ impl Raft {
         members.collect()
     }
 
-    /// The other members that are known to run, also those at an address that is not stored yet.
+    /// The members that are known to run, also those at an address that is not stored yet.
     pub(crate) fn running_members(&self) -> BTreeSet<NodeId> {
-        self.shared.contacts.running()
+        let mut running = self.shared.contacts.running();
+        running.insert(self.shared.me);
+        running
     }
 
     /// The snapshot or the large entries that this node receives now.
