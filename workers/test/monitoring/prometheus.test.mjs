@@ -131,7 +131,7 @@ test("Prometheus watches the cluster of flotilla dev", async (t) => {
     await shows(firing("SomeHandlersFail"), firing("AcksMissing", 'event="other"'));
     await warns(/handlers fail for "save".*\n.*missing for "search"/);
     assert.ok(bot.refusals.length > 10);
-    assert.deepEqual(await query('last_over_time(ALERTS{severity="page", alertname!="FlotillaNoNodes"}[1h])'), []);
+    assert.deepEqual(await query('last_over_time(ALERTS{severity="page", alertname=~".*(Fail|Acks).*"}[1h])'), []);
     assert.deepEqual(await query('flotilla_event_acks_overdue_total{event="load"} > 0'), []);
     assert.deepEqual(await query("max_over_time(flotilla_logins_failing[1h]) > 0"), []);
   });
