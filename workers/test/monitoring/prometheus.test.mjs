@@ -199,7 +199,10 @@ test("a disk that fills up opens a ticket", { skip: lacksSmallDisk() }, async (t
     scrape_configs: [{ job_name: "flotilla", static_configs: [{ targets: [nodes[0].addresses.admin] }] }],
   };
   writeFileSync(join(FOLDER, "disk.yml"), JSON.stringify(config));
-  const query = await runPrometheus(t, "prometheus --config.file=disk.yml --web.listen-address=127.0.0.1:0");
+  const query = await runPrometheus(
+    t,
+    "prometheus --config.file=disk.yml --storage.tsdb.path=disk-data --web.listen-address=127.0.0.1:0",
+  );
   const shows = (text) => until(text, async () => (await query(text)).length > 0 || delay(300));
 
   await shows("flotilla_disk_low == 0");
