@@ -37,4 +37,4 @@ pub(crate) use member::duplicate_names::duplicate_names;
 pub(crate) use member::leave_notice::{ask_for_successor, is_removed, report_exit, still_votes};
 pub(crate) use member::member_state::MemberState;
 pub(crate) use member::registration::run_member_tasks;
-pub(crate) use waiting::WaitReasons;
+pub(crate) use waiting::wait_reasons::WaitReasons;

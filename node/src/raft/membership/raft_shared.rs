@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
+use super::discovery::address_claims::AddressClaims;
 use super::discovery::callers::Callers;
-use super::discovery::clones::AddressClaims;
 use super::discovery::findings::{Finding, Findings};
 use super::health::{Contacts, OwnHealth};
 use super::{LeaderState, MemberState, WaitReasons};

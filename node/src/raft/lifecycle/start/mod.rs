@@ -22,7 +22,7 @@ use crate::raft::base::cluster_clock::ClusterClock;
 use crate::raft::base::threads::OwnThreads;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::config::{Durability, RaftConfig};
-use crate::raft::membership::discovery::clones::AddressClaims;
+use crate::raft::membership::discovery::address_claims::AddressClaims;
 use crate::raft::membership::discovery::findings::Findings;
 use crate::raft::membership::health::{Contacts, OwnHealth, watch_health};
 use crate::raft::membership::leader_watch::watch_leader;

@@ -4,14 +4,8 @@
 //! address in the membership tells them apart: if another process with that id still responds
 //! there, the caller is a clone. `data_check` is the clone's own side of this check.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
-use std::time::Duration;
-
 use flotilla_proto::raft as proto;
 use futures_util::future::join_all;
-use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::findings::Finding;
 use super::peer_discovery::query_peer;
@@ -19,35 +13,6 @@ use crate::raft::base::types::MemberInfo;
 use crate::raft::membership::forming::PeerReport;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::NodeId;
-
-/// An original that has responded beside its clone keeps its address for this long. A clone asks
-/// several times a second, so it would otherwise win at the first slow response.
-const PROTECTION: Duration = Duration::from_secs(8);
-
-/// The new addresses that callers claim for members. Only ids of members are kept.
-#[derive(Debug, Default)]
-pub(crate) struct AddressClaims {
-    state: Mutex<ClaimState>,
-    has_unchecked: Notify,
-}
-
-#[derive(Debug, Default)]
-struct ClaimState {
-    unchecked: BTreeMap<NodeId, MemberInfo>,
-    protected_until: BTreeMap<NodeId, Instant>,
-}
-
-impl AddressClaims {
-    fn state(&self) -> MutexGuard<'_, ClaimState> {
-        self.state.lock().expect("no code panics under this lock")
-    }
-
-    fn is_protected(&self, node: NodeId) -> bool {
-        let mut state = self.state();
-        state.protected_until.retain(|_, until| Instant::now() < *until);
-        state.protected_until.contains_key(&node)
-    }
-}
 
 /// The entry of `node` in the membership, if it has another address than `claimed`.
 fn listed_elsewhere(shared: &RaftShared, node: NodeId, claimed: &MemberInfo) -> Option<MemberInfo> {
@@ -69,8 +34,7 @@ pub(super) fn note_caller(shared: &RaftShared, node: NodeId, caller: &MemberInfo
             note_own_twin(shared, caller.clone());
         }
     } else if contested(shared, node, caller).is_some() {
-        shared.claims.state().unchecked.insert(node, caller.clone());
-        shared.claims.has_unchecked.notify_one();
+        shared.claims.add(node, caller.clone());
     } else {
         shared.client_pool.learn(node, &caller.address);
     }
@@ -79,8 +43,7 @@ pub(super) fn note_caller(shared: &RaftShared, node: NodeId, caller: &MemberInfo
 /// Checks the addresses that [`note_caller`] has left open. Never returns.
 pub(in crate::raft::membership) async fn check_claims(shared: &RaftShared) {
     loop {
-        shared.claims.has_unchecked.notified().await;
-        let claims = std::mem::take(&mut shared.claims.state().unchecked);
+        let claims = shared.claims.take().await;
         join_all(claims.iter().map(|(node, claimed)| accept_address(shared, *node, claimed))).await;
     }
 }
@@ -128,7 +91,7 @@ async fn look_for_original(
 }
 
 fn note_clone(shared: &RaftShared, node: NodeId, original: MemberInfo, copy: MemberInfo) {
-    shared.claims.state().protected_until.insert(node, Instant::now() + PROTECTION);
+    shared.claims.protect(node);
     shared.findings.note(Finding::CopyOfMember { original, copy });
 }
 

@@ -5,10 +5,10 @@
 
 mod log_filter;
 mod reasons;
+pub(super) mod wait_reasons;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
@@ -34,31 +34,6 @@ const MAX_ERRORS: usize = 16;
 
 const HOSTS_ADVICE: &str = "Correct the name in /etc/hosts, or write the machine's IP address";
 
-/// Why this node has no cluster yet, in sentences for operators.
-#[derive(Debug, Default)]
-pub(crate) struct WaitReasons(Mutex<WaitState>);
-
-#[derive(Debug, Default)]
-struct WaitState {
-    sentences: Vec<String>,
-    /// The error of the last attempt to form or join a cluster.
-    failure: Option<String>,
-}
-
-impl WaitReasons {
-    fn state(&self) -> MutexGuard<'_, WaitState> {
-        self.0.lock().expect("no code panics under this lock")
-    }
-
-    pub(super) fn sentences(&self) -> Vec<String> {
-        self.state().sentences.clone()
-    }
-
-    pub(super) fn set_failure(&self, failure: Option<String>) {
-        self.state().failure = failure;
-    }
-}
-
 /// Keeps the reasons current, and logs the new ones. Returns once this node has a cluster.
 pub(super) async fn explain_wait(shared: &RaftShared) {
     let mut filter = LogFilter::new(Instant::now());
@@ -73,7 +48,7 @@ pub(super) async fn explain_wait(shared: &RaftShared) {
         if !sentences.is_empty() && filter.admits(&errors, Instant::now()) {
             warn!(reasons = sentences.join(". "), "this node has no cluster yet");
         }
-        shared.wait_reasons.state().sentences = sentences;
+        shared.wait_reasons.set_sentences(sentences);
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -89,7 +64,7 @@ async fn observe(shared: &RaftShared) -> (Option<String>, Vec<String>) {
     let resolving =
         shared.cluster.seeds.iter().map(async |seed| (seed, try_resolve(shared, seed).await));
     let (seeds, listening): (Vec<Seed<'_>>, _) =
-        join(join_all(resolving), try_resolve(shared, &shared.cluster.address)).await;
+        join(join_all(resolving), listening_addresses(shared)).await;
     let addresses: BTreeSet<String> =
         seeds.iter().flat_map(|(_, found)| found.iter().flatten()).cloned().collect();
     let responses = call_all(shared, addresses.iter()).await;
@@ -112,9 +87,17 @@ async fn observe(shared: &RaftShared) -> (Option<String>, Vec<String>) {
     }
     errors.extend(advertised_errors(shared, &reports, &responses).await);
     errors.truncate(MAX_ERRORS);
-    errors.extend(listening_error(shared, &listening.unwrap_or_default(), &addresses));
+    errors.extend(listening_error(shared, &listening, &addresses));
     errors.extend(admission_error(shared, &reports));
     (awaited(&local, &reports, all_answered, &step), errors)
+}
+
+async fn listening_addresses(shared: &RaftShared) -> Vec<String> {
+    let address = &shared.cluster.address;
+    if address.parse::<SocketAddr>().is_ok() {
+        return vec![address.clone()];
+    }
+    try_resolve(shared, address).await.unwrap_or_default()
 }
 
 async fn call_all(shared: &RaftShared, addresses: impl Iterator<Item = &String>) -> Responses {
@@ -229,7 +212,7 @@ fn listening_error(
 /// Reports why a cluster that this node reaches does not make it a working member.
 fn admission_error(shared: &RaftShared, reports: &[PeerReport]) -> Option<String> {
     let (me, address) = (&shared.member.name, &shared.member.address);
-    if let Some(failure) = &shared.wait_reasons.state().failure {
+    if let Some(failure) = shared.wait_reasons.failure() {
         return Some(format!("{me} could not form or join the cluster: {failure}"));
     }
     if shared.too_old_logged.is_completed() {
