@@ -30,10 +30,16 @@ const WHO_AM_I =
   "curl -s https://chat.example.com/who -H 'X-Forwarded-For: 192.0.2.1' -H 'SCRIPT_NAME: /forged' " +
   "-H 'X-Forwarded-Ssl: off' -H 'X-Forwarded-Protocol: https'";
 
-async function installFirst(shell) {
+/** With `isCutOff`, the third machine reaches the others only after the installation. */
+async function installFirst(shell, isCutOff = false) {
   await shell.paste(`echo '${CALM}' >> flotilla/secrets.env`);
-  await runLoop(shell, INSTALL, ["is set up", "is set up", "is ready"]);
+  if (isCutOff) await shell.paste("ip link set cable3 down");
+  const output = await runLoop(shell, INSTALL, ["is set up", "is set up", isCutOff ? "is set up" : "is ready"]);
+  assert.match(output, /status page .* ssh -N -L/);
+  assert.equal(/has not formed on 10\.0\.0\.1 [^]*seed 10\.0\.0\.3:5001/.test(output), isCutOff, output);
+  await shell.paste("ip link set cable3 up");
   await shell.eventually(STATUS.trim(), /WORKER.*\n(\S+ +10\.0\.0\.\d +alive .*\n){3}/);
+  if (isCutOff) await shell.eventually("curl -s https://chat.example.com:8443/v1/emit -d {}", /"code"/);
   assert.equal(await shell.paste(PUSH), "{}");
 }
 
@@ -309,7 +315,7 @@ app.other_asgi_app = who
       write("requirements.txt", "uvicorn");
       await pipDownload(shell, "uvicorn gunicorn flask-socketio");
       await paste(INIT + ADD_PYTHON_APP + "touch flotilla/app/old-page.html");
-      await installFirst(shell);
+      await installFirst(shell, true);
       await assertNoGaps(t, shell, `echo '# second-version' >> main.py\n${ADD_PYTHON_APP}`);
 
       await t.test("pages get the scheme and the address, but only from a balancer", async () => {
