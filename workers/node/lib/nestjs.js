@@ -91,7 +91,7 @@ function hookController(controller) {
         const run = () => (isHook ? gateway(...args) : gateway[hook](...args));
         const handle = handleOf(args[0]);
         if (!handle) return run();
-        const result = handle.call(run, undefined, [], hook === "handleConnection" ? CONNECT_EVENT : undefined);
+        const result = handle.call(hook === "handleConnection" ? () => reportFailure(handle, run) : run, undefined, []);
         if (handle.worker.behaviours.has("all_nest_hooks_awaited")) handle.extendPhase(result);
         return result;
       };
@@ -112,6 +112,24 @@ function isResponse(error, filters) {
   for (; type && type !== Error && type !== Object; type = Object.getPrototypeOf(type))
     if (RESPONSE_CLASSES.includes(type.name) || filtered.includes(type)) return true;
   return false;
+}
+
+/**
+ * @param {SocketHandle} handle
+ * @param {() => unknown} handleConnection
+ */
+function reportFailure(handle, handleConnection) {
+  /** @param {unknown} error */
+  const report = (error) => {
+    if (!isResponse(error, [])) handle.reportDropped("handler_failed", CONNECT_EVENT, error);
+    throw error;
+  };
+  try {
+    const result = handleConnection();
+    return result instanceof Promise ? result.catch(report) : result;
+  } catch (error) {
+    return report(error);
+  }
 }
 
 /** @param {any} proxy NestJS passes it the errors of handlers, also those of their Observables */

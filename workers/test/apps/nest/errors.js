@@ -26,8 +26,8 @@ const ERRORS = {
 };
 
 class Shop {
-  async handleConnection() {
-    throw ERRORS.error;
+  async handleConnection(socket) {
+    throw ERRORS[socket.handshake.auth.kind ?? "error"];
   }
 
   async save(_socket, kind) {
