@@ -288,9 +288,14 @@ class Alerts(unittest.TestCase):
         clients = 'flotilla_event_clients_failing{event="other"}'
         rare = {"flotilla_events_total": growing(1), "flotilla_events_failed_total": then(0, *growing(1))}
         webhook = {'flotilla_webhook_events_total{outcome="failed"}': then(0, *growing(100))}
+        affected, also_affected = (f'flotilla_event_clients_with_failures{{event="{name}"}}' for name in ("other", "save"))
         for series in [rare, webhook]:
-            self.check(change(healthy(), series | {clients: steady(0)}), {8: "SomeHandlersFail"})
-        self.check(change(healthy(), webhook | {clients: then(0, 1)}), {8: "HandlersFail WebhookFails"})
+            self.check(change(healthy(), series | {clients: steady(0), affected: steady(0)}), {8: "SomeHandlersFail"})
+        self.check(change(healthy(), webhook | {clients: then(0, 1), affected: then(0, 1)}), {8: "HandlersFail WebhookFails"})
+        # Too few events fail for the nodes to report a name.
+        self.check(change(healthy(), webhook | {clients: steady(0), affected: then(0, 1)}), {8: "SomeHandlersFail WebhookFails"})
+        # Two clients, of which each fails at two names.
+        self.check_one_node(webhook | {clients: steady(0), affected: then(0, 2), also_affected: then(0, 2)}, {8: "SomeHandlersFail"})
 
     def test_logins_or_connection_handlers_fail(self):
         for gauge, expected in {"logins": {1: "LoginsRefused"}, "connection_handlers": {1: "ConnectionHandlersFail"}}.items():

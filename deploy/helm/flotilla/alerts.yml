@@ -127,7 +127,7 @@ groups:
         expr: |
           sum by (cluster, namespace, job) (rate(flotilla_webhook_events_total{outcome="failed"}[5m]))
             / sum by (cluster, namespace, job) (rate(flotilla_webhook_events_total[5m])) > 0.1
-          unless sum by (cluster, namespace, job) (flotilla_event_clients_failing) < 3
+          unless max by (cluster, namespace, job) (max_over_time(sum by (cluster, namespace, job, event) (flotilla_event_clients_with_failures)[5m:15s])) < 3
         for: 5m
         labels: { severity: page }
         annotations:

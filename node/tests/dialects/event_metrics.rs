@@ -1,13 +1,16 @@
 //! Tests that the metrics count the events, failures and ack times of each dialect.
 
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
 use flotilla::apps::api::{Api, ApiError, Exports};
 use flotilla::apps::controllers::{Error, SocketServer, State, controller};
 use flotilla::apps::routes::{Request, Routes};
-use flotilla::server::{Io, Session};
+use flotilla::server::{ConnectError, Io, Session};
 
 use super::controllers::Gate;
 use crate::common::client::Client;
-use crate::common::{TestNode, roaming, start, until};
+use crate::common::{TestNode, gauge, roaming, start, until};
 
 async fn metric(node: &TestNode, name: &str) -> f64 {
     value(node, &format!("flotilla_{name}{{event=\"other\"}} ")).await
@@ -125,6 +128,61 @@ async fn failures_of_connect_handlers_have_their_own_series() {
     let failures = async || value(&node, "flotilla_connection_handlers_failed_total ").await;
     until("five failures", async || (failures().await == 5.0).then_some(())).await;
     assert_eq!(metric(&node, "events_failed_total").await, 0.0);
+}
+
+#[tokio::test]
+async fn late_panic_counts_its_client_only_while_it_is_connected() {
+    for leaves in [false, true] {
+        let gate = Gate::shut();
+        let held = gate.clone();
+        let node = start(|io: &Io| {
+            io.of("/").on("waits", move || {
+                let gate = held.clone();
+                async move {
+                    gate.pass().await;
+                    panic_now();
+                }
+            });
+        })
+        .await;
+        let mut client = node.connect().await;
+        for id in 0..5 {
+            client.send(&format!(r#"2{id}["waits"]"#)).await;
+        }
+        gauge(&node, r#"event_acks_awaited{event="other"}"#, 5).await;
+        if leaves {
+            client.send("1").await;
+            gauge(&node, r#"event_acks_awaited{event="other"}"#, 0).await;
+        }
+        gate.open();
+        gauge(&node, r#"events_failed_total{event="other"}"#, 5).await;
+        assert_eq!(metric(&node, "event_clients_failing").await, f64::from(!leaves));
+    }
+}
+
+#[tokio::test]
+async fn refusals_of_middleware_count_as_refused_logins() {
+    static LOGINS: AtomicU8 = AtomicU8::new(0);
+    let node = start(|io: &Io| {
+        io.of("/").with(async |_socket| match LOGINS.fetch_add(1, Ordering::Relaxed) {
+            0..3 => Ok(()),
+            _ => Err(ConnectError::new("no")),
+        });
+    })
+    .await;
+    for packet_type in ['0', '4'] {
+        for user in 0..3 {
+            let mut client = node.open().await;
+            client.ask("/", &format!(r#"{{"user":{user}}}"#)).await;
+            assert!(client.text().await.starts_with(packet_type));
+        }
+    }
+    until("the alarm", async || {
+        // The alarm takes 10 s, so fewer scrapes save CPU.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        (value(&node, "flotilla_logins_failing ").await == 1.0).then_some(())
+    })
+    .await;
 }
 
 #[derive(Default)]

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use tokio::time::Instant;
 
-use super::recent_share::{MIN_PERCENT, Share};
+use super::recent_share::{MIN_AFFECTED, Share};
 use super::sender::{EndedSockets, Sender};
 
 const MAX_ENTRIES: usize = 256;
@@ -32,18 +32,20 @@ impl FailedClients {
         }
     }
 
-    /// The clients with failures in `share`. At most 1 if the share is harmless without the worst
-    /// client, so that one client cannot turn the rare failures of others into an incident.
-    pub(super) fn count(&self, share: &Share) -> u64 {
+    /// The clients with failures in `share`. If the share is below `min_percent` without the worst
+    /// client, only that client can count. So one client cannot turn the rare failures of others
+    /// into an incident.
+    pub(super) fn count(&self, share: &Share, min_percent: u64) -> u64 {
         let mut by_client = BTreeMap::<Option<u32>, u64>::new();
         for (_, Failures { sender, count }) in self.0.iter().filter(|(at, _)| *at >= share.since) {
             *by_client.entry(sender.map(|it| it.connection)).or_default() += count;
         }
         let of_ended = by_client.remove(&None).unwrap_or(0);
-        let excused = of_ended + by_client.values().max().unwrap_or(&0);
+        let of_worst = by_client.values().copied().max().unwrap_or(0);
+        let excused = of_ended + of_worst;
         let affected = share.affected.saturating_sub(excused);
-        let is_general = affected * 100 >= share.total.saturating_sub(excused) * MIN_PERCENT;
-        let clients = by_client.len() as u64;
-        if is_general { clients } else { clients.min(1) }
+        let is_general =
+            affected > 0 && affected * 100 >= share.total.saturating_sub(excused) * min_percent;
+        if is_general { by_client.len() as u64 } else { u64::from(of_worst >= MIN_AFFECTED) }
     }
 }

@@ -26,6 +26,9 @@ const MIN_DURATION: Duration = Duration::from_secs(10);
 /// How long a client counts after its last attempt. Official clients do not repeat a refused login.
 const MEMORY: Duration = Duration::from_secs(300);
 
+/// A client that has lost its connection tries again within this time.
+const RECONNECT_TIME: Duration = Duration::from_secs(15);
+
 /// Logins "used to succeed" after this many admissions in a row, and for that many further ones.
 const HEALTHY_RUN: u64 = 3;
 const HEALTHY_FOR: u64 = 20;
@@ -77,6 +80,10 @@ impl Logins {
         self.refused.add(visitor, &self.admitted, now);
     }
 
+    pub(super) fn has_admitted_browser_of(&self, visitor: Visitor) -> bool {
+        self.admitted.has(visitor.browser)
+    }
+
     /// `login` is the client if the handler decides about its login, as Python's `connect` does.
     /// An old token can make such a handler throw.
     pub(super) fn handle_failure(&mut self, login: Option<Visitor>, now: Instant) {
@@ -92,7 +99,7 @@ impl Logins {
     }
 
     pub(super) fn note_sockets(&mut self, count: u64, now: Instant) {
-        self.admitted.sockets.update(count, self.refused.0.is_empty(), now);
+        self.admitted.sockets.update(count, now);
     }
 
     pub(super) fn collect(&mut self, ended: &EndedSockets, now: Instant) {
@@ -105,7 +112,7 @@ impl Logins {
         for twins in &mut self.admitted.twins {
             twins.open.retain(|sender| !ended.contains(&sender.socket));
             let count = count_distinct(twins.open.iter().map(|sender| sender.connection));
-            twins.population.update(count, self.refused.0.is_empty(), now);
+            twins.population.update(count, now);
         }
         let is_refusing = self.healthy_for > 0 && self.refused.are_many();
         self.refused_since = self.refused_since.or(Some(now)).filter(|_| is_refusing);
@@ -187,10 +194,10 @@ struct Population {
 }
 
 impl Population {
-    fn update(&mut self, present: u64, may_forget: bool, now: Instant) {
+    fn update(&mut self, present: u64, now: Instant) {
         self.present = present;
-        let is_old = self.peak_at.is_none_or(|at| now - at >= MEMORY);
-        if present >= self.peak || (is_old && may_forget) {
+        let is_old = self.peak_at.is_none_or(|at| now - at >= RECONNECT_TIME);
+        if present >= self.peak || is_old {
             self.peak = present;
             self.peak_at = Some(now);
         }
@@ -323,6 +330,31 @@ mod tests {
         assert!(!Site::with_users(behind_proxy).all_leave().refuses(3600, |_| behind_proxy(1)));
         assert!(!Site::with_users(behind_proxy).refuses(3600, |it| behind_proxy(100 + it)));
         assert!(!Site::with_users(twin).refuses(3600, twin));
+    }
+
+    #[test]
+    fn users_that_have_left_earlier_do_not_make_a_bot_look_like_many() {
+        let mut site = Site::with_users(behind_proxy);
+        site.play(20, |site, _| site.logins.note_sockets(4, site.now));
+        assert!(!site.refuses(60, |attempt| behind_proxy(100 + attempt)));
+
+        let mut site = Site::with_users(behind_proxy);
+        assert!(!site.play(600, |site, second| {
+            site.logins.note_sockets(10 - second / 60, site.now);
+            site.logins.handle_refusal(behind_proxy(100 + second), site.now);
+        }));
+    }
+
+    #[test]
+    fn login_that_fails_after_its_admission_counts_by_address() {
+        let fails = |client: fn(u64) -> Visitor| {
+            Site::with_users(client).play(60, |site, second| {
+                site.admit(second, client(second));
+                site.logins.handle_failure(Some(client(second).into_stranger()), site.now);
+            })
+        };
+        assert!(!fails(behind_proxy));
+        assert!(fails(user));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! - `counts`: the counters and the histogram
 //! - `failed_clients`: tells one client's failures from those of several
 //! - `logins`: notices refused logins and failing `connection` handlers
+//! - `namespace_logins`: notices refused logins in one of a few namespaces
 //! - `profile`: decides whether the events of one name are failing, slow or unanswered
 //! - `recent_share`: the sliding window
 //! - `sender`: the keys of sockets and connections
@@ -16,6 +17,7 @@
 mod counts;
 mod failed_clients;
 mod logins;
+mod namespace_logins;
 mod profile;
 mod recent_share;
 mod sender;
@@ -35,6 +37,7 @@ use tokio::time::Instant;
 
 use counts::NameSample;
 use logins::Logins;
+use namespace_logins::NamespaceLogins;
 use profile::Profile;
 use sender::EndedSockets;
 use series::{EventSeries, write_logins, write_series};
@@ -72,6 +75,8 @@ pub(crate) struct EventMonitor {
     collected: Mutex<Collected>,
     /// Locked last.
     logins: Mutex<Logins>,
+    /// Locked last, and never together with `logins`.
+    namespace_logins: Mutex<NamespaceLogins>,
 }
 
 #[derive(Default)]
@@ -125,15 +130,23 @@ impl EventMonitor {
     }
 
     /// `visitor` is `None` for a recovered socket.
-    pub(crate) fn handle_admission(&self, sender: Sender, visitor: Option<Visitor>) {
-        match visitor {
-            Some(visitor) => lock(&self.logins).handle_admission(sender, visitor),
-            None => lock(&self.logins).handle_recovery(),
-        }
+    pub(crate) fn handle_admission(
+        &self,
+        namespace: &str,
+        sender: Sender,
+        visitor: Option<Visitor>,
+    ) {
+        let Some(visitor) = visitor else { return lock(&self.logins).handle_recovery() };
+        lock(&self.logins).handle_admission(sender, visitor);
+        lock(&self.namespace_logins).handle_admission(namespace, sender, visitor);
     }
 
-    pub(crate) fn handle_refusal(&self, visitor: Visitor, now: Instant) {
+    /// `namespace` is `None` for a handshake.
+    pub(crate) fn handle_refusal(&self, namespace: Option<&str>, visitor: Visitor, now: Instant) {
         lock(&self.logins).handle_refusal(visitor, now);
+        if let Some(namespace) = namespace {
+            lock(&self.namespace_logins).handle_refusal(namespace, visitor, now);
+        }
     }
 
     /// `login` is the client, if the failed handler decides about its login.
@@ -160,6 +173,7 @@ impl EventMonitor {
         }
         let (samples, ended) = self.take_samples(profiles, now);
         lock(&self.logins).collect(&ended, now);
+        lock(&self.namespace_logins).collect(&ended, now);
         series.iter_mut().for_each(|it| it.awaited = 0);
         for (name, sample) in &samples {
             let series = &mut series[self.series_index(name)];
@@ -207,8 +221,14 @@ impl EventMonitor {
     pub(crate) fn render(&self, now: Instant) -> String {
         let mut text = String::new();
         write_series(&self.series(now), &mut text);
-        write_logins(&lock(&self.logins), now, &mut text);
+        let is_locked_out = self.locked_out(now).is_some();
+        write_logins(&lock(&self.logins), is_locked_out, now, &mut text);
         text
+    }
+
+    fn locked_out(&self, now: Instant) -> Option<u64> {
+        let of_node = lock(&self.logins).locked_out(now);
+        of_node.or_else(|| lock(&self.namespace_logins).locked_out(now))
     }
 
     fn series(&self, now: Instant) -> Vec<EventSeries> {
@@ -220,6 +240,8 @@ impl EventMonitor {
             let series = &mut series[self.series_index(name)];
             series.symptoms.extend(profile.symptoms(is_listed, now).map(|(symptom, _)| symptom));
             series.failing_clients = series.failing_clients.max(profile.failing_clients(now));
+            series.clients_with_failures =
+                series.clients_with_failures.max(profile.clients_with_failures(now));
             series.stalled_clients = series.stalled_clients.max(profile.stalled_clients(is_listed));
         }
         series
@@ -234,10 +256,10 @@ impl EventMonitor {
             findings.extend(profile.symptoms(self.is_listed(name), now).map(finding));
         }
         findings.sort_by_key(|finding| Reverse(finding.count));
-        let logins = lock(&self.logins);
+        let failures = lock(&self.logins).failures(now);
         let of_logins = [
-            (Symptom::RefusedLogins, logins.locked_out(now)),
-            (Symptom::FailingConnections, logins.failures(now)),
+            (Symptom::RefusedLogins, self.locked_out(now)),
+            (Symptom::FailingConnections, failures),
         ];
         let finding = |(symptom, count): (_, Option<_>)| {
             Some(Finding { event: CONNECT_EVENT.to_owned(), symptom, count: count? })

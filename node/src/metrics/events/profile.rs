@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::counts::{EventCounts, NameSample};
 use super::failed_clients::FailedClients;
-use super::recent_share::{MIN_AFFECTED, RecentShare, WINDOW};
+use super::recent_share::{MIN_AFFECTED, MIN_PERCENT, RecentShare, WINDOW};
 use super::sender::{EndedSockets, count_distinct};
 
 /// The baseline is the best of the last three periods. So a change counts as usual after that time.
@@ -27,9 +27,13 @@ pub(super) const MEMORY: Duration = Duration::from_secs(3600);
 const MIN_SLOW: Duration = Duration::from_secs(1);
 pub(super) const MIN_OVERDUE: Duration = Duration::from_secs(10);
 
-/// Some frameworks send all messages under one name, and acknowledge only some. So a name that
-/// `metrics.events` does not list must show this many acks in a row, before each ack counts as due.
+/// Some frameworks send all messages under one name, and acknowledge only some. So a name must
+/// show this many acks in a row, before each ack counts as due. A name of `metrics.events` need not,
+/// until it has had a gap.
 const RELIABLE_ACKS: u64 = 1000;
+
+/// Half of the share at which `FlotillaWebhookFails` pages, because a node sees only a sample.
+const MIN_NOTABLE_PERCENT: u64 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -73,6 +77,8 @@ pub(super) struct Profile {
     stuck_clients: u64,
     /// The acks since the last overdue one.
     acks_in_a_row: u64,
+    /// Whether an ack has ever arrived beside or after an overdue one.
+    has_had_gap: bool,
     /// All acks and failures. A name that a client has invented usually has none.
     pub(super) weight: u64,
 }
@@ -94,6 +100,7 @@ impl Profile {
             stuck: 0,
             stuck_clients: 0,
             acks_in_a_row: 0,
+            has_had_gap: false,
             weight: 0,
         }
     }
@@ -113,6 +120,7 @@ impl Profile {
         if acks > 0 {
             let has_gap = counts.missed > 0 || self.stalled_at.is_some();
             self.acks_in_a_row = if has_gap { 0 } else { self.acks_in_a_row + acks };
+            self.has_had_gap |= has_gap;
             self.acked_at = now;
             self.stalled_at = None;
         } else if counts.missed > 0 {
@@ -171,12 +179,21 @@ impl Profile {
 
     /// The connected clients that the symptom `Failing` affects.
     pub(super) fn failing_clients(&self, now: Instant) -> u64 {
-        self.failed.excessive_share(now).map_or(0, |share| self.failed_clients.count(&share))
+        self.failed
+            .excessive_share(now)
+            .map_or(0, |share| self.failed_clients.count(&share, MIN_PERCENT))
+    }
+
+    /// Like [`Self::failing_clients`], but also for a share that is too small for the symptom.
+    pub(super) fn clients_with_failures(&self, now: Instant) -> u64 {
+        let share =
+            self.failed.share(now).filter(|it| it.affected * 100 >= it.total * MIN_NOTABLE_PERCENT);
+        share.map_or(0, |share| self.failed_clients.count(&share, MIN_NOTABLE_PERCENT))
     }
 
     /// The connected clients that wait in vain, if all acks of a reliable name have stopped.
     pub(super) fn stalled_clients(&self, is_listed: bool) -> u64 {
-        let is_reliable = is_listed || self.acks_in_a_row >= RELIABLE_ACKS;
+        let is_reliable = (is_listed && !self.has_had_gap) || self.acks_in_a_row >= RELIABLE_ACKS;
         if is_reliable && self.stuck >= MIN_AFFECTED { self.stuck_clients } else { 0 }
     }
 

@@ -55,6 +55,11 @@ impl RecentShare {
     }
 
     pub(super) fn excessive_share(&self, now: Instant) -> Option<Share> {
+        self.share(now)
+            .filter(|it| it.affected >= MIN_AFFECTED && it.affected * 100 >= it.total * MIN_PERCENT)
+    }
+
+    pub(super) fn share(&self, now: Instant) -> Option<Share> {
         let mut since = now;
         let mut affected = 0;
         let mut total = 0;
@@ -71,7 +76,6 @@ impl RecentShare {
             total += second.total;
             since = second.began_at;
         }
-        let is_excessive = affected >= MIN_AFFECTED && affected * 100 >= total * MIN_PERCENT;
-        is_excessive.then_some(Share { since, affected, total })
+        Some(Share { since, affected, total })
     }
 }

@@ -20,6 +20,7 @@ pub(crate) struct EventSeries {
     pub(super) symptoms: Vec<Symptom>,
     /// The maximum over the names, because one client can use many of them.
     pub(super) failing_clients: u64,
+    pub(super) clients_with_failures: u64,
     pub(super) stalled_clients: u64,
 }
 
@@ -76,6 +77,11 @@ pub(crate) fn write_series(all: &[EventSeries], text: &mut String) {
         |it| it.failing_clients,
     );
     write(
+        "flotilla_event_clients_with_failures",
+        "Connected clients with failures of an event name of which 5 % or more fail.",
+        |it| it.clients_with_failures,
+    );
+    write(
         "flotilla_event_clients_stalled",
         "Connected clients that wait for an event name whose acks used to be reliable, and have \
          all stopped.",
@@ -84,7 +90,7 @@ pub(crate) fn write_series(all: &[EventSeries], text: &mut String) {
     write_histogram(all, text);
 }
 
-pub(super) fn write_logins(logins: &Logins, now: Instant, text: &mut String) {
+pub(super) fn write_logins(logins: &Logins, is_locked_out: bool, now: Instant, text: &mut String) {
     let mut write = |name: &str, help: &str, value: u64| {
         write_head(name, help, text);
         *text += &format!("{name} {value}\n\n");
@@ -92,7 +98,7 @@ pub(super) fn write_logins(logins: &Logins, now: Instant, text: &mut String) {
     write(
         "flotilla_logins_failing",
         "1 if logins used to succeed, and nearly all are now refused, else 0.",
-        logins.locked_out(now).is_some().into(),
+        is_locked_out.into(),
     );
     write(
         "flotilla_connection_handlers_failed_total",

@@ -191,6 +191,63 @@ fn clients_stall_only_if_all_acks_of_a_reliable_name_stop() {
 }
 
 #[test]
+fn listed_name_with_a_gap_must_prove_that_it_is_reliable() {
+    for (acks, expected) in [(1, 0), (200, 3)] {
+        let mut traffic = Traffic::with_baseline();
+        traffic.play(1, &[HUNG]);
+        traffic.play(15, &[FAST]);
+        traffic.play(10, &vec![FAST; acks]);
+        (1..4).for_each(|client| traffic.send_from(client * 10, "save", 5, false));
+        assert_eq!(traffic.play(20, &[]), [MissingAcks]);
+        assert_eq!(traffic.clients(), (0, expected));
+    }
+}
+
+#[test]
+fn client_that_reconnects_does_not_make_a_bystander_count() {
+    for successes in [0, 100] {
+        let mut traffic = Traffic::new();
+        traffic.send_from(10, "save", 500, true);
+        traffic.send_from(20, "save", 1, true);
+        traffic.monitor.handle_end(10);
+        assert_eq!(traffic.play(1, &vec![FAST; successes]), [Failing]);
+        assert_eq!(traffic.clients(), (0, 0));
+    }
+}
+
+#[test]
+fn clients_with_failures_count_below_the_share_of_the_symptom() {
+    for (failures, expected) in [([5, 5, 5], 3), ([13, 1, 1], 1), ([1, 1, 1], 0)] {
+        let mut traffic = Traffic::new();
+        for (socket, count) in [10, 20, 30].into_iter().zip(failures) {
+            traffic.send_from(socket, "save", count, true);
+        }
+        assert_eq!(traffic.play(1, &[FAST; 120]), []);
+        let series = traffic.monitor.series(traffic.now);
+        assert_eq!(series.iter().map(|it| it.clients_with_failures).sum::<u64>(), expected);
+    }
+}
+
+#[test]
+fn namespace_that_refuses_its_own_users_shows_beside_an_open_one() {
+    let user = |number: u64| Visitor::new([203, 0, 113, number as u8].into(), "", |_| None);
+    let sender = |socket: u64| Sender { socket, connection: socket as u32 };
+    for (namespaces, refused, is_broken) in [(1, 0..5, true), (1, 5..20, false), (9, 0..5, false)] {
+        let mut traffic = Traffic::new();
+        for namespace in (0..namespaces).map(|number| format!("/{number}")) {
+            for number in 0..5 {
+                traffic.monitor.handle_admission(&namespace, sender(number), Some(user(number)));
+            }
+        }
+        for number in refused {
+            traffic.monitor.handle_admission("/", sender(number), Some(user(number)));
+            traffic.monitor.handle_refusal(Some("/0"), user(number), traffic.now);
+        }
+        assert_eq!(traffic.play(20, &[]).contains(&Symptom::RefusedLogins), is_broken);
+    }
+}
+
+#[test]
 fn permanent_change_becomes_usual() {
     for (outcome, seconds) in [(AckAfter(60), 2500), (NoAck, 3600)] {
         let mut traffic = Traffic::with_baseline();

@@ -50,6 +50,12 @@ impl Visitor {
         let add = |sum: u64, (name, value): (&str, &RawValue)| hash((sum, name, value.get()));
         Self { login: own.fold(self.handshake, add), ..self }
     }
+
+    /// A visitor of which only the address counts, whatever the node has admitted from there.
+    pub(crate) fn into_stranger(self) -> Self {
+        let address = self.address;
+        Self { may_be_proxy: false, address, browser: address, handshake: address, login: address }
+    }
 }
 
 fn hash(value: impl Hash) -> u64 {

@@ -11,7 +11,7 @@ use tracing::{debug, error, warn};
 use super::ack::ErrorAck;
 use super::extract::FromContext;
 use super::handler_result::{HandlerResult, UnitByDefault};
-use crate::adapter::{Activity, Cluster, EventProblem};
+use crate::adapter::{Activity, Cluster, EventProblem, Phase};
 use crate::limits::{WarningLimit, shorten};
 use crate::metrics;
 use crate::metrics::events::CONNECT_EVENT;
@@ -150,7 +150,8 @@ fn report_failure(context: &Context<'_>, problem: EventProblem<'_>) {
 fn run_for_connect(mut future: HandlerFuture, socket: &Socket) {
     let reporter = socket.reporter();
     let report_panic = move |cluster: &Cluster| {
-        reporter.report(cluster, Activity::EventProblem(CONNECT_EVENT, PANIC));
+        // The failures of connect handlers are not counted by client.
+        reporter.report(cluster, Activity::EventProblem(CONNECT_EVENT, PANIC), false);
         log_panic(Some(reporter.id));
     };
     match poll_once(&mut future) {
@@ -205,7 +206,9 @@ pub(crate) fn run_for_event(mut future: HandlerFuture, socket: &Socket, event: O
     match poll_once(&mut future) {
         Ok(Poll::Ready(())) => return,
         Ok(Poll::Pending) => {}
-        Err(_) => return report_panic(socket.reporter(), socket.cluster(), event),
+        Err(_) => {
+            return report_panic(socket.reporter(), socket.cluster(), event, socket.is_connected());
+        }
     }
     let bytes = event.map_or(0, |event| {
         event.json.len() + event.attachments.iter().map(|part| part.len()).sum::<usize>()
@@ -215,9 +218,11 @@ pub(crate) fn run_for_event(mut future: HandlerFuture, socket: &Socket, event: O
     let event = event.map(keep_name);
     // The task must not own the socket: the handler may wait until an extension is dropped.
     let (reporter, cluster) = (socket.reporter(), socket.cluster().clone());
+    let recipient = Arc::downgrade(socket.recipient());
     socket.cluster().spawn_handler(async move {
         if AssertUnwindSafe(future).catch_unwind().await.is_err() {
-            report_panic(reporter, &cluster, event.as_ref());
+            let is_connected = recipient.upgrade().is_some_and(|it| it.phase() == Phase::Connected);
+            report_panic(reporter, &cluster, event.as_ref(), is_connected);
         }
         drop((waiting, timer));
     });
@@ -240,9 +245,14 @@ fn poll_once(future: &mut HandlerFuture) -> std::thread::Result<Poll<()>> {
 }
 
 #[cold]
-fn report_panic(reporter: Reporter, cluster: &Cluster, event: Option<&Payload>) {
+fn report_panic(
+    reporter: Reporter,
+    cluster: &Cluster,
+    event: Option<&Payload>,
+    is_connected: bool,
+) {
     if let Some(name) = event.and_then(Payload::event_name) {
-        reporter.report(cluster, Activity::EventProblem(&name, PANIC));
+        reporter.report(cluster, Activity::EventProblem(&name, PANIC), is_connected);
     }
     log_panic(Some(reporter.id));
 }

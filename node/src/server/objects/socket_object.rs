@@ -71,8 +71,13 @@ pub(in crate::server) struct Reporter {
 impl Reporter {
     /// Tells the operators who watch the socket. Also counts the failure of an event's handler.
     #[inline]
-    pub(in crate::server) fn report(self, cluster: &Cluster, activity: Activity<'_>) {
-        self.count(cluster, activity, || true);
+    pub(in crate::server) fn report(
+        self,
+        cluster: &Cluster,
+        activity: Activity<'_>,
+        is_connected: bool,
+    ) {
+        self.count(cluster, activity, || is_connected);
         cluster.observer.tell(|observer| observer.handle_activity(None, self.id, activity));
     }
 

@@ -14,7 +14,7 @@ impl Io {
         let cluster = Arc::downgrade(self.cluster());
         self.engine().report_refusals(Arc::new(move |visitor, reason| {
             let Some(cluster) = cluster.upgrade() else { return };
-            cluster.events.handle_refusal(visitor, Instant::now());
+            cluster.events.handle_refusal(None, visitor, Instant::now());
             // A handshake names no namespace.
             let refused = RefusedConnect::new("/", None, reason);
             cluster.observer.tell(|observer| observer.handle_refusal(refused));
@@ -25,19 +25,37 @@ impl Io {
 impl Socket {
     pub(in crate::server) fn report_admission(&self) {
         let visitor = (!self.recovered()).then(|| self.visitor());
-        self.cluster().events.handle_admission(self.reporter().sender, visitor);
+        self.cluster().events.handle_admission(
+            self.namespace_name(),
+            self.reporter().sender,
+            visitor,
+        );
     }
 
     /// Also tells the operators who watch logins.
     pub(in crate::server) fn report_refusal(&self, reason: &str) {
-        self.cluster().events.handle_refusal(self.visitor(), Instant::now());
+        self.cluster().events.handle_refusal(
+            Some(self.namespace_name()),
+            self.visitor(),
+            Instant::now(),
+        );
         let refused = RefusedConnect::new(self.namespace_name(), self.raw_auth(), reason);
         self.cluster().observer.tell(|observer| observer.handle_refusal(refused));
     }
 
     /// Reports the error of a handler that decides about the login.
     pub(crate) fn report_failed_login(&self, error: &str) {
-        self.cluster().events.handle_connect_failure(Some(self.visitor()), Instant::now());
+        self.report_failed_login_of(self.visitor(), error);
+    }
+
+    /// Like [`Self::report_failed_login`], for a handler that runs after the admission. By then the
+    /// node knows even a guessed token, so only the address tells clients apart.
+    pub(crate) fn report_failed_late_login(&self, error: &str) {
+        self.report_failed_login_of(self.visitor().into_stranger(), error);
+    }
+
+    fn report_failed_login_of(&self, visitor: Visitor, error: &str) {
+        self.cluster().events.handle_connect_failure(Some(visitor), Instant::now());
         self.tell_watchers(Activity::EventProblem(CONNECT_EVENT, EventProblem::Failed(error)));
     }
 

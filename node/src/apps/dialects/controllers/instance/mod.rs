@@ -135,7 +135,7 @@ impl<C: Controller> Instance<C> {
         let (sid, socket) = (&self.socket.handshake().sid, self.socket.id());
         debug!(%sid, %socket, controller = C::NAME, %error, "connect handler failed");
         // These handlers often check a token, and their error disconnects the client.
-        self.socket.report_failed_login(error.message().unwrap_or_default());
+        self.socket.report_failed_late_login(error.message().unwrap_or_default());
         let waited = mem::replace(&mut *self.phase(), InstancePhase::Ended);
         drop(waited);
         self.socket.emit(EXCEPTION, error);
