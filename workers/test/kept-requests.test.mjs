@@ -179,9 +179,7 @@ test("a full worker keeps the connection whose handshake it has checked", async 
   // The keeper has sent no `done`, so it is full.
   const other = await serveLogins(t, cluster);
   client.send("connect", "/", {});
-  // The other worker refuses this namespace, after the node has chosen the worker of the first socket.
-  client.send("connect", "/unknown", {});
-  await client.until("a refusal", () => client.isClosed || client.all("connect_error", "/unknown").length > 0);
+  await client.until("the socket", async () => client.isClosed || (await node.metric("flotilla_worker_sockets")) > 0);
   assert.deepEqual([client.isClosed, other.engine.clientsCount], [false, 0]);
   keeper.resume();
   await client.first("connect", "/");
