@@ -201,7 +201,9 @@ class Tiers(Machine):
         self.assertTrue(set(events).isdisjoint(BUILDS))
         (self.tree / "CONTRIBUTING.md").touch()
         repeated = self.suites_of("test-release", "SKIP_PASSED=1")
-        self.assertEqual(repeated, {"packages-test", "second-month-test", "site-test", "windows-check"})
+        self.assertEqual(
+            repeated, {"packages-test", "second-month-test", "one-process-test", "site-test", "windows-check"}
+        )
 
     def test_new_seeds_stay_until_they_have_passed(self) -> None:
         self.empty_the_builds()
