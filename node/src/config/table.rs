@@ -89,9 +89,14 @@ settings! {
         bounds = "at least one if `cluster.bootstrap_expect` is more than 1";
     /// Number of nodes that [form a new cluster](deploy.md#form-a-cluster). The same on every node
     "cluster.bootstrap_expect" => base.cluster.bootstrap_expect, bounds = "1 to 64";
-    /// A node that is silent for this long is declared dead
+    /// A node that is silent for this long, plus `cluster.stall_grace`, is declared dead
     "cluster.lease" => base.cluster.lease,
         bounds = "`1s` to `1h`; at least twice `raft.election_timeout_max`";
+    /// A silent node is declared dead this much later, so that a short stall costs no client. Relays
+    /// last as long. The same on every node
+    "cluster.stall_grace" => stall_grace: Duration = Duration::ZERO,
+        bounds = "up to `1h`",
+        is_valid = |config| config.stall_grace <= Duration::from_secs(3600);
     /// A node that [reaches no majority](guarantees.md#a-node-is-unhealthy) of the voters for this long
     /// closes its connections
     "cluster.isolation_timeout" => isolation_timeout: Option<Duration> = None,
