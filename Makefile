@@ -1,10 +1,98 @@
-# Builds, installs and runs the project. `make help` lists the commands. The suites are in cluster-tests/runner/parts.toml.
+# Builds, installs and runs the project. `make help` lists the commands. The main ones come first, and then
+# their options, the helpers and the other commands. The suites are in cluster-tests/runner/parts.toml.
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
 # `make test` and `make quick` decide themselves what can run side by side.
 .NOTPARALLEL:
+.DEFAULT_GOAL := help
+
+# ---- Run and test ----
+
+cluster: local-build ## Runs a local cluster with the demo until Ctrl-C; NODES=3 PORT=3001 DELIVERY=replicated RESTART=8 PROFILE=quick.
+	@cat deploy/local.toml deploy/demo.toml > target/demo.toml
+	@exec $(CLUSTER) --config target/demo.toml --flotilla target/$(PROFILE)/flotilla --delivery $(DELIVERY) --admin-ui --push
+
+test: ## Runs the tests that need no root, browser or Redis; SKIP_PASSED=1 skips what has passed on this tree; PARTS="push-test sim-test" runs only these.
+	@$(RUN_PARTS) $(if $(SHARD),,--tiers=daily) $(PARTS)
+
+# These suites are in parts.toml. Their lines here are for `make help`.
+# cluster-test: ## Tests clusters of real nodes with faults: kills, pauses, partitions, full disks.
+# comeback-test: ## Tests real applications and clients through random faults; MINUTES=30 runs longer.
+# faults-test: ## Tests that a hung disk or a cut link does no more harm than kill -9.
+# sim-test: ## Tests simulated clusters with faults. A seed repeats its run exactly.
+
+# ---- Develop ----
+
+setup: tools web npm-packages pip-packages kubernetes ## Installs what the tests need. Without root, prints one command for the packages of the system.
+
+dev: local-build ## Starts a node for development, with workers, push, tokens and the admin UI; DEV_ARGS=--no-workers.
+	@exec target/$(PROFILE)/flotilla dev $(DEV_ARGS)
+
+part-test: web-if-possible ## The fast loop: the unit tests of one part of the node, PART=raft, or by name, ONLY=dropped_poll.
+	@$(SHARED) packages=($(NODE_ALONE)); prepare_tests; quick_cargo test --lib -- $$(side_by_side) $(or $(ONLY),$(PART)::)
+
+types: ## Only checks the types of the Rust workspace, with its tests and examples.
+	cargo check --locked --workspace --all-targets --keep-going
+
+CHECKS := format rust-check js-check python-check shell-check packages-check programs sim-build
+check: TOOLS_FOR = $(CHECKS)
+check: tools $(CHECKS) ## Format and lints; a warning is an error.
+
+quick: ## The check before a commit. It ends by naming the further suites that the changes need; SINCE=HEAD.
+	@$(RUN_PARTS) --advise '$(SINCE)' format rust-check unit-test differential-test
+
+test-ci: ## What CI runs: the parts of every run and one rotating group, on one build; CI_GROUP=2.
+	@$(AS_IN_CI) rotation FIXED_GROUPS=always
+
+test-all: ## All suites, with the options of make test. They also need a browser, servers and the Git history.
+	@$(RUN_ALL) $(PARTS)
+
+test-long: ## The nightly job: new seeds for MINUTES=180 in all, and then the fault table and the suites of the releases.
+	@$(RUN_LONG) $(PARTS)
+
+# ---- Build and measure ----
+
+try: ## Installs the program of make cluster and the worker package into your project; APP=FOLDER.
+	@[ -z "$${APP-}" ] || [ -x target/quick/flotilla ] || $(MAKE) --no-print-directory local-build PROFILE=quick
+	@python3 -B deploy/try_in_project.py target/quick/flotilla
+
+WEB_INSTALLED := node/web/node_modules/.package-lock.json
+WEB_IF_NPM := $(if $(shell command -v npm),$(WEB_INSTALLED))
+CLIENT_BUILT := workers/client/dist/index.js
+WITH_PGO := $(filter 1,$(PGO))
+
+build: $(WEB_IF_NPM) ## Builds the node and the tools, optimised.
+	@$(BUILD) --release --bin flotilla --bin bench --bin cluster
+
+dist: dist-notice $(WEB_IF_NPM) $(if $(WEB_IF_NPM),$(CLIENT_BUILT)) $(if $(WITH_PGO),release-programs) ## Packs the node for other machines: .deb, .tar.gz, packages for npm and pip, and their checksums in target/dist; PGO=1 packs a faster one.
+ifdef WITH_PGO
+	CROSS_PROGRAMS=$(PUBLISHED) deploy/dist.sh $(call own_program,$(PUBLISHED))
+else
+	@$(BUILD) --release --bin flotilla
+	deploy/dist.sh $(FLOTILLA)
+endif
+
+# Debian has no package of mdBook. The files in deploy/site depend on the markup of this version.
+MDBOOK_VERSION := 0.5.2
+MDBOOK_ROOT := target/mdbook-$(MDBOOK_VERSION)
+MDBOOK := $(MDBOOK_ROOT)/bin/mdbook
+
+site: $(MDBOOK) rustdoc ## Builds the manual as a site with search, with rustdoc and the reference of the HTTP API, in target/site.
+	MDBOOK=$(MDBOOK) deploy/site/build.py target/rustdoc target/$@
+
+example-%: web-if-possible ## Runs an example of node/examples on three nodes until Ctrl-C: make example-routes.
+	@$(LOCAL_BUILD) --example $*
+	@FLOTILLA_APPS='[]' exec $(CLUSTER) --config deploy/local.toml --flotilla target/$(PROFILE)/examples/$*
+
+bench: build ## Measures deliveries, latencies, losses, CPU time, parcels and a storm on a local cluster. Only one load: BENCH_ARGS="--scenario echo"
+	FLOTILLA_RAFT__DURABILITY=os FLOTILLA_NODE__SCHEDULING=batch \
+		target/release/bench --start $(NODES) --flotilla $(FLOTILLA) $(BENCH_ARGS)
+	$(if $(BENCH_ARGS),,@$(GROWTH) --only parcels)
+	$(if $(BENCH_ARGS),,@$(MAKE) --no-print-directory bench-storm)
+
+# ---- Options ----
 
 # Options of `make cluster`: the number of nodes, the first port, and the delivery mode of `/` (replicated or direct).
 NODES ?= 3
@@ -63,6 +151,10 @@ LANES ?=
 STEADY ?=
 # 1 lets `make release` build for all systems of `make dist-all`.
 ALL_SYSTEMS ?=
+# 1 lets `make dist` pack the program of `make release`, which has profile-guided optimisation.
+PGO ?=
+
+# ---- Helpers and other commands ----
 
 # Empty on Linux.
 OTHER_SYSTEM := $(if $(filter Windows_NT,$(OS)),Windows,$(filter-out Linux,$(shell uname -s 2> /dev/null)))
@@ -104,13 +196,11 @@ JS_INSTALLED := $(JS)/node_modules/.package-lock.json
 PY_INSTALLED := cluster-tests/py/.venv/installed
 WORKERS_INSTALLED := workers/node_modules/.package-lock.json
 CLIENT_INSTALLED := workers/client/node_modules/.package-lock.json
-CLIENT_BUILT := workers/client/dist/index.js
 WORKERS_PY_INSTALLED := workers/.venv/installed
 LAUNCHERS_INSTALLED := workers/.venv/launchers/installed
 LEAN_IMPORTS := workers/.venv/lean-imports
 COMPARE_INSTALLED := cluster-tests/compare/node_modules/.package-lock.json
 COMPARE_PY_INSTALLED := cluster-tests/compare/.venv/installed
-WEB_INSTALLED := node/web/node_modules/.package-lock.json
 CHROMIUM ?= /usr/bin/chromium
 export CHROMIUM
 HAPROXY ?= /usr/sbin/haproxy
@@ -144,10 +234,6 @@ help_group = printf '$(1)\n'; for name in $(2); do $(HELP_LINES) | sed -n "s/^$$
 HELP_FIRST := cluster test cluster-test comeback-test faults-test sim-test
 HELP_DEVELOP := setup dev part-test types check quick test-ci test-all test-long
 HELP_BUILD := try build dist site example-NAME bench
-# cluster-test: ## Tests clusters of real nodes with faults: kills, pauses, partitions, full disks.
-# comeback-test: ## Tests real applications and clients through random faults; MINUTES=30 runs longer.
-# faults-test: ## Tests that a hung disk or a cut link does no more harm than kill -9.
-# sim-test: ## Tests simulated clusters with faults. A seed repeats its run exactly.
 
 help:
 	@$(call help_group,Run and test,$(HELP_FIRST))
@@ -159,8 +245,6 @@ ifeq ($(ALL),1)
 else
 	@printf '\n  make %-22s %s\n' 'help ALL=1' 'Lists all other commands and suites.'
 endif
-
-setup: tools web npm-packages pip-packages kubernetes ## Installs what the tests need. Without root, prints one command for the packages of the system.
 
 RUNNER := python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2> /dev/null || \
 	{ echo "the tests need Python 3.11 or newer as python3. make help lists the commands" >&2; exit 1; }; exec cluster-tests/runner/run_parts.py
@@ -218,17 +302,11 @@ debian = { [ "$$(id -u)" = 0 ] || { echo "this needs: sudo apt-get install $(1)"
 
 EMBED_WEB = $(SHARED) embed_web
 BUILD = $(EMBED_WEB); cargo build --locked --package flotilla --package cluster-tests
-WEB_IF_NPM := $(if $(shell command -v npm),$(WEB_INSTALLED))
-
-build: $(WEB_IF_NPM) ## Builds the node and the tools, optimised.
-	@$(BUILD) --release --bin flotilla --bin bench --bin cluster
 
 dist-notice:
-	@echo "make dist compiles an optimised program: about 15 minutes on two slow cores, the first time. To try your application sooner: make try APP=FOLDER"
-
-dist: dist-notice $(WEB_IF_NPM) $(if $(WEB_IF_NPM),$(CLIENT_BUILT)) ## Packs the node for other machines: .deb, .tar.gz, packages for npm and pip, and their checksums in target/dist.
-	@$(BUILD) --release --bin flotilla
-	deploy/dist.sh $(FLOTILLA)
+	@[[ "$(PGO)" =~ ^[01]?$$ ]] || { echo "PGO must be 0 or 1" >&2; exit 1; }
+	@[ -z "$(and $(WITH_PGO),$(OTHER_SYSTEM))" ] || { echo "PGO=1 needs Linux. Run make dist without it" >&2; exit 1; }
+	@echo "make dist compiles an optimised program$(if $(WITH_PGO), twice): about $(if $(WITH_PGO),40,15) minutes on two slow cores, the first time. To try your application sooner: make try APP=FOLDER"
 
 CROSS := target/systems/programs
 # The first program for this machine, of those that deploy/cross/programs.py has written into the folder $(1).
@@ -281,30 +359,12 @@ web-if-possible:
 local-build: web-if-possible
 	@$(LOCAL_BUILD) --bin flotilla
 
-cluster: local-build ## Runs a local cluster with the demo until Ctrl-C; NODES=3 PORT=3001 DELIVERY=replicated RESTART=8 PROFILE=quick.
-	@cat deploy/local.toml deploy/demo.toml > target/demo.toml
-	@exec $(CLUSTER) --config target/demo.toml --flotilla target/$(PROFILE)/flotilla --delivery $(DELIVERY) --admin-ui --push
-
-try: ## Installs the program of make cluster and the worker package into your project; APP=FOLDER.
-	@[ -z "$${APP-}" ] || [ -x target/quick/flotilla ] || $(MAKE) --no-print-directory local-build PROFILE=quick
-	@python3 -B deploy/try_in_project.py target/quick/flotilla
-
-dev: local-build ## Starts a node for development, with workers, push, tokens and the admin UI; DEV_ARGS=--no-workers.
-	@exec target/$(PROFILE)/flotilla dev $(DEV_ARGS)
-
 run: local-build ## Starts one node in the foreground, with deploy/single.toml.
 	@exec target/$(PROFILE)/flotilla --config deploy/single.toml --data-dir target/single
-
-CHECKS := format rust-check js-check python-check shell-check packages-check programs sim-build
-check: TOOLS_FOR = $(CHECKS)
-check: tools $(CHECKS) ## Format and lints; a warning is an error.
 
 workers-check: js-check python-check ## An earlier name of js-check and python-check.
 # An earlier name.
 libraries: test-build
-
-types: ## Only checks the types of the Rust workspace, with its tests and examples.
-	cargo check --locked --workspace --all-targets --keep-going
 
 # Cargo skips the build script of a C library that has settings. So the check needs no C compiler for the other system.
 C_LIBRARIES = jemalloc ring_core_$(shell grep -A 1 '^name = "ring"' Cargo.lock | tail -n 1 | cut -d '"' -f 2 | tr . _)_
@@ -339,20 +399,10 @@ VARIANT = $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAU
 RUN_PARTS = $(RUNNER) --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) $(if $(filter 1,$(SKIP_PASSED)),--skip-passed) \
 	$(if $(SHARD),--shard $(SHARD)) $(if $(filter 0,$(DEADLINES)),--no-deadlines)
 
-quick: ## The check before a commit. It ends by naming the further suites that the changes need; SINCE=HEAD.
-	@$(RUN_PARTS) --advise '$(SINCE)' format rust-check unit-test differential-test
-
-test: ## Runs the daily tests; SKIP_PASSED=1 skips what has passed on this tree; PARTS="push-test sim-test" runs only these.
-	@$(RUN_PARTS) $(if $(SHARD),,--tiers=daily) $(PARTS)
-
 RUN_ALL = $(RUN_PARTS) $(if $(filter 1,$(SKIP_DAILY)),--tiers=full) $(EXCEPT:%=--except %)
-test-all: ## All suites, with the options of make test. They also need a browser, servers and the Git history.
-	@$(RUN_ALL) $(PARTS)
 
 # The parts inherit these variables, and the summary repeats them.
 AS_IN_CI = exec $(MAKE) --no-print-directory PROFILE=dev FLOTILLA_RELEASES=last
-test-ci: ## What CI runs: the parts of every run and one rotating group, on one build; CI_GROUP=2.
-	@$(AS_IN_CI) rotation FIXED_GROUPS=always
 
 test-group: ## Only one rotating group of CI; CI_GROUP=2.
 	@$(AS_IN_CI) rotation
@@ -363,8 +413,6 @@ rotation:
 
 RUN_LONG = [[ "$(or $(MINUTES),180)" =~ ^[1-9][0-9]*$$ ]] || { echo "MINUTES must be a whole number from 1" >&2; exit 1; }; \
 	$(RUN_PARTS) --no-deadlines --tiers=long $(LONG_GROUP:%=--groups=%)
-test-long: ## The nightly job: new seeds for MINUTES=180 in all, and then the fault table and the suites of the releases.
-	@$(RUN_LONG) $(PARTS)
 
 test-seeds: ## From test-long: the generated tests, fuzzing and the soak, with new seeds for MINUTES=45 in all.
 	@exec $(MAKE) --no-print-directory test-long LONG_GROUP=seeds MINUTES=$(or $(MINUTES),45)
@@ -409,9 +457,8 @@ BUILD_PROGRAMS = $(REFUSE_SPACE)mkdir -p target; \
 programs: tools web ## Builds the programs that the suites of make test-all run.
 	@$(BUILD_PROGRAMS)
 
+# The packages of `make part-test`.
 NODE_ALONE := --package flotilla --package flotilla-macros --features flotilla/planted-bugs
-part-test: web-if-possible ## The fast loop: the unit tests of one part of the node, PART=raft, or by name, ONLY=dropped_poll.
-	@$(SHARED) packages=($(NODE_ALONE)); prepare_tests; quick_cargo test --lib -- $$(side_by_side) $(or $(ONLY),$(PART)::)
 
 # Builds the newest release. The tests also use each older one whose program is there.
 BUILT_RELEASES = $(if $(filter 1,$(FLOTILLA_REQUIRE_RELEASES)),$(RELEASES),$(lastword $(RELEASES)))
@@ -431,11 +478,6 @@ kubernetes:
 rust-client: tools
 	$(SHARED) full_cargo build --locked --manifest-path cluster-tests/rust-client/Cargo.toml --target-dir target/rust-client
 
-# Debian has no package of mdBook. The files in deploy/site depend on the markup of this version.
-MDBOOK_VERSION := 0.5.2
-MDBOOK_ROOT := target/mdbook-$(MDBOOK_VERSION)
-MDBOOK := $(MDBOOK_ROOT)/bin/mdbook
-
 $(MDBOOK):
 	if command -v micromamba > /dev/null; \
 	then micromamba create --quiet --yes --prefix $(CURDIR)/$(MDBOOK_ROOT) --channel conda-forge mdbook=$(MDBOOK_VERSION); \
@@ -445,9 +487,6 @@ $(MDBOOK):
 rustdoc:
 	@rm -rf target/$@
 	$(SHARED) RUSTDOC=$(CURDIR)/deploy/site/rustdoc.sh RUSTDOC_OUTPUT=$(CURDIR)/target/$@ full_test --doc
-
-site: $(MDBOOK) rustdoc ## Builds the manual as a site with search, with rustdoc and the reference of the HTTP API, in target/site.
-	MDBOOK=$(MDBOOK) deploy/site/build.py target/rustdoc target/$@
 
 # `make vm-test` compiles nothing if FLOTILLA_BIN names a program.
 vm-program:
@@ -461,10 +500,6 @@ example-node: local-build $(WORKERS_INSTALLED) ## Runs a Node.js chat as two pro
 
 example-react: local-build $(CLIENT_BUILT) ## Runs a React chat with a Python backend on three nodes until Ctrl-C.
 	@PORT=$(PORT) RESTART=$(RESTART) FLOTILLA_BIN="$(CURDIR)/target/$(PROFILE)/flotilla" exec node workers/client/example/run.mjs
-
-example-%: web-if-possible ## Runs an example of node/examples on three nodes until Ctrl-C: make example-routes.
-	@$(LOCAL_BUILD) --example $*
-	@FLOTILLA_APPS='[]' exec $(CLUSTER) --config deploy/local.toml --flotilla target/$(PROFILE)/examples/$*
 
 # Fuzzing uses no sanitizer: there is no unsafe code to check, and the stable compiler is then enough. The fuzzer writes
 # new inputs to the first corpus folder, outside the sources. The second folder holds selected inputs.
@@ -480,12 +515,6 @@ fuzz-build: tools
 
 GROWTH = { command -v ss > /dev/null || $(call debian,iproute2); } && \
 	python3 cluster-tests/compare/growth.py --flotilla $(FLOTILLA) $(GROWTH_ARGS)
-
-bench: build ## Measures deliveries, latencies, losses, CPU time, parcels and a storm on a local cluster. Only one load: BENCH_ARGS="--scenario echo"
-	FLOTILLA_RAFT__DURABILITY=os FLOTILLA_NODE__SCHEDULING=batch \
-		target/release/bench --start $(NODES) --flotilla $(FLOTILLA) $(BENCH_ARGS)
-	$(if $(BENCH_ARGS),,@$(GROWTH) --only parcels)
-	$(if $(BENCH_ARGS),,@$(MAKE) --no-print-directory bench-storm)
 
 bench-storm: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice when those of a dead node come back. STORM_ARGS="--clients 54000 --setups plain"
 	@hash openssl redis-server 2> /dev/null || $(call debian,openssl redis-server)
