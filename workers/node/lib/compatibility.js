@@ -27,6 +27,7 @@ const BEHAVIOURS = {
   sticky_child_stops: "0.1.7",
   close_ends_proxied_clients: "0.1.9",
   unsavable_keys_are_missing: "0.1.9",
+  unsaved_data_ends_socket: "0.1.9",
 };
 
 /** Applies without `compatibility`. It never changes, so that an upgrade disturbs no program. */
@@ -57,6 +58,15 @@ function selectBehaviours(welcome) {
 }
 
 /**
+ * Whether the node has a behaviour, whatever the worker's own variable says.
+ * @param {{ compatibility?: string | null }} welcome
+ * @param {Behaviour} behaviour
+ */
+function nodeHas(welcome, behaviour) {
+  return isAtLeast(welcome.compatibility || DEFAULT_VERSION, BEHAVIOURS[behaviour]);
+}
+
+/**
  * @param {string} version
  * @param {string} minimum
  */
@@ -66,4 +76,4 @@ function isAtLeast(version, minimum) {
   return (differences.find((difference) => difference !== 0) ?? 0) >= 0;
 }
 
-module.exports = { DEFAULT_VERSION, isAtLeast, selectBehaviours, selectVersion };
+module.exports = { DEFAULT_VERSION, isAtLeast, nodeHas, selectBehaviours, selectVersion };

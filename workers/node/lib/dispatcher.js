@@ -4,7 +4,7 @@
 const { inspect } = require("node:util");
 const { version } = require("../package.json");
 const { Adoptions } = require("./adoptions");
-const { DEFAULT_VERSION, isAtLeast, selectBehaviours } = require("./compatibility");
+const { nodeHas, selectBehaviours } = require("./compatibility");
 const { Connect } = require("./connect-frame");
 const { CutHandlers } = require("./cut-handlers");
 const { reportDropped } = require("./dropped-events");
@@ -310,7 +310,7 @@ class Dispatcher {
     this.features = new Set(welcome.features);
     this.maxDataBytes = welcome.max_data_bytes;
     this.hasRecovery = Boolean(welcome.settings?.recovery || recoverySetting(welcome.settings));
-    this.isOutdatedDataFatal = isAtLeast(welcome.compatibility || DEFAULT_VERSION, "0.1.9");
+    this.isOutdatedDataFatal = nodeHas(welcome, "unsaved_data_ends_socket");
     this.copiesData = this.features.has("data_copies");
     if (!this.features.has("namespaces")) this.#namespaces = undefined;
     this.placement = welcome.placement ?? null;

@@ -43,6 +43,7 @@ BEHAVIOURS = {
     "original_forwarding_headers": "0.1.7",
     "thread_for_each_event": "0.1.7",
     "unsavable_keys_are_missing": "0.1.9",
+    "unsaved_data_ends_socket": "0.1.9",
     "checks_are_not_logged": "0.1.9",
 }
 # Programs without the setting rely on this version, so it never changes.
@@ -61,6 +62,11 @@ class Compatibility:
     def has(self, behaviour: str) -> bool:
         """Raises `KeyError` for a name that is not in `BEHAVIOURS`."""
         return self._applies[behaviour]
+
+
+def node_has(welcome: Mapping[str, Any], behaviour: str) -> bool:
+    """Whether the node has a behaviour, whatever the worker's own variable says."""
+    return numbers(BEHAVIOURS[behaviour]) <= numbers(welcome.get("compatibility") or DEFAULT_VERSION)
 
 
 def numbers(version: str) -> list[int]:

@@ -5,14 +5,14 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Any
 
-from .compatibility import DEFAULT_VERSION, numbers
+from .compatibility import node_has
 
 
 class DataCopies:
     def __init__(self, welcome: Mapping[str, Any]) -> None:
         self.is_enabled = "data_copies" in welcome.get("features", ())
         # Such a node ends a socket with outdated data at each reconnect, and not only at a crash.
-        self.is_outdated_data_fatal = numbers(welcome.get("compatibility") or DEFAULT_VERSION) >= [0, 1, 9]
+        self.is_outdated_data_fatal = node_has(welcome, "unsaved_data_ends_socket")
         settings = welcome.get("settings") or {}
         has_recovery = any(value for key, value in settings.items() if key.split(".")[-1] == "recovery")
         self.needs_advice = has_recovery and not self.is_enabled
