@@ -1,4 +1,4 @@
-"""Writes the tables of speed in README.md and docs/performance.md, and docs/workers.svg, from results.json."""
+"""Writes the tables of speed in README.md, the manual and BENCHMARKS.md, and docs/workers.svg, from results.json."""
 
 import argparse
 import json
@@ -92,6 +92,21 @@ def growth_table(growth: Results) -> str:
     return table([scale.replace("%", " %"), "System", *sizes, "Growth"], rows)
 
 
+def growth_summary(growth: Results) -> str:
+    """The smallest and the largest cluster without recovery, beside plain Redis."""
+
+    def ends(load: str, system: str) -> list[str]:
+        own = [row for row in growth["steady"] if (row["load"], row["system"]) == (load, system)]
+        smallest, *_, largest, factor = cells([row | {"per_second": row["per_second"] / 1000} for row in own], digits=2)
+        return [smallest, largest, factor]
+
+    fewest, *_, most = sorted({row["nodes"] for row in growth["steady"]})
+    headings = ["Load"]
+    for system in (PLAIN, PEER):
+        headings += [f"{SYSTEMS[system]}, {fewest} servers", f"{most} servers", "Growth"]
+    return table(headings, [[name, *ends(load, PLAIN), *ends(load, PEER)] for load, name in GROWTH_LOADS.items()])
+
+
 def with_tables(path: Path, *tables: str) -> str:
     """Each table replaces the one that has the same second heading."""
     text = path.read_text()
@@ -109,7 +124,8 @@ def files(results: Results) -> dict[Path, str]:
     reports = {LOADS[load]: {name: [row] for name, row in headline[load].items()} for load in LOADS}
     return {
         readme: with_tables(readme, ratio_table(headline)),
-        manual: with_tables(manual, cost_table(headline), growth_table(results["growth"])),
+        manual: with_tables(manual, cost_table(headline), growth_summary(results["growth"])),
+        HERE.parent / "BENCHMARKS.md": with_tables(HERE.parent / "BENCHMARKS.md", growth_table(results["growth"])),
         ROOT / "docs/workers.svg": charts.comparison(reports, charts.COMPARISONS["workers"]),
     }
 

@@ -30,7 +30,7 @@ const TABLES: &[(&str, &str)] = &[
     ("metrics.events", "Metrics"),
     ("admin_ui.username", "Admin UI"),
     ("gateway.address", "Gateway for workers"),
-    ("push.address", "Push: the HTTP API"),
+    ("push.address", "HTTP API"),
     ("auth.namespaces", "Token authentication"),
     ("presence.rooms", "Presence"),
     ("webhook.url", "Webhook"),

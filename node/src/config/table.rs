@@ -162,10 +162,9 @@ settings! {
     /// Pause between two [replication rounds](#replication-rounds) under load
     "raft.gather_interval" => base.raft.gather_interval,
         bounds = "at most `raft.heartbeat_interval`";
-    /// On five nodes or more, the packets of a proposal travel as a [parcel](guarantees.md#parcels)
-    /// if the leader would otherwise send this many bytes of them, multiplied by the number of
-    /// other nodes with recipients. One packet that costs the leader this much is enough. `0`:
-    /// never. `1`: always
+    /// From five nodes on, large batches of emits bypass the leader as
+    /// [parcels](guarantees.md#parcels). A lower value makes more batches do so. `0`: never. `1`:
+    /// always
     "raft.parcel_bytes" => parcel_bytes: usize = DEFAULT_PARCEL_BYTES;
     /// A change that is not committed in this time fails: `NoQuorum` if it was never sent, else
     /// `Timeout`. [Large packets](guarantees.md#slow-links-and-large-packets) extend it
@@ -250,8 +249,8 @@ settings! {
     "session.auth_field" => base.session.auth_field;
     /// For the source `query`: parameter with the token, or with a whole cookie header
     "session.query_parameter" => base.session.query_parameter, bounds = "no parameter of Engine.IO";
-    /// Session keys that emits often filter by. With push, tokens or workers, `user` is always
-    /// indexed. May differ between nodes
+    /// Session keys that emits often filter by. With the HTTP API, tokens or workers, `user` is
+    /// always indexed. May differ between nodes
     "session.index" => base.session.index, bounds = "up to 64 keys";
     /// For the source `cookie`: name of the cookie
     "session.cookie.name" => base.session.cookie.name;
