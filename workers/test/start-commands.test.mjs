@@ -26,13 +26,13 @@ async function project(t, files) {
   return { url, run: (line) => launch(t, ["sh", "-c", `cd "$PROJECT" && ${line}`], env, cluster) };
 }
 
-test("the README's command reaches below a loader, and -r alone prints a hint", async (t) => {
+test("the guide's command reaches below a loader, and -r alone prints a hint", async (t) => {
   const { url, run } = await project(t, {
     "package.json": '{"scripts": {"start": "node loader.js"}}',
     "loader.js": 'require("node:child_process").fork("server.js", { execArgv: [] });',
     "server.js": SERVER,
   });
-  const right = run(/^NODE_OPTIONS=.*/m.exec(readFileSync(path("../README.md"), "utf8"))[0]);
+  const right = run(/^NODE_OPTIONS=.*/m.exec(readFileSync(path("../docs/node.md"), "utf8"))[0]);
   await right.says(/linked to/);
   await connect(t, url);
   await run("node -r @flotilla/socket.io/register loader.js").says(/^FlotillaWarning: .*NODE_OPTIONS/m);

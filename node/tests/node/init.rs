@@ -215,7 +215,7 @@ fn quick_starts_leave_recovery_out_and_the_production_guide_keeps_the_choice() {
         }
         project.read("settings.toml").contains("[recovery]")
     };
-    for quick_start in ["README.md", "docs/node.md", "docs/python.md"] {
+    for quick_start in ["docs/node.md", "docs/python.md"] {
         let project = Project::new();
         let pages = [quick_start, "docs/production.md", "docs/recovery.md", "docs/production.md"];
         assert_eq!(pages.map(|page| run_page(&project, page)), [false, false, true, true]);
