@@ -50,7 +50,7 @@ test("an ignored adapter lacks only the listed members, and a read warns once", 
   const { io } = await scriptedServer(t, {}, { adapter: createAdapter({}, {}) });
   const { adapter } = io.of("/");
   const lacking = missing(declared("@socket.io/redis-adapter/dist/index", "RedisAdapter"), adapter);
-  assertListed("node", "Its members `pubClient`", lacking);
+  assertListed("socketio", "Its members `pubClient`", lacking);
   assert.deepEqual(warnings, []);
   for (const name of lacking) assert.equal(adapter[name], undefined);
   assert.equal(warnings.length, 1);
@@ -59,8 +59,8 @@ test("an ignored adapter lacks only the listed members, and a read warns once", 
     ...declared("@socket.io/redis-adapter/dist/sharded-adapter", "ShardedRedisAdapter"),
     ...declared("@socket.io/redis-streams-adapter/dist/adapter", "RedisStreamsAdapter"),
   ];
-  assertListed("node", "Its members `pubClient`", missing(others, adapter));
-  assertListed("node", "ignores an adapter and its options", ["key"]);
+  assertListed("socketio", "Its members `pubClient`", missing(others, adapter));
+  assertListed("socketio", "ignores an adapter and its options", ["key"]);
 });
 
 test("a kept adapter has all its members", async (t) => {
@@ -111,9 +111,9 @@ test("the request and the transport lack only the listed members", async (t) => 
   for (const transports of [["polling"], ["websocket"]]) {
     const [, reference] = await pair(t, official, `http://127.0.0.1:${http.address().port}`, { transports });
     const [client, { request, conn }] = await pair(t, io, cluster.nodes[0].url, { transports });
-    assertListed("node", "`socket.request` lacks", missing(membersOf(reference.request), request));
+    assertListed("socketio", "`socket.request` lacks", missing(membersOf(reference.request), request));
     assertListed(
-      "node",
+      "socketio",
       "transport` lacks",
       missing(declared("engine.io/build/transport", "Transport"), conn.transport),
     );
@@ -151,7 +151,7 @@ test("Python's managers", async (t) => {
       const evaluate = (code) => ask(client, "evaluate", code).catch(() => assert.fail(`${code}\n${worker.output}`));
       const lacking = await evaluate("missing_members()");
       if (FLOTILLA_ADAPTER) assert.deepEqual(lacking, []);
-      else assertListed("python", "An ignored manager", lacking);
+      else assertListed("socketio", "An ignored manager", lacking);
 
       for (const manager of ["manager", "sio.manager"]) {
         const members = () => evaluate(`[each for each, _ in ${manager}.get_participants("/", "deck")]`);

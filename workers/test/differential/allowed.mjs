@@ -26,7 +26,7 @@ export const isDroppable = (event) => typeof event === "string" && event.endsWit
 /** @type {Record<string, Difference>} */
 export const ALLOWED = {
   roomsAreStrings: {
-    link: "node.md#differences-from-socketio",
+    link: "socketio.md#nodejs-workers",
     quote: 'Rooms are strings, so `7` and `"7"` are one room',
     normalises(key, value) {
       if (key === "rooms" && Array.isArray(value)) return value.map(String);
@@ -36,7 +36,7 @@ export const ALLOWED = {
     },
   },
   ownRoom: {
-    link: "node.md#differences-from-socketio",
+    link: "socketio.md#nodejs-workers",
     quote: "emits to the id still arrive",
     avoids({ method, chain, args }, { plan, label, script, earlier }) {
       if (method === "leave") return args[0] === label;
@@ -129,7 +129,7 @@ export const ALLOWED = {
     },
   },
   pythonOwnRoom: {
-    link: "python.md#differences-from-python-socketio",
+    link: "socketio.md#python-workers",
     quote: "A socket that leaves the room of its sid stays in that room",
     avoids: ({ method, args }) => method === "leave_room" && args[0] === args[1],
   },
@@ -148,14 +148,14 @@ export const ALLOWED = {
     },
   },
   pythonCloseOfSid: {
-    link: "python.md#differences-from-python-socketio",
+    link: "socketio.md#python-workers",
     quote: "raises no error, and removes the guests",
     avoids: ({ method, args }, { plan, label }) =>
       method === "close_room" && (args[0] === label || Object.hasOwn(plan.state, args[0])),
   },
   /** python-socketio refuses the room of a sid to the other sockets of the same process. */
   pythonRefusedGuest: {
-    link: "python.md#differences-from-python-socketio",
+    link: "socketio.md#python-workers",
     quote: "the socket is a guest for a moment",
     avoids({ on, method, args }, { plan, place, isStopping, offline }) {
       if (method !== "enter_room" || args[0] === args[1]) return false;
@@ -173,7 +173,7 @@ export const ALLOWED = {
       plan.connected.some((socket) => socket.label === args[0] && socket.place === place),
   },
   pythonCloseOfPolling: {
-    link: "python.md#differences-from-python-socketio",
+    link: "socketio.md#python-workers",
     quote: "a polling client closes its connection",
     normalises(key, observation) {
       if (key !== "" || !observation?.polling) return observation;
@@ -185,7 +185,7 @@ export const ALLOWED = {
     },
   },
   pythonManagerRooms: {
-    link: "python.md#differences-from-python-socketio",
+    link: "socketio.md#python-workers",
     quote: "are strings if the join came from another process",
     normalises(_key, entry) {
       if (entry?.what !== "own_rooms") return entry;
@@ -215,7 +215,7 @@ export const ALLOWED = {
       earlier.some(({ method }) => method === "emit" || method === "close_room"),
   },
   pythonCallbackOfRoom: {
-    link: "python.md#differences-from-python-socketio",
+    link: "socketio.md#python-workers",
     quote: "runs for each client that acknowledges",
     normalises(key, value, { system }) {
       if (key !== "log" || system !== "moved") return value;
@@ -224,7 +224,7 @@ export const ALLOWED = {
     },
   },
   pythonSkipOfEmitter: {
-    link: "python.md#differences-from-python-socketio",
+    link: "socketio.md#python-workers",
     quote: "An emitter's `skip_sid` also skips the guests",
     avoids({ on, options }, caller) {
       if (on !== "emitter" || caller.plan.setup.system !== "moved" || !options?.skip_sid) return false;
@@ -232,7 +232,7 @@ export const ALLOWED = {
     },
   },
   pythonToEmptyList: {
-    link: "python.md#differences-from-python-socketio",
+    link: "socketio.md#python-workers",
     quote: "`to=[]` reaches nobody.",
     officially(call, { plan, place }) {
       // Flask-SocketIO drops an empty target before it calls its server.
