@@ -27,6 +27,43 @@ check_application() {
     fi
     link=$(find app/ -xtype l -print -quit)
     [[ -z $link ]] || say "warning: the link $link leads nowhere on this machine. Copy its target into app/" >&2
+    if [[ $backend == node && -e app/package.json ]]; then
+        warn_of_engines
+        warn_of_lock_file
+    fi
+}
+
+# npm's own warning is easy to miss, and npm does not run if app/ has node_modules. A range of unknown form fits.
+warn_of_engines() {
+    local range
+    range=$(jq --raw-output '.engines.node | strings' app/package.json 2> /dev/null) || return 0
+    node - "$range" << 'END' ||
+const own = process.versions.node.split(".").map(Number);
+function fits(comparison) {
+  const [, operator, version] = /^([<>]?=?|[~^])v?(\d+(?:\.\d+){0,2})(?:\.[xX*])*$/.exec(comparison) ?? [];
+  if (!version) return true;
+  const wanted = version.split(".").map(Number);
+  const order = wanted.map((part, index) => own[index] - part).find(Boolean) ?? 0;
+  const equalParts = { "^": 1, "~": 2 }[operator];
+  if (equalParts) return order >= 0 && wanted.slice(0, equalParts).every((part, index) => part === own[index]);
+  return (operator || "=").includes("<=>"[Math.sign(order) + 1]);
+}
+const range = process.argv[2].replace(/([^\s|]+) +- +/g, ">=$1 <=").replace(/([<>=~^]) +/g, "$1");
+process.exitCode = range.split("||").some((comparisons) => comparisons.split(/\s+/).every(fits)) ? 0 : 1;
+END
+        say "warning: app/package.json asks for Node.js $range, but this machine has $(node --version)." \
+            "Install yours on each machine, as /usr/local/bin/node" >&2
+}
+
+warn_of_lock_file() {
+    local file versions='those that you have tested'
+    needs_npm && [[ ! -e app/package-lock.json && ! -e app/npm-shrinkwrap.json ]] || return 0
+    jq --exit-status '.dependencies | length > 0' app/package.json &> /dev/null || return 0
+    for file in pnpm-lock.yaml yarn.lock bun.lock bun.lockb deno.lock; do
+        [[ ! -e app/$file ]] || versions="those in $file"
+    done
+    say "warning: app/ has no package-lock.json, so npm can install other versions than $versions." \
+        "Add that file, or copy node_modules into app/. See docs/production.md" >&2
 }
 
 # At the exit code 90, `deploy` brings the sources from another machine, and names their release in FETCHED_RELEASE.
@@ -72,11 +109,16 @@ install_dependencies() {
     if [[ $backend == python ]]; then
         python3 -m venv --without-pip "$release/venv"
         (cd "$release/app" && python3 -P -m pip --python "$release/venv/bin/python" install --quiet --requirement requirements.txt) ||
-            fail "pip cannot install app/requirements.txt"
+            fail "pip cannot install app/requirements.txt$(advice_on_hashes)"
         "$release/venv/bin/python" -c 'import flotilla_worker' || fail "app/requirements.txt must name the package flotilla_worker"
     elif grep -q @flotilla/socket.io start && [[ -z $(find "$release/app" -path '*/node_modules/@flotilla/socket.io' -print -quit) ]]; then
         fail "start needs the package @flotilla/socket.io, but app/ lacks it"
     fi
+}
+
+advice_on_hashes() {
+    grep -q -e --hash= app/requirements.txt || return 0
+    echo ". If one line has a hash, pip needs one in each. With uv, export the file with --no-hashes"
 }
 
 # The machines have the .deb, so app/ lacks the node's packages for development. npm would call them corrupted.
