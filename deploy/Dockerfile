@@ -2,7 +2,7 @@
 #   docker build --file deploy/Dockerfile --tag flotilla .
 # docs/kubernetes.md says how to run the image, and how to put your own application into it.
 
-FROM node:22-bookworm-slim AS client
+FROM node:24-trixie-slim AS client
 WORKDIR /client
 COPY node/web/package.json node/web/package-lock.json node/web/.npmrc ./
 RUN npm ci
@@ -21,6 +21,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     && python3 deploy/notices.py > /licences/THIRD-PARTY-NOTICES
 
 # The same release of Debian as above: the program uses the C library of the system.
+# Images that users build on this one depend on its release. Debian 12 gets security updates until June 2028.
 FROM debian:bookworm-slim
 # The node needs the public authorities to load `auth.jwks` from an https:// address.
 RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*

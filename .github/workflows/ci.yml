@@ -39,7 +39,7 @@ jobs:
           fetch-depth: 0
       - id: key
         run: echo "key=releases-${{ hashFiles('cluster-tests/released/binary.sh', 'cluster-tests/released/*/state.json') }}" >> "$GITHUB_OUTPUT"
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: target/released/*/flotilla
           key: ${{ steps.key.outputs.key }}
@@ -74,7 +74,7 @@ jobs:
         with:
           key: ${{ matrix.shard }}
           save-if: ${{ github.ref == 'refs/heads/main' }}
-      - uses: actions/cache/restore@v4
+      - uses: actions/cache/restore@v5
         with:
           path: target/released/*/flotilla
           key: ${{ needs.releases.outputs.key }}
@@ -195,7 +195,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ strategy.job-index }}
-      - uses: actions/cache/restore@v4
+      - uses: actions/cache/restore@v5
         with:
           path: target/released/*/flotilla
           key: ${{ needs.releases.outputs.key }}
