@@ -97,6 +97,22 @@ async def save(sid):
 threading.Thread(target=uvicorn.run, args=[socketio.ASGIApp(sio)], kwargs={"port": 0, "lifespan": "off"}).start()
 time.sleep(600)`;
 
+// As with `fastapi dev`, the reloader has imported the application. Its child starts after the time of the warning.
+const SLOW_CHILD = `
+import time, uvicorn
+if __name__ != "__main__":
+    time.sleep(6)
+import flotilla_socketio as socketio
+sio = socketio.AsyncServer(async_mode="asgi")
+app = socketio.ASGIApp(sio)
+if __name__ == "__main__":
+    uvicorn.run("__main__:app", port=0, reload=True)`;
+
+const COUNTS_THREADS = `
+import os, socketio
+app = socketio.WSGIApp(socketio.Server(async_mode="threading"))
+os.register_at_fork(before=lambda: print("threads at the fork:", len(os.listdir("/proc/self/task"))))`;
+
 describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
   for (const [what, code, message] of [
     ["a job with ports of its own", JOB, /accepts no connections.*call sio.start\(\)/],
@@ -159,6 +175,32 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
     const outfile = join(cluster.directory, "bundle.cjs");
     await build({ entryPoints: [path("test/apps/launched/app.js")], bundle: true, platform: "node", outfile });
     await launch(t, ["node", outfile], REGISTER, cluster).says(/slow start.*cannot reach into a bundle/);
+  });
+
+  test("names an alias from socket.io to the package", async (t) => {
+    const cluster = await startCluster(t, 1);
+    const alias = { "socket.io": path("node/index.js") };
+    const outfile = join(cluster.directory, "bundle.cjs");
+    await build({ entryPoints: [path("test/apps/launched/app.js")], bundle: true, platform: "node", alias, outfile });
+    const app = launch(t, ["node", outfile], {}, cluster);
+    assert.equal(await within("the end", app.ended), 1);
+    assert.match(app.output, /^Error: An alias leads socket\.io.*Remove the alias/m);
+  });
+
+  test("does not warn as the reloader of a slow child", async (t) => {
+    const cluster = await startCluster(t, 1);
+    const app = launch(t, ["python", write(cluster, "main.py", SLOW_CHILD)], {}, cluster);
+    await linked(app, cluster);
+    assert.doesNotMatch(app.output, /takes no clients/);
+  });
+
+  test("has no thread when gunicorn forks it with a preloaded application", async (t) => {
+    const cluster = await startCluster(t, 1);
+    write(cluster, "main.py", COUNTS_THREADS);
+    const gunicorn = "gunicorn --no-control-socket -b 127.0.0.1:0 --preload --threads 2 main:app --chdir";
+    const app = launch(t, [...`python -m flotilla_socketio ${gunicorn}`.split(" "), cluster.directory], {}, cluster);
+    await linked(app, cluster);
+    assert.match(app.output, /^threads at the fork: 1$/m);
   });
 
   test("names each copy of Socket.IO that has another major version", async (t) => {

@@ -4,6 +4,9 @@
 const { warn } = require("./warnings");
 
 const FIX = "Run: npm install socket.io@4.8";
+const ALIAS =
+  "An alias leads socket.io to @flotilla/socket.io, which needs the real socket.io. " +
+  'Remove the alias, and import "@flotilla/socket.io" in your own code';
 
 /** The private names that this package calls or replaces. Those of methods end with parentheses. */
 const PRIVATE_NAMES = {
@@ -34,7 +37,10 @@ function load() {
   }
 }
 
-const { Server, Namespace, Socket } = load();
+const official = load();
+const { Server, Namespace, Socket } = official;
+// This package is still loading, so it has no exports yet. Socket.IO 1 and 2 export a function.
+if (typeof official !== "function" && !Server) throw new Error(ALIAS);
 if (!Namespace?.prototype._createSocket) throw new Error(`@flotilla/socket.io needs socket.io 4.6 to 4.8. ${FIX}`);
 
 /** @type {Record<"Server" | "Namespace" | "Socket", new (...args: unknown[]) => any>} */

@@ -68,6 +68,9 @@ class Launch:
         uwsgi: Any = sys.modules.get("uwsgi")
         if hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == 0:
             self._wait_for_native_fork(uwsgi)
+        elif not self._is_forked and web_servers.is_preloading():
+            # Python warns of a fork beside a thread. Each child starts its own, in `after_fork`.
+            self._is_watching = True
         else:
             self._start_watching()
 
@@ -217,6 +220,9 @@ class Launch:
         is_child = self._is_forked or multiprocessing.parent_process() is not None
         # The children of a supervisor speak for themselves. The children of a job need not repeat its words.
         if (has_listener and has_children() and not self._listener) or (is_child and not has_listener):
+            return None
+        # This reloader's socket listens only when its child has started.
+        if web_servers.is_reloader_of_uvicorn():
             return None
         if not process.servers:
             return NO_SERVER

@@ -88,6 +88,16 @@ def is_importing() -> bool:
     return any(frame.f_code.co_name == "<module>" and module_of(frame) != "__main__" for frame in all_frames())
 
 
+def is_preloading() -> bool:
+    """Whether the caller is gunicorn's master, which loads the application for its children."""
+    frames = callers(sys._getframe())
+    return any(module_of(frame) == "gunicorn.arbiter" and frame.f_code.co_name == "setup" for frame in frames)
+
+
+def is_reloader_of_uvicorn() -> bool:
+    return any(module_of(frame) == "uvicorn.supervisors.basereload" for frame in all_frames())
+
+
 def module_of(frame: FrameType) -> str:
     return str(frame.f_globals.get("__name__"))
 
