@@ -2,6 +2,7 @@
 //! server. The simulation in `cluster-tests/simulation/` runs without them.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -87,6 +88,18 @@ impl Backbone {
             backbone.spawn(backbone.clone().watch_peers());
             Ok(backbone)
         })
+    }
+
+    /// Applies `cluster.stall_grace`. Call it once, before the node serves clients or workers.
+    pub(crate) fn outlast_stalls(&self, lease: Duration, grace: Duration) {
+        if grace.is_zero() {
+            return;
+        }
+        self.raft.set_stall_grace(grace);
+        // The owner's death ends a relay. If the owner returns, TCP needs more time, because it
+        // doubles its pauses: after a cut of 4 s, it sends again at 6.6 s.
+        self.tunnels.outlast_silence(lease + 2 * grace);
+        self.spawn(self.cluster.clone().watch_lapsed_peers(lease, grace));
     }
 
     /// Stops raft if the caller's runtime ends before `stop` is cancelled. Raft may have threads

@@ -20,6 +20,7 @@ mod watched_stream;
 pub use byte_stream::{BoxedIo, ByteStream};
 #[doc(hidden)]
 pub use dialer::{Dialer, InvalidAddress};
+pub(crate) use dns::Redial;
 #[doc(hidden)]
 pub use grpc_server::{Incoming, serve, tcp_incoming};
 pub(crate) use grpc_server::{WINDOW, incoming_with_tls};

@@ -105,15 +105,17 @@ describe("a stall", { concurrency: 3 }, () => {
     sick.process.child.kill("SIGCONT");
   });
 
-  test("with cluster.relay_timeout, a relay outlasts a pause that breaks the link to the owner", async (t) => {
-    const { healthy, sick, relayed, poll, before } = await stopOwner(t, { "cluster.relay_timeout": "8s" });
-    const post = relayed({ method: "POST", body: "40" });
-    await healthy.until("the lost link", () => healthy.output.includes("lost the link to the peer", before));
-    // The pings of the relay can be half a second behind those of the link.
-    await sick.pause(1);
-    assert.equal(await post, "ok");
-    assert.match(await poll, /^40\{"sid"/);
-  });
+  for (const setting of ["cluster.relay_timeout", "cluster.stall_grace"]) {
+    test(`with ${setting}, a relay outlasts a pause that breaks the link to the owner`, async (t) => {
+      const { healthy, sick, relayed, poll, before } = await stopOwner(t, { [setting]: "8s" });
+      const post = relayed({ method: "POST", body: "40" });
+      await healthy.until("the lost link", () => healthy.output.includes("lost the link to the peer", before));
+      // The pings of the relay can be half a second behind those of the link.
+      await sick.pause(1);
+      assert.equal(await post, "ok");
+      assert.match(await poll, /^40\{"sid"/);
+    });
+  }
 
   test("an asyncio worker moves its link before it has worked off a backlog", async (t) => {
     const { site, healthy, sick } = await startSite(t, { "cluster.lease": "20s" });

@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint};
 
 use super::byte_stream::BoxedIo;
-use super::dns;
+use super::dns::{self, Redial};
 use super::grpc_server::WINDOW;
 use super::patience::Patience;
 use super::progress::Progress;
@@ -95,6 +95,10 @@ impl Dialer {
 
     /// Like [`tcp`](Self::tcp). If `tls` is given, the streams are encrypted.
     pub(crate) fn with_tls(tls: Option<NodeTls>) -> Self {
+        Self::with_redial(tls, Redial::Never)
+    }
+
+    pub(crate) fn with_redial(tls: Option<NodeTls>, redial: Redial) -> Self {
         let own = tls.clone();
         let diagnose =
             move |address| Box::pin(find_mismatch(own.clone(), address)) as BoxFuture<'static, _>;
@@ -105,8 +109,8 @@ impl Dialer {
                     .authority()
                     .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "no address"))?;
                 match tls {
-                    Some(tls) => tls.connect(authority.as_str()).await,
-                    None => Ok(BoxedIo::new(dns::connect(authority.as_str()).await?)),
+                    Some(tls) => tls.connect(authority.as_str(), redial).await,
+                    None => Ok(BoxedIo::new(dns::connect_with(authority.as_str(), redial).await?)),
                 }
             }
         })

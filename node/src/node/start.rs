@@ -24,7 +24,7 @@ use crate::config::{
     App, Config, FullConfig, OutboxConfig, log_warnings, refuse_if_asked_for_command,
 };
 use crate::limits::Rate;
-use crate::net::{self, Certificates, Dialer, NodeTls};
+use crate::net::{self, Certificates, Dialer, NodeTls, Redial};
 use crate::raft::{Options, ParcelSettings, Threads};
 use crate::server::{Io, Settings};
 use crate::state::{PresenceRooms, SessionKeys};
@@ -263,14 +263,17 @@ async fn start_backbone(
 ) -> Result<Backbone, StartError> {
     let config = &full.base;
     warn_of_plain_links(config, port.address, tls.is_some());
-    let options = raft_options(config, port.address, Dialer::with_tls(tls.clone()));
+    // A node must reach the leader within the grace, soon after the network has returned.
+    let redial = if full.stall_grace.is_zero() { Redial::Never } else { Redial::Often };
+    let options = raft_options(config, port.address, Dialer::with_redial(tls.clone(), redial));
     let incoming = net::incoming_with_tls(port.listener, tls);
     let encoder = Encoder::new(config.socketio.parser.parser());
     let release = full.selected_release();
     let stop = stop_tasks.clone();
     let backbone =
         Backbone::start_as(release, options, incoming, encoder, tasks.clone(), stop).await?;
-    if let Some(timeout) = full.relay_timeout {
+    backbone.outlast_stalls(config.cluster.lease, full.stall_grace);
+    if let Some(timeout) = full.relay_timeout.filter(|_| full.stall_grace.is_zero()) {
         backbone.tunnels.outlast_silence(timeout.min(config.cluster.lease));
     }
     Ok(backbone)

@@ -33,8 +33,18 @@ impl Peers {
         self.0.me.refusal.notified().await
     }
 
+    /// Whether the peer's stream to this node is open and not silent. A crash ends it at once.
+    pub(crate) fn has_stream_from(&self, node: NodeId) -> bool {
+        self.is_receiving(node)
+            && self.0.arriving.load().get(&node).is_some_and(|it| !it.ended.is_cancelled())
+    }
+
     fn is_receiving(&self, node: NodeId) -> bool {
-        self.0.arriving.load().get(&node).is_some_and(|it| it.progress.was_heard_within(SILENCE))
+        self.was_heard_within(node, SILENCE)
+    }
+
+    pub(crate) fn was_heard_within(&self, node: NodeId, time: Duration) -> bool {
+        self.0.arriving.load().get(&node).is_some_and(|it| it.progress.was_heard_within(time))
     }
 
     /// Notes that clients stay unserved without a link to `node`. If that link stays broken, the
@@ -53,6 +63,7 @@ impl PeerLinks for Peers {
             node: *node,
             is_sending: link.is_up(),
             is_receiving: self.is_receiving(*node),
+            is_refused: link.is_refused(),
         });
         states.collect()
     }

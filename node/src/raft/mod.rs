@@ -209,6 +209,16 @@ impl Raft {
         self.shared.parcels.configure(settings);
     }
 
+    /// Sets `cluster.stall_grace`. Only the first call counts.
+    pub(crate) fn set_stall_grace(&self, grace: Duration) {
+        self.shared.stall_grace.get_or_init(|| grace);
+    }
+
+    /// How much later than its lease ends the leader declares a silent node dead.
+    pub(crate) fn stall_grace(&self) -> Duration {
+        self.shared.stall_grace()
+    }
+
     /// Tells the leader's tasks the value of `session.max_total_bytes`, and whether empty sessions
     /// may end early.
     pub(crate) fn limit_sessions(&self, max_total_bytes: u64, ends_empty: bool) {

@@ -9,6 +9,7 @@ const { warn } = require("./warnings");
 /**
  * @typedef {object} Call
  * @property {number} calledAt by `performance.now()`
+ * @property {number} endsAt the same for the application's timeout
  * @property {(rows: any[] | undefined) => void} resolve
  * @property {(error: unknown) => void} reject
  * @property {NodeJS.Timeout} [timer]
@@ -50,8 +51,9 @@ class Fetches {
     return new Promise((resolve, reject) => {
       if (this.#open.size >= MAX_CALLS)
         return reject(failure(`fetchSockets: ${MAX_CALLS} calls wait for the cluster already`, "TooManyAsks"));
+      const calledAt = performance.now();
       /** @type {Call} */
-      const call = { calledAt: performance.now(), resolve, reject };
+      const call = { calledAt, endsAt: calledAt + (timeoutMs ?? Infinity), resolve, reject };
       if (timeoutMs !== undefined) {
         call.timer = setTimeout(() => {
           const deferred = this.#deferred.get(target);
@@ -92,9 +94,19 @@ class Fetches {
       // The node sends large results one after the other, so the rows of another call are progress too.
       () => hasMoved() || performance.now() - this.#progressAt < ATTEMPT_MS,
     );
-    if (link.write(`${target},${ask}]`)) return;
+    if (link.write(`${target},${ask}${this.#timeLeft(calls)}]`)) return;
     this.#reject(calls, failure("fetchSockets: the names of the rooms exceed gateway.max_message_bytes"));
     questions.end(ask, false);
+  }
+
+  /**
+   * The last element of a frame `fetch`, with its comma. The node then responds in time, even if another node has just died.
+   * @param {Call[]} calls
+   */
+  #timeLeft(calls) {
+    const endsAt = calls.reduce((earliest, call) => Math.min(earliest, call.endsAt), Infinity);
+    if (!Number.isFinite(endsAt) || !this.#worker.dispatcher?.features.has("fetch_timeout")) return "";
+    return `,${Math.max(0, Math.floor(endsAt - performance.now()))}`;
   }
 
   /**

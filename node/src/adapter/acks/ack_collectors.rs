@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::moved_collector::MovedCollector;
 use super::{AckCollector, Answers, SocketAnswer, SocketAnswers};
@@ -23,6 +24,9 @@ use crate::state::NodeId;
 pub(in crate::adapter) struct AckCollectors {
     next_key: AtomicU64,
     open: Mutex<HashMap<u64, OpenCollector, FixedState>>,
+    /// Set with a stall grace.
+    notes_deadlines: AtomicBool,
+    lapsed: Mutex<Vec<NodeId>>,
 }
 
 #[derive(Debug)]
@@ -31,13 +35,20 @@ struct OpenCollector {
     done: oneshot::Sender<SocketAnswers>,
     /// The task that reads the answers as they come, if there is one.
     reader: Option<Waker>,
+    /// See [`AnswersFuture::skip_lapsed_peers_within`].
+    deadline: Option<Instant>,
 }
 
 impl Default for AckCollectors {
     /// The first key is random. A node keeps its id when it restarts, so it can still get answers
     /// with the keys of its previous process.
     fn default() -> Self {
-        Self { next_key: AtomicU64::new(random::number()), open: Mutex::default() }
+        Self {
+            next_key: AtomicU64::new(random::number()),
+            open: Mutex::default(),
+            notes_deadlines: AtomicBool::new(false),
+            lapsed: Mutex::default(),
+        }
     }
 }
 
@@ -50,7 +61,7 @@ impl AckCollectors {
 
     pub(super) fn insert(self: &Arc<Self>, key: u64, collector: AckCollector) -> AnswersFuture {
         let (done, answers) = oneshot::channel();
-        self.lock().insert(key, OpenCollector { collector, done, reader: None });
+        self.lock().insert(key, OpenCollector { collector, done, reader: None, deadline: None });
         AnswersFuture { key, ack_collectors: self.clone(), answers }
     }
 
@@ -76,6 +87,30 @@ impl AckCollectors {
         for key in keys {
             self.feed(key, |collector| collector.handle_node_down(node));
         }
+    }
+
+    pub(super) fn note_deadlines(&self) {
+        self.notes_deadlines.store(true, Ordering::Relaxed);
+    }
+
+    /// The collectors with a deadline up to `due_by` stop waiting for the `lapsed` peers.
+    pub(super) fn handle_lapsed(&self, lapsed: Vec<NodeId>, due_by: Instant) {
+        self.lapsed.lock().expect("nothing panics while it holds the list").clone_from(&lapsed);
+        if lapsed.is_empty() {
+            return;
+        }
+        let is_due = |open: &OpenCollector| open.deadline.is_some_and(|it| it <= due_by);
+        let due: Vec<u64> =
+            self.lock().iter().filter(|(_, open)| is_due(open)).map(|(key, _)| *key).collect();
+        for key in due {
+            self.feed(key, |collector| {
+                lapsed.iter().for_each(|it| collector.handle_node_down(*it))
+            });
+        }
+    }
+
+    pub(super) fn lapsed(&self) -> Vec<NodeId> {
+        self.lapsed.lock().expect("nothing panics while it holds the list").clone()
     }
 
     #[cfg(test)]
@@ -104,6 +139,15 @@ impl AnswersFuture {
     /// Whether all nodes that will answer are known.
     pub(crate) fn is_asked(&self) -> bool {
         self.ack_collectors.lock().get(&self.key).is_none_or(|open| open.collector.asked)
+    }
+
+    /// Lets the wait complete without [lapsed peers](super::lapsed_peers) before `timeout` ends.
+    pub(crate) fn skip_lapsed_peers_within(&self, timeout: Duration) {
+        if self.ack_collectors.notes_deadlines.load(Ordering::Relaxed)
+            && let Some(open) = self.ack_collectors.lock().get_mut(&self.key)
+        {
+            open.deadline = Instant::now().checked_add(timeout);
+        }
     }
 
     /// Ends the wait as incomplete, and wakes the task that polls for answers.
@@ -186,6 +230,23 @@ mod tests {
         let (_, future) = restarted.open();
         restarted.feed(old_key, |collector| collector.handle_answer(2, Some(Payload::default())));
         assert_eq!(future.answers(Duration::ZERO).await.answers, []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn emit_skips_a_lapsed_peer_only_when_it_is_due_and_waits_for_the_others() {
+        let collectors = Arc::new(AckCollectors::default());
+        collectors.note_deadlines();
+        let (now, timeout) = (Instant::now(), Duration::from_secs(4));
+        let [(key, future), (probe, _open)] = [collectors.open(), collectors.open()];
+        future.skip_lapsed_peers_within(timeout);
+        collectors.feed(key, |collector| collector.handle_asked([2, 3]));
+        collectors.feed(probe, |collector| collector.handle_asked([2]));
+        collectors.handle_lapsed(vec![2, 3], now + timeout / 2);
+        collectors.handle_lapsed(vec![2], now + timeout);
+        assert_eq!(collectors.len(), 2);
+        collectors.feed(key, |collector| collector.handle_sent(3, 0));
+        assert!(future.answers(Duration::ZERO).await.is_complete);
+        assert_eq!(collectors.len(), 1, "a wait without a deadline goes on");
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@
 //! - The emitting node has one [`AckCollector`] for each emit that expects acks.
 //! - Each node that gets the packet reports how many of its sockets matched, and passes on their
 //!   answers. If a socket ends, its node reports that no answer will come.
-//! - The emitting node stops waiting for a node that dies.
+//! - The emitting node stops waiting for a node that dies. `lapsed_peers` covers the stall grace.
 //!
 //! So an emit to many sockets completes as soon as no more answers can come.
 //!
@@ -16,6 +16,7 @@ pub(super) mod ack_budget;
 pub(super) mod ack_collectors;
 mod ack_order;
 pub(super) mod diversions;
+mod lapsed_peers;
 pub(super) mod moved_acks;
 pub(super) mod moved_collector;
 pub(super) mod overdue_event;

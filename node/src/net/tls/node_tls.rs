@@ -69,9 +69,13 @@ impl NodeTls {
     }
 
     /// Connects to a node.
-    pub(in crate::net) async fn connect(&self, address: &str) -> io::Result<BoxedIo> {
+    pub(in crate::net) async fn connect(
+        &self,
+        address: &str,
+        redial: dns::Redial,
+    ) -> io::Result<BoxedIo> {
         let dialled = &self.0.dialled;
-        let stream = dns::connect(address).await?;
+        let stream = dns::connect_with(address, redial).await?;
         let error = match self.handshake(stream).await {
             Ok(stream) => {
                 if dialled.clear(address) {
@@ -83,7 +87,7 @@ impl NodeTls {
         };
         let reason = reason(&error);
         if self.0.allow_plain {
-            let stream = dns::connect(address).await?;
+            let stream = dns::connect_with(address, redial).await?;
             if dialled.add(address, true, Instant::now()) {
                 warn!(peer = address, reason, "connection to a node is not encrypted");
             }

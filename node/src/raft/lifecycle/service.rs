@@ -211,6 +211,7 @@ impl Raft for RaftService {
         let replies = requests.then(move |request| {
             let (consensus, shared) = (consensus.clone(), shared.clone());
             async move {
+                shared.upgrade().inspect(|shared| shared.contacts.note_heartbeat());
                 let result = heartbeats::answer(&consensus, request).await.map_err(fatal)?;
                 // A heartbeat names the last entry that this node has confirmed to the leader.
                 if let (Err(StreamAppendError::Conflict(_)), Some(shared)) =

@@ -213,7 +213,7 @@ fn may_take_step(
     if has_fixed_address(shared) {
         if shared.callers().is_expected(Instant::now()) {
             // The members say where they are once they have declared the old member dead.
-            if waited >= shared.cluster.lease * 2 {
+            if waited >= shared.cluster.lease * 2 + shared.stall_grace() {
                 shared.findings.note(Finding::Expected);
             }
             return false;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock};
+use std::time::Duration;
 
 use openraft::Instant;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -52,6 +53,8 @@ pub(crate) struct RaftShared {
     pub(crate) version: String,
     pub(crate) cluster: ClusterConfig,
     pub(crate) settings: RaftConfig,
+    /// The setting `cluster.stall_grace`. The parcels share it.
+    pub(crate) stall_grace: Arc<OnceLock<Duration>>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) storage: Storage,
     /// The lock is held while the identity file is written, so that this node cannot pledge itself
@@ -124,6 +127,10 @@ impl RaftShared {
 
     pub(crate) fn has_lease(&self) -> bool {
         self.member_state.lease().is_held(tokio::time::Instant::now())
+    }
+
+    pub(crate) fn stall_grace(&self) -> Duration {
+        self.stall_grace.get().copied().unwrap_or_default()
     }
 
     pub(crate) fn warns_less(&self) -> bool {

@@ -125,7 +125,7 @@ impl Parcels {
     }
 
     /// The packets for each element of `wanted`, or `None` if they are lost. Asks all senders at
-    /// once, and gives up after `cluster.lease` without progress.
+    /// once, and gives up after the longest stall without progress.
     pub(crate) async fn fetch(&self, wanted: Vec<WantedPackets>) -> Vec<Option<Packets>> {
         let senders: Vec<Owner> = wanted.iter().map(|wanted| wanted.sender).collect();
         let mut found = Vec::with_capacity(wanted.len());
@@ -177,7 +177,7 @@ impl Parcels {
         // when it wakes.
         let (mut ticks, mut idle_ticks, mut ticks_until_next) = (every(TICK), 0, 0_u32);
         ticks.reset();
-        let max_ticks = ticks_of(self.lease);
+        let max_ticks = ticks_of(self.longest_stall());
         while let Some(start) = missing_from(&found, 0).filter(|_| idle_ticks < max_ticks) {
             if ticks_until_next == 0
                 && let Some(holder) = unasked.pop_front()

@@ -22,7 +22,7 @@ mod packing;
 mod patience;
 mod store;
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -106,6 +106,7 @@ pub(crate) struct Parcels {
     view: Arc<SharedState>,
     outputs: Arc<ApplyOutputs>,
     lease: Duration,
+    stall_grace: Arc<OnceLock<Duration>>,
     settings: ArcSwap<ParcelSettings>,
     /// Never held together with another lock, except for that of `view`, which comes second.
     inner: Mutex<Inner>,
@@ -131,9 +132,15 @@ impl Parcels {
         view: Arc<SharedState>,
         outputs: Arc<ApplyOutputs>,
         lease: Duration,
+        stall_grace: Arc<OnceLock<Duration>>,
     ) -> Self {
         let (settings, inner, stored, served) = Default::default();
-        Self { client_pool, view, outputs, lease, settings, inner, stored, served }
+        Self { client_pool, view, outputs, lease, stall_grace, settings, inner, stored, served }
+    }
+
+    /// For how long a node may be silent without being declared dead.
+    fn longest_stall(&self) -> Duration {
+        self.lease + self.stall_grace.get().copied().unwrap_or_default()
     }
 
     pub(super) fn configure(&self, settings: ParcelSettings) {
@@ -279,7 +286,8 @@ impl Parcels {
                 if has_lease() && skipped == 0 {
                     let (state, max_bytes) = (self.view.load(), self.settings.load().store_bytes);
                     let is_decided = |sender, first_seq| is_decided(&state, sender, first_seq);
-                    let dropped = self.lock().store.sweep(2 * self.lease, max_bytes, is_decided);
+                    let max_age = self.longest_stall() + self.lease;
+                    let dropped = self.lock().store.sweep(max_age, max_bytes, is_decided);
                     // After the lock, because freeing them takes a while.
                     drop(dropped);
                 }

@@ -70,6 +70,7 @@ impl AckEmit {
     pub async fn answers(self) -> Result<Vec<Payload>, AckError> {
         let (receipt, collector) = self.sent.map_err(EmitError::of)?;
         receipt.result().await.map_err(|kind| EmitError::of(kind.into()))?;
+        collector.skip_lapsed_peers_within(self.timeout);
         let answers = collector.answers(self.timeout).await;
         if answers.is_complete {
             Ok(answers.answers)

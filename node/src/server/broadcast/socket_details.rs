@@ -74,6 +74,8 @@ pub(crate) struct DetailsReader {
     /// When the timeout began. With `None` it begins with each question, and again while large
     /// messages move.
     started: Option<Instant>,
+    /// When the caller stops waiting. Lapsed peers count as silent shortly before.
+    deadline: Option<Instant>,
     /// The size of the next question to each node. 0 if the node has failed to answer.
     question_sizes: HashMap<NodeId, usize>,
 }
@@ -81,12 +83,18 @@ pub(crate) struct DetailsReader {
 impl DetailsReader {
     fn new(operator: &Operator) -> Self {
         let (adapter, timeout) = (operator.adapter.clone(), operator.timeout);
-        Self { adapter, timeout, started: Some(Instant::now()), question_sizes: HashMap::new() }
+        Self {
+            adapter,
+            timeout,
+            started: Some(Instant::now()),
+            deadline: None,
+            question_sizes: HashMap::new(),
+        }
     }
 
     /// For a caller that would ask again after a timeout.
-    pub(crate) fn patient(operator: &Operator) -> Self {
-        Self { started: None, ..Self::new(operator) }
+    pub(crate) fn patient(operator: &Operator, deadline: Option<Instant>) -> Self {
+        Self { started: None, deadline, ..Self::new(operator) }
     }
 
     async fn read_all(mut self, sockets: &[RemoteSocket]) -> Vec<Details> {
@@ -166,8 +174,11 @@ impl DetailsReader {
             self.timeout.saturating_sub(self.started.map_or(Duration::ZERO, |it| it.elapsed()));
         let cluster = self.adapter.cluster();
         let question = vec![(node, Question::Details(ids.to_vec()))];
-        let mut answers =
-            pin!(cluster.ask_nodes(self.adapter.name(), question).answers(Duration::MAX));
+        let asked = cluster.ask_nodes(self.adapter.name(), question);
+        if let Some(deadline) = self.deadline {
+            asked.skip_lapsed_peers_within(deadline - Instant::now());
+        }
+        let mut answers = pin!(asked.answers(Duration::MAX));
         let is_moving = || cluster.has_backlog_to(node) || cluster.may_have_backlog_from(node);
         for _ in 0..MAX_EXTENSION {
             match tokio::time::timeout(left, &mut answers).await.map(|mut it| it.answers.pop()) {

@@ -33,7 +33,7 @@
 //! | a node that dies | `remote_workers.rs` | `channels.rs`, `death_checks.rs` |
 //! | a worker that moves to another node | | `move_requests.rs`, `link_moves.rs` |
 //! | `disconnect` before `connection` | `server_hooks.rs` starts the wait, `routing/end_order.rs` decides, `awaited_ends.rs` asks | `end_queries.rs`, `agent_claims.rs` |
-//! | the order of a worker's emits | | `incoming.rs`, `cores/action_order.rs` |
+//! | the order of a worker's emits | | `incoming.rs`, `cores/action_order.rs`, `previous_link.rs` |
 //! | the copy of `socket.data` that outlives a node | `data_copies.rs` | `data_with_rooms.rs` |
 //! | why an event was dropped | `dropped_events.rs` | |
 //!
@@ -172,6 +172,9 @@ pub(crate) struct NodeDetails {
     pub(crate) placement: Option<Placement>,
     /// The setting `gateway.one_process`.
     pub(crate) has_one_process: bool,
+    /// Whether the admin UI has taken its namespace.
+    pub(crate) has_admin_ui: bool,
+    pub(crate) is_for_development: bool,
     /// The setting `gateway.prefer_own_workers`.
     pub(crate) prefers_own_workers: Option<bool>,
     /// Whether `presence.notify` is `application`.
@@ -199,6 +202,11 @@ impl NodeDetails {
 }
 
 impl Gateway {
+    /// The setting `cluster.stall_grace`.
+    fn stall_grace(&self) -> Duration {
+        self.io.cluster().raft().stall_grace()
+    }
+
     /// Serves `/` and all namespaces that nobody has registered. The caller must run
     /// [`accept_workers`](Self::accept_workers).
     pub(crate) fn start(io: &Io, config: GatewayConfig, node: NodeDetails) -> Arc<Self> {
@@ -206,7 +214,8 @@ impl Gateway {
         let config = Arc::new(config);
         let cluster = io.cluster().clone();
         let legacy = Legacy::new(|behaviour| cluster.has(behaviour), node.prefers_own_workers);
-        let router = Router::new(config.clone(), legacy, EndOrder::new(node.lease), Instant::now());
+        let ends = EndOrder::new(node.lease).with_stall_grace(cluster.raft().stall_grace());
+        let router = Router::new(config.clone(), legacy, ends, Instant::now());
         let signals = Arc::<Signals>::default();
         let gateway = Arc::new_cyclic(|gateway: &Weak<Self>| Self {
             io: io.clone(),

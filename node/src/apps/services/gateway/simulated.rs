@@ -30,6 +30,11 @@ pub async fn start_backbone(
     Backbone::start_as(release, options, incoming, Encoder::default(), tasks, stop).await
 }
 
+/// Sets `cluster.stall_grace`, beside the default lease.
+pub fn set_stall_grace(backbone: &Backbone, grace: Duration) {
+    backbone.outlast_stalls(ClusterConfig::default().lease, grace);
+}
+
 /// For all nodes of this thread: calls for more sockets than `size` have slices, which visit at most
 /// as many. And this many ends of sockets are proposed at once.
 pub fn set_step_size(size: Option<usize>) {
@@ -52,6 +57,8 @@ impl SimulatedGateway {
     pub fn start(io: &Io, placement: Option<Placement>, compatibility: Option<&str>) -> Self {
         let config = GatewayConfig::default();
         let node = NodeDetails {
+            has_admin_ui: false,
+            is_for_development: false,
             name: "simulated".to_owned(),
             address: config.address,
             client_port: 0,

@@ -47,6 +47,7 @@ impl Push {
             };
             let (receipt, future) = adapter.emit_with_ack(target, event, EmitFlags::default());
             receipt.result().await?;
+            future.skip_lapsed_peers_within(timeout);
             let collected = collect(future, user_of, &mut answers);
             is_complete = tokio::time::timeout(timeout, collected).await.unwrap_or(false);
         }

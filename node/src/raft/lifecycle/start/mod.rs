@@ -125,11 +125,13 @@ async fn build(
     let (quorum_sender, quorum_watch) = watch::channel(QuorumWatch::default());
     let (leader_sender, known_leader) = watch::channel(KnownLeader::default());
     let proposals = ProposalQueue::new(queue_limits(&options.raft), agreed_level);
+    let stall_grace = Arc::new(OnceLock::new());
     let parcels = Arc::new(Parcels::new(
         client_pool.clone(),
         view.clone(),
         outputs.clone(),
         options.cluster.lease,
+        stall_grace.clone(),
     ));
     let shared = Arc::new(RaftShared {
         me: identity.node,
@@ -171,6 +173,7 @@ async fn build(
         warns_less: AtomicBool::new(false),
         cluster: options.cluster,
         settings: options.raft,
+        stall_grace,
     });
     spawn_tasks(&shared, leader_sender, quorum_sender, compaction, &tasks, stop);
     Ok(shared)

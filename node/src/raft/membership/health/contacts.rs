@@ -25,6 +25,7 @@ pub(crate) struct LinkState {
     pub(crate) node: NodeId,
     pub(crate) is_sending: bool,
     pub(crate) is_receiving: bool,
+    pub(crate) is_refused: bool,
 }
 
 /// The links for direct messages.
@@ -69,6 +70,8 @@ pub(crate) struct Contacts {
     pub(in crate::raft) called: LastSeen,
     pub(in crate::raft) renewed: LastSeen,
     pub(in crate::raft) wants_call_back: LastSeen,
+    /// When the last heartbeat of any leader arrived.
+    heartbeat: Mutex<Option<Instant>>,
     /// The peers that the leader has taken out of service because of their links with this node.
     pub(in crate::raft) peers_taken_out: watch::Sender<Vec<NodeId>>,
 }
@@ -93,6 +96,19 @@ impl Contacts {
     /// The live peers to which this node has no connection.
     pub(in crate::raft) fn broken(&self) -> Vec<NodeId> {
         self.peers(|link| !link.is_sending)
+    }
+
+    /// The live peers whose machines refuse connections.
+    pub(in crate::raft) fn refusing(&self) -> Vec<NodeId> {
+        self.peers(|link| link.is_refused)
+    }
+
+    pub(in crate::raft) fn note_heartbeat(&self) {
+        *self.heartbeat.lock().expect("no code panics under this lock") = Some(Instant::now());
+    }
+
+    pub(in crate::raft) fn last_heartbeat(&self) -> Option<Instant> {
+        *self.heartbeat.lock().expect("no code panics under this lock")
     }
 
     pub(in crate::raft) fn take_needed(&self) -> Vec<NodeId> {

@@ -8,6 +8,10 @@ use tokio::time::Instant;
 
 use crate::state::{Incarnation, NodeId, Owner};
 
+/// The stall grace ends this much early. The leader needs this time to notice the end, and to commit
+/// the death.
+const TIME_TO_DECLARE: Duration = Duration::from_millis(200);
+
 /// The leases that the leader has granted. They are only in memory. A new leader starts with a
 /// full lease for every node, so it never cuts short a lease that its predecessor granted.
 #[derive(Debug)]
@@ -26,6 +30,24 @@ struct GrantedLease {
     until: Instant,
     /// When the leader last proposed to declare the node dead.
     down_proposed: Option<Instant>,
+}
+
+/// The setting `cluster.stall_grace`, for one node. The node fences itself as without it, and only
+/// its death comes later. So nodes need not agree on the setting.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StallGrace {
+    pub(super) length: Duration,
+    /// The last sign of life. It is more exact than the last renewal.
+    pub(super) heard_at: Instant,
+}
+
+impl StallGrace {
+    /// When the grace ends for a lease that runs `until` then.
+    fn end(self, until: Instant, lease: Duration) -> Instant {
+        // A sick node responds, but does not renew. So a sign counts only up to the next renewal.
+        let silent_for_a_lease = (self.heard_at + lease).min(until + lease / 6);
+        silent_for_a_lease + self.length.saturating_sub(TIME_TO_DECLARE)
+    }
 }
 
 /// What the leader knows when a node asks for a lease.
@@ -122,12 +144,13 @@ impl Leases {
         }
     }
 
-    /// Returns the `alive` nodes whose leases have run out, to be declared dead. A node
+    /// Returns the `alive` nodes whose leases and graces have run out, to be declared dead. A node
     /// that is still alive after another lease is returned again, because the proposal may have
     /// failed.
-    pub(crate) fn expire(
+    pub(super) fn expire(
         &mut self,
         alive: impl Iterator<Item = Owner>,
+        grace_of: impl Fn(NodeId) -> Option<StallGrace>,
         now: Instant,
     ) -> Vec<Owner> {
         let Some(since) = self.leading_since else { return Vec::new() };
@@ -153,7 +176,8 @@ impl Leases {
                 *row = first;
             }
             let due = row.down_proposed.is_none_or(|at| at + self.lease <= now);
-            if row.until <= now && due {
+            let is_running = |grace: StallGrace| now < grace.end(row.until, self.lease);
+            if row.until <= now && due && !grace_of(owner.node).is_some_and(is_running) {
                 row.down_proposed = Some(now);
                 expired.push(owner);
             }
@@ -175,7 +199,7 @@ mod tests {
     fn leader(now: Instant) -> Leases {
         let mut leases = Leases::new(LEASE);
         leases.start_leading(now);
-        assert!(leases.expire([A, B].into_iter(), now).is_empty());
+        assert!(leases.expire([A, B].into_iter(), |_| None, now).is_empty());
         leases
     }
 
@@ -184,10 +208,10 @@ mod tests {
         let mut expired = Vec::new();
         let mut now = start;
         while now < end {
-            expired.extend(leases.expire([A, B].into_iter(), now));
+            expired.extend(leases.expire([A, B].into_iter(), |_| None, now));
             now += TICK;
         }
-        expired.extend(leases.expire([A, B].into_iter(), end));
+        expired.extend(leases.expire([A, B].into_iter(), |_| None, end));
         expired
     }
 
@@ -198,7 +222,7 @@ mod tests {
         assert!(leases.renew(A, start + TICK));
         let due = start + LEASE;
         assert_eq!(expired_between(&mut leases, start, due - Duration::from_millis(1)), []);
-        assert_eq!(leases.expire([A, B].into_iter(), due), [B]);
+        assert_eq!(leases.expire([A, B].into_iter(), |_| None, due), [B]);
     }
 
     #[test]
@@ -211,7 +235,7 @@ mod tests {
         assert_eq!(expired_between(&mut leases, start, later), []);
         leases.start_leading(later);
         assert_eq!(expired_between(&mut leases, later, later + LEASE - TICK), []);
-        assert_eq!(leases.expire([A, B].into_iter(), later + LEASE), [A, B]);
+        assert_eq!(leases.expire([A, B].into_iter(), |_| None, later + LEASE), [A, B]);
     }
 
     #[test]
@@ -223,7 +247,7 @@ mod tests {
         assert!(!leases.renew(B, due));
         assert_eq!(expired_between(&mut leases, due, due + LEASE - TICK), []);
         assert!(!leases.renew(B, due + LEASE - TICK));
-        assert_eq!(leases.expire([B].into_iter(), due + LEASE), [B]);
+        assert_eq!(leases.expire([B].into_iter(), |_| None, due + LEASE), [B]);
     }
 
     #[test]
@@ -243,7 +267,57 @@ mod tests {
         let mut leases = leader(start);
         let woken = start + LEASE * 3;
         assert_eq!(expired_between(&mut leases, woken, woken + LEASE - TICK), []);
-        assert_eq!(leases.expire([A, B].into_iter(), woken + LEASE), [A, B]);
+        assert_eq!(leases.expire([A, B].into_iter(), |_| None, woken + LEASE), [A, B]);
+    }
+
+    /// When `B` expires with a grace of 2 s, as the time after `start`.
+    fn death_with_grace(
+        leases: &mut Leases,
+        start: Instant,
+        heard_at: impl Fn(Instant) -> Instant,
+    ) -> Duration {
+        let expires = |now: &Instant| {
+            let grace = StallGrace { length: Duration::from_secs(2), heard_at: heard_at(*now) };
+            leases.expire([B].into_iter(), |_| Some(grace), *now) == [B]
+        };
+        (0..100).map(|ticks| start + TICK * ticks).find(expires).unwrap() - start
+    }
+
+    #[test]
+    fn grace_ends_within_five_seconds_of_the_last_sign_of_life() {
+        for silent_after in [Duration::ZERO, 4 * TICK] {
+            let start = Instant::now();
+            let death = death_with_grace(&mut leader(start), start, |_| start + silent_after);
+            assert_eq!(death - silent_after, 48 * TICK);
+        }
+    }
+
+    #[test]
+    fn node_renews_its_expired_lease_during_the_grace() {
+        let start = Instant::now();
+        let mut leases = leader(start);
+        let grace = StallGrace { length: Duration::from_secs(2), heard_at: start };
+        for ticks in 0..=47 {
+            assert_eq!(leases.expire([B].into_iter(), |_| Some(grace), start + TICK * ticks), []);
+        }
+        let back = start + 47 * TICK;
+        assert!(leases.renew(B, back));
+        assert_eq!(death_with_grace(&mut leases, back, |_| back), 48 * TICK);
+    }
+
+    #[test]
+    fn election_uses_up_the_grace_but_never_the_lease() {
+        for (election, death) in [(7 * TICK, 41 * TICK), (60 * TICK, LEASE)] {
+            let heard_at = Instant::now();
+            let elected = heard_at + election;
+            assert_eq!(death_with_grace(&mut leader(elected), elected, |_| heard_at), death);
+        }
+    }
+
+    #[test]
+    fn node_that_responds_but_never_renews_still_expires() {
+        let start = Instant::now();
+        assert_eq!(death_with_grace(&mut leader(start), start, |now| now), 53 * TICK);
     }
 
     #[test]
@@ -253,7 +327,7 @@ mod tests {
         let due = start + LEASE;
         assert_eq!(expired_between(&mut leases, start, due), [A, B]);
         let again = Owner { incarnation: 20, ..B };
-        assert!(leases.expire([again].into_iter(), due).is_empty());
+        assert!(leases.expire([again].into_iter(), |_| None, due).is_empty());
         assert!(leases.renew(again, due));
     }
 

@@ -15,7 +15,7 @@ pub(in crate::raft) mod timekeeping;
 pub(super) mod voters;
 pub(super) mod voters_task;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
@@ -33,7 +33,7 @@ use crate::ticks::every;
 use broken_links::Renewal;
 use drop_ended::drop_ended_sockets;
 use expiry::{expire_recovery_windows, expire_sessions};
-use leases::{LeaderKnowledge, LeaseDecision};
+use leases::{LeaderKnowledge, LeaseDecision, StallGrace};
 use next_slices::continue_sliced_calls;
 use raise_level::raise_feature_level;
 use voters_task::maintain_membership;
@@ -172,6 +172,7 @@ fn expired_leases(shared: &RaftShared, now: Instant) -> Vec<Owner> {
     let has_quorum = shared.leads_with_quorum();
     let has_grace = shared.leader_state.has_grace(now);
     let spared = if has_grace { shared.contacts.running() } else { BTreeSet::new() };
+    let graces = stall_graces(shared);
     let mut leases = shared.leader_state.leases();
     // A leader that is not registered itself cannot propose yet. The leases of the other nodes
     // start when it can. A new cluster needs them to raise its feature level, before it is ready.
@@ -196,5 +197,21 @@ fn expired_leases(shared: &RaftShared, now: Instant) -> Vec<Owner> {
         .filter(|(node, row)| *node != shared.me && row.status != NodeStatus::Down)
         .filter(|(node, _)| !spared.contains(node))
         .map(|(node, row)| Owner { node, incarnation: row.incarnation });
-    leases.expire(alive, now)
+    leases.expire(alive, |node| graces.get(&node).copied(), now)
+}
+
+/// A node that refuses connections gets no grace, because its process has ended.
+fn stall_graces(shared: &RaftShared) -> BTreeMap<NodeId, StallGrace> {
+    let length = shared.stall_grace();
+    if length.is_zero() || !shared.leads() {
+        return BTreeMap::new();
+    }
+    // A new leader counts from the last heartbeat of its predecessor, so its election delays no death.
+    let predecessor = shared.contacts.last_heartbeat();
+    let refusing = shared.contacts.refusing();
+    let grace = |node| {
+        let confirmed = shared.client_pool.reply_times().last_confirmed(node);
+        Some((node, StallGrace { length, heard_at: confirmed.max(predecessor)? }))
+    };
+    shared.members().into_keys().filter(|node| !refusing.contains(node)).filter_map(grace).collect()
 }

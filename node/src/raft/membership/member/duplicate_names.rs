@@ -28,7 +28,7 @@ pub(crate) fn duplicate_names<'a>(
 
 /// Warns once about each node that keeps the name of this one.
 pub(in crate::raft::membership) async fn warn_of_duplicates(shared: &RaftShared) {
-    let mut ticks = every(shared.cluster.lease + GRACE);
+    let mut ticks = every(shared.cluster.lease + shared.stall_grace() + GRACE);
     let mut tracker = DuplicateTracker::default();
     loop {
         ticks.tick().await;

@@ -180,6 +180,13 @@ impl Gateway {
         lock(&self.remote_workers).keys().filter(|channel| channel.node == node).count()
     }
 
+    pub(crate) fn workers_of_lapsed_peers(&self) -> Vec<WorkerId> {
+        let lapsed = self.io.cluster().lapsed_peers();
+        let workers = lock(&self.remote_workers);
+        let of_lapsed = workers.iter().filter(|(channel, _)| lapsed.contains(&channel.node));
+        of_lapsed.map(|(_, worker)| worker.id).collect()
+    }
+
     pub(super) fn has_staying_worker_at(&self, node: NodeId) -> bool {
         let workers = lock(&self.remote_workers);
         let router = self.router();

@@ -29,6 +29,7 @@ impl Gateway {
     pub(crate) async fn watch_unreached_workers(self: Arc<Self>) {
         let mut checks = every(CHECK);
         let mut waited = BTreeMap::new();
+        let limit = CHECKS_UNTIL_CLOSE + self.stall_grace().div_duration_f64(CHECK).ceil() as u32;
         loop {
             checks.tick().await;
             self.note_needed_links();
@@ -39,7 +40,7 @@ impl Gateway {
             });
             waited =
                 unserved.map(|it| (it, waited.get(&it).map_or(1, |checks| checks + 1))).collect();
-            let late = waited.iter().filter(|(_, checks)| **checks == CHECKS_UNTIL_CLOSE);
+            let late = waited.iter().filter(|(_, checks)| **checks == limit);
             let router = self.router();
             let late: Vec<_> = late.filter_map(|((it, _), _)| router.connections.get(it)).collect();
             for connection in &late {

@@ -83,6 +83,9 @@ pub(crate) struct Hello {
     /// `link` of the last `welcome`, if the worker has lost that link.
     #[serde(default)]
     pub(crate) replaces: Option<String>,
+    /// Whether the other end has ended that link without a close frame, as a crashed node does.
+    #[serde(default)]
+    pub(crate) reset: bool,
 }
 
 /// What each router must know of a worker's [`Hello`].
@@ -138,7 +141,8 @@ pub(crate) enum WorkerCommand {
     Socket(SocketNumber, SocketAction),
     Selected(Selection, SocketAction),
     /// With the number that the worker has given to this request. The protocol calls it `ask`.
-    Fetch(Selection, u64),
+    /// With the time that the application still waits, if it has a limit.
+    Fetch(Selection, u64, Option<Duration>),
     Members {
         namespace: String,
         rooms: Vec<ByteString>,
@@ -373,7 +377,7 @@ impl CommandParser<'_> {
                     self.value::<Value>().and_then(|value| SessionFilter::try_from(value).ok());
                 let kind = self.elements.next()?.trim_matches('"');
                 let mut command = self.with_target(kind)?;
-                if let WorkerCommand::Selected(selection, _) | WorkerCommand::Fetch(selection, _) =
+                if let WorkerCommand::Selected(selection, _) | WorkerCommand::Fetch(selection, ..) =
                     &mut command
                 {
                     selection.filter = Some(filter.filter(|filter| !filter.pairs().is_empty())?);
@@ -460,7 +464,11 @@ impl CommandParser<'_> {
             "sockets_join" => WorkerCommand::Selected(self.selection()?, self.change(true)?),
             "sockets_leave" => WorkerCommand::Selected(self.selection()?, self.change(false)?),
             "sockets_disconnect" => WorkerCommand::Selected(self.selection()?, self.disconnect()?),
-            "fetch" => WorkerCommand::Fetch(self.selection()?, self.number()?),
+            "fetch" => WorkerCommand::Fetch(
+                self.selection()?,
+                self.number()?,
+                self.number().map(Duration::from_millis),
+            ),
             _ => return None,
         })
     }

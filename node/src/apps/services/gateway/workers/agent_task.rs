@@ -20,6 +20,7 @@ use super::cores::open_requests::TaskResponse;
 use super::death_checks::{incarnation_token, report_fence};
 use super::link::Link;
 use super::pending_changes::PendingStep;
+use super::previous_link::{self, PreviousLink};
 use super::server_events::send_server_event;
 use super::worker_stream::{EndCause, StreamEnd, WorkerMessage, WorkerStream};
 use crate::apps::services::gateway::clients::WorkerId;
@@ -49,7 +50,7 @@ const MAX_PENDING_CHANGES: usize = 4096;
 /// is pending.
 const MAX_PROPOSED_BYTES: usize = 4 << 20;
 
-/// A worker may give its node up after this much more silence than `cluster.lease`.
+/// A worker may give its node up after this much more silence than the cluster tolerates.
 const SILENCE_MARGIN: Duration = Duration::from_secs(2);
 
 /// The sources of work for an agent, other than its worker.
@@ -93,6 +94,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
             return;
         }
     }
+    agent.link.warn_of_hidden_namespace(&[]);
     let entry = AgentEntry {
         notices: notice_sender,
         report: None,
@@ -106,9 +108,9 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     agent.publish(Some(report));
     agent.listing.renew_lease(&mut agent.link);
     agent.channels.check_channels(&mut agent.link, &mut agent.requests);
-    agent.incoming.follow_call_of(&agent.link, replaced);
     if let Some(previous) = replaced {
         agent.channels.report_survivor(&mut agent.link, previous);
+        agent.incoming.previous = PreviousLink::follow(&agent.link, previous);
     }
     let served = agent.serve(&mut stream, &mut inputs).await;
     let has_left = agent.link.phase.is(LinkStep::Releasing);
@@ -137,6 +139,10 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
             let cause = end.cause();
             if cause != EndCause::Other && !agent.link.phase.is_stopping() {
                 gateway.count_lost_worker();
+            }
+            // This worker dials another node after the close, and names no link to follow.
+            if has_left && gateway.stopping.is_cancelled() {
+                agent.complete_actions(&mut inputs).await;
             }
             tokio::join!(stream.close(end), agent.finish(inputs, cause));
         }
@@ -167,6 +173,9 @@ impl Gateway {
         if !self.legacy.loses_data_at_crash {
             features.push("data_copies");
         }
+        if !self.stall_grace().is_zero() {
+            features.push("fetch_timeout");
+        }
         let mut welcome = json!({
             "version": VERSION,
             "node": node.name,
@@ -177,6 +186,7 @@ impl Gateway {
             "proxy_secret": node.proxy_secret,
             "heartbeat_ms": config.heartbeat().as_millis() as u64,
             "timeout_ms": config.worker_timeout.as_millis() as u64,
+            "dead_after_ms": (node.lease + self.stall_grace()).as_millis() as u64,
             "max_message_bytes": config.max_message_bytes,
             "max_data_bytes": config.max_data_bytes,
             "features": features,
@@ -186,7 +196,8 @@ impl Gateway {
             "settings": node.settings_for(namespaces),
         });
         if !self.legacy.stays_at_silent_node {
-            welcome["silence_ms"] = ((node.lease + SILENCE_MARGIN).as_millis() as u64).into();
+            let silence = node.lease + self.stall_grace() + SILENCE_MARGIN;
+            welcome["silence_ms"] = (silence.as_millis() as u64).into();
             welcome["incarnation"] = incarnation_token(self.io.cluster().raft()).into();
         }
         welcome
@@ -229,15 +240,14 @@ impl WorkerAgent {
         inputs: &mut AgentInputs,
     ) -> Result<(), StreamEnd> {
         let mut pings = every(self.link.gateway.config.heartbeat());
+        let mut polls = every(previous_link::POLL);
         let mut stopping = pin!(self.link.gateway.stopping.clone().cancelled_owned().fuse());
         while !self.link.phase.is_suspended() {
             if self.link.outage.has_node_ended() {
                 return Err(StreamEnd::NodeEnded);
             }
-            if self.is_replaced {
-                return Err(StreamEnd::Replaced);
-            }
             self.check_arrival();
+            let awaits_previous_node = self.incoming.awaits_previous_node(&self.link);
             let has_capacity = self.link.outgoing.has_capacity();
             tokio::select! {
                 progress = poll_fn(|context| self.poll_worker(context, stream, has_capacity)) => {
@@ -252,15 +262,26 @@ impl WorkerAgent {
                 Some(response) = inputs.responses.recv(), if has_capacity => {
                     self.requests.open.handle_response(response, &mut self.link.outgoing);
                 }
+                _ = polls.tick(), if awaits_previous_node => {
+                    self.incoming.check_previous_link(&self.link);
+                    self.run_incoming();
+                }
                 _ = inputs.ticks.tick() => {
                     self.handle_tick();
-                    self.check_link()?;
+                    if !awaits_previous_node {
+                        self.check_link()?;
+                    }
                     self.listing.renew_lease(&mut self.link);
                     report_fence(&mut self.link);
                     check_claims(&mut self.link, &mut self.channels);
                     self.link.outgoing.handle_tick(self.may_read() && self.link.may_write());
                     self.run_incoming();
-                    self.moves.check_move(&mut self.link, &self.channels, stream);
+                    if awaits_previous_node {
+                        // The answer to `move` would wait, too.
+                        self.link.gateway.wait_for_busy_workers();
+                    } else {
+                        self.moves.check_move(&mut self.link, &self.channels, stream);
+                    }
                     let delay = self.link.gateway.config.heartbeat() * stream.late_pongs();
                     let report = self.load.report_load(&self.link, &self.incoming, delay);
                     self.publish(Some(report));
@@ -298,7 +319,7 @@ impl WorkerAgent {
         self.link.has_node_ended();
         self.link.outage.note_awake(Instant::now(), has_lease);
         self.check_quorum();
-        self.incoming.follow_call_of(&self.link, self.incoming.calling_agent);
+        self.incoming.check_previous_link(&self.link);
         self.link.pending.order.handle_tick();
         self.data.handle_tick(Instant::now());
         self.link.sockets.forget_ended(&self.link.outgoing);
@@ -336,6 +357,10 @@ impl WorkerAgent {
             self.incoming.frames.extend(frames);
             self.run_incoming();
             return Poll::Ready(Ok(()));
+        }
+        // The messages that have arrived are older than those of the worker's new link.
+        if self.is_replaced && !self.incoming.awaits_previous_node(&self.link) {
+            return Poll::Ready(Err(StreamEnd::Replaced));
         }
         // The write may have made room for answers that were not polled above.
         let has_stalled = was_full && self.link.outgoing.has_capacity();
@@ -386,14 +411,14 @@ impl WorkerAgent {
             bytes
         };
         self.incoming.frames.is_empty()
+            && !self.incoming.awaits_previous_node(&self.link)
             && self.link.phase.may_act()
             && self.open_steps() < MAX_PENDING_CHANGES
             && (self.link.pending.is_empty() || proposed_bytes() < MAX_PROPOSED_BYTES)
     }
 
-    /// Completes the worker's actions, so that those of the next worker follow them. Then tells
-    /// all routers that the worker is gone, until they confirm it or are lost.
-    async fn finish(&mut self, mut inputs: AgentInputs, cause: EndCause) {
+    /// Completes the worker's actions, so that those of the next worker follow them.
+    async fn complete_actions(&mut self, inputs: &mut AgentInputs) {
         inputs.responses.close();
         self.link.outgoing.discard_waiting();
         self.link.gateway.route(|router, _| router.drain_worker(self.link.worker));
@@ -407,10 +432,18 @@ impl WorkerAgent {
                 _ = inputs.ticks.tick() => self.check_quorum(),
             }
         }
+    }
+
+    /// Tells all routers that the worker is gone, until they confirm it or are lost.
+    async fn finish(&mut self, mut inputs: AgentInputs, cause: EndCause) {
+        self.complete_actions(&mut inputs).await;
         self.report_link_end(cause);
         while self.channels.routers.iter().len() > 0
             || self.listing.must_retry_unlisting(&self.link)
         {
+            if self.is_replaced {
+                self.listing.note_replaced(&self.link);
+            }
             tokio::select! {
                 Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
                 _ = inputs.ticks.tick() => self.handle_tick(),

@@ -108,6 +108,7 @@ impl AwaitedAcks {
     pub(super) fn import(gateway: &Gateway, moved: &MovedAcks) -> Self {
         let answers = gateway.io.cluster().import_acks(&moved.collector);
         let timeout = moved.time_left.unwrap_or(Duration::MAX);
+        answers.skip_lapsed_peers_within(timeout);
         let new =
             Self::new(moved.request, answers, timeout, gateway.use_namespace(&moved.namespace));
         let since = Instant::now().checked_sub(moved.age);

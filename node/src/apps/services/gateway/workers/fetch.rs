@@ -4,6 +4,7 @@ use std::fmt::{Display, Write as _};
 use std::sync::Arc;
 
 use tokio::sync::{Mutex, mpsc};
+use tokio::time::Instant;
 
 use super::cores::open_requests::TaskResponse;
 use crate::adapter::Adapter;
@@ -21,6 +22,8 @@ pub(super) struct Fetch {
     /// Takes the frames `sockets_part`. `None` if the worker needs all rows in one frame.
     pub(super) parts: Option<mpsc::Sender<TaskResponse>>,
     pub(super) large_fetch: Arc<Mutex<()>>,
+    /// When the application stops waiting.
+    pub(super) deadline: Option<Instant>,
 }
 
 /// A socket as it was when it was selected.
@@ -43,7 +46,8 @@ impl Fetch {
         } else {
             (None, select())
         };
-        let (mut reader, mut rest) = (DetailsReader::patient(&self.operator), selected.into_iter());
+        let (mut reader, mut rest) =
+            (DetailsReader::patient(&self.operator, self.deadline), selected.into_iter());
         let (mut rows, mut is_complete) = (String::new(), true);
         while rest.len() > 0 {
             // The worker will discard the rows, and ask again.
@@ -61,7 +65,7 @@ impl Fetch {
                         socket.write(&mut rows, &state, handshake, data)
                     }
                     Details::Disconnected => {}
-                    Details::Unknown => is_complete = false,
+                    Details::Unknown => is_complete &= self.may_leave_out(&socket, &state),
                 }
                 if let Some(parts) = self.parts.as_ref().filter(|_| rows.len() >= PART_BYTES) {
                     let frame = Frames::one("sockets_part", format_args!("{request},[{rows}]"));
@@ -71,6 +75,15 @@ impl Fetch {
             }
         }
         Some(Frames::one("sockets", format_args!("{request},[{rows}],{is_complete}")))
+    }
+
+    /// With a stall grace, no time is left for the worker to ask again after the death of a node.
+    fn may_leave_out(&self, socket: &Selected, state: &State) -> bool {
+        let cluster = self.adapter.cluster();
+        let has_moved = state.socket(socket.id).is_some_and(|it| it.owner().node != socket.node);
+        let is_gone = state.alive(socket.node).is_none()
+            || self.deadline.is_some_and(|it| cluster.must_skip(socket.node, it));
+        is_gone && !has_moved && !cluster.raft().stall_grace().is_zero()
     }
 }
 

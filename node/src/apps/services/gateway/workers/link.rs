@@ -45,7 +45,8 @@ impl Link {
         let cluster = gateway.io.cluster().clone();
         Self {
             // No incarnation has the number 0, so the agent then ends at once.
-            outage: Outage::new(cluster.raft().incarnation().unwrap_or(0), gateway.node.lease),
+            outage: Outage::new(cluster.raft().incarnation().unwrap_or(0), gateway.node.lease)
+                .with_stall_grace(gateway.stall_grace()),
             gateway,
             cluster,
             id: crate::random::number(),

@@ -53,8 +53,8 @@ pub(super) enum PendingStep {
     Failure,
     /// A `server_emit` or a `server_answer` that waits for earlier joins and leaves.
     ServerEvent(Box<WorkerFrame>),
-    /// A `fetch` with its request. It waits so that it sees the earlier joins.
-    Fetch(Selection, u64, Vec<Confirmation>),
+    /// A `fetch` with its request and its deadline. It waits so that it sees the earlier joins.
+    Fetch(Selection, u64, Vec<Confirmation>, Option<tokio::time::Instant>),
 }
 
 /// An emit whose recipients answer.

@@ -7,10 +7,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytestring::ByteString;
-use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::awaited_acks::{AwaitedAcks, MovedAcks};
 use super::cores::open_requests::{OpenRequests, TaskRequest, TaskResponse};
@@ -102,6 +103,7 @@ impl Requests {
         (operator, namespace): (Operator, Arc<UsedNamespace>),
         request: u64,
         confirmed: Vec<Confirmation>,
+        deadline: Option<Instant>,
     ) {
         let task = TaskRequest::Fetch(request);
         let fetch = Fetch {
@@ -110,11 +112,16 @@ impl Requests {
             adapter: namespace.adapter.clone(),
             parts: link.hello.sockets_parts.then(|| self.responses.clone()),
             large_fetch: self.large_fetch.clone(),
+            deadline,
         };
+        // A lapsed peer does not confirm, and must not use up the application's time.
+        let short = deadline.filter(|_| !link.cluster.lapsed_peers().is_empty());
+        let limit =
+            short.map_or(CONFIRM_TIMEOUT, |it| CONFIRM_TIMEOUT.min((it - Instant::now()) / 2));
         // The operator has a timeout of its own.
         self.spawn(link, task, Duration::MAX, task.failure(), async move {
             // A node that does not confirm will not answer either. The result then says so.
-            let _ = tokio::time::timeout(CONFIRM_TIMEOUT, join_all(confirmed)).await;
+            let _ = tokio::time::timeout(limit, join_all(confirmed)).await;
             fetch.run().await
         });
     }
@@ -155,12 +162,15 @@ impl Requests {
     ) {
         let question = WorkerQuestion::ServerEvent(format!("{},{args}", Json(namespace)).into());
         let (mut answers, mut is_complete) = (FuturesUnordered::new(), true);
+        let lapsed = link.gateway.workers_of_lapsed_peers();
         link.gateway.route(|router, _| {
             let others = router.workers.active().map(|it| it.id).filter(|id| *id != link.worker);
             for worker in others.collect::<Vec<_>>() {
                 let (sender, answer) = (request != 0).then(oneshot::channel).unzip();
                 is_complete &= router.send_question(worker, question.clone(), sender);
-                answers.extend(answer);
+                // Without the stall grace, the cluster would not have such a worker any more.
+                let may_be_lost = lapsed.contains(&worker);
+                answers.extend(answer.map(|it| it.map(move |answer| (answer, may_be_lost))));
             }
         });
         if !is_complete {
@@ -173,9 +183,9 @@ impl Requests {
         let agent = self.responses.clone();
         let task = TaskRequest::Other(request);
         self.spawn(link, task, SERVER_ANSWER_TIMEOUT, task.failure(), async move {
-            while let Some(answer) = answers.next().await {
+            while let Some((answer, may_be_lost)) = answers.next().await {
                 let Ok(args) = answer else {
-                    is_complete = false;
+                    is_complete &= may_be_lost;
                     continue;
                 };
                 let frame = Frames::one("answer", format_args!("{request},{args},0"));

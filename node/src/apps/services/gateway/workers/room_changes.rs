@@ -18,8 +18,8 @@ use super::warnings::Refused;
 use crate::apps::services::gateway::protocol::{Frames, Json, name_for_worker};
 use crate::server::ErrorKind;
 
-/// A confirmation waits this many times `cluster.lease` for other nodes. The cluster declares a silent
-/// node dead before that, even if it must elect a leader first.
+/// A confirmation waits this many times `cluster.lease` for other nodes, plus the stall grace. The
+/// cluster declares a silent node dead before that, even if it must elect a leader first.
 pub(super) const LEASES: u32 = 3;
 
 /// The released log target, which the filters of users may name.
@@ -90,7 +90,7 @@ fn confirm_after_peers(
     let code = Json(ErrorKind::Timeout.as_str());
     let mut failed = Frames::one("warning", format_args!("{problem},{code},{request},0"));
     failed.append(answered(request, false));
-    let limit = link.gateway.node.lease * LEASES;
+    let limit = link.gateway.node.lease * LEASES + link.gateway.stall_grace();
     requests.spawn(link, TaskRequest::Other(request), limit, failed, async move {
         namespace.adapter.wait_for_peers().await;
         Some(answered(request, true))

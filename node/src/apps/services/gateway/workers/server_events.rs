@@ -54,7 +54,7 @@ impl ServerEvents {
         if changed.is_none() && self.waiting.is_empty() {
             return send_server_event(link, channels, requests, frame);
         }
-        let limit = link.gateway.node.lease * LEASES;
+        let limit = link.gateway.node.lease * LEASES + link.gateway.stall_grace();
         self.waiting.push_back(Box::pin(async move {
             if let Some(adapter) = changed {
                 // The event leaves in any case.

@@ -273,6 +273,8 @@ impl Actions {
                     channels.track_action(link, emit, PendingStep::Action, Some(&name));
                 } else {
                     let (emit, answers) = operator.emit_payload_with_ack(event).into_parts();
+                    // The worker's own timer runs already.
+                    answers.iter().for_each(|it| it.skip_lapsed_peers_within(timeout));
                     let open =
                         Box::new(AckRequest { request, answers, timeout, namespace, target });
                     channels.track_action(link, emit, PendingStep::AckRequest(open), Some(&name));

@@ -48,7 +48,7 @@ impl WorkerAgent {
     fn has_ready_frame(&self) -> bool {
         let Self { link, channels, incoming, moves, requests, .. } = self;
         incoming.frames.front().is_some_and(|frame| match &frame.command {
-            _ if incoming.awaits_sliced_call(link) => false,
+            _ if incoming.is_held(link) => false,
             Some(WorkerCommand::Moved(Some(target))) => {
                 self.open_steps() == 0 && !moves.must_delay_move(channels, requests, *target)
             }
@@ -97,9 +97,11 @@ impl WorkerAgent {
             Some(WorkerCommand::Selected(selection, action)) => {
                 actions.act_on_selection(link, channels, selection, action)
             }
-            Some(WorkerCommand::Fetch(selection, request)) => {
+            Some(WorkerCommand::Fetch(selection, request, timeout)) => {
                 let confirmed = channels.confirm_replies(link);
-                link.pending.push(None, PendingStep::Fetch(selection, request, confirmed));
+                let deadline = timeout.and_then(|it| tokio::time::Instant::now().checked_add(it));
+                link.pending
+                    .push(None, PendingStep::Fetch(selection, request, confirmed, deadline));
             }
             Some(WorkerCommand::Members { namespace, rooms, request }) => {
                 requests.members(link, &namespace, &rooms, request)
@@ -108,7 +110,8 @@ impl WorkerAgent {
                 requests.server_emit(link, &namespace, &args, request)
             }
             Some(WorkerCommand::Namespaces(ref names)) => {
-                link.hello.namespaces.clone_from(names);
+                let before = std::mem::replace(&mut link.hello.namespaces, names.clone());
+                link.warn_of_hidden_namespace(&before);
                 channels.pass_to_all(link, frame)
             }
             Some(WorkerCommand::Done(count)) => channels.pass_done(link, count),
@@ -213,9 +216,9 @@ impl WorkerAgent {
                 link.warn(Refused::Request(open.request), error.as_str(), &problem);
                 link.outgoing.end_request(open.request, false);
             }
-            (PendingStep::Fetch(selection, request, confirmed), _) => {
+            (PendingStep::Fetch(selection, request, confirmed, deadline), _) => {
                 let selected = actions.select(link, selection);
-                requests.fetch(link, selected, request, confirmed)
+                requests.fetch(link, selected, request, confirmed, deadline)
             }
         }
     }

@@ -19,12 +19,17 @@ const LONGEST_WAIT: Duration = Duration::from_secs(5);
 /// After the lease, a silent node is declared dead. The workers have this long for its sockets.
 const LEASE_MARGIN: Duration = Duration::from_secs(1);
 
+/// With a stall grace, the death comes up to this much later after the last renewal than without it,
+/// because the leader counts from the last heartbeat.
+const GRACE_MARGIN: Duration = Duration::from_millis(500);
+
 /// A node that has ended delays no socket after this time.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
 
 pub(crate) struct EndOrder {
     /// The longest wait of a new socket.
     limit: Duration,
+    stall_grace: Duration,
     peers: BTreeMap<Owner, Peer>,
     recoveries: BTreeMap<RecoveredSocket, Recovery>,
     /// A silent node has just been declared dead, and its worker may not have learned that yet.
@@ -33,6 +38,8 @@ pub(crate) struct EndOrder {
 
 struct Peer {
     listed_at: Instant,
+    /// When the peer was first found silent, in this outage or in its last one.
+    silent_since: Instant,
     phase: PeerPhase,
 }
 
@@ -76,31 +83,58 @@ impl EndOrder {
         let limit = LONGEST_WAIT.min(lease + LEASE_MARGIN);
         Self {
             limit,
+            stall_grace: Duration::ZERO,
             peers: BTreeMap::new(),
             recoveries: BTreeMap::new(),
             awaits_worker_of_dead_node: false,
         }
     }
 
+    pub(crate) fn with_stall_grace(self, stall_grace: Duration) -> Self {
+        Self { stall_grace, ..self }
+    }
+
     /// `live` has the other live nodes, and whether this node hears each of them.
     pub(crate) fn observe(&mut self, live: &[(Owner, bool)], now: Instant) {
         for (owner, _) in live {
-            let new = Peer { listed_at: now, phase: PeerPhase::Silent };
+            let new = Peer { listed_at: now, silent_since: now, phase: PeerPhase::Silent };
             self.peers.entry(*owner).or_insert(new).listed_at = now;
         }
         self.peers.retain(|owner, peer| {
             let was_heard = matches!(peer.phase, PeerPhase::Heard { .. });
             match (was_heard, live.contains(&(*owner, true))) {
                 (false, true) => peer.phase = PeerPhase::Heard { asked_at: None },
-                (true, false) => peer.phase = PeerPhase::Silent,
+                (true, false) => {
+                    peer.phase = PeerPhase::Silent;
+                    peer.silent_since = now;
+                }
                 _ => {}
             }
             now - peer.listed_at < FORGET_AFTER
         });
     }
 
-    /// Called for a new socket. Returns the end of its longest wait, if it must wait.
-    pub(crate) fn begin_wait(&mut self, now: Instant) -> Option<Instant> {
+    /// Called for a new socket, after [`observe`](Self::observe). Returns the end of its longest
+    /// wait, if it must wait.
+    ///
+    /// The stall grace delays a death, so the waits begin that much later, and are no longer.
+    pub(crate) fn begin_login(
+        &mut self,
+        is_refused_by: impl Fn(NodeId) -> bool,
+        now: Instant,
+    ) -> Option<Instant> {
+        let is_due = |(owner, peer): (&Owner, &Peer)| {
+            let is_dead = peer.listed_at < now;
+            matches!(peer.phase, PeerPhase::Silent | PeerPhase::Awaited { .. })
+                && (is_dead
+                    || is_refused_by(owner.node)
+                    || now >= peer.silent_since + self.stall_grace + GRACE_MARGIN)
+        };
+        let may_wait = self.stall_grace.is_zero() || self.peers.iter().any(is_due);
+        if may_wait { self.begin_wait(now) } else { None }
+    }
+
+    fn begin_wait(&mut self, now: Instant) -> Option<Instant> {
         for peer in self.peers.values_mut().filter(|it| matches!(it.phase, PeerPhase::Silent)) {
             peer.phase = PeerPhase::Awaited { since: now, finished: BTreeSet::new() };
         }
@@ -286,6 +320,27 @@ mod tests {
         let now = Instant::now();
         order.observe(&[(PEER, is_heard)], now);
         (order, now)
+    }
+
+    #[test]
+    fn new_sockets_wait_for_a_silent_node_only_after_the_stall_grace_or_its_end() {
+        for (silence, is_live, is_refused, waits) in [
+            (2, true, false, false),
+            (3, true, false, true),
+            (1, true, true, true),
+            (1, false, false, true),
+        ] {
+            let (order, start) = with_peer(true);
+            let mut order = order.with_stall_grace(2 * SECOND);
+            let silent_since = start + 9 * SECOND;
+            order.observe(&[(PEER, false)], silent_since);
+            // The wait of a recovery must not hold up new sockets.
+            order.add_recovery(SOCKET, NUMBER, false, silent_since);
+            order.poll(&[1], |_| false, silent_since);
+            let now = silent_since + silence * SECOND;
+            order.observe(is_live.then_some((PEER, false)).as_slice(), now);
+            assert_eq!(order.begin_login(|_| is_refused, now).is_some(), waits, "{silence}");
+        }
     }
 
     #[test]

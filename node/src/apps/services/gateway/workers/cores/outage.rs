@@ -42,6 +42,13 @@ impl Outage {
         Self { incarnation, max_fenced_ticks, lease, ..Self::default() }
     }
 
+    /// Only the wait for the quorum grows. A leader without the setting may still declare this node
+    /// dead after one lease, so [`is_resuming`](Self::is_resuming) keeps that limit.
+    pub(crate) fn with_stall_grace(mut self, grace: Duration) -> Self {
+        self.max_fenced_ticks += grace.as_millis().div_ceil(TICK.as_millis());
+        self
+    }
+
     pub(crate) fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
@@ -106,6 +113,19 @@ mod tests {
             outage.waits_for_quorum()
         });
         assert_eq!(waits, [true, true, true, false, true, true]);
+    }
+
+    #[test]
+    fn stall_grace_extends_the_wait_for_the_quorum_but_not_the_limit_of_a_pause() {
+        let mut outage = Outage::new(7, TICK).with_stall_grace(4 * TICK);
+        let start = Instant::now();
+        outage.note_awake(start, true);
+        assert!(outage.is_resuming(start + 3 * TICK));
+        let gives_up = |_: &u32| {
+            outage.handle_tick(true);
+            !outage.waits_for_quorum()
+        };
+        assert_eq!((1..100).find(gives_up), Some(8));
     }
 
     #[test]
