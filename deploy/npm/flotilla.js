@@ -69,6 +69,7 @@ function findProgram() {
  *
  * A second signal makes a node stop without draining. But one Ctrl-C reaches each process of the group, and npm passes
  * it on once more. So the program gets a process group of its own, and its signals only from here.
+ * Only `try` stays in the group, because its application needs the terminal. That command ignores a repeated signal.
  *
  * @param {string} program
  */
@@ -83,7 +84,7 @@ function run(program) {
   }
   process.on("SIGHUP", () => child.kill("SIGHUP"));
 
-  const child = spawn(program, process.argv.slice(2), { stdio: "inherit", detached: true });
+  const child = spawn(program, process.argv.slice(2), { stdio: "inherit", detached: process.argv[2] !== "try" });
   child.on("error", (error) => fail(`cannot start ${program}: ${error.message}`));
   if (child.pid === undefined) return;
 

@@ -9,5 +9,5 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    flotilla::main(|_io| {})
+    flotilla::Program::new().with_try().main(|_io| {})
 }

@@ -19,7 +19,7 @@ const DATA_DIR: &str = ".flotilla";
 const SECRETS_DIR: &str = "secrets";
 const TOKEN_SECRET: &str = "token-secret";
 const ADMIN_PASSWORD: &str = "admin-password";
-const SETTINGS_OF_INIT: &str = "flotilla/settings.toml";
+pub(crate) const SETTINGS_OF_INIT: &str = "flotilla/settings.toml";
 const PLACE: &str = "the command dev";
 
 /// Also says why a request or a client was refused, and why a connection has ended.
@@ -95,6 +95,7 @@ impl SettingsReport {
             has_preset_apps: lacks("apps"),
             has_preset_namespaces: has_tokens && lacks("auth.namespaces"),
             has_preset_log_filter: lacks("log.filter"),
+            own_worker_timeout: own.config.base.gateway.worker_timeout,
             unread_settings: (files.is_empty() && Path::new(SETTINGS_OF_INIT).is_file())
                 .then_some(SETTINGS_OF_INIT),
             member: flags.member.clone(),
@@ -129,6 +130,17 @@ impl SettingsReport {
         }
         config.development = Some(development);
         Ok(settings)
+    }
+
+    /// The settings of the folder of `init` and of the environment, without presets.
+    pub(crate) fn of_project() -> Result<Self, ConfigError> {
+        Self::read_files(&Args::default(), &[SETTINGS_OF_INIT.into()], Reader::Node)
+    }
+
+    /// Whether any source sets this key, or a key in this section.
+    pub(crate) fn sets(&self, name: &str) -> bool {
+        let mut rests = self.given.iter().filter_map(|key| key.strip_prefix(name));
+        rests.any(|rest| rest.is_empty() || rest.starts_with('.'))
     }
 
     /// Whether these settings can verify no token, but the command `dev` has run with them.

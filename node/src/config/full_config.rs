@@ -43,6 +43,8 @@ pub(crate) struct Development {
     pub(crate) has_preset_apps: bool,
     pub(crate) has_preset_namespaces: bool,
     pub(crate) has_preset_log_filter: bool,
+    /// `gateway.worker_timeout` without the preset, as the same settings have it in production.
+    pub(crate) own_worker_timeout: std::time::Duration,
     /// The file of `init`, if it exists and the command has no `--config`.
     pub(crate) unread_settings: Option<&'static str>,
     /// Set in each node of `dev --nodes`.

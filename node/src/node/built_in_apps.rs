@@ -162,6 +162,8 @@ pub(super) fn start_gateway(
         drain_pace: Pace { rate: config.drain_rate, limit: config.drain_timeout / 2 },
         placement: placement.clone(),
         has_one_process: full.one_process,
+        has_admin_ui: config.apps.contains(&App::Admin),
+        is_for_development: full.development.is_some(),
         // A worker at another node would add the hop that direct delivery saves.
         prefers_own_workers: full
             .prefer_own_workers
@@ -209,6 +211,10 @@ fn settings_for_workers(full: &FullConfig) -> Value {
         },
         "socketio.serve_client": socketio.serve_client,
     });
+    // Workers then ask for the line that production needs, although the preset of `dev` is longer.
+    if let Some(development) = &full.development {
+        settings["gateway.worker_timeout"] = millis(development.own_worker_timeout).into();
+    }
     let table = |it: RecoveryConfig| json!({"max_age": millis(it.max_age), "skip_middlewares": it.skip_middlewares});
     let mut exceptions = Vec::new();
     for (name, namespace) in &config.namespaces {

@@ -8,6 +8,16 @@ use crate::config::{App, FullConfig};
 use crate::raft::Status;
 use crate::system;
 
+/// Without these, an unchanged application runs as plain Socket.IO, and prints nothing.
+fn start_commands() -> String {
+    let node = system::command_with("NODE_OPTIONS", "-r @flotilla/socket.io/register", "npm start");
+    format!(
+        "\nThen start it with Flotilla's package. Put your own command at the end of the line:\n\n  \
+         Node.js   {node}\n  \
+         Python    python -m flotilla_socketio uvicorn main:app\n"
+    )
+}
+
 impl Node {
     /// Prints the greeting once the node serves clients. `dev --nodes` prints one for all its nodes.
     pub(super) fn greet_developer(&self) {
@@ -73,7 +83,9 @@ impl Greeting {
         let mut variables = String::new();
         let mut export =
             |name, url: String| variables += &(system::export_command(name, &url) + "\n");
+        let mut start = String::new();
         if let Some(address) = self.gateway {
+            start = start_commands();
             let advice = "clients wait for one. If your backend only pushes, add --no-workers";
             rows.push(("Workers", advice.to_owned()));
             export("FLOTILLA_URL", format!("ws{secure}://{address}"));
@@ -90,7 +102,7 @@ impl Greeting {
         let rows: String = rows.iter().map(|(name, text)| format!("  {name:10}{text}\n")).collect();
         format!(
             "\nFlotilla is ready for development. Ctrl-C stops it.\n\n{rows}\n\
-             Copy this into the terminal of your application:\n\n{variables}"
+             Copy this into the terminal of your application:\n\n{variables}{start}"
         )
     }
 }

@@ -13,7 +13,7 @@ use super::own_arguments::{self, Clash};
 use super::terminal::{Failure, print_notices, print_warnings, program_name, random_digits};
 use super::{
     dev_cluster, drain_command, explain_command, manual, push_command, rebalance_command,
-    status_command, token_command, watch_command,
+    status_command, token_command, try_command, watch_command,
 };
 use crate::config::{
     Args, AskedNode, Command, ConfigError, DevFlags, FullConfig, NODES_ID, Reader, SettingsReport,
@@ -53,7 +53,7 @@ enum ProgramCommand {
     Man,
 }
 
-/// The order of the commands behind `init` in the help: everyday ones first, those for disasters last.
+/// The order of the commands behind `try` and `init` in the help: everyday ones first, those for disasters last.
 const ORDER: [&str; 17] = [
     "dev",
     "status",
@@ -78,6 +78,7 @@ const ORDER: [&str; 17] = [
 /// own flags and commands.
 pub(super) fn parse(
     add_own: fn(clap::Command) -> clap::Command,
+    has_try: bool,
     words: &[OsString],
 ) -> Result<(clap::Command, ArgMatches), clap::Error> {
     // clap names a group after its struct, and the struct of the program may be an `Args` too.
@@ -89,8 +90,9 @@ pub(super) fn parse(
         return Err(clash.to_error());
     }
     print_notices(&Vec::from_iter(clashes.iter().map(Clash::to_string)));
-    let command_line = command_line(all);
-    let matches = own_arguments::parse(&command_line, words, is_own_command)?;
+    let command_line = command_line(all).subcommands(has_try.then(try_command::definition));
+    let is_own = |name: &str| is_own_command(name) && !(has_try && name == try_command::NAME);
+    let matches = own_arguments::parse(&command_line, words, &is_own)?;
     let flags = innermost_flags(&matches);
     match clashes.iter().find(|it| it.prevents_reading(flags, !is_asked(&matches))) {
         Some(clash) => Err(clash.to_error()),
@@ -152,7 +154,7 @@ fn command_line(node: clap::Command) -> clap::Command {
         if is_own_command(command.get_name()) { command } else { all_with_many_files(command) }
     });
     ORDER.iter().enumerate().fold(program, |program, (place, name)| {
-        program.mut_subcommand(name, |command| command.display_order(place + 1))
+        program.mut_subcommand(name, |command| command.display_order(place + 2))
     })
 }
 
@@ -161,7 +163,7 @@ fn init_command(node: &clap::Command) -> Option<clap::Command> {
         "Write the settings of a new application. With --nodes, also the files for its cluster";
     let init = <InitFlags as clap::Args>::augment_args(clap::Command::new("init"));
     // For a program with positional arguments, the word `init` may be a value.
-    node.get_positionals().next().is_none().then(|| init.about(about).display_order(0))
+    node.get_positionals().next().is_none().then(|| init.about(about).display_order(1))
 }
 
 /// Lets `--config` be repeated. The closed structs of the flags get only its first value.
@@ -346,7 +348,7 @@ mod tests {
 
     fn read(add_own: AddOwn, line: &str) -> Result<ArgMatches, String> {
         let words = Vec::from_iter(line.split(' ').map(OsString::from));
-        parse(add_own, &words).map(|(_, matches)| matches).map_err(|error| error.to_string())
+        parse(add_own, false, &words).map(|(_, matches)| matches).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -357,6 +359,16 @@ mod tests {
         let own: AddOwn = |node| node.arg(Arg::new("peers").long("peers").alias("nodes"));
         let matches = read(own, "app dev --nodes a").unwrap();
         assert_eq!(node_flags(&matches).get_one::<String>("peers").unwrap(), "a");
+    }
+
+    #[test]
+    fn program_keeps_its_own_command_try() {
+        let own: AddOwn = |node| node.subcommand(clap::Command::new("try").arg(Arg::new("what")));
+        let matches = read(own, "app --config a try again").unwrap();
+        assert!(!is_asked(&matches));
+        let what = matches.subcommand_matches("try").unwrap().get_one::<String>("what");
+        assert_eq!(what.unwrap(), "again");
+        assert!(read(|node| node, "app try npm start").is_err());
     }
 
     #[derive(clap::Args)]

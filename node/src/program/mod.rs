@@ -13,6 +13,7 @@ mod rebalance_command;
 mod status_command;
 mod terminal;
 mod token_command;
+mod try_command;
 mod watch_command;
 
 use std::error::Error;
@@ -20,7 +21,7 @@ use std::fmt;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use clap::ArgMatches;
+use clap::{ArgMatches, FromArgMatches as _};
 use tokio::runtime::Builder;
 
 use crate::compatibility::Behaviour;
@@ -97,11 +98,19 @@ impl<T> ProgramResult<Self> for Result<T, Box<dyn Error + Send + Sync>> {
 #[derive(Clone)]
 pub struct Program {
     configure: Arc<dyn Fn(&mut FullConfig) + Send + Sync>,
+    has_try: bool,
 }
 
 impl Program {
     pub fn new() -> Self {
-        Self { configure: Arc::new(|_| {}) }
+        Self { configure: Arc::new(|_| {}), has_try: false }
+    }
+
+    /// Adds the command `try` of the program `flotilla`, which runs a Node.js or Python application
+    /// on three nodes. Without this call, a program may have its own command of that name.
+    #[must_use]
+    pub fn with_try(self) -> Self {
+        Self { has_try: true, ..self }
     }
 
     /// Changes the settings after all sources are read, and before they are checked. The commands
@@ -112,7 +121,7 @@ impl Program {
             (self.configure)(config);
             change(config);
         };
-        Self { configure: Arc::new(configure) }
+        Self { configure: Arc::new(configure), has_try: self.has_try }
     }
 
     /// Runs a node, like the function [`main`].
@@ -162,17 +171,25 @@ impl Program {
     /// Also returns the program's own flags and subcommand: a struct with `#[derive(clap::Args)]`.
     pub fn parse_with<Flags: clap::Args>(self) -> (FullConfig, Flags) {
         let words = Vec::from_iter(std::env::args_os());
-        let (command_line, matches) =
-            commands::parse(Flags::augment_args, &words).unwrap_or_else(|error| error.exit());
+        let (command_line, matches) = commands::parse(Flags::augment_args, self.has_try, &words)
+            .unwrap_or_else(|error| error.exit());
+        if let Some(flags) = matches.subcommand_matches(try_command::NAME).filter(|_| self.has_try)
+        {
+            let flags =
+                try_command::TryFlags::from_arg_matches(flags).unwrap_or_else(|error| error.exit());
+            let run = || {
+                try_command::run(flags, &*self.configure)
+                    .unwrap_or_else(|failure| exit_code(Err(failure)).into())
+            };
+            std::process::exit(on_own_thread(run));
+        }
         let ended = if commands::is_asked(&matches) {
-            // A command may build a runtime, which a thread of another runtime must not do.
             let run = || match commands::run(command_line, &matches, &*self.configure) {
                 // The reader has seen enough, as in `flotilla settings | head`.
                 Err(failure) if is_closed_pipe(&failure) => 1,
                 result => exit_code(result),
             };
-            let ended = std::thread::scope(|scope| scope.spawn(run).join());
-            ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            on_own_thread(run)
         } else {
             let parsed = || -> Result<_, Failure> {
                 let flags = Flags::from_arg_matches(commands::node_flags(&matches))?;
@@ -220,6 +237,12 @@ impl Program {
         raise_open_files();
         Ok(config)
     }
+}
+
+/// A command may build a runtime, which a thread of another runtime must not do.
+fn on_own_thread<T: Send>(run: impl FnOnce() -> T + Send) -> T {
+    let ended = std::thread::scope(|scope| scope.spawn(run).join());
+    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 impl Default for Program {

@@ -140,7 +140,7 @@ fn command_clashes(node: &Command, all: &Command, later: &Command) -> Vec<Clash>
 pub(super) fn parse(
     command_line: &Command,
     words: &[OsString],
-    is_own: fn(&str) -> bool,
+    is_own: &dyn Fn(&str) -> bool,
 ) -> Result<ArgMatches, clap::Error> {
     let has_own_command = |matches: &ArgMatches| matches.subcommand_name().is_some_and(is_own);
     let strict = command_line.clone().try_get_matches_from(words);

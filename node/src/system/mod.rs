@@ -1,19 +1,48 @@
 //! Holds the code that differs between operating systems.
 //!
-//! `unix.rs` and `windows.rs` offer the same items. `linux.rs` has the features that other systems
-//! lack.
+//! `unix.rs` and `windows.rs` offer the same items, and so do their `_processes.rs`. `linux.rs` has
+//! the features that other systems lack.
 
 mod linux;
 #[cfg(unix)]
 mod unix;
+#[cfg(unix)]
+mod unix_processes;
 #[cfg(windows)]
 mod windows;
+#[cfg(windows)]
+mod windows_processes;
 
 pub(crate) use linux::{cork, machine_boot, set_batch_policy};
 #[cfg(unix)]
 pub(crate) use unix::*;
+#[cfg(unix)]
+pub(crate) use unix_processes::*;
 #[cfg(windows)]
 pub(crate) use windows::*;
+#[cfg(windows)]
+pub(crate) use windows_processes::*;
+
+/// A signal that stops a process: SIGINT, SIGTERM or SIGKILL.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Stop {
+    Interrupt,
+    Terminate,
+    Kill,
+}
+
+/// A running process of this machine.
+#[derive(Debug)]
+pub(crate) struct ProcessEntry {
+    pub(crate) pid: u32,
+    pub(crate) parent: u32,
+    /// The name of its executable file.
+    pub(crate) program: String,
+    /// Whether its environment has the variable that the caller looks for.
+    pub(crate) has_mark: bool,
+    /// Whether it is in another session than this process, as a daemon is.
+    pub(crate) is_detached: bool,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DiskSpace {

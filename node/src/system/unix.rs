@@ -13,7 +13,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::DiskSpace;
+use super::{DiskSpace, Stop};
 
 /// Whether a directory can be renamed while a file in it is open.
 pub(crate) const RENAMES_OPEN_DIRECTORIES: bool = true;
@@ -31,6 +31,11 @@ const MACOS_OPEN_FILES: u64 = 10_240;
 /// The shell command that sets an environment variable. `value` must need no quotes.
 pub(crate) fn export_command(name: &str, value: &str) -> String {
     format!("export {name}={value}")
+}
+
+/// The shell command that runs `command` with an environment variable.
+pub(crate) fn command_with(name: &str, value: &str, command: &str) -> String {
+    format!("{name}=\"{value}\" {command}")
 }
 
 /// Keeps the position of the file.
@@ -136,10 +141,10 @@ impl StopSignals {
     }
 
     /// Cancel-safe.
-    pub(crate) async fn recv(&mut self) {
+    pub(crate) async fn recv(&mut self) -> Stop {
         tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => Stop::Terminate,
+            _ = self.interrupt.recv() => Stop::Interrupt,
         }
     }
 }

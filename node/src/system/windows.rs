@@ -11,7 +11,7 @@ use std::path::Path;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::signal::windows::{CtrlBreak, CtrlC, CtrlClose, ctrl_break, ctrl_c, ctrl_close};
 
-use super::DiskSpace;
+use super::{DiskSpace, Stop};
 
 pub(crate) const RENAMES_OPEN_DIRECTORIES: bool = false;
 
@@ -23,6 +23,10 @@ pub(super) const FULL_DISK_ERRORS: [i32; 2] = [112, 39];
 /// For PowerShell.
 pub(crate) fn export_command(name: &str, value: &str) -> String {
     format!("$env:{name}=\"{value}\"")
+}
+
+pub(crate) fn command_with(name: &str, value: &str, command: &str) -> String {
+    format!("{}; {command}", export_command(name, value))
 }
 
 pub(crate) fn read_exact_at(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<()> {
@@ -117,11 +121,11 @@ impl StopSignals {
         Ok(Self { ctrl_c: ctrl_c()?, ctrl_break: ctrl_break()?, close: ctrl_close()? })
     }
 
-    pub(crate) async fn recv(&mut self) {
+    pub(crate) async fn recv(&mut self) -> Stop {
         tokio::select! {
-            _ = self.ctrl_c.recv() => {}
-            _ = self.ctrl_break.recv() => {}
-            _ = self.close.recv() => {}
+            _ = self.ctrl_c.recv() => Stop::Interrupt,
+            _ = self.ctrl_break.recv() => Stop::Interrupt,
+            _ = self.close.recv() => Stop::Terminate,
         }
     }
 }

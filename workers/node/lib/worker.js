@@ -363,7 +363,7 @@ class Worker {
     const named = keepsAdapter ? [] : [...this.server._nsps.keys()];
     const dynamic = !keepsAdapter && this.server.parentNsps.size > 0 ? ["*"] : [];
     warnOfIgnoredOptions(this.givenOptions);
-    const actual = { ...settings, "engine.path": path.replace(/\/$/, ""), "gateway.worker_timeout": timeout_ms };
+    const actual = { "gateway.worker_timeout": timeout_ms, ...settings, "engine.path": path.replace(/\/$/, "") };
     const toml = differingSettings(this.givenOptions, [...named, ...dynamic], actual);
     if (toml === "" || toml === this.#reportedSettings) return;
     this.#reportedSettings = toml;

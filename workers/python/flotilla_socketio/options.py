@@ -135,7 +135,9 @@ def worker_timeout(options: Options, welcome: dict[str, Any]) -> list[str]:
     timeout = options.get("ping_timeout") or PING_TIMEOUT
     interval = options.get("ping_interval") or PING_INTERVAL
     seconds = min(timeout + (interval[0] if isinstance(interval, tuple) else interval), MAX_SECONDS)
-    if timeout > PING_TIMEOUT and 1000 * min(timeout, seconds) > welcome.get("timeout_ms", math.inf):
+    # A node for development names the value that its settings would have in production.
+    actual = welcome.get("settings", {}).get("gateway.worker_timeout", welcome.get("timeout_ms", math.inf))
+    if timeout > PING_TIMEOUT and 1000 * min(timeout, seconds) > actual:
         return [f'gateway.worker_timeout = "{round(1000 * seconds)}ms"']
     return []
 

@@ -18,15 +18,15 @@ const ACCEPT_RETRY: Duration = Duration::from_secs(1);
 
 /// Which of the ready nodes gets a connection.
 #[derive(Clone, Copy)]
-pub(super) enum Spread {
+pub(in crate::program) enum Spread {
     InTurn,
     /// For commands that send several requests to one node.
     First,
 }
 
 /// Returns only if there is no `port`. The limit of open files bounds the connections.
-pub(super) async fn forward(
-    port: Option<Port>,
+pub(in crate::program) async fn forward(
+    port: Option<&Port>,
     nodes: &[NodeProcess],
     address_of: fn(&DevMember) -> SocketAddr,
     spread: Spread,

@@ -21,10 +21,9 @@ use crate::compatibility::Behaviour;
 use crate::config::{App, DevMember, FullConfig, NODES_DIR, SettingsReport};
 use crate::limits::raise_open_files;
 use crate::node::{Addresses, Greeting, Port, Signals, StartError};
-use balancer::{Spread, forward};
-use node_process::{NodeProcess, RESTART_DELAY};
 
-pub(super) use node_process::exit_with_parent;
+pub(super) use balancer::{Spread, forward};
+pub(super) use node_process::{NodeProcess, RESTART_DELAY, exit_with_parent};
 
 /// Runs until Ctrl-C or SIGTERM, or until a node fails at its first start.
 pub(super) fn run(settings: SettingsReport, count: usize) -> Result<(), Failure> {
@@ -47,7 +46,8 @@ async fn serve(config: &FullConfig, count: usize) -> Result<(), Failure> {
     let members = plan_members(count, clients.address.port())?;
     let _lock = lock_and_empty(&dir, &members)?;
     let metrics = prepare_scraping(&dir, admin.address, &members)?;
-    let nodes = members.into_iter().map(NodeProcess::new).collect::<io::Result<Vec<_>>>()?;
+    let node = |member| NodeProcess::new(member, std::env::args_os().skip(1).collect());
+    let nodes = members.into_iter().map(node).collect::<io::Result<Vec<_>>>()?;
 
     // The start of three nodes logs some 40 lines, which would bury the greeting.
     let is_quiet = config.development.as_ref().is_some_and(|it| it.has_preset_log_filter)
@@ -80,10 +80,10 @@ async fn serve(config: &FullConfig, count: usize) -> Result<(), Failure> {
         // The cluster is of use without a reader, too.
         let _ = writeln!(io::stdout(), "{}", greeting.text(config));
         tokio::join!(
-            forward(Some(clients), &nodes, |node| node.listen, Spread::InTurn),
-            forward(workers, &nodes, |node| node.gateway, Spread::InTurn),
-            forward(push, &nodes, |node| node.push, Spread::InTurn),
-            forward(Some(admin), &nodes, |node| node.admin, Spread::First),
+            forward(Some(&clients), &nodes, |node| node.listen, Spread::InTurn),
+            forward(workers.as_ref(), &nodes, |node| node.gateway, Spread::InTurn),
+            forward(push.as_ref(), &nodes, |node| node.push, Spread::InTurn),
+            forward(Some(&admin), &nodes, |node| node.admin, Spread::First),
         );
         Ok::<_, Failure>(())
     };
@@ -99,7 +99,7 @@ async fn serve(config: &FullConfig, count: usize) -> Result<(), Failure> {
 }
 
 /// Each run has a new cluster, because the number of nodes and their ports may differ.
-fn lock_and_empty(dir: &Path, members: &[DevMember]) -> Result<File, Failure> {
+pub(super) fn lock_and_empty(dir: &Path, members: &[DevMember]) -> Result<File, Failure> {
     let failed = |source| StartError::Write { path: dir.to_owned(), source };
     fs::create_dir_all(dir).map_err(failed)?;
     let lock = File::create(dir.join("lock")).map_err(failed)?;
@@ -121,7 +121,7 @@ fn lock_and_empty(dir: &Path, members: &[DevMember]) -> Result<File, Failure> {
 }
 
 /// A program with its own HTTP server does not report its port, so none may be left to the system.
-fn plan_members(count: usize, client_port: u16) -> io::Result<Vec<DevMember>> {
+pub(super) fn plan_members(count: usize, client_port: u16) -> io::Result<Vec<DevMember>> {
     // All stay bound until the end, so that no port is chosen twice.
     let mut taken = Vec::new();
     let mut free_address = || -> io::Result<SocketAddr> {

@@ -1,6 +1,7 @@
 //! Runs one node of `dev --nodes` as a process, and starts it again when it has ended.
 
 use std::cell::Cell;
+use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -19,7 +20,7 @@ use crate::program::terminal::Failure;
 use crate::system;
 
 /// Longer than the default of `cluster.lease`, so that the others declare the node dead.
-pub(super) const RESTART_DELAY: Duration = Duration::from_secs(5);
+pub(in crate::program) const RESTART_DELAY: Duration = Duration::from_secs(5);
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -39,10 +40,13 @@ pub(in crate::program) fn exit_with_parent() {
     });
 }
 
-pub(super) struct NodeProcess {
-    pub(super) member: DevMember,
+pub(in crate::program) struct NodeProcess {
+    pub(in crate::program) member: DevMember,
     /// Read once, because Linux changes the answer when a build replaces the file.
     program: PathBuf,
+    /// They begin with `dev`.
+    arguments: Vec<OsString>,
+    gets_ctrl_c: bool,
     child: Mutex<Option<Child>>,
     pid: Cell<u32>,
     is_ready: watch::Sender<bool>,
@@ -51,10 +55,12 @@ pub(super) struct NodeProcess {
 }
 
 impl NodeProcess {
-    pub(super) fn new(member: DevMember) -> io::Result<Self> {
+    pub(in crate::program) fn new(member: DevMember, arguments: Vec<OsString>) -> io::Result<Self> {
         Ok(Self {
             member,
             program: std::env::current_exe()?,
+            arguments,
+            gets_ctrl_c: true,
             child: Mutex::default(),
             pid: Cell::default(),
             is_ready: watch::Sender::default(),
@@ -63,26 +69,31 @@ impl NodeProcess {
         })
     }
 
+    /// Lets the node outlast the other processes of the terminal.
+    pub(in crate::program) fn without_ctrl_c(self) -> Self {
+        Self { gets_ctrl_c: false, ..self }
+    }
+
     /// Hides Flotilla's lines of the level `INFO`. Warnings and a program's own output stay.
     pub(super) fn set_quiet(&self, is_quiet: bool) {
         self.is_quiet.set(is_quiet);
     }
 
-    pub(super) fn is_ready(&self) -> bool {
+    pub(in crate::program) fn is_ready(&self) -> bool {
         *self.is_ready.borrow()
     }
 
-    pub(super) async fn ready(&self) {
+    pub(in crate::program) async fn ready(&self) {
         // The sender lives as long as `self`, so this does not fail.
         let _ = self.is_ready.subscribe().wait_for(|is_ready| *is_ready).await;
     }
 
-    pub(super) fn kill_command(&self) -> String {
+    pub(in crate::program) fn kill_command(&self) -> String {
         format!("{} {}", system::KILL_COMMAND, self.pid.get())
     }
 
     /// Fails if the node ends before it was ever ready.
-    pub(super) async fn keep_running(&self) -> Result<(), Failure> {
+    pub(in crate::program) async fn keep_running(&self) -> Result<(), Failure> {
         let name = &self.member.name;
         loop {
             let end = match self.run_once().await {
@@ -99,7 +110,7 @@ impl NodeProcess {
     }
 
     /// The data of the node is of no further use, so it needs no drain.
-    pub(super) async fn kill(&self) {
+    pub(in crate::program) async fn kill(&self) {
         if let Some(child) = &mut *self.child.lock().await {
             // It may have ended already.
             let _ = child.kill().await;
@@ -107,12 +118,15 @@ impl NodeProcess {
     }
 
     async fn run_once(&self) -> io::Result<std::process::ExitStatus> {
-        // The first argument is `dev`. The program's own flags may end with a list.
-        let mut arguments: Vec<_> = std::env::args_os().skip(1).collect();
+        // The program's own flags may end with a list.
+        let mut arguments = self.arguments.clone();
         let member = serde_json::to_string(&self.member).expect("addresses are plain values");
         arguments.insert(1, format!("--{MEMBER_FLAG}={member}").into());
         let mut command = Command::new(&self.program);
         command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        if !self.gets_ctrl_c {
+            system::leave_process_group(&mut command);
+        }
         let mut slot = self.child.lock().await;
         let child = slot.insert(command.spawn()?);
         self.pid.set(child.id().unwrap_or_default());
@@ -150,8 +164,7 @@ impl NodeProcess {
     async fn follow_readiness(&self) {
         let mut is_restart = self.was_ready.get();
         loop {
-            let is_ready =
-                timeout(PROBE_TIMEOUT, self.probe()).await.is_ok_and(|it| it == Some(true));
+            let is_ready = self.get("/readyz").await.is_some();
             self.is_ready.send_replace(is_ready);
             if is_ready {
                 self.was_ready.set(true);
@@ -167,12 +180,14 @@ impl NodeProcess {
         }
     }
 
-    async fn probe(&self) -> Option<bool> {
+    /// Returns the body of a successful response of the node's admin port.
+    pub(in crate::program) async fn get(&self, path: &str) -> Option<String> {
         let address = self.member.admin;
-        let request = Request::get("/readyz").header(header::HOST, address.to_string());
+        let request = Request::get(path).header(header::HOST, address.to_string());
         let request = request.header(header::CONNECTION, "close").body(Default::default()).ok()?;
-        let (status, _) = exchange(TcpStream::connect(address).await.ok()?, request).await.ok()?;
-        Some(status.is_success())
+        let response = async { exchange(TcpStream::connect(address).await?, request).await };
+        let (status, body) = timeout(PROBE_TIMEOUT, response).await.ok()?.ok()?;
+        status.is_success().then_some(body)
     }
 }
 

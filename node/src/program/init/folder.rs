@@ -38,8 +38,7 @@ pub(super) struct Folder {
 impl Folder {
     /// Creates nothing yet.
     pub(super) fn open(dir: &Path) -> Result<Self, Failure> {
-        // The program and a clone of its repository have the default name, too.
-        if dir.is_file() || dir.join("Cargo.toml").exists() {
+        if is_foreign(dir) {
             let dir = dir.display();
             return Err(
                 format!("{dir} is a file or a project; name another folder in --dir").into()
@@ -145,6 +144,11 @@ impl Folder {
     pub(super) fn explain<T>(&self, name: &str, result: io::Result<T>) -> Result<T, Failure> {
         result.map_err(|error| format!("{}: {error}", self.path(name).display()).into())
     }
+}
+
+/// The program and a clone of its repository have the default name of the folder, too.
+pub(super) fn is_foreign(dir: &Path) -> bool {
+    dir.is_file() || dir.join("Cargo.toml").exists()
 }
 
 fn hash(bytes: &[u8]) -> String {

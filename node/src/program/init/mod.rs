@@ -10,21 +10,21 @@ mod machines;
 mod summary;
 
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
 use serde::{Deserialize, Serialize};
 
 use super::terminal::{Failure, print_notices};
 use crate::compatibility::Compatibility;
-use crate::config::{FullConfig, Placement, SettingsReport};
+use crate::config::{FullConfig, Placement, SETTINGS_OF_INIT, SettingsReport};
 use app_machine::AppOn;
 use files::{MERGED_SETTINGS, SECRETS, SETTINGS, SettingsChoices};
 use folder::Folder;
 use machines::{Machines, Nodes};
 
 // A doc comment would become the command's help text.
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
 pub(super) struct InitFlags {
     /// What handles the clients [default: node, or the value of the last run]
     #[arg(long, value_enum)]
@@ -63,7 +63,7 @@ pub(super) struct InitFlags {
 
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-enum Backend {
+pub(super) enum Backend {
     /// Workers in Node.js
     #[default]
     Node,
@@ -88,10 +88,7 @@ pub(super) fn init(flags: InitFlags) -> Result<(), Failure> {
         return Err(usage("--shared-state is for workers in Node.js or Python; leave it out"));
     }
     let machines = choose_machines(&flags, backend, folder.record.machines.as_ref())?;
-    let settings = write_settings(&mut folder, &flags, backend)?;
-    folder.record.backend = backend;
-    folder.record.compatibility = settings.compatibility.clone().filter(|it| !it.is_empty());
-    folder.record.drains_handlers = settings.drain_handlers;
+    let settings = write_and_record_settings(&mut folder, &flags, backend)?;
     let before = std::mem::replace(&mut folder.record.machines, machines.clone());
     let written = machines
         .as_ref()
@@ -106,6 +103,33 @@ pub(super) fn init(flags: InitFlags) -> Result<(), Failure> {
         print_notices(read.notices());
     }
     app_machine::check_edited_files(&folder)
+}
+
+/// Writes the settings of `init --no-recovery` for the command `try`, and prints nothing.
+pub(super) fn write_first_settings(backend: Backend) -> Result<(), Failure> {
+    let dir = Path::new(SETTINGS_OF_INIT).parent().expect("the file is in a folder");
+    if folder::is_foreign(dir) {
+        let dir = dir.display();
+        let problem =
+            format!("cannot write {SETTINGS_OF_INIT}, because ./{dir} is a file or a project");
+        return Err(format!("{problem}. Move it out of your application's folder").into());
+    }
+    let mut folder = Folder::open(dir)?;
+    let flags = InitFlags { no_recovery: true, ..InitFlags::default() };
+    write_and_record_settings(&mut folder, &flags, backend)?;
+    folder.save_record()
+}
+
+fn write_and_record_settings(
+    folder: &mut Folder,
+    flags: &InitFlags,
+    backend: Backend,
+) -> Result<FullConfig, Failure> {
+    let settings = write_settings(folder, flags, backend)?;
+    folder.record.backend = backend;
+    folder.record.compatibility = settings.compatibility.clone().filter(|it| !it.is_empty());
+    folder.record.drains_handlers = settings.drain_handlers;
+    Ok(settings)
 }
 
 /// A flag that is left out keeps the value of the last run.

@@ -138,7 +138,8 @@ impl Gateway {
             login_waits: login_waits.filter(|(_, wait)| *wait >= LONG_WAIT).collect(),
             has_turned_away: is_recent && cluster_workers == 0,
             has_lost_worker: router.has_lost_worker,
-            recent_losses,
+            // A reloader such as nodemon kills the worker at each save.
+            recent_losses: if self.node.is_for_development { 0 } else { recent_losses },
             has_one_process: self.node.has_one_process,
         }
     }

@@ -1,8 +1,9 @@
 //! Tells a worker that one of its frames had no effect, and why.
 
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::link::Link;
+use crate::apps::services::admin_ui;
 use crate::apps::services::gateway::protocol::{Json, SocketNumber};
 use crate::metrics::worker_metrics::FRAMES_REFUSED;
 use crate::server::ErrorKind;
@@ -39,6 +40,20 @@ impl Link {
             let (problem, code) = (Json(problem), Json(code));
             self.outgoing
                 .queue_frame("warning", format_args!("{problem},{code},{request},{socket}"));
+        }
+    }
+
+    /// Logs if the worker serves the namespace of the admin UI now, and has not done so `before`.
+    pub(super) fn warn_of_hidden_namespace(&self, before: &[String]) {
+        let is_hidden = |names: &[String]| names.iter().any(|name| name == admin_ui::NAMESPACE);
+        if self.gateway.node.has_admin_ui && is_hidden(&self.hello.namespaces) && !is_hidden(before)
+        {
+            warn!(
+                worker = self.hello.name,
+                namespace = admin_ui::NAMESPACE,
+                "the admin UI hides a namespace of a worker; to serve it, start the node with \
+                 --apps gateway"
+            );
         }
     }
 

@@ -1,0 +1,128 @@
+//! The command `try`, which runs an application as the worker of three nodes on this machine.
+//!
+//! 1. `launch.rs` finds the worker package, and builds the command that loads it.
+//! 2. `cluster.rs` runs the nodes, with the parts of `dev --nodes`.
+//! 3. `application.rs` starts and stops the command. `process_tree.rs` finds its other processes.
+//! 4. `report.rs` tells the user whether the application has become a worker.
+//!
+//! `deploy/npm/flotilla.js` changes with this folder: it leaves the terminal to this command.
+
+mod application;
+mod cluster;
+mod launch;
+mod process_tree;
+mod report;
+
+use std::cell::Cell;
+use std::ffi::OsString;
+use std::path::Path;
+use std::pin::pin;
+
+use clap::{Args as _, Command};
+use tokio::runtime::Builder;
+
+use super::init;
+use super::terminal::Failure;
+use crate::config::{FullConfig, SETTINGS_OF_INIT};
+use crate::limits::raise_open_files;
+use crate::system::{self, Stop, StopSignals};
+use application::Application;
+use cluster::Cluster;
+use launch::Launch;
+
+pub(super) const NAME: &str = "try";
+
+const EXAMPLES: &str = "\
+Examples:
+  npx flotilla try npm start
+  flotilla try uvicorn main:app
+  uv run flotilla try uvicorn main:app
+
+The nodes read flotilla/settings.toml. If that file is missing, this command writes it.
+Ctrl-C or the application's exit stops everything. The exit code is the application's.";
+
+// A doc comment would become the command's help text.
+#[derive(clap::Args)]
+pub(super) struct TryFlags {
+    /// The command that starts your application, with its arguments
+    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
+    command: Vec<OsString>,
+
+    #[arg(long = process_tree::GUARD_FLAG, hide = true)]
+    is_guard: bool,
+}
+
+pub(super) fn definition() -> Command {
+    TryFlags::augment_args(Command::new(NAME))
+        .about("Run your Node.js or Python application on three nodes on this machine")
+        .after_help(EXAMPLES)
+        .arg_required_else_help(true)
+        .display_order(0)
+}
+
+/// Returns the application's exit code.
+pub(super) fn run(flags: TryFlags, change: &dyn Fn(&mut FullConfig)) -> Result<i32, Failure> {
+    if flags.is_guard {
+        process_tree::guard(&flags.command[0].to_string_lossy());
+        return Ok(0);
+    }
+    let launch = Launch::prepare(&flags.command)?;
+    if !Path::new(SETTINGS_OF_INIT).exists() {
+        init::write_first_settings(launch.backend())?;
+        report::say(&format!("Wrote {SETTINGS_OF_INIT}."));
+    }
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let mut signals = StopSignals::new()?;
+        let cluster = Cluster::prepare(change)?;
+        let result = tokio::select! {
+            failure = cluster.serve() => Err(failure),
+            code = run_application(&launch, &cluster, &mut signals) => code,
+        };
+        cluster.kill().await;
+        result
+    })
+}
+
+/// The nodes serve until this returns, because a worker needs them for a graceful shutdown.
+async fn run_application(
+    launch: &Launch,
+    cluster: &Cluster,
+    signals: &mut StopSignals,
+) -> Result<i32, Failure> {
+    tokio::select! {
+        () = cluster.ready() => {}
+        stop = signals.recv() => return Ok(if stop == Stop::Interrupt { 130 } else { 143 }),
+    }
+    report::say(&format!("Three nodes are running. Starting: {}\n", launch.text));
+    let mut application = Application::start(launch, cluster.variables())?;
+    // Only now, because the application would inherit the limit.
+    raise_open_files();
+
+    let has_worker = Cell::new(false);
+    let tree = application.tree().clone();
+    let mut front = pin!(async {
+        let node = report::wait_for_worker(launch, cluster, &tree).await;
+        has_worker.set(true);
+        let clients = cluster.open_client_port().await;
+        report::greet(cluster, &clients, &node);
+        cluster.serve_clients(clients).await
+    });
+    let stop = tokio::select! {
+        biased;
+        stop = signals.recv() => Some(stop),
+        () = application.exited() => None,
+        never = &mut front => match never {},
+    };
+    let was_worker = has_worker.get();
+    let has_left_processes = stop.is_none() && !tree.members().is_empty();
+    let status = tokio::select! {
+        status = application.stop(stop, signals) => status?,
+        never = &mut front, if was_worker => match never {},
+    };
+    if !was_worker {
+        let ending = report::Ending { status, was_stopped: stop.is_some(), has_left_processes };
+        report::explain_failure(cluster, &ending);
+    }
+    Ok(system::shell_exit_code(status))
+}

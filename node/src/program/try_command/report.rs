@@ -1,0 +1,136 @@
+//! Tells the user of `try` whether the application runs on the cluster, and what to do if not.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write as _};
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::cluster::{ClientPort, Cluster, other_port};
+use super::launch::Launch;
+use super::process_tree::ProcessTree;
+use crate::program::dev_cluster::RESTART_DELAY;
+use crate::program::init::Backend;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Longer than the 5 s after which a worker package gives its own, more exact reason.
+const PATIENCE: Duration = Duration::from_secs(8);
+
+const CURE_FOR_NODE: &str = "\
+  Make this the first line of its entry file. Bun, Deno, pm2, Yarn 4 and Turborepo can need it:
+      import \"@flotilla/socket.io/register\";      or: require(\"@flotilla/socket.io/register\");
+  If you bundle the server, mark socket.io as external. Your launcher must pass FLOTILLA_URL on.";
+
+const CURE_FOR_PYTHON: &str = "\
+  The command must serve an application of python-socketio or Flask-SocketIO. Without a web server,
+  call sio.start(). Your launcher must pass FLOTILLA_URL and PYTHONPATH on, and python -I ignores them.";
+
+const CURE_FOR_DETACHING: &str = "\
+  A launcher that detaches must stay in the foreground here. Remove what it still runs, as with
+  `pm2 delete NAME`. Then give the application's own command, or `pm2-runtime start` for `pm2 start`.";
+
+/// How an application has ended that never was a worker.
+pub(super) struct Ending {
+    pub(super) status: ExitStatus,
+    /// Whether `try` has received a signal.
+    pub(super) was_stopped: bool,
+    /// Whether other processes of the application were running when the command exited.
+    pub(super) has_left_processes: bool,
+}
+
+pub(super) fn say(text: &str) {
+    // The application is of use without a reader, too.
+    let _ = writeln!(io::stdout(), "{text}");
+}
+
+pub(super) fn warn(text: &str) {
+    // If this fails, there is no other place for the warning.
+    let _ = io::stderr().write_all(format!("\nflotilla: {text}\n").as_bytes());
+}
+
+/// Returns the name of the node to which the application's first worker has linked.
+pub(super) async fn wait_for_worker(
+    launch: &Launch,
+    cluster: &Cluster,
+    tree: &ProcessTree,
+) -> String {
+    let mut warn_at = Some(Instant::now() + PATIENCE);
+    let mut strangers = BTreeSet::new();
+    loop {
+        for (name, node) in cluster.workers().await {
+            if strangers.contains(&name) {
+                continue;
+            }
+            // The default name of a worker ends with its process id.
+            let pid = name.rsplit_once('-').and_then(|(_, pid)| pid.parse().ok());
+            let has_default_name = std::env::var_os("FLOTILLA_WORKER_NAME").is_none();
+            let Some(pid) = pid.filter(|pid| has_default_name && tree.is_stranger(*pid)) else {
+                return node;
+            };
+            warn(&format!(
+                "process {pid} is a worker of these nodes, but this command has not started it. \
+                 Stop it, or it takes clients of your application"
+            ));
+            strangers.insert(name);
+        }
+        if warn_at.take_if(|at| *at <= Instant::now()).is_some() {
+            warn(&format!(
+                "your application is NOT on Flotilla so far: no worker has connected in {} s.\n  \
+                 If it is still starting, wait. Otherwise, its own port serves clients without the \
+                 cluster.\n  {}\n",
+                PATIENCE.as_secs(),
+                cure(launch)
+            ));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// `node` has the worker. All clients notice the crash of that node, whichever node they are on.
+pub(super) fn greet(cluster: &Cluster, clients: &ClientPort, node: &str) {
+    let url = cluster.url("http", clients.address);
+    let mut rows = vec![
+        ("Clients", format!("your own port as before, or {url}")),
+        ("Status", format!("http://{}/", cluster.admin.address)),
+    ];
+    if let Some(file) = cluster.token_secret_file() {
+        rows.push(("Tokens", format!("HS256, with the secret in {}", file.display())));
+    }
+    let mut nodes = cluster.nodes.iter();
+    let node = nodes.find(|it| it.member.name == node).unwrap_or(&cluster.nodes[0]);
+    let kill = node.kill_command();
+    let seconds = RESTART_DELAY.as_secs();
+    let effect = format!("crashes a node. Clients reconnect, and it returns after {seconds} s");
+    rows.push(("Try it", format!("{kill}   {effect}")));
+    let rows: String = rows.iter().map(|(name, text)| format!("  {name:10}{text}\n")).collect();
+    say(&format!("\nYour application now runs on Flotilla. Ctrl-C stops it.\n{rows}"));
+}
+
+pub(super) fn explain_failure(cluster: &Cluster, ending: &Ending) {
+    let Ending { status, was_stopped, has_left_processes } = *ending;
+    let verdict = "your application has NOT run on Flotilla";
+    warn(&if was_stopped {
+        format!("{verdict}: no worker has connected")
+    } else if status.success() {
+        let cure = if has_left_processes { "" } else { "\n  If it is no server, that is right." };
+        format!(
+            "{verdict}: the command has exited before a worker connected.{cure}\n  \
+             {CURE_FOR_DETACHING}"
+        )
+    } else {
+        let ports = [&cluster.admin, &cluster.workers, &cluster.push];
+        let [admin, gateway, push] = ports.map(|it| it.address.port());
+        format!(
+            "{verdict}: the command has failed ({status}). Its own output has the cause.\n  \
+             If it needs port {admin}, {gateway} or {push}, move admin.address, gateway.address or \
+             push.address:\n      {}",
+            other_port("admin.address", cluster.admin.address)
+        )
+    });
+}
+
+fn cure(launch: &Launch) -> &'static str {
+    if launch.backend() == Backend::Python { CURE_FOR_PYTHON } else { CURE_FOR_NODE }
+}
