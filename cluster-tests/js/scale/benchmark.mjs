@@ -1,4 +1,4 @@
-// What each call costs as the number of sockets grows: `make bench-scale`. docs/sizing.md explains the method.
+// What each call costs as the number of sockets grows: `make bench-scale`. BENCHMARKS.md explains the method.
 
 import { parseArgs } from "node:util";
 import { FLOTILLA } from "../../../workers/test/lib/cluster.mjs";
