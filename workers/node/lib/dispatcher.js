@@ -61,6 +61,9 @@ const SOCKET_FRAMES = {
 /** These never wait: the code after an `await` must see the result of its change. */
 const STATE_FRAMES = new Set(["room", "rooms", "session", "outbox"]);
 
+/** These begin the handlers that the next worker would run again. */
+const REPEATED_FRAMES = new Set(["connect", "connected", "event"]);
+
 /**
  * A node does not say why a frame is invalid. These are the causes that an application can have.
  * @param {string} warning
@@ -126,6 +129,8 @@ class Dispatcher {
   objection;
   /** @type {string | undefined} how the cluster knows this link */
   linkId;
+  /** @type {number | undefined} after this silence, the cluster declares the link's node dead */
+  deadAfterMs;
   /** @type {string | null} */
   placement = null;
   /** By the last frame `lease` or `connect`. */
@@ -155,13 +160,15 @@ class Dispatcher {
   /** @type {string | null | undefined} of the link's node */
   #incarnation;
   #checksDeath = false;
+  /** The events of the node's own clients that have not run, because the link had ended. */
+  #skippedEvents = 0;
 
   /**
    * @param {import("./worker").Worker} worker
    * @param {import("./dialer").Attempt} attempt that has opened its WebSocket
-   * @param {string} [replaces] the `linkId` of the link that the worker has lost
+   * @param {import("./lost-link").LostLink} [lostLink]
    */
-  constructor(worker, { url, ws }, replaces) {
+  constructor(worker, { url, ws }, lostLink) {
     this.worker = worker;
     this.url = url;
     this.questions = worker.questions;
@@ -189,7 +196,7 @@ class Dispatcher {
       namespaces,
     };
     /** @type {Link} */
-    this.link = new Link(ws, { ...this.#hello, replaces, preferred: worker.prefers(url) }, this);
+    this.link = new Link(ws, { ...this.#hello, ...lostLink, preferred: worker.prefers(url) }, this);
   }
 
   get behaviours() {
@@ -220,17 +227,29 @@ class Dispatcher {
   /** @param {any[]} frame */
   receive(frame) {
     if (this.objection) return;
+    if (!this.link.isOpen && this.#skipsAfterClose(frame)) return;
     if (frame[0] === "connect") return this.#receiveConnect(new Connect(frame));
     const connection = this.#connectionOf(frame);
-    // Frames can arrive in one read with the close of their link. The next worker gets them again, and the broadcasts
-    // of their handlers would also wait for this worker's next link.
-    if (!this.link.isOpen && connection?.details.remote && this.worker.options.handover === "seamless") return;
     if (frame[0] === "event") this.adoptions.holdFrames(this.handles.get(frame[1]));
     if (!connection?.heldFrames?.isHolding) return this.#handle(frame, connection);
     connection.heldFrames.add(() => {
       this.link.step += 1;
       this.#handle(frame, connection);
     });
+  }
+
+  /**
+   * Frames can arrive in one read with the close of their link. The next worker gets them again, and the broadcasts
+   * of their handlers would also wait for this worker's next link.
+   * @param {any[]} frame
+   */
+  #skipsAfterClose(frame) {
+    if (this.worker.options.handover !== "seamless") return false;
+    const connection = this.#connectionOf(frame);
+    if (connection?.details.remote) return true;
+    if (!this.behaviours.has("backlog_ends_with_link")) return false;
+    if (connection && frame[0] === "event") this.#skippedEvents += 1;
+    return REPEATED_FRAMES.has(frame[0]);
   }
 
   /** @param {Connect} connect */
@@ -268,9 +287,7 @@ class Dispatcher {
       ([kind, s]) => SOCKET_FRAMES[kind] && this.handles.get(s)?.connection.details.remote === false,
     );
     if (!hasLostLease && !this.behaviours.has("backlog_ends_with_link")) return local;
-    const { length } = local.filter(([kind]) => kind === "event");
-    if (length > 0)
-      warn(`The link has ended before ${length} events of its node's clients ran. They are lost if that node has died`);
+    this.#skippedEvents += local.filter(([kind]) => kind === "event").length;
     return [];
   }
 
@@ -306,6 +323,7 @@ class Dispatcher {
   /** @param {import("./link").Welcome} welcome of the first node, or of the node to which the link has moved */
   #configure(welcome) {
     this.linkId = welcome.link;
+    this.deadAfterMs = welcome.dead_after_ms;
     this.#incarnation = welcome.incarnation;
     this.features = new Set(welcome.features);
     this.maxDataBytes = welcome.max_data_bytes;
@@ -350,7 +368,7 @@ class Dispatcher {
     this.#checksDeath = true;
     const isDead = await isDeclaredDead(this.worker.options, this.url, incarnation, isNeeded);
     this.#checksDeath = false;
-    if (isDead && isNeeded()) this.link.fail({ reason: "the cluster has declared it dead" });
+    if (isDead && isNeeded()) this.link.fail({ reason: "the cluster has declared it dead", isStall: true });
   }
 
   /** Gives a silent link up before its timeout, if a node answers. */
@@ -364,7 +382,7 @@ class Dispatcher {
       await untilNodeAnswers(this.worker.options, this.url, inquiry.signal);
       const isLost = !inquiry.signal.aborted && this.link.isOverdue;
       inquiry.abort();
-      if (isLost) this.link.fail({ reason: "it is silent, although a node answers new connections" });
+      if (isLost) this.link.fail({ reason: "it is silent, although a node answers new connections", isStall: true });
     }
   }
 
@@ -693,6 +711,11 @@ class Dispatcher {
   /** Cleans up when the link closes or lingers. If the link broke, the clients of its node count as disconnected. */
   async end() {
     clearInterval(this.#sweeps);
+    const skipped = this.#skippedEvents;
+    if (skipped > 0)
+      warn(
+        `The link has ended before ${skipped} events of its node's clients ran. They are lost if that node has died`,
+      );
     this.#move?.abort();
     this.#inquiry?.abort();
     // Its timers keep the process alive.

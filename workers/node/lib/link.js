@@ -21,7 +21,7 @@ const { NO_LISTENER } = require("./websocket");
 /** @import { WebSocketClient } from "./websocket" */
 /**
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, silence_ms?: number, max_message_bytes: number, max_data_bytes: number }} Limits
- * @typedef {Limits & { node: string, link?: string, incarnation?: string | null, arrival?: string, port: number, tls: boolean, path: string, proxy_secret?: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
+ * @typedef {Limits & { node: string, link?: string, dead_after_ms?: number, incarnation?: string | null, arrival?: string, port: number, tls: boolean, path: string, proxy_secret?: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
  * @typedef {import("./websocket").Failure} Failure
  * @typedef {{ receive(frame: any[]): void, isUrgent(frame: any[]): boolean, salvage(backlog: any[][], hasLostLease: boolean): any[][], finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
  */
@@ -73,7 +73,8 @@ class Link {
   #hasLostLease = false;
   #lease = new Lease(() => {
     this.#hasLostLease = true;
-    this.#ws.fail({ reason: "it has not renewed the lease, so this worker has given up its placement keys" });
+    const reason = "it has not renewed the lease, so this worker has given up its placement keys";
+    this.#ws.fail({ reason, isStall: true });
   });
   /** Whether the bytes that were just read have completed a message or a ping. */
   #hasCompleted = false;
@@ -225,7 +226,7 @@ class Link {
       // The node's pings wait behind its large message, so they get an answer in advance.
       if (partialReads !== this.#partialReads) (this.#previous ?? this.#ws).pong();
       partialReads = this.#partialReads;
-      if (timeout) this.#ws.fail({ reason: timeout });
+      if (timeout) this.#ws.fail({ reason: timeout, isStall: true });
       else if (!this.isLingering) this.#receiver.checkSilence();
     });
     this.#heartbeat = heartbeat;

@@ -12,6 +12,7 @@ const { Fetches } = require("./fetches");
 const { reportLink, warnOfOlderNode } = require("./first-link");
 const { JobCalls } = require("./job-calls");
 const { frameBytes } = require("./link");
+const { lostLinkOf, stallNote } = require("./lost-link");
 const { differingSettings, warnOfIgnoredOptions } = require("./node-settings");
 const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
@@ -240,7 +241,7 @@ class Worker {
     const refusing = new Set();
     /** @type {URL[]} addresses without their paths */
     const fallbacks = [];
-    /** @type {string | undefined} */
+    /** @type {import("./lost-link").LostLink | undefined} */
     let lostLink;
     const dialer = new Dialer(this.options, signal);
     this.preferredUrl = findPreferredUrl(urls);
@@ -255,9 +256,11 @@ class Worker {
       const { url } = dispatcher ?? attempt;
       const given = this.#givenUrls.get(url) ?? url;
       failures += 1;
+      let note = "";
       if (dispatcher && dispatcher.state !== "dialling") {
         failures = 0;
-        lostLink = dispatcher.state === "released" ? undefined : dispatcher.linkId;
+        lostLink = dispatcher.state === "released" ? undefined : lostLinkOf(dispatcher.linkId, failure);
+        note = stallNote(failure, dispatcher.deadAfterMs);
         nextUrl = urlsAfter(urls, given);
         await dispatcher.end();
       }
@@ -280,7 +283,7 @@ class Worker {
         this.#hasWarnedOfLink = true;
         warn(
           fault ??
-            `No link to the node at ${url.host}: ${failure.reason}. Trying the nodes of FLOTILLA_URL until one answers`,
+            `No link to the node at ${url.host}: ${failure.reason}. Trying the nodes of FLOTILLA_URL until one answers${note}`,
         );
       }
       const pause = Math.min(20 * 2 ** failures, MAX_REDIAL_MS);

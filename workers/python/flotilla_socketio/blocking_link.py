@@ -362,6 +362,8 @@ class BlockingLink:
             raise self._failure
         if (ticket := self._core.receive(self._take_frames())) is not None:
             self._eio.start_background_task(self._dial_for_move, ticket)
+        if self._reading.has_close_frame:
+            self._core.note_close_frame()
         self._core.begin_turn()
         self._threads.run_turn()
         with self._write_lock:

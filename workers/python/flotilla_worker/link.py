@@ -460,6 +460,8 @@ class Link:
     async def _handle(self) -> None:
         while await self._has_frames.wait():
             async with self._turn:
+                if self._reading.protocol.close_rcvd:
+                    self.core.note_close_frame()
                 self.core.begin_turn()
                 if self.core.is_leaving:
                     self.leaving.set()

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Protocol
 from .backlog_report import BacklogReport
 from .compatibility import Compatibility
 from .liveness import Liveness
+from .lost_link import LostLink
 from .open_events import OpenEvents
 from .outbox import Message, Outbox
 from .payload import Frame, to_json
@@ -35,6 +36,8 @@ RESTART_SECONDS = 0.5
 # After this time, the link also writes between two handlers. The node would give a silent worker up.
 REPORT_SECONDS = 0.1
 SOCKET_FRAMES = ("event", "connected", "disconnected", "room", "rooms", "session")
+# These begin the handlers that the next worker would run again.
+REPEATED_FRAMES = ("connect", "connected", "event")
 LEFT_EVENTS = "the link has ended before %d events of its node's clients ran. They are lost if that node has died"
 
 
@@ -164,10 +167,12 @@ class LinkCore:
         self._outbox = Outbox(node.welcome["max_message_bytes"], wake)
         self._backlog = BacklogReport(self._outbox)
         self._backlog.is_wanted = has_reports(node.welcome)
-        self._id: str | None = node.welcome.get("link")
+        self._welcome = node.welcome
         # The node limits the frames that are not done.
         self._inbox = deque[Frame]()
         self._added_frames = 0
+        # The events of the node's own clients that have not run, because the node had closed the link.
+        self._skipped_events = 0
         # For each frame of the running turn that is not reported as done: the number of jobs before it.
         self._turn: list[int] = []
         self._turn_frames = FIRST_TURN_FRAMES
@@ -232,6 +237,13 @@ class LinkCore:
         self._added_frames += len(frames)
         return ticket
 
+    def note_close_frame(self) -> None:
+        """Called before each turn that follows this frame. No `done` can leave, so the next worker gets the events."""
+        if self._may_salvage or self._receiver.reconnects:
+            return
+        self._skipped_events += sum(frame[0] == "event" and self._receiver.is_local(frame[1]) for frame in self._inbox)
+        self._inbox = deque(frame for frame in self._inbox if frame[0] not in REPEATED_FRAMES)
+
     def begin_turn(self) -> None:
         """Submits the jobs of the next frames. The caller runs each up to its first wait, and then calls `end_turn`."""
         self._turn_began = self._clock()
@@ -282,7 +294,7 @@ class LinkCore:
             self.begin_turn()
             yield
             self.end_turn()
-        if count := sum(frame[0] == "event" for frame in self._inbox):
+        if count := self._skipped_events + sum(frame[0] == "event" for frame in self._inbox):
             log.warning(LEFT_EVENTS, count)
 
     def needs_report(self) -> bool:
@@ -332,7 +344,7 @@ class LinkCore:
         messages = list(self.take_messages())
         messages.append([to_json([0, ["moved", node.welcome["arrival"]]])])
         self._move = Move.SWITCHING
-        self._id = node.welcome.get("link")
+        self._welcome = node.welcome
         self._outbox.max_bytes = node.welcome["max_message_bytes"]
         self._backlog.is_wanted = has_reports(node.welcome)
         self.liveness.note_welcome(node.welcome, node.compatibility)
@@ -404,7 +416,7 @@ class LinkCore:
         """Called when the reader has stopped."""
         self._ended_at = self._clock()
         self.liveness.note_awake(self._ended_at)
-        self._nodes.lost_link = None if "released" in self._steps else self._id
+        self._nodes.lost_link = None if "released" in self._steps else LostLink(self._welcome)
         self._outbox.close()
         self._receiver.events.note_end_of_link()
         self._receiver.end("released" in self._steps, self._host.is_stopping)

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
+from .lost_link import LostLink
 from .namespaces import Namespaces
 from .payload import to_json
 from .preferred_node import find_preferred_url
@@ -115,8 +116,8 @@ class Nodes:
         self._preferred = find_preferred_url(urls)
         # The URL that the next link tries first.
         self.first_choice = self._preferred
-        # The id of the last link, if it has ended without a handover. The cluster may not have noticed that yet.
-        self.lost_link: str | None = None
+        # The last link, if it has ended without a handover. The cluster may not have noticed that yet.
+        self.lost_link: LostLink | None = None
         # `placement` in the welcome of the present link.
         self.placement: str | None = None
         self._failures = 0
@@ -169,7 +170,7 @@ class Nodes:
         if ticket is not None:
             return to_json(hello | {"namespaces": self.namespaces.current(), "ticket": ticket})
         if self.lost_link is not None:
-            hello["replaces"] = self.lost_link
+            hello |= self.lost_link.hello
         return to_json(hello | {"namespaces": self.namespaces.for_hello()})
 
     def check(self, welcome: dict[str, Any], ticket: str | None) -> None:
@@ -200,6 +201,7 @@ class Nodes:
         is_lasting = len(self._refusing) == self._count or close_code(error) == OTHER_APPLICATION
         if (is_lasting or isinstance(error, UnfitNodeError)) and not self._was_linked:
             raise ConfigurationError(fault) from None
+        note = self.lost_link.note_failure(error) if self.lost_link and self._failures == 0 else ""
         self._failures += 1
         self._timeouts += isinstance(error, TimeoutError)
         if fault and fault not in self._logged_faults:
@@ -208,7 +210,7 @@ class Nodes:
             log.warning("no link: %s", fault)
         elif not fault and self._failures <= self._count:
             self.has_warned = True
-            log.warning("no link to the node at %s: %s", node, describe(error))
+            log.warning("no link to the node at %s: %s%s", node, describe(error), note)
         return min(0.05 * self._failures, 1) * random.uniform(0.5, 1)
 
 

@@ -50,6 +50,12 @@ def run_worker():
     worker.on("connect")(lambda socket: note("connect", socket.id))
     worker.on("disconnect")(lambda socket, reason: note("disconnect", socket.id, reason))
     worker.on("epoch")(lambda socket: socket.epoch)
+    worker.on("say")(lambda _socket, text: worker.emit("said", text))
+
+    @worker.on("say later")
+    async def say_later(_socket, text):
+        await asyncio.sleep(0.05)
+        worker.emit("said", text)
 
     @worker.on("ask")
     async def ask(socket):
@@ -78,6 +84,15 @@ async def run_with_asyncio():
     async def ask(sid):
         return await sio.call("question", to=sid)
 
+    @sio.event
+    async def say(_sid, text):
+        await sio.emit("said", text)
+
+    @sio.on("say later")
+    async def say_later(_sid, text):
+        await asyncio.sleep(0.05)
+        await sio.emit("said", text)
+
     await sio.start()
     await asyncio.Event().wait()
 
@@ -87,6 +102,8 @@ def run_blocking():
     add_handlers(sio, socketio.Namespace)
     sio.on("ask", lambda sid: sio.call("question", to=sid))
     sio.on("compute later", lambda *args: sio.sleep(0) or compute(*args))
+    sio.on("say", lambda _sid, text: sio.emit("said", text))
+    sio.on("say later", lambda _sid, text: sio.sleep(0.05) or sio.emit("said", text))
     sio.start()
     while True:
         sio.sleep(60)

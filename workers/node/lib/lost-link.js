@@ -1,0 +1,32 @@
+// What a worker tells the next node and the user about a link that has ended without a handover.
+"use strict";
+
+const { CloseCode } = require("./websocket");
+
+/** @import { Failure } from "./websocket" */
+/** @typedef {{ replaces?: string, reset?: true }} LostLink fields of the next hello */
+
+/** The reasons in the close frame of a node that may not commit what it has read. */
+const STALLED_NODE = /declared dead|out of service/;
+
+/**
+ * @param {string | undefined} id `link` of the last `welcome`
+ * @param {Failure} failure
+ * @returns {LostLink}
+ */
+function lostLinkOf(id, { isReset, status }) {
+  return isReset || status === CloseCode.ABNORMAL ? { replaces: id, reset: true } : { replaces: id };
+}
+
+/**
+ * @param {Failure} failure
+ * @param {number | undefined} deadAfterMs nodes up to 0.1.10 do not tell it
+ * @returns {string} the end of the warning, which is empty unless the node has stalled
+ */
+function stallNote({ isStall, reason }, deadAfterMs) {
+  if (!isStall && !STALLED_NODE.test(reason)) return "";
+  const limit = deadAfterMs ? `about ${deadAfterMs / 1000} s` : "cluster.lease";
+  return `. If that node has stalled for more than ${limit}, the broadcasts that it got meanwhile can be lost`;
+}
+
+module.exports = { lostLinkOf, stallNote };
