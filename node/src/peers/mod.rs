@@ -130,6 +130,8 @@ struct Arriving {
     progress: Progress,
     /// `None` if the peer is too old to tell.
     compatibility: Option<Compatibility>,
+    /// Cancelled when the stream has ended.
+    ended: CancellationToken,
 }
 
 /// How this node identifies itself to others. `cluster` and `incarnation` are 0 until it has

@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use imbl::{OrdMap, Vector};
 
 use super::buckets::BucketTable;
-use super::change::Owner;
 use super::change::feature_level::FeatureLevel;
 use super::change::level_three::WorkerStep;
 use super::change::outcome::Outcome;
+use super::change::{NodeId, Owner};
 use super::nodes::NodeTable;
 
 pub(crate) const BUCKETS: usize = 1 << u16::BITS;
@@ -41,6 +41,13 @@ pub(crate) struct KeyPlace {
     pub(crate) agent: u64,
     /// `None` for a key that is the name of a worker, and below feature level 4.
     pub(crate) epoch: Option<u64>,
+}
+
+/// Where the state lists the agent of a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ListedAgent {
+    pub(crate) node: NodeId,
+    pub(crate) is_draining: bool,
 }
 
 /// When a change is applied.

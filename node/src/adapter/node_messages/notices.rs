@@ -46,6 +46,10 @@ impl Cluster {
         self.peers.is_refused_by(node)
     }
 
+    pub(crate) fn has_stream_from(&self, node: NodeId) -> bool {
+        self.peers.has_stream_from(node)
+    }
+
     pub(crate) async fn next_refusal(&self) {
         self.peers.next_refusal().await
     }

@@ -7,12 +7,12 @@ use bytestring::ByteString;
 use super::cores::action_order::Mark;
 use super::legacy::must_list_sockets;
 use super::link::Link;
+use super::previous_link::PreviousLink;
 use super::used_namespace::UsedNamespace;
 use crate::adapter::{Adapter, EmitFlags};
 use crate::apps::services::gateway::protocol::{
     RouterSlot, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply, slot_of,
 };
-use crate::state::open::CallKey;
 use crate::state::{FeatureLevel, MANY_SOCKETS, SocketId, State, Target};
 
 /// The changes of a message with more frames do not fit into one log entry anyway.
@@ -25,8 +25,8 @@ const CHANGES_AT_ONCE: usize = 512;
 pub(super) struct Incoming {
     /// The frames of the worker's last message that are not carried out yet.
     pub(super) frames: VecDeque<WorkerFrame>,
-    /// The worker's previous agent, while a sliced call of that agent still runs.
-    pub(super) calling_agent: Option<u64>,
+    /// The worker's lost link, while its changes are not settled.
+    pub(super) previous: Option<PreviousLink>,
 }
 
 impl Incoming {
@@ -69,18 +69,18 @@ impl Incoming {
         }
     }
 
-    /// Without a quorum, later changes fail, and so overtake nothing. Acks must go on then.
-    pub(super) fn awaits_sliced_call(&self, link: &Link) -> bool {
-        (link.pending.has_sliced_call() || self.calling_agent.is_some())
-            && (link.outage.waits_for_quorum() || !link.cluster.raft().proposals().is_fenced())
+    /// Whether all frames wait for a sliced call, or for the changes of the previous link.
+    pub(super) fn is_held(&self, link: &Link) -> bool {
+        (link.pending.has_sliced_call() || self.previous.is_some()) && can_overtake(link)
     }
 
-    /// Makes the frames wait, if a call of the worker's previous `agent` still runs.
-    pub(super) fn follow_call_of(&mut self, link: &Link, agent: Option<u64>) {
-        let raft = link.cluster.raft();
-        self.calling_agent = agent.filter(|agent| {
-            raft.read_state(|state| state.running_call_with(CallKey::of_agent(*agent)).is_some())
-        });
+    /// The link must not end during this wait, because the next link follows only this one.
+    pub(super) fn awaits_previous_node(&self, link: &Link) -> bool {
+        self.previous.as_ref().is_some_and(PreviousLink::may_have_changes) && can_overtake(link)
+    }
+
+    pub(super) fn check_previous_link(&mut self, link: &Link) {
+        self.previous = self.previous.take().and_then(|previous| previous.check(link));
     }
 
     /// Before a call for a selection, a Node.js worker sends one frame for each of its own sockets.
@@ -89,6 +89,11 @@ impl Incoming {
             && link.pending.len() >= CHANGES_AT_ONCE
             && !link.gateway.legacy.has_unsliced_calls
     }
+}
+
+/// Without a quorum, later changes fail, and so overtake nothing. Acks must go on then.
+fn can_overtake(link: &Link) -> bool {
+    link.outage.waits_for_quorum() || !link.cluster.raft().proposals().is_fenced()
 }
 
 fn waits_as_direct(

@@ -21,6 +21,7 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct WorkerListing {
     pub(super) keys: KeyLease,
+    has_noted_replacement: bool,
 }
 
 impl WorkerListing {
@@ -63,6 +64,14 @@ impl WorkerListing {
             || !propose_step(link, WorkerStep::Gone { may_return }).has_failed()
         {
             self.keys.handle_left();
+        }
+    }
+
+    /// Tells the worker's next agent that this one has no further changes, although the worker
+    /// stays listed until its lease ends. The link must have ended.
+    pub(super) fn note_replaced(&mut self, link: &Link) {
+        if matches!(self.keys.listing(), Listing::Leaving { .. }) && !self.has_noted_replacement {
+            self.has_noted_replacement = !propose_step(link, WorkerStep::Draining).has_failed();
         }
     }
 

@@ -26,6 +26,7 @@ mod listing;
 mod metered_stream;
 mod move_requests;
 mod pending_changes;
+mod previous_link;
 mod replies;
 mod requests;
 mod room_changes;

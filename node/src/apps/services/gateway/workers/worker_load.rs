@@ -30,8 +30,8 @@ impl LoadReporter {
         incoming: &Incoming,
         pong_delay: Duration,
     ) -> WorkerReport {
-        // The agent reads no pongs during a sliced call.
-        let has_changed = !incoming.awaits_sliced_call(link) && self.0.update(pong_delay);
+        // The agent reads no pongs while it holds the frames.
+        let has_changed = !incoming.is_held(link) && self.0.update(pong_delay);
         let report = WorkerReport {
             name: shorten(&link.hello.name).to_owned(),
             package: link.hello.package.as_deref().map(|package| shorten(package).to_owned()),
