@@ -106,7 +106,7 @@ for (const mode of ["threading", "gevent"]) {
   });
 }
 
-const REFERENCE = readFileSync(path("../docs/python.md"), "utf8");
+const REFERENCE = ["python", "socketio"].map((page) => readFileSync(path(`../docs/${page}.md`), "utf8")).join("");
 
 const SHOP = `
 import logging
