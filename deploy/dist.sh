@@ -3,6 +3,7 @@
 #   deploy/dist.sh [PROGRAM [DIRECTORY]]     by default target/release/flotilla and target/dist
 # DEBFULLNAME and DEBEMAIL name the maintainer of the .deb. SYSTEM_ONLY=1 leaves out the packages for npm and pip.
 # CROSS_PROGRAMS names a directory of cross/programs.py. Its programs are then packed, and PROGRAM only writes the manual page.
+# FOR_REGISTRY=1 packs for a registry of npm: see pack_node.py. NPM_PLATFORMS implies it.
 # This script is also for macOS, which has bash 3.2 and the tools of BSD. It packs no .deb there.
 set -euo pipefail
 umask 022
@@ -46,6 +47,7 @@ mkdir -p "$share"/{man/man1,bash-completion/completions,zsh/site-functions,fish/
 "$program" completions zsh > "$share/zsh/site-functions/_flotilla"
 "$program" completions fish > "$share/fish/vendor_completions.d/flotilla.fish"
 packed=()
+[ -z "${NPM_PLATFORMS:-}" ] || export FOR_REGISTRY=1
 
 # Packs one program: pack PROGRAM SYSTEM MACHINE [TARGET]. Only the programs of cross/programs.py have a TARGET.
 pack() {

@@ -6,6 +6,7 @@ pack_node.py FOLDER DIRECTORY VERSION MACHINE [GLIBC [Linux|macOS|Windows [musl]
 FOLDER has the program, LICENSE and THIRD-PARTY-NOTICES. GLIBC is the oldest version that the program runs with.
 With `musl`, the packages are only for Linux without glibc.
 NPM_PLATFORMS, such as "linux-x64 darwin-arm64", names the further platforms of a release.
+FOR_REGISTRY=1 packs for a registry of npm, from which the launcher then fetches its program.
 """
 
 import base64
@@ -45,6 +46,8 @@ class Build:
     variant: str = ""
     # A further program, which the first one starts.
     helper: str = ""
+    # The level of zlib.
+    compression: int = 6
 
     @property
     def program(self) -> str:
@@ -75,7 +78,7 @@ def pack_for_npm(directory: Path, build: Build, name: str, fields: dict[str, obj
     files = {"package.json": f"{json.dumps(manifest, indent=2)}\n".encode()} | files
     path = directory / f"{name.removeprefix('@').replace('/', '-')}-{build.version}.tgz"
     with (
-        gzip.GzipFile(path, "wb", compresslevel=6, mtime=0) as packed,
+        gzip.GzipFile(path, "wb", compresslevel=build.compression, mtime=0) as packed,
         tarfile.open(fileobj=packed, mode="w") as archive,
     ):
         for file, content in files.items():
@@ -85,17 +88,23 @@ def pack_for_npm(directory: Path, build: Build, name: str, fields: dict[str, obj
     return path
 
 
+def dependencies(names: list[str], version: str) -> dict[str, object]:
+    """pnpm and Yarn fail if the registry lacks an optional dependency. A peer is installed beside the launcher."""
+    versions = dict.fromkeys(names, version)
+    if os.environ.get("FOR_REGISTRY") == "1" and not version.endswith("-dev"):
+        return {"optionalDependencies": versions}
+    return {"peerDependencies": versions, "peerDependenciesMeta": {name: {"optional": True} for name in names}}
+
+
 def npm_packages(directory: Path, build: Build) -> list[Path]:
     """The launcher, and the package with the program. npm installs only the one that fits the machine."""
     system, processor = NPM_SYSTEMS[build.system], NPM_PROCESSORS[build.machine]
     name = "-".join(filter(None, [NPM_NAME, system, processor, build.variant]))
-    # npm asks the registry for each of these that it lacks, so the launcher names none that does not exist.
     names = sorted({name, *(f"{NPM_NAME}-{platform}" for platform in os.environ.get("NPM_PLATFORMS", "").split())})
     launcher: dict[str, object] = {
         "bin": {"flotilla": "flotilla.js"},
         "engines": {"node": ">=20"},
-        # Yarn fails if the registry lacks one, and a development version is never published.
-        "optionalDependencies": {} if build.version.endswith("-dev") else dict.fromkeys(names, build.version),
+        **dependencies(names, build.version),
     }
     launcher_files = {
         "flotilla.js": (Path(__file__).parent / "npm/flotilla.js").read_bytes(),
@@ -166,7 +175,7 @@ def wheel(directory: Path, build: Build) -> Path:
         for file, content in files.items():
             entry = zipfile.ZipInfo(file)
             entry.external_attr = (stat.S_IFREG | mode(file)) << 16
-            archive.writestr(entry, content, zipfile.ZIP_DEFLATED)
+            archive.writestr(entry, content, zipfile.ZIP_DEFLATED, build.compression)
     return path
 
 

@@ -30,7 +30,8 @@ function glibcVersion() {
 /** @returns {string} The path of the program. */
 function findProgram() {
   const launcher = readJson(join(__dirname, "package.json"));
-  const platforms = Object.keys(launcher.optionalDependencies).map((each) => each.slice(launcher.name.length + 1));
+  const programs = Object.keys(launcher.optionalDependencies ?? launcher.peerDependencies);
+  const platforms = programs.map((each) => each.slice(launcher.name.length + 1));
   const glibc = process.platform === "linux" ? glibcVersion() : undefined;
   const machine = `${process.platform}-${process.arch}`;
   const isStatic = !glibc && platforms.includes(`${machine}-musl`);
