@@ -6,6 +6,7 @@ APP=FOLDER [BACKEND=node|python] [APP_PYTHON=INTERPRETER] try_in_project.py PROG
 The program's packages have a development version, and lie in a folder that Git and the production guide leave out.
 """
 
+import contextlib
 import os
 import platform
 import shlex
@@ -13,25 +14,34 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pack_node
+import project_tools
 
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGES = ".flotilla-packages"
 MARKERS = {"node": ["package.json"], "python": ["pyproject.toml", "requirements.txt", "setup.py", "Pipfile", "*.py"]}
-# By lock file: the command that adds a package, and its flag for an optional one.
-INSTALLERS = {"pnpm-lock.yaml": ("pnpm add", "--save-optional"), "yarn.lock": ("yarn add", "--optional")}
-NPM = ("npm install --no-audit --no-fund", "--save-optional")
 NOTICE = "This build is not optimised, and several times slower. To measure, and for production, use make dist."
 REAL_PROGRAM = "flotilla.unoptimised"
-WRAPPER = f'#!/bin/sh\necho "flotilla: {NOTICE}" >&2\nexec "$(dirname "$0")/{REAL_PROGRAM}" "$@"\n'
+# With -a, the program's help names the wrapper.
+WRAPPER = f"""#!/usr/bin/env bash
+echo "flotilla: {NOTICE}" >&2
+exec -a "$0" "$(dirname "$0")/{REAL_PROGRAM}" "$@"
+"""
+NEEDS_PYTHON = "import sys; sys.version_info < (3, 11) and sys.exit('workers need Python 3.11, not ' + sys.version)"
+FIRST_LINE = """
+Bun ignores NODE_OPTIONS. If it runs your application, make this the first line of your entry file:
+    import "@flotilla/socket.io/register";
+"""
 
 
-def run(*command: str | Path, cwd: Path | None = None) -> str:
+def run(*command: str | Path, cwd: Path | None = None, is_quiet: bool = False) -> str:
     if not shutil.which(command[0]):
         sys.exit(f"{command[0]} is missing. Install it, and run this command again")
-    done = subprocess.run(command, cwd=cwd, stdout=subprocess.PIPE, text=True, check=False)
+    errors = subprocess.STDOUT if is_quiet else None
+    done = subprocess.run(command, cwd=cwd, stdout=subprocess.PIPE, stderr=errors, text=True, check=False)
     if done.returncode:
         sys.exit(f"{done.stdout}{shlex.join(map(str, command))} has failed")
     return done.stdout.strip()
@@ -52,8 +62,11 @@ def find_backend(project: Path) -> str:
             sys.exit(f"BACKEND is {backend!r}. Set it to node or python")
         return backend
     found = [name for name, patterns in MARKERS.items() if any(any(project.glob(each)) for each in patterns)]
+    # A Python project can have scripts for its pages.
+    if not found and project_tools.scripts_in(project):
+        return "node"
     if len(found) != 1:
-        problem = "both package.json and Python files" if found else "neither package.json nor Python files"
+        problem = "both package.json and Python files" if found else "no package.json, script or Python file"
         sys.exit(f"{project} has {problem}. Add BACKEND=node or BACKEND=python")
     return found[0]
 
@@ -66,7 +79,10 @@ def find_python(project: Path) -> Path:
     for folder in (project / ".venv", project / "venv", os.environ.get("VIRTUAL_ENV")):
         if folder and (python := Path(folder, "bin/python")).exists():
             return python
-    sys.exit(f"{project} has no .venv. Activate its virtual environment, or name its interpreter: APP_PYTHON=python3")
+    sys.exit(
+        f"{project} has no .venv. Create one with python3 -m venv .venv or uv sync, activate its virtual environment, "
+        "or name its interpreter: APP_PYTHON=python3"
+    )
 
 
 def prepare_build(program: Path, work: Path, version_suffix: str) -> pack_node.Build:
@@ -78,67 +94,108 @@ def prepare_build(program: Path, work: Path, version_suffix: str) -> pack_node.B
     (work / "THIRD-PARTY-NOTICES").write_text("Do not pass this package on. Those of make dist have the notices.\n")
     version = run(program, "--version").split()[-1] + version_suffix
     system = "macOS" if platform.system() == "Darwin" else "Linux"
-    return pack_node.Build(work, version, platform.machine(), system=system, helper=REAL_PROGRAM)
+    return pack_node.Build(work, version, platform.machine(), system=system, helper=REAL_PROGRAM, compression=1)
 
 
-def install_for_node(program: Path, project: Path, work: Path) -> None:
-    # Without this file, npm would install into a folder above.
-    if not (project / "package.json").exists():
-        (project / "package.json").write_text("{}\n")
-    add, optional = next((each for lock, each in INSTALLERS.items() if (project / lock).exists()), NPM)
-    worker = run("npm", "pack", "--silent", ROOT / "workers/node", cwd=project)
-    run(*add.split(), f"./{worker}", cwd=project)
+@contextlib.contextmanager
+def new_folder(project: Path) -> Iterator[Path]:
+    """A folder for the program's packages, which replaces the earlier ones. Yarn caches a file by its path."""
     (project / PACKAGES).mkdir(exist_ok=True)
     (project / PACKAGES / ".gitignore").write_text("*\n")
     earlier = [*(project / PACKAGES).glob("build-*")]
-    # Yarn caches a file by its path.
-    folder = Path(tempfile.mkdtemp(prefix="build-", dir=project / PACKAGES))
-    packed = pack_node.npm_packages(folder, prepare_build(program, work, "-dev"))
-    run(*add.split(), optional, *(f"./{file.relative_to(project)}" for file in packed), cwd=project)
+    yield Path(tempfile.mkdtemp(prefix="build-", dir=project / PACKAGES))
     for old in earlier:
         shutil.rmtree(old)
 
 
-def install_for_python(program: Path, project: Path, work: Path, python: Path) -> None:
-    has_pip = subprocess.run([python, "-c", "import pip"], capture_output=True, check=False).returncode == 0
-    # The environments of uv have no pip.
-    pip = [str(python), "-m", "pip"] if has_pip else [sys.executable, "-m", "pip", "--python", str(python)]
-    pip += ["--quiet", "--disable-pip-version-check"]
-    run(*pip, "wheel", "--no-deps", "--wheel-dir", work, ROOT / "workers/python")
-    worker = shutil.copy(next(work.glob("flotilla_worker-*.whl")), project)
+def install_for_node(program: Path, project: Path, work: Path) -> str:
+    """Returns the command of the trial, as the next two functions do."""
+    manager = project_tools.find_manager(project)
+    # Without this file, npm would install into a folder above.
+    if not (project / "package.json").exists():
+        (project / "package.json").write_text("{}\n")
+    worker = run("npm", "pack", "--silent", "--pack-destination", project, ROOT / "workers/node", cwd=work)
+    with new_folder(project) as folder:
+        packed = pack_node.npm_packages(folder, prepare_build(program, work, "-dev"))
+        files = (f"./{file.relative_to(project)}" for file in packed)
+        run(*manager.add.split(), manager.optional, *files, cwd=project)
+        if manager.name == "yarn":
+            # In a workspace, the `add` of Yarn 1 leaves the earlier program in place.
+            run("yarn", "install", cwd=project)
+    run(*manager.add.split(), f"./{worker}", cwd=project)
+    # A manager can leave out an optional package in silence.
+    run(*manager.run_installed.split(), "flotilla", "--version", cwd=project, is_quiet=True)
+    if manager.name == "bun":
+        print(FIRST_LINE, end="")
+    return f"{manager.run} flotilla try {project_tools.node_start(project, manager)}"
+
+
+def install_with_uv(program: Path, project: Path, work: Path) -> str:
+    """`uv sync` removes each package that the project does not name."""
+    worker = build_with_uv(project, work)
+    add = ["uv", "add", "--quiet"]
+    if project_tools.allows_old_python(project):
+        add += ["--marker", "python_version >= '3.11'"]
+    with new_folder(project) as folder:
+        node = pack_node.wheel(folder, prepare_build(program, work, ".dev0"))
+        run(*add, "--frozen", "--dev", f"./{node.relative_to(project)}", cwd=project)
+        # An earlier build has the same version.
+        renew = ["--upgrade-package", "flotilla-worker", "--reinstall-package", "flotilla-worker"]
+        run(*add, *renew, f"./{worker.name}[socketio]", cwd=project)
+    run("uv", "run", "--quiet", "python", "-c", NEEDS_PYTHON, cwd=project)
+    return f"uv run flotilla try {project_tools.python_start(project)}"
+
+
+def build_with_uv(project: Path, work: Path) -> Path:
+    run("uv", "build", "--quiet", "--wheel", "--out-dir", work, ROOT / "workers/python", cwd=project)
+    return Path(shutil.copy(next(work.glob("flotilla_worker-*.whl")), project))
+
+
+def install_with_pip(program: Path, project: Path, work: Path) -> str:
+    python = find_python(project)
+    run(python, "-c", NEEDS_PYTHON)
+    if not project_tools.has_pip(python) and shutil.which("uv"):
+        install = ["uv", "pip", "install", "--quiet", "--python", str(python)]
+        worker = build_with_uv(project, work)
+    else:
+        pip = [*find_pip(python), "--quiet", "--disable-pip-version-check"]
+        install = [*pip, "install"]
+        run(*pip, "wheel", "--no-deps", "--wheel-dir", work, ROOT / "workers/python")
+        worker = Path(shutil.copy(next(work.glob("flotilla_worker-*.whl")), project))
     node = pack_node.wheel(work, prepare_build(program, work, ".dev0"))
     # An earlier build has the same version.
-    run(*pip, "install", "--force-reinstall", "--no-deps", node, worker)
-    run(*pip, "install", f"{worker}[socketio]")
+    run(*install, "--force-reinstall", "--no-deps", node, worker)
+    run(*install, f"{worker}[socketio]")
+    scripts = run(python, "-c", "import sysconfig; print(sysconfig.get_path('scripts'))")
+    return f'export PATH={shlex.quote(scripts)}:"$PATH"\n  flotilla try {project_tools.python_start(project)}'
+
+
+def find_pip(python: Path) -> list[str]:
+    if project_tools.has_pip(python):
+        return [str(python), "-m", "pip"]
+    if project_tools.has_pip(Path(sys.executable)):
+        return [sys.executable, "-m", "pip", "--python", str(python)]
+    sys.exit(f"neither pip nor uv is installed. Install uv, or run: {shlex.quote(str(python))} -m ensurepip")
 
 
 def main(program: Path) -> None:
     project = find_project()
-    python = find_python(project) if find_backend(project) == "python" else None
+    if find_backend(project) == "node":
+        install = install_for_node
+    elif project_tools.uses_uv(project) and shutil.which("uv") and not os.environ.get("APP_PYTHON"):
+        install = install_with_uv
+    else:
+        install = install_with_pip
     print(f"Installing the node and the worker package into {project} ...", flush=True)
-    enter = f"cd {shlex.quote(str(project))}"
     with tempfile.TemporaryDirectory() as work:
-        if python:
-            install_for_python(program, project, Path(work), python)
-            scripts = run(python, "-c", "import sysconfig; print(sysconfig.get_path('scripts'))")
-            enter += f' && export PATH={shlex.quote(scripts)}:"$PATH"'
-            start = f"{shlex.quote(python.name)} -m flotilla_socketio uvicorn main:app"
-        else:
-            install_for_node(program, project, Path(work))
-            start = 'NODE_OPTIONS="-r @flotilla/socket.io/register" npm start'
-    flotilla = "flotilla" if python else "npx flotilla"
+        trial = install(program, project, Path(work))
     print(f"""
 {NOTICE}
 The manual is in {ROOT / "docs"}.
 
-Stop the demo, and start three nodes. If your application was written for one process, start it only once.
-  {enter}
-  {flotilla} init --no-recovery{" --backend python" if python else ""}
-  {flotilla} dev --config flotilla/settings.toml --nodes 3 --no-tokens
-
-In a second terminal, start your application. Replace the last command by yours. Clients connect to port 3001.
-  {enter}
-  FLOTILLA_URL=ws://127.0.0.1:6001 {start}""")
+Stop the demo, and run your application on three nodes. Your own start command can follow `try`.
+  cd {shlex.quote(str(project))}
+  {trial}""")
 
 
 if __name__ == "__main__":

@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
-import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { FLOTILLA, path } from "../../../workers/test/lib/cluster.mjs";
 
@@ -41,10 +41,16 @@ for (const [file, load, packed] of [
         .join(),
       packed,
     );
-    const [enter, init] = stdout.match(/^ {2}.*/gm);
-    const steps = spawnSync("bash", ["-ec", [enter, init, load].join("\n")], OPTIONS);
+    // cluster-tests/js/toolchains runs the trial itself, with each package manager.
+    const commands = stdout.match(/^ {2}.*/gm).join("\n");
+    assert.match(commands, file === "main.py" ? /flotilla try uvicorn main:app$/ : /npx flotilla try node server\.js$/);
+    const steps = spawnSync(
+      "bash",
+      ["-ec", `${commands.replace(/(?<=flotilla try) .*/, " --help")}\n${load}`],
+      OPTIONS,
+    );
     assert.equal(steps.status, 0, steps.stderr);
-    assert.match(steps.stdout, /Wrote into flotilla/);
+    assert.match(steps.stdout, /^Usage: flotilla try/m);
     assert.match(steps.stderr, /not optimised/);
   });
 
@@ -55,9 +61,39 @@ test("each mistake names its fix", (t) => {
     [{ APP: newProject(t, "package.json", "main.py") }, /BACKEND=node/],
     [{ APP: newProject(t), BACKEND: "go" }, /node or python/],
     [{ APP: newProject(t, "main.py") }, /APP_PYTHON=/],
+    [{ APP: newProject(t, "main.py", "page.js") }, /APP_PYTHON=/],
+    [{ APP: newProject(t, "notes.txt") }, /no package\.json, script or Python file/],
   ]) {
     const { status, stderr } = install(env);
     assert.equal(status, 1);
     assert.match(stderr, fix);
+  }
+});
+
+test("a project gets its own package manager, and a start command that exists", (t) => {
+  const script = `import project_tools, pathlib, sys
+project = pathlib.Path(sys.argv[1])
+manager = project_tools.find_manager(project)
+print(manager.add, "|", project_tools.node_start(project, manager), end="")`;
+  const start = '{ "scripts": { "start": "" } }';
+  const workspace = '{ "workspaces": ["app"] }';
+  for (const [files, expected] of [
+    [{ "app/util.js": "", "app/index.mjs": "" }, /^npm .* node index\.mjs$/],
+    [{ "app/package.json": '{ "main": "src/my app.js" }', "app/src/my app.js": "" }, / node 'src\/my app\.js'$/],
+    [{ "app/package.json": '{ "packageManager": "yarn@4.1.0", "scripts": { "dev": "" } }' }, /^yarn .* yarn run dev$/],
+    [{ "app/package.json": "{}", "app/bun.lock": "", "app/package-lock.json": "", "app/app.ts": "" }, / bun app\.ts$/],
+    [{ "app/package.json": start, "pnpm-workspace.yaml": "" }, /^pnpm add \| pnpm start$/],
+    [{ "app/package.json": start, "app/pnpm-workspace.yaml": "" }, /^pnpm add --workspace-root /],
+    [{ "app/package.json": start, "package.json": workspace, "yarn.lock": "" }, /^yarn add \|/],
+    [{ "app/package.json": start, "package.json": "{}", "yarn.lock": "" }, /^npm /],
+    [{ "app/package.json": start, "app/package-lock.json": "", "pnpm-workspace.yaml": "" }, /^npm /],
+  ]) {
+    const folder = newProject(t);
+    for (const [name, content] of Object.entries(files)) {
+      mkdirSync(dirname(join(folder, name)), { recursive: true });
+      writeFileSync(join(folder, name), content);
+    }
+    const options = { ...OPTIONS, cwd: path("../deploy") };
+    assert.match(execFileSync(PYTHON, ["-B", "-c", script, join(folder, "app")], options), expected);
   }
 });
