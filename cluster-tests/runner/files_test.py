@@ -36,6 +36,7 @@ SCRIPTS = {
     "cluster-tests/deploy/vm/with-guest.sh": 'shift; exec "$@"',
     "cluster-tests/js/images/build.sh": "",
     "cluster-tests/js/systems/prepare.sh": "",
+    "cluster-tests/js/toolchains/prepare.sh": "",
 }
 REAL = ["bash", "env", "dirname", "rm"]
 
