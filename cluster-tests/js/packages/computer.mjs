@@ -40,6 +40,7 @@ export function openShell(t) {
     "req -x509 -newkey rsa:2048 -nodes -keyout privkey.pem -out fullchain.pem -subj /CN=chat.example.com " +
     "-addext subjectAltName=DNS:chat.example.com";
   execFileSync("openssl", certificate.split(" "), { cwd, stdio: "pipe" });
+  for (const file of ["fullchain.pem", "privkey.pem"]) cpSync(join(cwd, file), join(directory, "certificate", file));
   const trusted = join(directory, "trusted.pem");
   const authorities = [join(cwd, "fullchain.pem"), process.env.NODE_EXTRA_CA_CERTS, process.env.CURL_CA_BUNDLE];
   const readable = authorities.filter((file) => file && existsSync(file));
