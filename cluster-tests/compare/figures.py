@@ -28,7 +28,7 @@ LOADS = {
     "login": "100 logins a second",
     "own": "1,000 emits a second back to their sender",
 }
-README_LOADS = ("bcast-max", "echo-wave", "room", "dm", "login", "own")
+README_LOADS = ("bcast-max", "echo-wave", "dm", "own")
 COLUMNS = {
     "3 Node, Redis": "Plain Redis",
     "3 Flotilla, init, no recovery": "Workers without recovery",

@@ -5,7 +5,6 @@
 
 import { execFile, execFileSync, spawn } from "node:child_process";
 import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { describe, test } from "node:test";
@@ -13,6 +12,7 @@ import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { assertSurvives, chat as talk, openClients, planSite } from "../comeback/guide-checks.mjs";
+import { freePort } from "../lib/free-port.mjs";
 import { openBrowser } from "../lib/pages.mjs";
 import { until } from "../lib/until.mjs";
 
@@ -23,23 +23,6 @@ const ADDRESS = /127\.0\.0\.1:\d{4}/g;
 const { CARGO_TARGET_DIR: _shared, ...env } = process.env;
 
 const read = (path) => readFileSync(join(ROOT, path), "utf8");
-
-// Below the ports that the system gives to outgoing connections, and below those of other suites.
-let nextPort = 10_000 + (process.pid % 90) * 20;
-
-async function freePort() {
-  for (;;) {
-    const port = (nextPort += 1);
-    const server = createServer();
-    const isFree = await new Promise((resolve) => {
-      server.once("error", () => resolve(false));
-      server.listen(port, "127.0.0.1", () => resolve(true));
-    });
-    if (!isFree) continue;
-    await new Promise((resolve) => server.close(resolve));
-    return port;
-  }
-}
 
 /** The page with a free port in place of each that it names. */
 async function pageWithFreePorts() {
