@@ -20,6 +20,8 @@ x-settings: &settings
   FLOTILLA_RECOVERY__MAX_BYTES: 256 MiB
   FLOTILLA_RECOVERY__SKIP_MIDDLEWARES: "false"
   FLOTILLA_CLUSTER__ISOLATION_TIMEOUT: 30s
+  # A node can stall for 4 s without losing a client.
+  FLOTILLA_CLUSTER__STALL_GRACE: 2s
   FLOTILLA_APPS: gateway
   FLOTILLA_CLUSTER__ADDRESS: 0.0.0.0:5001
   FLOTILLA_CLUSTER__SEEDS: n1:5001,n2:5001,n3:5001
@@ -76,7 +78,7 @@ services:
       FLOTILLA_KEY: *key
 
   balancer:
-    image: nginx:1.28-alpine
+    image: nginx:1.30-alpine
     depends_on: [n1, n2, n3]
     ports: ["127.0.0.1:8080:80"]
     volumes:
@@ -85,14 +87,14 @@ services:
       - ../workers/example/page.mjs:/srv/chat/page.mjs:ro
 
   prometheus:
-    image: prom/prometheus:v3.5.0
+    image: prom/prometheus:v3.13.4
     ports: ["127.0.0.1:9090:9090"]
     volumes:
       - ./prometheus/prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ./alerts.yml:/etc/alerts.yml:ro
 
   grafana:
-    image: grafana/grafana:12.3.1
+    image: grafana/grafana:13.3.0
     environment:
       # Everyone may look at the dashboards. To change them, log in as admin, with the password admin.
       GF_AUTH_ANONYMOUS_ENABLED: "true"

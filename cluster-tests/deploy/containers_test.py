@@ -37,6 +37,7 @@ class Samples(unittest.TestCase):
         settings = tomllib.loads((folder / "flotilla/settings.toml").read_text())
         cluster = (ROOT / "node/src/program/init/templates/cluster.toml").read_text()
         settings["cluster"] = tomllib.loads(re.search("^isolation_timeout.*", cluster, re.MULTILINE)[0])
+        settings["cluster"] |= tomllib.loads((ROOT / "node/src/program/init/templates/stall-grace.toml").read_text())
         wanted = {"FLOTILLA_COMPATIBILITY": settings.pop("compatibility")}
         for section, table in settings.items():
             wanted |= {f"FLOTILLA_{section}__{name}".upper(): value if isinstance(value, str) else str(value).lower() for name, value in table.items()}

@@ -30,6 +30,7 @@ voters: 3
 #   presence: {rooms: ["user:*"], notify: webhook}      for who is online: docs/kubernetes.md#presence
 #   webhook: {url: "http://shop/flotilla"}              the chart generates its secret
 #   cluster: {isolation_timeout: 30s}                   or off. For its default, see docs/kubernetes.md#faulty-nodes
+#   cluster: {stall_grace: 2s}                          a node can stall for 4 s without losing a client. From 0.1.11 on
 #   cluster: {rebalance_after: 1m}                      moves clients to new and restarted pods: docs/deploy.md#rebalancing
 settings:
   # Until all load balancers know that the node is stopping.

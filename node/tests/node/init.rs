@@ -293,6 +293,32 @@ fn secrets_are_private_and_ignored_by_git() {
 }
 
 #[test]
+fn only_a_new_folder_for_production_gets_the_stall_grace_and_each_keeps_its_choice() {
+    let project = Project::new();
+    let remove =
+        |name: &str| fs::remove_file(project.0.path().join("flotilla").join(name)).unwrap();
+    let has_grace = || project.read("cluster.toml").contains("\nstall_grace = \"2s\"\n");
+    project.init(&[]);
+    project.init(&CLUSTER);
+    assert!(has_grace());
+    for lost in ["cluster.toml", "init.json"] {
+        remove(lost);
+        project.init(&CLUSTER);
+        assert!(has_grace(), "without {lost}");
+    }
+
+    // The record of an older release has no such field.
+    let mut record: serde_json::Value = serde_json::from_str(&project.read("init.json")).unwrap();
+    record.as_object_mut().unwrap().remove("has_stall_grace").unwrap();
+    project.write("init.json", &record.to_string());
+    for lost in ["cluster.toml", "init.json"] {
+        remove(lost);
+        project.init(&CLUSTER);
+        assert!(!has_grace(), "without {lost}");
+    }
+}
+
+#[test]
 fn later_run_keeps_secrets_edits_and_compatibility_and_updates_the_rest() {
     let project = Project::new();
     project.init(&[]);

@@ -99,7 +99,9 @@ pub(super) fn write_cluster(
     folder.write(".gitignore", include_str!("templates/gitignore"))?;
     folder.write(".gitattributes", include_str!("templates/gitattributes"))?;
     write_secrets(folder, backend, settings)?;
-    folder.write("cluster.toml", &cluster_settings(backend, machines))?;
+    folder.record.has_stall_grace = has_stall_grace(folder)?;
+    let cluster = cluster_settings(backend, machines, folder.record.has_stall_grace);
+    folder.write("cluster.toml", &cluster)?;
     folder.write("flotilla.conf", &node_unit(backend))?;
     if backend.has_workers() {
         folder.write("flotilla-app.service", &app_unit(backend, machines, settings))?;
@@ -132,6 +134,17 @@ pub(super) fn write_cluster(
         ("deploy", include_str!("templates/deploy")),
     ];
     scripts.into_iter().try_for_each(|(name, text)| folder.write(name, &fill(text, &values)))
+}
+
+/// Only a folder that has no files for production yet gets `cluster.stall_grace`.
+fn has_stall_grace(folder: &Folder) -> Result<bool, Failure> {
+    if folder.record.files.contains_key("cluster.toml") {
+        return Ok(folder.record.has_stall_grace);
+    }
+    Ok(match folder.read("cluster.toml")? {
+        Some(old) => String::from_utf8_lossy(&old).contains("\nstall_grace ="),
+        None => !folder.path("install").exists(),
+    })
 }
 
 /// The nodes do not spread workers that prefer a node, so an old `install` keeps its choice.
@@ -176,7 +189,9 @@ pub(super) fn secret(folder: &Folder, name: &str) -> Result<Option<String>, Fail
     Ok(value.map(|value| value.trim().trim_matches(['"', '\'']).to_owned()))
 }
 
-fn cluster_settings(backend: Backend, Machines { nodes, app_on, .. }: &Machines) -> String {
+fn cluster_settings(backend: Backend, machines: &Machines, has_stall_grace: bool) -> String {
+    let Machines { nodes, app_on, .. } = machines;
+    let stall_grace = has_stall_grace.then_some(include_str!("templates/stall-grace.toml"));
     let apps = match backend {
         Backend::Node | Backend::Python => "\"gateway\"",
         Backend::Http => "\"push\"",
@@ -184,6 +199,7 @@ fn cluster_settings(backend: Backend, Machines { nodes, app_on, .. }: &Machines)
     };
     let values = [
         ("APPS", apps),
+        ("STALL_GRACE", stall_grace.unwrap_or_default()),
         ("SEEDS", &nodes.list_at(5001, ", ", |it| format!("\"{it}\""))),
         ("VOTERS", &nodes.voters().to_string()),
         ("ADDRESSES", &nodes.list(", ", |it| format!("\"{it}\""))),

@@ -23,6 +23,9 @@ pub(super) struct Record {
     pub(super) compatibility: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) drains_handlers: bool,
+    /// An older `init` removes this, together with the setting that it does not know.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_stall_grace: bool,
     pub(super) machines: Option<Machines>,
     /// The SHA-256 of the text that `init` has made last for each file.
     pub(super) files: BTreeMap<String, String>,
