@@ -110,7 +110,7 @@ settings! {
         default = "never",
         is_valid = |config| config.rebalance_after.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
     /// A [relayed connection](balancer.md#relayed-requests) outlasts this silence of its owner, but at
-    /// most `cluster.lease`
+    /// most `cluster.lease`. A `cluster.stall_grace` replaces it
     "cluster.relay_timeout" => relay_timeout: Option<Duration> = None,
         bounds = "`2s` to `8s`",
         default = "1 to 1.5 s",
