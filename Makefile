@@ -68,7 +68,7 @@ build: $(WEB_IF_NPM) ## Builds the node and the tools, optimised.
 
 dist: dist-notice $(WEB_IF_NPM) $(if $(WEB_IF_NPM),$(CLIENT_BUILT)) $(if $(WITH_PGO),release-programs) ## Packs the node for other machines: .deb, .tar.gz, packages for npm and pip, and their checksums in target/dist; PGO=1 packs a faster one.
 ifdef WITH_PGO
-	CROSS_PROGRAMS=$(PUBLISHED) deploy/dist.sh $(call own_program,$(PUBLISHED))
+	OWN_SYSTEM=1 CROSS_PROGRAMS=$(PUBLISHED) deploy/dist.sh $(call own_program,$(PUBLISHED))
 else
 	@$(BUILD) --release --bin flotilla
 	deploy/dist.sh $(FLOTILLA)

@@ -3,6 +3,7 @@
 #   deploy/dist.sh [PROGRAM [DIRECTORY]]     by default target/release/flotilla and target/dist
 # DEBFULLNAME and DEBEMAIL name the maintainer of the .deb. SYSTEM_ONLY=1 leaves out the packages for npm and pip.
 # CROSS_PROGRAMS names a directory of cross/programs.py. Its programs are then packed, and PROGRAM only writes the manual page.
+# With OWN_SYSTEM=1, that directory has only the program for this machine, and the printed commands are those without it.
 # FOR_REGISTRY=1 packs for a registry of npm: see pack_node.py. NPM_PLATFORMS implies it.
 # This script is also for macOS, which has bash 3.2 and the tools of BSD. It packs no .deb there.
 set -euo pipefail
@@ -146,7 +147,7 @@ fi
 "${checksum[@]}" "${packed[@]}" > SHA256SUMS
 du -h "${packed[@]/#/$dist/}"
 
-if [ -n "${CROSS_PROGRAMS:-}" ] && [ -z "${SYSTEM_ONLY:-}" ]; then
+if [ -n "${CROSS_PROGRAMS:-}" ] && [ -z "${SYSTEM_ONLY:-}${OWN_SYSTEM:-}" ]; then
     printf '\nCopy the packages into your project. On each system, either command installs the program that fits:\n\n'
     # The shells of Windows do not expand a pattern.
     echo npm install --save-optional ./flotilla-node-*"$version".tgz
