@@ -32,6 +32,11 @@ async function say(tab, text) {
 
 const getTicks = (tabs) => Promise.all(tabs.map((tab) => shows(tab, "#ticks", /^connected( \d+){3}/)));
 
+async function nextTick(tab) {
+  const seen = await textOf(tab, "#ticks");
+  await until("a tick", async () => (await textOf(tab, "#ticks")) !== seen);
+}
+
 async function reload(tabs) {
   for (const tab of tabs) await tab.reload();
   await getTicks(tabs);
@@ -53,15 +58,14 @@ async function pictureOfStatus(page, name, last) {
   if (!IS_SCREENSHOT) return;
   const { y, height } = await page.locator(last).boundingBox();
   const clip = { x: 0, y: 0, width: page.viewportSize().width, height: y + height + 20 };
-  await page.screenshot({ path: path(`../docs/${name}.png`), clip });
+  await page.screenshot({ path: path(`../docs/${name}.png`), clip, animations: "disabled" });
 }
 
 /** Runs the printed kill command. Resolves to the ticks of each tab before, during and after its reconnect. */
 async function killNode(reader, terminal, tabs, returned) {
   const command = reader.next("sh").replace(KILL, KILL.exec(terminal.output)[0]);
   // Right after a tick, the next one is least likely to be on its way.
-  const seen = await textOf(tabs[0], "#ticks");
-  await until("a tick", async () => (await textOf(tabs[0], "#ticks")) !== seen);
+  await nextTick(tabs[0]);
   await reader.run(command);
   const pattern = RegExp(`^connected([ \\d]+)disconnected([ \\d]+)${returned}((?: \\d+){3,})$`);
   const matches = await Promise.all(tabs.map((tab) => shows(tab, "#ticks", pattern)));
@@ -108,7 +112,7 @@ describe("a new user", () => {
       assert.ok(!isConsecutive([before.at(-1), ...offline, ...after]), "no tick is missing");
     }
     await pictureOfTab(ann, "tutorial-missed");
-    await cluster.until("the return of the node", () => cluster.output.includes("is ready again"));
+    await reader.sees(cluster);
 
     // 4. Turn recovery on
     await reader.pressCtrlC(cluster);
@@ -132,16 +136,10 @@ describe("a new user", () => {
     await reload(tabs);
     await say(ann, "Old version?");
     await shows(bob, "li", /^Ann: Old version\?$/);
-    async function deploy() {
-      const starts = async () => numbersIn(await textOf(ann, "#ticks")).filter((tick, at, all) => tick <= all[at - 1]);
-      const { length } = await starts();
-      reader.edit("app.js");
-      await until("the ticks of the new version", async () => (await starts()).length > length);
-    }
-    await deploy();
+    reader.edit("app.js");
+    await shows(ann, "#ticks", /\d 1 2 3\b/);
     await say(ann, "New version!");
     for (const tab of tabs) await shows(tab, "li", /^Ann: Old version\?\nAnn says: New version!$/);
-    await shows(ann, "#ticks", / 1 2 3\b(?<!^connected 1 2 3)/);
     await pictureOfTab(ann, "tutorial-deployed");
 
     // 6. Emit to one user by HTTP
@@ -150,18 +148,19 @@ describe("a new user", () => {
     await pictureOfTab(bob, "tutorial-http");
 
     // 7. Find a failing handler
-    await deploy();
-    for (let sent = 0; sent < 5; sent += 1) await say(ann, "Anybody?");
+    const [, shout] = /Send `(.*?)` five times/.exec(TUTORIAL);
+    for (let sent = 0; sent < 5; sent += 1) await say(ann, shout);
     const [, advice] = await shows(status, "#findings", /handlers fail for "say".*?(flotilla watch .*?) shows/s);
     await pictureOfStatus(status, "tutorial-failing", "#findings");
     const command = reader.next("sh");
     assert.equal(command, `npx ${advice}\n`);
     const watch = reader.start(command);
     await watch.until("all nodes to watch", () => watch.output.match(/watching/g)?.length === 3);
-    await say(ann, "Hello?");
+    await say(ann, shout);
     await reader.sees(watch);
 
-    // Later ticks have arrived, so Ann would have Bob's message by now.
+    // A later tick shows that Bob's message is not still on its way to Ann.
+    await nextTick(ann);
     assert.equal(await textOf(ann, "li"), "Ann: Old version?\nAnn says: New version!");
     for (const tab of tabs) assert.equal(await textOf(tab, "mark"), "connected");
     for (const terminal of [watch, cluster]) await reader.pressCtrlC(terminal);
