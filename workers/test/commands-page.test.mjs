@@ -49,7 +49,7 @@ function itemsOf(command) {
   const isInUsage = (name) => name.startsWith("--") && call.endsWith(` ${name}`);
   for (const section of sections) {
     const title = /^(.+):\n/.exec(section)?.[1];
-    if (title === "Example" || SHARED_SECTIONS.includes(title)) continue;
+    if (title?.startsWith("Example") || SHARED_SECTIONS.includes(title)) continue;
     if (!title && !EXPLAINED_ELSEWHERE.includes(command[0])) lines.push(`  - ${oneLine(section)}`);
     for (const { name, meaning } of title ? entriesOf(section) : [])
       if (!SHARED_OPTION.test(name) && !isInUsage(name)) lines.push(`  - \`${name}\`: ${asMarkdown(meaning)}`);

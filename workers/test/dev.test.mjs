@@ -2,13 +2,16 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, statSync, symlinkSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
+import { prints } from "./lib/advice.mjs";
 import { ask, connect, next } from "./lib/clients.mjs";
-import { FLOTILLA, Process, until, within } from "./lib/cluster.mjs";
+import { FLOTILLA, Process, metricOf, path, startCluster, until, within } from "./lib/cluster.mjs";
+import { launch } from "./lib/launch.mjs";
+import { rawWorker } from "./lib/raw-worker.mjs";
 import { pair, serve } from "./lib/servers.mjs";
 
 const ANY_PORTS = Object.fromEntries(
@@ -60,6 +63,50 @@ test("a worker serves clients with and without a token, and push reaches them", 
     assert.equal(await paid, 81);
   }
   await until("a member", async () => (await node.push("members", { to: { rooms: ["user:7"] } })).total === 1);
+});
+
+test("the printed start commands make workers, which ask for the worker_timeout of production", async (t) => {
+  const cwd = folder();
+  const node = await dev(t, cwd);
+  await prints(node, /^ +Python +.*\n/m);
+  symlinkSync(path("node_modules"), join(cwd, "node_modules"));
+  writeFileSync(join(cwd, "server.js"), 'new (require("socket.io").Server)({ pingTimeout: 60000 }).listen(0);');
+  writeFileSync(join(cwd, "package.json"), "{}");
+  const python = 'socketio.ASGIApp(socketio.AsyncServer(async_mode="asgi", ping_timeout=60))';
+  writeFileSync(join(cwd, "main.py"), `import socketio\napp = ${python}\n`);
+  for (const [, command] of [/^ +Node.js +(.*)/m, /^ +Python +(.*)/m].map((row) => row.exec(node.output))) {
+    const env = { FLOTILLA_URL: node.workersUrl, UVICORN_PORT: "0" };
+    const worker = launch(t, ["sh", "-c", `cd "$0" && ${command}`, cwd], env);
+    await worker.says(/worker_timeout = "85000ms"/);
+  }
+});
+
+test("the node warns when its admin UI hides a namespace of a worker", async (t) => {
+  const [node, plain] = await Promise.all([dev(t, folder()), dev(t, folder(), "--apps", "gateway")]);
+  await rawWorker(t, {}, node, { name: "other", namespaces: ["/", "/administration"] });
+  await rawWorker(t, {}, node, { name: "early", namespaces: ["/", "/admin"] });
+  await prints(node, /WARN.*admin UI hides.*--apps gateway.*"early"/);
+  (await serve(t, {}, { node, flotilla: { name: "late" } })).of("/admin");
+  await prints(node, /WARN.*admin UI hides.*"late"/);
+  assert.equal(node.output.match(/admin UI hides/g).length, 2);
+
+  const io = await serve(t, {}, { node: plain });
+  await pair(t, io.of("/admin"), `${plain.url}/admin`);
+  assert.doesNotMatch(plain.output, /admin UI hides/);
+});
+
+test("the status warns of crashing workers, but not in development, where reloaders kill them", async (t) => {
+  const [cluster, development] = await Promise.all([startCluster(t, 1), dev(t, folder())]);
+  development.addresses = { admin: /Status +http:..(\S+)\//.exec(development.output)[1] };
+  const warningsOf = async (node) => {
+    for (let count = 0; count < 3; count++) (await rawWorker(t, cluster, node)).ws.terminate();
+    await until("three losses", async () => (await metricOf(node, "flotilla_workers_lost_total")) === 3);
+    return async () => (await (await fetch(`http://${node.addresses.admin}/status`)).json()).warnings.join();
+  };
+  const inDevelopment = await warningsOf(development);
+  const inProduction = await warningsOf(cluster.nodes[0]);
+  await until("the warning", async () => /workers have crashed .* 3 times/.test(await inProduction()));
+  assert.doesNotMatch(await inDevelopment(), /crashed/);
 });
 
 test("a socket without a token has no user, also beside one with a token on its connection", async (t) => {

@@ -1,6 +1,8 @@
 //! Features that only Linux has. On other systems, these functions do nothing.
 
-use tokio::net::TcpStream;
+use std::net::SocketAddr;
+
+use tokio::net::{TcpSocket, TcpStream};
 
 /// The boot id of the machine, which changes with each start of the machine.
 pub(crate) fn machine_boot() -> Option<String> {
@@ -10,6 +12,18 @@ pub(crate) fn machine_boot() -> Option<String> {
     }
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(id.trim().to_owned())
+}
+
+/// While the result exists, the system gives this IPv4 port to no program that asks for a free one.
+/// A server with `SO_REUSEADDR` can still listen on it.
+pub(crate) fn reserve_port(address: SocketAddr) -> Option<TcpSocket> {
+    if !cfg!(target_os = "linux") {
+        return None;
+    }
+    let socket = TcpSocket::new_v4().ok()?;
+    socket.set_reuseaddr(true).ok()?;
+    socket.bind(address).ok()?;
+    Some(socket)
 }
 
 /// Holds back a TCP segment that is not full.

@@ -13,7 +13,7 @@ mod windows;
 #[cfg(windows)]
 mod windows_processes;
 
-pub(crate) use linux::{cork, machine_boot, set_batch_policy};
+pub(crate) use linux::{cork, machine_boot, reserve_port, set_batch_policy};
 #[cfg(unix)]
 pub(crate) use unix::*;
 #[cfg(unix)]
@@ -38,7 +38,9 @@ pub(crate) struct ProcessEntry {
     pub(crate) parent: u32,
     /// The name of its executable file.
     pub(crate) program: String,
-    /// Whether its environment has the variable that the caller looks for.
+    /// The start of the name that the process has given itself.
+    pub(crate) title: String,
+    /// Whether its environment contains the string that the caller looks for.
     pub(crate) has_mark: bool,
     /// Whether it is in another session than this process, as a daemon is.
     pub(crate) is_detached: bool,

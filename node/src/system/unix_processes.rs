@@ -36,7 +36,7 @@ pub(crate) fn stop_process(pid: u32, stop: Stop) {
     let _ = to_pid(pid).map(|pid| kill_process(pid, signal));
 }
 
-/// Lists the running processes. `mark` is an environment variable, as `NAME=value`.
+/// Lists the running processes. `mark` has no spaces.
 pub(crate) fn list_processes(mark: &str) -> Vec<ProcessEntry> {
     if !cfg!(target_os = "linux") {
         return list_with_ps(mark);
@@ -45,13 +45,14 @@ pub(crate) fn list_processes(mark: &str) -> Vec<ProcessEntry> {
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let own_session = read_stat(std::process::id()).map(|it| it.session);
     let read = |pid| {
-        let Stat { parent, session } = read_stat(pid)?;
+        let Stat { title, parent, session } = read_stat(pid)?;
         let variables = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         Some(ProcessEntry {
             pid,
             parent,
             program: file_name(&fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default()),
-            has_mark: variables.split(|byte| *byte == 0).any(|it| it == mark.as_bytes()),
+            title,
+            has_mark: String::from_utf8_lossy(&variables).contains(mark),
             is_detached: Some(session) != own_session,
         })
     };
@@ -59,6 +60,7 @@ pub(crate) fn list_processes(mark: &str) -> Vec<ProcessEntry> {
 }
 
 struct Stat {
+    title: String,
     parent: u32,
     session: u32,
 }
@@ -67,10 +69,13 @@ struct Stat {
 fn read_stat(pid: u32) -> Option<Stat> {
     let bytes = fs::read(format!("/proc/{pid}/stat")).ok()?;
     let text = String::from_utf8_lossy(&bytes);
-    // The name before these fields is in brackets, and may contain any character.
-    let fields = Vec::from_iter(text.rsplit_once(") ")?.1.split(' '));
+    // The title is in brackets, and may contain any character.
+    let (title, fields) = text.split_once('(')?.1.rsplit_once(") ")?;
+    let fields = Vec::from_iter(fields.split(' '));
     let [state, parent, _group, session, ..] = fields[..] else { return None };
-    (state != "Z").then_some(Stat { parent: parent.parse().ok()?, session: session.parse().ok()? })
+    let parent = parent.parse().ok()?;
+    let session = session.parse().ok()?;
+    (state != "Z").then(|| Stat { title: title.to_owned(), parent, session })
 }
 
 /// With `-E`, the `ps` of macOS appends the environment to the command.
@@ -83,11 +88,13 @@ fn list_with_ps(mark: &str) -> Vec<ProcessEntry> {
         let pid = words.next()?.parse().ok()?;
         let parent = words.next()?.parse().ok()?;
         words.next().filter(|state| !state.starts_with('Z'))?;
+        let title = file_name(Path::new(words.next()?));
         Some(ProcessEntry {
             pid,
             parent,
-            program: file_name(Path::new(words.next()?)),
-            has_mark: words.any(|word| word == mark),
+            program: title.clone(),
+            title,
+            has_mark: words.any(|word| word.contains(mark)),
             is_detached: getsid(Some(to_pid(pid)?)) != getsid(None),
         })
     };

@@ -6,11 +6,12 @@ use std::fs::File;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use serde_json::Value;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use crate::config::{App, FullConfig, NODES_DIR, SETTINGS_OF_INIT, SettingsReport};
@@ -18,6 +19,7 @@ use crate::node::{Addresses, Port, StartError};
 use crate::program::commands;
 use crate::program::dev_cluster::{NodeProcess, Spread, forward, lock_and_empty, plan_members};
 use crate::program::terminal::{Failure, print_warnings};
+use crate::system;
 
 const NODES: usize = 3;
 
@@ -40,6 +42,8 @@ pub(super) struct Cluster {
     pub(super) admin: Port,
     pub(super) workers: Port,
     pub(super) push: Port,
+    /// Another program could otherwise take a port of a node before its start, or after its crash.
+    _reserved: Vec<TcpSocket>,
     _lock: File,
 }
 
@@ -70,11 +74,15 @@ impl Cluster {
         let workers = bind("gateway.address", base.gateway.address)?;
         let push = bind("push.address", config.push.address.ok_or("push.address is off")?)?;
         let proxied = bind("listen.address", SocketAddr::new(workers.address.ip(), 0))?;
-        let members = plan_members(NODES, proxied.address.port())?;
+        let mut members = plan_members(NODES, proxied.address.port())?;
+        members.iter_mut().for_each(|it| it.is_trial = true);
+        let ports =
+            members.iter().flat_map(|it| [it.listen, it.admin, it.gateway, it.push, it.cluster]);
+        let reserved = ports.filter_map(system::reserve_port).collect();
         let lock = lock_and_empty(&base.data_dir.join(NODES_DIR), &members)?;
         let node = |member| Ok(NodeProcess::new(member, arguments.clone())?.without_ctrl_c());
         let nodes = members.into_iter().map(node).collect::<io::Result<_>>()?;
-        Ok(Self { config, nodes, proxied, admin, workers, push, _lock: lock })
+        Ok(Self { config, nodes, proxied, admin, workers, push, _reserved: reserved, _lock: lock })
     }
 
     /// Returns only if a node fails at its first start.
@@ -155,7 +163,7 @@ impl Cluster {
     }
 
     /// The file with the secret of tokens, if `dev` has made one for the project's `[auth]`.
-    pub(super) fn token_secret_file(&self) -> Option<&std::path::Path> {
+    pub(super) fn token_secret_file(&self) -> Option<&Path> {
         self.config.development.as_ref()?.token_secret_file.as_deref()
     }
 }
@@ -197,5 +205,5 @@ fn bind(setting: &'static str, address: SocketAddr) -> Result<Port, Failure> {
 pub(super) fn other_port(setting: &str, mut address: SocketAddr) -> String {
     address.set_port(address.port().checked_add(100).unwrap_or(0));
     let name = format!("FLOTILLA_{}", setting.to_uppercase().replace('.', "__"));
-    crate::system::export_command(&name, &address.to_string())
+    system::export_command(&name, &address.to_string())
 }

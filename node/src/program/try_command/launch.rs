@@ -112,9 +112,9 @@ impl Launch {
 /// may start anything, so the files of the folder and the installed packages count too.
 fn find_loader(first: &Path) -> Result<Loader, Failure> {
     let name = first.file_stem().unwrap_or_default().to_string_lossy();
-    let name = name.trim_end_matches(|it: char| it.is_ascii_digit());
-    let is_python = PYTHON_COMMANDS.contains(&name) || has_extension(first, &["py"]);
-    let is_node = NODE_COMMANDS.iter().any(|it| it.trim_end_matches('2') == name);
+    let is_python =
+        PYTHON_COMMANDS.contains(&name.trim_end_matches('3')) || has_extension(first, &["py"]);
+    let is_node = NODE_COMMANDS.contains(&&*name);
     if let Some(loader) = (!is_python).then(node_loader).flatten() {
         return Ok(loader);
     }

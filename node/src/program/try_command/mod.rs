@@ -115,14 +115,15 @@ async fn run_application(
         never = &mut front => match never {},
     };
     let was_worker = has_worker.get();
-    let has_left_processes = stop.is_none() && !tree.members().is_empty();
+    if was_worker && stop.is_none() {
+        report::explain_detached_worker(cluster, &tree).await;
+    }
     let status = tokio::select! {
         status = application.stop(stop, signals) => status?,
         never = &mut front, if was_worker => match never {},
     };
     if !was_worker {
-        let ending = report::Ending { status, was_stopped: stop.is_some(), has_left_processes };
-        report::explain_failure(cluster, &ending);
+        report::explain_failure(cluster, status, stop.is_some());
     }
     Ok(system::shell_exit_code(status))
 }

@@ -16,7 +16,7 @@ use crate::system::{self, ProcessEntry, Stop};
 /// The flag of `try` that runs [`guard`].
 pub(super) const GUARD_FLAG: &str = "flotilla-guard";
 
-const MARK: &str = "FLOTILLA_TRY";
+const MARK_VARIABLE: &str = "FLOTILLA_TRY";
 
 /// How long processes may take to stop. A worker's handlers alone get 5 s by default.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,12 +29,19 @@ const RUNTIMES: [&str; 5] = ["node", "python", "bun", "deno", "pm2"];
 
 #[derive(Clone)]
 pub(super) struct ProcessTree {
-    id: String,
+    mark: String,
+    /// Whether marked processes still join the tree.
+    is_open: bool,
     /// Processes that belong to the tree even without the mark.
     known: BTreeSet<u32>,
 }
 
 impl ProcessTree {
+    fn new(id: &str, root: Option<u32>) -> Self {
+        // It differs from the guard's argument, which macOS lists together with the environment.
+        Self { mark: format!("trial-{id}"), is_open: true, known: root.into_iter().collect() }
+    }
+
     /// Starts `command` as the root of a tree. A guard stops the tree when the returned pipe closes.
     pub(super) fn spawn(
         mut command: Command,
@@ -45,46 +52,69 @@ impl ProcessTree {
         guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         system::leave_process_group(&mut guard);
         let mut pipe = guard.into_std().spawn()?.stdin;
-        command.env(MARK, &id);
+        let mut tree = Self::new(&id, None);
+        command.env(MARK_VARIABLE, &tree.mark);
         let root = tokio::process::Command::from(command).spawn()?;
         let pid = root.id().expect("nothing has waited for the process");
         // Without the id, the guard still finds the marked processes.
         let _ = pipe.as_mut().map(|pipe| write!(pipe, "{pid}"));
-        Ok((Self { id, known: [pid].into() }, root, pipe))
+        tree.known.insert(pid);
+        Ok((tree, root, pipe))
     }
 
-    /// The running processes of the tree.
-    pub(super) fn members(&self) -> BTreeSet<u32> {
-        select_members(&self.list(), &self.known)
-    }
-
-    /// Like [`members`](Self::members), and remembers them, because their parents may exit.
+    /// Returns the running processes of the tree. Remembers them, because their parents may exit.
     pub(super) fn update(&mut self) -> &BTreeSet<u32> {
-        self.known = self.members();
+        self.known = self.select(&system::list_processes(&self.mark));
         &self.known
     }
 
-    /// Whether this process runs on this machine, outside the tree.
-    pub(super) fn is_stranger(&self, pid: u32) -> bool {
-        let all = self.list();
-        all.iter().any(|it| it.pid == pid) && !select_members(&all, &self.known).contains(&pid)
+    /// Whether a worker's process belongs to the tree. `None` if no runtime has this id, as when the
+    /// number comes from a name such as `chat-1`, or from a container.
+    pub(super) fn contains_worker(&self, pid: u32) -> Option<bool> {
+        let all = system::list_processes(&self.mark);
+        let is_running = all.iter().any(|it| it.pid == pid && is_runtime(it));
+        is_running.then(|| self.select(&all).contains(&pid))
     }
 
+    /// Afterwards, only descendants join the tree. A supervisor outside it, such as an older daemon
+    /// of pm2, would otherwise replace each stopped process for ever.
     pub(super) fn send(&mut self, stop: Stop) {
-        self.update().iter().for_each(|pid| system::stop_process(*pid, stop));
+        let all = system::list_processes(&self.mark);
+        self.known = self.select(&all);
+        self.is_open = false;
+        for process in all.iter().filter(|it| self.known.contains(&it.pid)) {
+            // At any other signal, a new daemon of pm2 would overwrite the list of `pm2 save`.
+            let is_pm2 = process.is_detached && process.title.starts_with("PM2");
+            system::stop_process(process.pid, if is_pm2 { Stop::Kill } else { stop });
+        }
     }
 
-    fn list(&self) -> Vec<ProcessEntry> {
-        system::list_processes(&format!("{MARK}={}", self.id))
+    /// Selects the marked and the known processes, and their descendants.
+    fn select(&self, all: &[ProcessEntry]) -> BTreeSet<u32> {
+        let is_known = |it: &ProcessEntry| self.known.contains(&it.pid);
+        let roots = all.iter().filter(|it| (it.has_mark && self.is_open) || is_known(it));
+        let mut found = BTreeSet::from_iter(roots.map(|it| it.pid));
+        while let Some(child) =
+            all.iter().find(|it| found.contains(&it.parent) && !found.contains(&it.pid))
+        {
+            found.insert(child.pid);
+        }
+        let belongs = |it: &&ProcessEntry| !it.is_detached || is_known(it) || is_runtime(it);
+        all.iter().filter(|it| found.contains(&it.pid)).filter(belongs).map(|it| it.pid).collect()
     }
+}
+
+fn is_runtime(process: &ProcessEntry) -> bool {
+    let program = process.program.to_lowercase();
+    RUNTIMES.iter().any(|it| program.starts_with(it))
 }
 
 /// Stops the tree when standard input ends, so also after `try` was killed or has lost its terminal.
 /// The input has the id of the root process.
 pub(super) fn guard(id: &str) {
     let root = io::read_to_string(io::stdin()).ok().and_then(|it| it.parse().ok());
-    let mut tree = ProcessTree { id: id.to_owned(), known: root.into_iter().collect() };
-    if tree.list().is_empty() {
+    let mut tree = ProcessTree::new(id, root);
+    if system::list_processes(&tree.mark).is_empty() {
         // This system lists no processes.
         return root.into_iter().for_each(|pid| system::stop_process(pid, Stop::Kill));
     }
@@ -94,22 +124,6 @@ pub(super) fn guard(id: &str) {
         std::thread::sleep(POLL_INTERVAL);
     }
     tree.send(Stop::Kill);
-}
-
-/// Selects the marked and the known processes, and their descendants.
-fn select_members(all: &[ProcessEntry], known: &BTreeSet<u32>) -> BTreeSet<u32> {
-    let roots = all.iter().filter(|it| it.has_mark || known.contains(&it.pid));
-    let mut found = BTreeSet::from_iter(roots.map(|it| it.pid));
-    while let Some(child) =
-        all.iter().find(|it| found.contains(&it.parent) && !found.contains(&it.pid))
-    {
-        found.insert(child.pid);
-    }
-    let is_runtime = |program: &str| RUNTIMES.iter().any(|it| program.starts_with(it));
-    let belongs = |it: &&ProcessEntry| {
-        !it.is_detached || known.contains(&it.pid) || is_runtime(&it.program.to_lowercase())
-    };
-    all.iter().filter(|it| found.contains(&it.pid)).filter(belongs).map(|it| it.pid).collect()
 }
 
 #[cfg(test)]
@@ -122,6 +136,7 @@ mod tests {
             pid,
             parent,
             program: program.to_owned(),
+            title: String::new(),
             has_mark,
             is_detached,
         };
@@ -134,6 +149,6 @@ mod tests {
             entry(30, 1, "python3.13", true, true),
             entry(40, 10, "firefox", true, true),
         ];
-        assert_eq!(select_members(&all, &[10].into()), [10, 11, 12, 20, 30].into());
+        assert_eq!(ProcessTree::new("1", Some(10)).select(&all), [10, 11, 12, 20, 30].into());
     }
 }

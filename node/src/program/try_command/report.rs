@@ -28,17 +28,9 @@ const CURE_FOR_PYTHON: &str = "\
   call sio.start(). Your launcher must pass FLOTILLA_URL and PYTHONPATH on, and python -I ignores them.";
 
 const CURE_FOR_DETACHING: &str = "\
-  A launcher that detaches must stay in the foreground here. Remove what it still runs, as with
-  `pm2 delete NAME`. Then give the application's own command, or `pm2-runtime start` for `pm2 start`.";
-
-/// How an application has ended that never was a worker.
-pub(super) struct Ending {
-    pub(super) status: ExitStatus,
-    /// Whether `try` has received a signal.
-    pub(super) was_stopped: bool,
-    /// Whether other processes of the application were running when the command exited.
-    pub(super) has_left_processes: bool,
-}
+  A launcher that detaches, such as pm2, cannot run here. Remove what it still runs (`pm2 delete NAME`),
+  and give the command of the server itself, as in `flotilla try node server.js`.
+  Or start your launcher beside `flotilla dev`.";
 
 pub(super) fn say(text: &str) {
     // The application is of use without a reader, too.
@@ -63,10 +55,8 @@ pub(super) async fn wait_for_worker(
             if strangers.contains(&name) {
                 continue;
             }
-            // The default name of a worker ends with its process id.
-            let pid = name.rsplit_once('-').and_then(|(_, pid)| pid.parse().ok());
-            let has_default_name = std::env::var_os("FLOTILLA_WORKER_NAME").is_none();
-            let Some(pid) = pid.filter(|pid| has_default_name && tree.is_stranger(*pid)) else {
+            let Some(pid) = pid_of(&name).filter(|pid| tree.contains_worker(*pid) == Some(false))
+            else {
                 return node;
             };
             warn(&format!(
@@ -108,15 +98,27 @@ pub(super) fn greet(cluster: &Cluster, clients: &ClientPort, node: &str) {
     say(&format!("\nYour application now runs on Flotilla. Ctrl-C stops it.\n{rows}"));
 }
 
-pub(super) fn explain_failure(cluster: &Cluster, ending: &Ending) {
-    let Ending { status, was_stopped, has_left_processes } = *ending;
+/// For a command that has exited by itself, after the greeting.
+pub(super) async fn explain_detached_worker(cluster: &Cluster, tree: &ProcessTree) {
+    let workers = cluster.workers().await;
+    let mut pids = workers.iter().filter_map(|(name, _)| pid_of(name));
+    if let Some(pid) = pids.find(|pid| tree.contains_worker(*pid).is_some()) {
+        warn(&format!(
+            "the command has exited, so the nodes stop, although process {pid} is still their \
+             worker.\n  {CURE_FOR_DETACHING}"
+        ));
+    }
+}
+
+/// For an application that never was a worker. `was_stopped` says that `try` has received a signal.
+pub(super) fn explain_failure(cluster: &Cluster, status: ExitStatus, was_stopped: bool) {
     let verdict = "your application has NOT run on Flotilla";
     warn(&if was_stopped {
         format!("{verdict}: no worker has connected")
     } else if status.success() {
-        let cure = if has_left_processes { "" } else { "\n  If it is no server, that is right." };
         format!(
-            "{verdict}: the command has exited before a worker connected.{cure}\n  \
+            "{verdict}: the command has exited before a worker connected.\n  \
+             Check that its own port is free. Express 5 can exit without an error if it is not.\n  \
              {CURE_FOR_DETACHING}"
         )
     } else {
@@ -129,6 +131,12 @@ pub(super) fn explain_failure(cluster: &Cluster, ending: &Ending) {
             other_port("admin.address", cluster.admin.address)
         )
     });
+}
+
+/// The default name of a worker has the host and the process id.
+fn pid_of(worker: &str) -> Option<u32> {
+    let has_default_name = std::env::var_os("FLOTILLA_WORKER_NAME").is_none();
+    worker.rsplit_once('-').filter(|_| has_default_name)?.1.parse().ok()
 }
 
 fn cure(launch: &Launch) -> &'static str {
