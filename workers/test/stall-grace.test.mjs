@@ -86,6 +86,37 @@ describe("with a stall grace", { concurrency: 3 }, () => {
     });
   }
 
+  for (const role of ["follower", "leader"]) {
+    test(`the ${role} of a busy cluster, whose entries replace the heartbeats, has its whole grace`, async (t) => {
+      const graceMs = 8000;
+      const settings = {
+        "cluster.stall_grace": `${graceMs}ms`,
+        "raft.heartbeat_interval": "600ms",
+        "raft.election_timeout_min": "1200ms",
+      };
+      const { site, victim, healthy } = await startSite(t, role, { settings });
+      const [client] = await addClients(t, site, [healthy]);
+      const emits = setInterval(() => client.emit("note", "busy", () => {}), 20);
+      t.after(() => clearInterval(emits));
+      await delay(graceMs);
+      const end = STALLS.pause(site, victim);
+      await delay(LEASE_MS + 2500);
+      end();
+      assert.ok(!hasDeath(site));
+    });
+  }
+
+  test("logins wait at once for a node whose connections are reset, and whose address is gone", async (t) => {
+    const { site, victim, healthy } = await startSite(t, "follower", { hasCables: true });
+    await addClients(t, site, [victim, healthy]);
+    const before = healthy.output.length;
+    await STALLS.cut(site, victim);
+    await site.network.breakLinks(({ from, to }) => from === victim || to === victim);
+    await healthy.until("the lost link", () => healthy.output.includes("lost the link to the peer", before));
+    await connect(t, healthy.url);
+    await healthy.until("the end of the wait", () => healthy.output.includes("new sockets go on before"));
+  });
+
   test("a silent node delays no login, and calls complete without it before their timeout", async (t) => {
     const { site, victim, healthy } = await startSite(t, "follower");
     const [, client] = await addClients(t, site, [victim, healthy]);

@@ -1,15 +1,22 @@
 //! Tells the health check which links work, and which of them clients need.
 
 use std::fmt;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::Peers;
+use super::{Arriving, Peers};
 use crate::compatibility::Behaviour;
 use crate::raft::{LinkState, PeerLinks};
 use crate::state::{NodeId, Owner};
 
 /// The end that has opened a connection gives it up after this time. The other end waits longer.
 const SILENCE: Duration = Duration::from_millis(1500);
+
+impl Arriving {
+    pub(super) fn note_end(&self) {
+        self.was_reset.store(self.progress.was_heard_within(SILENCE), Ordering::Relaxed);
+    }
+}
 
 impl Peers {
     /// Each live peer, and whether both directions of its link work.
@@ -26,6 +33,14 @@ impl Peers {
     /// process has died, but a firewall or a proxy can cause this too.
     pub(crate) fn is_refused_by(&self, node: NodeId) -> bool {
         self.0.links.load().get(&node).is_some_and(|link| link.is_refused())
+    }
+
+    /// Whether `node` refuses connections, or has closed its stream and opened no new one. A container
+    /// that crashes does only the latter, because its address disappears. A stall does neither.
+    pub(crate) fn may_have_crashed(&self, node: NodeId) -> bool {
+        let arriving = self.0.arriving.load();
+        self.is_refused_by(node)
+            || arriving.get(&node).is_some_and(|it| it.was_reset.load(Ordering::Relaxed))
     }
 
     /// Resolves when a peer begins to refuse connections. Only one task may wait here.

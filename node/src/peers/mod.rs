@@ -15,7 +15,7 @@ mod wire;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -132,6 +132,8 @@ struct Arriving {
     compatibility: Option<Compatibility>,
     /// Cancelled when the stream has ended.
     ended: CancellationToken,
+    /// Set if the stream has ended before it fell silent.
+    was_reset: Arc<AtomicBool>,
 }
 
 /// How this node identifies itself to others. `cluster` and `incarnation` are 0 until it has

@@ -86,7 +86,9 @@ impl PeersRpc for Service {
         self.peers.me.check(&hello)?;
         let stream = self.streams.open(hello.from, hello.from_incarnation, &self.peers.shutdown)?;
         let compatibility = Compatibility::parse(&hello.compatibility);
-        let arriving = super::Arriving { progress, compatibility, ended: stream.current.clone() };
+        let ended = stream.current.clone();
+        let arriving =
+            super::Arriving { progress, compatibility, ended, was_reset: Arc::default() };
         self.peers.arriving.rcu(|known| {
             let (mut known, links) = (BTreeMap::clone(known), self.peers.links.load());
             known.retain(|node, _| links.contains_key(node));
@@ -105,6 +107,7 @@ impl PeersRpc for Service {
         self.peers.tasks.spawn(
             async move {
                 let ended = stream.read_after_older(reader).await;
+                arriving.note_end();
                 stream.current.cancel();
                 streams.close(hello.from, &stream);
                 debug!(reason = ended.message(), "the peer's stream has ended");

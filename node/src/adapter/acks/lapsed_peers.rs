@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::adapter::cluster::Cluster;
 use crate::state::NodeId;
@@ -46,6 +46,15 @@ impl Cluster {
     /// Always empty without a stall grace.
     pub(crate) fn lapsed_peers(&self) -> Vec<NodeId> {
         self.ack_collectors.lapsed()
+    }
+
+    /// Resolves when a peer has lapsed, and half of the time until `deadline` has passed.
+    pub(crate) async fn until_peer_lapses(&self, deadline: Option<Instant>) {
+        let Some(deadline) = deadline else { return std::future::pending().await };
+        sleep((deadline - Instant::now()) / 2).await;
+        while self.lapsed_peers().is_empty() {
+            sleep(INTERVAL).await;
+        }
     }
 
     /// Whether a call that times out at `deadline` must complete without `node` now.

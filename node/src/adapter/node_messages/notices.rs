@@ -46,6 +46,10 @@ impl Cluster {
         self.peers.is_refused_by(node)
     }
 
+    pub(crate) fn may_have_crashed(&self, node: NodeId) -> bool {
+        self.peers.may_have_crashed(node)
+    }
+
     pub(crate) fn has_stream_from(&self, node: NodeId) -> bool {
         self.peers.has_stream_from(node)
     }

@@ -183,7 +183,9 @@ impl Raft for RaftService {
         // One more than the index up to which the leader has committed.
         let committed = Arc::new(AtomicU64::new(0));
         let noted = committed.clone();
+        let shared = Arc::downgrade(&self.shared);
         let requests = requests.inspect(move |request| {
+            shared.upgrade().inspect(|shared| shared.contacts.note_leader_heard());
             noted.store(request.leader_commit.map_or(0, |id| id.index + 1), Ordering::Relaxed);
         });
         let results = append_all(self.consensus().clone(), requests);
@@ -211,7 +213,7 @@ impl Raft for RaftService {
         let replies = requests.then(move |request| {
             let (consensus, shared) = (consensus.clone(), shared.clone());
             async move {
-                shared.upgrade().inspect(|shared| shared.contacts.note_heartbeat());
+                shared.upgrade().inspect(|shared| shared.contacts.note_leader_heard());
                 let result = heartbeats::answer(&consensus, request).await.map_err(fatal)?;
                 // A heartbeat names the last entry that this node has confirmed to the leader.
                 if let (Err(StreamAppendError::Conflict(_)), Some(shared)) =

@@ -53,11 +53,6 @@ impl ReplyTimes {
         self.0.entry(node).or_default().confirmed = Some(sent);
     }
 
-    /// When the newest heartbeat that `node` has confirmed was sent.
-    pub(crate) fn last_confirmed(&self, node: NodeId) -> Option<Instant> {
-        self.0.get(&node)?.confirmed
-    }
-
     /// Notes that openraft will take its present heartbeat for answered, although it is not.
     pub(super) fn note_credited(&mut self, node: NodeId, now: Instant) {
         self.0.entry(node).or_default().credited = Some(now);

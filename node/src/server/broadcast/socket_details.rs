@@ -325,6 +325,15 @@ impl Operator {
         let share = selected.len().div_ceil(SHARES).max(FIRST_SOCKETS_PER_QUESTION);
         let reads = selected.chunks(share).map(|share| DetailsReader::new(self).read_all(share));
         let shares = join_all(reads.collect::<Vec<_>>()).await;
+        let raft = self.adapter.cluster().raft();
+        // Without the stall grace, a call during the grace would not have selected such a socket.
+        let has_died = |socket: &RemoteSocket| {
+            !raft.stall_grace().is_zero()
+                && raft.read_state(|state| {
+                    state.alive(socket.node).is_none()
+                        && state.socket(socket.id).is_none_or(|it| it.owner().node == socket.node)
+                })
+        };
         let mut sockets = Vec::with_capacity(selected.len());
         for (details, socket) in shares.into_iter().flatten().zip(selected) {
             tokio::task::coop::consume_budget().await;
@@ -335,6 +344,7 @@ impl Operator {
                     let both = handshake.zip(serde_json::from_str(data.get()).ok());
                     both.map(|(handshake, data)| SocketDetails { handshake, data })
                 }
+                Details::Unknown if has_died(&socket) => continue,
                 Details::Unknown => None,
                 Details::Disconnected => continue,
             };

@@ -70,8 +70,8 @@ pub(crate) struct Contacts {
     pub(in crate::raft) called: LastSeen,
     pub(in crate::raft) renewed: LastSeen,
     pub(in crate::raft) wants_call_back: LastSeen,
-    /// When the last heartbeat of any leader arrived.
-    heartbeat: Mutex<Option<Instant>>,
+    /// When the last heartbeat or entry of any leader arrived.
+    heard_leader: Mutex<Option<Instant>>,
     /// The peers that the leader has taken out of service because of their links with this node.
     pub(in crate::raft) peers_taken_out: watch::Sender<Vec<NodeId>>,
 }
@@ -103,12 +103,12 @@ impl Contacts {
         self.peers(|link| link.is_refused)
     }
 
-    pub(in crate::raft) fn note_heartbeat(&self) {
-        *self.heartbeat.lock().expect("no code panics under this lock") = Some(Instant::now());
+    pub(in crate::raft) fn note_leader_heard(&self) {
+        *self.heard_leader.lock().expect("no code panics under this lock") = Some(Instant::now());
     }
 
-    pub(in crate::raft) fn last_heartbeat(&self) -> Option<Instant> {
-        *self.heartbeat.lock().expect("no code panics under this lock")
+    pub(in crate::raft) fn last_heard_leader(&self) -> Option<Instant> {
+        *self.heard_leader.lock().expect("no code panics under this lock")
     }
 
     pub(in crate::raft) fn take_needed(&self) -> Vec<NodeId> {

@@ -206,12 +206,19 @@ fn stall_graces(shared: &RaftShared) -> BTreeMap<NodeId, StallGrace> {
     if length.is_zero() || !shared.leads() {
         return BTreeMap::new();
     }
-    // A new leader counts from the last heartbeat of its predecessor, so its election delays no death.
-    let predecessor = shared.contacts.last_heartbeat();
+    // A new leader counts from the last message of its predecessor, so its election delays no death.
+    let predecessor = shared.contacts.last_heard_leader();
     let refusing = shared.contacts.refusing();
+    let members = shared.members();
+    // These times also count entries, which replace the heartbeats in a busy cluster.
+    let acked = shared.consensus.metrics().borrow_watched().heartbeat.clone().unwrap_or_default();
+    let (reply_times, now) = (shared.client_pool.reply_times(), Instant::now());
     let grace = |node| {
-        let confirmed = shared.client_pool.reply_times().last_confirmed(node);
+        let confirmed = acked.get(&node).copied().flatten().and_then(|at| {
+            let reported = openraft::Instant::elapsed(&*at);
+            now.checked_sub(reply_times.confirmation_age(node, reported, now))
+        });
         Some((node, StallGrace { length, heard_at: confirmed.max(predecessor)? }))
     };
-    shared.members().into_keys().filter(|node| !refusing.contains(node)).filter_map(grace).collect()
+    members.into_keys().filter(|node| !refusing.contains(node)).filter_map(grace).collect()
 }

@@ -39,7 +39,7 @@ impl Gateway {
         let deadline = self.route(|router, facts| {
             let now = facts.now();
             router.ends.observe(&self.io.cluster().heard_peers(), now);
-            router.ends.begin_login(|node| self.io.cluster().is_refused_by(node), now)
+            router.ends.begin_login(|node| self.io.cluster().may_have_crashed(node), now)
         });
         let Some(deadline) = deadline else { return };
         self.signals.end_query_due.notify_one();

@@ -114,14 +114,16 @@ impl Requests {
             large_fetch: self.large_fetch.clone(),
             deadline,
         };
-        // A lapsed peer does not confirm, and must not use up the application's time.
-        let short = deadline.filter(|_| !link.cluster.lapsed_peers().is_empty());
-        let limit =
-            short.map_or(CONFIRM_TIMEOUT, |it| CONFIRM_TIMEOUT.min((it - Instant::now()) / 2));
+        let cluster = link.cluster.clone();
         // The operator has a timeout of its own.
         self.spawn(link, task, Duration::MAX, task.failure(), async move {
             // A node that does not confirm will not answer either. The result then says so.
-            let _ = tokio::time::timeout(limit, join_all(confirmed)).await;
+            tokio::select! {
+                biased;
+                _ = tokio::time::timeout(CONFIRM_TIMEOUT, join_all(confirmed)) => {}
+                // A lapsed peer does not confirm, and must not use up the application's time.
+                () = cluster.until_peer_lapses(deadline) => {}
+            }
             fetch.run().await
         });
     }

@@ -120,14 +120,14 @@ impl EndOrder {
     /// The stall grace delays a death, so the waits begin that much later, and are no longer.
     pub(crate) fn begin_login(
         &mut self,
-        is_refused_by: impl Fn(NodeId) -> bool,
+        may_have_crashed: impl Fn(NodeId) -> bool,
         now: Instant,
     ) -> Option<Instant> {
         let is_due = |(owner, peer): (&Owner, &Peer)| {
             let is_dead = peer.listed_at < now;
             matches!(peer.phase, PeerPhase::Silent | PeerPhase::Awaited { .. })
                 && (is_dead
-                    || is_refused_by(owner.node)
+                    || may_have_crashed(owner.node)
                     || now >= peer.silent_since + self.stall_grace + GRACE_MARGIN)
         };
         let may_wait = self.stall_grace.is_zero() || self.peers.iter().any(is_due);
