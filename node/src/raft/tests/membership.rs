@@ -71,18 +71,20 @@ async fn drained_node_is_declared_dead_before_its_lease_ends() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_that_was_removed_while_it_was_away_joins_again() {
-    let mut machines = Machines::new(4, 3).await;
+    // The leader is the only voter. On a busy machine, this short time would replace healthy ones.
+    let mut machines = Machines::new(2, 1).await;
     machines.tune = |options| options.raft.replace_voter_after = Duration::from_millis(100);
     let nodes = machines.start_all().await;
-    let fourth = machines.start(3).await;
-    fourth.ready().await;
-    let id = fourth.raft.node_id();
-    fourth.kill().await;
-    eventually("it is no member", || nodes[0].raft.stats().learners == 0).await;
-    let fourth = machines.start(3).await;
-    fourth.ready().await;
-    assert_eq!(fourth.raft.node_id(), id);
-    assert_eq!(fourth.raft.proposals().propose(packet("back")).await, Ok(Outcome::Applied));
+    let learner = machines.start(1).await;
+    learner.ready().await;
+    let id = learner.raft.node_id();
+    learner.kill().await;
+    let is_member = || nodes[0].raft.members().iter().any(|member| member.node == id);
+    eventually("it is no member", || !is_member()).await;
+    let learner = machines.start(1).await;
+    learner.ready().await;
+    assert_eq!(learner.raft.node_id(), id);
+    assert_eq!(learner.raft.proposals().propose(packet("back")).await, Ok(Outcome::Applied));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use flotilla_proto::raft as proto;
 use openraft::ChangeMembers;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::known_levels::JoinDecision;
@@ -85,7 +86,7 @@ async fn set_member(shared: &RaftShared, node: NodeId, member: &MemberInfo) -> b
             if !is_retry {
                 info!(node, name = member.name, address = member.address, "a node joins");
             }
-            shared.leader_state.notes().note_joining(node);
+            shared.leader_state.notes().note_joining(node, Instant::now());
             shared.single_node.end();
             shared.consensus.add_learner(node, member.clone(), false).await
         }

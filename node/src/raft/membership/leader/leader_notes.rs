@@ -25,6 +25,8 @@ pub(crate) struct LeaderNotes {
     leaving: BTreeSet<Owner>,
     /// Members that an operator removes, because they are gone for good.
     removed: BTreeSet<NodeId>,
+    /// When this leader has added each node that is not alive yet.
+    joined: BTreeMap<NodeId, Instant>,
     pub(super) clocks: ClockOffsets,
     /// Of the slowest live member.
     lag: Lag,
@@ -52,8 +54,9 @@ impl LeaderNotes {
     }
 
     /// Notes that a node becomes a member. If an operator has removed it before, it is back.
-    pub(super) fn note_joining(&mut self, node: NodeId) {
+    pub(super) fn note_joining(&mut self, node: NodeId, now: Instant) {
         self.removed.remove(&node);
+        self.joined.insert(node, now);
     }
 
     /// Notes that all live members have `stored` the log up to this index.
@@ -82,13 +85,16 @@ impl LeaderNotes {
         self.leading_since.get_or_insert(now);
         self.waiting.retain(|owner, _| alive(owner.node) == Some(owner.incarnation));
         self.removed.retain(|node| alive(*node).is_none());
+        self.joined.retain(|node, _| alive(*node).is_none());
         self.leaving
             .retain(|owner| alive(owner.node).is_none_or(|alive| alive == owner.incarnation));
     }
 
     /// How long this node has been the leader.
-    pub(super) fn leading_for(&self, now: Instant) -> Duration {
-        now.saturating_duration_since(self.leading_since.unwrap_or(now))
+    /// For how long this leader has sent its log to a member.
+    pub(super) fn replicating_for(&self, node: NodeId, now: Instant) -> Duration {
+        let since = self.joined.get(&node).copied().or(self.leading_since);
+        now.saturating_duration_since(since.unwrap_or(now))
     }
 
     /// How long a starting node has waited to become ready. None if it has not reported a start.
@@ -122,6 +128,16 @@ mod tests {
         notes.note_log_end(5000);
         assert!(notes.has_caught_up(1000, 9000));
         assert!(!notes.has_caught_up(999, 9000));
+    }
+
+    #[test]
+    fn new_member_is_silent_only_since_it_has_joined() {
+        let (mut notes, start, hour) =
+            (LeaderNotes::default(), Instant::now(), Duration::from_secs(3600));
+        notes.forget_ended(|_| None, start);
+        notes.note_joining(2, start + hour);
+        assert_eq!(notes.replicating_for(2, start + hour * 3), hour * 2);
+        assert_eq!(notes.replicating_for(3, start + hour * 3), hour * 3);
     }
 
     #[test]

@@ -224,6 +224,6 @@ fn silence(
     let answered = metrics.heartbeat.as_ref().and_then(|all| all.get(&node).copied().flatten());
     match answered {
         Some(at) => openraft::Instant::elapsed(&*at),
-        None => notes.leading_for(now),
+        None => notes.replicating_for(node, now),
     }
 }
