@@ -11,6 +11,7 @@ use tracing::warn;
 
 use super::link::Link;
 use crate::apps::services::gateway::protocol::{ChannelId, Notice, NoticeContent};
+use crate::compatibility::Compatibility;
 use crate::state::open::CallKey;
 use crate::state::{FeatureLevel, NodeId};
 
@@ -67,9 +68,17 @@ impl PreviousLink {
     fn node_with_changes(&self, link: &Link) -> Option<NodeId> {
         let listed = link.cluster.raft().read_state(|state| state.live_agent(self.agent))?;
         // With placement, the agent stays listed for the worker's lease: see `note_replaced`.
-        let is_settled = listed.is_draining && link.gateway.node.placement.is_some();
+        let is_settled = link.gateway.node.placement.is_some()
+            && (listed.is_draining || !notes_replacements(link, listed.node));
         (!is_settled && !has_crashed(link, listed.node)).then_some(listed.node)
     }
+}
+
+/// An older node never says that an agent is settled, so each new link would wait for a lease.
+fn notes_replacements(link: &Link, node: NodeId) -> bool {
+    let raft = link.cluster.raft();
+    let version = raft.read_state(|state| Compatibility::parse(&state.node(node)?.up.version));
+    version.is_none_or(|version| Some(version) >= Compatibility::parse("0.1.11"))
 }
 
 fn deadline(link: &Link) -> Instant {
