@@ -116,13 +116,14 @@ test("the backlog of the node's own client ends with the lease", async (t) => {
   assert.ok(runs.length < 2000);
 });
 
-for (const [handover, client, expected] of [
+for (const [handover, client, expected, compatibility] of [
   ["seamless", "another node's", 0],
-  ["seamless", "the node's own", 4],
+  ["seamless", "the node's own", 0],
+  ["seamless", "the node's own", 4, "0.1.5"],
   ["reconnect", "another node's", 4],
 ]) {
   test(`${handover}: ${expected} of 4 handlers for ${client} client run if their frames come with a close`, async (t) => {
-    const { io, link, relink, socket } = await busyServer(t, { handover });
+    const { io, link, relink, socket } = await busyServer(t, { handover }, compatibility);
     // On a busy machine, the slice could end between two events.
     const now = performance.now();
     performance.now = () => now;

@@ -62,7 +62,7 @@ const SOCKET_FRAMES = {
 const STATE_FRAMES = new Set(["room", "rooms", "session", "outbox"]);
 
 /** These begin the handlers that the next worker would run again. */
-const REPEATED_FRAMES = new Set(["connect", "connected", "event"]);
+const REPEATED_FRAMES = new Set(["connect", "connected", "event", "disconnected"]);
 
 /**
  * A node does not say why a frame is invalid. These are the causes that an application can have.

@@ -37,7 +37,7 @@ RESTART_SECONDS = 0.5
 REPORT_SECONDS = 0.1
 SOCKET_FRAMES = ("event", "connected", "disconnected", "room", "rooms", "session")
 # These begin the handlers that the next worker would run again.
-REPEATED_FRAMES = ("connect", "connected", "event")
+REPEATED_FRAMES = ("connect", "connected", "event", "disconnected")
 LEFT_EVENTS = "the link has ended before %d events of its node's clients ran. They are lost if that node has died"
 
 
