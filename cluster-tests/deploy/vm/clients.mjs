@@ -5,6 +5,7 @@ import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { createRequire } from "node:module";
 import { setTimeout as sleep } from "node:timers/promises";
+import { countReordered } from "./order.mjs";
 
 const { io } = createRequire(new URL("../../js/", import.meta.url))("socket.io-client");
 const { urls, pushUrl, pushKey, patience } = JSON.parse(process.argv[2]);
@@ -16,6 +17,8 @@ const errors = {};
 /** The time at which each event of a client was sent, by its text. */
 const sentAt = new Map();
 const confirmed = [];
+/** @type {Map<string, import("./order.mjs").Emit>} by the text */
+const emits = new Map();
 let longestWait = 0;
 let isRunning = true;
 
@@ -30,8 +33,12 @@ function connect(url, transport) {
     withCredentials: true,
     rejectUnauthorized: false,
   });
-  const client = { name, socket, sent: 0, received: new Set() };
-  const newest = {};
+  const client = { name, socket, sent: 0, received: new Set(), connections: 0 };
+  socket.io.on("open", () => client.connections++);
+  // An event that waits in the client's buffer leaves with a later connection.
+  socket.onAnyOutgoing((_event, text) => {
+    emits.set(text, { at: performance.now(), confirmed: Infinity, connection: `${name} ${client.connections}` });
+  });
   socket.once("connect", () => socket.on("connect", () => (counts.notRecovered += socket.recovered ? 0 : 1)));
   socket.on("disconnect", (reason, details) => {
     counts.disconnects++;
@@ -39,12 +46,9 @@ function connect(url, transport) {
   });
   socket.on("connect_error", (error) => note(`connect: ${error.message}`));
   socket.on("said", ({ text }) => {
-    const [from, sender, number] = text.split(" ");
-    if (from !== run) return;
+    if (!text.startsWith(run)) return;
     counts.deliveries++;
     if (client.received.has(text)) counts.doubled++;
-    if (Number(number) < newest[sender]) counts.reordered++;
-    newest[sender] = Number(number);
     client.received.add(text);
     if (sentAt.has(text)) longestWait = Math.max(longestWait, Date.now() - sentAt.get(text));
   });
@@ -67,6 +71,7 @@ function say(client) {
 /** Retries with the same idempotency key until a node confirms the emit. */
 async function push() {
   const text = `${run} api ${confirmed.length}`;
+  const at = performance.now();
   for (; ; await sleep(PAUSE)) {
     try {
       const response = await fetch(`${pushUrl}/v1/emit`, {
@@ -83,6 +88,7 @@ async function push() {
     }
   }
   confirmed.push(text);
+  emits.set(text, { at, confirmed: performance.now() });
 }
 
 async function repeat(action) {
@@ -118,6 +124,7 @@ await roundTrip();
 
 const emitted = new Set([...confirmed, ...clients.flatMap((client) => [...client.received])]);
 for (const client of clients) counts.lost += emitted.size - client.received.size;
+counts.reordered = countReordered(clients.map(({ received }) => [...received].map((text) => emits.get(text))));
 const unanswered = [...sentAt.keys()].filter((text) => !emitted.has(text)).length;
 console.log(JSON.stringify({ ...counts, events: sentAt.size, unanswered, longestWait, errors }));
 for (const { socket } of clients) socket.disconnect();

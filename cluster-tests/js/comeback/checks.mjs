@@ -7,6 +7,7 @@ import { LIST_RULES } from "./list-checks.mjs";
 import { PUBLISH_RULES } from "./publish-checks.mjs";
 import { MAX_AGE, has, hasWorkers } from "./setups.mjs";
 import { STREAM_RULES, hasWholeStream } from "./stream-checks.mjs";
+import { TICK_RULES } from "./tick-checks.mjs";
 import { WEBHOOK_RULES } from "./webhook-checks.mjs";
 
 /** @import { Story } from "./history.mjs" */
@@ -183,6 +184,7 @@ export const ALWAYS = {
   ...DEVICE_RULES,
   ...PUBLISH_RULES,
   ...STREAM_RULES,
+  ...TICK_RULES,
   ...DATA_RULES,
   ...WEBHOOK_RULES,
 };

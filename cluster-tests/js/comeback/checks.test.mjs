@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { countReordered } from "../../deploy/vm/order.mjs";
 import { AFTER_CALM, ALWAYS, check } from "./checks.mjs";
 import { read } from "./history.mjs";
 import { KNOWN } from "./known.mjs";
@@ -34,6 +35,7 @@ const published = (fields) => event("published", { tab: "bob", note: 1, room: "s
 const members = (view, list, fields) => event("members", { view, members: list, ...fields });
 const request = (note, fields) => event("request", { socket: "ann", note, ...fields });
 const parts = (indexes, user = "ann") => indexes.map((index) => event("part", { run: "w1:1", index, user }));
+const ticks = (numbers, process = "w1") => numbers.map((number) => event("tick", { process, number }));
 const mark = (state, process, socket = "ann") => event("mark", { state, process, socket });
 const lateEnd = [mark("online", "w1"), mark("online", "w2"), mark("offline", "w1")];
 const NO_COUNTS = { events: 0, failures: 0, acks: 0, awaited: 0, lostWorkers: 0 };
@@ -76,6 +78,10 @@ const CASES = {
   doubled: {
     "a note comes again after a recovery": (bad) => [emit(1), got([1]), reconnect("ann"), got(bad ? [1] : [])],
     "a note comes more often than it was tried": (bad) => [say(1), bad ? [] : say(1), got([1, 1])],
+  },
+  ticked: {
+    "a tick comes after a later one of its process": (bad) => [ticks([1, 3]), ticks([2], bad ? "w1" : "w2")],
+    "a tick comes again after a recovery": (bad) => [ticks([1]), reconnect(bad ? "ann" : "new"), ticks([1])],
   },
   forgotten: {
     "a recovery loses the data of a join": (bad) => [ask("join", { room: "doc" }, { count: 1, changesRooms: bad }), reconnect("ann"), ask("echo", {}, { count: 1 })],
@@ -250,4 +256,16 @@ test("an offline tab is excused only while its upgrade is stuck", () => {
     const [finding] = check({ offline: RULES.offline }, story, SETUP);
     assert.equal(Object.values(KNOWN).some((isKnown) => isKnown(finding)), states.length === 1);
   }
+});
+
+test("the checker of the virtual machine has the rule `reordered`", () => {
+  const emit = (at, fields) => ({ at, confirmed: Infinity, ...fields });
+  const [first, second, afterReconnect] = [emit(1, { connection: "ann 1" }), emit(2, { connection: "ann 1" }), emit(3, { connection: "ann 2" })];
+  const [pushed, pushedLater] = [emit(1, { confirmed: 2.5 }), emit(3, { confirmed: 4 })];
+  assert.equal(countReordered([[afterReconnect, first, second, pushedLater], [afterReconnect, second]]), 0);
+  assert.equal(countReordered([[second, pushed]]), 0);
+  assert.equal(countReordered([[second, first], [second, first]]), 1);
+  assert.equal(countReordered([[pushedLater, pushed]]), 1);
+  assert.equal(countReordered([[afterReconnect, pushed]]), 1);
+  assert.ok(countReordered([[first, afterReconnect], [afterReconnect, first]]) > 0);
 });

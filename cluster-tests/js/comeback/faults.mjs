@@ -1,6 +1,7 @@
 // The temporary faults.
 
 import { setTimeout as delay } from "node:timers/promises";
+import { returnLate, stallBriefly, wakeWorkerLast } from "./link-faults.mjs";
 import { newKey, sign } from "./provider.mjs";
 import { assertNobodyIsClosed, connectIdle, untilServed } from "./serving.mjs";
 import { has, hasWebhook, hasWorkers, keepsList } from "./setups.mjs";
@@ -12,6 +13,7 @@ import { breakLogins, crashWorkers, holdHandshakes, killNode } from "./user-faul
  * @property {Record<string, unknown[]>} [values] the seed picks one of each list for `run`
  * @property {number} [weight] how often it is drawn as an action, or as the second fault of a step. The default is 1
  * @property {boolean} [isAlone] whether its step has no second fault
+ * @property {boolean} [isRecent] whether the oldest seeds of seeds.mjs leave it out
  * @property {(round: import("./round.mjs").Round, values: any) => unknown} [prepare] runs before the faults of the step. `run` gets its result
  * @property {(round: import("./round.mjs").Round, values: any, prepared?: any) => unknown} run for a fault, resolves when the fault is over
  */
@@ -212,6 +214,15 @@ export const FAULTS = {
       await Promise.all(programs.map((program) => (how === "dies" ? dieSilently(program, seconds) : program.pause(seconds))));
     },
   },
+  "a machine stalls within the grace": {
+    ...LASTING,
+    isRecent: true,
+    fits: ({ stallGrace }) => stallGrace,
+    values: { node: sickNode, how: ["pause", "cut"], seconds: [3, 4, 4.8] },
+    run: (round, { node, how, seconds }) => stallBriefly(round, nodeIn(round, node), how, seconds),
+  },
+  "a node returns after its worker has left": { ...LASTING, isRecent: true, fits: hasWorkers, values: { from: ["a hung disk", "a lost quorum"] }, run: returnLate },
+  "a worker wakes after its node": { ...LASTING, isRecent: true, fits: hasWorkers, run: wakeWorkerLast },
   "the last worker crashes": beforeConnects({ ...LASTING, isAlone: true, fits: hasWorkers, run: crashWorkers }),
   "the logins of a worker are broken": {
     ...LASTING,

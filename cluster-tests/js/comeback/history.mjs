@@ -3,7 +3,7 @@
 /**
  * @typedef {{at: number, type: string} & Record<string, any>} Event `at` is in milliseconds since the start. The types are:
  * - of the round: `step` (faults begin), `trouble` (a `part` fails), `whole` (all processes are back), `calm` (earlier calls have ended), `result`;
- * - of a `tab`: `open`, `close`, `want`, `login`, `logout`, `refusal`, `connect`, `disconnect`, `settled`, `brokenPoll`, `stuckUpgrade`, `receive`, `part`, `list`, `error`;
+ * - of a `tab`: `open`, `close`, `want`, `login`, `logout`, `refusal`, `connect`, `disconnect`, `settled`, `brokenPoll`, `stuckUpgrade`, `receive`, `tick`, `part`, `list`, `error`;
  * - `call` and `done`, of a tab or the backend. Each try of a tab is a call. A call `emit` sends a numbered `note`;
  * - `publish`: a `tab` has sent an event to other clients. `published`: a `tab` has got one;
  * - `request`: the webhook has brought a note of a tab to the backend;
@@ -70,13 +70,14 @@ export function read(events) {
     else if (type === "settled") connection.socket.settled = at;
     else if (type === "brokenPoll") connection.socket.settled = Infinity;
     else if (type === "receive") connection.socket.received.push({ ...event, connection });
+    else if (type === "tick") connection.socket.ticks.push(event);
     else if (type === "done") Object.assign(calls.get(event.id), { result: event, answered: at }, !event.error && { confirmed: at });
     else if (type === "refusal") {
       tab.refusal = event.error;
       tab.refusals.push(event);
     } else if (type === "connect") {
       const [isRecovered, dialled] = [connection?.socket.id === event.socket, connection?.ended ?? tab.at];
-      if (!isRecovered) tab.sockets.push({ id: event.socket, tab, dialled, rooms: event.rooms, settled: Infinity, received: [] });
+      if (!isRecovered) tab.sockets.push({ id: event.socket, tab, dialled, rooms: event.rooms, settled: Infinity, received: [], ticks: [] });
       tab.connections.push({ ...event, socket: tab.sockets.at(-1), previous: connection, isRecovered, dialled, tokenSent: tab.lastLogin, ended: Infinity });
       tab.refusal = undefined;
     } else if (type === "call") {

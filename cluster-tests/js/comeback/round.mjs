@@ -60,7 +60,7 @@ export class Round {
     await untilStatesAreEqual(this.site.nodes, this.site.patience);
     const count = (type) => history.events.filter((event) => event.type === type).length;
     const recoveries = read(history.events).tabs.flatMap(({ connections }) => connections.filter(({ isRecovered }) => isRecovered));
-    const summary = `${count("call")} calls, ${count("receive")} deliveries, ${count("connect")} connects, ${recoveries.length} recoveries, ${count("logout")} logouts, ${count("published")} events of other clients, ${count("part")} parts of streams`;
+    const summary = `${count("call")} calls, ${count("receive")} deliveries, ${count("connect")} connects, ${recoveries.length} recoveries, ${count("logout")} logouts, ${count("published")} events of other clients, ${count("part")} parts of streams, ${count("tick")} ticks`;
     return [summary, ...this.#knownBugs].join("; known bug: ");
   }
 
@@ -83,6 +83,7 @@ export class Round {
     this.roles = await this.site.roles();
     const prepared = await Promise.all(faults.map(({ kind, values }) => FAULTS[kind].prepare?.(this, values)));
     this.history.add("step", { faults, isLast });
+    this.site.setTicking(true);
     let turn = 0;
     const acting = setInterval(() => {
       const { kind, values } = drawAction(this.seed, this.setup, step, turn++);
@@ -92,6 +93,7 @@ export class Round {
     await delay(MARGIN);
     clearInterval(acting);
     await this.site.untilWhole();
+    this.site.setTicking(false);
     await this.#check();
   }
 

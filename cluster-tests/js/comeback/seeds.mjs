@@ -8,8 +8,11 @@ import { CHOICES, PRODUCTION, valuesOf } from "./setups.mjs";
 /** @import { Setup } from "./setups.mjs" */
 /** @typedef {{kind: string, values: Record<string, any>}} Drawn An entry of `FAULTS` or `ACTIONS`, with one of each of its values. */
 
+/** These keep their draws: they leave out the choices and faults with `isRecent`. */
+const OLDEST_SEEDS = [900384, 87, 162, 748, 2879, 3256, 11656, 11729, 12356, 14386, 263434, 2379];
+
 /** The rounds of CI. The first one has the set-up `PRODUCTION`. */
-export const SHORT = { seeds: [900384, 87, 162, 748, 2879, 3256, 11656, 11729, 12356, 14386, 263434, 2379], steps: 3 };
+export const SHORT = { seeds: [...OLDEST_SEEDS, 2510573], steps: 3 };
 
 /** Sorts by a hash of each item. So a new entry in a table changes only the draws that it wins. */
 function shuffled(label, items, weightOf = () => 1) {
@@ -18,6 +21,8 @@ function shuffled(label, items, weightOf = () => 1) {
 }
 
 const pick = (...args) => shuffled(...args)[0];
+
+const canDraw = (seed, { isRecent }) => !isRecent || !OLDEST_SEEDS.includes(seed);
 
 const kindsOf = (table, setup) => Object.keys(table).filter((kind) => !table[kind].fits || table[kind].fits(setup));
 
@@ -31,7 +36,7 @@ function withValues(label, table, kind) {
 export function drawSetup(seed) {
   if (seed === SHORT.seeds[0]) return { ...PRODUCTION };
   const setup = {};
-  for (const name of Object.keys(CHOICES)) setup[name] = pick(`${seed} ${name}`, valuesOf(name, setup));
+  for (const [name, choice] of Object.entries(CHOICES)) setup[name] = canDraw(seed, choice) ? pick(`${seed} ${name}`, valuesOf(name, setup)) : choice.values[0];
   return setup;
 }
 
@@ -41,7 +46,7 @@ export function drawSetup(seed) {
  * @returns {(Drawn & {after: number})[]} `after` is the delay of the fault, in seconds
  */
 export function drawFaults(seed, setup, step) {
-  const [label, kinds] = [`${seed} ${step}`, kindsOf(FAULTS, setup)];
+  const [label, kinds] = [`${seed} ${step}`, kindsOf(FAULTS, setup).filter((kind) => canDraw(seed, FAULTS[kind]))];
   const first = shuffled(`${seed} cycle ${Math.floor(step / kinds.length)}`, kinds)[step % kinds.length];
   const second = pick(`${label} second`, kinds, (kind) => FAULTS[kind].weight ?? 1);
   const after = pick(`${label} after`, ["never", 0, 0.3, 2]);

@@ -50,7 +50,8 @@ const SWITCH = [false, true];
 
 /**
  * `fits` says whether a value goes with the choices above it. `settings` gives the nodes' settings for a value other than `false`.
- * @satisfies {Record<string, {values: unknown[], fits?(setup: any, value: any): unknown, settings?(value: any, setup: any): object}>}
+ * The oldest seeds of seeds.mjs draw the first value of a choice with `isRecent`.
+ * @satisfies {Record<string, {values: unknown[], isRecent?: true, fits?(setup: any, value: any): unknown, settings?(value: any, setup: any): object}>}
  */
 export const CHOICES = {
   handlers: {
@@ -96,6 +97,8 @@ export const CHOICES = {
   // It acts only behind a balancer.
   relayTimeout: { values: [false, "8s"], settings: (timeout) => ({ "cluster.relay_timeout": timeout }) },
   drainHandlers: { values: SWITCH, settings: () => ({ drain_handlers: true }) },
+  // The nodes of the last release run without it.
+  stallGrace: { values: [false, "2s"], isRecent: true, settings: (grace) => ({ "cluster.stall_grace": grace }) },
 };
 
 /** A hand-written set-up for production, as choices. Its files and the variables of its workers come from manual-configs.mjs. */

@@ -1,7 +1,8 @@
 // The deployment of a round. It writes each of its faults into the history.
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { readFileSync, rmSync } from "node:fs";
+import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { setTimeout as delay } from "node:timers/promises";
 import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
@@ -61,7 +62,10 @@ export class Site extends Deployment {
     if (setup.production) this.useProductionConfig();
     await this.useMachines();
     for (const [at, node] of this.nodes.entries()) {
-      if (this.#isReleased("releasedNodes", at)) node.program = programOf(NEWEST_RELEASE);
+      if (this.#isReleased("releasedNodes", at)) {
+        node.program = programOf(NEWEST_RELEASE);
+        node.settings["cluster.stall_grace"] = undefined;
+      }
       this.#recordFaults("node", node);
     }
     // Workers must cope with nodes that are still starting.
@@ -144,6 +148,12 @@ export class Site extends Deployment {
         variables.REQUEST_VALUES = repeatsLostChecks(setup) && !packages ? "required" : "optional";
       this.#recordFaults("worker", await this.addWorker(file, { env: variables, packages }));
     }
+  }
+
+  /** Starts or stops the workers' timers. Between the steps, the states of the nodes must come to rest. @param {boolean} isOn */
+  setTicking(isOn) {
+    if (isOn) this.write("ticking", "");
+    else rmSync(join(this.directory, "ticking"));
   }
 
   cutClients() {

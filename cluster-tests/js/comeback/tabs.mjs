@@ -174,8 +174,9 @@ export class SocketTab extends Tab {
     client.io.on("packet", ({ type, id, data }) => {
       if (type === CONNECT && client.active) this.onConnect(data.sid);
       if (type === ACK) this.onAck(id, data[0]);
-      if (type === EVENT && data[0] === "msg") messages.push(data[1]);
-      if (this.isConnected) for (const message of messages.splice(0)) this.onMessage(message);
+      if (type === EVENT && data[0] === "msg") messages.push(() => this.onMessage(data[1]));
+      if (type === EVENT && data[0] === "tick") messages.push(() => this.record("tick", data[1]));
+      if (this.isConnected) for (const record of messages.splice(0)) record();
       if (type === EVENT && data[0] === "part") this.onPart(data[1]);
       if (type === EVENT && data[0] === "flotilla:published" && this.isConnected) this.#onPublished(data[1]);
     });

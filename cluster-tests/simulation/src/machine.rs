@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use flotilla::adapter::DeliveryMode;
-use flotilla::apps::gateway::simulated::start_backbone;
+use flotilla::apps::gateway::simulated::{set_stall_grace, start_backbone};
 use flotilla::backbone::Backbone;
 use flotilla::net::{BoxedIo, Dialer, Incoming};
 use flotilla::raft::config::{ClusterConfig, RaftConfig};
@@ -48,6 +48,23 @@ pub fn choose_compatibility(seed: Option<u64>) {
     };
     let chosen = std::env::var_os("FLOTILLA_COMPATIBILITY").unwrap_or_else(|| of_seed.into());
     COMPATIBILITY.get_or_init(|| chosen.to_string_lossy().into_owned());
+}
+
+/// All fixed seeds are smaller, so they keep their histories.
+const FIRST_SEED_WITH_GRACE: u64 = 1_000_000;
+
+static STALL_GRACE: OnceLock<Duration> = OnceLock::new();
+
+/// Gives all machines of this process the recommended `cluster.stall_grace`, for five in eleven large
+/// seeds. No other choice divides the seed by eleven.
+pub fn choose_stall_grace(seed: u64) {
+    if seed >= FIRST_SEED_WITH_GRACE && seed % 11 < 5 {
+        STALL_GRACE.get_or_init(|| Duration::from_secs(2));
+    }
+}
+
+pub(super) fn stall_grace() -> Duration {
+    STALL_GRACE.get().copied().unwrap_or_default()
 }
 
 pub(super) fn compatibility() -> Option<&'static str> {
@@ -131,6 +148,7 @@ impl Machine {
         let incoming = incoming(listener, self.uplinks.clone());
         let backbone =
             start_backbone(self.options(), incoming, tasks.clone(), compatibility()).await?;
+        set_stall_grace(&backbone, stall_grace());
         backbone.raft.configure_parcels(self.parcels.clone());
         *self.raft.lock().expect("nothing panics while it holds it") =
             Arc::downgrade(&backbone.raft);

@@ -8,7 +8,7 @@ use flotilla::raft::{Raft, Status};
 
 use super::checks::Violation;
 use super::faults::Network;
-use super::machine::Machine;
+use super::machine::{Machine, stall_grace};
 
 /// A node without its peers must fence itself within the lease.
 const LEASE_MS: u64 = 3_000;
@@ -115,7 +115,9 @@ impl Observer {
     pub(super) fn note_death(&mut self, ms: u64, raft: &Raft, round_trip_ms: u64) {
         if let Some(incarnation) = raft.incarnation() {
             let owner = Owner { node: raft.node_id(), incarnation };
-            let round_trips = if raft.stats().is_leader { SUCCESSION_ROUND_TRIPS } else { 0 };
+            // A stall grace leaves only 0.1 s for the commit of a follower's death.
+            let is_late = raft.stats().is_leader || !stall_grace().is_zero();
+            let round_trips = if is_late { SUCCESSION_ROUND_TRIPS } else { 0 };
             self.dead.push((owner, ms + GHOSTS_GONE_MS, round_trips * round_trip_ms));
         }
     }

@@ -116,4 +116,7 @@ chat.on("connection", async (socket) => {
   await sendUsers();
 });
 
+let ticks = 0;
+setInterval(() => existsSync("ticking") && chat.to("busy").emit("tick", { process: worker, number: (ticks += 1) }), 250).unref();
+
 http.listen(Number(PORT), "127.0.0.1");

@@ -16,6 +16,7 @@ import socketio  # noqa: E402
 import uvicorn  # noqa: E402
 
 WORKER = os.environ["FLOTILLA_WORKER_NAME"]
+NAMESPACE = os.environ["NAMESPACE"]
 streams = itertools.count()
 
 
@@ -96,6 +97,17 @@ async def page(scope: dict, _receive: Callable, send: Callable) -> None:
         await send({"type": "http.response.body", "body": WORKER.encode()})
 
 
+async def tick() -> None:
+    numbers = itertools.count(1)
+    while await asyncio.sleep(0.25, result=True):
+        if os.path.exists("ticking"):  # noqa: ASYNC240 (another process starts and stops the ticks)
+            await sio.emit("tick", {"process": WORKER, "number": next(numbers)}, to="busy", namespace=NAMESPACE)
+
+
+def start_ticks() -> None:
+    sio.start_background_task(tick)
+
+
 sio = socketio.AsyncServer(async_mode="asgi")
-sio.register_namespace(Chat(os.environ["NAMESPACE"]))
-uvicorn.run(socketio.ASGIApp(sio, page), port=int(os.environ["PORT"]), log_level="warning")
+sio.register_namespace(Chat(NAMESPACE))
+uvicorn.run(socketio.ASGIApp(sio, page, on_startup=start_ticks), port=int(os.environ["PORT"]), log_level="warning")

@@ -10,8 +10,8 @@ use std::time::Duration;
 use clap::{ArgGroup, Parser, ValueEnum};
 use simulation::{
     Ailment, At, FaultKind, Forming, GatewayBug, Lag, ParcelBug, PlantedBug, Report, Run, Scenario,
-    UserFault, choose_compatibility, restart_all, serve_clients, serve_subscribers, serve_users,
-    sicken, slow_down,
+    UserFault, choose_compatibility, choose_stall_grace, restart_all, serve_clients,
+    serve_subscribers, serve_users, sicken, slow_down,
 };
 
 /// Simulates a cluster with faults, and prints the result as one line of JSON.
@@ -141,6 +141,8 @@ fn main() -> io::Result<()> {
         println!("{}", serde_json::to_string(&slow_down(lag, seed))?);
         return Ok(());
     }
+    // The simulations above have scripts that wait for one lease.
+    choose_stall_grace(seed);
     if arguments.workers {
         let served = serve_clients(seed, arguments.cut_move, arguments.gateway_bug);
         println!("{}", serde_json::to_string(&served)?);

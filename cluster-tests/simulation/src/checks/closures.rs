@@ -3,6 +3,7 @@
 use super::Violation;
 use crate::faults::{Fault, FaultKind};
 use crate::history::{At, Event};
+use crate::machine::stall_grace;
 
 /// A fault can still close sockets this long after its end: a lease passes before a node gives up
 /// on a parcel, and another one before it does so on the next.
@@ -12,12 +13,13 @@ pub(super) fn check(events: &[At]) -> Vec<Violation> {
     // Each with the time of its end.
     let mut faults: Vec<(Fault, u64)> = Vec::new();
     let mut violations = Vec::new();
+    let aftermath_ms = AFTERMATH_MS + 2 * stall_grace().as_millis() as u64;
     for At { ms, event } in events {
         match *event {
             Event::Fault(fault) => faults.push((fault, u64::MAX)),
             Event::Healed(_) => faults.last_mut().expect("a fault begins before it ends").1 = *ms,
             Event::Closed { client, machine } => {
-                faults.retain(|(_, end)| end.saturating_add(AFTERMATH_MS) > *ms);
+                faults.retain(|(_, end)| end.saturating_add(aftermath_ms) > *ms);
                 let is_excused = match faults[..] {
                     [] => false,
                     [(fault, _)] => hits(fault, machine),

@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 use turmoil::Sim;
 
 use super::faults::simulated_network;
-use super::machine::{Machine, name};
+use super::machine::{Machine, name, stall_grace};
 use application::{Job, LoginFault};
 use journal::{Journal, Stage};
 pub use slices::serve_subscribers;
@@ -220,7 +220,7 @@ impl Trial<'_> {
         (1..MACHINES).for_each(|other| self.sim.partition_oneway(name(other), name(0)));
         self.wait(100)?;
         (1..MACHINES).for_each(|other| self.sim.partition(name(0), name(other)));
-        self.wait(2 * ClusterConfig::default().lease.as_millis() as u64)?;
+        self.wait((2 * ClusterConfig::default().lease + stall_grace()).as_millis() as u64)?;
         (1..MACHINES).for_each(|other| self.sim.repair(name(0), name(other)));
         self.wait(1000)?;
         self.serve_all()?;
@@ -284,7 +284,7 @@ impl Trial<'_> {
     }
 
     fn cut_off(&mut self, victim: usize) -> Result<(), String> {
-        let lease_ms = ClusterConfig::default().lease.as_millis() as u64;
+        let lease_ms = (ClusterConfig::default().lease + stall_grace()).as_millis() as u64;
         let mut others: Vec<String> =
             (0..MACHINES).filter(|other| *other != victim).map(name).collect();
         // A process that pauses is silent towards its workers, too.
