@@ -1,4 +1,4 @@
-// A chat that prints each event. With REDIS, it is an official server: with Redis Streams for RECOVERY, or else with the Redis adapter.
+// A chat that prints each event, and each emit of its timer. With REDIS, it is an official server: with Redis Streams for RECOVERY, or else with the Redis adapter.
 "use strict";
 
 const { writeSync } = require("node:fs");
@@ -26,7 +26,16 @@ io.on("connection", (socket) => {
   });
 });
 
+// Stands for the emits of HTTP routes and jobs.
+let ticks = 0;
+const timer = setInterval(() => {
+  const id = `${process.pid}-${ticks++}`;
+  writeSync(1, `ticked ${id} ${Date.now()}\n`);
+  io.emit("said", id);
+}, 500);
+
 process.on("SIGTERM", () => {
+  clearInterval(timer);
   io.close();
   setTimeout(process.exit, 200);
 });

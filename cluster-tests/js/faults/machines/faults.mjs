@@ -2,7 +2,7 @@
 
 import { setTimeout as delay } from "node:timers/promises";
 
-const LONG_LEASE = { "cluster.lease": "8s" };
+const NO_GRACE = { "cluster.stall_grace": "0s" };
 /** The time that `deploy` needs to copy and check its files on the next machine. */
 const NEXT_MACHINE_MS = 5000;
 
@@ -18,7 +18,7 @@ async function reboot(host) {
 }
 
 const pause = (ms) => (host) => (host.signal("SIGSTOP"), delay(ms).then(() => host.signal("SIGCONT")));
-const cut = (host) => (host.cut(), delay(3500).then(host.repair));
+const cut = (ms) => (host) => (host.cut(), delay(ms).then(host.repair));
 
 async function deploy({ hosts }, isAppOnly) {
   for (const host of hosts) {
@@ -43,13 +43,19 @@ export const FAULTS = {
   "death-of-leader-or-redis": { systems: BOTH, victim: "centre", inject: die },
   "death-after-app-deploy": { systems: BOTH, victim: "each", prepare: (site) => deploy(site, true), inject: die },
   "death-after-full-deploy": { systems: ["flotilla"], victim: "each", prepare: deploy, inject: die },
+  "death-with-own-balancers": { systems: BOTH, balancer: "own", inject: die },
   "pause-2s": { systems: BOTH, inject: pause(2000) },
-  "pause-2s-of-leader-or-redis": { systems: BOTH, victim: "centre", inject: pause(2000) },
-  "cut-3.5s": { systems: BOTH, inject: cut },
+  "pause-4s": { systems: ALL, inject: pause(4000) },
+  "pause-4s-of-leader-or-redis": { systems: BOTH, victim: "centre", inject: pause(4000) },
+  "pause-8s": { systems: BOTH, inject: pause(8000) },
+  "cut-2s-without-sticky-sessions": { systems: ["flotilla"], balancer: "round-robin", inject: cut(2000) },
+  "cut-4s": { systems: ALL, inject: cut(4000) },
+  "cut-4s-of-leader-or-redis": { systems: BOTH, victim: "centre", inject: cut(4000) },
+  "cut-8s": { systems: BOTH, inject: cut(8000) },
   "slow-disks": {
     systems: BOTH,
     inject: ({ site }) => Promise.all(site.hosts.map(({ disk }) => disk.delaySyncs(0.2, () => delay(8000)))),
   },
-  "lease-8s-cut-3.5s": { systems: ["flotilla"], settings: LONG_LEASE, inject: cut },
-  "lease-8s-death": { systems: ["flotilla"], settings: LONG_LEASE, inject: die },
+  "no-grace-cut-4s": { systems: ["flotilla"], settings: NO_GRACE, inject: cut(4000) },
+  "no-grace-death": { systems: ["flotilla"], settings: NO_GRACE, inject: die },
 };

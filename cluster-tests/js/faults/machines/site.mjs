@@ -1,4 +1,4 @@
-// Three machines with the files of `flotilla init`, or with official servers and Redis, behind one HAProxy.
+// Three machines with the files of `flotilla init`, or with official servers and Redis, behind HAProxy.
 // Each machine is a network namespace. The process must have an empty network of its own.
 
 import { execFileSync } from "node:child_process";
@@ -11,7 +11,7 @@ import { HAPROXY } from "../../lib/manual-configs.mjs";
 
 const ADDRESSES = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 const PORTS = { listen: 3001, admin: 4001, cluster: 5001, gateway: 6001, push: 7001 };
-export const ENTRANCE = "http://127.0.0.1:443";
+const ENTRANCE = "http://127.0.0.1:443";
 
 const run = (line) => execFileSync("env", line.split(" "));
 
@@ -98,8 +98,14 @@ export class Site extends Deployment {
   shim = buildShim(this.directory);
   hosts = ADDRESSES.map((address) => new Host(this, address));
 
-  /** `redisAt` selects official servers, and is the index of the machine with Redis. */
-  async start({ redisAt, hasRecovery, settings }) {
+  /** The URL of each HAProxy. */
+  entrances = [ENTRANCE];
+
+  /**
+   * `redisAt` selects official servers, and is the index of the machine with Redis.
+   * One HAProxy runs outside the machines. With the `balancer` "own", each machine has one. "round-robin" has no sticky sessions.
+   */
+  async start({ redisAt, hasRecovery, settings, balancer }) {
     this.redis = this.hosts[redisAt];
     this.hasRecovery = hasRecovery;
     this.settings = settings;
@@ -113,17 +119,24 @@ export class Site extends Deployment {
     this.redis?.start("redis", ["redis-server", "--protected-mode", "no"], this.redis.disk.env);
     await Promise.all(this.hosts.map((host) => host.startNode()));
     await Promise.all(this.hosts.map((host) => host.startApp()));
-    const config = this.write("haproxy.cfg", this.#balancerConfig());
-    this.run("haproxy", () => new Process(HAPROXY, ["-db", "-n", "400", "-f", config]));
-    await this.untilListening(ENTRANCE);
+    const config = this.write("haproxy.cfg", this.#balancerConfig(balancer));
+    const flagsOfHaproxy = ["-db", "-n", "400", "-f", config];
+    if (balancer === "own") {
+      for (const host of this.hosts) host.start("haproxy", [HAPROXY, ...flagsOfHaproxy]);
+      this.entrances = ADDRESSES.map((address) => `http://${address}:443`);
+    } else {
+      this.run("haproxy", () => new Process(HAPROXY, flagsOfHaproxy));
+    }
+    for (const entrance of this.entrances) await this.untilListening(entrance);
   }
 
   #read(name) {
     return readFileSync(join(this.directory, "flotilla", name), "utf8");
   }
 
-  #balancerConfig() {
-    const config = this.#read("haproxy.cfg").replace(/^ +(user|group) .*| ssl crt .*|^listen push[^]*/gm, "");
+  #balancerConfig(balancer) {
+    let config = this.#read("haproxy.cfg").replace(/^ +(user|group) .*| ssl crt .*|^listen push[^]*/gm, "");
+    if (balancer === "round-robin") config = config.replace(/^ +stick.*/gm, "");
     return this.redis ? config.replace(/[34]001/g, "3000") : config;
   }
 

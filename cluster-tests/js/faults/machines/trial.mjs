@@ -6,7 +6,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { next, open } from "../../../../workers/test/lib/clients.mjs";
 import { path } from "../../../../workers/test/lib/cluster.mjs";
 import { FAULTS } from "./faults.mjs";
-import { ENTRANCE, Site } from "./site.mjs";
+import { Site } from "./site.mjs";
 
 const CLIENTS = 45;
 const ROOM_SIZE = 5;
@@ -23,7 +23,18 @@ const site = new Site(hooks);
 hooks.after(() => site.saveLogs(path(`../target/bench-outages/${name}/${system}-${run}`)));
 
 const now = () => performance.now();
-const arrive = (room) => open(hooks, ENTRANCE, { reconnection: true, auth: { room } });
+let arrivals = 0;
+
+/** Each attempt takes the next address, as with round-robin DNS. */
+function arrive(room) {
+  let turn = arrivals++;
+  const entrance = () => site.entrances[turn++ % site.entrances.length];
+  // Only a client that begins with polling can be relayed.
+  const polling = fault.balancer === "round-robin" && { transports: ["polling", "websocket"] };
+  const client = open(hooks, entrance(), { reconnection: true, auth: { room }, ...polling });
+  client.io.on("reconnect_attempt", () => (client.io.uri = entrance()));
+  return client;
+}
 
 async function addUser(number) {
   const room = `room ${Math.floor(number / ROOM_SIZE)}`;
@@ -49,7 +60,12 @@ async function untilServed(users) {
 }
 
 const redisAt = system.startsWith("official") ? (Number(run) + 1) % site.hosts.length : undefined;
-await site.start({ redisAt, hasRecovery: system.endsWith("recovery"), settings: fault.settings });
+await site.start({
+  redisAt,
+  hasRecovery: system.endsWith("recovery"),
+  settings: fault.settings,
+  balancer: fault.balancer,
+});
 const users = [];
 while (users.length < CLIENTS)
   users.push((await Promise.all([addUser(users.length), delay(INTERVAL_MS / CLIENTS)]))[0]);
@@ -83,7 +99,12 @@ const isMeasured = ({ sentAt }) => sentAt > began - INTERVAL_MS && sentAt < ende
 const events = users.flatMap((user) => user.events.filter(isMeasured));
 const handled = new Set(site.processes.flatMap(({ output }) => output.match(/(?<=^handled ).*/gm) ?? []));
 const stayed = users.filter(({ client }) => client.disconnectReasons.length === 0);
-const missedBy = ({ room, heard }) => events.filter((it) => it.room === room && it.ackedAt && !heard.has(it.id));
+const ticks = site.processes
+  .flatMap(({ output }) => [...output.matchAll(/^ticked (\S+) (\d+)/gm)])
+  .map(([, id, at]) => ({ id, sentAt: Number(at) - performance.timeOrigin }))
+  .filter(isMeasured);
+const broadcastsFor = (room) => [...ticks, ...events.filter((it) => it.room === room && handled.has(it.id))];
+const missed = new Set(stayed.flatMap(({ room, heard }) => broadcastsFor(room).filter(({ id }) => !heard.has(id))));
 const waitsOf = (user) =>
   user.events
     .filter(isMeasured)
@@ -93,7 +114,7 @@ const figures = {
   Disconnected: CLIENTS - stayed.length,
   "Lost events": events.filter(({ id }) => !handled.has(id)).length,
   "All served after, s": seconds(Math.max(...users.flatMap(waitsOf))),
-  "Missed by connected clients": stayed.flatMap(missedBy).length,
+  "Broadcasts that connected clients miss": missed.size,
   "Longest login, s": seconds(Math.max(...(await Promise.all(logins)))),
   "Declared dead after, s": seconds(deadAt - began),
   "Reconnects before": reconnectsBefore,
