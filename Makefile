@@ -27,7 +27,7 @@ test: ## Runs the tests that need no root, browser or Redis; SKIP_PASSED=1 skips
 
 setup: tools web npm-packages pip-packages kubernetes ## Installs what the tests need. Without root, prints one command for the packages of the system.
 
-dev: local-build ## Starts a node for development, with workers, push, tokens and the admin UI; DEV_ARGS=--no-workers.
+dev: local-build ## Starts a node for development, with workers, the HTTP API, tokens and the admin UI; DEV_ARGS=--no-workers.
 	@exec target/$(PROFILE)/flotilla dev $(DEV_ARGS)
 
 part-test: web-if-possible ## The fast loop: the unit tests of one part of the node, PART=raft, or by name, ONLY=dropped_poll.

@@ -3,6 +3,7 @@
 import json
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from dataclasses import dataclass, replace
@@ -56,6 +57,8 @@ def manager_in(folder: Path) -> Manager | None:
     named = str(manifest_of(folder).get("packageManager")).partition("@")[0]
     by_name = [manager for manager in MANAGERS if manager.name == named]
     by_file = [manager for manager in MANAGERS if any((folder / file).exists() for file in manager.files)]
+    # The lock file of a manager that is not installed may be left over.
+    by_file.sort(key=lambda manager: shutil.which(manager.name) is None)
     return next(iter(by_name + by_file), None)
 
 

@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { prints } from "./lib/advice.mjs";
 import { ask, connect, next } from "./lib/clients.mjs";
-import { FLOTILLA, Process, metricOf, path, startCluster, until, within } from "./lib/cluster.mjs";
+import { FLOTILLA, Process, path, until, within } from "./lib/cluster.mjs";
 import { launch } from "./lib/launch.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";
 import { pair, serve } from "./lib/servers.mjs";
@@ -93,20 +93,6 @@ test("the node warns when its admin UI hides a namespace of a worker", async (t)
   const io = await serve(t, {}, { node: plain });
   await pair(t, io.of("/admin"), `${plain.url}/admin`);
   assert.doesNotMatch(plain.output, /admin UI hides/);
-});
-
-test("the status warns of crashing workers, but not in development, where reloaders kill them", async (t) => {
-  const [cluster, development] = await Promise.all([startCluster(t, 1), dev(t, folder())]);
-  development.addresses = { admin: /Status +http:..(\S+)\//.exec(development.output)[1] };
-  const warningsOf = async (node) => {
-    for (let count = 0; count < 3; count++) (await rawWorker(t, cluster, node)).ws.terminate();
-    await until("three losses", async () => (await metricOf(node, "flotilla_workers_lost_total")) === 3);
-    return async () => (await (await fetch(`http://${node.addresses.admin}/status`)).json()).warnings.join();
-  };
-  const inDevelopment = await warningsOf(development);
-  const inProduction = await warningsOf(cluster.nodes[0]);
-  await until("the warning", async () => /workers have crashed .* 3 times/.test(await inProduction()));
-  assert.doesNotMatch(await inDevelopment(), /crashed/);
 });
 
 test("a socket without a token has no user, also beside one with a token on its connection", async (t) => {

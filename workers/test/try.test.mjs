@@ -230,6 +230,17 @@ describe("an application on the cluster", { concurrency: 2 }, () => {
     });
   }
 
+  test("gets no warning of crashes when its reloader kills it", async (t) => {
+    const trial = start(t, project({ "server.js": SERVER }), ["sh", "-c", "while :; do node server.js; done"]);
+    const client = open(t, await trial.url(), { reconnection: true });
+    for (let saves = 0; saves < 3; saves++) {
+      process.kill(await ask(client, "pid"), "SIGKILL");
+      await next(client, "connect");
+    }
+    const { warnings } = await (await fetch(`${trial.printed(/Status +(\S+)/)}status`)).json();
+    assert.doesNotMatch(warnings.join(), /crashed/);
+  });
+
   test("may give its worker a name that ends with the id of another process", async (t) => {
     const script = `process.env.FLOTILLA_WORKER_NAME = "chat-" + process.ppid;${SERVER}`;
     const trial = start(t, project({ "server.js": script }), ["node", "server.js"]);

@@ -16,7 +16,7 @@ const NODE_20_19_2 = 'Object.defineProperty(process.versions, "node", { value: "
 function check(t, files) {
   const cwd = mkdtempSync(join(tmpdir(), "flotilla-warnings-"));
   t.after(() => rmSync(cwd, { recursive: true }));
-  for (const [name, content] of Object.entries({ ...files, "../start": "", "../version.cjs": NODE_20_19_2 })) {
+  for (const [name, content] of Object.entries({ "../start": "", "../version.cjs": NODE_20_19_2, ...files })) {
     mkdirSync(dirname(join(cwd, "app", name)), { recursive: true });
     writeFileSync(join(cwd, "app", name), typeof content === "string" ? content : JSON.stringify(content));
   }
@@ -32,6 +32,8 @@ test("install warns only if the machine's Node.js is outside the range of engine
   for (const range of [...fitting, "", "lts", "--help", 24]) assert.equal(warningFor(range), "", range);
   for (const range of [">=24", ">20", "22.x", "^20.20", "~20.9", "^18||>=22", "22 - 24", "20.19.1", ">=18 <20"])
     assert.ok(warningFor(range).startsWith(`install: warning: app/package.json asks for Node.js ${range},`), range);
+  const ownRuntime = { "package.json": { engines: { node: ">=24" } }, "../start": "exec /opt/node/bin/node server.js" };
+  assert.equal(check(t, ownRuntime), "");
 });
 
 test("install warns if npm has to choose the versions", (t) => {

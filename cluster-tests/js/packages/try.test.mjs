@@ -71,17 +71,20 @@ test("each mistake names its fix", (t) => {
 });
 
 test("a project gets its own package manager, and a start command that exists", (t) => {
-  const script = `import project_tools, pathlib, sys
+  const script = `import os, project_tools, pathlib, sys
 project = pathlib.Path(sys.argv[1])
+os.environ["PATH"] = str(project.parent / "bin")
 manager = project_tools.find_manager(project)
 print(manager.add, "|", project_tools.node_start(project, manager), end="")`;
   const start = '{ "scripts": { "start": "" } }';
   const workspace = '{ "workspaces": ["app"] }';
+  const twoLocks = { "app/package.json": "{}", "app/bun.lock": "", "app/package-lock.json": "", "app/app.ts": "" };
   for (const [files, expected] of [
     [{ "app/util.js": "", "app/index.mjs": "" }, /^npm .* node index\.mjs$/],
     [{ "app/package.json": '{ "main": "src/my app.js" }', "app/src/my app.js": "" }, / node 'src\/my app\.js'$/],
     [{ "app/package.json": '{ "packageManager": "yarn@4.1.0", "scripts": { "dev": "" } }' }, /^yarn .* yarn run dev$/],
-    [{ "app/package.json": "{}", "app/bun.lock": "", "app/package-lock.json": "", "app/app.ts": "" }, / bun app\.ts$/],
+    [{ ...twoLocks, "bin/bun": "", "bin/npm": "" }, / bun app\.ts$/],
+    [{ ...twoLocks, "bin/npm": "" }, /^npm /],
     [{ "app/package.json": start, "pnpm-workspace.yaml": "" }, /^pnpm add \| pnpm start$/],
     [{ "app/package.json": start, "app/pnpm-workspace.yaml": "" }, /^pnpm add --workspace-root /],
     [{ "app/package.json": start, "package.json": workspace, "yarn.lock": "" }, /^yarn add \|/],
@@ -91,7 +94,7 @@ print(manager.add, "|", project_tools.node_start(project, manager), end="")`;
     const folder = newProject(t);
     for (const [name, content] of Object.entries(files)) {
       mkdirSync(dirname(join(folder, name)), { recursive: true });
-      writeFileSync(join(folder, name), content);
+      writeFileSync(join(folder, name), content, { mode: 0o755 });
     }
     const options = { ...OPTIONS, cwd: path("../deploy") };
     assert.match(execFileSync(PYTHON, ["-B", "-c", script, join(folder, "app")], options), expected);

@@ -18,7 +18,7 @@ Settings have four sources; a later one overrides an earlier one:
 A secret can be read from a file: cluster.secret_file sets cluster.secret.
 
 Examples:
-  A node for development, with workers, push, tokens and the admin UI:
+  A node for development, with workers, the HTTP API, tokens and the admin UI:
     flotilla dev --set compatibility=0.1.9
 
   Three such nodes behind the same ports, to try a failure:

@@ -20,4 +20,7 @@ pub(crate) struct DevMember {
     pub(crate) seeds: Vec<SocketAddr>,
     /// The port in front of all nodes. Workers pass their clients to it.
     pub(crate) client_port: u16,
+    /// Whether the command is `try`.
+    #[serde(default)]
+    pub(crate) is_trial: bool,
 }

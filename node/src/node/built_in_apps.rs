@@ -163,7 +163,7 @@ pub(super) fn start_gateway(
         placement: placement.clone(),
         has_one_process: full.one_process,
         has_admin_ui: config.apps.contains(&App::Admin),
-        is_for_development: full.development.is_some(),
+        is_trial: full.development.iter().flat_map(|it| &it.member).any(|it| it.is_trial),
         // A worker at another node would add the hop that direct delivery saves.
         prefers_own_workers: full
             .prefer_own_workers

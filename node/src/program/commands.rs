@@ -25,7 +25,8 @@ use crate::raft;
 // text.
 #[derive(Subcommand)]
 enum ProgramCommand {
-    /// Run a node for development on this machine, with workers, push, tokens and the admin UI
+    /// Run a node for development on this machine, with workers, the HTTP API, tokens and the
+    /// admin UI
     Dev(DevFlags),
     /// Stop a running node, and remove it from its cluster permanently
     Leave {

@@ -13,7 +13,8 @@ use crate::config::AskedNode;
 #[derive(clap::Args)]
 #[command(after_help = "Example:\n  flotilla explain '{\"rooms\": [\"news\"]}' --user 7")]
 pub(super) struct ExplainFlags {
-    /// The `to` of a push, or its whole body. With `-` it is read from standard input
+    /// The `to` of an emit by the HTTP API, or its whole body. With `-` it is read from
+    /// standard input
     target: String,
     /// Also say why the emit would miss this user
     #[arg(long, conflicts_with = "socket", allow_negative_numbers = true)]

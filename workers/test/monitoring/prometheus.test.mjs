@@ -178,7 +178,7 @@ test("Prometheus watches the cluster of flotilla dev", async (t) => {
       worker = startWorker();
     }
     await shows(firing("WorkersCrash"), `${panel("Lost workers")} >= 3`);
-    // `dev.test.mjs` has the warning of the status, which a node for development leaves out.
+    assert.match((await status()).warnings.join(), /workers have crashed/);
   });
 
   await t.test("a killed node, which Prometheus finds again after its restart", async () => {

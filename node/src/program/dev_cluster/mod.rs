@@ -141,6 +141,7 @@ pub(super) fn plan_members(count: usize, client_port: u16) -> io::Result<Vec<Dev
             cluster: *cluster,
             seeds: seeds.clone(),
             client_port,
+            is_trial: false,
         })
     };
     seeds.iter().zip(1..).map(member).collect()

@@ -174,7 +174,8 @@ pub(crate) struct NodeDetails {
     pub(crate) has_one_process: bool,
     /// Whether the admin UI has taken its namespace.
     pub(crate) has_admin_ui: bool,
-    pub(crate) is_for_development: bool,
+    /// Whether the node belongs to `flotilla try`.
+    pub(crate) is_trial: bool,
     /// The setting `gateway.prefer_own_workers`.
     pub(crate) prefers_own_workers: Option<bool>,
     /// Whether `presence.notify` is `application`.

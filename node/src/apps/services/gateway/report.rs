@@ -139,7 +139,7 @@ impl Gateway {
             has_turned_away: is_recent && cluster_workers == 0,
             has_lost_worker: router.has_lost_worker,
             // A reloader such as nodemon kills the worker at each save.
-            recent_losses: if self.node.is_for_development { 0 } else { recent_losses },
+            recent_losses: if self.node.is_trial { 0 } else { recent_losses },
             has_one_process: self.node.has_one_process,
         }
     }

@@ -58,7 +58,7 @@ impl SimulatedGateway {
         let config = GatewayConfig::default();
         let node = NodeDetails {
             has_admin_ui: false,
-            is_for_development: false,
+            is_trial: false,
             name: "simulated".to_owned(),
             address: config.address,
             client_port: 0,

@@ -36,6 +36,8 @@ check_application() {
 # npm's own warning is easy to miss, and npm does not run if app/ has node_modules. A range of unknown form fits.
 warn_of_engines() {
     local range
+    # Such a command brings its own Node.js.
+    ! grep -qE '^[^#]*/node([[:space:]"]|$)' start || return 0
     range=$(jq --raw-output '.engines.node | strings' app/package.json 2> /dev/null) || return 0
     node - "$range" << 'END' ||
 const own = process.versions.node.split(".").map(Number);

@@ -52,7 +52,7 @@ impl Link {
                 worker = self.hello.name,
                 namespace = admin_ui::NAMESPACE,
                 "the admin UI hides a namespace of a worker; to serve it, start the node with \
-                 --apps gateway"
+                 --apps gateway. If it is that of instrument(), remove that call"
             );
         }
     }
