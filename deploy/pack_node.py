@@ -179,8 +179,10 @@ def wheel(directory: Path, build: Build) -> Path:
     return path
 
 
-def main(folder: str, directory: str, *facts: str) -> None:
-    build = Build(Path(folder), *facts)
+def main(
+    folder: str, directory: str, version: str, machine: str, glibc: str = "", system: str = "Linux", variant: str = ""
+) -> None:
+    build = Build(Path(folder), version, machine, glibc, system, variant)
     if build.machine not in NPM_PROCESSORS:
         print(f"the node is not packed for npm and pip on {build.machine}", file=sys.stderr)
         return

@@ -356,7 +356,7 @@ const UNUSABLE: &[(&str, &str, &str)] = &[
     ("cluster.tls.ca", "\"/dev/null\"", "no certificate in PEM"),
     ("listen.tls.certificate", "\"/nowhere.pem\"", "/nowhere.pem cannot be read"),
     ("cluster.lease", "\"9999999years\"", "from 1s to 1h"),
-    ("cluster.stall_grace", "\"2h\"", "up to 1h"),
+    ("cluster.stall_grace", "\"2h\"", "up to `1h`"),
     ("raft.threads", "100000", "at most 1024"),
     ("raft.heartbeat_interval", "\"0s\"", "at least 1ms"),
     ("raft.heartbeat_interval", "\"1us\"", "at least 1ms"),

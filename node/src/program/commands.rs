@@ -225,6 +225,16 @@ pub(super) fn settings_reader(
     })
 }
 
+/// The settings of a node that is started with these arguments.
+pub(super) fn settings_of(
+    arguments: &[OsString],
+    change: &dyn Fn(&mut FullConfig),
+) -> Result<SettingsReport, Failure> {
+    let words = [&["flotilla".into()], arguments].concat();
+    let (_, matches) = parse(|node| node, false, &words)?;
+    Ok(settings_reader(&matches)?()?.changed_by(change))
+}
+
 pub(super) fn run(
     command_line: clap::Command,
     matches: &ArgMatches,

@@ -178,8 +178,10 @@ impl Program {
             let flags =
                 try_command::TryFlags::from_arg_matches(flags).unwrap_or_else(|error| error.exit());
             let run = || {
-                try_command::run(flags, &*self.configure)
-                    .unwrap_or_else(|failure| exit_code(Err(failure)).into())
+                try_command::run(flags, &|arguments| {
+                    commands::settings_of(arguments, &*self.configure)
+                })
+                .unwrap_or_else(|failure| exit_code(Err(failure)).into())
             };
             std::process::exit(on_own_thread(run));
         }

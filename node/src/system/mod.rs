@@ -1,7 +1,7 @@
 //! Holds the code that differs between operating systems.
 //!
-//! `unix.rs` and `windows.rs` offer the same items, and so do their `_processes.rs`. `linux.rs` has
-//! the features that other systems lack.
+//! `unix.rs` and `windows.rs` offer the same items, and so do `unix_processes.rs` and
+//! `windows_processes.rs`. `linux.rs` has the features that other systems lack.
 
 mod linux;
 #[cfg(unix)]

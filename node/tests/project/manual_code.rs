@@ -24,12 +24,16 @@ const OTHER_PAGES: [&str; 11] = [
 ];
 
 /// Calls of Socket.IO for JavaScript and of socketioxide, which pages set beside ours.
-const FOREIGN: [&str; 10] = [
+const FOREIGN: [&str; 14] = [
     "RemoteSocket::data()",
     "app.set(\"trust proxy\", process.env.FORWARDED_ALLOW_IPS)",
     "io.attach(httpServer)",
+    "io.bind(engine)",
     "io.dyn_ns(\"/chat/{id}\", …)",
     "io.nsps()",
+    "io.set(\"authorization\", …)",
+    "io.start()",
+    "io.timeout(ms).fetchSockets()",
     "socket.connect()",
     "socket.disconnect()",
     "socket.emit_with_ack::<_, V>(…)?",

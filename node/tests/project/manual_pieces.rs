@@ -25,7 +25,7 @@ async fn program(node: Node, other: Node, config: FullConfig, chat: fn(&Io)) -> 
     flotilla::main(chat);
     Program::run(Program::new(), async |config| {});
     Node::start_full(FullConfig::default(), chat);
-    let _ = (FullConfig::load, Node::reload, Node::replace_keys, Node::run);
+    let _ = (FullConfig::load, Node::reload, Node::replace_keys, Node::run, Program::with_try);
     let _ = (flotilla::scheduling::schedule, flotilla::net::listen);
     flotilla::limits::raise_open_files();
     flotilla::telemetry::start_log(&config.base.log)?;

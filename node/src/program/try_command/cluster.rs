@@ -16,7 +16,6 @@ use tokio::time::timeout;
 
 use crate::config::{App, FullConfig, NODES_DIR, SETTINGS_OF_INIT, SettingsReport};
 use crate::node::{Addresses, Port, StartError};
-use crate::program::commands;
 use crate::program::dev_cluster::{NodeProcess, Spread, forward, lock_and_empty, plan_members};
 use crate::program::terminal::{Failure, print_warnings};
 use crate::system;
@@ -33,6 +32,10 @@ const PRESETS: [(&str, &str); 3] = [
 
 /// Windows takes seconds to refuse a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Returns the settings of a node that is started with these arguments.
+pub(in crate::program) type ReadSettings<'a> =
+    dyn Fn(&[OsString]) -> Result<SettingsReport, Failure> + 'a;
 
 pub(super) struct Cluster {
     config: FullConfig,
@@ -56,9 +59,9 @@ pub(super) struct ClientPort {
 
 impl Cluster {
     /// Reads the settings, and binds the ports. Starts no node yet.
-    pub(super) fn prepare(change: &dyn Fn(&mut FullConfig)) -> Result<Self, Failure> {
+    pub(super) fn prepare(read_settings: &ReadSettings<'_>) -> Result<Self, Failure> {
         let arguments = node_arguments()?;
-        let settings = read_settings(&arguments)?.changed_by(change);
+        let settings = read_settings(&arguments)?;
         // The nodes log the warnings, unless they cannot start.
         settings.check().inspect_err(|_| print_warnings(&settings.warnings()))?;
         let config = settings.into_config();
@@ -180,12 +183,6 @@ fn node_arguments() -> Result<Vec<OsString>, Failure> {
     let presets = PRESETS.iter().filter(|(key, _)| !own.sets(key));
     arguments.extend(presets.map(|(key, value)| format!("--set={key}={value}").into()));
     Ok(arguments)
-}
-
-fn read_settings(arguments: &[OsString]) -> Result<SettingsReport, Failure> {
-    let words = [&["flotilla".into()], arguments].concat();
-    let (_, matches) = commands::parse(|node| node, false, &words)?;
-    Ok(commands::settings_reader(&matches)?()?)
 }
 
 fn bind(setting: &'static str, address: SocketAddr) -> Result<Port, Failure> {

@@ -23,11 +23,11 @@ use tokio::runtime::Builder;
 
 use super::init;
 use super::terminal::Failure;
-use crate::config::{FullConfig, SETTINGS_OF_INIT};
+use crate::config::SETTINGS_OF_INIT;
 use crate::limits::raise_open_files;
 use crate::system::{self, Stop, StopSignals};
 use application::Application;
-use cluster::Cluster;
+use cluster::{Cluster, ReadSettings};
 use launch::Launch;
 
 pub(super) const NAME: &str = "try";
@@ -61,7 +61,7 @@ pub(super) fn definition() -> Command {
 }
 
 /// Returns the application's exit code.
-pub(super) fn run(flags: TryFlags, change: &dyn Fn(&mut FullConfig)) -> Result<i32, Failure> {
+pub(super) fn run(flags: TryFlags, read_settings: &ReadSettings<'_>) -> Result<i32, Failure> {
     if flags.is_guard {
         process_tree::guard(&flags.command[0].to_string_lossy());
         return Ok(0);
@@ -74,7 +74,7 @@ pub(super) fn run(flags: TryFlags, change: &dyn Fn(&mut FullConfig)) -> Result<i
     let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut signals = StopSignals::new()?;
-        let cluster = Cluster::prepare(change)?;
+        let cluster = Cluster::prepare(read_settings)?;
         let result = tokio::select! {
             failure = cluster.serve() => Err(failure),
             code = run_application(&launch, &cluster, &mut signals) => code,
