@@ -35,7 +35,8 @@ function commandsIn(text) {
 
 /** @type {(mention: { command: string, isExact: boolean }) => string | undefined} */
 function errorOf({ command, isExact }) {
-  const words = wordsOf(command);
+  // The words after `try` are the application's command, which would also get `--help`.
+  const words = wordsOf(command.replace(/^try \w.*/, "try"));
   for (;;) {
     // The parser checks the words before `--help`, and then runs nothing. A flag may take the first as its value.
     const { status, stderr } = spawnSync(FLOTILLA, [...words, "--help", "--help"], { encoding: "utf8", env: {} });

@@ -19,7 +19,8 @@ const GUIDES = {
 
 for (const [guide, { files, command }] of Object.entries(GUIDES)) {
   test(`a message passes between two tabs of the sample in ${guide}`, async (t) => {
-    const cluster = await startCluster(t, 1);
+    // Not every build of the tests embeds the browser client.
+    const cluster = await startCluster(t, 1, { "socketio.client_dir": path("node_modules/socket.io-client/dist") });
     const text = readFileSync(path(`../docs/${guide}`), "utf8");
     for (const [language, name] of Object.entries(files)) {
       writeFileSync(join(cluster.directory, name), text.split(`\`\`\`${language}\n`)[1].split("```")[0]);

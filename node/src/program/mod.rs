@@ -173,8 +173,7 @@ impl Program {
         let words = Vec::from_iter(std::env::args_os());
         let (command_line, matches) = commands::parse(Flags::augment_args, self.has_try, &words)
             .unwrap_or_else(|error| error.exit());
-        if let Some(flags) = matches.subcommand_matches(try_command::NAME).filter(|_| self.has_try)
-        {
+        if let Some((try_command::NAME, flags)) = matches.subcommand().filter(|_| self.has_try) {
             let flags =
                 try_command::TryFlags::from_arg_matches(flags).unwrap_or_else(|error| error.exit());
             let run = || {
