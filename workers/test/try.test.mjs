@@ -135,15 +135,19 @@ class Trial extends Process {
  * @param {{ env?: Record<string, string | undefined>, program?: string[] }} [options]
  */
 function start(t, folder, command, { env, program = [FLOTILLA] } = {}) {
-  t.after(() => {
-    for (const pid of processesIn(folder)) {
+  // A reloader can start a process between the search and its own end.
+  const killAll = () => {
+    const pids = processesIn(folder);
+    for (const pid of pids) {
       try {
         process.kill(Number(pid), "SIGKILL");
       } catch {
         // It has ended with its parent.
       }
     }
-  });
+    return pids.length === 0;
+  };
+  t.after(() => until("the end of all processes", killAll));
   return new Trial(folder, [...program, "try", ...command], env);
 }
 
