@@ -69,6 +69,18 @@ describe("a worker's new link", { concurrency: 3 }, () => {
     });
   }
 
+  test("waits for a node behind a firewall that refuses connections, if the worker saw no reset", async (t) => {
+    const { site, old, values, relink, cut, passOtherEmit, untilValue } = await startSite(t);
+    const repair = await cut("refused");
+    await site.nodes[0].until("the lost link", () => site.nodes[0].output.includes("lost the link to the peer"));
+    emit(old, 1);
+    emit(await relink(old, { reset: false }), 2);
+    await passOtherEmit();
+    await repair();
+    await untilValue(2);
+    assert.deepEqual(values, ["other", 1, 2]);
+  });
+
   test("passes its wait and its emits on, if it is replaced too", async (t) => {
     const { old, values, relink, cut, passOtherEmit, untilValue } = await startSite(t);
     const repair = await cut();
@@ -118,7 +130,8 @@ describe("a worker's new link", { concurrency: 3 }, () => {
       await sick.stop("SIGKILL");
       const reset = proof === "has reset the link";
       if (!reset) await cut("refused");
-      emit(await relink(old, { reset }), 1);
+      // A worker of 0.1.10 does not say whether it saw a reset.
+      emit(await relink(old, reset ? { reset } : {}), 1);
       await untilValue(1);
       assert.doesNotMatch(site.nodes[0].output, /declaring a node dead/);
     });

@@ -59,7 +59,7 @@ describe("after a lost link", { concurrency: 3 }, () => {
 
       await t.test("the warning says that a stalled node can lose broadcasts", async () => {
         assert.match(warning, /stalled for more than about 5 s, the broadcasts .* can be lost/);
-        assert.deepEqual([link.hello.replaces, link.hello.reset], ["last", undefined]);
+        assert.deepEqual([link.hello.replaces, link.hello.reset], ["last", false]);
       });
 
       await t.test("the hello tells of a reset, which is no stall", async () => {
@@ -72,11 +72,11 @@ describe("after a lost link", { concurrency: 3 }, () => {
         const end = () => link.ws.close(1013, "the move to another node has failed");
         ({ link, warning } = await lose(end, { heartbeat_ms: 100, timeout_ms: 120_000, silence_ms: 200 }));
         assert.doesNotMatch(warning, /stalled/);
-        assert.equal(link.hello.reset, undefined);
+        assert.equal(link.hello.reset, false);
       });
 
       await t.test("a silent node of an older release has stalled", async () => {
-        assert.equal((await nextLink()).hello.reset, undefined);
+        assert.equal((await nextLink()).hello.reset, false);
         await worker.until("the warning", () => /silent.*stalled for more than cluster\.lease/.test(worker.output));
       });
     });

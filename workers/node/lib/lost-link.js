@@ -4,7 +4,7 @@
 const { CloseCode } = require("./websocket");
 
 /** @import { Failure } from "./websocket" */
-/** @typedef {{ replaces?: string, reset?: true }} LostLink fields of the next hello */
+/** @typedef {{ replaces?: string, reset?: boolean }} LostLink fields of the next hello */
 
 /** The reasons in the close frame of a node that may not commit what it has read. */
 const STALLED_NODE = /declared dead|out of service/;
@@ -15,7 +15,7 @@ const STALLED_NODE = /declared dead|out of service/;
  * @returns {LostLink}
  */
 function lostLinkOf(id, { isReset, status }) {
-  return isReset || status === CloseCode.ABNORMAL ? { replaces: id, reset: true } : { replaces: id };
+  return { replaces: id, reset: isReset || status === CloseCode.ABNORMAL };
 }
 
 /**

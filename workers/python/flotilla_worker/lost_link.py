@@ -21,8 +21,8 @@ class LostLink:
         """Takes the error that has ended the link. Returns the end of the warning, if the node has stalled."""
         is_closed = isinstance(error, ConnectionClosed)
         close_frame = error.rcvd if isinstance(error, ConnectionClosed) else None
-        if (is_closed and not close_frame) or isinstance(error, ConnectionResetError | BrokenPipeError):
-            self.hello["reset"] = True
+        is_reset = isinstance(error, ConnectionResetError | BrokenPipeError)
+        self.hello["reset"] = is_reset or (is_closed and not close_frame)
         if not isinstance(error, TimeoutError) and not (close_frame and STALLED_NODE.search(close_frame.reason)):
             return ""
         return STALL_NOTE % (f"about {self._dead_after_ms / 1000:g} s" if self._dead_after_ms else "cluster.lease")

@@ -84,8 +84,9 @@ pub(crate) struct Hello {
     #[serde(default)]
     pub(crate) replaces: Option<String>,
     /// Whether the other end has ended that link without a close frame, as a crashed node does.
+    /// `None` for a worker of 0.1.10 or older.
     #[serde(default)]
-    pub(crate) reset: bool,
+    pub(crate) reset: Option<bool>,
 }
 
 /// What each router must know of a worker's [`Hello`].
