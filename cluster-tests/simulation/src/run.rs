@@ -16,7 +16,7 @@ use super::faults::{
     Episode, Fault, FaultKind, LONG_CALM_MS, MAX_LATENCY, Network, simulated_network,
 };
 use super::history::{Answer, Event, History};
-use super::machine::{Machine, name};
+use super::machine::{Machine, name, stall_grace};
 use super::observer::Observer;
 use super::traffic::Town;
 use super::uplinks::Uplinks;
@@ -252,7 +252,8 @@ impl World {
         self.pass(LAST_WORDS_MS)?;
         self.town.hush();
         // The last packets of a node take two more parcels and proposals, each with up to 8 delays.
-        self.pass(LISTENING_MS + 16 * self.delay_ms)?;
+        // Nodes keep parcels longer by the stall grace.
+        self.pass(LISTENING_MS + 16 * self.delay_ms + stall_grace().as_millis() as u64)?;
         self.await_same_index()?;
         let living = self.town.sockets_of(&self.history.living());
         let missing = self.town.travellers.missing();
