@@ -18,6 +18,7 @@ use super::discovery::lost_data::{awaits_lost_cluster, is_majority_lost};
 use super::discovery::peer_discovery::{answer_of, query_peers, remember_seen};
 use super::forming::{FormingStep, OwnReport, PeerReport, next_step};
 use super::leader::join_requests::join;
+use super::member::status::Status;
 use super::raft_shared::RaftShared;
 use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::types::MemberInfo;
@@ -88,7 +89,8 @@ pub(super) async fn become_member(shared: &RaftShared) {
 }
 
 /// Asks to join again whenever this node has had no lease for a while. A member that was removed
-/// while it was away is not told so: it only sees no leader.
+/// while it was away is not told so: it only sees no leader. One that was removed during its start
+/// can have a lease, and would wait for ever to become ready.
 pub(super) async fn rejoin_if_removed(shared: &RaftShared) {
     let mut without_lease = None;
     loop {
@@ -97,6 +99,12 @@ pub(super) async fn rejoin_if_removed(shared: &RaftShared) {
         let has_lease = shared.member_state.lease().is_held(now);
         if has_lease {
             shared.findings.set_outage(None);
+            let leader = shared.known_leader.borrow().leader.clone();
+            let is_waiting =
+                matches!(shared.member_state.status(), Status::Starting | Status::Down);
+            if let Some((leader, member)) = leader.filter(|_| is_waiting) {
+                ask_to_join(shared, leader, &member.address).await;
+            }
         }
         if has_lease || shared.members().is_empty() {
             without_lease = None;

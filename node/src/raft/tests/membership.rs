@@ -88,6 +88,33 @@ async fn member_that_was_removed_while_it_was_away_joins_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn member_that_was_removed_during_its_start_joins_again() {
+    let mut machines = Machines::new(4, 3).await;
+    let mut nodes = machines.start_all().await;
+    let learner = machines.start(3).await;
+    learner.ready().await;
+    let id = learner.raft.node_id();
+    learner.kill().await;
+    // A learner does not become ready while a voter is missing, and nobody can replace that one.
+    let missing = nodes.remove((leader(&nodes).await + 1) % 3);
+    let locks = nodes.iter().map(|node| node.raft.shared.leader_state.membership_change.lock());
+    let locks = futures_util::future::join_all(locks).await;
+    missing.kill().await;
+    let learner = machines.start(3).await;
+    eventually("it has a lease", || !learner.raft.lease_left().is_zero()).await;
+    loop {
+        let consensus = &nodes[leader(&nodes).await].raft.shared.consensus;
+        let removal = openraft::ChangeMembers::RemoveNodes([id].into());
+        if consensus.change_membership(removal, false).await.is_ok() {
+            break;
+        }
+    }
+    drop(locks);
+    learner.ready().await;
+    eventually("it votes", || nodes[0].raft.voters().contains(&id)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn operator_removes_a_voter_that_is_gone_and_it_can_come_back() {
     let mut machines = Machines::new(3, 3).await;
     let mut nodes = machines.start_all().await;
