@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, test } from "node:test";
 import { Deployment } from "../../cluster-tests/js/lib/deployment.mjs";
+import { pause } from "../../cluster-tests/js/lib/pause.mjs";
 import { connect } from "./lib/clients.mjs";
 import { PATIENT, path, until, untilWorkers, within } from "./lib/cluster.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";
@@ -97,7 +98,7 @@ describe("a worker's new link", { concurrency: 3 }, () => {
 
   test("follows the emits that a paused node has not read yet", async (t) => {
     const { sick, old, values, relink, passOtherEmit, untilValue } = await startSite(t);
-    sick.process.child.kill("SIGSTOP");
+    await pause(sick.process.child);
     emit(old, 1);
     emit(old, 2);
     emit(await relink(old), 3);
@@ -105,6 +106,20 @@ describe("a worker's new link", { concurrency: 3 }, () => {
     sick.process.child.kill("SIGCONT");
     await untilValue(3);
     assert.deepEqual(values, ["other", 1, 2, 3]);
+  });
+
+  test("follows the emits that a busy node has not read yet", async (t) => {
+    const { site, sick, old, values, cut, passOtherEmit, untilValue } = await startSite(t);
+    const repair = await cut();
+    // A node stops reading from a worker that has this many uncommitted changes.
+    old.send(...Array(4096).fill(["emit", "/", ["empty"], [], ["filler"], 0, 0, 0, 0]));
+    emit(old, 1);
+    const next = rawWorker(t, site, sick, { name: "ann", replaces: old.welcome.link });
+    await passOtherEmit();
+    await repair();
+    emit(await next, 2);
+    await untilValue(2);
+    assert.deepEqual(values, ["other", 1, 2]);
   });
 
   test("goes on when the old node is declared dead", async (t) => {
@@ -124,12 +139,12 @@ describe("a worker's new link", { concurrency: 3 }, () => {
   });
 
   // The proxy in front of a killed node accepts connections, as does the one of a container.
-  for (const proof of ["refuses connections", "has reset the link"]) {
+  for (const proof of ["refuses connections", "has reset the link", "has closed its streams"]) {
     test(`does not wait for a killed node that ${proof}`, async (t) => {
       const { site, sick, old, relink, cut, untilValue } = await startSite(t);
       await sick.stop("SIGKILL");
       const reset = proof === "has reset the link";
-      if (!reset) await cut("refused");
+      if (proof === "refuses connections") await cut("refused");
       // A worker of 0.1.10 does not say whether it saw a reset.
       emit(await relink(old, reset ? { reset } : {}), 1);
       await untilValue(1);

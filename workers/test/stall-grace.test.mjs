@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { Deployment } from "../../cluster-tests/js/lib/deployment.mjs";
+import { pause } from "../../cluster-tests/js/lib/pause.mjs";
 import { ask, connect } from "./lib/clients.mjs";
 import { PATIENT, path, untilWorkers } from "./lib/cluster.mjs";
 
@@ -47,8 +48,8 @@ const hasDeath = (site) => site.nodes.some(({ output }) => DEATH.test(output));
 
 /** Each resolves to the function that ends the stall. */
 const STALLS = {
-  pause(_, { process }) {
-    process.child.kill("SIGSTOP");
+  async pause(_, { process }) {
+    await pause(process.child);
     return () => process.child.kill("SIGCONT");
   },
   cut: (site, victim) => site.network.block(({ from, to }) => from === victim || to === victim, "dropped"),
@@ -99,7 +100,7 @@ describe("with a stall grace", { concurrency: 3 }, () => {
       const emits = setInterval(() => client.emit("note", "busy", () => {}), 20);
       t.after(() => clearInterval(emits));
       await delay(graceMs);
-      const end = STALLS.pause(site, victim);
+      const end = await STALLS.pause(site, victim);
       await delay(LEASE_MS + 2500);
       end();
       assert.ok(!hasDeath(site));
@@ -121,7 +122,7 @@ describe("with a stall grace", { concurrency: 3 }, () => {
     const { site, victim, healthy } = await startSite(t, "follower");
     const [, client] = await addClients(t, site, [victim, healthy]);
     const before = healthy.output.length;
-    STALLS.pause(site, victim);
+    await STALLS.pause(site, victim);
     await healthy.until("the lost link", () => healthy.output.includes("lost the link to the peer", before));
 
     // A busy machine can miss the last moment of a call. Without the feature, each attempt fails.
@@ -154,7 +155,7 @@ describe("with a stall grace", { concurrency: 3 }, () => {
 
   test("a silent leader is declared dead when its grace has ended", async (t) => {
     const { site, victim, healthy } = await startSite(t, "leader", { settings: { "cluster.stall_grace": "2s" } });
-    STALLS.pause(site, victim);
+    await STALLS.pause(site, victim);
     const state = async () => (await healthy.status()).members?.find(({ name }) => name === victim.id).state;
     await site.until("the death", async () => (await state()) === "down");
   });

@@ -268,7 +268,8 @@ impl WorkerAgent {
                 }
                 _ = inputs.ticks.tick() => {
                     self.handle_tick();
-                    if !awaits_previous_node {
+                    // `poll_worker` ends a link that is only replaced.
+                    if !awaits_previous_node && self.has_node_failed() {
                         self.check_link()?;
                     }
                     self.listing.renew_lease(&mut self.link);
@@ -304,13 +305,17 @@ impl WorkerAgent {
     pub(super) fn check_link(&self) -> Result<(), StreamEnd> {
         if self.link.outage.has_node_ended() {
             Err(StreamEnd::NodeEnded)
-        } else if self.is_replaced {
+        } else if self.replacement.is_noted() {
             Err(StreamEnd::Replaced)
         } else if self.link.cluster.raft().is_out_of_service() {
             Err(StreamEnd::OutOfService)
         } else {
             Ok(())
         }
+    }
+
+    fn has_node_failed(&self) -> bool {
+        self.link.outage.has_node_ended() || self.link.cluster.raft().is_out_of_service()
     }
 
     pub(super) fn handle_tick(&mut self) {
@@ -354,12 +359,12 @@ impl WorkerAgent {
         {
             let WorkerMessage { text, attachments, .. } = message?;
             let frames = parse_message(&text, attachments).ok_or(StreamEnd::Malformed)?;
+            self.replacement.note_message();
             self.incoming.frames.extend(frames);
             self.run_incoming();
             return Poll::Ready(Ok(()));
         }
-        // The messages that have arrived are older than those of the worker's new link.
-        if self.is_replaced && !self.incoming.awaits_previous_node(&self.link) {
+        if self.replacement.is_complete(context) && !self.reads_later() {
             return Poll::Ready(Err(StreamEnd::Replaced));
         }
         // The write may have made room for answers that were not polled above.
@@ -417,6 +422,12 @@ impl WorkerAgent {
             && (self.link.pending.is_empty() || proposed_bytes() < MAX_PROPOSED_BYTES)
     }
 
+    /// Whether only earlier changes keep the agent from the worker's next frame.
+    fn reads_later(&self) -> bool {
+        self.incoming.awaits_previous_node(&self.link)
+            || (!self.may_read() && !self.link.pending.is_empty())
+    }
+
     /// Completes the worker's actions, so that those of the next worker follow them.
     async fn complete_actions(&mut self, inputs: &mut AgentInputs) {
         inputs.responses.close();
@@ -441,7 +452,7 @@ impl WorkerAgent {
         while self.channels.routers.iter().len() > 0
             || self.listing.must_retry_unlisting(&self.link)
         {
-            if self.is_replaced {
+            if self.replacement.is_noted() {
                 self.listing.note_replaced(&self.link);
             }
             tokio::select! {

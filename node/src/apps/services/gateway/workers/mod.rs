@@ -27,6 +27,7 @@ mod metered_stream;
 mod move_requests;
 mod pending_changes;
 mod previous_link;
+mod replacement;
 mod replies;
 mod requests;
 mod room_changes;
@@ -63,6 +64,7 @@ use legacy::QuietTimer;
 use link::Link;
 use listing::WorkerListing;
 use move_requests::MoveRequests;
+use replacement::Replacement;
 use requests::Requests;
 use server_events::ServerEvents;
 use worker_actions::Actions;
@@ -84,8 +86,7 @@ struct WorkerAgent {
     moves: MoveRequests,
     load: LoadReporter,
     quiet_timer: QuietTimer,
-    /// The worker has given this link up, and has another one.
-    is_replaced: bool,
+    replacement: Replacement,
 }
 
 impl WorkerAgent {
@@ -102,7 +103,7 @@ impl WorkerAgent {
             moves: MoveRequests::default(),
             load: LoadReporter::default(),
             quiet_timer: QuietTimer(Box::pin(sleep_until(Instant::now()))),
-            is_replaced: false,
+            replacement: Replacement::default(),
         }
     }
 
@@ -117,8 +118,7 @@ impl WorkerAgent {
 
     fn handle_notice(&mut self, from: NodeId, notice: Notice) {
         if notice.content == NoticeContent::Replaced {
-            self.is_replaced = true;
-            return;
+            return self.replacement.note();
         }
         if let NoticeContent::EndsQuery(query) = notice.content {
             let Self { link, channels, requests, moves, .. } = self;
