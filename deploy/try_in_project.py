@@ -31,6 +31,7 @@ echo "flotilla: {NOTICE}" >&2
 exec -a "$0" "$(dirname "$0")/{REAL_PROGRAM}" "$@"
 """
 NEEDS_PYTHON = "import sys; sys.version_info < (3, 11) and sys.exit('workers need Python 3.11, not ' + sys.version)"
+IGNORED_PACKAGE = "\npyproject.toml names a file that Git ignores. Before you commit: uv remove --dev flotilla-node"
 FIRST_LINE = """
 Bun ignores NODE_OPTIONS. If it runs your application, make this the first line of your entry file:
     import "@flotilla/socket.io/register";
@@ -143,6 +144,7 @@ def install_with_uv(program: Path, project: Path, work: Path) -> str:
         renew = ["--upgrade-package", "flotilla-worker", "--reinstall-package", "flotilla-worker"]
         run(*add, *renew, f"./{worker.name}[socketio]", cwd=project)
     run("uv", "run", "--quiet", "python", "-c", NEEDS_PYTHON, cwd=project)
+    print(IGNORED_PACKAGE)
     return f"uv run flotilla try {project_tools.python_start(project)}"
 
 
