@@ -186,7 +186,7 @@ export class Site extends Deployment {
   /** Blocks the connections that the first node of each pair opens to the second. @param {"dropped" | "refused"} rule */
   async block(pairs, rule, seconds, during) {
     const name = pairs.map(([from, to]) => `${from.id}>${to.id}`).join();
-    this.history.add("trouble", { part: "node", name, cause: "partition" });
+    this.history.add("trouble", { part: "node", name, cause: "partition", rule });
     const isBlocked = ({ from, to }) => pairs.some(([one, other]) => one === from && other === to);
     const repair = await this.network.block(isBlocked, rule);
     await delay(seconds * 1000);

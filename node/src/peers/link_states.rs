@@ -13,8 +13,10 @@ use crate::state::{NodeId, Owner};
 const SILENCE: Duration = Duration::from_millis(1500);
 
 impl Arriving {
-    pub(super) fn note_end(&self) {
-        self.was_reset.store(self.progress.was_heard_within(SILENCE), Ordering::Relaxed);
+    /// `progress` does not know the first bytes of a connection, so the stream's `age` counts too.
+    pub(super) fn note_end(&self, age: Duration) {
+        let was_heard = age < SILENCE || self.progress.was_heard_within(SILENCE);
+        self.was_reset.store(was_heard, Ordering::Relaxed);
     }
 }
 

@@ -8,7 +8,7 @@ use flotilla_proto::peers as proto;
 use futures_util::stream::BoxStream;
 use proto::peers_server::Peers as PeersRpc;
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
@@ -106,8 +106,9 @@ impl PeersRpc for Service {
         let span = debug_span!("peer", peer = hello.from, peer_name);
         self.peers.tasks.spawn(
             async move {
+                let opened = Instant::now();
                 let ended = stream.read_after_older(reader).await;
-                arriving.note_end();
+                arriving.note_end(opened.elapsed());
                 stream.current.cancel();
                 streams.close(hello.from, &stream);
                 debug!(reason = ended.message(), "the peer's stream has ended");

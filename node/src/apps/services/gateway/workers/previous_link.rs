@@ -86,11 +86,11 @@ fn deadline(link: &Link) -> Instant {
 }
 
 /// A process that has ended commits nothing, so the worker need not wait for its lease. A stalled
-/// node resets no link. A refused connection is the weaker sign, because a firewall causes it too.
+/// node resets no link. What this node sees is the weaker sign, because a firewall causes it too.
 fn has_crashed(link: &Link, node: NodeId) -> bool {
     node != link.cluster.raft().node_id()
         && !link.cluster.has_stream_from(node)
-        && link.hello.reset.unwrap_or_else(|| link.cluster.is_refused_by(node))
+        && link.hello.reset.unwrap_or_else(|| link.cluster.may_have_crashed(node))
 }
 
 /// Tells the old agent through the log, because the direct notice may have been lost.
