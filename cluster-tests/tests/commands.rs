@@ -1,6 +1,5 @@
 //! Tests the local cluster runner and the load generator from the command line.
 
-use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::Duration;
 
@@ -50,10 +49,9 @@ async fn listed(directory: &Path, runner: &Process) -> Vec<NodeEntry> {
 
 /// Returns a free client port whose admin port (+1000) and cluster port (+2000) are also free.
 fn first_port() -> u16 {
-    let is_free = |port: u16| TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], port))).is_ok();
     loop {
         let port = ports::free_address().port();
-        if [1000, 2000].into_iter().all(|above| is_free(port + above)) {
+        if [1000, 2000].into_iter().all(|above| ports::is_free(port + above)) {
             return port;
         }
     }
