@@ -82,6 +82,21 @@ describe("a worker's new link", { concurrency: 3 }, () => {
     assert.deepEqual(values, ["other", 1, 2]);
   });
 
+  test("waits if a node gives its stream up during a partition, and the worker does not say what it saw", async (t) => {
+    const { sick, old, values, relink, cut, passOtherEmit, untilValue } = await startSite(t);
+    const repair = await cut();
+    await sick.until("the lost link", () => sick.output.includes("lost the link to the peer"));
+    // The close of the old stream arrives before a new stream.
+    await pause(sick.process.child);
+    emit(old, 1);
+    emit(await relink(old), 2);
+    await repair();
+    await passOtherEmit();
+    sick.process.child.kill("SIGCONT");
+    await untilValue(2);
+    assert.deepEqual(values, ["other", 1, 2]);
+  });
+
   test("passes its wait and its emits on, if it is replaced too", async (t) => {
     const { old, values, relink, cut, passOtherEmit, untilValue } = await startSite(t);
     const repair = await cut();
@@ -108,18 +123,23 @@ describe("a worker's new link", { concurrency: 3 }, () => {
     assert.deepEqual(values, ["other", 1, 2, 3]);
   });
 
-  test("follows the emits that a busy node has not read yet", async (t) => {
+  test("follows the emits that a busy node has not read yet, whose close counts as no loss", async (t) => {
     const { site, sick, old, values, cut, passOtherEmit, untilValue } = await startSite(t);
     const repair = await cut();
     // A node stops reading from a worker that has this many uncommitted changes.
     old.send(...Array(4096).fill(["emit", "/", ["empty"], [], ["filler"], 0, 0, 0, 0]));
     emit(old, 1);
-    const next = rawWorker(t, site, sick, { name: "ann", replaces: old.welcome.link });
+    old.ws.close();
+    let next;
+    await new Promise((onHelloSent) => {
+      next = rawWorker(t, site, sick, { name: "ann", replaces: old.welcome.link }, { onHelloSent });
+    });
     await passOtherEmit();
     await repair();
     emit(await next, 2);
     await untilValue(2);
     assert.deepEqual(values, ["other", 1, 2]);
+    assert.equal(await sick.metric("flotilla_workers_lost_total"), 0);
   });
 
   test("goes on when the old node is declared dead", async (t) => {

@@ -25,6 +25,7 @@ struct Times {
     moved: Option<Instant>,
     backlog: Option<Instant>,
     heard: Option<Instant>,
+    heard_before: Option<Instant>,
 }
 
 impl Progress {
@@ -63,13 +64,20 @@ impl Progress {
     }
 
     pub(super) fn note_heard(&self, now: Instant) {
-        self.times().heard = Some(now);
+        let mut times = self.times();
+        times.heard_before = times.heard.replace(now);
     }
 
     /// Whether any bytes have arrived within `time`. The end that has opened a connection sends a
     /// ping twice a second.
     pub(crate) fn was_heard_within(&self, time: Duration) -> bool {
         self.times().heard.is_some_and(|last| last.elapsed() < time)
+    }
+
+    /// How long no bytes had arrived before the last ones.
+    pub(crate) fn last_gap(&self) -> Option<Duration> {
+        let times = self.times();
+        Some(times.heard? - times.heard_before?)
     }
 
     pub(super) fn note_backlog(&self, now: Instant) {

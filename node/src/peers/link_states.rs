@@ -12,10 +12,15 @@ use crate::state::{NodeId, Owner};
 /// The end that has opened a connection gives it up after this time. The other end waits longer.
 const SILENCE: Duration = Duration::from_millis(1500);
 
+/// The end that has opened a connection waits this long for a pong.
+const PONG_WAIT: Duration = Duration::from_secs(1);
+
 impl Arriving {
     /// `progress` does not know the first bytes of a connection, so the stream's `age` counts too.
     pub(super) fn note_end(&self, age: Duration) {
-        let was_heard = age < SILENCE || self.progress.was_heard_within(SILENCE);
+        // After a partition, the last ping of a healthy peer arrives together with its close.
+        let was_steady = self.progress.last_gap().is_some_and(|gap| gap < PONG_WAIT);
+        let was_heard = age < SILENCE || (was_steady && self.progress.was_heard_within(SILENCE));
         self.was_reset.store(was_heard, Ordering::Relaxed);
     }
 }

@@ -13,6 +13,7 @@ class RawWorker {
   sockets = new Map();
   /** Returns the frames that answer the `connect` of a new client. */
   onConnect = (number) => [["accept", number]];
+  onHelloSent = () => {};
 
   /** The worker handles no frame from the first one for which this is true. */
   stallsAt = () => false;
@@ -91,6 +92,7 @@ export async function rawWorker(t, cluster, node, hello = {}, hooks = {}) {
   await within("a link", once(ws, "open"));
   const worker = Object.assign(new RawWorker(ws), hooks);
   ws.send(JSON.stringify({ version: 1, namespaces: ["*"], ...hello }));
+  worker.onHelloSent();
   [, worker.welcome] = await worker.take("welcome");
   return worker;
 }

@@ -354,17 +354,20 @@ impl WorkerAgent {
         if self.link.outage.has_node_ended() {
             return Poll::Ready(Err(StreamEnd::NodeEnded));
         }
-        if self.may_read()
-            && let Poll::Ready(message) = stream.poll_message(context)
-        {
-            let WorkerMessage { text, attachments, .. } = message?;
+        // Other tasks can change the result, so both decisions use this one.
+        let may_read = self.may_read();
+        if may_read && let Poll::Ready(message) = stream.poll_message(context) {
+            // A worker that has another link has not crashed.
+            let WorkerMessage { text, attachments, .. } = message.map_err(|end| {
+                if self.replacement.is_noted() { StreamEnd::Replaced } else { end }
+            })?;
             let frames = parse_message(&text, attachments).ok_or(StreamEnd::Malformed)?;
             self.replacement.note_message();
             self.incoming.frames.extend(frames);
             self.run_incoming();
             return Poll::Ready(Ok(()));
         }
-        if self.replacement.is_complete(context) && !self.reads_later() {
+        if self.replacement.is_complete(context) && !self.reads_later(may_read) {
             return Poll::Ready(Err(StreamEnd::Replaced));
         }
         // The write may have made room for answers that were not polled above.
@@ -423,9 +426,9 @@ impl WorkerAgent {
     }
 
     /// Whether only earlier changes keep the agent from the worker's next frame.
-    fn reads_later(&self) -> bool {
+    fn reads_later(&self, may_read: bool) -> bool {
         self.incoming.awaits_previous_node(&self.link)
-            || (!self.may_read() && !self.link.pending.is_empty())
+            || (!may_read && (self.incoming.is_held(&self.link) || !self.link.pending.is_empty()))
     }
 
     /// Completes the worker's actions, so that those of the next worker follow them.
