@@ -18,9 +18,10 @@ const PONG_WAIT: Duration = Duration::from_secs(1);
 impl Arriving {
     /// `progress` does not know the first bytes of a connection, so the stream's `age` counts too.
     pub(super) fn note_end(&self, age: Duration) {
-        // After a partition, the last ping of a healthy peer arrives together with its close.
+        // A healthy peer closes its stream only after a silence. Its last ping can arrive before or
+        // after that silence.
         let was_steady = self.progress.last_gap().is_some_and(|gap| gap < PONG_WAIT);
-        let was_heard = age < SILENCE || (was_steady && self.progress.was_heard_within(SILENCE));
+        let was_heard = age < SILENCE || (was_steady && self.progress.was_heard_within(PONG_WAIT));
         self.was_reset.store(was_heard, Ordering::Relaxed);
     }
 }
