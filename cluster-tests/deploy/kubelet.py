@@ -75,13 +75,20 @@ class Kubelet:
     def address(self, name):
         return f"{self.network}.{int(name.rpartition('-')[2]) + 1}"
 
+    def node_addresses(self, pods):
+        """A started pod never learns of later ones, so this includes those that the StatefulSet has yet to create."""
+        sets = self.plane.call("GET", self.path.replace("/api/", "/apis/apps/") + "/statefulsets").json()["items"]
+        names = {f"{each['metadata']['name']}-{number}" for each in sets for number in range(each["spec"]["replicas"])}
+        names |= {each["metadata"]["name"] for each in pods if each["spec"]["containers"][0]["name"] == "flotilla"}
+        return [self.address(name) for name in sorted(names)]
+
     def start(self, pod, pods):
         name = pod["metadata"]["name"]
         (container,) = pod["spec"]["containers"]
         is_node = container["name"] == "flotilla"
         address = self.address(name) if is_node else f"{self.network}.{100 + self.starts}"
         environment = (image_environment() if is_node else {}) | pod_environment(container, self.secrets(), name, address)
-        nodes = [self.address(each["metadata"]["name"]) for each in pods if each["spec"]["containers"][0]["name"] == "flotilla"]
+        nodes = self.node_addresses(pods)
 
         # Without a network and a DNS of its own, a pod listens on its address only, and a Service becomes a list of nodes.
         def on_loopback(value):
