@@ -61,14 +61,20 @@ async function pictureOfStatus(page, name, last) {
   await page.screenshot({ path: path(`../docs/${name}.png`), clip, animations: "disabled" });
 }
 
-/** Runs the printed kill command. Resolves to the ticks of each tab before, during and after its reconnect. */
-async function killNode(reader, terminal, tabs, returned) {
+/**
+ * Runs the printed kill command. Resolves to the ticks of each tab before, during and after its reconnect.
+ * A slow election delays the ticks, so that a tab may miss none. So the first tab stays offline until the second gets ticks.
+ */
+async function killNode(reader, terminal, [late, early], returned) {
   const command = reader.next("sh").replace(KILL, KILL.exec(terminal.output)[0]);
+  await late.evaluate("void socket.io.reconnection(false)");
   // Right after a tick, the next one is least likely to be on its way.
-  await nextTick(tabs[0]);
+  await nextTick(late);
   await reader.run(command);
   const pattern = RegExp(`^connected([ \\d]+)disconnected([ \\d]+)${returned}((?: \\d+){3,})$`);
-  const matches = await Promise.all(tabs.map((tab) => shows(tab, "#ticks", pattern)));
+  const ofEarly = await shows(early, "#ticks", pattern);
+  await late.evaluate("socket.io.reconnection(true); void socket.connect()");
+  const matches = [await shows(late, "#ticks", pattern), ofEarly];
   return matches.map(([, ...parts]) => parts.map(numbersIn));
 }
 
@@ -121,11 +127,15 @@ describe("a new user", () => {
     cluster = reader.start(reader.next("sh"));
     await isRunning();
     await reload(tabs);
-    for (const [before, replayed, after] of await killNode(reader, cluster, tabs, "recovered")) {
-      assert.ok(replayed.length > 0 && isConsecutive([...replayed, ...after]), `${replayed} | ${after}`);
+    const recoveries = await killNode(reader, cluster, tabs, "recovered");
+    const [[, replayedToAnn]] = recoveries;
+    assert.ok(replayedToAnn.length > 0, "no tick was replayed");
+    for (const [before, replayed, after] of recoveries) {
+      const later = [...replayed, ...after];
+      assert.ok(isConsecutive(later), `${replayed} | ${after}`);
       // The tutorial says that an emit on its way to the killed node can be lost.
-      const lost = replayed[0] - before.at(-1) - 1;
-      assert.ok(lost === 0 || (lost === 1 && !IS_SCREENSHOT), `${before} | ${replayed}`);
+      const lost = later[0] - before.at(-1) - 1;
+      assert.ok(lost === 0 || (lost === 1 && !IS_SCREENSHOT), `${before} | ${later}`);
     }
     await pictureOfTab(ann, "tutorial-recovered");
 
