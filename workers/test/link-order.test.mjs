@@ -12,6 +12,9 @@ import { rawWorker } from "./lib/raw-worker.mjs";
 /** No wait of a test lasts until such a node is declared dead. */
 const LONG_LEASE = { "cluster.lease": "10m", "raft.replace_voter_after": "10m" };
 
+/** A worker of 0.1.10 does not say whether it saw a reset. */
+const RELEASED_HELLO = {};
+
 const emit = (worker, value) => worker.send(["emit", "/", [], [], ["value", value], 0, 0, 0, 0]);
 
 /** The `sick` node is a learner, so that its faults cause no election. `other` serves the client that gets `values`. */
@@ -41,7 +44,8 @@ async function startSite(t, settings) {
     old,
     values,
     untilValue,
-    relink: ({ welcome }, hello) => rawWorker(t, site, healthy, { name: "ann", replaces: welcome.link, ...hello }),
+    relink: ({ welcome }, hello = { reset: false }) =>
+      rawWorker(t, site, healthy, { name: "ann", replaces: welcome.link, ...hello }),
     cut: (rule = "dropped") => site.network.block(() => true, rule),
     /** Gives the emits of all other links the time to overtake. */
     async passOtherEmit() {
@@ -75,7 +79,7 @@ describe("a worker's new link", { concurrency: 3 }, () => {
     const repair = await cut("refused");
     await site.nodes[0].until("the lost link", () => site.nodes[0].output.includes("lost the link to the peer"));
     emit(old, 1);
-    emit(await relink(old, { reset: false }), 2);
+    emit(await relink(old), 2);
     await passOtherEmit();
     await repair();
     await untilValue(2);
@@ -83,13 +87,15 @@ describe("a worker's new link", { concurrency: 3 }, () => {
   });
 
   test("waits if a node gives its stream up during a partition, and the worker does not say what it saw", async (t) => {
-    const { sick, old, values, relink, cut, passOtherEmit, untilValue } = await startSite(t);
+    const { sick, old, values, relink, cut, passOtherEmit, untilValue } = await startSite(t, {
+      "cluster.stall_grace": "10m",
+    });
     const repair = await cut();
     await sick.until("the lost link", () => sick.output.includes("lost the link to the peer"));
     // The close of the old stream arrives before a new stream.
     await pause(sick.process.child);
     emit(old, 1);
-    emit(await relink(old), 2);
+    emit(await relink(old, RELEASED_HELLO), 2);
     await repair();
     await passOtherEmit();
     sick.process.child.kill("SIGCONT");
@@ -158,6 +164,15 @@ describe("a worker's new link", { concurrency: 3 }, () => {
     assert.doesNotMatch(site.nodes[0].output, /goes on before/);
   });
 
+  test("of a released worker does not wait for the long lease of a silent node", async (t) => {
+    const { site, sick, old, relink, cut, untilValue } = await startSite(t);
+    await cut();
+    await sick.stop("SIGKILL");
+    emit(await relink(old, RELEASED_HELLO), 1);
+    await untilValue(1);
+    assert.doesNotMatch(site.nodes[0].output, /declaring a node dead/);
+  });
+
   // The proxy in front of a killed node accepts connections, as does the one of a container.
   for (const proof of ["refuses connections", "has reset the link", "has closed its streams"]) {
     test(`does not wait for a killed node that ${proof}`, async (t) => {
@@ -165,8 +180,7 @@ describe("a worker's new link", { concurrency: 3 }, () => {
       await sick.stop("SIGKILL");
       const reset = proof === "has reset the link";
       if (proof === "refuses connections") await cut("refused");
-      // A worker of 0.1.10 does not say whether it saw a reset.
-      emit(await relink(old, reset ? { reset } : {}), 1);
+      emit(await relink(old, reset ? { reset } : RELEASED_HELLO), 1);
       await untilValue(1);
       assert.doesNotMatch(site.nodes[0].output, /declaring a node dead/);
     });

@@ -21,16 +21,23 @@ pub(super) const POLL: Duration = Duration::from_millis(5);
 /// This many leases cover an election, and the death of the old node after it.
 const LONGEST_WAIT_LEASES: u32 = 3;
 
+/// The default lease. An older worker does not say whether its node has crashed, so a longer lease
+/// must not prolong its wait for a silent node.
+const OLDER_WORKERS_WAIT: Duration = Duration::from_secs(3);
+
 pub(super) struct PreviousLink {
     agent: u64,
     /// The end of the wait for the agent's queued changes. `None` if only its sliced call is left.
     deadline: Option<Instant>,
+    /// When this node last heard the old node, or could not tell.
+    heard_at: Instant,
 }
 
 impl PreviousLink {
     /// The new link must be listed, so that the state of this node has the old one too.
     pub(super) fn follow(link: &Link, agent: u64) -> Option<Self> {
-        let previous = Self { agent, deadline: Some(deadline(link)) }.check(link)?;
+        let previous =
+            Self { agent, deadline: Some(deadline(link)), heard_at: Instant::now() }.check(link)?;
         if let Some(node) = previous.node_with_changes(link) {
             report_replacement(link, node, agent);
         }
@@ -43,8 +50,13 @@ impl PreviousLink {
         match self.deadline.zip(self.node_with_changes(link)) {
             None => self.deadline = None,
             // Without a quorum, nobody can declare the old node dead.
-            Some(_) if raft.lease_left().is_zero() => self.deadline = Some(deadline(link)),
-            Some((deadline, peer)) if Instant::now() >= deadline => {
+            Some(_) if raft.lease_left().is_zero() => {
+                self.deadline = Some(deadline(link));
+                self.heard_at = Instant::now();
+            }
+            Some((deadline, peer))
+                if Instant::now() >= deadline || self.gives_up_on(link, peer) =>
+            {
                 warn!(
                     worker = link.hello.name,
                     peer,
@@ -53,6 +65,7 @@ impl PreviousLink {
                 );
                 self.deadline = None;
             }
+            Some((_, peer)) if is_heard(link, peer) => self.heard_at = Instant::now(),
             Some(_) => {}
         }
         let key = CallKey::of_agent(self.agent);
@@ -63,6 +76,12 @@ impl PreviousLink {
     /// Whether the old node may still commit changes of the worker.
     pub(super) fn may_have_changes(&self) -> bool {
         self.deadline.is_some()
+    }
+
+    fn gives_up_on(&self, link: &Link, node: NodeId) -> bool {
+        link.hello.reset.is_none()
+            && !is_heard(link, node)
+            && self.heard_at.elapsed() >= OLDER_WORKERS_WAIT + link.gateway.stall_grace()
     }
 
     fn node_with_changes(&self, link: &Link) -> Option<NodeId> {
@@ -88,9 +107,11 @@ fn deadline(link: &Link) -> Instant {
 /// A process that has ended commits nothing, so the worker need not wait for its lease. A stalled
 /// node resets no link. What this node sees is the weaker sign, because a firewall causes it too.
 fn has_crashed(link: &Link, node: NodeId) -> bool {
-    node != link.cluster.raft().node_id()
-        && !link.cluster.has_stream_from(node)
-        && link.hello.reset.unwrap_or_else(|| link.cluster.may_have_crashed(node))
+    !is_heard(link, node) && link.hello.reset.unwrap_or_else(|| link.cluster.may_have_crashed(node))
+}
+
+fn is_heard(link: &Link, node: NodeId) -> bool {
+    node == link.cluster.raft().node_id() || link.cluster.has_stream_from(node)
 }
 
 /// Tells the old agent through the log, because the direct notice may have been lost.
