@@ -132,15 +132,42 @@ function reportFailure(handle, handleConnection) {
   }
 }
 
-/** @param {any} proxy NestJS passes it the errors of handlers, also those of their Observables */
-function hookProxy(proxy) {
+/**
+ * An error that a filter of the application handles alone is no failure, like one that the handler catches.
+ * @param {any} proxy NestJS passes it the errors of handlers, also those of their Observables
+ * @param {any} baseFilter responds with "Internal server error" to the errors that reach it
+ */
+function hookErrors(proxy, baseFilter) {
   const { handleError } = proxy;
+  const { handleUnknownError } = baseFilter;
+  /** @type {WeakMap<object, () => void>} for the last error of each socket, which an async filter passes on late */
+  const reports = new WeakMap();
+  /** @param {object} socket */
+  const report = (socket) => {
+    reports.get(socket)?.();
+    reports.delete(socket);
+  };
+  /** @type {(error: unknown, socket: object, ...rest: unknown[]) => unknown} */
+  baseFilter.handleUnknownError = function (error, socket, ...rest) {
+    report(socket);
+    return handleUnknownError.call(this, error, socket, ...rest);
+  };
   /** @type {(handler: any, args: any[], error: unknown) => unknown} `args` has the socket first, and the event last */
   proxy.handleError = function (handler, args, error) {
-    const event = args.at(-1);
+    const [socket, event] = [args[0], args.at(-1)];
+    const handle = handleOf(socket);
+    if (!handle || typeof event !== "string") return handleError.call(this, handler, args, error);
     const cause = isResponse(error, handler?.filters ?? []) ? "rejected" : "handler_failed";
-    if (typeof event === "string") handleOf(args[0])?.reportDropped(cause, event, error);
-    return handleError.call(this, handler, args, error);
+    reports.set(socket, () => handle.reportDropped(cause, event, error));
+    try {
+      return handleError.call(this, handler, args, error);
+    } catch (errorOfFilter) {
+      report(socket);
+      throw errorOfFilter;
+    } finally {
+      if (cause === "rejected") report(socket);
+      else if (reports.has(socket)) handle.reportDropped("rejected", event, error);
+    }
   };
 }
 
@@ -157,7 +184,8 @@ function watchNestHandlers() {
       if (IoAdapter) hookAdapter(prototype, load("rxjs"));
       else {
         hookController(prototype);
-        hookProxy(load("./context/ws-proxy.js").WsProxy.prototype);
+        const { BaseWsExceptionFilter } = load("./exceptions/base-ws-exception-filter.js");
+        hookErrors(load("./context/ws-proxy.js").WsProxy.prototype, BaseWsExceptionFilter.prototype);
       }
     } catch (error) {
       warnOnce(

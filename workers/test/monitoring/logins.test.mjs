@@ -85,10 +85,11 @@ test("errors of NestJS gateways count as failures, and their responses do not", 
     await node.metric("flotilla_events_failed_total"),
     await node.metric("flotilla_connection_handlers_failed_total"),
   ];
+  for (const kind of ["refusal", "error", "late", "refusal"]) await next(client.emit("enter", kind), "exception");
   const kinds = ["ws", "http", "filtered", "observable", "error", "error", "error", "error"];
   for (const kind of kinds) await next(client.emit("save", kind), "exception");
   const watch = await followAdvice(t, node, /handlers fail for "save"/);
-  assert.deepEqual(await failures(), [5, 1]);
+  assert.deepEqual(await failures(), [7, 1]);
   client.emit("save", "error");
   await prints(watch, CAUSE);
 });

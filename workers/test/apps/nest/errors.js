@@ -4,7 +4,7 @@
 require("reflect-metadata");
 const { Catch, ForbiddenException, Module, UseFilters } = require("@nestjs/common");
 const { NestFactory } = require("@nestjs/core");
-const { SubscribeMessage, WebSocketGateway, WsException } = require("@nestjs/websockets");
+const { BaseWsExceptionFilter, SubscribeMessage, WebSocketGateway, WsException } = require("@nestjs/websockets");
 const { throwError } = require("rxjs");
 
 process.on("unhandledRejection", () => {});
@@ -18,11 +18,22 @@ class SoldOutFilter {
 }
 Catch(SoldOut)(SoldOutFilter);
 
+class AllErrorsFilter extends BaseWsExceptionFilter {
+  async catch(error, host) {
+    if (error === ERRORS.late) await null;
+    if (error === ERRORS.refusal) host.switchToWs().getClient().emit("exception");
+    else super.catch(error, host);
+  }
+}
+Catch()(AllErrorsFilter);
+
 const ERRORS = {
   error: new Error("the private database is down"),
   ws: new WsException("no"),
   http: new ForbiddenException(),
   filtered: new SoldOut(),
+  refusal: new Error("wrong code"),
+  late: new Error("the filter logs this first"),
 };
 
 class Shop {
@@ -34,9 +45,16 @@ class Shop {
     if (kind === "observable") return throwError(() => ERRORS.error);
     throw ERRORS[kind];
   }
+
+  async enter(_socket, kind) {
+    throw ERRORS[kind];
+  }
 }
 
 SubscribeMessage("save")(Shop.prototype, "save", Object.getOwnPropertyDescriptor(Shop.prototype, "save"));
+const enter = Object.getOwnPropertyDescriptor(Shop.prototype, "enter");
+SubscribeMessage("enter")(Shop.prototype, "enter", enter);
+UseFilters(new AllErrorsFilter())(Shop.prototype, "enter", enter);
 UseFilters(new SoldOutFilter())(Shop);
 WebSocketGateway()(Shop);
 
