@@ -11,6 +11,7 @@ import { prints } from "./lib/advice.mjs";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { FLOTILLA, Process, path, until, within } from "./lib/cluster.mjs";
 import { launch } from "./lib/launch.mjs";
+import { printedWarnings } from "./lib/printed-warnings.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";
 import { pair, serve } from "./lib/servers.mjs";
 
@@ -79,6 +80,14 @@ test("the printed start commands make workers, which ask for the worker_timeout 
     const worker = launch(t, ["sh", "-c", `cd "$0" && ${command}`, cwd], env);
     await worker.says(/worker_timeout = "85000ms"/);
   }
+});
+
+test("the worker_timeout of production causes no process warning, at which a program may exit", async (t) => {
+  const warnings = printedWarnings(t);
+  const cwd = folder();
+  writeFileSync(join(cwd, "settings.toml"), '[engine]\nping_timeout = "60s"\n');
+  await serve(t, {}, { node: await dev(t, cwd, "--config", "settings.toml"), pingTimeout: 60_000 });
+  await until("the printed warning", () => warnings.some((line) => line.includes("worker_timeout")));
 });
 
 test("the node warns when its admin UI hides a namespace of a worker", async (t) => {

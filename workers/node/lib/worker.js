@@ -371,7 +371,9 @@ class Worker {
     if (toml === "" || toml === this.#reportedSettings) return;
     this.#reportedSettings = toml;
     const finding = settings ? "differ from the settings of" : "need settings, which this version cannot check, on";
-    const report = differingSettings(this.givenOptions, named, actual) === "" ? printWarning : warn;
+    // `flotilla dev` names the timeout of production. Its own is longer.
+    const inForce = { ...actual, "gateway.worker_timeout": timeout_ms };
+    const report = differingSettings(this.givenOptions, named, inForce) === "" ? printWarning : warn;
     report(
       `Options of Socket.IO ${finding} the node at ${host}. Put this into the settings of all nodes:\n\n${toml}\n`,
     );
