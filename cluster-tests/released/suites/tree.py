@@ -16,6 +16,8 @@ SHARED = [
     "target/programs.json",
     "target/released",
 ]
+# Parts of the tests that play a system around the product, and no program of a user.
+STAND_INS = {"cluster-tests/deploy/kubelet.py"}
 
 
 def link(path: Path, target: Path) -> None:
@@ -26,7 +28,7 @@ def link(path: Path, target: Path) -> None:
 def repair(tree: Path, commit: str) -> None:
     """Applies a later commit to a release. It may change only tests, because applications stand for those of users."""
     files = set(git("show", "--format=", "--name-only", commit).splitlines())
-    if others := files - matching(files, TEST_FILES):
+    if others := files - matching(files, TEST_FILES) - STAND_INS:
         raise PlanError(f"the repair {commit} in suites.toml may change only tests, but changes {min(others)}")
     patch = git("diff-tree", "--patch", commit)
     done = subprocess.run(["git", "apply"], cwd=tree, input=patch, capture_output=True, encoding="utf-8")
