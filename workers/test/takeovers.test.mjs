@@ -6,6 +6,7 @@ import { describe, test } from "node:test";
 import { ask, connect } from "./lib/clients.mjs";
 import { Cluster, startCluster, until } from "./lib/cluster.mjs";
 import { startKeyed } from "./lib/keyed.mjs";
+import { rawWorker } from "./lib/raw-worker.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 
 const WARNING = /takes over from another worker\. It loaded its data \d+ s ago.*flotilla init --app-on ADDRESS/g;
@@ -30,6 +31,17 @@ async function takeOver(node, kind, hasOther) {
   return link;
 }
 
+/** A standby does not show that it has got the active worker's announcement, so a further one listens for it. */
+async function untilAnnounced(t, cluster, node) {
+  const listener = await rawWorker(t, cluster, node, { lease: true });
+  await until("the announcement", () =>
+    listener.frames.some(([name, , args]) => name === "server_event" && args[1] === "active"),
+  );
+  listener.ws.close();
+  await until("two workers", async () => (await node.metric("flotilla_workers")) === 2);
+  await ask(await connect(t, node.url), "who");
+}
+
 describe("the warning of a takeover", { concurrency: 2 }, () => {
   for (const kind of ["node", "threads", "none"]) {
     test(`${kind}: the next active worker prints it, but not the first one`, async (t) => {
@@ -41,7 +53,7 @@ describe("the warning of a takeover", { concurrency: 2 }, () => {
       await until("two workers", async () => (await node.metric("flotilla_workers")) === 2);
       // A standby passes a request on only when it knows the active worker.
       if (kind !== "none") await (await fetch(`${second.url}/page`)).text();
-      else await ask(await connect(t, node.url), "who");
+      else await untilAnnounced(t, cluster, node);
       assert.equal(warningsOf(second), 0);
       await first.stop("SIGTERM");
       await second.until("the warning", () => warningsOf(second) === 1);
