@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::failed_clients::Failures;
+use super::visitor::PublicAddress;
 
 /// The upper bounds of the histogram's buckets. The last one is exported as `+Inf`.
 pub(super) const BOUNDS_MS: [u64; 16] =
@@ -77,5 +78,7 @@ pub(super) struct NameSample {
     pub(super) stuck: u64,
     /// The open connections that wait for those acks, with repetitions.
     pub(super) stuck_connections: Vec<u32>,
+    /// The clients that have left without those acks, with repetitions.
+    pub(super) given_up: Vec<PublicAddress>,
     pub(super) failures: Vec<Failures>,
 }

@@ -283,7 +283,10 @@ mod tests {
         }
 
         fn admit(&mut self, socket: u64, visitor: Visitor) {
-            self.logins.handle_admission(Sender { socket, connection: socket as u32 }, visitor);
+            self.logins.handle_admission(
+                Sender { socket, connection: socket as u32, address: None },
+                visitor,
+            );
         }
 
         fn all_leave(mut self) -> Self {

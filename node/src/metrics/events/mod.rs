@@ -46,7 +46,7 @@ use shard::Shard;
 pub(crate) use profile::Symptom;
 pub(crate) use sender::Sender;
 pub(crate) use series::OTHER_EVENTS;
-pub(crate) use visitor::Visitor;
+pub(crate) use visitor::{PublicAddress, Visitor};
 
 /// Stands for logins and `connection` handlers. Clients cannot send an event with this name.
 pub(crate) const CONNECT_EVENT: &str = "connect";
@@ -115,11 +115,17 @@ impl EventMonitor {
         self.shard(socket).handle_ack((socket, id), now);
     }
 
-    /// `sender` is `None` if the socket has ended.
-    pub(crate) fn handle_failure(&self, sender: Option<Sender>, name: &str) {
-        let mut shard = self.shard(sender.map_or(0, |it| it.socket));
+    pub(crate) fn handle_failure(&self, sender: Sender, name: &str) {
+        let mut shard = self.shard(sender.socket);
         let slot = shard.slot(name, self.listed());
-        shard.handle_failure(sender, slot);
+        shard.handle_failure(Some(sender), sender.address, slot);
+    }
+
+    /// A handler has failed after its socket has ended.
+    pub(crate) fn handle_late_failure(&self, address: Option<PublicAddress>, name: &str) {
+        let mut shard = self.shard(0);
+        let slot = shard.slot(name, self.listed());
+        shard.handle_failure(None, address, slot);
     }
 
     /// The socket's middleware has rejected an event, so its ack is not due.
@@ -209,6 +215,7 @@ impl EventMonitor {
                 sum.awaited += sample.awaited;
                 sum.stuck += sample.stuck;
                 sum.stuck_connections.extend(&sample.stuck_connections);
+                sum.given_up.extend(&sample.given_up);
                 sum.failures.extend(&sample.failures);
                 sum.last_answered = sum.last_answered.max(sample.last_answered);
             });
@@ -238,11 +245,12 @@ impl EventMonitor {
         for (name, profile) in &collected.profiles {
             let is_listed = self.is_listed(name);
             let series = &mut series[self.series_index(name)];
-            series.symptoms.extend(profile.symptoms(is_listed, now).map(|(symptom, _)| symptom));
+            series.symptoms.extend(profile.symptoms(now).map(|(symptom, _)| symptom));
             series.failing_clients = series.failing_clients.max(profile.failing_clients(now));
             series.clients_with_failures =
                 series.clients_with_failures.max(profile.clients_with_failures(now));
-            series.stalled_clients = series.stalled_clients.max(profile.stalled_clients(is_listed));
+            series.stalled_clients =
+                series.stalled_clients.max(profile.stalled_clients(is_listed, now));
         }
         series
     }
@@ -253,7 +261,7 @@ impl EventMonitor {
         let mut findings = Vec::new();
         for (name, profile) in &lock(&self.collected).profiles {
             let finding = |(symptom, count)| Finding { event: name.clone(), symptom, count };
-            findings.extend(profile.symptoms(self.is_listed(name), now).map(finding));
+            findings.extend(profile.symptoms(now).map(finding));
         }
         findings.sort_by_key(|finding| Reverse(finding.count));
         let failures = lock(&self.logins).failures(now);

@@ -3,7 +3,7 @@
 //! An application need not send acks, and may take a minute for them. So there is no fixed limit.
 //! A name gets a *baseline* once nearly all its acks arrive, and is compared with that.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use super::counts::{EventCounts, NameSample};
 use super::failed_clients::FailedClients;
 use super::recent_share::{MIN_AFFECTED, MIN_PERCENT, RecentShare, WINDOW};
-use super::sender::{EndedSockets, count_distinct};
+use super::sender::{EndedSockets, count_clients, count_distinct};
+use super::visitor::PublicAddress;
 
 /// The baseline is the best of the last three periods. So a change counts as usual after that time.
 const PERIOD: Duration = Duration::from_secs(600);
@@ -31,6 +32,8 @@ pub(super) const MIN_OVERDUE: Duration = Duration::from_secs(10);
 /// show this many acks in a row, before each ack counts as due. A name of `metrics.events` need not,
 /// until it has had a gap.
 const RELIABLE_ACKS: u64 = 1000;
+
+const MAX_GIVEN_UP: usize = 256;
 
 /// Half of the share at which `FlotillaWebhookFails` pages, because a node sees only a sample.
 const MIN_NOTABLE_PERCENT: u64 = 5;
@@ -75,6 +78,8 @@ pub(super) struct Profile {
     failed_clients: FailedClients,
     stuck: u64,
     stuck_clients: u64,
+    /// The clients that have left without their acks since the last ack.
+    given_up: BTreeSet<PublicAddress>,
     /// The acks since the last overdue one.
     acks_in_a_row: u64,
     /// Whether an ack has ever arrived beside or after an overdue one.
@@ -99,6 +104,7 @@ impl Profile {
             failed_clients: FailedClients::default(),
             stuck: 0,
             stuck_clients: 0,
+            given_up: BTreeSet::new(),
             acks_in_a_row: 0,
             has_had_gap: false,
             weight: 0,
@@ -123,8 +129,12 @@ impl Profile {
             self.has_had_gap |= has_gap;
             self.acked_at = now;
             self.stalled_at = None;
+            self.given_up.clear();
         } else if counts.missed > 0 {
             self.stalled_at.get_or_insert(now);
+        }
+        if self.given_up.len() < MAX_GIVEN_UP {
+            self.given_up.extend(&sample.given_up);
         }
         self.learn(counts, now);
     }
@@ -177,7 +187,7 @@ impl Profile {
         (usual > MIN_OVERDUE && now - self.acked_at < WINDOW).then(|| usual * 2)
     }
 
-    /// The connected clients that the symptom `Failing` affects.
+    /// The clients that the symptom `Failing` affects.
     pub(super) fn failing_clients(&self, now: Instant) -> u64 {
         self.failed
             .excessive_share(now)
@@ -191,21 +201,18 @@ impl Profile {
         share.map_or(0, |share| self.failed_clients.count(&share, MIN_NOTABLE_PERCENT))
     }
 
-    /// The connected clients that wait in vain, if all acks of a reliable name have stopped.
-    pub(super) fn stalled_clients(&self, is_listed: bool) -> u64 {
+    /// The clients that wait in vain or have given up, if all acks of a reliable name have stopped.
+    pub(super) fn stalled_clients(&self, is_listed: bool, now: Instant) -> u64 {
         let is_reliable = (is_listed && !self.has_had_gap) || self.acks_in_a_row >= RELIABLE_ACKS;
-        if is_reliable && self.stuck >= MIN_AFFECTED { self.stuck_clients } else { 0 }
+        let waiting = if self.stuck >= MIN_AFFECTED { self.stuck_clients } else { 0 };
+        let given_up = self.missed.excess(now).map_or(0, |_| self.given_up.len() as u64);
+        if is_reliable { count_clients(waiting, given_up) } else { 0 }
     }
 
     /// Each symptom, with the number of recent events that have it.
-    pub(super) fn symptoms(
-        &self,
-        is_listed: bool,
-        now: Instant,
-    ) -> impl Iterator<Item = (Symptom, u64)> {
+    pub(super) fn symptoms(&self, now: Instant) -> impl Iterator<Item = (Symptom, u64)> {
         // Clients that await each ack send nothing more, so their events leave the window.
-        let is_lasting = self.stuck_clients > 1 || self.stalled_clients(is_listed) > 0;
-        let stuck = Some(self.stuck).filter(|count| is_lasting && *count >= MIN_AFFECTED);
+        let stuck = Some(self.stuck).filter(|count| *count >= MIN_AFFECTED);
         let all = [
             (Symptom::Failing, self.failed.excess(now)),
             (Symptom::MissingAcks, self.missed.excess(now).max(stuck)),

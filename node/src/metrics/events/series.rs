@@ -71,20 +71,17 @@ pub(crate) fn write_series(all: &[EventSeries], text: &mut String) {
         "Event names whose acks are much slower than usual.",
         |it| it.names_with(Symptom::SlowAcks),
     );
-    write(
-        "flotilla_event_clients_failing",
-        "Connected clients that a failing event name affects.",
-        |it| it.failing_clients,
-    );
+    write("flotilla_event_clients_failing", "Clients that a failing event name affects.", |it| {
+        it.failing_clients
+    });
     write(
         "flotilla_event_clients_with_failures",
-        "Connected clients with failures of an event name of which 5 % or more fail.",
+        "Clients with failures of an event name of which 5 % or more fail.",
         |it| it.clients_with_failures,
     );
     write(
         "flotilla_event_clients_stalled",
-        "Connected clients that wait for an event name whose acks used to be reliable, and have \
-         all stopped.",
+        "Clients that miss the acks of an event name, which used to be reliable and have all stopped.",
         |it| it.stalled_clients,
     );
     write_histogram(all, text);

@@ -11,6 +11,7 @@ use super::counts::{EventCounts, NameSample};
 use super::failed_clients::Failures;
 use super::profile::{Expectation, MEMORY, MIN_OVERDUE};
 use super::sender::{EndedSockets, Sender};
+use super::visitor::PublicAddress;
 
 /// Further events are counted, but their acks are not measured.
 pub(super) const MAX_AWAITED: usize = 3500;
@@ -53,6 +54,7 @@ struct Rejections {
 struct Awaited {
     since: Instant,
     connection: u32,
+    address: Option<PublicAddress>,
     slot: u16,
     is_overdue: bool,
 }
@@ -121,8 +123,9 @@ impl Shard {
             return;
         }
         self.counts(slot).requests += 1;
-        let Sender { socket, connection } = sender;
-        let awaited = Awaited { since: now, connection, slot: slot as u16, is_overdue: false };
+        let Sender { socket, connection, address } = sender;
+        let awaited =
+            Awaited { since: now, connection, address, slot: slot as u16, is_overdue: false };
         if let Some((key, previous)) = self.newest.replace(((socket, id), awaited)) {
             self.awaited.insert(key, previous);
         }
@@ -138,13 +141,20 @@ impl Shard {
         }
     }
 
-    pub(super) fn handle_failure(&mut self, sender: Option<Sender>, slot: usize) {
+    pub(super) fn handle_failure(
+        &mut self,
+        sender: Option<Sender>,
+        address: Option<PublicAddress>,
+        slot: usize,
+    ) {
         let NameSlot { counts, failures, .. } = &mut self.slots[slot];
         counts.failures += 1;
-        if let Some(known) = failures.iter_mut().find(|it| it.sender == sender) {
+        if let Some(known) =
+            failures.iter_mut().find(|it| it.sender == sender && it.address == address)
+        {
             known.count += 1;
         } else if failures.len() < MAX_FAILED_SOCKETS {
-            failures.push(Failures { sender, count: 1 });
+            failures.push(Failures { sender, address, count: 1 });
         }
     }
 
@@ -247,7 +257,9 @@ impl Shard {
                     awaited.is_overdue |= is_overdue;
                     let is_stuck = is_overdue && Some(awaited.since) > last_answered;
                     sample.stuck += u64::from(is_stuck);
-                    if is_stuck && !has_ended {
+                    if is_stuck && has_ended {
+                        sample.given_up.extend(awaited.address);
+                    } else if is_stuck {
                         sample.stuck_connections.push(awaited.connection);
                     }
                     let max_age = if is_stuck { MEMORY } else { UNEXPECTED_WAIT };

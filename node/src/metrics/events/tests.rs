@@ -18,20 +18,22 @@ use Outcome::{AckAfter, ErrorAck, NoAck, Rejected};
 const FAST: (&str, Outcome) = ("save", AckAfter(0));
 const HUNG: (&str, Outcome) = ("save", NoAck);
 const SOCKET: u64 = 7;
-const SENDER: Sender = Sender { socket: SOCKET, connection: 1 };
+const SENDER: Sender = Sender { socket: SOCKET, connection: 1, address: None };
 
 struct Traffic {
     monitor: EventMonitor,
     now: Instant,
     last_id: u64,
     due: BTreeSet<(Instant, u64)>,
+    /// For `send_from`.
+    address: Option<PublicAddress>,
 }
 
 impl Traffic {
     fn new() -> Self {
         let monitor = EventMonitor::default();
         monitor.set_listed_names(&["save", "a\"\\\n", "save"].map(str::to_owned));
-        Self { monitor, now: Instant::now(), last_id: 0, due: BTreeSet::new() }
+        Self { monitor, now: Instant::now(), last_id: 0, due: BTreeSet::new(), address: None }
     }
 
     fn with_baseline() -> Self {
@@ -70,7 +72,7 @@ impl Traffic {
             NoAck => return,
             Rejected => return self.monitor.handle_rejection(SOCKET, name),
             ErrorAck => {
-                self.monitor.handle_failure(Some(SENDER), name);
+                self.monitor.handle_failure(SENDER, name);
                 0
             }
         };
@@ -79,13 +81,24 @@ impl Traffic {
 
     /// Sends events that get no ack. Each ten sockets share a connection.
     fn send_from(&mut self, socket: u64, name: &str, count: u64, fails: bool) {
-        let sender = Sender { socket, connection: socket as u32 / 10 };
+        let sender = Sender { socket, connection: socket as u32 / 10, address: self.address };
         for _ in 0..count {
             self.last_id += 1;
             self.monitor.handle_event(sender, name, (!fails).then_some((self.last_id, self.now)));
             if fails {
-                self.monitor.handle_failure(Some(sender), name);
+                self.monitor.handle_failure(sender, name);
             }
+        }
+    }
+
+    /// Each host sends one event, and leaves. It first waits for the ack, unless the event fails.
+    fn visit(&mut self, hosts: &[u8], fails: bool) {
+        for host in hosts {
+            self.address = PublicAddress::new([203, 0, 113, *host].into(), None);
+            let socket = (self.last_id + 1) * 11;
+            self.send_from(socket, "save", 1, fails);
+            self.play(if fails { 0 } else { 4 }, &[]);
+            self.monitor.handle_end(socket);
         }
     }
 
@@ -169,10 +182,73 @@ fn failing_clients_are_open_connections() {
 }
 
 #[test]
+fn clients_that_have_left_count_by_three_public_addresses() {
+    for (hosts, expected) in [([1, 2, 3], 3), ([1, 2, 1], 0), ([1, 1, 1], 0)] {
+        for fails in [true, false] {
+            let mut traffic = Traffic::with_baseline();
+            traffic.visit(&hosts.repeat(3), fails);
+            assert_eq!(traffic.play(1, &[]), [if fails { Failing } else { MissingAcks }]);
+            assert_eq!(traffic.clients(), if fails { (expected, 0) } else { (0, expected) });
+            traffic.play(40, &[]);
+            assert_eq!(traffic.clients(), (0, 0));
+        }
+    }
+}
+
+#[test]
+fn clients_that_have_given_up_are_forgotten_at_the_next_ack() {
+    let mut traffic = Traffic::with_baseline();
+    traffic.visit(&[1, 2, 3], false);
+    traffic.play(60, &[FAST; 20]);
+    traffic.visit(&[4; 10], false);
+    assert_eq!(traffic.play(1, &[]), [MissingAcks]);
+    assert_eq!(traffic.clients(), (0, 0));
+}
+
+#[test]
+fn address_that_may_be_a_proxy_is_not_public() {
+    for (address, forwarded_for, is_public) in [
+        ("203.0.113.1", None, true),
+        ("::ffff:203.0.113.1", Some("203.0.113.1, 10.0.0.1"), true),
+        ("203.0.113.1", Some("198.51.100.7, 203.0.113.1"), false),
+        ("203.0.113.1", Some("unknown"), false),
+        ("10.0.0.1", None, false),
+        ("100.64.0.1", None, false),
+        ("fe80::1", None, false),
+    ] {
+        let found = PublicAddress::new(address.parse().unwrap(), forwarded_for);
+        assert_eq!(found.is_some(), is_public, "{address} {forwarded_for:?}");
+    }
+}
+
+#[test]
+fn fast_loop_of_one_client_does_not_make_two_bystanders_count() {
+    let mut traffic = Traffic::new();
+    for _ in 0..30 {
+        traffic.visit(&[1; 20], true);
+        traffic.play(1, &[FAST]);
+    }
+    traffic.visit(&[2, 3], true);
+    assert_eq!(traffic.play(1, &[]), [Failing]);
+    assert_eq!(traffic.clients(), (0, 0));
+}
+
+#[test]
+fn one_silent_client_keeps_the_symptom_of_an_unlisted_name() {
+    let mut traffic = Traffic::new();
+    traffic.play(10, &[("call", AckAfter(0))]);
+    traffic.send_from(10, "call", 5, false);
+    assert_eq!(traffic.after(120, &[]), [MissingAcks]);
+    assert_eq!(traffic.clients(), (0, 0));
+}
+
+#[test]
 fn flood_of_one_client_does_not_make_rare_failures_of_others_count() {
     let mut traffic = Traffic::with_baseline();
-    traffic.send_from(10, "save", 500, true);
-    (2..6).for_each(|client| traffic.send_from(client * 10, "save", 1, true));
+    for client in 1..6 {
+        traffic.address = PublicAddress::new([203, 0, 113, client].into(), None);
+        traffic.send_from(u64::from(client) * 10, "save", if client == 1 { 500 } else { 1 }, true);
+    }
     assert_eq!(traffic.play(1, &[FAST; 100]), [Failing]);
     assert_eq!(traffic.clients(), (1, 0));
 }
@@ -231,7 +307,7 @@ fn clients_with_failures_count_below_the_share_of_the_symptom() {
 #[test]
 fn namespace_that_refuses_its_own_users_shows_beside_an_open_one() {
     let user = |number: u64| Visitor::new([203, 0, 113, number as u8].into(), "", |_| None);
-    let sender = |socket: u64| Sender { socket, connection: socket as u32 };
+    let sender = |socket: u64| Sender { socket, connection: socket as u32, address: None };
     for (namespaces, refused, is_broken) in [(1, 0..5, true), (1, 5..20, false), (9, 0..5, false)] {
         let mut traffic = Traffic::new();
         for namespace in (0..namespaces).map(|number| format!("/{number}")) {

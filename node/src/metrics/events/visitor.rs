@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
+use std::num::NonZeroU32;
 
 use serde_json::value::RawValue;
 
@@ -29,11 +30,7 @@ impl Visitor {
         query: &str,
         header: impl Fn(&'static str) -> Option<&'a [u8]>,
     ) -> Self {
-        let (may_be_proxy, address) = match address.to_canonical() {
-            IpAddr::V4(it) => (it.is_loopback() || it.is_private(), hash(it)),
-            // One machine may use all addresses of its /64.
-            IpAddr::V6(it) => (it.is_loopback() || it.is_unique_local(), hash(&it.octets()[..8])),
-        };
+        let (may_be_proxy, address) = classify(address);
         let browser = hash((address, header("user-agent")));
         let is_own = |pair: &&str| {
             !ENGINE_PARAMETERS.contains(&pair.split_once('=').map_or(*pair, |(name, _)| name))
@@ -55,6 +52,38 @@ impl Visitor {
     pub(crate) fn into_stranger(self) -> Self {
         let address = self.address;
         Self { may_be_proxy: false, address, browser: address, handshake: address, login: address }
+    }
+}
+
+/// The hash of an address that is the client's own, as far as the node can tell.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PublicAddress(NonZeroU32);
+
+impl PublicAddress {
+    /// If `X-Forwarded-For` begins with another address, `address` can be that of a CDN.
+    pub(crate) fn new(address: IpAddr, forwarded_for: Option<&str>) -> Option<Self> {
+        let address = address.to_canonical();
+        let origin = |list: &str| list.split(',').next()?.trim().parse::<IpAddr>().ok();
+        let is_origin = forwarded_for
+            .is_none_or(|list| origin(list).is_some_and(|it| it.to_canonical() == address));
+        let is_internal = match address {
+            // Kubernetes often gives its pods addresses of 100.64.0.0/10.
+            IpAddr::V4(it) => it.is_link_local() || matches!(it.octets(), [100, 64..128, ..]),
+            IpAddr::V6(it) => it.is_unicast_link_local(),
+        };
+        let (may_be_proxy, hash) = classify(address);
+        NonZeroU32::new(hash as u32)
+            .filter(|_| is_origin && !is_internal && !may_be_proxy)
+            .map(Self)
+    }
+}
+
+/// Returns whether the address can be that of a proxy, and its hash.
+fn classify(address: IpAddr) -> (bool, u64) {
+    match address.to_canonical() {
+        IpAddr::V4(it) => (it.is_loopback() || it.is_private(), hash(it)),
+        // One machine may use all addresses of its /64.
+        IpAddr::V6(it) => (it.is_loopback() || it.is_unique_local(), hash(&it.octets()[..8])),
     }
 }
 

@@ -20,7 +20,7 @@ use crate::adapter::{
     Activity, Adapter, Cluster, Encoded, EventProblem, Phase, PidBinding, Recipient,
 };
 use crate::auth::{Credentials, HeldLogin, Rights};
-use crate::metrics::events::{CONNECT_EVENT, Sender};
+use crate::metrics::events::{CONNECT_EVENT, PublicAddress, Sender};
 use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::base::listeners::{EventListeners, Listeners};
 use crate::server::base::session_store::sessions::SessionRef;
@@ -89,9 +89,8 @@ impl Reporter {
             EventProblem::Failed(_) if name == CONNECT_EVENT => {
                 events.handle_connect_failure(None, Instant::now())
             }
-            EventProblem::Failed(_) => {
-                events.handle_failure(is_connected().then_some(self.sender), name)
-            }
+            EventProblem::Failed(_) if is_connected() => events.handle_failure(self.sender, name),
+            EventProblem::Failed(_) => events.handle_late_failure(self.sender.address, name),
             EventProblem::Rejected(_) => events.handle_rejection(self.sender.socket, name),
             EventProblem::NoListener | EventProblem::Dropped(_) | EventProblem::NoWorker => {}
         }
@@ -288,7 +287,14 @@ impl Socket {
     #[inline]
     pub(in crate::server) fn reporter(&self) -> Reporter {
         let connection = (Arc::as_ptr(&self.0.shared).addr() >> 4) as u32;
-        Reporter { id: self.id(), sender: Sender { socket: self.recipient().key(), connection } }
+        let address = self.public_address();
+        let sender = Sender { socket: self.recipient().key(), connection, address };
+        Reporter { id: self.id(), sender }
+    }
+
+    #[inline]
+    pub(crate) fn public_address(&self) -> Option<PublicAddress> {
+        self.0.shared.public_address
     }
 
     #[inline]
@@ -463,6 +469,7 @@ pub(crate) enum PreviousSocket {
 /// The data that all sockets of one connection share.
 pub(crate) struct SharedConnection {
     pub(in crate::server) handshake: Arc<Handshake>,
+    public_address: Option<PublicAddress>,
     listeners: Mutex<ConnListeners>,
     /// Set by the first token of the connection.
     user: OnceLock<Box<Mutex<ConnectionUser>>>,
@@ -485,7 +492,9 @@ impl SharedConnection {
     pub(in crate::server) fn new(handshake: Arc<Handshake>) -> Self {
         let (listeners, connected_sockets) = (Mutex::new(ConnListeners::Empty), AtomicU32::new(0));
         let (user, token_turn) = Default::default();
-        Self { handshake, listeners, user, token_turn, connected_sockets }
+        let forwarded = handshake.headers.iter().find(|(name, _)| &**name == "x-forwarded-for");
+        let public_address = PublicAddress::new(handshake.address.ip(), forwarded.map(|it| &*it.1));
+        Self { handshake, public_address, listeners, user, token_turn, connected_sockets }
     }
 
     /// Waits for the tokens that the client has handed in. Later ones wait for the guard.

@@ -9,6 +9,7 @@ mod balancer_retries;
 mod checking_worker;
 mod data_copies;
 mod dropped_events;
+mod ended_addresses;
 mod handshake_check;
 mod item_writer;
 mod outbox_reports;

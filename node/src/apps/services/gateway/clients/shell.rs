@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::dropped_events::refuse_large;
+use super::ended_addresses::EndedAddresses;
 use super::handshake_check::kept_request;
 use super::item_writer::ItemWriter;
 use super::routing::{Action, Facts, Router, SocketDetails, SocketStart, SocketStep, WorkerId};
@@ -61,6 +62,7 @@ pub(crate) struct RouterShell {
     cluster: Arc<Cluster>,
     signals: Arc<Signals>,
     pub(super) sockets: SocketHandles,
+    ended_addresses: EndedAddresses,
     pub(super) connections: FastMap<ConnectionNumber, Conn>,
     /// Wakes the task that takes the batches of each worker.
     wakers: FastMap<WorkerId, Arc<Notify>>,
@@ -95,6 +97,7 @@ impl RouterShell {
             cluster,
             signals,
             sockets: FastMap::default(),
+            ended_addresses: EndedAddresses::default(),
             connections: FastMap::default(),
             wakers: FastMap::default(),
             ack_diversions: FastMap::default(),
@@ -138,7 +141,9 @@ impl RouterShell {
                 // A handler can fail after its client has left.
                 let events = &self.cluster.events;
                 match event.cause {
-                    DropCause::HandlerFailed => events.handle_failure(None, &event.name),
+                    DropCause::HandlerFailed => {
+                        events.handle_late_failure(self.ended_addresses.get(number), &event.name)
+                    }
                     DropCause::ConnectionFailed => {
                         events.handle_connect_failure(None, tokio::time::Instant::now())
                     }
@@ -175,7 +180,10 @@ impl RouterShell {
             Action::SetDataAfterEnd(number, text) => {
                 self.sockets.get(&number)?.socket.set_data_text(Arc::from(&*text))
             }
-            Action::ForgetSocket(number) => drop(self.sockets.remove(&number)),
+            Action::ForgetSocket(number) => {
+                let address = self.sockets.remove(&number)?.socket.public_address();
+                self.ended_addresses.insert(number, address?);
+            }
             Action::ForgetConnection(number) => drop(self.connections.remove(&number)),
             Action::ForgetWorker(id) => {
                 drop((self.wakers.remove(&id), self.ack_diversions.remove(&id)))
