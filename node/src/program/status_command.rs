@@ -8,6 +8,7 @@ use crate::admin::{ClusterReport, MemberReport, StatusReport};
 use crate::apps::diagnostics::WorkerStatus;
 use crate::compatibility::{self, Behaviour, Compatibility};
 use crate::config::AskedNode;
+use crate::system;
 
 /// Who reads the output, judged by whether it goes to a terminal.
 #[derive(Clone, Copy, PartialEq)]
@@ -25,7 +26,8 @@ pub(super) fn status(
 ) -> Result<(), Failure> {
     let response = AdminClient::new(node, configure)?.get("/status")?;
     let status: StatusReport = serde_json::from_str(&response)?;
-    let reader = if io::stdout().is_terminal() { Reader::Person } else { Reader::Script };
+    let is_for_person = io::stdout().is_terminal() && !system::is_remote_command();
+    let reader = if is_for_person { Reader::Person } else { Reader::Script };
     let lines = if json {
         response.lines().map(str::to_owned).collect()
     } else {

@@ -1,11 +1,12 @@
 //! Lists and stops other processes on Linux and macOS.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::ExitStatus;
 
-use rustix::process::{Pid, Signal, getsid, kill_process};
+use rustix::process::{Pid, Signal, getpgrp, getppid, getsid, kill_process};
 use tokio::process::Command;
 
 use super::{ProcessEntry, Stop};
@@ -19,6 +20,16 @@ pub(crate) const PYTHON_IN_VENV: &str = "bin/python";
 /// Keeps the terminal's Ctrl-C from the process.
 pub(crate) fn leave_process_group(command: &mut Command) {
     command.process_group(0);
+}
+
+/// Whether this process is the command of `ssh -t` or of `docker exec -t`. Its output then goes to
+/// a terminal, also if the caller pipes it. An interactive shell would give it its own process group.
+pub(crate) fn is_remote_command() -> bool {
+    let device = |path: &Path| fs::metadata(path).ok().map(|it| it.rdev());
+    let of_ssh = std::env::var_os("SSH_TTY").and_then(|path| device(path.as_ref()));
+    let is_of_ssh = of_ssh.is_some() && of_ssh == device("/dev/stdout".as_ref());
+    // A parent outside the container has no pid.
+    getppid().is_none() || (is_of_ssh && getsid(None).is_ok_and(|session| session == getpgrp()))
 }
 
 /// The exit code that a shell would report.

@@ -21,10 +21,13 @@ async function run(node, ...args) {
   return command.output;
 }
 
-/** @type {(node: { addresses: { admin: string } }) => Promise<string>} */
-async function statusOnTerminal({ addresses }) {
+/** As `ssh -t` runs its command. With `-m`, the shell has job control, like an interactive one. */
+const throughSsh = (flag) => ["bash", flag, "-c", 'SSH_TTY=$(tty) "$@"; exit', "bash"];
+
+/** @type {(node: { addresses: { admin: string } }, shell?: string[]) => Promise<string>} */
+async function statusOnTerminal({ addresses }, shell = []) {
   const script = "import pty, sys; pty.spawn(sys.argv[1:])";
-  const command = new Process("python3", ["-c", script, FLOTILLA, "status", "--admin", addresses.admin]);
+  const command = new Process("python3", ["-c", script, ...shell, FLOTILLA, "status", "--admin", addresses.admin]);
   assert.equal(await command.ended, 0, command.output);
   return command.output;
 }
@@ -59,6 +62,8 @@ test("the client's node counts the events of a worker at another node", async (t
       const onTerminal = await statusOnTerminal(home);
       assert.match(onTerminal, /^\d warnings? (above|below) needs? attention\r$/m);
       assert.doesNotMatch(onTerminal, /All is well/);
+      assert.match(await statusOnTerminal(home, throughSsh("+m")), /attention\r\nAll is well\r$/m);
+      assert.doesNotMatch(await statusOnTerminal(home, throughSsh("-m")), /All is well/);
       const watch = await followAdvice(t, home, /handlers fail for "save"/);
 
       // This handler fails after its client has left.
@@ -77,6 +82,25 @@ test("the client's node counts the events of a worker at another node", async (t
       await untilWorkers(cluster.nodes, 0);
       assert.equal(await home.metric("flotilla_workers_lost_total"), losses + 1);
     });
+  }
+});
+
+test("devices whose handlers fail after they have left count by their addresses", async (t) => {
+  const cluster = await startCluster(t, 1, { "engine.trust_proxy": true });
+  const [node] = cluster.nodes;
+  await startWorker(cluster, "js");
+  for (const [round, [hosts, expected]] of [
+    [[1, 1, 1, 1, 1], 0],
+    [[2, 3, 2, 3, 2], 3],
+  ].entries()) {
+    for (const host of hosts) {
+      const device = await connect(t, node.url, { extraHeaders: { "x-forwarded-for": `203.0.113.${host}` } });
+      device.emit("save", { fails: true, ms: 500 });
+      await ask(device, "load", {});
+      device.close();
+    }
+    await untilMetric(node, "flotilla_events_failed_total", 5 * (round + 1));
+    await untilMetric(node, "flotilla_event_clients_failing", expected);
   }
 });
 
