@@ -29,10 +29,14 @@ def mounted(**servers):
 def serve(app):
     if isinstance(app, WSGIApp):
         from werkzeug.serving import make_server
-        make_server("127.0.0.1", 0, app).serve_forever()
+        web_server = make_server("127.0.0.1", 0, app)
+        print("Werkzeug running", flush=True)
+        web_server.serve_forever()
     import uvicorn
     uvicorn.run(app, port=0)
 `;
+
+const NESTED_WSGI = `WSGIApp(threaded(True), WSGIApp(threaded(False), socketio_path="status"))`;
 
 const REFUSED = {
   "nested in ASGI": `serve(ASGIApp(create(True), ASGIApp(create(False), socketio_path="status")))`,
@@ -47,7 +51,15 @@ members = create(False)
 members.on("connect", login(members.handlers["/"]["connect"]))
 serve(mounted(members=members, status=create(False)))`,
   "only one gets a token from their factory": `serve(mounted(members=guarded("secret"), status=guarded(None)))`,
-  "nested in WSGI": `serve(WSGIApp(threaded(True), WSGIApp(threaded(False), socketio_path="status")))`,
+  "nested in WSGI": `serve(${NESTED_WSGI})`,
+  "nested in WSGI, at the first request": `
+app = ${NESTED_WSGI}
+app.engineio_app.start()
+app({"PATH_INFO": "/"}, lambda *_: None)`,
+  "nested in WSGI, at the first request after the start of the inner one": `
+app = ${NESTED_WSGI}
+app.wsgi_app.engineio_app.start()
+app({"PATH_INFO": "/"}, lambda *_: None)`,
 };
 
 const ACCEPTED = {
@@ -65,6 +77,10 @@ serve(mounted(new=sio, old=legacy))`,
 app = ASGIApp(create(True))
 unused = ASGIApp(create(False), app, socketio_path="debug")
 serve(app)`,
+  "a second WSGIApp that nobody serves": `
+debug, sio = threaded(False), threaded(True)
+unused = WSGIApp(sio, WSGIApp(debug, socketio_path="debug"))
+serve(WSGIApp(sio))`,
   "a second server whose path is hidden": `serve(ASGIApp(create(True), ASGIApp(create(False)), on_startup=print))`,
   "a second server without handlers": `
 serve(mounted(members=create(True), unused=socketio.AsyncServer(async_mode="asgi")))`,
@@ -87,7 +103,7 @@ describe("a Python process", { concurrency: 2 }, () => {
   for (const [name, code] of Object.entries(ACCEPTED)) {
     test(`checks its clients with ${name}`, async (t) => {
       const [app, node] = await start(t, code);
-      await app.says(/Uvicorn running/);
+      await app.says(/(Uvicorn|Werkzeug) running/);
       const connect = (number, token) => [
         "connect",
         number,
@@ -102,6 +118,13 @@ describe("a Python process", { concurrency: 2 }, () => {
       ];
       const link = await node.link({}, connect(1, "wrong"), connect(2, "secret"));
       assert.equal((await link.take("accept"))[1], 2);
+      assert.doesNotMatch(app.output, /different handlers/);
     });
   }
+
+  test("only warns if it starts before a web server has one of its WSGIApps", async (t) => {
+    const [app, node] = await start(t, `app = ${NESTED_WSGI}\napp.engineio_app.start()\napp.engineio_app.sleep(600)`);
+    await app.says(/different handlers.*exits at its first request/);
+    await node.link({});
+  });
 });

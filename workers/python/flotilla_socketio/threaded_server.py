@@ -37,7 +37,6 @@ EMIT_PAUSE = 0.01
 CALLED_START = "it has called start()"
 # A request of Flask's test client must not make its process a worker.
 is_test_request = contextvars.ContextVar("flotilla_is_test_request", default=False)
-# WSGI does not tell which application a web server has loaded.
 wsgi_apps: WeakValueDictionary[int, Any] = WeakValueDictionary()
 
 
@@ -71,10 +70,9 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
             if self.bridge.is_serving or (self.bridge.is_started and not may_restart):
                 return
             process.check_alone(self)
-            for app in list(wsgi_apps.values()):
-                # A program that has chosen its server with `start` may never serve another server's application.
-                if reason != CALLED_START or app.engineio_app is self:
-                    two_servers.check_application(self, app)
+            # A program that has chosen its server with `start` may never serve another server's application.
+            apps = [app for app in list(wsgi_apps.values()) if reason != CALLED_START or app.engineio_app is self]
+            two_servers.check_wsgi_apps(self, apps)
             self._uplink.is_stopping = self._uplink.is_exiting = False
             self.bridge.note_start()
         atexit.unregister(self.shutdown)
@@ -236,12 +234,17 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
 class WSGIApp(middleware.WSGIApp):  # type: ignore[misc]
     """If `launch.py` has not noticed the web server, the first request starts the worker."""
 
+    _is_checked = False
+
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         wsgi_apps[id(self)] = self
 
     def __call__(self, environ: Environ, start_response: Callable[..., object]) -> Any:
         if isinstance(self.engineio_app, Server):
+            if not self._is_checked and not is_test_request.get():
+                self._is_checked = True
+                two_servers.check_application(two_servers.serving_or(self.engineio_app), self)
             self.engineio_app._start()
             if self.engineio_app.bridge:
                 answer = fronts.serve_wsgi(self.engineio_app, self.engineio_path, environ, start_response)

@@ -7,8 +7,9 @@ from types import CodeType, NoneType
 from typing import Any
 
 from flotilla_worker import ConfigurationError
+from flotilla_worker.settings import log
 
-from . import process
+from . import process, web_servers
 from .settings import role
 
 # The attributes in which wrappers and routers have the applications behind them.
@@ -78,20 +79,37 @@ def handlers_of(server: Any) -> set[tuple[str, str, object]]:
     return {(space, name, behaviour_of(handler)) for space, name, handler in handlers}
 
 
-def check_handlers(chosen: Any, served: Iterable[Any]) -> None:
+def lacks_handlers(chosen: Any, served: Iterable[Any]) -> bool:
     """`chosen` gets all clients, so it must have each handler of the other servers."""
-    if role() != "job" and any(other is not chosen and handlers_of(other) - handlers_of(chosen) for other in served):
-        process.fail(ConfigurationError(process.TWO_SERVERS))
+    return role() != "job" and any(it is not chosen and handlers_of(it) - handlers_of(chosen) for it in served)
+
+
+def has_conflict(chosen: Any, app: object) -> bool:
+    """An application that does not serve `chosen` may be left over from an earlier test."""
+    return len(process.servers) > 1 and chosen in (served := served_by(app)) and lacks_handlers(chosen, served)
 
 
 def check_application(chosen: Any, app: object) -> None:
-    """An application that does not serve `chosen` may be left over from an earlier test."""
-    if len(process.servers) > 1 and chosen in (served := served_by(app)):
-        check_handlers(chosen, served)
+    if has_conflict(chosen, app):
+        process.fail(ConfigurationError(process.TWO_SERVERS))
+
+
+def check_wsgi_apps(chosen: Any, apps: Iterable[object]) -> None:
+    """WSGI does not tell which of `apps` is served. If no web server shows that, only a request does."""
+    if not any(has_conflict(chosen, app) for app in apps):
+        return
+    held = web_servers.held_wsgi_apps()
+    for app in held:
+        check_application(chosen, app)
+    if not held:
+        log.warning("%s. If you serve the WSGIApp that has both, it exits at its first request", process.TWO_SERVERS)
+
+
+def serving_or(server: Any) -> Any:
+    return next((other for other in process.servers if other.bridge.is_serving), server)
 
 
 def check_lifespan(server: Any, app: object) -> None:
     """Called before a lifespan starts `server`. An exception would not do: uvicorn ignores one in a lifespan."""
-    if len(process.servers) > 1:
-        chosen = next((other for other in process.servers if other.bridge.is_serving), server)
-        check_handlers(chosen, [server, *served_by(app)])
+    if len(process.servers) > 1 and lacks_handlers(serving_or(server), [server, *served_by(app)]):
+        process.fail(ConfigurationError(process.TWO_SERVERS))

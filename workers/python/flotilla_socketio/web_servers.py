@@ -25,6 +25,8 @@ from .stacks import all_frames, callers
 # servers, handlers are enough. Under the second, the application must also use the Socket.IO server.
 DEDICATED = re.compile(r"(uvicorn|granian|bjoern|socketify)\b")
 GENERAL = re.compile(r"(gunicorn|hypercorn|daphne|waitress|werkzeug\.serving|gevent\.pywsgi|eventlet\.wsgi)\b")
+# The frames of these modules have the application that they serve.
+HOLDING = re.compile(rf"{DEDICATED.pattern}|{GENERAL.pattern}|gevent\.baseserver\b")
 # The objects of these modules are web servers that can run in a native event loop.
 IN_ANY_LOOP = ("tornado.httpserver", "aiohttp.web_server", "sanic.server.async_server", "twisted.web.server")
 # These modules wait on behalf of their caller.
@@ -104,6 +106,17 @@ def module_of(frame: FrameType) -> str:
 
 def variables(frames: Iterable[FrameType]) -> list[object]:
     return [value for frame in frames if frame.f_code.co_name != "<module>" for value in [*frame.f_locals.values()]]
+
+
+def held_wsgi_apps() -> list[object]:
+    """The `WSGIApp`s that a running web server refers to. One without frames, such as uWSGI, shows none."""
+    frames = [frame for frame in all_frames() if HOLDING.match(module_of(frame))]
+    queue, seen = deque(variables(frames)), dict[int, object]()
+    while queue and len(seen) < MAX_OBJECTS:
+        if id(item := queue.popleft()) not in seen and gc.is_tracked(item):
+            seen[id(item)] = item
+            queue.extend(referents(item, True))
+    return [item for item in seen.values() if issubclass(type(item), engineio.WSGIApp)]
 
 
 def holds_path(roots: Iterable[object], is_web_server: bool) -> bool:
