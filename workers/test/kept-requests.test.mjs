@@ -272,6 +272,20 @@ for (const hasMiddleware of [false, true]) {
   });
 }
 
+test("a connection that arrives after its request has expired stays open", async (t) => {
+  printedWarnings(t);
+  const allowRequest = (request, decide) => decide(null, Boolean((request.user = "ann")));
+  const { io, link } = await scriptedServer(t, {}, { allowRequest });
+  link.send(["request", 1, { ...REQUEST, id: "r1" }]);
+  await link.take("verdict");
+  io.engine.keptRequests.expire(performance.now() + 60_001);
+  const frame = connectFrame(1, { stage: 0 });
+  frame[7].request_id = "r1";
+  link.send(frame);
+  const [kind] = await until("a verdict", () => link.frames.find(([kind]) => ["accept", "close"].includes(kind)));
+  assert.equal(kind, "accept");
+});
+
 test("kept requests are bounded in number and time", () => {
   const requests = new KeptRequests();
   for (let id = 0; id <= 10_000; id += 1) requests.keep(id, {});

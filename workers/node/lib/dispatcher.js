@@ -478,6 +478,8 @@ class Dispatcher {
   #repeatsLostCheck({ connection, origin, check }) {
     // The next handshake could again be checked by another worker than that of its key, and so on for ever.
     if (this.placement && !connection.active_worker_checks) return false;
+    // A close would also end the client's sockets in the node's own namespaces.
+    if (this.worker.engine.keptRequests.hasExpired(connection.request_id)) return false;
     // A seamless handover keeps each client that is connected, and its events.
     return this.worker.options.handover === "reconnect" || origin === Origin.NEW || Boolean(check);
   }

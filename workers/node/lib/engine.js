@@ -311,7 +311,9 @@ class Connection extends EventEmitter {
     if (outcome === "refused") return handle.refuse({ message: "Bad request" });
     if (handle.hasEnded) return;
     if (this.#lacksCheckedRequest)
-      warnOfLostValues("this worker does not have that request, as with placement or after a seamless handover");
+      warnOfLostValues(
+        "this worker does not have that request, as with placement, a late first namespace or a seamless handover",
+      );
     handlesByAuth.set(auth, handle);
     // For protocol 3, Socket.IO would connect to "/" by itself and look for `auth` in the name. The node has done both.
     this.protocol = 4;

@@ -103,6 +103,8 @@ class KeptRequests {
   #requests = new Map();
   /** @type {Map<string, KeptRequest & { keptAt: number }>} see `MAX_SPARED` */
   #spared = new Map();
+  /** @type {Set<string>} the ids of the last requests that have expired */
+  #expired = new Set();
   #dropCount = 0;
   #maxAgeMs = DEFAULT_CONNECT_TIMEOUT_MS + AGE_MARGIN_MS;
   /** @type {NodeJS.Timeout | undefined} */
@@ -151,8 +153,21 @@ class KeptRequests {
       for (const [id, { keptAt }] of requests) {
         if (now - keptAt < this.#maxAgeMs) break;
         requests.delete(id);
+        this.#expired.add(id);
       }
     }
+    for (const id of this.#expired) {
+      if (this.#expired.size <= MAX_REQUESTS) break;
+      this.#expired.delete(id);
+    }
+  }
+
+  /**
+   * If such a connection still arrives, it has been in a namespace that its node serves.
+   * @param {string | undefined} id
+   */
+  hasExpired(id) {
+    return id !== undefined && this.#expired.has(id);
   }
 
   #scheduleExpiry() {
