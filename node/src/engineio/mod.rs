@@ -31,4 +31,5 @@ pub(crate) use http_config::{pattern as origin_pattern, switch};
 pub use message::Message;
 pub use packet::{Packet, ParseError};
 pub use proxies::TrustProxy;
+pub(crate) use proxies::forwarded_origin;
 pub use sid::Sid;

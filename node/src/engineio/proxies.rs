@@ -126,6 +126,11 @@ impl TrustProxy {
     }
 }
 
+/// The first address of an `X-Forwarded-For`, whether or not it is trusted.
+pub(crate) fn forwarded_origin(forwarded_for: &str) -> Option<IpAddr> {
+    Some(address(forwarded_for.split(',').next()?.trim())?.ip().to_canonical())
+}
+
 /// Parses an address. Some proxies add the port.
 fn address(text: &str) -> Option<SocketAddr> {
     let unbracketed = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
@@ -138,6 +143,14 @@ fn address(text: &str) -> Option<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn origin_is_the_first_address_in_each_form() {
+        for list in ["1.2.3.4, 10.0.0.1", " 1.2.3.4:51234", "[::ffff:1.2.3.4]"] {
+            assert_eq!(forwarded_origin(list), Some([1, 2, 3, 4].into()), "{list}");
+        }
+        assert_eq!(forwarded_origin("unknown, 1.2.3.4"), None);
+    }
 
     fn trust(json: &str) -> TrustProxy {
         serde_json::from_str(json).unwrap()

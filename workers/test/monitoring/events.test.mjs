@@ -89,18 +89,23 @@ test("devices whose handlers fail after they have left count by their addresses"
   const cluster = await startCluster(t, 1, { "engine.trust_proxy": true });
   const [node] = cluster.nodes;
   await startWorker(cluster, "js");
-  for (const [round, [hosts, expected]] of [
-    [[1, 1, 1, 1, 1], 0],
-    [[2, 3, 2, 3, 2], 3],
-  ].entries()) {
-    for (const host of hosts) {
-      const device = await connect(t, node.url, { extraHeaders: { "x-forwarded-for": `203.0.113.${host}` } });
+  const rounds = [
+    ["one client behind a CDN", (visit) => `203.0.113.1, 198.51.100.${visit}`, 0],
+    ["one client", () => "203.0.113.1", 0],
+    ["two more clients", (visit) => `203.0.113.${2 + (visit % 2)}:5000`, 3],
+  ];
+  for (const [round, [name, forwardedFor, expected]] of rounds.entries()) {
+    for (let visit = 0; visit < 5; visit++) {
+      const device = await connect(t, node.url, { extraHeaders: { "x-forwarded-for": forwardedFor(visit) } });
       device.emit("save", { fails: true, ms: 500 });
       await ask(device, "load", {});
       device.close();
     }
     await untilMetric(node, "flotilla_events_failed_total", 5 * (round + 1));
-    await untilMetric(node, "flotilla_event_clients_failing", expected);
+    await until(
+      `${expected} for ${name}`,
+      async () => (await node.metric("flotilla_event_clients_failing")) === expected,
+    );
   }
 });
 

@@ -94,7 +94,7 @@ impl Traffic {
     /// Each host sends one event, and leaves. It first waits for the ack, unless the event fails.
     fn visit(&mut self, hosts: &[u8], fails: bool) {
         for host in hosts {
-            self.address = PublicAddress::new([203, 0, 113, *host].into(), None);
+            self.address = PublicAddress::new([203, 0, 113, *host].into());
             let socket = (self.last_id + 1) * 11;
             self.send_from(socket, "save", 1, fails);
             self.play(if fails { 0 } else { 4 }, &[]);
@@ -207,18 +207,9 @@ fn clients_that_have_given_up_are_forgotten_at_the_next_ack() {
 
 #[test]
 fn address_that_may_be_a_proxy_is_not_public() {
-    for (address, forwarded_for, is_public) in [
-        ("203.0.113.1", None, true),
-        ("::ffff:203.0.113.1", Some("203.0.113.1, 10.0.0.1"), true),
-        ("203.0.113.1", Some("198.51.100.7, 203.0.113.1"), false),
-        ("203.0.113.1", Some("unknown"), false),
-        ("10.0.0.1", None, false),
-        ("100.64.0.1", None, false),
-        ("fe80::1", None, false),
-    ] {
-        let found = PublicAddress::new(address.parse().unwrap(), forwarded_for);
-        assert_eq!(found.is_some(), is_public, "{address} {forwarded_for:?}");
-    }
+    let is_public = |text: &str| PublicAddress::new(text.parse().unwrap()).is_some();
+    assert_eq!(["203.0.113.1", "::ffff:203.0.113.1", "2001:db8::1"].map(is_public), [true; 3]);
+    assert_eq!(["10.0.0.1", "100.64.0.1", "169.254.0.1", "fe80::1"].map(is_public), [false; 4]);
 }
 
 #[test]
@@ -246,7 +237,7 @@ fn one_silent_client_keeps_the_symptom_of_an_unlisted_name() {
 fn flood_of_one_client_does_not_make_rare_failures_of_others_count() {
     let mut traffic = Traffic::with_baseline();
     for client in 1..6 {
-        traffic.address = PublicAddress::new([203, 0, 113, client].into(), None);
+        traffic.address = PublicAddress::new([203, 0, 113, client].into());
         traffic.send_from(u64::from(client) * 10, "save", if client == 1 { 500 } else { 1 }, true);
     }
     assert_eq!(traffic.play(1, &[FAST; 100]), [Failing]);

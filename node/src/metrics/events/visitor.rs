@@ -60,21 +60,15 @@ impl Visitor {
 pub(crate) struct PublicAddress(NonZeroU32);
 
 impl PublicAddress {
-    /// If `X-Forwarded-For` begins with another address, `address` can be that of a CDN.
-    pub(crate) fn new(address: IpAddr, forwarded_for: Option<&str>) -> Option<Self> {
+    pub(crate) fn new(address: IpAddr) -> Option<Self> {
         let address = address.to_canonical();
-        let origin = |list: &str| list.split(',').next()?.trim().parse::<IpAddr>().ok();
-        let is_origin = forwarded_for
-            .is_none_or(|list| origin(list).is_some_and(|it| it.to_canonical() == address));
         let is_internal = match address {
             // Kubernetes often gives its pods addresses of 100.64.0.0/10.
             IpAddr::V4(it) => it.is_link_local() || matches!(it.octets(), [100, 64..128, ..]),
             IpAddr::V6(it) => it.is_unicast_link_local(),
         };
         let (may_be_proxy, hash) = classify(address);
-        NonZeroU32::new(hash as u32)
-            .filter(|_| is_origin && !is_internal && !may_be_proxy)
-            .map(Self)
+        NonZeroU32::new(hash as u32).filter(|_| !is_internal && !may_be_proxy).map(Self)
     }
 }
 

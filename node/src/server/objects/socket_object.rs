@@ -20,6 +20,7 @@ use crate::adapter::{
     Activity, Adapter, Cluster, Encoded, EventProblem, Phase, PidBinding, Recipient,
 };
 use crate::auth::{Credentials, HeldLogin, Rights};
+use crate::engineio::forwarded_origin;
 use crate::metrics::events::{CONNECT_EVENT, PublicAddress, Sender};
 use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::base::listeners::{EventListeners, Listeners};
@@ -493,7 +494,10 @@ impl SharedConnection {
         let (listeners, connected_sockets) = (Mutex::new(ConnListeners::Empty), AtomicU32::new(0));
         let (user, token_turn) = Default::default();
         let forwarded = handshake.headers.iter().find(|(name, _)| &**name == "x-forwarded-for");
-        let public_address = PublicAddress::new(handshake.address.ip(), forwarded.map(|it| &*it.1));
+        let address = handshake.address.ip().to_canonical();
+        // Otherwise the address can be that of a CDN.
+        let is_origin = forwarded.is_none_or(|(_, list)| forwarded_origin(list) == Some(address));
+        let public_address = PublicAddress::new(address).filter(|_| is_origin);
         Self { handshake, public_address, listeners, user, token_turn, connected_sockets }
     }
 
