@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::ExitStatus;
 
-use rustix::process::{Pid, Signal, getpgrp, getppid, getsid, kill_process};
+use rustix::process::{Pid, Signal, getpgrp, getsid, kill_process};
 use tokio::process::Command;
 
 use super::{ProcessEntry, Stop};
@@ -28,8 +28,11 @@ pub(crate) fn is_remote_command() -> bool {
     let device = |path: &Path| fs::metadata(path).ok().map(|it| it.rdev());
     let of_ssh = std::env::var_os("SSH_TTY").and_then(|path| device(path.as_ref()));
     let is_of_ssh = of_ssh.is_some() && of_ssh == device("/dev/stdout".as_ref());
-    // A parent outside the container has no pid.
-    getppid().is_none() || (is_of_ssh && getsid(None).is_ok_and(|session| session == getpgrp()))
+    let Some(Stat { group, session, .. }) = read_stat(std::process::id()) else {
+        return is_of_ssh && getsid(None).is_ok_and(|session| session == getpgrp());
+    };
+    // A parent outside the container has the pid 0.
+    group == session && (is_of_ssh || read_stat(session).is_some_and(|leader| leader.parent == 0))
 }
 
 /// The exit code that a shell would report.
@@ -56,7 +59,7 @@ pub(crate) fn list_processes(mark: &str) -> Vec<ProcessEntry> {
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let own_session = read_stat(std::process::id()).map(|it| it.session);
     let read = |pid| {
-        let Stat { title, parent, session } = read_stat(pid)?;
+        let Stat { title, parent, session, .. } = read_stat(pid)?;
         let variables = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         Some(ProcessEntry {
             pid,
@@ -73,6 +76,7 @@ pub(crate) fn list_processes(mark: &str) -> Vec<ProcessEntry> {
 struct Stat {
     title: String,
     parent: u32,
+    group: u32,
     session: u32,
 }
 
@@ -83,10 +87,11 @@ fn read_stat(pid: u32) -> Option<Stat> {
     // The title is in brackets, and may contain any character.
     let (title, fields) = text.split_once('(')?.1.rsplit_once(") ")?;
     let fields = Vec::from_iter(fields.split(' '));
-    let [state, parent, _group, session, ..] = fields[..] else { return None };
+    let [state, parent, group, session, ..] = fields[..] else { return None };
     let parent = parent.parse().ok()?;
+    let group = group.parse().ok()?;
     let session = session.parse().ok()?;
-    (state != "Z").then(|| Stat { title: title.to_owned(), parent, session })
+    (state != "Z").then(|| Stat { title: title.to_owned(), parent, group, session })
 }
 
 /// With `-E`, the `ps` of macOS appends the environment to the command.
