@@ -52,6 +52,13 @@ members.on("connect", login(members.handlers["/"]["connect"]))
 serve(mounted(members=members, status=create(False)))`,
   "only one gets a token from their factory": `serve(mounted(members=guarded("secret"), status=guarded(None)))`,
   "nested in WSGI": `serve(${NESTED_WSGI})`,
+  "nested in WSGI, under wsgiref": `
+from wsgiref.simple_server import make_server
+make_server("127.0.0.1", 0, ${NESTED_WSGI}).serve_forever()`,
+  "nested in WSGI, and started before the web server": `
+app = ${NESTED_WSGI}
+app.engineio_app.start()
+serve(app)`,
   "nested in WSGI, at the first request": `
 app = ${NESTED_WSGI}
 app.engineio_app.start()

@@ -202,7 +202,7 @@ class Launch:
         server.bridge.standby.own_listener = self._listener and self._listener.address
         if not server.is_asyncio_based():
             self._is_done = True
-            server._start(self._reason, may_restart=True)
+            server._start_beside_web_server(self._reason)
         elif loop := asyncio._get_running_loop():
             self._loop = loop
             loop.call_soon_threadsafe(self._start_in_loop, server)

@@ -80,6 +80,11 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         hold(Service(self._exit, lambda: self._is_serving and self.has_run, lambda: self._uplink.submitted_jobs))
         self.eio.start_background_task(self._serve, self.bridge, reason)
 
+    def _start_beside_web_server(self, reason: str) -> None:
+        if self._is_serving:
+            two_servers.check_wsgi_apps(self, list(wsgi_apps.values()))
+        self._start(reason, may_restart=True)
+
     def _exit(self) -> None:
         self._uplink.is_exiting = True
         self._stop()

@@ -26,7 +26,7 @@ from .stacks import all_frames, callers
 DEDICATED = re.compile(r"(uvicorn|granian|bjoern|socketify)\b")
 GENERAL = re.compile(r"(gunicorn|hypercorn|daphne|waitress|werkzeug\.serving|gevent\.pywsgi|eventlet\.wsgi)\b")
 # The frames of these modules have the application that they serve.
-HOLDING = re.compile(rf"{DEDICATED.pattern}|{GENERAL.pattern}|gevent\.baseserver\b")
+HOLDING = re.compile(rf"{DEDICATED.pattern}|{GENERAL.pattern}|(gevent\.baseserver|socketserver|cheroot)\b")
 # The objects of these modules are web servers that can run in a native event loop.
 IN_ANY_LOOP = ("tornado.httpserver", "aiohttp.web_server", "sanic.server.async_server", "twisted.web.server")
 # These modules wait on behalf of their caller.
