@@ -98,6 +98,12 @@ async function start(t, code) {
   return [launch(t, ["python", "-c", SERVERS + code], { FLOTILLA_URL: node.workersUrl }), node];
 }
 
+async function assertLogin(node) {
+  const connect = (number, token) => ["connect", number, number, `s${number}`, "/", 0, { token }, CONNECTION, [], {}];
+  const link = await node.link({}, connect(1, "wrong"), connect(2, "secret"));
+  assert.equal((await link.take("accept"))[1], 2);
+}
+
 describe("a Python process", { concurrency: 2 }, () => {
   for (const [name, code] of Object.entries(REFUSED)) {
     test(`exits with two different servers: ${name}`, async (t) => {
@@ -111,23 +117,26 @@ describe("a Python process", { concurrency: 2 }, () => {
     test(`checks its clients with ${name}`, async (t) => {
       const [app, node] = await start(t, code);
       await app.says(/(Uvicorn|Werkzeug) running/);
-      const connect = (number, token) => [
-        "connect",
-        number,
-        number,
-        `s${number}`,
-        "/",
-        0,
-        { token },
-        CONNECTION,
-        [],
-        {},
-      ];
-      const link = await node.link({}, connect(1, "wrong"), connect(2, "secret"));
-      assert.equal((await link.take("accept"))[1], 2);
+      await assertLogin(node);
       assert.doesNotMatch(app.output, /different handlers/);
     });
   }
+
+  test("checks its clients if a function names a second WSGIApp, and never calls it", async (t) => {
+    const code = `
+from werkzeug.serving import make_server
+DEBUG, app = False, WSGIApp(threaded(True))
+debug_app = WSGIApp(threaded(False), app, socketio_path="debug")
+def application(environ, start_response):
+    return (debug_app if DEBUG else app)(environ, start_response)
+app.engineio_app.start()
+web_server = make_server("127.0.0.1", 0, application)
+web_server.service_actions = lambda: print("Werkzeug running", flush=True)
+web_server.serve_forever()`;
+    const [app, node] = await start(t, code);
+    await app.says(/exits at its first request[^]*Werkzeug running/);
+    await assertLogin(node);
+  });
 
   test("only warns if it starts before a web server has one of its WSGIApps", async (t) => {
     const [app, node] = await start(t, `app = ${NESTED_WSGI}\napp.engineio_app.start()\napp.engineio_app.sleep(600)`);

@@ -115,7 +115,9 @@ def held_wsgi_apps() -> list[object]:
     while queue and len(seen) < MAX_OBJECTS:
         if id(item := queue.popleft()) not in seen and gc.is_tracked(item):
             seen[id(item)] = item
-            queue.extend(referents(item, True))
+            # A function of the application may name an app that it never calls.
+            if type(item) is not FunctionType or HOLDING.match(str(item.__globals__.get("__name__"))):
+                queue.extend(referents(item, True))
     return [item for item in seen.values() if issubclass(type(item), engineio.WSGIApp)]
 
 
