@@ -23,16 +23,17 @@ pub(crate) fn leave_process_group(command: &mut Command) {
 }
 
 /// Whether this process is the command of `ssh -t` or of `docker exec -t`. Its output then goes to
-/// a terminal, also if the caller pipes it. An interactive shell would give it its own process group.
+/// a terminal, also if the caller pipes it. An interactive shell would hand the terminal to its job.
 pub(crate) fn is_remote_command() -> bool {
     let device = |path: &Path| fs::metadata(path).ok().map(|it| it.rdev());
     let of_ssh = std::env::var_os("SSH_TTY").and_then(|path| device(path.as_ref()));
     let is_of_ssh = of_ssh.is_some() && of_ssh == device("/dev/stdout".as_ref());
-    let Some(Stat { group, session, .. }) = read_stat(std::process::id()) else {
+    let Some(Stat { session, foreground, .. }) = read_stat(std::process::id()) else {
         return is_of_ssh && getsid(None).is_ok_and(|session| session == getpgrp());
     };
     // A parent outside the container has the pid 0.
-    group == session && (is_of_ssh || read_stat(session).is_some_and(|leader| leader.parent == 0))
+    let is_of_container = || read_stat(session).is_some_and(|leader| leader.parent == 0);
+    foreground == Some(session) && (is_of_ssh || is_of_container())
 }
 
 /// The exit code that a shell would report.
@@ -76,8 +77,9 @@ pub(crate) fn list_processes(mark: &str) -> Vec<ProcessEntry> {
 struct Stat {
     title: String,
     parent: u32,
-    group: u32,
     session: u32,
+    /// The process group that has the terminal.
+    foreground: Option<u32>,
 }
 
 /// `None` if the process has ended, also for a zombie.
@@ -87,11 +89,11 @@ fn read_stat(pid: u32) -> Option<Stat> {
     // The title is in brackets, and may contain any character.
     let (title, fields) = text.split_once('(')?.1.rsplit_once(") ")?;
     let fields = Vec::from_iter(fields.split(' '));
-    let [state, parent, group, session, ..] = fields[..] else { return None };
+    let [state, parent, _, session, _, foreground, ..] = fields[..] else { return None };
     let parent = parent.parse().ok()?;
-    let group = group.parse().ok()?;
     let session = session.parse().ok()?;
-    (state != "Z").then(|| Stat { title: title.to_owned(), parent, group, session })
+    let foreground = foreground.parse().ok();
+    (state != "Z").then(|| Stat { title: title.to_owned(), parent, session, foreground })
 }
 
 /// With `-E`, the `ps` of macOS appends the environment to the command.

@@ -495,7 +495,7 @@ impl SharedConnection {
         let (user, token_turn) = Default::default();
         let forwarded = handshake.headers.iter().find(|(name, _)| &**name == "x-forwarded-for");
         let address = handshake.address.ip().to_canonical();
-        // Otherwise the address can be that of a CDN.
+        // If the header begins with another address, this one can be that of a CDN.
         let is_origin = forwarded.is_none_or(|(_, list)| forwarded_origin(list) == Some(address));
         let public_address = PublicAddress::new(address).filter(|_| is_origin);
         Self { handshake, public_address, listeners, user, token_turn, connected_sockets }
