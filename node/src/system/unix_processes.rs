@@ -33,7 +33,7 @@ pub(crate) fn is_remote_command() -> bool {
     };
     // A parent outside the container has the pid 0.
     let is_of_container = || read_stat(session).is_some_and(|leader| leader.parent == 0);
-    foreground == Some(session) && (is_of_ssh || is_of_container())
+    foreground.is_none_or(|group| group == session) && (is_of_ssh || is_of_container())
 }
 
 /// The exit code that a shell would report.
@@ -78,7 +78,7 @@ struct Stat {
     title: String,
     parent: u32,
     session: u32,
-    /// The process group that has the terminal.
+    /// The process group that has the terminal. The session of `su -c` has none.
     foreground: Option<u32>,
 }
 

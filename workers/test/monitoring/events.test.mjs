@@ -63,8 +63,8 @@ test("the client's node counts the events of a worker at another node", async (t
       assert.match(onTerminal, /^\d warnings? (above|below) needs? attention\r$/m);
       assert.doesNotMatch(onTerminal, /All is well/);
       assert.match(await statusOnTerminal(home, throughSsh("+m")), /attention\r\nAll is well\r$/m);
-      if (process.platform === "linux") {
-        assert.match(await statusOnTerminal(home, [...throughSsh("+m"), "timeout", "600"]), /All is well/);
+      for (const wrapper of process.platform === "linux" ? ["timeout 600", "setsid -w", "setsid -w timeout 600"] : []) {
+        assert.match(await statusOnTerminal(home, [...throughSsh("+m"), ...wrapper.split(" ")]), /All is well/);
       }
       assert.doesNotMatch(await statusOnTerminal(home, throughSsh("-m")), /All is well/);
       const watch = await followAdvice(t, home, /handlers fail for "save"/);
