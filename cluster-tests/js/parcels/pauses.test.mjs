@@ -14,18 +14,23 @@ test("a pause of all nodes that outlasts the lease loses no parcel, and closes n
   const room = unique("room");
   const clients = await membersOf(t, nodes, room);
   const agreed = [];
+  const lastAgreed = new Map();
   let [sent, isSending] = [0, true];
   async function keepSending(client) {
     while (isSending) {
       const number = sent++;
       const [error] = await client.ask("room", room, message(number));
-      if (!error) agreed.push(number);
+      if (error) continue;
+      agreed.push(number);
+      lastAgreed.set(client, number);
     }
   }
   const sending = Promise.all(range(8).map((at) => keepSending(clients[at % clients.length])));
+  // Each node refuses emits until its own lease is renewed, and would refuse the fence too.
   const progress = () => {
-    const goal = agreed.length + 30;
-    return until("more acks", () => agreed.length >= goal, () => ({ sent, agreed: agreed.length }));
+    const [goal, first] = [agreed.length + 30, sent];
+    const isDone = () => agreed.length >= goal && clients.every((client) => lastAgreed.get(client) >= first);
+    return until("more acks at each node", isDone, () => ({ sent, agreed: agreed.length }));
   };
 
   try {
