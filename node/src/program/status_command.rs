@@ -1,9 +1,9 @@
 //! The command `status`, which shows the members and workers of the cluster, and what is wrong.
 
-use std::io::{self, IsTerminal as _};
+use std::io::{self, IsTerminal as _, Write as _};
 
 use super::admin_commands::{AdminClient, Configure};
-use super::terminal::{Failure, print_escaped};
+use super::terminal::{Failure, escape};
 use crate::admin::{ClusterReport, MemberReport, StatusReport};
 use crate::apps::diagnostics::WorkerStatus;
 use crate::compatibility::{self, Behaviour, Compatibility};
@@ -28,19 +28,16 @@ pub(super) fn status(
     let status: StatusReport = serde_json::from_str(&response)?;
     let is_for_person = io::stdout().is_terminal() && !system::is_remote_command();
     let reader = if is_for_person { Reader::Person } else { Reader::Script };
-    let lines = if json {
-        response.lines().map(str::to_owned).collect()
-    } else {
-        describe(&status, reader)
-    };
-    lines.iter().try_for_each(|line| print_escaped(line))?;
+    let lines =
+        if json { response.lines().map(escape).collect() } else { describe(&status, reader) };
+    lines.iter().try_for_each(|line| writeln!(io::stdout(), "{line}"))?;
     match status.cluster.problems.first().or_else(|| status.workers_awaited.first()) {
         Some(first) if check => Err(format!("the cluster has a problem: {first}").into()),
         _ => Ok(()),
     }
 }
 
-/// Lays out a report for people.
+/// Lays out a report for people, and escapes its text.
 fn describe(status: &StatusReport, reader: Reader) -> Vec<String> {
     let StatusReport { cluster, warnings, workers, workers_unknown, .. } = status;
     let ClusterReport { node, clients, feature_level, members, problems, .. } = cluster;
@@ -61,13 +58,14 @@ fn describe(status: &StatusReport, reader: Reader) -> Vec<String> {
         lines.push(format!("Compatibility: {}", compatibility::describe(value, newer)));
     }
     lines.push(format!("{node} has {clients} clients. Feature level: {feature_level}"));
+    let mut lines: Vec<_> = lines.iter().map(|line| escape(line)).collect();
     let selected = status.compatibility.as_deref().and_then(Compatibility::parse);
     let warns_first = selected.is_some_and(|it| it.has(Behaviour::StatusWarnsFirst));
     if problems.is_empty() {
         lines.extend(verdict(status, reader, if warns_first { "above" } else { "below" }));
     }
     let list = |(heading, items): (&str, &Vec<String>)| {
-        let items = items.iter().map(|item| format!("- {item}"));
+        let items = items.iter().map(|item| format!("- {}", escape(item)));
         [heading.to_owned()].into_iter().chain(items).collect::<Vec<_>>()
     };
     let lists = [("Problems:", problems), ("Warnings:", warnings)];
@@ -88,12 +86,14 @@ fn verdict(status: &StatusReport, reader: Reader, place: &str) -> Vec<String> {
         1 => format!("1 warning {place} needs attention"),
         count => format!("{count} warnings {place} need attention"),
     };
-    match reader {
+    if reader == Reader::Script {
         // Deployments wait for these exact lines, also when they bring the fix for a warning.
-        Reader::Script => [count].into_iter().chain(phrases).collect(),
-        Reader::Person if lacks_service => vec![format!("No problems, but {count}")],
-        Reader::Person => vec![count],
+        return [count].into_iter().chain(phrases).collect();
     }
+    let shown = if lacks_service { format!("No problems, but {count}") } else { count };
+    // A script can have a terminal too, as with `expect`. It receives the phrases.
+    // On the screen, `shown` overwrites them, because it is longer.
+    vec![phrases.chain([shown]).collect::<Vec<_>>().join("\r")]
 }
 
 /// Sorts `n2` before `n10`.
@@ -173,15 +173,28 @@ n1 has 7 clients. Feature level: 2
         let list = "\n\nWarnings:\n- no worker";
         let on_terminal = |status: &StatusReport| describe(status, Reader::Person).join("\n");
         assert_eq!(text(&status), format!("{table}{count}\nAll is well{list}"));
-        assert_eq!(on_terminal(&status), format!("{table}{count}{list}"));
+        assert_eq!(on_terminal(&status), format!("{table}All is well\r{count}{list}"));
         status.degraded = true;
         assert_eq!(text(&status), format!("{table}{count}\nNo problems{list}"));
-        assert_eq!(on_terminal(&status), format!("{table}No problems, but {count}{list}"));
+        let shown = format!("No problems, but {count}");
+        assert_eq!(on_terminal(&status), format!("{table}No problems\r{shown}{list}"));
         status.workers_optional = true;
         assert!(text(&status).contains("All is well\nNo problems\n"));
+        assert!(on_terminal(&status).contains(&format!("\nAll is well\rNo problems\r{shown}\n")));
         status.warnings.clear();
         status.cluster.problems = vec!["long-name is down".to_owned()];
         assert_eq!(text(&status), format!("{table}\nProblems:\n- long-name is down"));
+    }
+
+    #[test]
+    fn text_of_the_cluster_cannot_overwrite_a_line() {
+        let status = StatusReport {
+            cluster: ClusterReport { node: "n\r1".to_owned(), ..ClusterReport::default() },
+            warnings: vec!["event \rfails".to_owned()],
+            ..StatusReport::default()
+        };
+        let text = describe(&status, Reader::Script).join("\n");
+        assert!(text.contains("n\\u000d1 has") && text.contains("event \\u000dfails"), "{text}");
     }
 
     #[test]

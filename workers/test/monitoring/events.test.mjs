@@ -32,6 +32,10 @@ async function statusOnTerminal({ addresses }, shell = []) {
   return command.output;
 }
 
+/** What a terminal shows: after a carriage return, text overwrites the start of its line. */
+const onScreen = (output) =>
+  output.replace(/[^\n]+/g, (line) => line.split("\r").reduce((shown, text) => text + shown.slice(text.length)));
+
 async function untilMetric(node, name, value) {
   const read = () => node.metric(name);
   await until(`${name} = ${value}`, async () => (await read()) === value, read);
@@ -60,13 +64,16 @@ test("the client's node counts the events of a worker at another node", async (t
       assert.match(status, /^\d warnings? (above|below) needs? attention\nAll is well$/m);
       assert.doesNotMatch(status, /private/);
       const onTerminal = await statusOnTerminal(home);
-      assert.match(onTerminal, /^\d warnings? (above|below) needs? attention\r$/m);
-      assert.doesNotMatch(onTerminal, /All is well/);
+      assert.match(onScreen(onTerminal), /^\d warnings? (above|below) needs? attention$/m);
+      assert.doesNotMatch(onScreen(onTerminal), /All is well/);
+      assert.match(onTerminal, /^All is well\r/m, "a script such as expect reads the bytes");
       assert.match(await statusOnTerminal(home, throughSsh("+m")), /attention\r\nAll is well\r$/m);
       for (const wrapper of process.platform === "linux" ? ["timeout 600", "setsid -w", "setsid -w timeout 600"] : []) {
-        assert.match(await statusOnTerminal(home, [...throughSsh("+m"), ...wrapper.split(" ")]), /All is well/);
+        assert.match(await statusOnTerminal(home, [...throughSsh("+m"), ...wrapper.split(" ")]), /^All is well\r\n/m);
       }
-      assert.doesNotMatch(await statusOnTerminal(home, throughSsh("-m")), /All is well/);
+      const inShell = await statusOnTerminal(home, throughSsh("-m"));
+      assert.doesNotMatch(onScreen(inShell), /All is well/);
+      assert.match(inShell, /^All is well\r/m);
       const watch = await followAdvice(t, home, /handlers fail for "save"/);
 
       // This handler fails after its client has left.
