@@ -2,5 +2,5 @@ apiVersion: v2
 name: flotilla
 description: A clustered Socket.IO server. Clients connect to any node, and rooms, sessions and broadcasts span all nodes
 type: application
-version: 0.1.11
-appVersion: "0.1.11"
+version: 0.2.0
+appVersion: "0.2.0"

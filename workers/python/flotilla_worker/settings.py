@@ -20,7 +20,7 @@ from .preferred_node import find_preferred_url
 from .ready_file import ready_file
 
 # Equal to the version in pyproject.toml.
-VERSION = "0.1.11"
+VERSION = "0.2.0"
 # Only Windows has SIGBREAK. uvicorn stops its processes with it there.
 STOP_SIGNALS = [getattr(signal, name) for name in ("SIGTERM", "SIGINT", "SIGBREAK") if hasattr(signal, name)]
 # Seconds in which a node must answer the hello, `drain` or `release`, unless a large message is under way.
