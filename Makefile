@@ -169,7 +169,7 @@ endif
 endif
 
 # The commits of the releases, the oldest first.
-RELEASES := $(shell sed -n 's/^"[0-9.]*" = "\([0-9a-f]*\)"$$/\1/p' cluster-tests/released/suites/suites.toml 2> /dev/null)
+RELEASES := $(shell sed -n 's/^"[0-9.]*" = "\([0-9a-f]*\)"$$/\1/p' cluster-tests/released/releases.toml 2> /dev/null)
 # With this, a test fails instead of being skipped if its release is not available.
 ifdef CI
 export FLOTILLA_REQUIRE_RELEASES ?= 1

@@ -10,7 +10,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 # The commit of each version, from the oldest on.
-RELEASES: dict[str, str] = tomllib.loads((HERE / "suites/suites.toml").read_text())["releases"]
+RELEASES: dict[str, str] = tomllib.loads((HERE / "releases.toml").read_text())["releases"]
 
 
 class MissingReleaseError(Exception):

@@ -114,7 +114,7 @@ dialect_test() {
   FLOTILLA_APPS='[]' nodes_of "$1" --exec "${in_js[@]}" "${files[@]#"$js/"}"
 }
 
-versions() { sed -n 's/^"\([0-9.]*\)" = "[0-9a-f]*"$/\1/p' "$root/cluster-tests/released/suites/suites.toml"; }
+versions() { sed -n 's/^"\([0-9.]*\)" = "[0-9a-f]*"$/\1/p' "$root/cluster-tests/released/releases.toml"; }
 # Runs the suites of the releases in RELEASE, or of all, that `grep` with these options selects by the last version.
 suites_of_releases() {
   local chosen

@@ -13,14 +13,14 @@ from run_parts import ROTATING_GROUPS
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
-RELEASES = list(tomllib.loads((ROOT / "cluster-tests/released/suites/suites.toml").read_text())["releases"].values())
+RELEASES = list(tomllib.loads((ROOT / "cluster-tests/released/releases.toml").read_text())["releases"].values())
 
 COPIED = [
     "Makefile",
     ".gitignore",
     "cluster-tests/runner/*.*",
     "cluster-tests/released/binary.sh",
-    "cluster-tests/released/suites/suites.toml",
+    "cluster-tests/released/releases.toml",
 ]
 REAL = "bash sh env make sed mkdir dirname flock cat touch nproc"
 FAKE = """cargo cc c++ node npm chromium haproxy nginx redis-server openssl pkg-config prometheus promtool php go git

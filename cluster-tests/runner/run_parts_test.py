@@ -368,7 +368,7 @@ class Table(unittest.TestCase):
 
     def test_released_commands_and_options_remain(self) -> None:
         today = self.make("--print-data-base", "help")
-        releases = tomllib.loads((ROOT / "cluster-tests/released/suites/suites.toml").read_text())["releases"]
+        releases = tomllib.loads((ROOT / "cluster-tests/released/releases.toml").read_text())["releases"]
         for commit in releases.values():
             shown = subprocess.run(["git", "show", f"{commit}:Makefile"], cwd=ROOT, capture_output=True, text=True)
             if shown.returncode != 0:

@@ -6,7 +6,7 @@ use std::{env, fs, thread};
 
 use serde_json::Value;
 
-const TABLE: &str = include_str!("../released/suites/suites.toml");
+const TABLE: &str = include_str!("../released/releases.toml");
 
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
@@ -22,11 +22,11 @@ pub fn all() -> impl Iterator<Item = Release> {
 }
 
 pub fn newest() -> Release {
-    all().last().expect("suites.toml lists the releases")
+    all().last().expect("releases.toml lists the releases")
 }
 
 pub fn release(version: &str) -> Release {
-    all().find(|it| it.version == version).expect("suites.toml lists this release")
+    all().find(|it| it.version == version).expect("releases.toml lists this release")
 }
 
 /// The releases for a test that takes each in turn. `FLOTILLA_RELEASES=last` leaves only the last.

@@ -5,12 +5,15 @@ import { cpSync, existsSync, mkdirSync, readFileSync, symlinkSync } from "node:f
 import { join } from "node:path";
 import { path } from "./cluster.mjs";
 
-const table = readFileSync(new URL("../../../cluster-tests/released/suites/suites.toml", import.meta.url), "utf8");
+const table = readFileSync(new URL("../../../cluster-tests/released/releases.toml", import.meta.url), "utf8");
 
 /** The commit of each release, from the oldest on. The functions below take a version or its commit. */
 export const RELEASES = Object.fromEntries([...table.matchAll(/^"([\d.]+)" = "(\w+)"$/gm)].map((row) => row.slice(1)));
 
 export const NEWEST_RELEASE = Object.keys(RELEASES).at(-1);
+
+/** The `compatibility` with which a node of the last release behaves like today's. */
+export const RELEASED_COMPATIBILITY = "0.1.9";
 
 /** Filters the releases of a test that takes each in turn. `FLOTILLA_RELEASES=last` leaves only the newest. */
 export const isSelected = (release) => process.env.FLOTILLA_RELEASES !== "last" || release === NEWEST_RELEASE;
