@@ -9,8 +9,8 @@ import { join } from "node:path";
 import { text as readText } from "node:stream/consumers";
 import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { COMPATIBILITY } from "./compatibility.mjs";
 import { reservedPort } from "./ports.mjs";
+import { RELEASED_COMPATIBILITY } from "./releases.mjs";
 import { trackStart } from "./starts.mjs";
 import { until, within } from "./until.mjs";
 import { anonymousKiB } from "./usage.mjs";
@@ -34,6 +34,7 @@ export const FLOTILLA = process.env.FLOTILLA_BIN ?? newestBuild();
 const NOT_INHERITED = /^(FLOTILLA_|NODE_EXTRA_CA_CERTS$|PYTHONDONTWRITEBYTECODE$)/;
 const ENVIRONMENT = Object.fromEntries(Object.entries(process.env).filter(([name]) => !NOT_INHERITED.test(name)));
 const PYTHON = path(".venv/bin/python");
+const RELEASED_PROGRAMS = path("../target/released/");
 const ANY_PORT = "127.0.0.1:0";
 const SHOWN_CHARS = 2000;
 
@@ -194,8 +195,7 @@ export class Cluster {
   }
 
   #startNode(place, program, settings, patience) {
-    // A released node gets only the value that its test names.
-    const defaults = program === FLOTILLA && { compatibility: COMPATIBILITY };
+    const defaults = program.startsWith(RELEASED_PROGRAMS) && { compatibility: RELEASED_COMPATIBILITY };
     const args = argumentsOf({ ...defaults, ...settings });
     const node = new Node(program, args, { FLOTILLA_GATEWAY__KEYS: `["${this.key}"]` });
     node.settings = settings;

@@ -3,11 +3,27 @@
 import { once } from "node:events";
 import { WebSocketServer } from "ws";
 import { until } from "./cluster.mjs";
-import { COMPATIBILITY } from "./compatibility.mjs";
+
+/** What a node offers by default. With `cluster.stall_grace`, it adds `fetch_timeout`. */
+export const FEATURES = [
+  "sessions",
+  "presence",
+  "namespaces",
+  "own_sockets",
+  "except_sockets",
+  "confirmed_rooms",
+  "reports",
+  "direct",
+  "outbox",
+  "connect_reports",
+  "kept_adapter",
+  "data_copies",
+];
 
 export const WELCOME = {
   node: "scripted",
-  compatibility: COMPATIBILITY,
+  compatibility: "0.1.9",
+  features: FEATURES,
   port: 1,
   tls: false,
   path: "/socket.io/",
