@@ -6,7 +6,6 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { FLOTILLA, Process, argumentsOf, metricOf, path } from "../../../workers/test/lib/cluster.mjs";
-import { COMPATIBILITY } from "../../../workers/test/lib/compatibility.mjs";
 import { portReserver } from "../../../workers/test/lib/ports.mjs";
 import { Service } from "../../../workers/test/lib/service.mjs";
 import { Machine, buildShim } from "./machine.mjs";
@@ -89,7 +88,7 @@ export class Deployment {
     return join(this.directory, name);
   }
 
-  /** Prepares nodes for `startNodes`. They have the default timeouts, and the newest `compatibility`. */
+  /** Prepares nodes for `startNodes`. They have the default timeouts. */
   async planNodes(count, settings, voters = count) {
     while (this.nodes.length < count) {
       const addresses = {};
@@ -100,7 +99,6 @@ export class Deployment {
     this.voters = this.nodes.slice(0, voters);
     for (const node of this.nodes) {
       node.settings = {
-        compatibility: COMPATIBILITY,
         "node.name": node.id,
         data_dir: join(this.directory, node.id),
         "cluster.seeds": this.voters.map(({ addresses }) => addresses.cluster),
@@ -116,8 +114,7 @@ export class Deployment {
 
   /** Puts the file and the secrets of a hand-written set-up for production below the nodes' settings. */
   useProductionConfig() {
-    // No setting could remove this line.
-    const config = this.write("flotilla.toml", nodeConfig().replace(/^compatibility.*/m, ""));
+    const config = this.write("flotilla.toml", nodeConfig());
     for (const node of this.nodes) {
       node.config = config;
       for (const secret of ["cluster.secret", "admin.token", "auth.secrets"]) node.settings[secret] ??= this.key;
@@ -217,10 +214,10 @@ export class Deployment {
     return this.until(url, () => fetch(url, { method: "HEAD" }).catch(() => false));
   }
 
-  /** Waits until the node is ready, knows all voters, and has at least this feature level. */
-  untilReady(node, level = 0) {
-    const isReady = ({ ready, members, feature_level: own = 0 }) =>
-      ready && own >= level && members.filter(({ role }) => role !== "learner").length >= this.voters.length;
+  /** Waits until the node is ready, and knows all voters. */
+  untilReady(node) {
+    const isReady = ({ ready, members }) =>
+      ready && members.filter(({ role }) => role !== "learner").length >= this.voters.length;
     return this.until(
       `a ready ${node.id}`,
       async () => isReady(await node.status()),

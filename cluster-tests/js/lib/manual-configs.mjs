@@ -27,11 +27,7 @@ export function codeBlocks(heading) {
 export const nodeConfig = () => readFileSync(new URL("hand-written.toml", import.meta.url), "utf8");
 
 /** The variables of that set-up's workers, without the nodes' addresses. */
-export const workerEnvironment = () => ({
-  NODE_ENV: "production",
-  FLOTILLA_APPLICATION: "chat",
-  FLOTILLA_COMPATIBILITY: find(nodeConfig(), /^compatibility = "(.*)"/m),
-});
+export const workerEnvironment = () => ({ NODE_ENV: "production", FLOTILLA_APPLICATION: "chat" });
 
 /** Repeats each line for the first server once for each node, and removes the lines for the other servers. */
 function withServers(config, nodes) {
