@@ -1,28 +1,35 @@
-// Lets the program of the newest release write `data` and `state.json` into its folder: node write_data.mjs COMMIT
+// Lets the last release write `data` and `state.json` into its folder: node write_data.mjs COMMIT
+// With --old-values after the commit, 0.1.11 writes the folder COMMIT-old-values. README.md says what that holds.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
+import { tmpdir } from "node:os";
 import { fileURLToPath } from "node:url";
-import { NEWEST_COMPATIBILITY } from "../../workers/test/lib/compatibility.mjs";
+import { RELEASED_COMPATIBILITY, unpackRelease } from "../../workers/test/lib/releases.mjs";
 import { until } from "../../workers/test/lib/until.mjs";
 
 const { io } = createRequire(new URL("../js/", import.meta.url))("socket.io-client");
-const { Server } = createRequire(new URL("../../workers/", import.meta.url))("@flotilla/socket.io");
 const path = (/** @type {string} */ relative) => fileURLToPath(new URL(relative, import.meta.url));
 const commit = process.argv[2];
 const program = execFileSync(path("binary.sh"), [commit], { encoding: "utf8" }).trim();
-const data = path(`${commit}/data`);
+const sources = mkdtempSync(`${tmpdir()}/flotilla-release-`);
+process.on("exit", () => rmSync(sources, { recursive: true }));
+const { Server } = createRequire(`${unpackRelease(commit, sources)}/`)("@flotilla/socket.io");
+const hasOldValues = process.argv[3] === "--old-values";
+const compatibility = hasOldValues ? "0.1.3" : RELEASED_COMPATIBILITY;
+const folder = path(hasOldValues ? `${commit}-old-values` : commit);
+const data = `${folder}/data`;
 const namespace = "/recoverable";
 rmSync(data, { recursive: true, force: true });
 
 async function startNode(/** @type {string[]} */ settings) {
   const flags = ["--listen", "--admin", "--cluster-address"].flatMap((flag) => [flag, "127.0.0.1:0"]);
-  const all = ["raft.snapshot_interval=100", `compatibility=${NEWEST_COMPATIBILITY}`, ...settings].flatMap((setting) => ["--set", setting]);
+  const all = ["raft.snapshot_interval=100", `compatibility=${compatibility}`, ...settings].flatMap((setting) => ["--set", setting]);
   const child = spawn(program, ["--data-dir", data, "--log", "warn", ...flags, ...all], { stdio: "inherit" });
   process.on("exit", () => child.kill("SIGKILL"));
   await until("the addresses", () => existsSync(`${data}/addresses.json`));
@@ -41,7 +48,22 @@ async function startNode(/** @type {string[]} */ settings) {
   return { ...addresses, kill };
 }
 
-const isInLog = (/** @type {string} */ text) => readdirSync(`${data}/log`).some((file) => readFileSync(`${data}/log/${file}`).includes(text));
+const logBytes = () => Buffer.concat(readdirSync(`${data}/log`).map((file) => readFileSync(`${data}/log/${file}`)));
+const isInLog = (/** @type {string} */ text) => logBytes().includes(text);
+const GATEWAY = ["apps=gateway", "gateway.address=127.0.0.1:0", "gateway.placement=namespace"];
+const NO_SNAPSHOTS = "raft.snapshot_interval=1000000";
+
+/** The last client of a placement key leaves, so the node proposes `ReleaseBuckets`. */
+async function releaseKey(/** @type {any} */ server, /** @type {{listen: string}} */ at) {
+  // Field 39 of `Change`, its length, and the tag of `buckets`.
+  const releases = () => logBytes().toString("latin1").split(/\xba\x02.\n/s).length;
+  const visited = server.of("/visited");
+  const socket = io(`http://${at.listen}/visited`, { forceNew: true, reconnection: false });
+  await until("a socket at the worker", () => visited.sockets.size === 1 && socket.connected);
+  const before = releases();
+  socket.disconnect();
+  await until("the released key in the log", () => releases() > before);
+}
 
 /** Two clients get copies of `socket.data`: one from middleware, then with a join and a patch, and one that is dropped for its size. */
 async function copyData(/** @type {any} */ server, /** @type {{listen: string, admin: string}} */ at, /** @type {string} */ name) {
@@ -72,9 +94,10 @@ async function copyData(/** @type {any} */ server, /** @type {{listen: string, a
 }
 
 // The gateway cannot run beside the relay. So an earlier run of the node records a worker, its epoch and its sockets' data.
-const earlier = await startNode(["apps=gateway", "gateway.address=127.0.0.1:0", "gateway.placement=namespace", "recovery.max_age=2m"]);
+const earlier = await startNode([...GATEWAY, "recovery.max_age=2m"]);
 const worker = new Server({ flotilla: { url: `ws://${earlier.gateway}` } }).listen(0);
-await copyData(worker, earlier, "uma");
+await releaseKey(worker, earlier);
+if (!hasOldValues) await copyData(worker, earlier, "uma");
 await earlier.kill();
 
 // The backend accepts only the first request, so that later events of presence stay in the queue.
@@ -98,7 +121,7 @@ const settings = [
   `webhook.url=http://127.0.0.1:${backend.address().port}`,
   `webhook.secrets=whsec_${randomBytes(24).toString("base64")}`,
 ];
-const node = await startNode(["apps=relay", ...settings]);
+let node = await startNode(["apps=relay", ...settings]);
 await until("the first event of presence", () => requests > 0);
 
 async function call(/** @type {string} */ name, /** @type {object} */ body, headers = {}) {
@@ -160,9 +183,10 @@ async function missInSharedWindow() {
 
 /** A last run of the node logs copies, and a worker's emits that are not replayed. It writes no snapshot, so each reader applies them. */
 async function emitWithoutReplay() {
-  const last = await startNode(["apps=gateway", "gateway.address=127.0.0.1:0", "gateway.placement=namespace", "raft.snapshot_interval=1000000", ...settings]);
+  const last = await startNode([...GATEWAY, NO_SNAPSHOTS, ...settings]);
   const server = new Server({ flotilla: { url: `ws://${last.gateway}` } }).listen(0);
-  await copyData(server, last, "vic");
+  await releaseKey(server, last);
+  if (!hasOldValues) await copyData(server, last, "vic");
   const socket = io(`http://${last.listen}`, { transports: ["websocket"] });
   await until("a socket at the worker", () => server.sockets.sockets.size > 0);
   // A volatile emit enters the log only behind an uncommitted emit. The worker would drop it behind an emit to the same socket.
@@ -170,7 +194,7 @@ async function emitWithoutReplay() {
     server.to("deck").emit("kept");
     server.volatile.emit("volatile");
     server.local.emit("local");
-    return isInLog('["volatile"]');
+    return hasOldValues || isInLog('["volatile"]');
   });
   // `inspect` leaves out the last entry, because no later one records its commit.
   server.emit("last");
@@ -210,9 +234,15 @@ await grantByCalls("max", "ned");
 await emitToLargeId("rex", "sue");
 await missInSharedWindow();
 await node.kill();
+if (hasOldValues) {
+  // Only this value gives a `reconnect` the mode `RequireGiven`.
+  node = await startNode(["apps=relay", "compatibility=0.1.4", NO_SNAPSHOTS, ...settings]);
+  await grantByCalls("tom", "una");
+  await node.kill();
+}
 await emitWithoutReplay();
 backend.close();
-writeFileSync(path(`${commit}/state.json`), execFileSync(program, ["inspect", "--data-dir", data]));
+writeFileSync(`${folder}/state.json`, execFileSync(program, ["inspect", "--data-dir", data]));
 rmSync(`${data}/log/lock`, { force: true });
 // The workers and clients would keep looking for their nodes.
 process.exit();
