@@ -8,6 +8,8 @@ use std::process::{Command, Output};
 use tempfile::TempDir;
 
 const CLUSTER: [&str; 2] = ["--nodes=10.0.0.1,10.0.0.2,10.0.0.3", "--domain=chat.example.com"];
+/// The line that each folder of 0.1.11 has.
+const COMPATIBILITY: &str = "compatibility = \"0.1.9\"\n";
 
 struct Project(TempDir);
 
@@ -88,7 +90,7 @@ fn printed_command_for_development_accepts_the_settings() {
 }
 
 #[test]
-fn each_backend_gets_recovery_and_this_compatibility_and_only_http_gets_tokens() {
+fn each_backend_gets_recovery_and_no_compatibility_and_only_http_gets_tokens() {
     for (backend, apps, namespaces) in [
         ("node", "[\"gateway\"]", "[]"),
         ("python", "[\"gateway\"]", "[]"),
@@ -98,8 +100,12 @@ fn each_backend_gets_recovery_and_this_compatibility_and_only_http_gets_tokens()
         let project = Project::new();
         project.init(&["--backend", backend]);
         project.init(&CLUSTER);
+        for name in ["settings.toml", "cluster.toml", "init.json"] {
+            assert!(!project.read(name).contains("compatibility"), "{name}");
+        }
         let settings = project.node_settings();
-        assert_has(&settings, "compatibility = \"0.1.9\"");
+        // `install` reads this default.
+        assert!(settings.lines().any(|it| it.starts_with(COMPATIBILITY.trim_end())), "{settings}");
         assert_has(&settings, "\nrecovery.skip_middlewares = false");
         assert_has(&settings, &format!("apps = {apps} "));
         assert_has(&settings, &format!("auth.namespaces = {namespaces} "));
@@ -144,7 +150,7 @@ fn recovery_flag_writes_the_large_window_and_changes_nothing_else() {
 fn recovery_flag_keeps_edited_settings_and_repeats_a_discarded_proposal() {
     let project = Project::new();
     project.init(&["--no-recovery"]);
-    let edited = project.read("settings.toml").replace("0.1.9", "0.1.7");
+    let edited = project.read("settings.toml") + COMPATIBILITY;
     project.write("settings.toml", &edited);
     for _ in 0..2 {
         let printed = project.init(&["--recovery"]);
@@ -152,7 +158,7 @@ fn recovery_flag_keeps_edited_settings_and_repeats_a_discarded_proposal() {
         assert_has(&printed, "Recovery is off");
         assert_eq!(project.read("settings.toml"), edited);
         let proposal = project.read("settings.toml.new");
-        assert_has(&proposal, "compatibility = \"0.1.7\"");
+        assert_has(&proposal, COMPATIBILITY);
         assert_has(&proposal, "max_bytes = \"256 MiB\"");
         fs::remove_file(project.0.path().join("flotilla/settings.toml.new")).unwrap();
     }
@@ -307,7 +313,7 @@ fn only_a_new_folder_for_production_gets_the_stall_grace_and_each_keeps_its_choi
         assert!(has_grace(), "without {lost}");
     }
 
-    // The record of an older release has no such field.
+    // A folder that was made without the setting has no such field.
     let mut record: serde_json::Value = serde_json::from_str(&project.read("init.json")).unwrap();
     record.as_object_mut().unwrap().remove("has_stall_grace").unwrap();
     project.write("init.json", &record.to_string());
@@ -322,7 +328,7 @@ fn only_a_new_folder_for_production_gets_the_stall_grace_and_each_keeps_its_choi
 fn later_run_keeps_secrets_edits_and_compatibility_and_updates_the_rest() {
     let project = Project::new();
     project.init(&[]);
-    let settings = project.read("settings.toml").replace("0.1.9", "0.1.5");
+    let settings = COMPATIBILITY.to_owned() + &project.read("settings.toml");
     project.write("settings.toml", &settings);
     project.init(&CLUSTER);
     project.write("haproxy.cfg", &(project.read("haproxy.cfg") + "# mine\n"));
@@ -340,11 +346,42 @@ fn later_run_keeps_secrets_edits_and_compatibility_and_updates_the_rest() {
         assert_has(&project.read(name), "10.0.0.4");
     }
     assert_has(&printed, "from haproxy.cfg.new");
-    assert_has(&project.read("settings.toml.new"), "compatibility = \"0.1.5\"");
+    assert_has(&project.read("settings.toml.new"), COMPATIBILITY);
 
     fs::remove_file(project.0.path().join("flotilla/settings.toml")).unwrap();
     project.init(&[]);
-    assert_has(&project.read("settings.toml"), "compatibility = \"0.1.5\"");
+    assert_has(&project.read("settings.toml"), COMPATIBILITY);
+}
+
+#[test]
+fn removed_compatibility_does_not_return() {
+    let project = Project::new();
+    project.init(&[]);
+    let original = project.read("settings.toml");
+    project.write("settings.toml", &(COMPATIBILITY.to_owned() + &original));
+    project.init(&[]);
+    project.write("settings.toml", &original);
+    assert!(!project.init(&["--shared-state"]).contains("compatibility"));
+    for name in ["settings.toml", "init.json"] {
+        assert!(!project.read(name).contains("compatibility"), "{name}");
+    }
+}
+
+#[test]
+fn older_compatibility_is_refused_and_no_file_changes() {
+    let project = Project::new();
+    project.init(&CLUSTER);
+    let older = COMPATIBILITY.replace("0.1.9", "0.1.8") + &project.read("settings.toml");
+    project.write("settings.toml", &older);
+    let before = project.files();
+    for flag in ["--nodes=10.0.0.1,10.0.0.2,10.0.0.4", "--no-recovery"] {
+        let output = project.flotilla().args(["init", flag]).output().unwrap();
+        assert!(!output.status.success(), "{flag}");
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert_has(&error, "0.1.8 is not supported");
+        assert_has(&error, "upgrade steps of 0.2.0 in CHANGELOG.md");
+        assert_eq!(project.files(), before);
+    }
 }
 
 #[test]
@@ -555,45 +592,32 @@ fn shared_state_says_what_a_standby_does_not_know() {
 }
 
 #[test]
-fn pages_avoid_standbys_only_with_the_compatibility_that_has_it() {
+fn pages_avoid_standbys() {
     let project = Project::new();
     project.init(&["--shared-state"]);
     project.init(&CLUSTER);
     assert_has(&project.read("haproxy.cfg"), "GET /socket.io/active\n");
-    let older = project.read("settings.toml").replace("0.1.9", "0.1.7");
-    project.write("settings.toml", &older);
-    project.init(&[]);
-    assert!(!project.read("haproxy.cfg").contains("active"));
 }
 
 #[test]
-fn pages_trust_the_balancers_only_with_the_compatibility_that_has_it() {
+fn pages_trust_the_balancers() {
     let project = Project::new();
     project.init(&["--backend", "python"]);
     project.init(&CLUSTER);
     assert_has(&project.read("flotilla-app.service"), "\nEnvironment=FORWARDED_ALLOW_IPS=");
     assert_has(&project.read("haproxy.cfg"), "del-header SCRIPT_NAME");
-    let older = project.read("settings.toml").replace("0.1.9", "0.1.7");
-    project.write("settings.toml", &older);
-    project.init(&[]);
-    assert!(!project.read("flotilla-app.service").contains("FORWARDED"));
-    assert!(!project.read("haproxy.cfg").contains("SCRIPT_NAME"));
 }
 
 #[test]
-fn balancer_closes_clients_and_deletes_headers_only_with_the_compatibility_that_has_it() {
+fn balancer_closes_clients_of_silent_nodes_and_deletes_headers() {
     let project = Project::new();
     project.init(&["--backend", "python"]);
     project.init(&CLUSTER);
     let parts = ["shutdown-sessions", "L7OKC", "inter 2s", "Forwarded-Ssl", "Forwarded-Protocol"];
-    let found = || parts.map(|part| project.read("haproxy.cfg").contains(part));
-    assert_eq!(found(), [true; 5]);
+    for part in parts {
+        assert_has(&project.read("haproxy.cfg"), part);
+    }
     assert_has(&project.read("haproxy.cfg"), "timeout http-keep-alive 75s");
-    let older = project.read("settings.toml").replace("0.1.9", "0.1.8");
-    project.write("settings.toml", &older);
-    project.init(&[]);
-    assert_eq!(found(), [false; 5]);
-    assert!(!project.read("haproxy.cfg").contains("http-keep-alive"));
 }
 
 #[test]
@@ -607,14 +631,14 @@ fn overridden_secret_gets_a_notice_with_both_places_and_no_value() {
         (&format!("token = '{secret}'"), "FLOTILLA_ADMIN__TOKEN_FILE", "flotilla/token"),
         ("token_file = 'flotilla/token'", "FLOTILLA_ADMIN__TOKEN", &secret),
     ] {
-        project.write("settings.toml", &format!("compatibility = '0.1.8'\n[admin]\n{line}\n"));
+        project.write("settings.toml", &format!("[admin]\n{line}\n"));
         let mut check = project.flotilla();
         check.args(["--check-config", "--config=flotilla/settings.toml"]);
         assert_eq!(check.output().unwrap().stderr, b"");
         let checked = check.env(variable, value).output().unwrap();
         for output in [&checked, &project.flotilla().arg("init").output().unwrap()] {
             let notice = String::from_utf8_lossy(&output.stderr);
-            assert_has(&notice, "notice: flotilla/settings.toml:3: admin.token: has no effect");
+            assert_has(&notice, "notice: flotilla/settings.toml:2: admin.token: has no effect");
             assert_has(&notice, "FLOTILLA_ADMIN__TOKEN");
             assert!(!notice.contains(&secret), "{notice}");
         }

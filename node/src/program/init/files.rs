@@ -10,7 +10,6 @@ use regex::{Captures, Regex};
 use super::Backend;
 use super::folder::Folder;
 use super::machines::{Machines, Nodes};
-use crate::compatibility::Behaviour;
 use crate::config::{FullConfig, Placement};
 use crate::program::terminal::{Failure, random_digits};
 
@@ -42,25 +41,37 @@ impl SettingsChoices {
 /// The lines for `recovery.max_bytes`. `old` is a file that has recovery already. It keeps its value,
 /// or the default, because its machines may lack the memory for a larger window.
 pub(super) fn window_limit(old: Option<&[u8]>) -> String {
-    let Some(old) = old.map(String::from_utf8_lossy) else {
+    let Some(old) = old else {
         return include_str!("templates/window.toml").to_owned();
     };
-    let old = Figment::from(Toml::string(old.trim_start_matches('\u{feff}')));
-    let value = old.extract_inner::<serde_json::Value>("recovery.max_bytes");
+    let value = parse_toml(old).extract_inner::<serde_json::Value>("recovery.max_bytes");
     let Ok(line) = value.map(|value| format!("max_bytes = {value}\n")) else {
         return String::new();
     };
     Some(window_limit(None)).filter(|commented| commented.ends_with(&line)).unwrap_or(line)
 }
 
+/// The `compatibility` that a file of settings names. The loaded settings cannot tell it from the
+/// default.
+pub(super) fn compatibility(file: &[u8]) -> Option<String> {
+    parse_toml(file).extract_inner::<String>("compatibility").ok().filter(|it| !it.is_empty())
+}
+
+fn parse_toml(file: &[u8]) -> Figment {
+    Figment::from(Toml::string(String::from_utf8_lossy(file).trim_start_matches('\u{feff}')))
+}
+
 pub(super) fn settings(
-    compatibility: &str,
+    compatibility: Option<&str>,
     window_limit: &str,
     choices: SettingsChoices,
 ) -> String {
     let recovery = recovery_block(window_limit);
-    let quoted = serde_json::Value::from(compatibility).to_string();
-    let mut text = fill(include_str!("templates/settings.toml"), &[("COMPATIBILITY", &quoted)]);
+    let mut text = include_str!("templates/settings.toml").to_owned();
+    if let Some(version) = compatibility {
+        let quoted = serde_json::Value::from(version).to_string();
+        text += &fill(include_str!("templates/compatibility.toml"), &[("VERSION", &quoted)]);
+    }
     let blocks = [
         // This key must precede all tables.
         (choices.drains_handlers, include_str!("templates/drain-handlers.toml")),
@@ -82,8 +93,7 @@ pub(super) fn with_recovery(old: &[u8]) -> Option<String> {
     let old = str::from_utf8(old).ok()?;
     let line_end = if old.contains("\r\n") { "\r\n" } else { "\n" };
     let text = old.to_owned() + &recovery_block(&window_limit(None)).replace('\n', line_end);
-    let parsed = Figment::from(Toml::string(text.trim_start_matches('\u{feff}')));
-    parsed.extract::<serde_json::Value>().is_ok().then_some(text)
+    parse_toml(text.as_bytes()).extract::<serde_json::Value>().is_ok().then_some(text)
 }
 
 /// Writes the files for production.
@@ -113,11 +123,9 @@ pub(super) fn write_cluster(
     let prometheus = fill(include_str!("templates/prometheus.yml"), &[("TARGETS", &targets)]);
     folder.write("prometheus.yml", &prometheus)?;
     let name = serde_json::to_value(backend)?;
-    let is_cautious = settings.selected_release().has(Behaviour::InstallIsCautious);
     let values = [
         ("BACKEND", name.as_str().unwrap_or_default()),
         ("DOMAIN", domain),
-        ("IS_CAUTIOUS", &is_cautious.to_string()),
         ("PREFERS_OWN_NODE", &prefers_own_node(folder).to_string()),
         // If the application cannot start, `deploy` stops before it has changed another machine.
         ("NODES", &nodes.with_first(*app_on).list(" ", |it| format!("'{it}'"))),
@@ -231,21 +239,10 @@ fn app_unit(backend: Backend, machines: &Machines, settings: &FullConfig) -> Str
         ("VARIABLES", &*variables.join(" ")),
         ("WORKER_URLS", &nodes.list_at(6001, ",", |it| format!("ws://{it}"))),
         ("PUSH_URLS", &nodes.list_at(7001, ",", |it| format!("http://{it}"))),
-        ("TRUSTED_BALANCERS", &trusted_balancers(nodes, settings)),
+        ("BALANCERS", &nodes.list(",", |it| it.to_string())),
         ("RESTART_SECONDS", restart_seconds),
     ];
     fill(include_str!("templates/flotilla-app.service"), &values)
-}
-
-fn trusted_balancers(nodes: &Nodes, settings: &FullConfig) -> String {
-    if !settings.selected_release().has(Behaviour::PagesTrustBalancers) {
-        return String::new();
-    }
-    format!(
-        "\n# The balancers. uvicorn and gunicorn trust X-Forwarded-* only from these addresses.\n\
-         Environment=FORWARDED_ALLOW_IPS={},127.0.0.1,::1",
-        nodes.list(",", |it| it.to_string())
-    )
 }
 
 /// Keeps the timers of a standby from sending its empty state to the clients.
@@ -266,29 +263,19 @@ fn balancer(
     own_worker: &str,
 ) -> String {
     let Machines { nodes, app_on, .. } = machines;
-    // The interval is also the time in which a check must connect. Two checks must outlast a
-    // network that pauses for 2 s.
-    let (silent_nodes, node_interval) =
-        if settings.selected_release().has(Behaviour::BalancerClosesSilentNodes) {
-            (include_str!("templates/silent-nodes.cfg"), "2s")
-        } else {
-            ("", "1s")
-        };
-    let keep_alive = if settings.selected_release().has(Behaviour::BalancerKeepsIdleConnections) {
-        include_str!("templates/keep-alive.cfg")
-    } else {
-        ""
-    };
+    let silent_nodes = include_str!("templates/silent-nodes.cfg");
     let servers = |port, check, interval| {
         let line = |it: SocketAddr| {
             format!("  server {} {it} check port {check} inter {interval}", it.ip())
         };
         nodes.list_at(port, "\n", line)
     };
-    let node_servers = servers(3001, 4001, node_interval);
+    // The interval is also the time in which a check must connect. Two checks must outlast a
+    // network that pauses for 2 s.
+    let node_servers = servers(3001, 4001, "2s");
     let (default_backend, pages) = match backend {
         Backend::Node | Backend::Python => {
-            let options = page_options(backend, settings);
+            let options = page_options(backend);
             let targets = match *app_on {
                 Some(address) => only_page_server(address),
                 None => standby_options(nodes, settings) + &servers(3000, 3000, "1s") + "\n",
@@ -313,7 +300,6 @@ fn balancer(
         ("PATH_PREFIX", &shell_word(&format!("{path}/"))),
         ("UNREADY_RULE", unready_rule),
         ("DEFAULT_BACKEND", default_backend),
-        ("KEEP_ALIVE", keep_alive),
         ("SILENT_NODES", silent_nodes),
         ("OWN_WORKER", own_worker),
         ("NODE_SERVERS", &node_servers),
@@ -324,21 +310,12 @@ fn balancer(
 }
 
 /// HAProxy's lines for the application's own HTTP requests.
-fn page_options(backend: Backend, settings: &FullConfig) -> String {
-    let mut lines = String::new();
-    let release = settings.selected_release();
-    if backend == Backend::Python && release.has(Behaviour::PagesTrustBalancers) {
-        lines += include_str!("templates/python-pages.cfg");
-    }
-    if backend == Backend::Python && release.has(Behaviour::PagesHaveOneScheme) {
-        lines += include_str!("templates/scheme-headers.cfg");
-    }
-    lines
+fn page_options(backend: Backend) -> &'static str {
+    if backend == Backend::Python { include_str!("templates/python-pages.cfg") } else { "" }
 }
 
 fn standby_options(nodes: &Nodes, settings: &FullConfig) -> String {
-    let avoids_standbys = settings.selected_release().has(Behaviour::PagesAvoidStandbys);
-    if settings.placement != Some(Placement::Single) || !avoids_standbys {
+    if settings.placement != Some(Placement::Single) {
         return String::new();
     }
     let path = settings.base.engine.path.trim_end_matches('/');

@@ -20,10 +20,11 @@ const RECORD: &str = "init.json";
 #[serde(default)]
 pub(super) struct Record {
     pub(super) backend: Backend,
+    /// The line of `settings.toml`, in case that file is lost. A rollback to 0.1.11 needs it.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) compatibility: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) drains_handlers: bool,
-    /// An older `init` removes this, together with the setting that it does not know.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_stall_grace: bool,
     pub(super) machines: Option<Machines>,

@@ -1,6 +1,6 @@
 //! The command `init`, which writes the settings of an application, and the files for its cluster.
 //!
-//! The scripts in `templates/` must also work with the packages of older releases.
+//! The scripts in `templates/` must also work with the package of the last release.
 
 mod app_machine;
 mod files;
@@ -16,7 +16,6 @@ use clap::error::ErrorKind;
 use serde::{Deserialize, Serialize};
 
 use super::terminal::{Failure, print_notices};
-use crate::compatibility::Compatibility;
 use crate::config::{FullConfig, Placement, SETTINGS_OF_INIT, SettingsReport};
 use app_machine::AppOn;
 use files::{MERGED_SETTINGS, SECRETS, SETTINGS, SettingsChoices};
@@ -127,7 +126,7 @@ fn write_and_record_settings(
 ) -> Result<FullConfig, Failure> {
     let settings = write_settings(folder, flags, backend)?;
     folder.record.backend = backend;
-    folder.record.compatibility = settings.compatibility.clone().filter(|it| !it.is_empty());
+    folder.record.compatibility = folder.read(SETTINGS)?.as_deref().and_then(files::compatibility);
     folder.record.drains_handlers = settings.drain_handlers;
     Ok(settings)
 }
@@ -185,12 +184,13 @@ fn write_settings(
         },
     };
     if old.is_none() || wanted != found {
-        let recorded = folder.record.compatibility.clone();
-        let kept = old.and_then(|old| old.compatibility).or(recorded);
-        let compatibility = kept.unwrap_or_else(|| Compatibility::newest().to_string());
-        let old_text = folder.read(SETTINGS)?.filter(|_| found.has_recovery);
-        let window_limit = files::window_limit(old_text.as_deref());
-        let text = files::settings(&compatibility, &window_limit, wanted);
+        let old_text = folder.read(SETTINGS)?;
+        let compatibility = match &old_text {
+            Some(text) => files::compatibility(text),
+            None => folder.record.compatibility.clone(),
+        };
+        let window_limit = files::window_limit(old_text.as_deref().filter(|_| found.has_recovery));
+        let text = files::settings(compatibility.as_deref(), &window_limit, wanted);
         if wanted.has_recovery != found.has_recovery {
             // The flag must get its proposal, even if the user has discarded the same one before.
             folder.forget_proposal(SETTINGS, &text);

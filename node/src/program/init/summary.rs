@@ -8,7 +8,6 @@ use super::files::{self, MERGED_SETTINGS, SECRETS, SETTINGS, TOKEN_SECRET, shell
 use super::folder::Folder;
 use super::machine_changes;
 use super::machines::{Machines, Nodes};
-use crate::compatibility::Compatibility;
 use crate::config::{FullConfig, Placement};
 use crate::program::terminal::program_name;
 
@@ -54,13 +53,6 @@ pub(super) fn describe(
             ));
             parts.extend(merged_settings(folder).filter(|_| name == SETTINGS));
         }
-    }
-    if folder.record.compatibility.is_none() {
-        let version = Compatibility::newest();
-        parts.push(format!(
-            "{SETTINGS} has no compatibility, so nodes behave like 0.1.4. For a new application, \
-             make this its first line: compatibility = \"{version}\""
-        ));
     }
     if settings.recovery.is_some() {
         parts.push(RECOVERY.to_owned());

@@ -3,7 +3,6 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # install sets and reads the other variables.
 
 app_unit=/etc/systemd/system/flotilla-app.service
-app_guard=$app_unit.d/other-machine.conf
 
 # Prints the address of a node that is ready.
 ready_node() {
@@ -68,12 +67,6 @@ remove_app() {
     fi
     # deploy --keep-app must not find old code here. The data stays.
     rm -rf /opt/flotilla/{current,releases,good,previous} /etc/flotilla/app.env
-    mkdir -p $app_unit.d
-    cat > $app_guard << END
-# The application runs on another machine. An older install, as from an old checkout, must not start it here too.
-[Unit]
-ConditionPathExists=!$app_machine
-END
 }
 
 # Starts the application on its machine, and removes it from any other.
@@ -84,7 +77,8 @@ place_app() {
     fi
     # After a failed move, systemd must not keep starting the application here.
     if is_moving && [[ ! -e $app_unit ]]; then trap 'remove_app; rm -rf "$stage"' EXIT; fi
-    rm -f $app_guard
+    # The scripts of 0.1.11 write this file, which keeps the unit from starting.
+    rm -f $app_unit.d/other-machine.conf
     replace_app app.env flotilla-app.service
     trap 'rm -rf "$stage"' EXIT
 }

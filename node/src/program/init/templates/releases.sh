@@ -17,9 +17,7 @@ check_application() {
     local link
     # A carriage return does no harm in a comment, and an installed script may work in spite of others.
     if grep -qE $'^(#!)?[^#]*\r' start && ! cmp --silent start /opt/flotilla/current/start; then
-        local problem="start has a carriage return, as in the line ends of Windows. Save it with LF"
-        if $is_cautious; then fail "$problem. Nothing was replaced"; fi
-        say "warning: $problem" >&2
+        fail "start has a carriage return, as in the line ends of Windows. Save it with LF. Nothing was replaced"
     fi
     sh -n start || fail "start must be a shell script"
     if [[ -d app/node_modules/.bin && -n $(find app/node_modules/.bin -type f -print -quit) ]]; then
@@ -192,7 +190,7 @@ delete_unused_releases() {
 
 is_release_ready() { if has_workers; then has_own_worker; else responds "$address" /readyz; fi; }
 
-# A release has no record if it was installed before the cluster had formed, or by an older script.
+# A release has no record if it was installed before the cluster had formed.
 adopt_running_release() {
     is_release /opt/flotilla/current || return 0
     if is_release_ready; then
@@ -206,7 +204,7 @@ adopt_running_release() {
 # The unit of each earlier release reads this file too, and the id of a release does not depend on it.
 prefer_own_node() {
     sed -i '/^FLOTILLA_PREFERRED_NODE=/d' /etc/flotilla/compatibility.env || return
-    [[ ${prefers_own_node-} == true ]] || return 0
+    [[ $prefers_own_node == true ]] || return 0
     echo "FLOTILLA_PREFERRED_NODE=$(host_of "$address"):6001" >> /etc/flotilla/compatibility.env
 }
 
@@ -215,7 +213,7 @@ restart_count() { systemctl show --property=NRestarts --value flotilla-app; }
 wait_for_worker() {
     local end=$((SECONDS + patience)) limit=''
     # Nobody serves the clients of one process meanwhile, so a release that has exited twice gets no more time.
-    [[ -z ${app_on-} ]] || limit=$(($(restart_count) + 2))
+    [[ -z $app_on ]] || limit=$(($(restart_count) + 2))
     until has_own_worker; do
         ((SECONDS < end)) || return 1
         [[ -z $limit ]] || (($(restart_count) < limit)) || return 1
@@ -289,12 +287,15 @@ roll_back() {
         stage_record $record
         replace_app "$stage/app.env" "$stage/flotilla-app.service"
     else
-        program=$release/program node_directory=$release/app run_node /etc/flotilla.env \
-            --config=/etc/flotilla/{cluster,settings,machine}.toml --check-config ||
+        local program=$release/program node_directory=$release/app flags=(--config=/etc/flotilla/{cluster,settings,machine}.toml)
+        run_node /etc/flotilla.env "${flags[@]}" --check-config ||
             fail "the earlier program cannot start with the installed settings. Nothing was replaced"
-        program=$release/program check_quorum
+        [[ -n $(setting compatibility "$(run_node /etc/flotilla.env settings "${flags[@]}" 2> /dev/null)") ]] ||
+            fail "Flotilla 0.1.11 would behave like 0.1.4 with the installed settings. Nothing was replaced." \
+                'Begin settings.toml with the line compatibility = "0.1.9", and run deploy --keep-app first'
+        check_quorum
         restart_node
-        program=$release/program wait_for_node
+        wait_for_node
         record_good_release
     fi
 }
