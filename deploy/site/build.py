@@ -16,7 +16,6 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import http_reference
 import navigation
-import stubs
 from copy_docs import ROOT, relink
 from navigation import DOCS, Entry
 
@@ -98,7 +97,7 @@ def write_sources(folder: Path, rustdoc: Path) -> None:
     if missing := sorted(os.path.relpath(target, ROOT) for target in linked if not target.exists()):
         raise SystemExit(f"links lead to files that do not exist: {', '.join(missing)}")
     files = {target for target in linked if target.is_file() and target.suffix != ".md"}
-    places = {path: folder / place_of(path) for path in (*pages, *files, *navigation.stubs())}
+    places = {path: folder / place_of(path) for path in (*pages, *files)}
     places[OPENAPI] = folder / "docs/openapi.json"
 
     texts = {page: with_pointer(page, relink(page, places)) for page in pages}
@@ -113,9 +112,6 @@ def write_sources(folder: Path, rustdoc: Path) -> None:
         shutil.copyfile(file, places[file])
     for page, text in texts.items():
         (folder / place_of(page)).write_text(text, encoding="utf-8")
-    # mdBook copies these files into the site as they are.
-    for stub in navigation.stubs():
-        places[stub].with_suffix(".html").write_text(stubs.page(relink(stub, places)), encoding="utf-8")
     (folder / "SUMMARY.md").write_text(summary(groups, texts), encoding="utf-8")
 
 

@@ -16,8 +16,6 @@ LAST = [ROOT / "SECURITY.md"]
 BESIDE_CODE = [ROOT / "workers/PROTOCOL.md", ROOT / "workers/client/PROTOCOL.md", ROOT / "proto/FORMATS.md"]
 # This section of the index is no group.
 QUESTIONS = "Common questions"
-# The first line of a file that only forwards the addresses which released programs print.
-STUB = "# Moved\n"
 
 
 @dataclass
@@ -33,10 +31,6 @@ def links(page: Path, text: str | None = None) -> Iterator[tuple[Path, bool]]:
             yield Path(os.path.normpath(page.parent / link)), bool(anchor)
 
 
-def stubs() -> list[Path]:
-    return [page for page in sorted(DOCS.rglob("*.md")) if page.read_text(encoding="utf-8").startswith(STUB)]
-
-
 def rows_of_index() -> Iterator[tuple[str, Path, bool]]:
     """The links of the lists, each with its group. A heading starts a group."""
     group = None
@@ -49,7 +43,7 @@ def rows_of_index() -> Iterator[tuple[str, Path, bool]]:
 
 def groups() -> dict[str, list[Entry]]:
     """Places each page once. Ends the program if a page of docs/ has no place."""
-    placed = {*FIRST, *LAST, *stubs()}
+    placed = {*FIRST, *LAST}
 
     def place(page: Path, entries: list[Entry]) -> None:
         if page.suffix == ".md" and page not in placed:

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { FILES, MANUAL, SITE, STUBS } from "./site.mjs";
+import { FILES, MANUAL, SITE } from "./site.mjs";
 
 /** The links are resolved as if the site were in this folder of a server. */
 const BASE = "https://site.invalid/folder/";
@@ -57,7 +57,7 @@ test("the navigation has each page of the manual", () => {
   assert.deepEqual(listed.map(({ link }) => link).sort(), [...MANUAL].sort());
 });
 
-test("each address that a release prints leads to a page and its anchor", () => {
+test("each address that the last release prints leads to a page and its anchor", () => {
   const addresses = readFileSync(new URL("../../released/addresses.txt", import.meta.url), "utf8").match(/^docs.*/gm);
   const broken = addresses.filter((address) => {
     const [file, anchor] = address.replace(".md", ".html").split("#");
@@ -66,14 +66,9 @@ test("each address that a release prints leads to a page and its anchor", () => 
   assert.deepEqual(broken, []);
 });
 
-test("a stub links to its answer, and the search does not find it", () => {
+test("the index of the search has the sections of the manual", () => {
   const index = read(FILES.find((file) => /^searchindex.*\.js$/.test(file)));
   assert.ok(index.includes('"docs/settings.html#'));
-  assert.ok(STUBS.includes("docs/operating.html"));
-  for (const stub of STUBS) {
-    assert.ok(PAGES.get(stub).links.length > 0, stub);
-    assert.ok(!index.includes(`"${stub}`), stub);
-  }
 });
 
 test("the reference of the HTTP API has each call, field and error code of openapi.json", () => {
