@@ -49,7 +49,7 @@ test-ci: ## What CI runs: the parts of every run and one rotating group, on one 
 test-all: ## All suites, with the options of make test. They also need a browser, servers and the Git history.
 	@$(RUN_ALL) $(PARTS)
 
-test-long: ## The nightly job: new seeds for MINUTES=180 in all, and then the fault table and the suites of the releases.
+test-long: ## The nightly job: new seeds for MINUTES=180 in all, and then the fault table and the long variants.
 	@$(RUN_LONG) $(PARTS)
 
 # ---- Build and measure ----
@@ -122,7 +122,7 @@ DEADLINES ?= $(if $(MINUTES)$(FAULTS)$(ROWS)$(FUZZ_SECONDS),0,1)
 SYSTEMS ?= aarch64-apple-darwin aarch64-unknown-linux-gnu
 # `make quick` names the suites for the changes since this commit.
 SINCE ?= HEAD
-# `make unit-test`, `part-test`, `cluster-test` and `released-test` run only the tests whose names contain this.
+# `make unit-test`, `part-test` and `cluster-test` run only the tests whose names contain this.
 ONLY ?=
 # Options of `make bench`, `make bench-growth`, `make bench-storm`, `make bench-presence`, `make bench-counts`, `make compare` and `make fuzz-test`.
 BENCH_ARGS ?=
@@ -134,10 +134,10 @@ COMPARE_ARGS ?=
 FUZZ_SECONDS ?=
 # 1 lets `make sim-test` compare its build with one without optimisation, which compiles the node once more.
 PLAIN ?=
-# 1 lets `make sim-test` run more seeds, and `make released-test` the examples of each release.
+# 1 lets `make sim-test` run more seeds.
 LONG ?=
 # The programs with which `make bench-counts` compares the node.
-BASELINES ?= target/released/$(lastword $(RELEASES))/optimised
+BASELINES ?= target/released/$(LAST_RELEASE)/optimised
 # Options of `make comeback-test`: see cluster-tests/README.md. `make parity-test` takes SETUP, SEED and MINUTES, and `make soak` and `make test-long` MINUTES.
 SETUP ?=
 SEED ?=
@@ -168,9 +168,9 @@ export FLOTILLA_RAFT__DURABILITY ?= fsync
 endif
 endif
 
-# The commits of the releases, the oldest first.
-RELEASES := $(shell sed -n 's/^"[0-9.]*" = "\([0-9a-f]*\)"$$/\1/p' cluster-tests/released/releases.toml 2> /dev/null)
-# With this, a test fails instead of being skipped if its release is not available.
+# The commit of the last release.
+LAST_RELEASE := $(lastword $(shell sed -n 's/^"[0-9.]*" = "\([0-9a-f]*\)"$$/\1/p' cluster-tests/released/releases.toml 2> /dev/null))
+# With this, a test fails instead of being skipped if the last release is not available.
 ifdef CI
 export FLOTILLA_REQUIRE_RELEASES ?= 1
 endif
@@ -362,10 +362,6 @@ local-build: web-if-possible
 run: local-build ## Starts one node in the foreground, with deploy/single.toml.
 	@exec target/$(PROFILE)/flotilla --config deploy/single.toml --data-dir target/single
 
-workers-check: js-check python-check ## An earlier name of js-check and python-check.
-# An earlier name.
-libraries: test-build
-
 # Cargo skips the build script of a C library that has settings. So the check needs no C compiler for the other system.
 C_LIBRARIES = jemalloc ring_core_$(shell grep -A 1 '^name = "ring"' Cargo.lock | tail -n 1 | cut -d '"' -f 2 | tr . _)_
 
@@ -395,14 +391,14 @@ workflow-lint: ## Checks the workflow for GitHub Actions. Needs actionlint, or m
 	actionlint
 
 # The summary repeats the variables that change what the parts test.
-VARIANT = $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAULTS ROWS MINUTES PLAIN LONG PROFILE FLOTILLA_RELEASES,$(if $(filter-out file undefined,$(origin $(name))),$(name)="$($(name))")))
+VARIANT = $(strip $(foreach name,NODES DELIVERY ONLY FUZZ_SECONDS SETUP SEED FAULTS ROWS MINUTES PLAIN LONG PROFILE,$(if $(filter-out file undefined,$(origin $(name))),$(name)="$($(name))")))
 RUN_PARTS = $(RUNNER) --variant '$(VARIANT)' $(if $(SUITES),--suites $(SUITES)) $(if $(filter 1,$(SKIP_PASSED)),--skip-passed) \
 	$(if $(SHARD),--shard $(SHARD)) $(if $(filter 0,$(DEADLINES)),--no-deadlines)
 
 RUN_ALL = $(RUN_PARTS) $(if $(filter 1,$(SKIP_DAILY)),--tiers=full) $(EXCEPT:%=--except %)
 
 # The parts inherit these variables, and the summary repeats them.
-AS_IN_CI = exec $(MAKE) --no-print-directory PROFILE=dev FLOTILLA_RELEASES=last
+AS_IN_CI = exec $(MAKE) --no-print-directory PROFILE=dev
 
 test-group: ## Only one rotating group of CI; CI_GROUP=2.
 	@$(AS_IN_CI) rotation
@@ -424,14 +420,11 @@ test-release: ## What a release needs besides CI, in about an hour after its bui
 	@$(RUN_PARTS) $(if $(SUITES),,--suites $$(nproc)) $(EXCEPT:%=--except %) --complete --tiers=full,long,named \
 		--groups=1,2,3,4,5,6,release --first long-readme --first release-seeds $(PARTS)
 
-test-release-long: ## From test-long: the whole fault table, all rounds of upgrades, and all suites of the last release.
+test-release-long: ## From test-long: the whole fault table, the timed tests of pages, and the tests of the runner.
 	@$(RUN_LONG) --groups=release-long $(PARTS)
 
 test-variants: ## From test-long: the long variants of the simulation, and of the tests of workers and of scale.
 	@$(RUN_LONG) --groups=variants $(PARTS)
-
-test-older: ## From test-long: the suites and programs of the releases before the last one.
-	@$(RUN_LONG) --groups=older $(PARTS)
 
 REFUSE_SPACE = $(if $(word 2,$(CURDIR)),$(error jemalloc does not compile in a path with a space. Move the project, or run only make test))
 
@@ -460,10 +453,8 @@ programs: tools web ## Builds the programs that the suites of make test-all run.
 # The packages of `make part-test`.
 NODE_ALONE := --package flotilla --package flotilla-macros --features flotilla/planted-bugs
 
-# Builds the newest release. The tests also use each older one whose program is there.
-BUILT_RELEASES = $(if $(filter 1,$(FLOTILLA_REQUIRE_RELEASES)),$(RELEASES),$(lastword $(RELEASES)))
-released-binaries: ## Builds the newest release for the tests; FLOTILLA_REQUIRE_RELEASES=1 builds all.
-	@for commit in $(BUILT_RELEASES); do cluster-tests/released/binary.sh --or-skip "$$commit"; done
+released-binaries: ## Builds the program of the last release for the tests.
+	@cluster-tests/released/binary.sh --or-skip $(LAST_RELEASE)
 
 released-build: programs
 	cluster-tests/released/programs.py build

@@ -26,7 +26,7 @@ env:
   NO_COLOR: "1"
 
 jobs:
-  # Builds the programs of the releases if the cache lacks them. The other jobs take them from there.
+  # Builds the program of the last release if the cache lacks it. The other jobs take it from there.
   releases:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
@@ -38,7 +38,7 @@ jobs:
         with:
           fetch-depth: 0
       - id: key
-        run: echo "key=releases-${{ hashFiles('cluster-tests/released/binary.sh', 'cluster-tests/released/*/state.json') }}" >> "$GITHUB_OUTPUT"
+        run: echo "key=releases-${{ hashFiles('cluster-tests/released/binary.sh', 'cluster-tests/released/releases.toml') }}" >> "$GITHUB_OUTPUT"
       - uses: actions/cache@v5
         with:
           path: target/released/*/flotilla
@@ -65,7 +65,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The tests read the sources of the releases from the history.
+          # The tests read the sources of the last release from the history.
           fetch-depth: 0
       - uses: ./.github/actions/tools
         with:

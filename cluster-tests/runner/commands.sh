@@ -114,13 +114,7 @@ dialect_test() {
   FLOTILLA_APPS='[]' nodes_of "$1" --exec "${in_js[@]}" "${files[@]#"$js/"}"
 }
 
-versions() { sed -n 's/^"\([0-9.]*\)" = "[0-9a-f]*"$/\1/p' "$root/cluster-tests/released/releases.toml"; }
-# Runs the suites of the releases in RELEASE, or of all, that `grep` with these options selects by the last version.
-suites_of_releases() {
-  local chosen
-  chosen=$(xargs -n 1 <<< "${RELEASE:-$(versions)}" | grep -xF "$@" "$(versions | tail -n 1)" | xargs)
-  [ -z "$chosen" ] || RELEASE=$chosen suite released-suites
-}
+last_release() { sed -n 's/^"\([0-9.]*\)" = .*/\1/p' "$root/cluster-tests/released/releases.toml" | tail -n 1; }
 
 # Runs another suite, after its builds.
 suite() { cluster-tests/runner/run_parts.py --direct "$1"; }

@@ -163,9 +163,9 @@ class Tiers(Machine):
     def test_tests_reach_their_own_servers_beside_a_proxy(self) -> None:
         self.script(self.tree / "target/quick/cluster", 'echo "without proxy: $no_proxy $NO_PROXY"')
         self.empty_the_builds()
-        self.assertEqual(self.make("client-daily-test", no_proxy="intranet"), 0, self.output)
+        self.assertEqual(self.make("client-test.daily", no_proxy="intranet"), 0, self.output)
         self.assertRegex(self.output, r"without proxy: (localhost,127\.0\.0\.1,\S+,intranet) \1\n")
-        self.assertEqual(self.make("client-daily-test", no_proxy="*"), 0, self.output)
+        self.assertEqual(self.make("client-test.daily", no_proxy="*"), 0, self.output)
         self.assertIn("without proxy: * \n", self.output)
 
     def test_all_runs_each_suite_once_and_the_daily_tests_name_the_rest(self) -> None:
@@ -182,13 +182,11 @@ class Tiers(Machine):
         always = self.suites_of("test-ci", "CI_GROUP=4") - groups[3]
         self.assertIn("make test-group CI_GROUP=4\n", self.output)
         self.assertLessEqual(set(IN_EVERY_RUN.split()), always)
-        left_out = ["fuzz-test", "released-suites-test", "slow-unit-test"]
+        left_out = ["fuzz-test", "slow-unit-test"]
         rotating = [name for group in groups for name in group]
         self.assertCountEqual([*always - REPLACED, *rotating, *left_out], self.suites_of("test-all"))
-        own = ["long-readme", "release-seeds", "release-suites", "release-faults", "release-upgrades"]
-        self.assertCountEqual(
-            [*rotating, "released-suites-test", *own], [*self.suites_of("test-release"), "runner-test"]
-        )
+        own = ["long-readme", "release-seeds", "release-faults"]
+        self.assertCountEqual([*rotating, *own], [*self.suites_of("test-release"), "runner-test"])
 
     def test_release_check_builds_first_begins_with_new_seeds_and_resumes(self) -> None:
         self.empty_the_parts()
@@ -228,7 +226,7 @@ class Tiers(Machine):
 
     def test_shorter_commands_have_each_long_part_once(self) -> None:
         self.empty_the_parts()
-        commands = ["test-seeds", "test-release", "test-release-long", "test-variants", "test-older"]
+        commands = ["test-seeds", "test-release", "test-release-long", "test-variants"]
         ran = [name for command in commands for name in self.suites_of(command) if "long" in name]
         self.assertCountEqual([*ran, "long-systems"], self.suites_of("test-long"))
 
@@ -243,7 +241,7 @@ class Tiers(Machine):
     def test_named_suite_includes_its_daily_part(self) -> None:
         self.empty_the_parts()
         self.assertEqual(self.suites_of("test", "PARTS=push-test"), {"push-test", "push-test.daily"})
-        self.assertEqual(self.suites_of("test", "PARTS=cluster-daily-test"), {"cluster-test"})
+        self.assertEqual(self.suites_of("test", "PARTS=cluster-test.full"), {"cluster-test"})
 
     def test_suite_gets_its_variables_and_goes_on_after_a_failed_command(self) -> None:
         self.script(self.tree / "target/programs/cluster", 'echo "ran $*"; case "$*" in *raw/*) exit 1;; esac')
@@ -306,14 +304,11 @@ class Releases(Machine):
         self.assertEqual(self.make("test", "PARTS=released-binaries"), 0, self.output)
         self.assertRegex(self.output, "SKIPPED in released-binaries: .*git fetch --unshallow")
 
-    def test_only_the_newest_release_is_needed_but_ci_needs_all(self) -> None:
-        for commit in RELEASES[1:]:
-            self.script(self.tree / "target/released" / commit / "flotilla")
-        self.assertEqual(self.make("released-binaries"), 0)
-        self.assertEqual(self.output, f"{self.tree}/target/released/{RELEASES[-1]}/flotilla\n")
+    def test_ci_needs_the_last_release_and_no_other(self) -> None:
         for variables in ({"CI": "true"}, {"FLOTILLA_REQUIRE_RELEASES": "1"}):
             self.assertEqual(self.make("released-binaries", **variables), 2)
-            self.assertIn(f"the release {RELEASES[0]} cannot be built", self.output)
-        self.script(self.tree / "target/released" / RELEASES[0] / "flotilla")
+            self.assertIn(f"the release {RELEASES[-1]} cannot be built", self.output)
+        program = self.tree / "target/released" / RELEASES[-1] / "flotilla"
+        self.script(program)
         self.assertEqual(self.make("released-binaries", CI="true"), 0)
-        self.assertEqual(re.findall(r"released/(\w+)/flotilla", self.output), RELEASES)
+        self.assertEqual(self.output, f"{program}\n")

@@ -150,11 +150,11 @@ def sizes_of(name: str, entry: dict[str, Any]) -> list[Part]:
 
 
 def read_parts(table: dict[str, Any]) -> tuple[dict[str, Part], dict[str, str]]:
-    """Returns the parts, and their other names."""
+    """Returns the parts, and the suite for each `NAME.SIZE` that runs the suite's own commands."""
     parts = [Part(name, **fields) for name, fields in table["builds"].items()]
     parts += [part for name, entry in table["suites"].items() for part in sizes_of(name, entry)]
     sizes = {f"{part.name}.{part.tier}": part.name for part in parts if part.help and part.tier in SIZES}
-    return {part.name: part for part in parts}, sizes | table.get("aliases", {})
+    return {part.name: part for part in parts}, sizes
 
 
 def descendants(root: int) -> list[int]:
@@ -255,7 +255,6 @@ def print_suites(table: dict[str, Any]) -> None:
     for name, entry in sorted(table["suites"].items()):
         sizes = ", ".join(size for size in SIZES if size in entry)
         print(f"  make {name:22} {entry['help']}", *([f"[{sizes}]"] if sizes else []))
-    print("\nEarlier names", *(f"  make {old:22} {new}" for old, new in table["aliases"].items()), sep="\n")
 
 
 def shard(parts: dict[str, Part], names: list[str], number: int, count: int) -> list[str]:
@@ -497,12 +496,12 @@ def main() -> int:
     if options.list:
         print_suites(table)
         return 0
-    parts, aliases = read_parts(table)
-    names = [aliases.get(name, name) for name in options.parts]
-    excepted = [aliases.get(name, name) for name in options.excepted]
+    parts, sizes = read_parts(table)
+    names = [sizes.get(name, name) for name in options.parts]
+    excepted = [sizes.get(name, name) for name in options.excepted]
     unknown = [name for name in names + excepted + options.first if name not in parts]
     tools_table = options.table.with_name("tools.toml")
-    direct = aliases.get(options.direct, options.direct)
+    direct = sizes.get(options.direct, options.direct)
     if direct and not (direct in parts and parts[direct].run):
         close = difflib.get_close_matches(direct, parts, n=1, cutoff=0.8)
         similar = f"Did you mean {close[0]}? " if close else ""

@@ -75,9 +75,6 @@ background = true
 [suites.patient]
 run = ["trap 'exit 0' INT; echo waits; read -r line; echo $line; while :; do sleep 0.01; done", "echo second"]
 minutes = 0.0001
-
-[aliases]
-old-name = "sized.daily"
 """
 
 
@@ -145,8 +142,8 @@ class Runner(unittest.TestCase):
         self.assertEqual(self.run_parts("build", "lonely", "lint"), (0, ["build", "lonely"]))
         self.assertRegex(self.output, r"(?s)== lint starts.*build has passed.*== lonely starts")
 
-    def test_size_is_selected_by_its_tier_its_name_or_an_earlier_name(self) -> None:
-        for arguments in (["--tiers=daily"], ["sized.daily"], ["old-name"], ["--direct=old-name"]):
+    def test_size_is_selected_by_its_tier_or_its_name(self) -> None:
+        for arguments in (["--tiers=daily"], ["sized.daily"], ["--direct=sized.daily"]):
             self.assertEqual(self.run_parts(*arguments), (0, ["build", "sized.daily"]))
         self.assertEqual(self.run_parts("--direct=sized.full"), (1, ["build", "sized.daily", "sized", "second"]))
         self.environment["MINUTES"] = "19"
@@ -295,10 +292,10 @@ class Runner(unittest.TestCase):
 class Table(unittest.TestCase):
     def setUp(self) -> None:
         self.table = tomllib.loads((HERE / "parts.toml").read_text())
-        self.parts, self.aliases = read_parts(self.table)
+        self.parts, self.sizes = read_parts(self.table)
         rules = re.findall(r"(?m)^([a-z%-]+):(?!=| export)([^#\n]*)", (ROOT / "Makefile").read_text())
         self.rules = {name: prerequisites.split() for name, prerequisites in rules}
-        self.commands = {*self.rules, *self.parts, *self.aliases}
+        self.commands = {*self.rules, *self.parts, *self.sizes}
 
     def needs(self, name: str) -> set[str]:
         return with_needs(self.parts, self.parts[name].needs)
@@ -310,7 +307,7 @@ class Table(unittest.TestCase):
         builds = set(self.table["builds"])
         self.assertEqual(set(self.parts) & set(self.rules), builds)
         self.assertEqual({name for name in self.rules if name.endswith("-test")}, {"part-test"})
-        self.assertLessEqual(set(self.aliases.values()), set(self.parts))
+        self.assertLessEqual(set(self.sizes.values()), set(self.parts))
         for name, part in self.parts.items():
             self.assertLessEqual(self.needs(name), builds, name)
             self.assertNotRegex(" ".join(part.run), r"\b(make|npm)\b", name)
@@ -330,7 +327,7 @@ class Table(unittest.TestCase):
             name.replace("NAME", "%") for name in re.findall(r"(?m)^  make (\S+) +\S", self.make("help", "ALL=1"))
         }
         described = re.findall(r"(?m)^([a-z%-]+):.*## ", (ROOT / "Makefile").read_text())
-        self.assertEqual(listed, {*described, *self.table["suites"], *self.table["aliases"]})
+        self.assertEqual(listed, {*described, *self.table["suites"]})
 
     def test_each_part_of_test_all_has_its_usual_cpu_time(self) -> None:
         lacking = [name for name, part in self.parts.items() if part.tier in ("daily", "full") and part.cpu is None]
@@ -365,21 +362,6 @@ class Table(unittest.TestCase):
             return set(subprocess.check_output(command, cwd=ROOT, text=True).replace(" (*)", "").splitlines())
 
         self.assertEqual(features("part-test") - features("test-build"), set())
-
-    def test_released_commands_and_options_remain(self) -> None:
-        today = self.make("--print-data-base", "help")
-        releases = tomllib.loads((ROOT / "cluster-tests/released/releases.toml").read_text())["releases"]
-        for commit in releases.values():
-            shown = subprocess.run(["git", "show", f"{commit}:Makefile"], cwd=ROOT, capture_output=True, text=True)
-            if shown.returncode != 0:
-                self.skipTest("needs the Git history")
-            table = ["git", "show", f"{commit}:cluster-tests/runner/parts.toml"]
-            parts = subprocess.run(table, cwd=ROOT, capture_output=True, text=True).stdout
-            commands = re.findall(r"(?m)^([a-z%-]+):.*## ", shown.stdout)
-            commands += re.findall(r"(?m)^\[(?:parts|suites)\.(.*)\]", parts)
-            self.assertEqual(set(commands) - self.commands, set(), commit)
-            lost = set(re.findall(r"(?m)^(\w+) \?=", shown.stdout)) - set(re.findall(r"(?m)^(\w+) :?=", today))
-            self.assertEqual(lost, set(), commit)
 
     def test_each_tool_is_declared_and_used(self) -> None:
         used = {tool for part in self.parts.values() for tool in part.tools}
