@@ -8,7 +8,7 @@ from .auth import visible_auth
 from .confirmations import Confirmations
 from .connect_frame import Connect
 from .failures import advice, should_retry
-from .life import HANDOVER, Cause, Origin, Phase
+from .life import HANDOVER, SERVED, Cause, Origin, Phase
 from .link_core import Node
 from .members import FIRST_ASK, Members
 from .open_events import CONNECTION_FAILED, HANDLER_FAILED, LOGIN_FAILED, NO_LISTENER, SOCKET_ENDED, OpenEvents
@@ -73,6 +73,7 @@ class Dispatcher:
         self._touched: set[Socket] = set()
         # The ids of connected sockets that a handler has refused once, the oldest first.
         self._sent_back: dict[str, None] = {}
+        self._is_released = False
         self._note_node(node)
 
     def _note_node(self, node: Node) -> None:
@@ -295,6 +296,11 @@ class Dispatcher:
                 if not isinstance(socket.data, dict):
                     log.exception("the data of socket %s cannot be saved. Keep only JSON in it", socket.id)
 
+    def remaining_sockets(self) -> list[Socket]:
+        """The accepted sockets that no other worker can have yet. Any thread may call it."""
+        sockets = [] if self._is_released else list(self._sockets.values())
+        return [socket for socket in sockets if socket._life.phase in SERVED]
+
     def close_connections(self, _waited: float) -> bool:
         return True
 
@@ -320,6 +326,7 @@ class Dispatcher:
                 self._end_socket(socket, Cause.HANDED_OVER)
 
     def note_release(self) -> None:
+        self._is_released = True
         self._emits.note_release()
 
     def has_queued_ends(self) -> bool:

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Any, TypedDict
 
+from .namespaces import check_namespace
 from .outbox import Outbox
 from .payload import Frame, room_name, room_names
 from .presence import has_presence
@@ -44,8 +45,7 @@ def member_rooms(to: object, namespace: str, is_narrowed: bool) -> list[str]:
     """Checks the target of a call. Members are users, so nothing can select among their sockets."""
     if to is None or is_narrowed:
         raise ClusterError('members takes only rooms and a namespace, as in members(to="doc:7")', BAD_TARGET)
-    if not namespace.startswith("/"):
-        raise ValueError(f"A namespace starts with a slash: /{namespace}")
+    check_namespace(namespace)
     return room_names(to)
 
 

@@ -9,6 +9,11 @@ if TYPE_CHECKING:
 MAX_NAMED = 32
 
 
+def check_namespace(namespace: str) -> None:
+    if not namespace.startswith("/"):
+        raise ValueError(f"A namespace starts with a slash: /{namespace}")
+
+
 class Namespaces:
     def __init__(self, served: Callable[[], Collection[str]]) -> None:
         """`served` returns the names. `*` stands for any."""

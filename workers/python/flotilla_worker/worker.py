@@ -16,7 +16,7 @@ from .link import Uplink
 from .link_core import Node
 from .link_reports import LinkReports
 from .members import Members, RoomMember, member_rooms, wait_with_asyncio
-from .namespaces import Namespaces
+from .namespaces import Namespaces, check_namespace
 from .outbox import Outbox
 from .payload import Payload, encode_args, encode_frame, frame_with_args, room_names
 from .presence import P, Presence, check_handler
@@ -28,6 +28,10 @@ from .streams import Streams
 H = TypeVar("H", bound=Handler)
 Rooms = str | int | Iterable[str | int]
 RUN_ADVICE = "Call `await socket.drain()` or `await asyncio.sleep(0.001)` after each emit"
+ONLY_OWN_SOCKETS = (
+    "this worker is stopping, so disconnect_sockets() without `to` or `session` ends only the sockets that it has not "
+    "handed over. Remove the call from the shutdown code, or name a room"
+)
 
 
 class Worker:
@@ -44,6 +48,7 @@ class Worker:
         self._dispatcher: Dispatcher | None = None
         self._fetches = Fetches(self.linked)
         self._is_serving = False
+        self._has_warned_of_disconnect = False
         self._emits = StandbyEmits(log)
         self._confirmations = Confirmations()
         self._runs = EmitRuns(log)
@@ -152,7 +157,19 @@ class Worker:
         session: Filter | None = None,
         close: bool = False,
     ) -> None:
-        self._select("sockets_disconnect", namespace, to, skip, session, close)
+        """After `stop` or a stop signal, a call without `to` and `session` spares the clients of other workers."""
+        if to is not None or session is not None or not self._uplink.is_stopping:
+            self._select("sockets_disconnect", namespace, to, skip, session, close)
+            return
+        check_namespace(namespace)
+        self._require_serving()
+        if not self._has_warned_of_disconnect:
+            self._has_warned_of_disconnect = True
+            log.warning(ONLY_OWN_SOCKETS)
+        skipped = room_names(skip)
+        for socket in self._dispatcher.remaining_sockets() if self._dispatcher else ():
+            if socket.namespace == namespace and socket.rooms.isdisjoint(skipped):
+                socket.disconnect(close=close)
 
     async def fetch_sockets(
         self, *, to: Rooms | None = None, skip: Rooms = (), namespace: str = "/", session: Filter | None = None
@@ -198,8 +215,7 @@ class Worker:
 
     def _selection(self, kind: str, namespace: str, to: Rooms | None, skip: Rooms, last: object) -> Payload | None:
         """Returns `None` if `to` selects nobody."""
-        if not namespace.startswith("/"):
-            raise ValueError(f"A namespace starts with a slash: /{namespace}")
+        check_namespace(namespace)
         rooms = [] if to is None else room_names(to)
         return encode_frame(kind, namespace, rooms, room_names(skip), last) if rooms or to is None else None
 

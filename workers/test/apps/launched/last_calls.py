@@ -23,6 +23,7 @@ if KIND == "worker":
         for socket in streams:
             socket.disconnect()
         await worker.sockets_leave("staff", to="banned")
+        worker.disconnect_sockets()
         worker.disconnect_sockets(to="banned")
         worker.emit("bye")
         os._exit(0)
