@@ -255,9 +255,7 @@ test("another worker sees socket.data that was changed through a kept reference"
   await until("the second status", async () => (await status()) === "away");
 });
 
-test("with 0.1.5, a server-side event does not wait for workers that lack its namespace", async (t) => {
-  process.env.FLOTILLA_COMPATIBILITY = "0.1.5";
-  t.after(() => delete process.env.FLOTILLA_COMPATIBILITY);
+test("a server-side event does not wait for workers that lack its namespace", async (t) => {
   const [asker, answerer] = [await serve(t), await serve(t), await serve(t)];
   answerer.of("/team-1").on("count", (answer) => answer(7));
   await until("all workers", async () => (await asker.sockets.adapter.serverCount()) === 3);

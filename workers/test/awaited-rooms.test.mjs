@@ -1,4 +1,4 @@
-// An awaited join or leave in Node.js, and the second run after a handover. The node is scripted, except in the last test.
+// `confirmRooms` in Node.js, and the second run after a handover. The node is scripted, except in the last test.
 
 import assert from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
@@ -10,18 +10,16 @@ import { scriptedNode } from "./lib/scripted.mjs";
 import { serve } from "./lib/servers.mjs";
 
 const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
-const FEATURES = ["sessions", "confirmed_rooms"];
 
 function connect(s, { c = s, stage = 0, rooms = [], data = {}, session = {} } = {}) {
   return ["connect", s, c, `s${s}`, "/", stage, {}, { ...CONNECTION, id: `c${c}` }, rooms, data, session];
 }
 
-async function start(t, welcome, drainTimeout = 0) {
+async function start(t, drainTimeout = 0) {
   const node = await scriptedNode(t);
   const io = new Server({ flotilla: { url: node.workersUrl, drainTimeout } });
   t.after(() => io.close());
-  const settings = { compatibility: "0.1.5", features: FEATURES, max_data_bytes: 10_000, ...welcome };
-  const [link] = await Promise.all([node.link(settings), io.start()]);
+  const [link] = await Promise.all([node.link({ max_data_bytes: 10_000 }), io.start()]);
   const warnings = [];
   const note = ({ message }) => warnings.push(message);
   process.on("warning", note);
@@ -57,6 +55,7 @@ function listenAfter(io, change) {
   return seen;
 }
 
+const confirmedJoin = (socket, room = "deck") => socket.server.confirmRooms(socket.join(room));
 const say = (s, text) => ["event", s, ["say", text], 0, 0];
 const hasSeen = async (seen, expected) => {
   await until("the listeners", () => seen.length >= expected.length);
@@ -66,13 +65,13 @@ const hasSeen = async (seen, expected) => {
 for (const [name, change] of Object.entries({
   join: (socket) => socket.join("deck"),
   leave: (socket) => socket.leave("deck"),
-  "two joins at once": (socket) => Promise.all([socket.join("deck"), socket.join("hold")]),
+  "two joins at once": (socket) => [socket.join("deck"), socket.join("hold")],
   socketsJoin: ({ server }) => server.in("others").socketsJoin("deck"),
   socketsLeave: ({ nsp }) => nsp.socketsLeave("deck"),
 })) {
-  test(`${name}: the await ends at the confirmation, and later listeners miss nothing`, async (t) => {
+  test(`${name}: confirmRooms ends at the confirmation, and later listeners miss nothing`, async (t) => {
     const { io, link, admit, sync } = await start(t);
-    const seen = listenAfter(io, change);
+    const seen = listenAfter(io, (socket) => io.confirmRooms(change(socket)));
     await admit(1, say(1, "a"), say(1, "b"), ["disconnected", 1, "transport close"], ["closed", 1, "transport close"]);
     const question = (await sync()).findLast(([kind]) => kind === "sockets_join");
     assert.deepEqual(question.slice(0, 5), ["sockets_join", "/", [], [], []]);
@@ -82,8 +81,8 @@ for (const [name, change] of Object.entries({
   });
 }
 
-test("with 0.1.6, no other handler runs inside a join or a leave", async (t) => {
-  const { io, link, admit, sync } = await start(t, { compatibility: "0.1.6" });
+test("no other handler runs inside a join or a leave", async (t) => {
+  const { io, link, admit, sync } = await start(t);
   const seen = [];
   io.on("connection", (socket) =>
     socket.on("say", async (text) => {
@@ -100,19 +99,17 @@ test("with 0.1.6, no other handler runs inside a join or a leave", async (t) => 
   assert.deepEqual(seen, ["a", "a", "b", "b"]);
 });
 
-for (const compatibility of [null, "0.1.5", "0.1.6"]) {
-  test(`with ${compatibility}, each confirmRooms waits for the cluster, and later listeners miss nothing`, async (t) => {
-    const { io, admit, confirm } = await start(t, { compatibility });
-    const seen = listenAfter(io, async (socket) => {
-      for (const room of ["deck", "hold"]) await io.confirmRooms(socket.join(room));
-    });
-    await admit(1, say(1, "a"));
-    await confirm();
-    await confirm();
-    assert.deepEqual(seen, []);
-    await hasSeen(seen, ["changed s1", "a"]);
+test("each confirmRooms waits for the cluster, and later listeners miss nothing", async (t) => {
+  const { io, admit, confirm } = await start(t);
+  const seen = listenAfter(io, async (socket) => {
+    for (const room of ["deck", "hold"]) await confirmedJoin(socket, room);
   });
-}
+  await admit(1, say(1, "a"));
+  await confirm();
+  await confirm();
+  assert.deepEqual(seen, []);
+  await hasSeen(seen, ["changed s1", "a"]);
+});
 
 test("confirmRooms returns without a cluster", async () => {
   assert.equal(await new Server({ flotilla: false }).confirmRooms(), undefined);
@@ -122,8 +119,8 @@ test("events wait for a series of changes, but the events of other clients do no
   const { io, link, admit, confirm, sync } = await start(t);
   const seen = listenAfter(io, async (socket) => {
     if (socket.id === "s2") return;
-    await socket.join("deck");
-    await io.in("others").socketsJoin("deck");
+    await confirmedJoin(socket);
+    await io.confirmRooms(io.in("others").socketsJoin("deck"));
   });
   await admit(2);
   await admit(1, say(1, "held"), say(2, "free"));
@@ -137,7 +134,7 @@ test("events wait for a series of changes, but the events of other clients do no
 
 test("a client that leaves a namespace and enters it again keeps that order", async (t) => {
   const { io, link, admit, confirm } = await start(t);
-  const seen = listenAfter(io, (socket) => socket.id === "s1" && socket.join("deck"));
+  const seen = listenAfter(io, (socket) => socket.id === "s1" && confirmedJoin(socket));
   await admit(1, ["disconnected", 1, "client namespace disconnect"], connect(2, { c: 1 }));
   await confirm();
   await link.take("accept");
@@ -145,37 +142,22 @@ test("a client that leaves a namespace and enters it again keeps that order", as
   await hasSeen(seen, ["changed s1", "client namespace disconnect", "changed s2", "again"]);
 });
 
-test("a node without confirmations gets a fetch", async (t) => {
-  const { io, link, admit } = await start(t, { features: [] });
+test("nothing waits without confirmRooms, in a handler or in the middleware", async (t) => {
+  const { io, admit, sync } = await start(t);
+  io.use(async (socket, next) => next(await socket.join("early")));
   const seen = listenAfter(io, (socket) => socket.join("deck"));
   await admit(1, say(1, "a"));
-  const ask = (await link.take("fetch"))[4];
-  assert.deepEqual(seen, []);
-  link.send(["sockets", ask, [], true]);
-  await hasSeen(seen, ["changed s1", "a"]);
-});
-
-test("nothing waits without the setting, without an await, or in the middleware", async (t) => {
-  for (const [compatibility, change] of [
-    [null, (socket) => socket.join("deck")],
-    ["0.1.5", (socket) => void socket.join("deck")],
-  ]) {
-    const { io, admit, sync } = await start(t, { compatibility });
-    io.use(async (socket, next) => next(await socket.join("early")));
-    const seen = listenAfter(io, change);
-    await admit(1, say(1, "a"));
-    assert.deepEqual(
-      (await sync()).filter(([kind]) => kind !== "data"),
-      [["join", 1, ["deck"]]],
-    );
-    assert.deepEqual(seen, ["changed s1", "a"]);
-  }
+  assert.deepEqual(
+    (await sync()).filter(([kind]) => kind !== "data"),
+    [["join", 1, ["deck"]]],
+  );
+  assert.deepEqual(seen, ["changed s1", "a"]);
 });
 
 test("a failed change resolves with a warning, and a report of the rooms is not held", async (t) => {
   const { io, link, admit, confirm, warns } = await start(t);
   const seen = listenAfter(io, async (socket) => {
-    await socket.join("deck");
+    await confirmedJoin(socket);
     seen.push(socket.rooms.has("deck"));
   });
   await admit(1, say(1, "a"));
@@ -188,25 +170,22 @@ test("a failed change resolves with a warning, and a report of the rooms is not 
 
 test("a lost link ends the wait, and the held events come before the disconnect", async (t) => {
   const { io, node, link, admit, sync } = await start(t);
-  const seen = listenAfter(io, async (socket) => {
-    await socket.join("deck");
-    await socket.join("hold");
-  });
+  const seen = listenAfter(io, confirmedJoin);
   await admit(1, say(1, "a"));
   await sync();
   link.ws.terminate();
   await hasSeen(seen, ["changed s1", "a", "transport close"]);
 
-  const change = io.socketsJoin("deck").then(() => "confirmed");
-  const next = await node.link({ compatibility: "0.1.5" });
+  const change = io.confirmRooms(io.socketsJoin("deck")).then(() => "confirmed");
+  const next = await node.link();
   await next.take("sockets_join");
   next.send(["sockets", (await next.take("fetch"))[4], [], true]);
   assert.equal(await within("the change", change), "confirmed");
 });
 
 test("a stopping worker releases its clients only after their held events", async (t) => {
-  const { io, link, admit, sync } = await start(t, {}, 600_000);
-  const seen = listenAfter(io, (socket) => socket.join("deck"));
+  const { io, link, admit, sync } = await start(t, 600_000);
+  const seen = listenAfter(io, confirmedJoin);
   await admit(1, say(1, "a"));
   const question = (await sync()).findLast(([kind]) => kind === "sockets_join")[5];
   // Each look at the clock takes 100 ms, so the worker's short wait for running handlers ends soon.
@@ -224,12 +203,7 @@ test("a stopping worker releases its clients only after their held events", asyn
 test("a flood of events is not held without a limit", async (t) => {
   const { io, admit, sync, confirm, warns } = await start(t);
   let count = 0;
-  io.on("connection", (socket) =>
-    socket
-      .on("say", () => count++)
-      .join("deck")
-      .then(Boolean),
-  );
+  io.on("connection", (socket) => confirmedJoin(socket.on("say", () => count++)));
   await admit(1, ...Array.from({ length: 1030 }, () => say(1, "a")));
   await warns(/more than 1024 wait/);
   await confirm();
@@ -237,9 +211,9 @@ test("a flood of events is not held without a limit", async (t) => {
   await sync();
 });
 
-test("a socket from another worker gets its events after an awaited join", async (t) => {
+test("a socket from another worker gets its events after a confirmed join", async (t) => {
   const { io, link, confirm } = await start(t);
-  const seen = listenAfter(io, (socket) => socket.join("deck"));
+  const seen = listenAfter(io, confirmedJoin);
   link.send(connect(1, { stage: 1 }));
   await confirm();
   await link.take("accept");
@@ -248,8 +222,8 @@ test("a socket from another worker gets its events after an awaited join", async
 });
 
 /** The backend has removed the room "staff" and the role. */
-async function takeOver(t, compatibility, data) {
-  const started = await start(t, { compatibility, features: ["sessions"] });
+async function takeOver(t, data) {
+  const started = await start(t);
   started.io.use((socket, next) => next(socket.setSession({ role: "admin" })));
   started.io.on("connection", async (socket) => {
     await new Promise(setImmediate);
@@ -268,7 +242,7 @@ const WRITES = ["set_session", "join", "leave", "join", "sockets_join"];
 const writesIn = (frames) => frames.map(([kind]) => kind).filter((kind) => WRITES.includes(kind));
 
 test("a second run restores no room and no session value, while the writes of other code count", async (t) => {
-  const { link, socket, sync, warns } = await takeOver(t, "0.1.5");
+  const { link, socket, sync, warns } = await takeOver(t);
   assert.deepEqual(await sync(), []);
   assert.deepEqual(socket.rooms, new Set(["s1", 7, "given"]));
   assert.deepEqual(socket.session, { user: "ann" });
@@ -317,46 +291,30 @@ test("callbacks with the async context of another socket are judged by the socke
   ]);
 });
 
-test("by default, a worker that lacks a namespace gives no answer, which a released asker would misread", async (t) => {
-  const { link, sync } = await start(t, { compatibility: null });
-  const answers = [];
-  link.ws.on("message", (text) => answers.push(...JSON.parse(text).filter((frame) => frame[0] === "server_answer")));
-  link.send(["server_event", "/team-1", ["count"], 7]);
-  await sync();
-  assert.deepEqual(answers, [["server_answer", 1, [true]]]);
-});
-
-test("without the setting, the writes of a second run count, with a warning", async (t) => {
-  const { sync, warns } = await takeOver(t, null);
-  assert.deepEqual(writesIn(await sync()), WRITES);
-  await warns(/has changed the rooms of a socket/);
-  await warns(/has changed the session of a socket/);
-});
-
 test("the writes count if the previous worker has died in the first run", async (t) => {
   const { io, link, admit, confirm } = await start(t);
-  listenAfter(io, (socket) => socket.join("deck"));
+  listenAfter(io, confirmedJoin);
   await admit(1);
   const [, , unfinished] = await until("the note", () => link.frames.find(([kind]) => kind === "data"));
   await confirm();
   link.frames.length = 0;
   const [, , finished] = await link.take("data");
-  assert.deepEqual(writesIn(await (await takeOver(t, "0.1.5", unfinished)).sync()), WRITES);
-  assert.deepEqual(writesIn(await (await takeOver(t, "0.1.5", finished)).sync()), []);
+  assert.deepEqual(writesIn(await (await takeOver(t, unfinished)).sync()), WRITES);
+  assert.deepEqual(writesIn(await (await takeOver(t, finished)).sync()), []);
 });
 
 const cluster = new Cluster();
 after(() => cluster.stop());
 
-test("on three nodes, another worker's emit sees an awaited change, and a handover restores nothing", async (t) => {
-  const { nodes } = await cluster.start(3, { compatibility: "0.1.5" });
+test("on three nodes, another worker's emit sees a confirmed change, and a handover restores nothing", async (t) => {
+  const { nodes } = await cluster.start(3);
   const first = await serve(t, cluster, { node: nodes[1] });
   async function handle(socket) {
     socket.setSession({ role: "admin" });
-    await socket.join("staff");
+    await confirmedJoin(socket, "staff");
     socket.on("state", (ack) => ack([[...socket.rooms].slice(1), socket.session ?? null]));
     socket.on("change", async (change, room, ack) => {
-      await socket[change](room);
+      await socket.server.confirmRooms(socket[change](room));
       second.to(room).emit("said", `${change} ${room}`);
       await second.in(room).fetchSockets();
       ack();
@@ -372,7 +330,7 @@ test("on three nodes, another worker's emit sees an awaited change, and a handov
   for (const room of rooms) for (const change of ["join", "leave"]) await ask(client, "change", change, room);
 
   first.sockets.sockets.get(client.id).setSession({ role: undefined });
-  await first.socketsLeave("staff");
+  await first.confirmRooms(first.socketsLeave("staff"));
   await first.close();
   assert.deepEqual(await ask(client, "state"), [[], null]);
   second.to("staff").emit("said", "for the staff");

@@ -4,15 +4,14 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { WebSocketClient } from "../node/lib/websocket.js";
 import { until } from "./lib/cluster.mjs";
-import { COMPATIBILITY } from "./lib/compatibility.mjs";
 import { admit, connectFrame, scriptedServer, sync } from "./lib/scripted-server.mjs";
 
 const events = (count) => Array.from({ length: count }, (_, index) => ["event", 1, ["work"], 0, index + 1]);
 const acks = (frames) => frames.filter(([kind]) => kind === "ack").length;
 
 /** Each call of `work` takes a second, and adds to `runs` how many messages and pongs have left before it. */
-async function busyServer(t, flotilla, compatibility = COMPATIBILITY) {
-  const server = await scriptedServer(t, { timeout_ms: 1e9, compatibility }, { flotilla });
+async function busyServer(t, flotilla) {
+  const server = await scriptedServer(t, { timeout_ms: 1e9 }, { flotilla });
   const socket = await admit(server.io, server.link, 1);
   await sync(server.link);
   const runs = [];
@@ -93,37 +92,31 @@ test("the backlog of a lost link is left to the next worker", async (t) => {
   assert.equal(runs.length, 1);
 });
 
-for (const [compatibility, expected, left] of [
-  ["0.1.5", 5, []],
-  ["0.1.6", 1, ["4"]],
-]) {
-  test(`${compatibility}: ${expected} of 5 events of the lost node's own client run before it ends`, async (t) => {
-    const { link, relink, socket, runs, work } = await busyServer(t, {}, compatibility);
-    const warnings = t.mock.method(process, "emitWarning", () => {}).mock;
-    socket.on("work", () => (work(), socket.conn.link.fail({ reason: "it was reset" })));
-    link.send(["resumed", [1]], ...events(5));
-    await relink();
-    const counts = warnings.calls.flatMap((call) => /before (\d+) events/.exec(call.arguments[0])?.[1] ?? []);
-    assert.deepEqual([runs.length, counts, socket.connected], [expected, left, false]);
-  });
-}
+test("the backlog of the lost node's own client is skipped, and a warning counts its events", async (t) => {
+  const { link, relink, socket, runs, work } = await busyServer(t);
+  const warnings = t.mock.method(process, "emitWarning", () => {}).mock;
+  socket.on("work", () => (work(), socket.conn.link.fail({ reason: "it was reset" })));
+  link.send(["resumed", [1]], ...events(5));
+  await relink();
+  const counts = warnings.calls.flatMap((call) => /before (\d+) events/.exec(call.arguments[0])?.[1] ?? []);
+  assert.deepEqual([runs.length, counts, socket.connected], [1, ["4"], false]);
+});
 
 test("the backlog of the node's own client ends with the lease", async (t) => {
-  const { link, relink, socket, runs, work } = await busyServer(t, {}, "0.1.5");
+  const { link, relink, socket, runs, work } = await busyServer(t);
   socket.on("work", work);
   link.send(["resumed", [1]], ["lease", 1, true], ...events(2000));
   await relink();
   assert.ok(runs.length < 2000);
 });
 
-for (const [handover, client, expected, compatibility] of [
+for (const [handover, client, expected] of [
   ["seamless", "another node's", 0],
   ["seamless", "the node's own", 0],
-  ["seamless", "the node's own", 4, "0.1.5"],
   ["reconnect", "another node's", 4],
 ]) {
   test(`${handover}: ${expected} of 4 handlers for ${client} client run if their frames come with a close`, async (t) => {
-    const { io, link, relink, socket } = await busyServer(t, { handover }, compatibility);
+    const { io, link, relink, socket } = await busyServer(t, { handover });
     // On a busy machine, the slice could end between two events.
     const now = performance.now();
     performance.now = () => now;

@@ -6,9 +6,7 @@ import { test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { startCluster, until, untilWorkers, within } from "./lib/cluster.mjs";
 import { admit, scriptedServer, sync } from "./lib/scripted-server.mjs";
-import { connected, nextWarning, serve } from "./lib/servers.mjs";
-
-const NEWEST = { compatibility: "0.1.5", features: ["outbox"] };
+import { connected, serve } from "./lib/servers.mjs";
 
 const report = (s, mark, packets, bytes = 0) => ["outbox", s, mark, packets, bytes, true];
 const marksOf = async (link) => (await sync(link)).filter(([kind]) => kind === "watch_outbox");
@@ -28,7 +26,7 @@ function collectWarnings(t) {
 }
 
 test("the sizes add the packets on their way to the outbox of the node, and drain waits for both", async (t) => {
-  const { io, link } = await scriptedServer(t, NEWEST);
+  const { io, link } = await scriptedServer(t);
   const socket = await admit(io, link, 1);
   const { conn } = socket;
   const sizes = () => [conn.writeBuffer.length, conn.transport.socket.bufferedAmount, conn.transport.writable];
@@ -57,7 +55,7 @@ test("the sizes add the packets on their way to the outbox of the node, and drai
 });
 
 test("a steady flow of emits has one mark under way, and does not suppress drain", async (t) => {
-  const { io, link } = await scriptedServer(t, NEWEST);
+  const { io, link } = await scriptedServer(t);
   const socket = await admit(io, link, 1);
   const count = countDrains(socket);
   const marks = [];
@@ -70,7 +68,7 @@ test("a steady flow of emits has one mark under way, and does not suppress drain
 });
 
 test("a socket that leaves does not block drain for the other sockets of its connection", async (t) => {
-  const { io, link } = await scriptedServer(t, NEWEST);
+  const { io, link } = await scriptedServer(t);
   const socket = await admit(io, link, 1);
   const count = countDrains(socket);
   socket.emit("news");
@@ -83,30 +81,9 @@ test("a socket that leaves does not block drain for the other sockets of its con
   assert.deepEqual([socket.conn.writeBuffer.length, count.drains], [0, 1]);
 });
 
-test("with an old node, drain follows each write, with a warning", async (t) => {
-  const { io, link } = await scriptedServer(t);
-  const socket = await admit(io, link, 1);
-  const warning = nextWarning(t, /cannot follow a slow client/);
-  for (let part = 0; part < 3; part++) {
-    socket.emit("part");
-    await within("drain", once(socket.conn, "drain"));
-  }
-  await warning;
-  assert.deepEqual(await marksOf(link), []);
-});
-
-test("without the setting, the transport is always writable, and a warning explains its missing socket", async (t) => {
-  const { io, link } = await scriptedServer(t, { compatibility: null, features: ["outbox"] });
-  const socket = await admit(io, link, 1);
-  const warning = nextWarning(t, /bufferedAmount, set compatibility/);
-  socket.emit("part", "x".repeat(90_000));
-  assert.deepEqual([socket.conn.transport.writable, socket.conn.transport.socket], [true, undefined]);
-  await warning;
-});
-
 test("each listener that can never run causes one warning, and other listeners cause none", async (t) => {
   const warnings = collectWarnings(t);
-  const { io, link } = await scriptedServer(t, NEWEST);
+  const { io, link } = await scriptedServer(t);
   for (const s of [1, 2]) {
     const { conn } = await admit(io, link, s);
     for (const event of ["packet", "heartbeat", "data", "drain", "close", "upgrade", "own"]) conn.on(event, () => {});
@@ -139,7 +116,7 @@ const PRODUCERS = {
 };
 
 test("a client that stops reading stops its producer, and later gets every part", async (t) => {
-  const cluster = await startCluster(t, 3, { compatibility: "0.1.5" });
+  const cluster = await startCluster(t, 3);
   const io = await serve(t, cluster);
   await untilWorkers(cluster.nodes, 1);
   for (const [place, [name, sendPart]] of Object.entries(PRODUCERS).entries()) {

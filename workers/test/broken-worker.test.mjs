@@ -9,8 +9,8 @@ import { serve } from "./lib/servers.mjs";
 const CLIENTS = 12;
 
 /** The second worker is the emptier one by far. Its `login` gets a burst of clients. */
-async function burst(t, login, settings) {
-  const cluster = await startCluster(t, 1, settings);
+async function burst(t, login) {
+  const cluster = await startCluster(t, 1);
   const [node] = cluster.nodes;
   const healthy = await serve(t, cluster);
   await Promise.all(Array.from({ length: CLIENTS + 1 }, () => connect(t, node.url)));
@@ -53,14 +53,6 @@ test("a worker whose logins hang gets at most its share, and the status names it
     return status.warnings.some((it) => /^logins wait for \d+ s for the worker second at n1$/.test(it)) && status;
   });
   assert.deepEqual({ problems, degraded }, { problems: [], degraded: false });
-});
-
-test("with 0.1.7, a burst waits for a healthy new worker", async (t) => {
-  assert.equal((await burst(t, (_, next) => next(), { compatibility: "0.1.7" })).logins.second, CLIENTS);
-});
-
-test("with 0.1.6, the emptiest worker gets each login", async (t) => {
-  assert.equal((await burst(t, refuse, { compatibility: "0.1.6" })).logins.second, CLIENTS);
 });
 
 test("a worker that refuses each handshake checks at most its share", async (t) => {

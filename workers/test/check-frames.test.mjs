@@ -267,12 +267,11 @@ test("clients wait beyond no_worker_timeout for a worker that is slow or full", 
 });
 
 test("the sockets of a connection share a session, unless their worker separates them", async (t) => {
-  for (const [compatibility, separate_sessions, count] of [
-    ["0.1.6", true, 2],
-    ["0.1.6", false, 1],
-    ["0.1.5", true, 1],
+  for (const [separate_sessions, count] of [
+    [true, 2],
+    [false, 1],
   ]) {
-    const cluster = await startCluster(t, 1, { compatibility });
+    const cluster = await startCluster(t, 1);
     const worker = await link(t, cluster, { admits: true, separate_sessions });
     const client = await rawClient(t, cluster.nodes[0].url);
     for (const namespace of ["/red", "/blue"]) client.send("connect", namespace, {});

@@ -63,7 +63,6 @@ async function useAfterRecovery(io, socket, use) {
 /** Kills the last node as soon as its client has the confirmation of a logout. The client then asks for its old socket. */
 async function userAfterCrash(t, { nodes: [survivor, , victim] }, auth) {
   const copies = () => victim.metric('flotilla_table_usage_ratio{table="data_copies"}');
-  await victim.until("level 9", async () => (await victim.status()).feature_level >= 9);
   await untilWorkers([victim], 1);
   const network = await startNetwork(t, victim);
   const socket = await untilConnected(open(t, network.url, { auth }));

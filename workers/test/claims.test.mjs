@@ -1,13 +1,10 @@
 // Two connections speak of one recoverable socket. The worker must keep the one that the log has.
 
 import assert from "node:assert/strict";
-import { copyFileSync } from "node:fs";
-import { join } from "node:path";
 import { test } from "node:test";
 import { ask, connect, next, open } from "./lib/clients.mjs";
-import { path, startCluster, until } from "./lib/cluster.mjs";
+import { PASSES_HANDSHAKES, path, startCluster, until } from "./lib/cluster.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";
-import { hasSources, unpackRelease } from "./lib/releases.mjs";
 import { pair, serve } from "./lib/servers.mjs";
 
 const RECOVERY = { "namespaces./.recovery.max_age": "2m" };
@@ -19,49 +16,44 @@ const untilMetric = (node, name, value) =>
 /** A second client with the state of the first. */
 const twinOf = (t, client, url, auth) => Object.assign(open(t, url, { auth }), { _pid: client._pid });
 
-for (const release of [undefined, "2e9e23e7"]) {
-  test(`a worker of ${release ?? "today"} serves clients that have recovered while no worker was there`, async (t) => {
-    if (release && !hasSources(t, release)) return;
-    // With this, a node takes connections without a worker.
-    const cluster = await startCluster(t, 3, { ...RECOVERY, compatibility: "0.1.2" });
-    const [own, other] = cluster.nodes;
-    let app = path("test/apps/recovering.js");
-    if (release) copyFileSync(app, (app = join(unpackRelease(release, cluster.directory), "recovering.js")));
-    const first = cluster.spawn(app, [own]);
+test("a worker serves clients that have recovered while no worker was there", async (t) => {
+  const cluster = await startCluster(t, 3, { ...RECOVERY, ...PASSES_HANDSHAKES });
+  const [own, other] = cluster.nodes;
+  const app = path("test/apps/recovering.js");
+  const first = cluster.spawn(app, [own]);
 
-    // The worker's own node announces its sockets first. So both orders occur, with and without a last event.
-    const moves = [
-      [own, other, "older first"],
-      [other, own, "newer first"],
-      [own, own, "same node"],
-      [own, other],
-      [other, own],
-    ];
-    const old = await Promise.all(moves.map(([from]) => connect(t, from.url)));
-    for (const [at, client] of old.entries()) await ask(client, "join", `room ${at}`);
-    // The nodes have the `done` of the joins when they answer this.
-    for (const client of old) await ask(client, "seen");
-    await first.stop("SIGKILL");
-    await untilMetric(own, "worker_waiting_connections", 3);
-    await untilMetric(other, "worker_waiting_connections", 2);
-    for (const [at, [, , text]] of moves.entries()) {
-      if (text) old[at].emit("note", text, () => {});
-      old[at].io.engine.close();
-    }
-    for (const node of [own, other]) await untilMetric(node, "connections", 0);
-    const clients = moves.map(([, to], at) => twinOf(t, old[at], to.url));
-    await until("the recoveries", () => clients.every((client) => client.connected && client.recovered));
+  // The worker's own node announces its sockets first. So both orders occur, with and without a last event.
+  const moves = [
+    [own, other, "older first"],
+    [other, own, "newer first"],
+    [own, own, "same node"],
+    [own, other],
+    [other, own],
+  ];
+  const old = await Promise.all(moves.map(([from]) => connect(t, from.url)));
+  for (const [at, client] of old.entries()) await ask(client, "join", `room ${at}`);
+  // The nodes have the `done` of the joins when they answer this.
+  for (const client of old) await ask(client, "seen");
+  await first.stop("SIGKILL");
+  await untilMetric(own, "worker_waiting_connections", 3);
+  await untilMetric(other, "worker_waiting_connections", 2);
+  for (const [at, [, , text]] of moves.entries()) {
+    if (text) old[at].emit("note", text, () => {});
+    old[at].io.engine.close();
+  }
+  for (const node of [own, other]) await untilMetric(node, "connections", 0);
+  const clients = moves.map(([, to], at) => twinOf(t, old[at], to.url));
+  await until("the recoveries", () => clients.every((client) => client.connected && client.recovered));
 
-    cluster.spawn(app, [own]);
-    await untilMetric(own, "worker_sockets", 3);
-    await untilMetric(other, "worker_sockets", 2);
-    for (const [at, client] of clients.entries()) await next(client.emit("call", `room ${at}`), "called");
-    // Only the old connection that the worker got first, for its last event, ends there.
-    const seen = await ask(clients[0], "seen");
-    assert.deepEqual(seen.sort(), ["disconnect", "newer first", "older first", "same node"]);
-    assert.equal(await own.metric("flotilla_worker_sockets_unserved_total"), 0);
-  });
-}
+  cluster.spawn(app, [own]);
+  await untilMetric(own, "worker_sockets", 3);
+  await untilMetric(other, "worker_sockets", 2);
+  for (const [at, client] of clients.entries()) await next(client.emit("call", `room ${at}`), "called");
+  // Only the old connection that the worker got first, for its last event, ends there.
+  const seen = await ask(clients[0], "seen");
+  assert.deepEqual(seen.sort(), ["disconnect", "newer first", "older first", "same node"]);
+  assert.equal(await own.metric("flotilla_worker_sockets_unserved_total"), 0);
+});
 
 test("a recovery that fails leaves no client connected without a worker", async (t) => {
   const cluster = await startCluster(t, 1, WITH_MIDDLEWARE);

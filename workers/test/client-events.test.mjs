@@ -11,7 +11,6 @@ const SECRET = "s".repeat(32);
 
 test("a worker gets delayed events in order, and no published ones", async (t) => {
   const cluster = await startCluster(t, 1, {
-    compatibility: "0.1.5",
     "auth.namespaces": "*",
     "auth.secrets": SECRET,
     "limits.event_rate": 20,
@@ -24,7 +23,8 @@ test("a worker gets delayed events in order, and no published ones", async (t) =
   const [sender, socket] = await connected(t, io, node.url, { auth });
   const [listener, other] = await connected(t, io, node.url, { auth });
   assert.deepEqual(socket.handshake.auth, auth);
-  await Promise.all([socket.join("doc:1"), other.join("doc:1")]);
+  for (const member of [socket, other]) member.join("doc:1");
+  await io.confirmRooms();
   const seen = [];
   socket.onAny((event, number) => seen.push(`${event} ${number}`)).on("say", (number, ack) => ack(number));
 

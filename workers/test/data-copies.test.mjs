@@ -11,13 +11,8 @@ import { cut, returnTo } from "./lib/returns.mjs";
 
 const MAX_BYTES = 8192;
 const RECOVERY = { "recovery.skip_middlewares": false, "recovery.max_bytes": MAX_BYTES };
-const ADVICE = /recover without .* compatibility = "0.1.8"/g;
 
-async function start(t, count, settings) {
-  const cluster = await startCluster(t, count, { ...RECOVERY, ...settings });
-  for (const node of cluster.nodes) await node.until("level 10", async () => (await node.status()).feature_level >= 10);
-  return cluster;
-}
+const start = (t, count, settings) => startCluster(t, count, { ...RECOVERY, ...settings });
 
 const entriesOf = (node) => node.metric("flotilla_raft_applied_index");
 const usageOf = (node) => node.metric('flotilla_table_usage_ratio{table="data_copies"}');
@@ -57,21 +52,6 @@ for (const [app, workerDies, emptyData] of [
     assert.deepEqual(values, ["changed", "nothing", "new socket", "new socket", "login", "joined", "login"]);
     for (const cure of [/gateway.max_data_bytes/g, /raise recovery.max_bytes/g])
       assert.equal(victim.output.match(cure).length, 1);
-    assert.doesNotMatch(worker.output, ADVICE);
-  });
-
-  test(`${app}: an older compatibility copies nothing, and the worker gives its advice once`, async (t) => {
-    const cluster = await start(t, 1, { compatibility: "0.1.7" });
-    const [node] = cluster.nodes;
-    const worker = await cluster.worker(app);
-    const client = await connect(t, node.url);
-    await ask(client, "load");
-    assert.doesNotMatch(worker.output, ADVICE);
-    for (const value of ["first", "second"]) await ask(client, "store", value, value);
-    assert.equal(await bytesOf(node), 0);
-    await worker.stop("SIGKILL");
-    assert.equal(worker.output.match(ADVICE).length, 1);
-    assert.doesNotMatch(worker.output, /\(node:\d+\)/);
   });
 }
 

@@ -3,19 +3,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ask, connect, next } from "./lib/clients.mjs";
-import { Cluster, path, startCluster, untilWorkers } from "./lib/cluster.mjs";
+import { startCluster, untilWorkers } from "./lib/cluster.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";
 import { abandon, cut, returnTo } from "./lib/returns.mjs";
-import { connectFrame } from "./lib/scripted-server.mjs";
-import { scriptedNode } from "./lib/scripted.mjs";
 
 const SEAMLESS = { FLOTILLA_HANDOVER: "seamless" };
 
-async function start(t, count, settings) {
-  const cluster = await startCluster(t, count, { "recovery.max_age": "2m", ...settings });
-  for (const node of cluster.nodes) await node.until("level 10", async () => (await node.status()).feature_level >= 10);
-  return cluster;
-}
+const start = (t, count, settings) => startCluster(t, count, { "recovery.max_age": "2m", ...settings });
 
 const untilDetached = (node) =>
   node.until("a detached socket", async () => (await node.metric("flotilla_detached_sockets")) > 0);
@@ -172,16 +166,6 @@ for (const app of ["stored.js", "stored.py"]) {
   });
 }
 
-test("with compatibility 0.1.8, a reconnect restores the last data that has fitted", async (t) => {
-  const cluster = await start(t, 1, { compatibility: "0.1.8" });
-  await cluster.worker("stored.js");
-  const client = await connect(t, cluster.nodes[0].url);
-  for (const value of ["fits", "x".repeat(20_000)]) await ask(client, "store", value, null);
-  await cut(client);
-  await returnTo(client, cluster.nodes[0]);
-  assert.deepEqual([client.recovered, await ask(client, "load")], [true, "fits"]);
-});
-
 test("flotilla_worker saves the other keys beside a value that is not JSON, and names its key once", async (t) => {
   const cluster = await start(t, 1);
   const worker = await cluster.worker("stored_data.py");
@@ -227,21 +211,4 @@ test("the newest data returns at each depth near the limit of the node's parser,
     const { 9: data } = await worker.take("connect");
     assert.equal(JSON.stringify(data), JSON.stringify({ ...values, role: "guest" }));
   }
-});
-
-test("with compatibility 0.1.8, flotilla_worker has the copy dropped while it keeps an old dictionary", async (t) => {
-  const cluster = new Cluster();
-  t.after(() => cluster.stop());
-  const node = await scriptedNode(t);
-  cluster.spawn(path("test/apps/stored_data.py"), [node]);
-  const link = await node.link({ compatibility: "0.1.8", features: ["data_copies"] });
-  for (const [number, other] of [
-    [1, null],
-    [2, { role: "admin" }],
-  ]) {
-    link.send(connectFrame(number, { data: { other } }));
-    await link.take("accept");
-  }
-  for (const number of [1, 2]) link.send(["event", number, ["spoil", "guest"], 0, 0]);
-  assert.deepEqual(await link.take("data_unsaved"), ["data_unsaved", 2]);
 });

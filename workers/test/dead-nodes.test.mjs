@@ -14,12 +14,12 @@ import { serve } from "./lib/servers.mjs";
 const LONG_LEASE = { "cluster.lease": "1h", "raft.replace_voter_after": "1h" };
 
 describe("a node fails", { concurrency: 2 }, () => {
-  for (const [compatibility, proof] of [
-    ["0.1.7", "its new link"],
-    ["0.1.8", "a refused connection"],
+  for (const [proof, signal] of [
+    ["its new link", "SIGSTOP"],
+    ["a refused connection", "SIGKILL"],
   ]) {
-    test(`with ${compatibility}, ${proof} closes the clients of a worker whose node has died`, async (t) => {
-      const cluster = await startCluster(t, 3, { ...LONG_LEASE, compatibility });
+    test(`${proof} closes the clients of a worker whose node has failed`, async (t) => {
+      const cluster = await startCluster(t, 3, LONG_LEASE);
       const [node, , victim] = cluster.nodes;
       const old = await rawWorker(t, cluster, victim, { reconnects: true });
       await untilWorkers(cluster.nodes, 1);
@@ -27,8 +27,8 @@ describe("a node fails", { concurrency: 2 }, () => {
       await old.take("connected");
       // Without its `done`, the socket would go to the next worker as a new one.
       await node.until("a served socket", async () => (await node.metric("flotilla_worker_pending_frames")) === 0);
-      await victim.stop("SIGKILL");
-      if (compatibility === "0.1.7") {
+      victim.child.kill(signal);
+      if (proof === "its new link") {
         await rawWorker(t, cluster, node);
         await node.until("the lost link", () => /lost the link to the peer/.test(node.output));
         assert.ok(client.connected);

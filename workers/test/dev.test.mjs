@@ -220,9 +220,8 @@ function isRunning(pid) {
 test("with --nodes, clients miss no emit when a node is killed, and that node starts again", async (t) => {
   const cwd = folder();
   writeFileSync(join(cwd, "a.toml"), '[recovery]\nskip_middlewares = false\n[raft]\ndurability = "os"');
-  writeFileSync(join(cwd, "b.toml"), 'compatibility = "0.1.6"');
+  writeFileSync(join(cwd, "b.toml"), 'engine.ping_interval = "24s"');
   const cluster = await dev(t, cwd, "--nodes", "3", "--config", "a.toml", "--config", "b.toml");
-  assert.match(cluster.output, /compatibility 0.1.6. A newer value exists/);
   const { admin } = JSON.parse(readFileSync(join(cwd, ".flotilla/addresses.json"), "utf8"));
   const status = async () => JSON.parse((await run(cwd, ["status", "--json", "--admin", admin])).output);
   const io = await serve(t, {}, { node: cluster });
@@ -230,6 +229,7 @@ test("with --nodes, clients miss no emit when a node is killed, and that node st
   const heard = [];
   for (let count = 0; count < 3; count++) {
     const client = await connect(t, cluster.url, { transports: ["websocket"], reconnection: true });
+    assert.equal(client.io.engine._pingInterval, 24_000, "the nodes read both files");
     const numbers = [];
     heard.push(numbers);
     client.on("number", (number) => numbers.push(number));
@@ -264,7 +264,7 @@ test("the greeting comes first, with the metrics and the settings that are not r
   mkdirSync(join(cwd, "flotilla"));
   writeFileSync(join(cwd, "flotilla/settings.toml"), 'log.filter = "info"');
   for (const flags of [[], ["--nodes", "3"], ["--nodes", "1", "--config", "flotilla/settings.toml"]]) {
-    const node = await dev(t, cwd, ...flags, "--set=compatibility=0.1.9");
+    const node = await dev(t, cwd, ...flags);
     const isRead = flags.includes("--config");
     assert.equal(node.output.includes("add --config flotilla/settings.toml"), !isRead, node.output);
     // A filter of the developer shows the whole start.

@@ -24,35 +24,25 @@ function emitInEachWay(io, socket) {
   io.emit("done");
 }
 
-test("the flag applies to one emit, and is left out for an old node", async (t) => {
-  for (const [features, flags] of [
-    [["direct"], [16, 18, 16, 16, 16, 16, 16, 0, 0]],
-    [[], [0, 2, 0, 0, 0, 0, 0, 0, 0]],
-  ]) {
-    const { io, link } = await scriptedServer(t, { compatibility: "0.1.5", features });
-    emitInEachWay(io, await admit(io, link, 1));
-    assert.deepEqual(await flagsOf(link), flags);
-  }
+test("the flag applies to one emit", async (t) => {
+  const { io, link } = await scriptedServer(t);
+  emitInEachWay(io, await admit(io, link, 1));
+  assert.deepEqual(await flagsOf(link), [16, 18, 16, 16, 16, 16, 16, 0, 0]);
 });
 
 test("an application keeps its own property of that name", async (t) => {
-  for (const compatibility of [null, "0.1.5"]) {
-    const { io, link } = await scriptedServer(t, { compatibility, features: ["direct"] });
-    const socket = await admit(io, link, 1);
-    for (const object of [socket, io, io.of("/")]) {
-      if (!compatibility) assert.equal(object.direct, undefined);
-      object.direct = "own";
-      assert.equal(object.direct, "own");
-    }
-    socket.emit("news");
-    io.to("deck").direct.emit("token");
-    assert.deepEqual(await flagsOf(link), [0, 16]);
+  const { io, link } = await scriptedServer(t);
+  const socket = await admit(io, link, 1);
+  for (const object of [socket, io, io.of("/")]) {
+    object.direct = "own";
+    assert.equal(object.direct, "own");
   }
+  socket.emit("news");
+  io.to("deck").direct.emit("token");
+  assert.deepEqual(await flagsOf(link), [0, 16]);
 });
 
 test("without a cluster, a direct emit is an ordinary one", async (t) => {
-  process.env.FLOTILLA_COMPATIBILITY = "0.1.5";
-  t.after(() => delete process.env.FLOTILLA_COMPATIBILITY);
   const http = createServer().listen(0, "127.0.0.1");
   const io = new Server(http, { flotilla: false });
   t.after(() => io.close());
@@ -67,7 +57,6 @@ test("without a cluster, a direct emit is an ordinary one", async (t) => {
 
 test("on three nodes", async (t) => {
   const cluster = await startCluster(t, 3, {
-    compatibility: "0.1.5",
     "namespaces./.recovery.max_age": "2m",
     "namespaces./fast.delivery": "direct",
   });
@@ -112,13 +101,13 @@ test("on three nodes", async (t) => {
     assert.equal(await ask(socket.direct, "double", 21), 42);
   });
 
-  await t.test("a direct emit of another worker sees an awaited join", async (t) => {
+  await t.test("a direct emit of another worker sees a confirmed join", async (t) => {
     const [client, socket] = await pair(t, io.of("/fast"), `${cluster.nodes[1].url}/fast`);
     const other = await serve(t, cluster, { node: cluster.nodes[2] });
     const rooms = [];
     client.on("started", (room) => rooms.push(room));
     for (let job = 0; job < 20; job++) {
-      await socket.join(`job:${job}`);
+      await io.confirmRooms(socket.join(`job:${job}`));
       other.of("/fast").to(`job:${job}`).emit("started", job);
     }
     await until(

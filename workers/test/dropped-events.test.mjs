@@ -8,7 +8,7 @@ import { connected, serve } from "./lib/servers.mjs";
 
 const cluster = new Cluster();
 const { nodes } = cluster;
-before(() => cluster.start(1, { compatibility: "0.1.5" }));
+before(() => cluster.start(1));
 after(() => cluster.stop());
 
 const dropped = () => nodes[0].metric('flotilla_drops_total{reason="event_worker"}');

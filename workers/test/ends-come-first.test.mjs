@@ -3,9 +3,11 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
+import { pause } from "../../cluster-tests/js/lib/pause.mjs";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";
+import { cut } from "./lib/returns.mjs";
 import { serve } from "./lib/servers.mjs";
 
 const RECOVERY = { "namespaces./.recovery.skip_middlewares": false };
@@ -13,11 +15,7 @@ const OWN_WORKERS = { "gateway.prefer_own_workers": true };
 const LATE_RECOVERY = /a recovery goes on before/;
 const LATE_SOCKETS = /new sockets go on before/;
 
-async function startThree(t, settings) {
-  const cluster = await startCluster(t, 3, { ...OWN_WORKERS, ...settings });
-  for (const node of cluster.nodes) await node.until("level 8", async () => (await node.status()).feature_level >= 8);
-  return cluster;
-}
+const startThree = (t, settings) => startCluster(t, 3, { ...OWN_WORKERS, ...settings });
 
 function moveTo(client, node) {
   client.io.uri = node.url;
@@ -63,9 +61,10 @@ const RIGHT_ORDER = "in,out,in";
 
 /**
  * Kills a node, and moves its clients to another one. Resolves to the distinct orders of their handlers.
+ * A silent node is only paused, so it refuses no connection.
  * Late clients return shortly before the lease ends, so their wait has seconds to spare.
  */
-async function crashAndReturn(t, { role, kind, isLate, flotilla, settings }) {
+async function crashAndReturn(t, { role, kind, isLate, isSilent, flotilla, settings }) {
   const cluster = await startThree(t, {
     ...(kind === "recovered" && RECOVERY),
     "cluster.lease": `${LEASE_MS}ms`,
@@ -85,7 +84,10 @@ async function crashAndReturn(t, { role, kind, isLate, flotilla, settings }) {
   await untilWorkers(cluster.nodes, 2);
   const clients = await Promise.all(seen.map((_, user) => connect(t, victim.url, { auth: { user } })));
   await Promise.all(clients.map((client) => ask(client, "ping")));
-  await Promise.all([...clients.map((client) => next(client, "disconnect")), victim.stop("SIGKILL")]);
+  if (isSilent) {
+    await pause(victim.child);
+    await Promise.all(clients.map(cut));
+  } else await Promise.all([...clients.map((client) => next(client, "disconnect")), victim.stop("SIGKILL")]);
   const [node] = others;
   if (isLate) {
     const names = others.map((other) => other.settings["node.name"]);
@@ -111,10 +113,7 @@ describe("a node crashes", { concurrency: 2 }, () => {
       flotilla: { handover: "reconnect" },
       settings: LONG_LEASE,
     },
-    "a claim ends the old socket before its recovery": {
-      kind: "recovered",
-      settings: { ...LONG_LEASE, compatibility: "0.1.7" },
-    },
+    "a claim ends the old socket before its recovery": { kind: "recovered", isSilent: true, settings: LONG_LEASE },
   };
   for (const role of ["follower", "leader"]) {
     for (const [statement, options] of Object.entries(CASES)) {
@@ -155,21 +154,16 @@ test("the clients of the only worker learn of its crash, and buffer their events
   assert.ok(client.recovered);
 });
 
-for (const [compatibility, reconnects] of [
-  ["0.1.6", true],
-  ["0.1.7", false],
-]) {
-  test(`with ${compatibility} and reconnects = ${reconnects}, a crash closes no connection`, async (t) => {
-    const cluster = await startCluster(t, 1, { compatibility });
-    const [node] = cluster.nodes;
-    const crashing = await rawWorker(t, cluster, node, { reconnects });
-    const client = await connect(t, node.url);
-    await crashing.take("connected");
-    await node.until("a served client", async () => (await node.metric("flotilla_worker_pending_frames")) === 0);
-    crashing.ws.terminate();
-    await untilWorkers([node], 0);
-    client.emit("later");
-    await (await rawWorker(t, cluster, node)).take("event");
-    assert.ok(client.connected);
-  });
-}
+test("the crash of a worker with a seamless handover closes no connection", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const [node] = cluster.nodes;
+  const crashing = await rawWorker(t, cluster, node, { reconnects: false });
+  const client = await connect(t, node.url);
+  await crashing.take("connected");
+  await node.until("a served client", async () => (await node.metric("flotilla_worker_pending_frames")) === 0);
+  crashing.ws.terminate();
+  await untilWorkers([node], 0);
+  client.emit("later");
+  await (await rawWorker(t, cluster, node)).take("event");
+  assert.ok(client.connected);
+});

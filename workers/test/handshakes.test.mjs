@@ -17,7 +17,7 @@ const proxyHeaders = (headers) =>
   Object.fromEntries(Object.entries(headers).filter(([name]) => /^(x-forwarded|flotilla)-/.test(name)));
 
 test("forwarding headers", async (t) => {
-  const cluster = await startCluster(t, 3, { compatibility: "0.1.7", "engine.trust_proxy": '["127.0.0.1"]' });
+  const cluster = await startCluster(t, 3, { "engine.trust_proxy": '["127.0.0.1"]' });
   const checked = [];
   const allowRequest = ({ headers }, decide) => decide(null, checked.push(proxyHeaders(headers)) > 0);
   const [node, other] = cluster.nodes;
@@ -47,15 +47,6 @@ test("forwarding headers", async (t) => {
     const extraHeaders = { ...BALANCED, "flotilla-proxy": "guess", "flotilla-original-x-forwarded-for": "forged" };
     const [, { handshake }] = await connected(t, io, node.url, { extraHeaders });
     assert.deepEqual(proxyHeaders(handshake.headers), BALANCED);
-  });
-});
-
-test("with 0.1.6, handlers see what the application's port adds to the forwarding headers", async (t) => {
-  const io = await serve(t, await startCluster(t, 1, { compatibility: "0.1.6" }));
-  const [, { handshake }] = await connected(t, io, io.url, { extraHeaders: { "x-forwarded-for": "203.0.113.9" } });
-  assert.deepEqual(proxyHeaders(handshake.headers), {
-    "x-forwarded-for": "203.0.113.9, 127.0.0.1",
-    "x-forwarded-proto": "http",
   });
 });
 
@@ -124,7 +115,7 @@ function useSession(io, store) {
 const countSessions = (store) => promisify(store.length).call(store);
 
 test("the end of a handshake's response", async (t) => {
-  const cluster = await startCluster(t, 1, { compatibility: "0.1.7" });
+  const cluster = await startCluster(t, 1);
   const [{ url }] = cluster.nodes;
 
   await t.test("saves a guest's session once, and not again at a handover", async (t) => {
@@ -161,13 +152,4 @@ test("the end of a handshake's response", async (t) => {
       await Promise.all([connected(t, io, url), nextWarning(t, warning)]);
     });
   }
-});
-
-test("with 0.1.6, the response of a handshake does not end", async (t) => {
-  const cluster = await startCluster(t, 1, { compatibility: "0.1.6" });
-  const io = await serve(t, cluster);
-  const store = new session.MemoryStore();
-  const statuses = useSession(io, store);
-  await connected(t, io, cluster.nodes[0].url);
-  assert.deepEqual([statuses, await countSessions(store)], [[], 0]);
 });

@@ -28,7 +28,6 @@ test("a server that has not started", async (t) => {
   const variables = {
     NODE_OPTIONS: `--require "${path("node/register.js")}"`,
     FLOTILLA_APPLICATION: "",
-    FLOTILLA_COMPATIBILITY: "0.1.7",
     FLOTILLA_PUSH_URL: `http://${node.addresses.push}`,
   };
   const start = (t, code, env) =>
@@ -118,7 +117,6 @@ test("a server that has not started", async (t) => {
   const exitAtOnce = `${FIVE_EMITS} process.exit(7);`;
   const endLater = `${FIVE_EMITS} process.exitCode = 7;`;
   for (const [when, code, env, cure] of [
-    ["with 0.1.6", endLater, { FLOTILLA_COMPATIBILITY: "0.1.6" }, /FLOTILLA_COMPATIBILITY=0.1.7/],
     ["without the port", endLater, { FLOTILLA_PUSH_URL: "" }, /set FLOTILLA_PUSH_URL/],
     ["as a job without the port", exitAtOnce, { FLOTILLA_PUSH_URL: "", FLOTILLA_ROLE: "job" }, /set FLOTILLA_PUSH_URL/],
     ["as a worker", exitAtOnce, { FLOTILLA_ROLE: "worker" }, /Await io.start/],

@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { WebSocket } from "ws";
 import { KeptRequests } from "../node/lib/kept-requests.js";
 import { ask, connect, next, open } from "./lib/clients.mjs";
-import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
+import { PASSES_HANDSHAKES, startCluster, until, untilWorkers } from "./lib/cluster.mjs";
 import { untilConnected } from "./lib/connect.mjs";
 import { printedWarnings } from "./lib/printed-warnings.mjs";
 import { rawClient } from "./lib/raw-client.mjs";
@@ -39,17 +39,6 @@ async function keptSocket({ io, link }) {
   link.send(frame);
   return next(io, "connection");
 }
-
-test("an older node gets a plain verdict, and one warning names the cure", async (t) => {
-  const warnings = printedWarnings(t);
-  const allowRequest = (request, decide) => decide(null, Boolean((request.user = "ann")));
-  const { link } = await scriptedServer(t, {}, { allowRequest });
-  for (const question of [1, 2]) {
-    link.send(["request", question, REQUEST]);
-    assert.deepEqual(await link.take("verdict"), ["verdict", question, null]);
-  }
-  assert.equal(warnings.filter((line) => line.includes("io.engine.use")).length, 1);
-});
 
 test("a burst of slow checks spreads over the workers, and each check runs once", async (t) => {
   const cluster = await startCluster(t, 3);
@@ -129,7 +118,7 @@ test("a worker without the request closes the connection, except with a key or a
     ["close", "reconnect", { stage: 0 }, "single", { active_worker_checks: true }],
     // A node of 0.1.10 would let a standby check each further handshake, too.
     ["accept", "reconnect", { stage: 0 }, "single"],
-    // An older node names no request.
+    // No worker has kept the request.
     ["accept", "reconnect", { stage: 0 }, null, { request_id: undefined }],
   ]) {
     const { io, link } = await scriptedServer(t, { placement }, { flotilla: { handover } });
@@ -205,7 +194,7 @@ test("a socket that is closed before its connection handlers does not recover", 
 });
 
 test("a handshake from before the first worker is checked once for all its namespaces", async (t) => {
-  const cluster = await startCluster(t, 1, { compatibility: "0.1.2" });
+  const cluster = await startCluster(t, 1, PASSES_HANDSHAKES);
   const client = open(t, cluster.nodes[0].url, { query: { user: "ann" } });
   await next(client.io, "open");
   let checks = 0;

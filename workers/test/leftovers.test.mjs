@@ -6,8 +6,6 @@ import { Cluster, path, until } from "./lib/cluster.mjs";
 import { admit, connectFrame, scriptedServer, sync } from "./lib/scripted-server.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 
-const NEWEST = { compatibility: "0.1.5", features: ["sessions"] };
-
 function causeEffects(io, other) {
   io.emit("left");
   io.local.emit("left");
@@ -30,7 +28,7 @@ const LOSSES = {
 for (const placement of [null, "query"]) {
   for (const [loss, cause] of Object.entries(LOSSES)) {
     test(`after ${loss} with the placement ${placement}, disconnect runs without effects`, async (t) => {
-      const { io, link, relink } = await scriptedServer(t, { ...NEWEST, placement });
+      const { io, link, relink } = await scriptedServer(t, { placement });
       const socket = await admit(io, link, 1, { rooms: ["deck"] });
       const other = await admit(io, link, 2, { rooms: ["deck"] });
       const seen = [];
@@ -50,7 +48,7 @@ for (const placement of [null, "query"]) {
 }
 
 test("an async handler has no effects while other code has, and its socket returns only after it", async (t) => {
-  const { io, link, relink } = await scriptedServer(t, NEWEST);
+  const { io, link, relink } = await scriptedServer(t);
   const socket = await admit(io, link, 1);
   const seen = [];
   let proceed;
@@ -75,25 +73,22 @@ test("an async handler has no effects while other code has, and its socket retur
 });
 
 test("the client of a lost node has really left, so its handler has effects", async (t) => {
-  const { io, link, relink } = await scriptedServer(t, NEWEST);
+  const { io, link, relink } = await scriptedServer(t);
   const socket = await admit(io, link, 1, { remote: false });
   socket.on("disconnect", (reason) => io.emit("left", reason));
   link.ws.terminate();
   assert.deepEqual((await (await relink()).take("emit"))[4], ["left", "transport close"]);
 });
 
-test("without the setting, and in a worker that stops, only close runs", async (t) => {
-  for (const compatibility of [null, "0.1.5"]) {
-    const { io, link } = await scriptedServer(t, { compatibility });
-    const socket = await admit(io, link, 1);
-    const seen = [];
-    socket.on("disconnect", () => seen.push("disconnect"));
-    socket.conn.on("close", (reason) => seen.push(reason));
-    if (compatibility) await io.close();
-    else link.ws.terminate();
-    await until("the end of the connection", () => seen.length > 0);
-    assert.deepEqual(seen, ["handover"]);
-  }
+test("in a worker that stops, only close runs", async (t) => {
+  const { io, link } = await scriptedServer(t);
+  const socket = await admit(io, link, 1);
+  const seen = [];
+  socket.on("disconnect", () => seen.push("disconnect"));
+  socket.conn.on("close", (reason) => seen.push(reason));
+  await io.close();
+  await until("the end of the connection", () => seen.length > 0);
+  assert.deepEqual(seen, ["handover"]);
 });
 
 test("a disconnect handler that throws reaches the process, and the worker links again", async (t) => {
@@ -101,24 +96,11 @@ test("a disconnect handler that throws reaches the process, and the worker links
   t.after(() => cluster.stop());
   const node = await scriptedNode(t);
   const worker = cluster.spawn(path("test/apps/throwing-disconnect.js"), [node]);
-  const link = await node.link(NEWEST, connectFrame(1), connectFrame(2, { remote: false }));
+  const link = await node.link({}, connectFrame(1), connectFrame(2, { remote: false }));
   await worker.until("two sockets", () => worker.output.match(/^connected/gm)?.length === 2);
   link.ws.terminate();
-  await node.link(NEWEST);
+  await node.link();
   await worker.until("two errors", () => /^uncaught handover\nuncaught transport close$/m.test(worker.output));
-});
-
-test("without the setting, such a handler causes a warning, and the worker links again", async (t) => {
-  const cluster = new Cluster();
-  t.after(() => cluster.stop());
-  const node = await scriptedNode(t);
-  const worker = cluster.spawn(path("test/apps/throwing-disconnect.js"), [node]);
-  const link = await node.link({ compatibility: null, features: ["sessions"] }, connectFrame(1, { remote: false }));
-  await worker.until("a socket", () => /^connected/m.test(worker.output));
-  link.ws.terminate();
-  await node.link({ compatibility: null, features: ["sessions"] });
-  await worker.until("the warning", () => /A handler has failed at the end of a link/.test(worker.output));
-  assert.doesNotMatch(worker.output, /^uncaught/m);
 });
 
 test("a socket whose middleware never calls next leaves nothing", async (t) => {
@@ -160,7 +142,7 @@ test("the callback of an ack that the node has given up, or never got, is forgot
 });
 
 test("a socket of the previous link can leave a room once its client is back", async (t) => {
-  const { io, link, relink } = await scriptedServer(t, NEWEST, { flotilla: { handover: "seamless" } });
+  const { io, link, relink } = await scriptedServer(t, {}, { flotilla: { handover: "seamless" } });
   const old = await admit(io, link, 1, { rooms: ["trial"] });
   link.ws.terminate();
   const next = await relink();

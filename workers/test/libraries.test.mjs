@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { build } from "esbuild";
 import { ask, connect, next } from "./lib/clients.mjs";
-import { path, startCluster, until, untilWorkers, within } from "./lib/cluster.mjs";
+import { path, startCluster, untilWorkers, within } from "./lib/cluster.mjs";
 import { launch } from "./lib/launch.mjs";
 
 const [REGISTER, TRACING] = [path("node/register.js"), path("test/apps/traced/tracing.js")];
@@ -77,15 +77,6 @@ test("a child of @socket.io/sticky hands over and exits at worker.disconnect()",
   await Promise.all([...clients.map((client) => next(client, "disconnect")), app.child.kill("SIGUSR2")]);
   await app.says(/the child has ended with 0/);
   await untilWorkers(cluster.nodes, 0);
-});
-
-test("with 0.1.6, a child of @socket.io/sticky takes clients after worker.disconnect()", async (t) => {
-  const cluster = await startCluster(t, 1, { compatibility: "0.1.6" });
-  const app = launch(t, ["node", "--require", REGISTER, "sticky.js"], {}, cluster);
-  const client = await connect(t, await app.url());
-  app.child.kill("SIGUSR2");
-  await until("the disconnect of the child", () => ask(client, "alone"));
-  assert.equal(await ask(await connect(t, cluster.nodes[0].url), "alone"), true);
 });
 
 test("another child process goes on when its parent disconnects", async (t) => {

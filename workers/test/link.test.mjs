@@ -15,7 +15,7 @@ import { WELCOME as SCRIPTED_WELCOME, scriptedNode } from "./lib/scripted.mjs";
 import { nextWarning } from "./lib/servers.mjs";
 
 const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
-const WELCOME = { features: ["namespaces", "reports"], max_data_bytes: 1000, link: "first" };
+const WELCOME = { max_data_bytes: 1000, link: "first" };
 
 /** A connected socket that no handler has seen. */
 const connect = (s) => ["connect", s, s, `s${s}`, "/", 1, {}, { ...CONNECTION, id: `c${s}` }, [], {}, {}];
@@ -46,12 +46,12 @@ const isClosed = ({ ws }) => ws.readyState === ws.CLOSED;
 
 test("a moved link keeps its sockets, running handlers and questions, and counts each frame once", async (t) => {
   const node = await scriptedNode(t);
-  const { io, link } = await start(t, node, { compatibility: undefined });
+  const { io, link } = await start(t, node);
   const seen = [];
   let answerLater;
   io.on("connection", (socket) => {
     seen.push(socket.id);
-    socket.on("slow", (ack) => (answerLater = ack)).on("disconnect", () => seen.push(`${socket.id} left`));
+    socket.on("slow", (ack) => (answerLater = ack)).on("disconnect", (reason) => seen.push(`${socket.id}: ${reason}`));
   });
   await admit(link, 1, 2);
   link.send(event(1, 7, "slow"));
@@ -60,7 +60,7 @@ test("a moved link keeps its sockets, running handlers and questions, and counts
   await sync(link);
 
   link.send(["move", "a ticket"]);
-  const next = await node.link({ ...WELCOME, link: "second", arrival: "a token", compatibility: undefined });
+  const next = await node.link({ ...WELCOME, link: "second", arrival: "a token" });
   assert.deepEqual(next.hello, { ...link.hello, ticket: "a ticket" });
   assert.deepEqual(await link.take("moved"), ["moved", "a token"]);
   link.send(["stopping"], ["moved"]);
@@ -78,7 +78,7 @@ test("a moved link keeps its sockets, running handlers and questions, and counts
   // Only the client of the new node is lost with this link.
   next.ws.terminate();
   assert.equal((await node.link()).hello.replaces, "second");
-  assert.deepEqual(seen, ["s1", "s2", "s2 left"]);
+  assert.deepEqual(seen.slice(2).sort(), ["s1: handover", "s2: transport close"]);
 });
 
 test("a link stays if no node takes it, and ends if its first WebSocket breaks during a move", async (t) => {
@@ -86,9 +86,9 @@ test("a link stays if no node takes it, and ends if its first WebSocket breaks d
   const node = await scriptedNode(t, { verifyClient: (_request, decide) => decide(isReady, 503) });
   const { link } = await start(t, node);
   link.send(["move", "a ticket"]);
-  const released = await node.link();
+  const withoutArrival = await node.link();
   isReady = false;
-  await until("the end of a link without an arrival", () => isClosed(released));
+  await until("the end of a link without an arrival", () => isClosed(withoutArrival));
   const [, token] = await link.take("moved");
   assert.equal(token, null);
 
@@ -215,9 +215,8 @@ test("a worker reports each event that no handler completes, and the application
 });
 
 for (const [handover, welcome, closes] of [
-  ["seamless", { compatibility: undefined }, []],
-  ["seamless", { compatibility: "0.1.5" }, [1]],
-  ["seamless", { compatibility: "0.1.5", placement: "query" }, [1]],
+  ["seamless", {}, [1]],
+  ["seamless", { placement: "query" }, [1]],
   ["reconnect", {}, [1, 2, 3]],
 ]) {
   test(`${handover} with ${JSON.stringify(welcome)}: a stop reports the handlers that it cuts`, async (t) => {

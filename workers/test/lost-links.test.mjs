@@ -19,7 +19,7 @@ async function start(t, MODE) {
   /** The first socket belongs to the node's own client. */
   async function nextLink(welcome) {
     const connects = [connectFrame(1, { remote: false }), connectFrame(2)];
-    const link = await node.link({ max_data_bytes: 1000, link: "last", ...welcome }, ...connects);
+    const link = await node.link({ max_data_bytes: 1000, dead_after_ms: 5000, link: "last", ...welcome }, ...connects);
     await until("both sockets", () => link.frames.filter(([kind]) => kind === "accept").length === 2);
     return link;
   }
@@ -38,7 +38,7 @@ describe("after a lost link", { concurrency: 3 }, () => {
   for (const MODE of ["node", "worker", "asgi", "threading", "gevent"]) {
     test(MODE, { concurrency: 1 }, async (t) => {
       const { worker, nextLink, lose } = await start(t, MODE);
-      let link = await nextLink({ dead_after_ms: 5000 });
+      let link = await nextLink();
       let warning;
 
       await t.test(
@@ -75,9 +75,9 @@ describe("after a lost link", { concurrency: 3 }, () => {
         assert.equal(link.hello.reset, false);
       });
 
-      await t.test("a silent node of an older release has stalled", async () => {
+      await t.test("a silent node has stalled", async () => {
         assert.equal((await nextLink()).hello.reset, false);
-        await worker.until("the warning", () => /silent.*stalled for more than cluster\.lease/.test(worker.output));
+        await worker.until("the warning", () => /silent.*stalled for more than about 5 s/.test(worker.output));
       });
     });
   }

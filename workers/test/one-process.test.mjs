@@ -14,7 +14,7 @@ async function connectAndSleep({ url }) {
 }
 
 for (const isOneProcess of [true, false]) {
-  const start = (t) => startCluster(t, 1, { compatibility: "0.1.9", "gateway.one_process": isOneProcess });
+  const start = (t) => startCluster(t, 1, { "gateway.one_process": isOneProcess });
 
   test(`with one_process = ${isOneProcess}, a shutdown ${isOneProcess ? "leaves" : "awaits"} a sleeping client`, async (t) => {
     const cluster = await start(t);

@@ -125,23 +125,20 @@ test("on three nodes", async (t) => {
   });
 });
 
-test("without compatibility, missing workers are a problem only if the last one was lost", async (t) => {
-  const cluster = await startCluster(t, 3, { compatibility: undefined });
+test("a client without a worker is a problem, whether the last worker was lost or has stopped", async (t) => {
+  const cluster = await startCluster(t, 3);
   const [node, other] = cluster.nodes;
   const untilStatus = (pattern, expectedCode) =>
     node.until(`the status ${pattern}`, async () => {
       const { code, output } = await run(node.addresses.admin, "status", "--check");
       return pattern.test(output) && code === expectedCode;
     });
-  await untilStatus(/All is well\nNo problems\n/, 0);
-  for (const [signal, pattern] of [
-    ["SIGKILL", /Problems:\n- n2 has no worker/],
-    ["SIGTERM", /All is well\nNo problems\n\nWarnings:\n- n2 has no worker/],
-  ]) {
+  await untilStatus(/^(?![^]*All is well)[^]*\nNo problems\n/, 0);
+  for (const signal of ["SIGKILL", "SIGTERM"]) {
     const worker = await cluster.worker("watched.js", [node], { FLOTILLA_HANDOVER: "seamless" });
     await ask(await connect(t, other.url), "echo", 1);
     await worker.stop(signal);
-    await untilStatus(pattern, 1);
+    await untilStatus(/Problems:\n- n2 has no worker/, 1);
     assert.equal((await node.status()).degraded, false);
   }
 });

@@ -31,11 +31,6 @@ test("a rolling restart causes no warning about links or the leader, but a crash
   await first.until("the warning", () => /WARN.*lost the link to the peer/.test(first.output));
 });
 
-test("with an older compatibility, a rolling restart causes such warnings", async (t) => {
-  const cluster = await startCluster(t, 3, { ...ON_DISK, compatibility: "0.1.8" });
-  assert.match(await logOfRollingRestart(cluster), PLANNED_WARNING);
-});
-
 test("nodes without data ask for an operator, and the way out that they name works", async (t) => {
   const cluster = await startCluster(t, 3, { ...ON_DISK, "cluster.lease": "4s" });
   const leader = (await cluster.nodes[0].status()).leader;

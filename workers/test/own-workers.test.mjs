@@ -7,8 +7,8 @@ import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
 import { rawClient } from "./lib/raw-client.mjs";
 import { again } from "./lib/until.mjs";
 
-async function start(t, compatibility) {
-  const cluster = await startCluster(t, 3, { compatibility });
+async function start(t, settings) {
+  const cluster = await startCluster(t, 3, settings);
   const workers = await Promise.all(cluster.nodes.map((node) => cluster.worker("greeter.mjs", [node])));
   await untilWorkers(cluster.nodes, 3);
   /** Connects a client to the node with this index, and resolves to the index of its worker. */
@@ -20,7 +20,7 @@ async function start(t, compatibility) {
 }
 
 test("clients get the worker of their node while the workers stay even", async (t) => {
-  const { nodes, greet } = await start(t, "0.1.6");
+  const { nodes, greet } = await start(t);
   for (let turn = 0; turn < 60; turn++) assert.equal(await greet(turn % 3), turn % 3);
   const counts = [20, 20, 20];
   for (let turn = 0; turn < 60; turn++) counts[await greet(0)]++;
@@ -46,7 +46,7 @@ test("clients get the worker of their node while the workers stay even", async (
 });
 
 test("a wave within the margin keeps the workers of its nodes, and a larger one at one node spreads", async (t) => {
-  const { greet } = await start(t, "0.1.6");
+  const { greet } = await start(t);
   // Beyond nine clients for each node, a node that is ahead of the others can choose their workers.
   const even = Array.from({ length: 27 }, (_, turn) => Math.floor(turn / 9));
   assert.deepEqual(await Promise.all(even.map(greet)), even);
@@ -55,11 +55,11 @@ test("a wave within the margin keeps the workers of its nodes, and a larger one 
   assert.ok(Math.max(...counts) <= 1.1 * Math.min(...counts) + 8 + 3, `${counts}`);
 });
 
-test("with 0.1.7, a wave of 63 clients keeps the workers of its nodes", async (t) => {
+test("a wave of 63 clients keeps the workers of its nodes", async (t) => {
   const BURST_MS = 500;
   const places = Array.from({ length: 63 }, (_, turn) => Math.floor(turn / 21));
   const chosen = await again("a wave that counts as one burst", async () => {
-    const { cluster, nodes, workers, greet } = await start(t, "0.1.7");
+    const { cluster, nodes, workers, greet } = await start(t);
     // A worker gets only a few clients until it has accepted one.
     for (const at of nodes.keys()) await greet(at);
     const waves = [];
@@ -83,7 +83,7 @@ test("with 0.1.7, a wave of 63 clients keeps the workers of its nodes", async (t
   assert.deepEqual(chosen, places);
 });
 
-test("with 0.1.5, each node spreads its clients over all workers", async (t) => {
-  const { greet } = await start(t, "0.1.5");
+test("with prefer_own_workers = false, each node spreads its clients over all workers", async (t) => {
+  const { greet } = await start(t, { "gateway.prefer_own_workers": false });
   assert.deepEqual([await greet(0), await greet(0), await greet(0)].sort(), [0, 1, 2]);
 });

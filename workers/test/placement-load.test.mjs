@@ -11,12 +11,9 @@ const CLOSED_DOCUMENTS = 100;
 test("a worker with many closed documents gets new ones, and keeps the old ones", async (t) => {
   const cluster = await startCluster(t, 1, { "gateway.placement": "query:doc" });
   const [node] = cluster.nodes;
-  await node.until("feature level 6", async () => (await node.metric("flotilla_feature_level")) >= 6);
   async function startWorker(count) {
     const worker = await cluster.worker("documents.js", [node], {
       NODE_OPTIONS: `--require "${path("node/register.js")}"`,
-      // A newer worker gives up its documents if the node stands still for 3 s.
-      FLOTILLA_COMPATIBILITY: "0.1.2",
     });
     await untilWorkers([node], count);
     return worker;

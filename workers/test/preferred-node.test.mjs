@@ -2,12 +2,10 @@
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
-import { WebSocket } from "ws";
 import { Deployment } from "../../cluster-tests/js/lib/deployment.mjs";
-import { connect, next } from "./lib/clients.mjs";
-import { Cluster, FLOTILLA, PATIENT, path, startCluster, untilWorkers } from "./lib/cluster.mjs";
+import { connect } from "./lib/clients.mjs";
+import { PATIENT, path, startCluster, untilWorkers } from "./lib/cluster.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";
-import { releasedProgram } from "./lib/releases.mjs";
 
 const APPS = [["user-list.js"], ["user_list.py"], ["user_list.py", { THREADS: "1" }]];
 
@@ -68,21 +66,6 @@ describe("a preferred node", { concurrency: 2 }, () => {
       site.workers.map(({ output }) => output.includes(warning)),
       [true, true, false],
     );
-  });
-
-  test("of 0.1.9 refuses the return", async (t) => {
-    const released = releasedProgram(t, "0.1.9");
-    if (!released) return;
-    const cluster = new Cluster([FLOTILLA, released]);
-    t.after(() => cluster.stop());
-    const current = await cluster.addNode();
-    const older = await cluster.addNode();
-    const worker = await rawWorker(t, cluster, current, { moves: true, preferred: false });
-    const [, ticket, target] = await worker.take("move");
-    assert.equal(target, "preferred");
-    const ws = new WebSocket(`${older.workersUrl}/v1/workers`, { headers: { authorization: `Bearer ${cluster.key}` } });
-    ws.on("open", () => ws.send(JSON.stringify({ version: 1, moves: true, preferred: true, ticket })));
-    assert.equal(await next(ws, "close"), 1013);
   });
 });
 

@@ -9,7 +9,8 @@ import { SERVERS, reports, spawnApp } from "./lib/presence.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 import { runJob } from "./python/push.mjs";
 
-const WELCOME = { features: ["sessions", "presence"], presence: true };
+const WELCOME = { presence: true };
+const NO_EVENTS = /no events until all nodes have presence.notify/g;
 const HANDSHAKE = { url: "/socket.io/", headers: {}, query: {}, address: "127.0.0.1", secure: false, issued: 0 };
 const CONNECTION = { ...HANDSHAKE, id: "c", protocol: 4, transport: "websocket", remote: false };
 const MEMBER = { room: "doc:7", user: "ann", info: {}, since: "2026-01-01T00:00:00.000Z" };
@@ -104,12 +105,11 @@ async function withFrames(t, server) {
     }
   });
 
-  await t.test("a node without presence gives one warning, and fails members", async () => {
+  await t.test("a node that does not notify workers gives one warning", async () => {
     for (let times = 0; times < 2; times++) {
       link.ws.terminate();
-      link = await linkWithSocket(node, { features: ["sessions"] });
-      link.send(event(3, "members", { to: "doc:7" }));
-      assert.deepEqual((await link.take("ack"))[2], ["Upgrading"]);
+      link = await linkWithSocket(node, { presence: false });
+      await worker.until("the warning", () => worker.output.match(NO_EVENTS));
     }
   });
 
@@ -122,7 +122,7 @@ async function withFrames(t, server) {
     link.send(["answer", ask, [[]], 0]);
     assert.deepEqual(await verdict(), [9, null]);
     assert.equal(await ended, 0);
-    assert.equal(worker.output.match(/no events until all nodes have a newer version and presence.notify/g).length, 1);
+    assert.equal(worker.output.match(NO_EVENTS).length, 1);
   });
 }
 

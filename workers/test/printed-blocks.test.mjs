@@ -16,9 +16,7 @@ after(() => rmSync(cwd, { recursive: true }));
 /** The pages whose first block is no addition: a Cargo manifest, a whole first file, or `compatibility` itself. */
 const FIRST_FILES = { "getting-started.md": 2, "settings.md": 1, "upgrading.md": 1 };
 
-/** The user's value differs from the manual's, so that a block which sets it shows. */
-const common = (app) => `compatibility = "0.1.6"
-apps = ["${app}", "admin"]
+const common = (app) => `apps = ["${app}", "admin"]
 [cluster]
 secret = "${randomBytes(32).toString("hex")}"
 [engine]
@@ -53,7 +51,6 @@ function assertCanBeAdded(block) {
   // Certificates and public keys are the reader's own files.
   if (!/"\/etc\//.test(block)) assert.equal(added.status, 0, added.stderr);
   assert.equal(values(listing(base + block)), values(added));
-  assert.match(values(added), /^compatibility = "0.1.6"$/m);
   assert.match(values(added), /^apps = \[("gateway", "admin"|"admin", "push")\]$/m);
   assert.match(values(added), /^recovery.skip_middlewares = false$/m);
   assert.doesNotMatch(values(added), /skip_middlewares = true/);

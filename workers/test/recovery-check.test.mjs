@@ -58,16 +58,10 @@ test("the data of a check precedes its admit", async (t) => {
   ]);
 });
 
-for (const [compatibility, check, isSkipped] of [
-  [null, "required", false],
-  ["0.1.5", "required", false],
-  ["0.1.5", "optional", true],
-  ["0.1.5", undefined, true],
-  ["0.1.6", "required", true],
-]) {
-  test(`with ${compatibility}, the check ${check} sees recovered as ${isSkipped}, and handlers as true`, async (t) => {
+for (const check of ["required", "optional", undefined]) {
+  test(`the check ${check} and the handlers see that a socket has recovered`, async (t) => {
     const connectionStateRecovery = { skipMiddlewares: check === "required" };
-    const { io, link } = await scriptedServer(t, { compatibility }, { connectionStateRecovery });
+    const { io, link } = await scriptedServer(t, {}, { connectionStateRecovery });
     const seen = [];
     const note = (socket, next) => {
       seen.push(socket.recovered);
@@ -77,18 +71,16 @@ for (const [compatibility, check, isSkipped] of [
     io.on("connection", (socket) => note(socket.on("anything", () => {})));
     link.send(connectFrame(1, { stage: 2, check }));
     await link.take("accept");
-    assert.deepEqual(seen, [isSkipped, isSkipped, true]);
+    assert.deepEqual(seen, [true, true, true]);
   });
 }
 
-for (const asks of [true, false]) {
-  test(`with 0.1.5, a required check that replaces data ${asks ? "of a new socket keeps" : "drops"} the restored keys`, async (t) => {
-    const { io, link } = await scriptedServer(t, { compatibility: "0.1.5" });
-    io.use((socket, next) => {
-      if (!asks || !socket.recovered) socket.data = { user: 8 };
-      next();
-    });
-    link.send(connectFrame(1, { stage: 2, auth: { pid: "pid" }, data: { user: 7, clicks: 3 }, check: "required" }));
-    assert.deepEqual((await link.take("data"))[2], asks ? { user: 8, clicks: 3 } : { user: 8 });
+test("a required check that replaces data drops the restored keys", async (t) => {
+  const { io, link } = await scriptedServer(t);
+  io.use((socket, next) => {
+    socket.data = { user: 8 };
+    next();
   });
-}
+  link.send(connectFrame(1, { stage: 2, auth: { pid: "pid" }, data: { user: 7, clicks: 3 }, check: "required" }));
+  assert.deepEqual((await link.take("data"))[2], { user: 8 });
+});

@@ -6,9 +6,8 @@ import { execFileSync } from "node:child_process";
 import { createInterface } from "node:readline";
 import { test } from "node:test";
 import { ask, connect } from "./lib/clients.mjs";
-import { Cluster, Process, path, startCluster, until, untilWorkers } from "./lib/cluster.mjs";
+import { Process, path, startCluster, until, untilWorkers } from "./lib/cluster.mjs";
 import { startNetwork } from "./lib/network.mjs";
-import { releasedProgram } from "./lib/releases.mjs";
 
 const RECOVERY = { "namespaces./.recovery.skip_middlewares": false };
 const APP = path("test/apps/phones.cjs");
@@ -204,23 +203,4 @@ test("a client recovers with MessagePack", async (t) => {
   await phone.goOffline();
   await phone.returnTo(cluster.nodes[0]);
   assert.deepEqual([phone.all("reload").length, phone.sockets()], [1, 1]);
-});
-
-test("at a node of 0.1.7, the client reloads and forgets its socket", async (t) => {
-  const program = releasedProgram(t, "0.1.7");
-  if (!program) return;
-  const cluster = new Cluster([undefined, program]);
-  t.after(() => cluster.stop());
-  const settings = { ...RECOVERY, compatibility: "0.1.7", "cluster.max_feature_level": 8 };
-  const current = await cluster.addNode(settings);
-  const old = await cluster.addNode(settings);
-  await startWorker(cluster);
-  const phone = await startPhone(t, current, "ann");
-  await phone.goOffline();
-  await ask(await connect(t, current.url), "tell", "ann", ["missed"]);
-  await phone.returnTo(old);
-  await phone.goOffline();
-  await phone.returnTo(current);
-  assert.deepEqual([phone.all("said"), phone.all("reload").length, phone.sockets()], [[["missed"]], 3, 2]);
-  assert.deepEqual(phone.all("checked"), [["text"], ["text"], ["text"]]);
 });

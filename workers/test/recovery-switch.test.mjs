@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ask, connect, next, open } from "./lib/clients.mjs";
-import { path, startCluster, until } from "./lib/cluster.mjs";
+import { PASSES_HANDSHAKES, path, startCluster, until } from "./lib/cluster.mjs";
 
 async function startMixed(t, settings) {
   const cluster = await startCluster(t, 1, settings);
@@ -44,8 +44,7 @@ test("a client recovers all emits of a node without recovery, but gets a new soc
 });
 
 test("a new worker at a node without recovery serves the newer connection of each socket", async (t) => {
-  // With this value, a node takes connections without a worker.
-  const { cluster, plain, first, second, worker } = await startMixed(t, { compatibility: "0.1.2" });
+  const { cluster, plain, first, second, worker } = await startMixed(t, PASSES_HANDSHAKES);
   // Whichever node announces its sockets first, one older connection comes last.
   const moves = [
     [first, second],

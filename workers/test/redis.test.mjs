@@ -6,9 +6,8 @@ import { Emitter } from "@flotilla/socket.io/emitter";
 import { Emitter as RedisEmitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";
 import { ask, connect, next, open } from "./lib/clients.mjs";
-import { Cluster, startCluster, until, within } from "./lib/cluster.mjs";
+import { startCluster, until, within } from "./lib/cluster.mjs";
 import { isPython, spawnApp, startApp, startRedis } from "./lib/redis.mjs";
-import { releasedProgram } from "./lib/releases.mjs";
 
 const sorted = (values) => [...values].sort();
 
@@ -110,21 +109,6 @@ describe("beside Redis", { concurrency: 2 }, () => {
         assert.notEqual(await within("the refusal", app.ended, () => app.output), 0);
         assert.match(app.output, reason);
       }
-    }
-  });
-
-  test("a released node with recovery is refused, because it would recover moved clients", async (t) => {
-    const program = releasedProgram(t, "0.1.4");
-    if (!program) return;
-    const cluster = new Cluster([program]);
-    t.after(() => cluster.stop());
-    await cluster.start(1, { "namespaces./chat.recovery.max_age": "1m" });
-    const REDIS = (await startRedis(t)).url;
-    for (const app of ["classic", "asyncio", "flask"].map((KIND) =>
-      spawnApp(cluster, cluster.nodes[0], { KIND, REDIS }),
-    )) {
-      assert.notEqual(await within("the refusal", app.ended, () => app.output), 0);
-      assert.match(app.output, /does not work with namespaces."\/chat".recovery/);
     }
   });
 

@@ -30,7 +30,7 @@ async function restart(cluster, node, talkers) {
 
 describe("a rolling restart", { concurrency: 2 }, () => {
   test("each stop disconnects only that node's clients, and six workers stay spread", async (t) => {
-    const cluster = await start(t, { compatibility: "0.1.5" });
+    const cluster = await start(t, { "gateway.prefer_own_workers": false });
     const { nodes } = cluster;
     let turn = 0;
     // A node that restarts keeps its address for workers, but its new object lacks it at first.

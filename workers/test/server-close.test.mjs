@@ -44,7 +44,6 @@ test("with clients of another worker", async (t) => {
 
   for (const [name, env, signal = "SIGTERM"] of [
     ["with register", REGISTER],
-    ["with compatibility 0.1.8", { ...REGISTER, FLOTILLA_COMPATIBILITY: "0.1.8" }],
     ["with the handover seamless", { ...REGISTER, FLOTILLA_HANDOVER: "seamless" }],
     ["with the changed import, once its own clients are disconnected", { ...IMPORT, SHUTDOWN: "disconnect" }],
     ["without a signal, once its first server has closed", IMPORT, "SIGUSR2"],
@@ -63,21 +62,12 @@ test("with clients of another worker", async (t) => {
     });
   }
 
-  await t.test("a close that nobody awaits ends the clients only with compatibility 0.1.9", async (t) => {
-    const unawaited = { ...REGISTER, SHUTDOWN: "no wait" };
-    const older = await startWorker(cluster, 2, { ...unawaited, FLOTILLA_COMPATIBILITY: "0.1.8" });
-    t.after(() => older.stop("SIGKILL"));
-    const kept = await clientOf(t, other, older.urls[0]);
-    older.child.kill("SIGTERM");
-    await older.until("the close", () => older.output.includes("closing"));
-    await untilWorkers(cluster.nodes, 1);
-
-    const newer = await startWorker(cluster, 2, unawaited);
-    t.after(() => newer.stop("SIGKILL").then(() => untilWorkers(cluster.nodes, 1)));
-    const ended = await clientOf(t, other, newer.urls[0]);
-    newer.child.kill("SIGTERM");
-    await until("the end of the client", () => !ended.connected);
-    assert.equal(await ask(kept, "who"), other.pid);
+  await t.test("a close that nobody awaits ends the clients, too", async (t) => {
+    const worker = await startWorker(cluster, 2, { ...REGISTER, SHUTDOWN: "no wait" });
+    t.after(() => worker.stop("SIGKILL").then(() => untilWorkers(cluster.nodes, 1)));
+    const client = await clientOf(t, other, worker.urls[0]);
+    worker.child.kill("SIGTERM");
+    await until("the end of the client", () => !client.connected);
   });
 
   await t.test("a worker that has not stopped still serves its clients through a closed server", async (t) => {

@@ -9,7 +9,6 @@ import { Server as OfficialServer } from "socket.io";
 import { SessionCopy } from "../node/lib/session-copy.js";
 import { ask, next } from "./lib/clients.mjs";
 import { Cluster, until } from "./lib/cluster.mjs";
-import { releasedProgram } from "./lib/releases.mjs";
 import { connected, serve } from "./lib/servers.mjs";
 
 const cluster = new Cluster();
@@ -214,28 +213,6 @@ test("writes that the node never reports expire, also without a pause", () => {
 
 test("npm's own server refuses a filter, which it would ignore", () => {
   assert.throws(() => new OfficialServer().of("/").session({ team: 7 }), /needs a Server of @flotilla/);
-});
-
-test("a released node never gets a filter", async (t) => {
-  const program = releasedProgram(t, "0.1.1");
-  if (!program) return;
-  const released = new Cluster([program]);
-  t.after(() => released.stop());
-  const [node] = (await released.start(1)).nodes;
-  const old = await serve(t, released);
-  const [client, socket] = await connected(t, old, node.url);
-  assert.equal(socket.session, undefined);
-  assert.throws(() => socket.setSession({ team: 7 }), /no sessions for workers/);
-  assert.throws(() => old.session({ team: 7 }).emit("news"), /no sessions for workers/);
-  await assert.rejects(old.session({ team: 7 }).fetchSockets(), /no sessions for workers/);
-
-  // Before the first link, a server cannot know its node.
-  const io = new Server({ flotilla: { url: node.workersUrl, key: released.key, application: "" } });
-  t.after(() => io.close());
-  io.session({ team: 7 }).emit("news", Buffer.from("filtered"));
-  io.emit("news", Buffer.from("for all"));
-  const [first] = await Promise.all([next(client, "news"), io.start()]);
-  assert.equal(String(first), "for all");
 });
 
 test("a refusal in the middleware keeps the other writes until the node reports", () => {

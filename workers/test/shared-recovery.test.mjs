@@ -1,13 +1,10 @@
 // The setting `[recovery]`, which gives recovery to all namespaces.
 
 import assert from "node:assert/strict";
-import { writeFileSync } from "node:fs";
-import { join } from "node:path";
 import { test } from "node:test";
 import { Server } from "@flotilla/socket.io";
 import { next } from "./lib/clients.mjs";
 import { startCluster, until } from "./lib/cluster.mjs";
-import { hasSources, unpackRelease } from "./lib/releases.mjs";
 import { nextWarning, pair, serve } from "./lib/servers.mjs";
 
 const RECOVERY = { "recovery.skip_middlewares": false };
@@ -43,7 +40,7 @@ test("a dynamic namespace recovers at another node and checks the client, and a 
 });
 
 test("a room that the check leaves still gives its missed packets, and no later ones", async (t) => {
-  const cluster = await startCluster(t, 1, { ...RECOVERY, compatibility: "0.1.7" });
+  const cluster = await startCluster(t, 1, RECOVERY);
   const [node] = cluster.nodes;
   const io = await serve(t, cluster);
   io.use(async (socket, proceed) => (await (socket.recovered ? socket.leave("a") : socket.join("a")), proceed()));
@@ -55,7 +52,7 @@ test("a room that the check leaves still gives its missed packets, and no later 
   assert.deepEqual([ends[0].recovered, heard], [true, [1]]);
 });
 
-test("dynamic namespaces without recovery get advice, but no process warning that 0.1.6 did not emit", async (t) => {
+test("dynamic namespaces without recovery get advice, but no process warning", async (t) => {
   const cluster = await startCluster(t, 1, { "namespaces./.recovery.max_age": "2m" });
   const flotilla = { url: cluster.nodes[0].workersUrl, key: cluster.key, application: "" };
   const link = (options) => {
@@ -100,28 +97,4 @@ test("a socket recovers although node and worker have removed its empty namespac
   const ends = await pair(t, io.of(/^\/team-\d+$/), `${node.url}/team-1`);
   const emit = async () => (io.of("/team-1").emit("news", 1), await io.of("/team-1").fetchSockets());
   assert.deepEqual(await interrupt(ends, node, emit), [1]);
-});
-
-test("below feature level 8, only a namespace with a table of its own recovers", async (t) => {
-  const own = { "namespaces./own.recovery.max_age": "1m", "cluster.max_feature_level": 7 };
-  const cluster = await startCluster(t, 1, { ...RECOVERY, ...own });
-  const [node] = cluster.nodes;
-  const io = await serve(t, cluster);
-  for (const name of ["/", "/own"]) {
-    const ends = await pair(t, io.of(name), node.url + name);
-    await interrupt(ends, node, () => {});
-    assert.equal(ends[0].recovered === true, name === "/own");
-  }
-});
-
-test("a worker of 0.1.6 sees that its namespaces have recovery", async (t) => {
-  if (!hasSources(t, "0.1.6")) return;
-  const cluster = await startCluster(t, 1, { "recovery.max_age": "2m" });
-  const released = unpackRelease("0.1.6", cluster.directory);
-  const code = `const io = new (require("@flotilla/socket.io").Server)(0, { connectionStateRecovery: {}, pingInterval: 7 });
-    io.of("/chat");`;
-  writeFileSync(join(released, "app.cjs"), code);
-  const worker = cluster.spawn(join(released, "app.cjs"));
-  await worker.until("printed settings", () => /ping_interval = "7ms"\n/.test(worker.output));
-  assert.doesNotMatch(worker.output, /recovery/);
 });

@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Cluster, path, until } from "./lib/cluster.mjs";
-import { NEWEST_COMPATIBILITY } from "./lib/compatibility.mjs";
 import { connectFrame } from "./lib/scripted-server.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 import { EFFECTS, LIBRARIES, ROWS } from "./socket-life/table.mjs";
@@ -17,9 +16,8 @@ class Player {
   #lastNumber = 0;
   #control;
 
-  constructor(node, compatibility) {
+  constructor(node) {
     this.node = node;
-    this.welcome = { compatibility, features: ["sessions"], max_data_bytes: 10_000 };
   }
 
   get #frames() {
@@ -31,7 +29,7 @@ class Player {
   }
 
   async link(placement) {
-    this.#links.push(await this.node.link({ ...this.welcome, placement }));
+    this.#links.push(await this.node.link({ max_data_bytes: 10_000, placement }));
     this.#control = this.#connect({});
     await this.#steps.open(this.#control);
   }
@@ -108,18 +106,15 @@ class Player {
 }
 
 for (const [library, { app, env }] of Object.entries(LIBRARIES)) {
-  for (const compatibility of [null, NEWEST_COMPATIBILITY]) {
-    test(`${library} with the compatibility ${compatibility} follows the table`, async (t) => {
-      const cluster = new Cluster();
-      t.after(() => cluster.stop());
-      const player = new Player(await scriptedNode(t), compatibility);
-      cluster.spawn(path(`test/socket-life/${app}`), [player.node], env);
-      await player.link();
-      for (const [name, row] of Object.entries(ROWS)) {
-        const { newest, ...result } = row[library];
-        const expected = { sent: "", held: "", frames: "accept", reasons: "", ...result, ...(compatibility && newest) };
-        await t.test(name, async () => assert.deepEqual(await player.play(row), expected));
-      }
-    });
-  }
+  test(`${library} follows the table`, async (t) => {
+    const cluster = new Cluster();
+    t.after(() => cluster.stop());
+    const player = new Player(await scriptedNode(t));
+    cluster.spawn(path(`test/socket-life/${app}`), [player.node], env);
+    await player.link();
+    for (const [name, row] of Object.entries(ROWS)) {
+      const expected = { sent: "", held: "", frames: "accept", reasons: "", ...row[library] };
+      await t.test(name, async () => assert.deepEqual(await player.play(row), expected));
+    }
+  });
 }

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ask, connect, next, open } from "./lib/clients.mjs";
-import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
+import { PASSES_HANDSHAKES, startCluster, until, untilWorkers } from "./lib/cluster.mjs";
 import { untilConnected } from "./lib/connect.mjs";
 import { rawClient } from "./lib/raw-client.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";
@@ -85,7 +85,7 @@ for (const [how, leave] of [
 }
 
 test("a handshake that needs no worker passes during a failover, and the next active worker checks it", async (t) => {
-  const { node, active, standby } = await duringFailover(t, { compatibility: "0.1.2" });
+  const { node, active, standby } = await duringFailover(t, PASSES_HANDSHAKES);
   const client = await rawClient(t, node.url);
   assert.ok(client.sid);
   client.send("connect", "/", {});

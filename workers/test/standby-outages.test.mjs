@@ -36,8 +36,8 @@ async function listen(t, server, scheme = "http") {
 const answering = (name) => http.createServer((request, response) => text(request).then(() => response.end(name)));
 
 /** Links a standby. While `link.activeUrl` is set, that is the answer to its questions for the active worker. */
-async function linkStandby(node, activeUrl, welcome) {
-  const link = Object.assign(await node.link({ placement: "single", ...welcome }), { activeUrl, questions: 0 });
+async function linkStandby(node, activeUrl) {
+  const link = Object.assign(await node.link({ placement: "single" }), { activeUrl, questions: 0 });
   link.ws.on("message", (message) => {
     const [, ...frames] = [JSON.parse(message)].flat();
     for (const [, , , ask] of frames.filter(([kind]) => kind === "server_emit")) {
@@ -164,19 +164,13 @@ describe("a standby", { concurrency: true }, () => {
         await checks(503);
         assert.equal(await answerer(), "itself");
       });
-
-      await t.test("answers everything itself with the behaviour of 0.1.2, and still fails the check", async () => {
-        await linkStandby(node, second.url, { compatibility: "0.1.2" });
-        assert.equal(await answerer(), "itself");
-        await checks(503);
-      });
     });
 
     test(`${kind}, with a silent active worker`, { concurrency: 1 }, async (t) => {
       const { link, answerer, warns } = await startStandby(t, kind, undefined);
       const next = await listen(t, answering("next"));
 
-      await t.test("waits only once if no worker says that it is active, as with one of 0.1.2", async () => {
+      await t.test("waits only once if no worker says that it is active", async () => {
         assert.equal(await answerer(), "itself");
         await warns(/no worker says that it is active/);
         // A request that waited would ask, and get this answer.

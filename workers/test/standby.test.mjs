@@ -87,10 +87,7 @@ describe("single", { concurrency: 2 }, () => {
     const cluster = await start(t);
     // The first is active, and the others respond to the check with 503.
     for (const [index, kind] of ["aiohttp", "fastapi", "threads"].entries()) {
-      const worker = await startKeyed(cluster, kind, cluster.nodes, {
-        LOG_LEVEL: "info",
-        FLOTILLA_COMPATIBILITY: "0.1.9",
-      });
+      const worker = await startKeyed(cluster, kind, cluster.nodes, { LOG_LEVEL: "info" });
       await hasWorkers(cluster, index + 1);
       await until("the check", async () => (await check(worker)) === (index === 0 ? 200 : 503));
       await answerer(`${worker.url}/page`);

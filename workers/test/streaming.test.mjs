@@ -11,7 +11,7 @@ import { Cluster, path, until, untilWorkers, within } from "./lib/cluster.mjs";
 const PAGE = readFileSync(path("../docs/streaming.md"), "utf8");
 const [NODE_APP, CLIENT, PYTHON_APP] = [...PAGE.matchAll(/```(?:js|python)\n(.*?)```/gs)].map(([, code]) => code);
 // The recovery that `flotilla init` writes.
-const SETTINGS = { compatibility: "0.1.8", "recovery.max_age": "2m", "recovery.skip_middlewares": false };
+const SETTINGS = { "recovery.max_age": "2m", "recovery.skip_middlewares": false };
 const [, DRAIN_TIMEOUT] = /FLOTILLA_WORKER_DRAIN_TIMEOUT=(\S+)/.exec(PAGE);
 const TOKENS = Array.from({ length: 300 }, (_, number) => `word${number} `);
 const GATE = 10;

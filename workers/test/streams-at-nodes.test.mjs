@@ -8,7 +8,6 @@ import { newAsk, rawWorker } from "./lib/raw-worker.mjs";
 import { isStopped } from "./lib/usage.mjs";
 
 const SETTINGS = {
-  compatibility: "0.1.5",
   "engine.ping_interval": "1h",
   "gateway.prefer_own_workers": true,
   "namespaces./direct.delivery": "direct",

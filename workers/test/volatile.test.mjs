@@ -28,7 +28,7 @@ async function alternate(reliable, volatile) {
 }
 
 test("on three nodes", async (t) => {
-  const cluster = await startCluster(t, 3, { compatibility: "0.1.7", "namespaces./kept.recovery.max_age": "2m" });
+  const cluster = await startCluster(t, 3, { "namespaces./kept.recovery.max_age": "2m" });
   const io = await serve(t, cluster);
   await untilWorkers(cluster.nodes, 1);
 
@@ -85,7 +85,7 @@ test("on three nodes", async (t) => {
 });
 
 test("without a quorum, volatile emits arrive although the emits between them fail", async (t) => {
-  const cluster = await startCluster(t, 3, { compatibility: "0.1.7", "cluster.lease": "4s" });
+  const cluster = await startCluster(t, 3, { "cluster.lease": "4s" });
   const io = await serve(t, cluster);
   const [client] = await connected(t, io, cluster.nodes[0].url);
   await Promise.all(cluster.nodes.slice(1).map((node) => node.stop("SIGKILL")));

@@ -49,6 +49,9 @@ export const PATIENT = {
   "raft.election_timeout_max": "2s",
 };
 
+/** The node serves the namespace of the admin UI itself, so it lets a handshake pass while no worker can check it. */
+export const PASSES_HANDSHAKES = { apps: "gateway,admin", "admin_ui.password": randomBytes(24).toString("hex") };
+
 const SETTINGS = {
   apps: "gateway",
   "listen.address": ANY_PORT,

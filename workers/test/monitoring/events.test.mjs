@@ -4,8 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { followAdvice, prints } from "../lib/advice.mjs";
 import { ask, connect, next } from "../lib/clients.mjs";
-import { Cluster, FLOTILLA, Process, path, startCluster, until, untilWorkers } from "../lib/cluster.mjs";
-import { releasedProgram } from "../lib/releases.mjs";
+import { FLOTILLA, Process, path, startCluster, until, untilWorkers } from "../lib/cluster.mjs";
 
 const REGISTER = { NODE_OPTIONS: `--require "${path("node/register.js")}"` };
 
@@ -61,10 +60,10 @@ test("the client's node counts the events of a worker at another node", async (t
       await untilMetric(node, "flotilla_event_acks_awaited", 5);
       const status = await run(home, "status", "--check");
       assert.match(status, /handlers fail for "save" .*flotilla watch/);
-      assert.match(status, /^\d warnings? (above|below) needs? attention\nAll is well$/m);
+      assert.match(status, /^\d warnings? above needs? attention\nAll is well$/m);
       assert.doesNotMatch(status, /private/);
       const onTerminal = await statusOnTerminal(home);
-      assert.match(onScreen(onTerminal), /^\d warnings? (above|below) needs? attention$/m);
+      assert.match(onScreen(onTerminal), /^\d warnings? above needs? attention$/m);
       assert.doesNotMatch(onScreen(onTerminal), /All is well/);
       assert.match(onTerminal, /^All is well\r/m, "a script such as expect reads the bytes");
       assert.match(await statusOnTerminal(home, throughSsh("+m")), /attention\r\nAll is well\r$/m);
@@ -141,11 +140,8 @@ test("the advice for slow and for missing acks shows them", async (t) => {
 });
 
 test("explain lists the ended sockets of all nodes, and names the nodes that it lacks", async (t) => {
-  const released = releasedProgram(t, "0.1.9");
-  if (!released) return;
-  const cluster = new Cluster([released]);
-  t.after(() => cluster.stop());
-  const [, edge, asked] = (await cluster.start(3, { recovery: true, compatibility: "0.1.9" })).nodes;
+  const cluster = await startCluster(t, 3, { recovery: true });
+  const [, edge, asked] = cluster.nodes;
   await startWorker(cluster, "js");
   const explain = (to, ...flags) => run(asked, "explain", JSON.stringify(to), ...flags);
   const history = async (...args) => JSON.parse(await explain(...args, "--json")).history;
@@ -165,8 +161,8 @@ test("explain lists the ended sockets of all nodes, and names the nodes that it 
 
   const text = await explain({ rooms: ["user:7"] }, "--user", "7");
   assert.match(text, /match: 1\n- \S+Z \S+ at n2: transport close \(.+\)\n +connected \S+Z, .*\["user:7","all"\]/);
-  assert.match(text, /goes back to \S+ at n2, \S+ at n3\.\nThe history of n1 is missing: it runs version 0\.1\.9/);
-  assert.doesNotMatch(text, /It would|private/);
+  assert.match(text, /goes back to \S+ at n1, \S+ at n2, \S+ at n3\./);
+  assert.doesNotMatch(text, /It would|private|is missing/);
   assert.match(await explain({ rooms: ["user:8"] }), /match: 1\n.*server namespace disconnect/);
   assert.equal((await history({ namespace: "/other", rooms: ["all"] })).matching, 0);
   for (const flag of ["--user=7", `--socket=${id}`]) {

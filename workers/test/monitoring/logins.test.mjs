@@ -15,7 +15,7 @@ const USERS = [1, 2, 3, 4, 5].map((user) => ({ query: { user }, auth: { user } }
 
 /** @type {(t: import("node:test").TestContext, app: string) => Promise<any>} */
 async function startNode(t, app) {
-  const cluster = await startCluster(t, 1, { compatibility: "0.1.9" });
+  const cluster = await startCluster(t, 1);
   cluster.spawn(path(`test/apps/${app}`), cluster.nodes, ENVIRONMENT);
   await untilWorkers(cluster.nodes, 1);
   return cluster.nodes[0];

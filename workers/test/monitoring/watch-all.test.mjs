@@ -2,11 +2,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { prints, startWatch } from "../lib/advice.mjs";
+import { startWatch } from "../lib/advice.mjs";
 import { ask, connect, next, open } from "../lib/clients.mjs";
-import { Cluster, FLOTILLA, Process, startCluster } from "../lib/cluster.mjs";
-import { releasedProgram } from "../lib/releases.mjs";
+import { startCluster } from "../lib/cluster.mjs";
 import { serve } from "../lib/servers.mjs";
+
+/** @import { Process } from "../lib/cluster.mjs" */
 
 /** @type {(watch: Process) => Record<string, any>[]} */
 const linesOf = ({ output }) => JSON.parse(`[${output.split("\n").slice(0, -1).join()}]`);
@@ -71,19 +72,4 @@ test("watch --all", async (t) => {
     assert.equal(lines.at(-2).kind, "refused");
     assert.equal(lines.at(-1).kind, "skipped");
   });
-});
-
-test("watch --all names a node that is too old for it", async (t) => {
-  const released = releasedProgram(t, "0.1.10");
-  if (!released) return;
-  const cluster = new Cluster([released]);
-  t.after(() => cluster.stop());
-  const [old, current] = (await cluster.start(3, { compatibility: "0.1.9" })).nodes;
-  const watch = await startWatch(t, current, "--all", "--event", "save");
-  for (const line of [/n1 not_covered .*too old for --all/, /n2 watching/, /n3 watching/]) await prints(watch, line);
-
-  const refused = new Process(FLOTILLA, ["watch", "--all", "--admin", old.addresses.admin]);
-  t.after(() => refused.stop("SIGKILL"));
-  assert.equal(await refused.ended, 1);
-  assert.match(refused.output, /too old for --all.*--admin/);
 });

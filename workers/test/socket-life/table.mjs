@@ -4,7 +4,6 @@
 // - `sent`, `held`: the effects that leave at once, and only after the step "connected". The others are dropped.
 // - `frames`: the verdicts and ends that the worker sends. The default is "accept".
 // - `reasons`: the argument of each run of the `disconnect` handler.
-// - `newest`: what differs with the newest `compatibility`.
 
 /** The first four concern the socket itself or everybody. "others" is a join of other sockets. */
 export const EFFECTS = ["reply", "broadcast", "join", "session", "others"];
@@ -56,7 +55,7 @@ export const ROWS = {
     auth: { acts: "event" },
     steps: ["verdict", "act", "connected"],
     node: { sent: ALL },
-    socketio: { sent: "broadcast join session others", held: "reply", newest: { sent: ALL, held: "" } },
+    socketio: { sent: ALL },
     worker: { sent: ALL },
   },
   "Accepted, disconnected": {
@@ -94,7 +93,7 @@ export const ROWS = {
     origin: "taken over",
     auth: { acts: "check" },
     steps: ["verdict"],
-    node: { sent: ALL, newest: { sent: "reply broadcast" } },
+    node: { sent: "reply broadcast" },
     socketio: { sent: "session" },
     worker: { sent: ALL },
   },
@@ -102,7 +101,7 @@ export const ROWS = {
     origin: "taken over",
     auth: { acts: "connection" },
     steps: ["verdict"],
-    node: { sent: ALL, newest: { sent: "reply broadcast" } },
+    node: { sent: "reply broadcast" },
     socketio: { sent: "session" },
     worker: { sent: ALL },
   },
@@ -153,16 +152,16 @@ export const ROWS = {
   "Ending, handed over": {
     auth: { acts: "disconnect" },
     steps: ["open", "handed over"],
-    node: { newest: { reasons: "handover" } },
-    socketio: { newest: { reasons: "handover" } },
-    worker: { newest: { reasons: "handover" } },
+    node: { reasons: "handover" },
+    socketio: { reasons: "handover" },
+    worker: { reasons: "handover" },
   },
   "Ending, link lost, client of another node": {
     auth: { acts: "disconnect" },
     steps: ["open", "link lost"],
-    node: { newest: { reasons: "handover" } },
-    socketio: { newest: { reasons: "handover" } },
-    worker: { newest: { reasons: "handover" } },
+    node: { reasons: "handover" },
+    socketio: { reasons: "handover" },
+    worker: { reasons: "handover" },
   },
   "Ending, link lost": {
     remote: false,
@@ -176,7 +175,7 @@ export const ROWS = {
     placement: "query",
     auth: { acts: "disconnect" },
     steps: ["open", "handed over"],
-    node: { newest: { reasons: "handover" } },
+    node: { reasons: "handover" },
     socketio: { reasons: "handover" },
     worker: { sent: ALL, reasons: "handover" },
   },
@@ -184,7 +183,7 @@ export const ROWS = {
     placement: "query",
     auth: { acts: "disconnect" },
     steps: ["open", "link lost"],
-    node: { newest: { reasons: "handover" } },
+    node: { reasons: "handover" },
     socketio: { reasons: "handover" },
     worker: { sent: WITHOUT_SOCKET, reasons: "handover" },
   },
@@ -205,8 +204,8 @@ export const ROWS = {
   "Ended, handed over": {
     auth: { acts: "event" },
     steps: ["open", "handed over", "act"],
-    node: { sent: WITHOUT_SOCKET, newest: { reasons: "handover" } },
-    socketio: { sent: WITHOUT_SESSION, newest: { reasons: "handover" } },
-    worker: { sent: WITHOUT_SOCKET, newest: { reasons: "handover" } },
+    node: { sent: WITHOUT_SOCKET, reasons: "handover" },
+    socketio: { sent: WITHOUT_SESSION, reasons: "handover" },
+    worker: { sent: WITHOUT_SOCKET, reasons: "handover" },
   },
 };

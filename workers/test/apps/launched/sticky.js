@@ -15,6 +15,5 @@ if (cluster.isPrimary) {
   const io = require("socket.io")(http);
   setupWorker(io);
   io.on("connection", (socket) => socket.on("echo", (text, ack) => ack(text)));
-  io.on("connection", (socket) => socket.on("alone", (ack) => ack(!process.connected)));
   process.send("ready");
 }
