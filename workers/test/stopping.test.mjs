@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect } from "./lib/clients.mjs";
 import { Cluster, path, startCluster, until, untilWorkers, within } from "./lib/cluster.mjs";
-import { connectFrame, sync } from "./lib/scripted-server.mjs";
+import { admit, connectFrame, scriptedServer, sync } from "./lib/scripted-server.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 
 const MOVED = { NODE_OPTIONS: `--require "${path("node/register.js")}"`, FLOTILLA_HANDOVER: "seamless" };
@@ -55,6 +55,61 @@ for (const [welcome, cure] of [
     assert.match(worker.output, cure);
   });
 }
+
+const LOCAL_WARNING = /disconnectSockets\(\) without a room or a filter reaches only its own/g;
+
+test("shutdown code that disconnects all sockets spares the clients of the next worker", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const [node] = cluster.nodes;
+  const stopping = cluster.spawn(path("test/apps/disconnects-all.js"), [node], MOVED);
+  await untilWorkers([node], 1);
+  const handedOver = await connect(t, node.url);
+  cluster.spawn(path("test/apps/disconnects-all.js"), [node], MOVED);
+  await untilWorkers([node], 2);
+  const clients = [handedOver, await connect(t, node.url)];
+  const outcomes = clients.map(
+    (client) => new Promise((resolve) => client.once("news", resolve).once("disconnect", resolve)),
+  );
+  assert.equal(await stopping.stop("SIGTERM"), 0, stopping.output);
+  assert.deepEqual(await within("the last emit", Promise.all(outcomes)), ["last", "last"]);
+  assert.equal(stopping.output.match(LOCAL_WARNING).length, 1, stopping.output);
+});
+
+test("between the signal and the handover, such a disconnect ends the worker's own sockets", async (t) => {
+  const env = { NODE_OPTIONS: "", PACKAGE: "@flotilla/socket.io" };
+  const { worker, link, kinds } = await start(t, "disconnects-all.js", {}, env);
+  assert.equal(await worker.stop("SIGTERM"), 0, worker.output);
+  await link.take("accept");
+  await until("the last emit", () => kinds().includes("emit"));
+  assert.deepEqual(kinds(), ["disconnect", "emit"]);
+  assert.equal(worker.output.match(LOCAL_WARNING).length, 1, worker.output);
+});
+
+test("while a closed server finishes a handler, only a disconnect with a room or a filter is sent", async (t) => {
+  const warnings = t.mock.method(console, "error", () => {});
+  const { io, link } = await scriptedServer(t, {}, { flotilla: { drainTimeout: 600_000 } });
+  const socket = await admit(io, link, 1);
+  let finish;
+  socket.on("work", () => new Promise((resolve) => (finish = resolve)));
+  link.send(["event", 1, ["work"], 0, 0]);
+  await sync(link);
+  const closed = io.close();
+  await until("the release", () => link.isReleased);
+  io.local.disconnectSockets();
+  assert.equal(warnings.mock.callCount(), 0);
+  io.disconnectSockets();
+  io.except("admins").disconnectSockets();
+  io.in("banned").disconnectSockets();
+  io.session({ user: 7 }).disconnectSockets();
+  const frames = await sync(link);
+  finish();
+  await closed;
+  assert.deepEqual(frames, [
+    ["sockets_disconnect", "/", ["banned"], [], false],
+    ["where", { user: 7 }, "sockets_disconnect", "/", [], [], false],
+  ]);
+  assert.equal(warnings.mock.callCount(), 1);
+});
 
 test("a node that stops ends the last link and its open question", async (t) => {
   const { worker, link } = await start(t, "stopping.js", { compatibility: "0.1.6" });

@@ -13,7 +13,7 @@ const { exceededLimit, roomName, roomNames } = require("./rooms");
 const { takeNotes } = require("./saved-data");
 const { filterOwnSockets, sessionsByHandshake } = require("./session-api");
 const { SENDER, handleOf, hookNamespace } = require("./socket");
-const { warnOnce } = require("./warnings");
+const { warnNow, warnOnce } = require("./warnings");
 
 /** @import { Packet } from "./engine" */
 /** @import { SocketHandle } from "./handle" */
@@ -22,6 +22,10 @@ const { warnOnce } = require("./warnings");
 
 /** The flag of the frame `emit` that limits it to the sockets of this worker. */
 const OWN_SOCKETS = 4;
+
+const SHUTDOWN_DISCONNECT =
+  "This worker is stopping, so disconnectSockets() without a room or a filter reaches only its own remaining sockets. " +
+  "Remove the call from the shutdown code, or use io.local. To disconnect the clients of all workers, use @flotilla/socket.io/emitter";
 
 /** @param {any} details a row of the frame `sockets` */
 function remoteDetails(details) {
@@ -374,8 +378,22 @@ class ClusterAdapter extends Adapter {
     return rooms.some((name) => isMember(name) !== isJoin);
   }
 
-  /** @type {Adapter["disconnectSockets"]} */
+  /**
+   * Shutdown code disconnects all sockets, and means those of its process. A client would not reconnect after that.
+   * @type {(options: BroadcastOptions, close: boolean) => void}
+   */
   disconnectSockets(options, close) {
+    const { dispatcher, isExiting, isStopped } = this.#worker;
+    const { rooms, flags } = options;
+    const isShutdownCall = (isExiting || isStopped) && rooms.size === 0 && !flags?.session;
+    if (!isShutdownCall) return this.disconnectTarget(options, close);
+    if (!flags?.local) warnNow("shutdown disconnect", SHUTDOWN_DISCONNECT);
+    // The namespace lists released sockets until the last handler has ended, but other workers already serve them.
+    if (!dispatcher?.hasReleased) this.disconnectTarget({ ...options, flags: { ...flags, local: true } }, close);
+  }
+
+  /** @type {Adapter["disconnectSockets"]} */
+  disconnectTarget(options, close) {
     this.#change("sockets_disconnect", options, Boolean(close), () => super.disconnectSockets(options, close));
   }
 

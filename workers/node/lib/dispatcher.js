@@ -125,6 +125,8 @@ class Dispatcher {
   dropsSecondWrites = false;
   /** @type {"dialling" | "serving" | "drained" | "released"} */
   state = "dialling";
+  /** Whether the frame `release` was sent. From then on, other workers can have the sockets. */
+  hasReleased = false;
   /** @type {string | undefined} why this worker has refused the node */
   objection;
   /** @type {string | undefined} how the cluster knows this link */
@@ -652,6 +654,7 @@ class Dispatcher {
     }
     this.link.flush();
     this.worker.standbyEmits.noteRelease();
+    this.hasReleased = true;
     await this.#ask("release", "released");
     await this.#until(isQuiet, timeLeft - RELEASE_WAIT_MS);
     if (this.worker.isStopped) await this.#until(() => this.worker.standby.openRequests === 0, PASS_ON_WAIT_MS);

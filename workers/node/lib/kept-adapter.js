@@ -262,10 +262,10 @@ class KeptAdapter extends ClusterAdapter {
   }
 
   /** @type {Adapter["disconnectSockets"]} */
-  disconnectSockets(options, close) {
+  disconnectTarget(options, close) {
     this.#onBothSides(
       options,
-      () => super.disconnectSockets(options, close),
+      () => super.disconnectTarget(options, close),
       (target) => this.#old.disconnectSockets(target, close),
     );
   }
