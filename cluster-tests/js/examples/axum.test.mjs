@@ -7,7 +7,6 @@ import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { io } from "socket.io-client";
 import { argumentsOf, FLOTILLA, PATIENT, Process, until } from "../../../workers/test/lib/cluster.mjs";
-import { COMPATIBILITY } from "../../../workers/test/lib/compatibility.mjs";
 import { portReserver } from "../../../workers/test/lib/ports.mjs";
 import { HAPROXY, haproxyConfig } from "../lib/manual-configs.mjs";
 
@@ -18,7 +17,6 @@ const USERS = ["ann", "bob", "cem", "dea", "eli", "fay"];
 
 const SETTINGS = {
   ...PATIENT,
-  compatibility: COMPATIBILITY,
   drain_delay: "5s",
   drain_timeout: "60s",
   "raft.durability": "os",

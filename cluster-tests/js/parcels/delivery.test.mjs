@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { after, test } from "node:test";
+import { NEWEST_RELEASE, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { connectAll, fence, unique } from "../lib/client.mjs";
 import { KEY, ok } from "../push/push.mjs";
 import { counted, heardBy, membersOf, message, namesIn, packed, range, start, withParcels } from "./parcels.mjs";
@@ -215,4 +216,18 @@ test("small packets travel in a parcel if one node wants them, and stay in the l
       await burst({ session: { username } }, [client]);
     }
   });
+});
+
+test("a node of the last release and the others fetch each other's parcels", async (t) => {
+  const program = releasedProgram(t, NEWEST_RELEASE);
+  if (!program) return;
+  const { nodes: mixed } = await start(t, Array(5).fill({}), { apps: "relay" }, [program]);
+  const clients = await membersOf(t, mixed, "room");
+  const [released, ...others] = mixed;
+  async function emitAtEachNode() {
+    for (const [at, client] of clients.entries()) await client.done("room", "room", message(at));
+    assert.deepEqual(await heardBy(clients), Array(5).fill(range(5)));
+  }
+  await withParcels([released], others, emitAtEachNode);
+  await withParcels(others, [released], emitAtEachNode);
 });

@@ -147,6 +147,34 @@ test("waiting events keep their order across recoveries, and a drain finishes th
   await stopped;
 });
 
+test("a word as the response is an empty ack, and is logged", async (t) => {
+  const site = await startSite(t, 1, EVENTS);
+  const [node] = site.nodes;
+  site.backend.onEvent = ({ args: [body] }, response) => response.writeHead(201).end(body);
+  const client = await site.connect(node, "7");
+  const words = ["Unauthorized", "0", "Created"];
+  const acks = [];
+  for (const word of words) client.emit("say", word, () => acks.push(word));
+  await until("the last ack", () => acks.includes("Created"));
+  assert.deepEqual(acks, words);
+  await node.until("a warning with the body", () => /WARN.*Unauthorized/.test(node.output));
+});
+
+test("a success for a client's event ends the pause that a 503 has asked for", async (t) => {
+  const site = await startSite(t, 1, EVENTS);
+  const [node] = site.nodes;
+  const ann = await site.connect(node, "ann");
+  await site.backend.untilTable(["user:ann ann"]);
+  site.backend.before = (response) => {
+    site.backend.before = () => false;
+    return response.writeHead(503, { "retry-after": 3600 }).end();
+  };
+  await site.connect(node, "bob");
+  await node.until("the failure", () => /WARN.*503/.test(node.output));
+  await within("the ack", ann.emitWithAck("say"));
+  await site.backend.untilTable(["user:ann ann", "user:bob bob"]);
+});
+
 test("a backend that misbehaves gives no ack, and is named once for each change", async (t) => {
   const site = await startSite(t, 1, { ...EVENTS, "webhook.timeout": "3s" });
   const [node] = site.nodes;

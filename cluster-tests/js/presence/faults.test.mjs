@@ -1,13 +1,12 @@
-// The backend's table through deaths, restarts and upgrades of nodes.
+// The backend's table through deaths and restarts of nodes.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 import { FLOTILLA } from "../../../workers/test/lib/cluster.mjs";
-import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { until } from "../lib/until.mjs";
-import { call, ok } from "../push/push.mjs";
-import { Backend, range, startSite, untilList } from "./site.mjs";
+import { ok } from "../push/push.mjs";
+import { Backend, WEBHOOK_SECRET, range, startSite, untilList } from "./site.mjs";
 
 const keysOf = (clients) => clients.map(({ user }) => `user:${user} ${user}`);
 const typesOf = (events) => events.map(({ type }) => type);
@@ -36,7 +35,7 @@ test("a rolling restart that rotates the secret causes no event", async (t) => {
   const [events, packets] = [backend.events.length, watcher.packets.length];
   for (const node of site.nodes) {
     await node.stop("SIGTERM");
-    await site.resume(node, { "webhook.secrets": `whsec_${"A".repeat(32)},${site.settings["webhook.secrets"]}` });
+    await site.resume(node, { "webhook.secrets": `whsec_${"A".repeat(32)},${WEBHOOK_SECRET}` });
     await until("all clients", () => [...clients, watcher].every((client) => client.connected));
   }
   await site.settle();
@@ -86,17 +85,4 @@ test("a failing event is isolated and named, a reset ends the jam, and a new URL
   await node.stop("SIGTERM");
   await site.resume(node, { "webhook.url": next.url });
   await next.untilTable(["doc:1 7", "user:7 7"]);
-});
-
-test("beside a node of 0.1.2, members answers Upgrading, and presence starts after its upgrade", async (t) => {
-  const released = releasedProgram(t, "0.1.2");
-  if (!released) return;
-  const site = await startSite(t, 3, { drain_timeout: "4s" }, [released]);
-  const [old, current] = site.nodes;
-  const watcher = await site.connect(current, "7", { rooms: ["presence:user:7"] });
-  assert.equal((await call(current, "members", { to: { rooms: ["user:7"] } })).error.code, "Upgrading");
-  await old.stop("SIGTERM");
-  await site.resume(old);
-  await site.backend.untilTable(["user:7 7"]);
-  await untilList(watcher, "user:7", ["7"]);
 });

@@ -2,8 +2,7 @@
 
 import { randomBytes } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
-import { FLOTILLA, PATIENT } from "../../../workers/test/lib/cluster.mjs";
-import { COMPATIBILITY } from "../../../workers/test/lib/compatibility.mjs";
+import { PATIENT } from "../../../workers/test/lib/cluster.mjs";
 import { untilConnected } from "../../../workers/test/lib/connect.mjs";
 import { signToken } from "../../../workers/test/lib/tokens.mjs";
 import { Deployment } from "../lib/deployment.mjs";
@@ -17,26 +16,19 @@ export const range = (length) => Array.from({ length }, (_, number) => number);
 export const tokenOf = (sub, claims) => signToken(SECRET, { sub, ...claims });
 
 class Site extends Deployment {
-  /** `programs` has the program of each node, where that is not the current one. */
-  async start(count, settings = {}, programs = []) {
+  async start(count, settings = {}) {
     this.backend = await new Backend().start(this.hooks);
     const webhook = { "presence.notify": "webhook", "webhook.url": this.backend.url, "webhook.secrets": WEBHOOK_SECRET };
     const presence = { "presence.rooms": "user:*,doc:*", "presence.keys": "name", "presence.grace": "4s" };
-    this.settings = { compatibility: COMPATIBILITY, ...presence, ...webhook, ...settings };
-    await this.planNodes(count, { ...PATIENT, ...SETTINGS, compatibility: undefined });
-    for (const [at, node] of this.nodes.entries()) {
-      if (programs[at]) node.program = programs[at];
-      else Object.assign(node.settings, this.settings);
-    }
+    await this.planNodes(count, { ...PATIENT, ...SETTINGS, ...presence, ...webhook, ...settings });
     await this.startNodes();
-    if (programs.length === 0) await until("the reset", () => this.backend.events.length > 0, () => this.nodes[0].output);
+    await until("the reset", () => this.backend.events.length > 0, () => this.nodes[0].output);
     return this;
   }
 
-  /** Starts a stopped node again, with its data and the current program. */
+  /** Starts a stopped node again, with its data and further settings. */
   resume(node, more) {
-    node.program = FLOTILLA;
-    Object.assign(node.settings, this.settings, more);
+    Object.assign(node.settings, more);
     return super.resume(node);
   }
 

@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { followAdvice } from "../../../workers/test/lib/advice.mjs";
 import { Cluster, FLOTILLA, Process } from "../../../workers/test/lib/cluster.mjs";
-import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
+import { NEWEST_RELEASE, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { serve } from "../../../workers/test/lib/servers.mjs";
 import { KEY, call, connect, heardBy, note, ok, open, start, tokenFor } from "./push.mjs";
 
@@ -140,15 +140,13 @@ test("on three nodes with push", async (t) => {
   });
 });
 
-test("watch explains the emit of a worker, and names a released node as not covered", async (t) => {
-  const released = releasedProgram(t, "0.1.3");
+test("watch explains the emit of a worker, also beside a node of the last release", async (t) => {
+  const released = releasedProgram(t, NEWEST_RELEASE);
   if (!released) return;
   const cluster = new Cluster([released]);
   t.after(() => cluster.stop());
   const [, node, other] = (await cluster.start(3)).nodes;
-  const watching = await watch(t, other, 2, "--user", "7", "--event", "note");
-  await prints(watching, /n1 not_covered.*version 0\.1\.3/);
-  await node.until("sessions for workers", async () => (await node.status()).feature_level >= 3);
+  const watching = await watch(t, other, 3, "--user", "7", "--event", "note");
   const io = await serve(t, cluster, { node });
   io.on("connection", (socket) => {
     socket.setSession({ user: 7 });

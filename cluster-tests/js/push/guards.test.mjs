@@ -8,7 +8,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { Manager } from "socket.io-client";
-import { Cluster, path } from "../../../workers/test/lib/cluster.mjs";
+import { Cluster, path, startCluster } from "../../../workers/test/lib/cluster.mjs";
+import { untilConnected } from "../../../workers/test/lib/connect.mjs";
 import { serve } from "../../../workers/test/lib/servers.mjs";
 import { until, within } from "../lib/until.mjs";
 import { KEY, SETTINGS, call, connect, heardBy, note, ok, open, start, tokenFor } from "./push.mjs";
@@ -135,6 +136,22 @@ test("a limited key may set the sessions that no other namespace can share", asy
 test("before the first worker, a key for / revokes no user of another namespace", async (t) => {
   const [node] = await start(t, 1, { apps: "gateway", "push.keys": keysFor(["/"]) });
   assert.equal((await call(node, "revoke", { sub: "7" }, as("/"))).status, 403);
+});
+
+test("after a restart, a key for / lists no sockets before the first worker", async (t) => {
+  const cluster = await startCluster(t, 1, {
+    "raft.durability": "os",
+    "push.address": "127.0.0.1:0",
+    "push.keys": keysFor(["/"]),
+    "namespaces./.recovery.max_age": "5m",
+  });
+  const [first] = cluster.nodes;
+  await serve(t, cluster);
+  await untilConnected(open(t, first.url, {}, { reconnection: false }));
+  await first.until("the socket", async () => (await first.metric("flotilla_sockets")) === 1);
+  await first.stop("SIGKILL");
+  const answer = await call(await cluster.resume(first), "sockets", { to: { everyone: true } }, as("/"));
+  assert.equal(answer.status, 429, JSON.stringify(answer));
 });
 
 test("the ports for operators, backends and workers have the same guards", async (t) => {

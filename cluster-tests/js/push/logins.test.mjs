@@ -3,12 +3,11 @@
 import assert from "node:assert/strict";
 import { describe, after, before, test } from "node:test";
 import { SignJWT } from "jose";
-import { Cluster, startCluster } from "../../../workers/test/lib/cluster.mjs";
+import { startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { until, within } from "../lib/until.mjs";
 import { openPage } from "./plain-page.mjs";
-import { SECRET, SETTINGS, call, connect, heardBy, note, ok, open } from "./push.mjs";
+import { SECRET, SETTINGS, connect, heardBy, note, ok, open } from "./push.mjs";
 
-const UNSET = { ...SETTINGS, compatibility: undefined };
 const now = () => Date.now() / 1000;
 
 /** @returns {Promise<string>} a token as providers sign it, with an `iat` in whole seconds */
@@ -49,13 +48,8 @@ async function goAway(client) {
 describe("on three nodes", () => {
   const ends = [];
   let nodes;
-  /** The last node has no `compatibility`. It acks temporary failures, and clients can recover after its `reconnect`. */
-  let unset;
   before(async () => {
-    const cluster = await startCluster({ after: (end) => ends.push(end) }, 1, SETTINGS);
-    await cluster.addNode(SETTINGS);
-    ({ nodes } = await cluster.start(3, UNSET));
-    unset = nodes[2];
+    ({ nodes } = await startCluster({ after: (end) => ends.push(end) }, 3, SETTINGS));
   });
   after(() => Promise.all(ends.map((end) => end())));
 
@@ -99,11 +93,14 @@ describe("on three nodes", () => {
   });
 
   test("a wrong token changes nothing, and a shorter one ends the connection", async (t) => {
-    const client = await connected(open(t, unset.url, { token: await sign({ sub: "wrong", rooms: ["a"] }) }, { reconnection: false }));
-    const tokens = [null, 7, "a.b.c", sign({ sub: "other" }), sign({ sub: "wrong", exp: 1 }), sign({ sub: "wrong", nbf: now() + 200 })];
+    const client = await connected(open(t, nodes[2].url, { token: await sign({ sub: "wrong", rooms: ["a"] }) }, { reconnection: false }));
+    const tokens = [null, 7, "a.b.c", sign({ sub: "other" }), sign({ sub: "wrong", exp: 1 })];
     const errors = await Promise.all(tokens.map(async (token) => (await renew(client, token)).error));
-    assert.deepEqual(errors, ["NoToken", "BadToken", "BadToken", "OtherUser", "TokenExpired", "TooEarly"]);
-    assert.deepEqual((await rightsOf(unset, client)).rooms, ["a"]);
+    assert.deepEqual(errors, ["NoToken", "BadToken", "BadToken", "OtherUser", "TokenExpired"]);
+    // A temporary failure has an ack only on request.
+    const asking = await connected(open(t, nodes[2].url, { token: client.auth.token, flotilla: 1 }));
+    assert.equal((await renew(asking, sign({ sub: "wrong", nbf: now() + 200 }))).error.code, "TooEarly");
+    for (const each of [client, asking]) assert.deepEqual((await rightsOf(nodes[2], each)).rooms, ["a"]);
     await until("a short token", () => renew(client, sign({ sub: "wrong", rooms: ["a"], exp: now() + 1 })).then(({ error }) => !error, () => !client.connected));
     await until("the expiry", () => !client.connected);
   });
@@ -131,37 +128,38 @@ describe("on three nodes", () => {
     assert.deepEqual([client.recovered, await heardBy(nodes[2], [client])], [true, [["new"]]]);
   });
 
-  test("clients that must connect again get more rights, and miss nothing", async (t) => {
+  test("clients that must connect again get more rights, on a new socket", async (t) => {
     let [claims, gate] = [{ sub: "more", rooms: ["deck"] }, Promise.resolve()];
     const auth = (give) => gate.then(async () => give({ token: await sign(claims) }));
     const clients = await Promise.all(["websocket", "polling"].map((transport, at) => connected(open(t, `${nodes[at].url}/kept`, auth, { transports: [transport] }))));
     let pass;
     [claims, gate] = [{ sub: "more", rooms: ["deck", "team"], session: { team: 4 } }, new Promise((resolve) => (pass = resolve))];
-    await ok(unset, "reconnect", { to: { namespace: "/kept", session: { user: "more" } } });
+    await ok(nodes[2], "reconnect", { to: { namespace: "/kept", session: { user: "more" } } });
     await ok(nodes[2], "emit", note({ namespace: "/kept", rooms: ["deck"] }, "meanwhile"));
     pass();
-    await until("the return", () => clients.every((client) => client.ends.length === 1 && client.connected));
-    await ok(nodes[2], "emit", note({ namespace: "/kept", rooms: ["team"], session: { team: 4 } }, "team"));
-    assert.deepEqual(await heardBy(nodes[2], clients), [["meanwhile", "team"], ["meanwhile", "team"]]);
+    const team = { namespace: "/kept", rooms: ["team"], session: { team: 4 } };
+    await until("the return", async () => (await ok(nodes[2], "sockets", { to: team })).total === 2 && clients.every((client) => client.connected));
+    await ok(nodes[2], "emit", note(team, "team"));
+    assert.deepEqual(await heardBy(nodes[2], clients), [["team"], ["team"]]);
   });
 
-  test("after reconnect, a socket has what its token says, and is recovered unless it loses a right", async (t) => {
+  test("after reconnect, a client has a new socket with only what its token says", async (t) => {
     const cases = [
-      ["join", { rooms: ["board"] }, [], false],
-      ["join", { rooms: ["board"] }, ["board"], true],
-      ["set_session", { set: { role: "admin" } }, [], false],
-      ["set_session", { remove: ["role"] }, [], true],
-      ["leave", { rooms: ["deck"] }, [], true],
+      ["join", { rooms: ["board"] }, []],
+      ["join", { rooms: ["board"] }, ["board"]],
+      ["set_session", { set: { role: "admin" } }, []],
+      ["set_session", { remove: ["role"] }, []],
+      ["leave", { rooms: ["deck"] }, []],
     ];
-    await Promise.all(cases.map(async ([name, fields, added, isRecovered], at) => {
+    await Promise.all(cases.map(async ([name, fields, added], at) => {
       const claims = { sub: `undone-${at}`, rooms: ["deck"], session: { role: "guest" }, may_join: ["doc:*"] };
       const [client, to] = [await connected(await connect(t, nodes[0], claims, "/kept")), { namespace: "/kept", session: { user: claims.sub } }];
       await within("the join", client.emitWithAck("join", "doc:1"));
       client.auth = { token: await sign({ ...claims, rooms: [...added, "deck"] }) };
-      await ok(unset, "batch", { calls: [{ [name]: { to, ...fields } }, { reconnect: { to } }] });
+      await ok(nodes[2], "batch", { calls: [{ [name]: { to, ...fields } }, { reconnect: { to } }] });
       await until("the return", async () => client.ends.length > 0 && client.connected && (await rightsOf(nodes[0], client)).session.user);
-      const rights = { session: { user: claims.sub, role: "guest" }, rooms: [...added, "deck", ...(isRecovered ? ["doc:1"] : [])] };
-      assert.deepEqual([name, client.recovered, await rightsOf(nodes[0], client)], [name, isRecovered, rights]);
+      const rights = { session: { user: claims.sub, role: "guest" }, rooms: [...added, "deck"] };
+      assert.deepEqual([name, client.recovered, await rightsOf(nodes[0], client)], [name, false, rights]);
     }));
   });
 
@@ -214,16 +212,4 @@ test("a revocation outlasts a kill of the node", async (t) => {
   const client = open(t, (await cluster.resume(node)).url, { token });
   await until("the refusal", () => !client.active, () => client.refusals);
   assert.equal(client.refusals.at(-1).data.code, "TokenRevoked");
-});
-
-test("below feature level 4, only a token with the same rights is taken", async (t) => {
-  const cluster = new Cluster();
-  t.after(() => cluster.stop());
-  const [node] = (await cluster.start(1, { ...UNSET, "cluster.max_feature_level": 3 })).nodes;
-  const client = await connect(t, node, { sub: "7", rooms: ["a"] }, "/kept");
-  const errors = [["a"], ["a", "b"]].map(async (rooms) => (await renew(client, sign({ sub: "7", rooms }))).error);
-  assert.deepEqual(await Promise.all(errors), [undefined, "Upgrading"]);
-  assert.match((await call(node, "revoke", { sub: "7" })).error.message, /feature level 4/);
-  await goAway(client);
-  assert.ok((await connected(client.connect())).recovered);
 });

@@ -7,7 +7,6 @@ import { test } from "node:test";
 import { SignJWT, decodeJwt } from "jose";
 import { Cluster, FLOTILLA, startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { untilConnected } from "../../../workers/test/lib/connect.mjs";
-import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { Machine, buildShim } from "../lib/machine.mjs";
 import { again, until, within } from "../lib/until.mjs";
 import { startSite } from "../presence/site.mjs";
@@ -51,11 +50,8 @@ const renew = (client, token) => within("the ack of a token", client.emitWithAck
 const commit = (node, name, body, headers) =>
   until(name, async () => (await call(node, name, body, headers)).status === 200);
 
-const untilLevelSix = (node) => until("feature level 6", async () => (await node.status()).feature_level >= 6);
-
 test("a logout ends one device, also offline or at a paused node, and outlasts restarts with other settings", async (t) => {
   const cluster = await startCluster(t, 3, { ...DURABLE, ...LOGINS });
-  await Promise.all(cluster.nodes.map(untilLevelSix));
   const { members } = await cluster.nodes[0].status();
   const follower = members.findLast(({ role }) => role !== "leader");
   const paused = cluster.nodes.find(({ settings }) => settings["node.name"] === follower.name);
@@ -137,7 +133,6 @@ test("a logout ends one device, also offline or at a paused node, and outlasts r
 test("a logout drops the waiting events of its device, also after the device has left", async (t) => {
   const { nodes, backend } = await startSite(t, 1, { ...LOGINS, "webhook.events": "say", "webhook.timeout": "2m" });
   const [node] = nodes;
-  await untilLevelSix(node);
   const heard = [];
   const held = [];
   backend.onEvent = ({ args: [value] }, response) => {
@@ -160,30 +155,13 @@ test("a logout drops the waiting events of its device, also after the device has
   assert.deepEqual(heard, ["held", "held", "laptop"]);
 });
 
-test("beside a released node a logout is refused, and after the upgrade the user's sockets show their tokens", async (t) => {
-  const program = releasedProgram(t, "0.1.4");
-  if (!program) return;
-  const cluster = new Cluster([FLOTILLA, FLOTILLA, program]);
-  t.after(() => cluster.stop());
-  const first = await cluster.addNode({ ...DURABLE, ...LOGINS, "cluster.max_feature_level": 5 });
-  const node = await cluster.addNode({ ...DURABLE, ...LOGINS });
-  const [released] = (await cluster.start(3, DURABLE)).nodes.slice(2);
-  const phone = await device(t, node, await tokenFor(node, PHONE), "/kept");
-  const laptop = await device(t, node, await tokenFor(node, LAPTOP), "/kept");
-  const upgrading = await call(node, "revoke", PHONE);
-  assert.deepEqual([upgrading.status, upgrading.error.code], [503, "Upgrading"]);
-  assert.match(upgrading.error.message, /revoke with login need feature level 6/);
-  for (const [name, body] of Object.entries({ revoke: PHONE, token: PHONE, batch: { calls: [{ revoke: PHONE }] } })) {
-    assert.equal((await call(released, name, body)).status, 400);
-  }
-  assert.equal(await node.metric("flotilla_revocations"), 0);
-
-  for (const old of [released, first]) {
-    await old.stop("SIGTERM");
-    await cluster.resume(old, { ...LOGINS, "cluster.max_feature_level": undefined }, { program: FLOTILLA });
-  }
-  await untilLevelSix(node);
-  assert.deepEqual([phone.ends, laptop.ends], [0, 0]);
+test("at a logout, the user's sockets without a known login show their tokens", async (t) => {
+  const cluster = await startCluster(t, 1, { ...SETTINGS, ...LOGINS });
+  const [node] = cluster.nodes;
+  const withoutClaim = await cluster.addNode(SETTINGS);
+  const phone = await device(t, withoutClaim, await tokenFor(node, PHONE), "/kept");
+  const laptop = await device(t, withoutClaim, await tokenFor(node, LAPTOP), "/kept");
+  laptop.io.uri = node.url;
   await commit(node, "revoke", PHONE);
   await untilRevoked(phone);
   await until("the laptop's return", () => laptop.ends > 0 && laptop.connected);
@@ -195,13 +173,13 @@ test("beside a released node a logout is refused, and after the upgrade the user
 });
 
 /** Starts one node whose clock is an hour behind. A later start has the right time. */
-async function startAnHourAgo(t, program, settings) {
+async function startAnHourAgo(t, settings) {
   const cluster = new Cluster();
   t.after(() => cluster.stop());
   const machine = new Machine(buildShim(cluster.directory), join(cluster.directory, "clock"), []);
   const variables = Object.entries(machine.env).map(([name, value]) => `${name}='${value}'`);
   const script = join(cluster.directory, "late.sh");
-  writeFileSync(script, `#!/bin/sh\n${variables.join(" ")} exec '${program}' "$@"\n`, { mode: 0o755 });
+  writeFileSync(script, `#!/bin/sh\n${variables.join(" ")} exec '${FLOTILLA}' "$@"\n`, { mode: 0o755 });
   cluster.programs = [script];
   machine.shiftClock(-HOUR, () => new Promise(() => {}));
   return cluster.start(1, { ...DURABLE, ...settings });
@@ -221,15 +199,11 @@ async function revokeMany(node, count, bodyOf) {
 
 async function restart(cluster, settings) {
   await cluster.nodes[0].stop("SIGTERM");
-  const node = await cluster.resume(cluster.nodes[0], settings, { program: FLOTILLA });
-  await untilLevelSix(node);
-  return node;
+  return cluster.resume(cluster.nodes[0], settings, { program: FLOTILLA });
 }
 
-test("auth.max_lifetime ends the revocations of a release, and its removal revives no token", async (t) => {
-  const program = releasedProgram(t, "0.1.4");
-  if (!program) return;
-  const cluster = await startAnHourAgo(t, program);
+test("auth.max_lifetime ends earlier revocations, and its removal revives no token", async (t) => {
+  const cluster = await startAnHourAgo(t);
   const count = process.env.FULL ? 300_000 : 1500;
   await revokeMany(cluster.nodes[0], count, (sub) => ({ sub }));
   if (process.env.FULL) assert.equal((await call(cluster.nodes[0], "revoke", { sub: "banned" })).status, 429);
@@ -247,9 +221,8 @@ test("auth.max_lifetime ends the revocations of a release, and its removal reviv
 });
 
 test("a full table of logins leaves room for a ban", { skip: !process.env.FULL && "needs FULL=1" }, async (t) => {
-  const cluster = await startAnHourAgo(t, FLOTILLA, { ...LOGINS, "auth.max_lifetime": "1d" });
+  const cluster = await startAnHourAgo(t, { ...LOGINS, "auth.max_lifetime": "1d" });
   const [full] = cluster.nodes;
-  await untilLevelSix(full);
   await revokeMany(full, 300_000, (login) => ({ sub: "7", login }));
   const { status, error } = await call(full, "revoke", PHONE);
   assert.deepEqual([status, error.code], [429, "TooManyRevocations"]);

@@ -11,7 +11,6 @@ import { KEY, ok, open } from "./push.mjs";
 
 const SETTINGS = {
   apps: "relay",
-  compatibility: NEWEST_RELEASE,
   "push.address": "127.0.0.1:0",
   "push.keys": KEY,
   "raft.durability": "os",

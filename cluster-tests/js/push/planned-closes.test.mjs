@@ -15,14 +15,11 @@ import { startBalancer } from "../lib/haproxy.mjs";
 import { SECRET, SETTINGS, ok, open } from "./push.mjs";
 
 const cluster = new Cluster();
-let owner, relay, older;
+let owner, relay, third;
 
 before(async () => {
   const settings = { ...SETTINGS, apps: "relay", "auth.namespaces": "/", "namespaces./.recovery.max_age": "2m" };
-  await cluster.start(1, settings);
-  await cluster.addNode(settings);
-  await cluster.start(3, { ...settings, compatibility: undefined });
-  [owner, relay, older] = cluster.nodes;
+  [owner, relay, third] = (await cluster.start(3, settings)).nodes;
 });
 after(() => cluster.stop());
 
@@ -77,13 +74,13 @@ async function openLine(t, choose) {
  * Holds back two events of a new client until `close` has made it disconnect, and until `meanwhile` has ended.
  * Resolves to the number of events that the node has handled and dropped, and to the client's reason.
  */
-async function cross(t, { node = owner, choose = () => node.url, lifetime = 600_000, options, close, meanwhile }) {
+async function cross(t, { choose = () => owner.url, lifetime = 600_000, options, close, meanwhile }) {
   const user = randomUUID();
-  const witness = await untilConnected(open(t, node.url, { token: await sign("witness", Date.now() + 600_000) }));
+  const witness = await untilConnected(open(t, owner.url, { token: await sign("witness", Date.now() + 600_000) }));
   const heard = [];
   witness.on("msg", (value) => heard.push(value));
   await within("the join", witness.emitWithAck("join", user));
-  const drops = () => node.metric('flotilla_drops_total{reason="event_ended"}');
+  const drops = () => owner.metric('flotilla_drops_total{reason="event_ended"}');
   const dropsBefore = await drops();
 
   const line = await openLine(t, choose);
@@ -106,7 +103,7 @@ async function cross(t, { node = owner, choose = () => node.url, lifetime = 600_
   await meanwhile?.(user, expiresAt);
   line.release();
 
-  const isGone = async () => (await ok(node, "sockets", { to: { rooms: [id] } })).total === 0;
+  const isGone = async () => (await ok(owner, "sockets", { to: { rooms: [id] } })).total === 0;
   await until("the end of the socket", isGone);
   const count = async () => ({ handled: heard.length, dropped: (await drops()) - dropsBefore, reason });
   const hasFate = async () => heard.length + (await count()).dropped >= 2;
@@ -124,24 +121,24 @@ async function assertFate(t, scenario, expected) {
   });
 }
 
-const reconnect = (node) => (user) => ok(node, "reconnect", { to: { rooms: [`user:${user}`] } });
+const reconnect = (user) => ok(owner, "reconnect", { to: { rooms: [`user:${user}`] } });
 const revoke = (sub) => ok(owner, "revoke", { sub });
 
-test("the call reconnect loses no event, whatever the compatibility", async (t) => {
-  for (const node of [owner, older]) await assertFate(t, { node, close: reconnect(node) }, { handled: 2 });
+test("the call reconnect loses no event", async (t) => {
+  await assertFate(t, { close: reconnect }, { handled: 2 });
 });
 
 test("a relaying node passes the last events on", async (t) => {
   const choose = (request) => (request.includes("transport=websocket") ? relay : owner).url;
-  await assertFate(t, { choose, close: reconnect(owner) }, { handled: 2 });
+  await assertFate(t, { choose, close: reconnect }, { handled: 2 });
 });
 
 test("revoke drops and counts the events, also during a planned close", async (t) => {
   await assertFate(t, { close: revoke }, { dropped: 2 });
-  await assertFate(t, { close: reconnect(owner), meanwhile: revoke }, { dropped: 2 });
+  await assertFate(t, { close: reconnect, meanwhile: revoke }, { dropped: 2 });
 });
 
-test("with 0.1.5, the events arrive before the token expires", async (t) => {
+test("the events arrive before the token expires", async (t) => {
   await assertFate(t, { lifetime: 1500 }, { handled: 2 });
 });
 
@@ -149,16 +146,14 @@ test("an expired token gains no time", async (t) => {
   // The node's monotonic clock may be a moment behind.
   const meanwhile = (_user, expiresAt) => until("the expiry", () => Date.now() > expiresAt + 200);
   await assertFate(t, { lifetime: 1500, meanwhile }, { dropped: 2 });
-  await assertFate(t, { node: older, lifetime: 1500 }, { dropped: 2 });
 });
 
 test("behind an HTTP balancer, a client that asks to close first loses no event", async (t) => {
   const balancer = await startBalancer("http", [{ id: "n1", url: owner.url }], cluster.directory);
   t.after(() => balancer.stop());
   const options = { query: { flotilla_close: "client" } };
-  const scenario = { choose: () => balancer.url, options, close: reconnect(owner) };
+  const scenario = { choose: () => balancer.url, options, close: reconnect };
   await assertFate(t, scenario, { handled: 2, reason: "transport error" });
-  await assertFate(t, { node: older, options, close: reconnect(older) }, { handled: 2 });
 });
 
 test("a client that closes first gets its last emit once, also if it reads late", async (t) => {
@@ -172,7 +167,7 @@ test("a client that closes first gets its last emit once, also if it reads late"
     client.on("last", () => seen.push("last")).on("disconnect", (reason) => seen.push(reason));
     const gathered = line.gather();
     await ok(owner, "emit", { to: { rooms: [`user:${user}`] }, event: "last" });
-    await reconnect(owner)(user);
+    await reconnect(user);
     const ends = isLate ? ["9"] : ["9", "\x89\0"];
     await until("the close", () => ends.some((end) => gathered.text().endsWith(end)));
     gathered.pass();
@@ -199,9 +194,9 @@ test("a node that is cut off answers 503 for the connections of others, and 400 
   const url = (node, sid = "") => `${node.url}/socket.io/?EIO=4&transport=polling&sid=${sid}`;
   const openAt = (node) =>
     until("a handshake", async () => /"sid":"(.*?)"/.exec(await (await fetch(url(node))).text())?.[1]);
-  const post = async (sid) => (await fetch(url(older, sid), { method: "POST", body: "6" })).status;
+  const post = async (sid) => (await fetch(url(third, sid), { method: "POST", body: "6" })).status;
   const others = await openAt(owner);
-  const unknown = (await openAt(older)).slice(0, 8).padEnd(others.length, "A");
+  const unknown = (await openAt(third)).slice(0, 8).padEnd(others.length, "A");
   for (const node of [owner, relay]) node.child.kill("SIGSTOP");
   await until("a 503", async () => (await post(others)) === 503);
   assert.equal(await post(unknown), 400);

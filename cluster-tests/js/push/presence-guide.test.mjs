@@ -11,7 +11,6 @@ import { describe, test } from "node:test";
 import { isDeepStrictEqual, promisify } from "node:util";
 import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
 import { openBrowser } from "../lib/pages.mjs";
-import { NEWEST_COMPATIBILITY } from "../../../workers/test/lib/compatibility.mjs";
 import { reservedPort } from "../../../workers/test/lib/ports.mjs";
 import { until } from "../lib/until.mjs";
 import { ok, open as openClient, tokenFor } from "./push.mjs";
@@ -97,7 +96,7 @@ class Folder {
   async startNodes(settings) {
     await this.#chooseBackendAddress();
     this.write("token-secret", "the-secret-that-signs-the-tokens");
-    const config = this.write("presence.toml", `apps = ["push"]\ncompatibility = "${NEWEST_COMPATIBILITY}"\n${PRODUCTION}${SETTINGS}`);
+    const config = this.write("presence.toml", `apps = ["push"]\n${PRODUCTION}${SETTINGS}`);
     for (const name of ["n1", "n2", "n3"]) {
       const ports = Object.fromEntries(["listen", "admin", "push", "cluster"].map((port) => [`${port}.address`, "127.0.0.1:0"]));
       const seeds = this.nodes.length > 0 && { "cluster.seeds": this.nodes[0].addresses.cluster };

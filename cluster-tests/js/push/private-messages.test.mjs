@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { until } from "../lib/until.mjs";
-import { SETTINGS, call, connect, heardBy, note, ok, open, start, tokenFor } from "./push.mjs";
+import { SETTINGS, call, connect, heardBy, note, ok, open, tokenFor } from "./push.mjs";
 
 /** Neighbouring ids, which are equal as JavaScript numbers. */
 const account = (number) => ({ account: `132380287303680000${number}` });
@@ -23,28 +23,25 @@ async function logIn(t, node, number, namespace = "/kept") {
   return client;
 }
 
-test("the node of the caller decides whether large ids are rounded", async (t) => {
+test("large ids are exact, with and without an index", async (t) => {
   const settings = { ...SETTINGS, "auth.namespaces": "/kept,/direct", "namespaces./direct.delivery": "direct" };
-  const cluster = await startCluster(t, 1, { ...settings, compatibility: "0.1.6", "session.index": "account" });
-  const rounding = await cluster.addNode({ ...settings, compatibility: undefined });
-  const [exact] = cluster.nodes;
-  const logInAll = (namespace) => Promise.all([exact, rounding, rounding].map((it, at) => logIn(t, it, at, namespace)));
+  const cluster = await startCluster(t, 1, { ...settings, "session.index": "account" });
+  const plain = await cluster.addNode(settings);
+  const [indexed] = cluster.nodes;
+  const logInAll = (namespace) => Promise.all([indexed, plain, plain].map((it, at) => logIn(t, it, at, namespace)));
   const clients = await logInAll("/kept");
 
   await t.test("with replicated and direct delivery, and always with a warning", async () => {
     for (const group of [clients, await logInAll("/direct")]) {
       const namespace = group[0].nsp;
-      for (const [node, expected] of [
-        [exact, [[], [1], []]],
-        [rounding, [[1], [1], [1]]],
-      ]) {
+      for (const node of [indexed, plain]) {
         const count = async () => (await ok(node, "sockets", { to: { namespace, everyone: true } })).total;
         await until("all sockets", async () => (await count()) === 3 && (await node.metric("flotilla_peers_up")));
         assert.match((await call(node, "emit", withNumbers(note(to(1, namespace), 1)))).hint, /Use strings/);
         await call(node, "emit", note({ namespace, everyone: true }, "end"));
         await until("the end", () => group.every((client) => client.heard.at(-1) === "end"));
         const heard = group.map((client) => client.heard.splice(0).slice(0, -1));
-        assert.deepEqual(heard, expected);
+        assert.deepEqual(heard, [[], [1], []]);
         await node.until("the warning", () => /WARN.*Use strings/.test(node.output));
       }
     }
@@ -53,33 +50,27 @@ test("the node of the caller decides whether large ids are rounded", async (t) =
   await t.test("in a replay", async () => {
     clients.forEach((client) => client.io.engine.close());
     await until("the losses", () => clients.every((client) => !client.connected));
-    await ok(exact, "emit", withNumbers(note(to(2), "missed")));
+    await ok(indexed, "emit", withNumbers(note(to(2), "missed")));
     clients.forEach((client) => client.connect());
     await until("the recoveries", () => clients.every((client) => client.connected && client.recovered));
-    assert.deepEqual(await heardBy(exact, clients), [[], [], ["missed"]]);
+    assert.deepEqual(await heardBy(indexed, clients), [[], [], ["missed"]]);
   });
 
   await t.test("in explain and in a disconnect", async () => {
-    const flags = ["--admin", exact.addresses.admin, "--user", "2", withNumbers(to(1))];
-    const { stdout, stderr } = spawnSync(exact.child.spawnfile, ["explain", ...flags], { encoding: "utf8" });
+    const flags = ["--admin", indexed.addresses.admin, "--user", "2", withNumbers(to(1))];
+    const { stdout, stderr } = spawnSync(indexed.child.spawnfile, ["explain", ...flags], { encoding: "utf8" });
     assert.match(stdout + stderr, /has the number \d+2 for .*, not the number \d+1/);
-    await ok(exact, "disconnect", withNumbers({ to: to(1) }));
+    await ok(indexed, "disconnect", withNumbers({ to: to(1) }));
     await until("the disconnect", () => !clients[1].connected);
-    assert.deepEqual(await heardBy(exact, [clients[0], clients[2]]), [[], []]);
+    assert.deepEqual(await heardBy(indexed, [clients[0], clients[2]]), [[], []]);
   });
 
   await t.test("a null that widens a target causes a hint", async () => {
-    const hintFor = async (target) => (await ok(exact, "emit", note(target, 0))).hint;
+    const hintFor = async (target) => (await ok(indexed, "emit", note(target, 0))).hint;
     assert.match(await hintFor({ rooms: null, session: { user: "7" } }), /^to\.rooms is null/);
     assert.match(await hintFor({ rooms: ["a"], session: null }), /^to\.session is null/);
     assert.equal(await hintFor({ rooms: ["a"], namespace: null, except: null }), undefined);
   });
-});
-
-test("below feature level 7, large ids are rounded as older nodes do it", async (t) => {
-  const [node] = await start(t, 1, { compatibility: "0.1.6", "cluster.max_feature_level": 6 });
-  await logIn(t, node, 1);
-  assert.equal((await ok(node, "sockets", withNumbers({ to: to(2) }))).total, 1);
 });
 
 test("a message leaves the disks of an idle cluster, also of a node that was down", async (t) => {

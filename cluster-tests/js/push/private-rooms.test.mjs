@@ -1,10 +1,10 @@
-// Private and granted rooms of the client package, on a node of this version and of 0.1.5.
+// Private and granted rooms of the client package, on a node of this version and of the last release.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect } from "../../../workers/client/dist/index.js";
 import { Cluster, FLOTILLA } from "../../../workers/test/lib/cluster.mjs";
-import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
+import { NEWEST_RELEASE, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { until } from "../lib/until.mjs";
 import { SETTINGS, note, ok, tokenFor } from "./push.mjs";
 
@@ -36,19 +36,13 @@ async function reachedRooms(node, client, rooms) {
   return client.heard.splice(0).slice(0, -1);
 }
 
-for (const [release, compatibility] of [
-  [undefined, "0.1.6"],
-  [undefined, "0.1.5"],
-  ["0.1.5", "0.1.5"],
-  ["0.1.5", undefined],
-]) {
-  test(`on ${release ?? "this version"} with the compatibility ${compatibility}`, async (t) => {
+for (const release of [undefined, NEWEST_RELEASE]) {
+  test(`on ${release ?? "this version"}`, async (t) => {
     const program = release ? releasedProgram(t, release) : FLOTILLA;
     if (!program) return;
     const cluster = new Cluster([program]);
     t.after(() => cluster.stop());
-    const node = await cluster.addNode({ ...ROOMS, compatibility });
-    await node.until("all features", async () => (await node.status()).feature_level >= 6);
+    const node = await cluster.addNode(ROOMS);
 
     await t.test("a page changes rooms and recovers without a reload, and loses a room by reconnect", async (t) => {
       const own = new Set(["chat:home", "chat:a", "chat:b"]);
@@ -74,7 +68,7 @@ for (const [release, compatibility] of [
     });
 
     for (const way of ["token", "call"]) {
-      await t.test(`a room that a ${way} has granted works like a joined one, from 0.1.6 on`, async (t) => {
+      await t.test(`a room that a ${way} has granted works like a joined one`, async (t) => {
         const name = `chat:${way}`;
         const rooms = [name, `presence:${name}`];
         const to = { rooms: [`user:${way}`] };
@@ -86,8 +80,6 @@ for (const [release, compatibility] of [
         }
         const room = client.join(name);
         const list = client.watch(name);
-        if (compatibility !== "0.1.6") return untilStatus("refused", room, list);
-
         const other = openPage(t, node, () => ({ sub: "bob", may_join: rooms })).join(name);
         await untilStatus("joined", room, list, other);
         await until("both members", () => list.members?.length === 2);

@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { Cluster, FLOTILLA, Process } from "../../../workers/test/lib/cluster.mjs";
-import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { until } from "../lib/until.mjs";
 import { SETTINGS, heardBy, note, ok, open, tokenFor } from "./push.mjs";
 
@@ -15,9 +14,9 @@ async function rebalance(node, args = [], env = { FLOTILLA_ADMIN__TOKEN: TOKEN }
   return { code: await command.ended, output: command.output };
 }
 
-/** @param {import("node:test").TestContext} t @param {object} settings @param {string[]} [programs] */
-async function startTwo(t, settings, programs) {
-  const cluster = new Cluster(programs);
+/** @param {import("node:test").TestContext} t @param {object} settings */
+async function startTwo(t, settings) {
+  const cluster = new Cluster();
   t.after(() => cluster.stop());
   while (cluster.nodes.length < 2) await cluster.addNode({ ...SETTINGS, ...settings });
   return cluster.nodes;
@@ -63,14 +62,5 @@ describe("rebalancing", { concurrency: true }, () => {
     await connectMany(t, 16, leader, leader);
     await leader.until("the first round", () => leader.metric("flotilla_connections_rebalanced_total"));
     await leader.until("the reason", () => /rebalance stopped.*sends clients back.* n2/.test(leader.output));
-  });
-
-  test("the command names a node that is too old", async (t) => {
-    const released = releasedProgram(t, "0.1.3");
-    if (!released) return;
-    const [, node] = await startTwo(t, {}, [released]);
-    const { code, output } = await rebalance(node);
-    assert.equal(code, 1);
-    assert.match(output, /n1 runs version 0\.1\.3/);
   });
 });

@@ -14,7 +14,6 @@ describe("tables", { concurrency: true }, () => {
   test("the status warns from 80 % on, and its advice works on the full table", async (t) => {
     const cluster = await startCluster(t, 1, { ...SETTINGS, "raft.durability": "os", "push.max_keys": 10 });
     let [node] = cluster.nodes;
-    await node.until("feature level 6", async () => (await node.metric("flotilla_feature_level")) >= 6);
     const emit = (key) => [node, "emit", note({ rooms: ["a"] }, 1), { "idempotency-key": `key ${key}` }];
     for (let key = 1; key <= 7; key++) await ok(...emit(key));
     assert.equal(await usage(node, "idempotency_keys"), 0.7);
@@ -49,10 +48,9 @@ describe("tables", { concurrency: true }, () => {
     await node.until("a warning about the other node", warns);
   });
 
-  test("with 0.1.5, empty sessions end above half of the limit, and others stay", async (t) => {
+  test("empty sessions end above half of the limit, and others stay", async (t) => {
     const settings = {
       apps: "relay",
-      compatibility: "0.1.5",
       "session.sources": "cookie",
       "session.secrets": SECRET,
       "session.max_total_bytes": 1 << 20,

@@ -9,7 +9,6 @@ import { Backend, WEBHOOK_SECRET, range, tokenOf } from "../presence/site.mjs";
 import { RETRY_OPTIONS } from "./plain-page.mjs";
 import { call, note, ok, open, start } from "./push.mjs";
 
-const UNSET = { compatibility: undefined };
 const PUBLISH = { "publish.events": "typing", "publish.rooms": "doc:*" };
 const MAY_JOIN = { may_join: ["doc:*"] };
 
@@ -31,7 +30,6 @@ describe("on one node with a rate limit", () => {
   const stored = [];
   const storedOf = (user) => stored.filter((it) => it.user === user).map((it) => it.value);
   let node;
-  let released;
 
   before(async () => {
     const hooks = { after: (end) => ends.push(end) };
@@ -44,7 +42,7 @@ describe("on one node with a rate limit", () => {
     const webhook = { "webhook.url": backend.url, "webhook.secrets": WEBHOOK_SECRET, "webhook.events": "say,fail" };
     const timeouts = { "webhook.timeout": "1m", drain_timeout: "1m" };
     const settings = { ...webhook, ...PUBLISH, ...timeouts, "limits.event_rate": 25 };
-    [[node], [released]] = await Promise.all([start(hooks, 1, settings), start(hooks, 1, { ...settings, ...UNSET })]);
+    [node] = await start(hooks, 1, settings);
   });
   after(() => Promise.all(ends.map((end) => end())));
 
@@ -114,13 +112,9 @@ describe("on one node with a rate limit", () => {
     ]);
   });
 
-  test("other values of the key, and nodes without the setting, give the released acks", async (t) => {
-    for (const [at, flotilla] of [
-      [node, "1"],
-      [node, { fleet: 1 }],
-      [released, 1],
-    ]) {
-      const client = await connect(t, at, "7", { auth: { flotilla } });
+  test("other values of the key give the plain acks", async (t) => {
+    for (const flotilla of ["1", { fleet: 1 }]) {
+      const client = await connect(t, node, "7", { auth: { flotilla } });
       assert.equal((await ask(client, "join", "admins")).error, "Forbidden");
       assert.deepEqual(await ask(client, "unlisted"), { error: { code: "UnknownEvent" } });
       assert.deepEqual(Object.keys(await ask(client, "flotilla:token", tokenOf("7", MAY_JOIN))), ["expires_in"]);
@@ -129,9 +123,6 @@ describe("on one node with a rate limit", () => {
       assert.deepEqual(await ask(client, "fail", 403), { error: { code: "Refused", status: 403 } });
       assert.deepEqual(acks, []);
     }
-    const acks = burst(await connect(t, released, "7"), 2000);
-    const refusal = await until("a refusal", () => acks.find((ack) => ack.error));
-    assert.deepEqual(refusal, { error: { message: "too many events (limits.event_rate)" } });
   });
 
   test("a node that stops handles the events that wait first", async (t) => {

@@ -1,4 +1,4 @@
-// Settings that a node accepts with a warning: in --check-config, at its start, and in its status.
+// Settings that a node accepts with a warning: in --check-config, and at its start.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -7,20 +7,13 @@ import { mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from "n
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { FLOTILLA, path, startCluster } from "../../../workers/test/lib/cluster.mjs";
-import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
+import { FLOTILLA, path } from "../../../workers/test/lib/cluster.mjs";
 import { SETTINGS, connect, open, start } from "./push.mjs";
-
-const URL_AS_SECRET = "https://login.example.com/.well-known/jwks.json";
-
-function flotilla(...args) {
-  const { status, stdout, stderr } = spawnSync(FLOTILLA, args, { encoding: "utf8", env: {} });
-  return { status, output: stderr + stdout };
-}
 
 function checkConfig(settings) {
   const flags = Object.entries(settings).flatMap(([key, value]) => ["--set", `${key}=${value}`]);
-  return flotilla("--check-config", ...flags);
+  const { status, stdout, stderr } = spawnSync(FLOTILLA, ["--check-config", ...flags], { encoding: "utf8", env: {} });
+  return { status, output: stderr + stdout };
 }
 
 const publicKey = (...args) => generateKeyPairSync(...args).publicKey;
@@ -36,10 +29,7 @@ test("--check-config names the cause why a key file admits nobody", (t) => {
   const withIssuer = { ...settings, "auth.issuer": "shop", "auth.audience": "web" };
 
   writeFileSync(file, pem(key));
-  assert.deepEqual(checkConfig({ ...settings, compatibility: "0.1.6" }), {
-    status: 0,
-    output: "the settings are right\n",
-  });
+  assert.deepEqual(checkConfig(settings), { status: 0, output: "the settings are right\n" });
   for (const [content, cause, statusWithoutIssuer] of [
     [pem(publicKey("rsa", { modulusLength: 1024 })), /admits nobody.*2048 to 8192 bits/, 0],
     [pem(key).repeat(3000), /admits nobody.*exceed 256 KiB/, 0],
@@ -61,67 +51,17 @@ test("--check-config names the cause why a key file admits nobody", (t) => {
   }
 });
 
-test("a URL or a path as a secret causes a warning, and with 0.1.5 an error", () => {
+test("a URL or a path as a secret is an error", () => {
   for (const key of ["auth.secrets", "session.secrets"]) {
     const needed = key === "auth.secrets" ? { "auth.namespaces": "*" } : { "session.sources": "cookie" };
-    for (const secret of [URL_AS_SECRET, "/run/secrets/flotilla_signing_secret"]) {
-      for (const [compatibility, expected] of [
-        ["", 0],
-        ["0.1.5", 2],
-      ]) {
-        const { status, output } = checkConfig({ ...needed, [key]: secret, compatibility });
-        assert.equal(status, expected, output);
-        assert.match(output, new RegExp(`${key}: has a URL or a file's path`));
-        assert.ok(!output.includes(secret), output);
-      }
+    for (const secret of ["https://login.example.com/.well-known/jwks.json", "/run/secrets/flotilla_signing_secret"]) {
+      const { status, output } = checkConfig({ ...needed, [key]: secret });
+      assert.equal(status, 2, output);
+      assert.match(output, new RegExp(`${key}: has a URL or a file's path`));
+      assert.ok(!output.includes(secret), output);
     }
   }
 });
-
-test("the log and the status warn about such a secret, but it is no problem", async (t) => {
-  const [node] = await start(t, 1, { "auth.secrets": URL_AS_SECRET, compatibility: undefined });
-  assert.match(node.output, /WARN.*auth\.secrets: has a URL/);
-  const { problems, warnings } = await node.status();
-  assert.deepEqual(problems, []);
-  assert.match(warnings.join(), /^auth\.secrets of n1 has a URL/);
-  assert.match(flotilla("status", "--admin", node.addresses.admin).output, /\nWarnings:\n- auth\.secrets of n1/);
-});
-
-test("the status names each node with another behaviour", async (t) => {
-  const cluster = await startCluster(t, 1, { ...SETTINGS, compatibility: undefined });
-  await cluster.addNode({ ...SETTINGS, compatibility: "0.1.4" });
-  await cluster.addNode({ ...SETTINGS, compatibility: "0.1.5" });
-  const [first, , third] = cluster.nodes;
-  const untilWarnings = (node, ...expected) =>
-    node.until(`the warnings ${expected}`, async () => {
-      const beginnings = (await node.status()).warnings.map((warning) => warning.split(",")[0]);
-      return String(beginnings.sort()) === String(expected);
-    });
-  await untilWarnings(first, "n3 has the behaviour of 0.1.5");
-  await untilWarnings(third, "n1 has the behaviour of 0.1.4", "n2 has the behaviour of 0.1.4");
-  await third.stop("SIGTERM");
-  await cluster.resume(third, { compatibility: undefined });
-  await untilWarnings(first);
-});
-
-for (const [release, level, compatibility, expected] of [
-  ["0.1.4", 5, "0.1.5", /^n2 runs 0\.1\.4, which lacks/],
-  ["0.1.5", 6, "0.1.6", /^n2 .* 0\.1\.5, .* 0\.1\.6/],
-  ["0.1.6", 7, "0.1.7", /^n2 .* 0\.1\.6, .* 0\.1\.7/],
-  ["0.1.7", 8, "0.1.8", /^n2 .* 0\.1\.7, .* 0\.1\.8/],
-  ["0.1.8", 9, "0.1.9", /^n2 .* 0\.1\.8, .* 0\.1\.9/],
-]) {
-  test(`the status names a node of ${release}, which is too old for the selected behaviour`, async (t) => {
-    const program = releasedProgram(t, release);
-    if (!program) return;
-    const settings = { ...SETTINGS, compatibility };
-    const cluster = await startCluster(t, 1, { ...settings, "cluster.max_feature_level": level });
-    cluster.programs[1] = program;
-    await cluster.addNode(settings);
-    const [node] = cluster.nodes;
-    await node.until("the warning", async () => expected.test((await node.status()).warnings));
-  });
-}
 
 test("a duration that is never by default accepts never and off", () => {
   for (const word of ["never", "off"]) {
@@ -140,28 +80,19 @@ test("each secret that the manual shows causes a warning", () => {
     assert.match(checkConfig({ "session.secrets": sample }).output, /has a sample/, sample);
 });
 
-test("warnings that 0.1.5 lacks change the verdict of --check-config only with 0.1.6", () => {
-  const settings = {
+test("warnings about settings change the verdict of --check-config", () => {
+  const { output } = checkConfig({
     "admin.address": "0.0.0.0:4001",
     "auth.namespaces": "/team-*",
     "auth.secrets": "replace-this-by-your-own-secret-0123",
-  };
-  const outputWith = (more) => checkConfig({ ...settings, ...more }).output;
-  for (const compatibility of ["", "0.1.5"])
-    assert.match(outputWith({ compatibility }), /a pattern.*a sample.*admin\.token.*the settings are right\n$/s);
-  assert.match(outputWith({ compatibility: "0.1.6" }), /see the warnings\n$/);
-  assert.match(outputWith({ "auth.secrets": URL_AS_SECRET }), /see the warnings\n$/);
+  });
+  assert.match(output, /a pattern.*a sample.*admin\.token.*see the warnings\n$/s);
 });
 
-test("a variable changes the verdict of --check-config only if it resembles a key of 0.1.6", () => {
-  for (const [name, verdict] of [
-    ["FLOTILLA_METRICS_PORT", "the settings are right\n"],
-    ["FLOTILLA_RECOVERY", "the settings are right\n"],
-    ["FLOTILLA_RELAY_TIMEOUT", "the settings are right\n"],
-    ["FLOTILLA_LISTEN_PORT", "a node would start, but see the warnings\n"],
-  ]) {
+test("a variable that resembles a setting changes the verdict of --check-config", () => {
+  for (const name of ["FLOTILLA_METRICS_PORT", "FLOTILLA_RECOVERY", "FLOTILLA_RELAY_TIMEOUT", "FLOTILLA_LISTEN_PORT"]) {
     const { stdout, stderr } = spawnSync(FLOTILLA, ["--check-config"], { encoding: "utf8", env: { [name]: "4001" } });
-    assert.equal(stdout, verdict, name);
+    assert.equal(stdout, "a node would start, but see the warnings\n", name);
     assert.ok(stderr.includes(`${name} is ignored`), stderr);
   }
 });
@@ -171,7 +102,6 @@ test("a node with open doors starts, and names them", async (t) => {
   const settings = {
     ...SETTINGS,
     apps: "push,admin",
-    compatibility: "1.5.0",
     "admin_ui.password": password,
     "auth.namespaces": "/,/team-*",
     "auth.claims.login": "sid",
@@ -181,7 +111,7 @@ test("a node with open doors starts, and names them", async (t) => {
   const logged = (pattern) => node.until(String(pattern), () => node.output.match(pattern));
   const { status, output } = checkConfig(settings);
   assert.equal(status, 0, output);
-  for (const warning of [/compatibility: is above/, /password: has a sample/, /namespaces: has a pattern/]) {
+  for (const warning of [/password: has a sample/, /namespaces: has a pattern/]) {
     assert.match(output, warning);
     await logged(warning);
   }

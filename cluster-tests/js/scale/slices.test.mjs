@@ -34,7 +34,6 @@ before(async () => {
     "raft.durability": "os",
     "raft.propose_timeout": "10s",
   });
-  for (const node of nodes) await node.until("level 8", async () => (await node.status()).feature_level >= 8);
 });
 after(() => site.stop());
 

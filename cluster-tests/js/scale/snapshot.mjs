@@ -84,7 +84,7 @@ function encodeSockets(count, hasRecovery) {
   const roomsOf = (socket) => [`user:u${userOf[sessionOf[socket]]}`, `room:${Math.floor(userOf[sessionOf[socket]] / 10)}`];
   const tomorrow = Date.now() + 86_400_000;
 
-  out.message(3, () => out.fixed64(1, OWNER).string(3, "prepared").string(4, "127.0.0.1:0").string(5, "0.1.4").integer(6, 1).integer(7, 1));
+  out.message(3, () => out.fixed64(1, OWNER).string(3, "prepared").string(4, "127.0.0.1:0").string(5, "0.1.11").integer(6, 1).integer(7, 1));
   out.message(4, () => out.string(1, "/").fixed64(2, OWNER).integer(3, 1));
   sockets.forEach((id, at) => out.message(5, () => {
     out.string(1, id).string(2, id).string(3, sessions[sessionOf[at]]);
