@@ -9,7 +9,7 @@ import { startRedis } from "../../../workers/test/lib/redis.mjs";
 const CLIENTS = 60;
 const NEW_USERS = 50;
 const NEW_USER_PAUSE_MS = 100;
-/** Long enough for the late `disconnect` handlers of 0.1.7. */
+/** Long enough for late `disconnect` handlers. */
 const SETTLE_MS = 3000;
 const DEFAULT_CLIENT = { reconnection: true, transports: ["polling", "websocket"] };
 const INIT = {

@@ -12,7 +12,6 @@ import { createHash } from "node:crypto";
  * @property {boolean} [hasPlacement]
  * @property {boolean} [hasStreams] the workers stream direct packets, and only the clients of healthy nodes are judged
  * @property {boolean} [isUnscaled] keeps the timeouts of the manual
- * @property {boolean} [hasNoCompatibility]
  *
  * @typedef {object} Fault
  * @property {string} name
@@ -105,19 +104,18 @@ function onlyWorkerRows(role) {
 }
 
 /** The faults that have stopped a whole application in a release. */
-function knownRows(group, setup) {
-  const worker = (workers, language) => ({ roles: "LAB", workers, languages: [language], ...setup });
+function knownRows() {
+  const worker = (workers, language) => ({ roles: "LAB", workers, languages: [language], isUnscaled: true });
   return [
-    ...rowsOf(group, worker("A", "python"), [links("dropped", FOLLOWER_ISOLATED)]),
-    ...rowsOf(group, worker("L", "node"), [hungDisk("L"), links("dropped", ["AL", "BL"])]),
-    ...rowsOf(group, worker("A", "node"), [links("dropped", between("A", "B"))]),
+    ...rowsOf("known", worker("A", "python"), [links("dropped", FOLLOWER_ISOLATED)]),
+    ...rowsOf("known", worker("L", "node"), [hungDisk("L"), links("dropped", ["AL", "BL"])]),
+    ...rowsOf("known", worker("A", "node"), [links("dropped", between("A", "B"))]),
   ];
 }
 
 /** @type {Row[]} */
 export const ROWS = [
-  ...knownRows("known", { isUnscaled: true }),
-  ...knownRows("no-compatibility", { hasNoCompatibility: true }),
+  ...knownRows(),
   ...rowsOf("placed", { roles: "LAB", workers: "LAB", hasPlacement: true }, [
     ...ALL_LINKS,
     ...["L", "A"].flatMap((role) => [...nodeFaults(role), ...workerFaults(role)]),
@@ -157,13 +155,12 @@ export const ROWS = [
 const ROTATING_ROWS = 17;
 
 /**
- * The rows for the check of a release: all without `compatibility`, and the next few of the others.
+ * The next few rows, for the check of a release.
  * @param {number} turn counts the releases, so that a fix of a failed row does not select other rows
  */
 export function rowsOfRelease(turn) {
-  const fixed = ROWS.filter(({ setup }) => setup.hasNoCompatibility);
   // The order of the hashes mixes the set-ups and the faults.
-  const others = ROWS.filter((row) => !fixed.includes(row)).sort((a, b) => hashOf(a.name) - hashOf(b.name));
+  const rows = ROWS.toSorted((a, b) => hashOf(a.name) - hashOf(b.name));
   const first = turn * ROTATING_ROWS;
-  return [...fixed, ...Array.from({ length: ROTATING_ROWS }, (_, at) => others[(first + at) % others.length])];
+  return Array.from({ length: ROTATING_ROWS }, (_, at) => rows[(first + at) % rows.length]);
 }

@@ -30,12 +30,9 @@ test("the overload rows have each pair of choices, and are far fewer than the co
   assert.ok(OVERLOAD_ROWS.length < COMBINATIONS.length / 10);
 });
 
-test("each release has the rows without compatibility, and ten releases in a row have all rows", () => {
+test("each release has 17 rows, and ten releases in a row have all rows", () => {
   const turns = Array.from({ length: 10 }, (_, at) => rowsOfRelease(7 + at).map(({ name }) => name));
-  for (const names of turns) {
-    assert.equal(new Set(names).size, 21);
-    assert.equal(names.filter((name) => name.startsWith("no-compatibility/")).length, 4);
-  }
+  for (const names of turns) assert.equal(new Set(names).size, 17);
   assert.equal(new Set(turns.flat()).size, ROWS.length);
 });
 

@@ -1,7 +1,12 @@
 // The deployment of a row: a set-up for production on one machine, with a route for each direction.
 
 import { path } from "../../../workers/test/lib/cluster.mjs";
-import { NEWEST_RELEASE, programOf, unpackRelease } from "../../../workers/test/lib/releases.mjs";
+import {
+  NEWEST_RELEASE,
+  RELEASED_COMPATIBILITY,
+  programOf,
+  unpackRelease,
+} from "../../../workers/test/lib/releases.mjs";
 import { Deployment } from "../lib/deployment.mjs";
 import { nodeConfig } from "../lib/manual-configs.mjs";
 import { KEY, SECRET } from "../push/push.mjs";
@@ -31,7 +36,7 @@ export async function planProduction(deployment, count, settings, voters) {
     "push.keys": KEY,
     "log.filter": "info,openraft=error,flotilla::disconnects=debug",
     ...(!IS_TIMED && CALM),
-    ...(IS_RELEASED && { compatibility: NEWEST_RELEASE }),
+    ...(IS_RELEASED && { compatibility: RELEASED_COMPATIBILITY }),
   };
   await deployment.planNodes(count, { ...common, ...settings }, voters);
   deployment.useProductionConfig();
@@ -74,7 +79,6 @@ export class Site extends Deployment {
     const { setup } = this;
     const settings = {
       "cluster.isolation_timeout": `${this.isolationSeconds}s`,
-      ...(setup.hasNoCompatibility && { compatibility: undefined }),
       ...(setup.hasPlacement && { "gateway.placement": "query:key" }),
       ...(this.hasShortPings && {
         "engine.ping_interval": PAUSE_TIMEOUTS.pingInterval,

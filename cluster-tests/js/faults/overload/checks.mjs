@@ -31,7 +31,7 @@ const STALL = 3500;
 /** The growth that the queues of docs/limits.md allow under these loads, in MiB. */
 const MEMORY = { webhook: 256, rust: 128, other: 48 };
 
-/** These warnings of 0.1.5 count for `degraded`. */
+/** These warnings count for `degraded`. */
 const DEGRADING = /is overloaded: its messages|wait for their worker|backend is too slow/;
 
 const loadOf = ({ jobs, began }) => jobs.filter(({ ms, sent }) => ms > 0 && sent >= began);
