@@ -17,7 +17,7 @@ from concurrent.futures import ProcessPoolExecutor
 from typing import Any
 
 from crowd import Cluster, Crowd, Load
-from nodes import PATIENT, environment, flatten, free_port, has_init, init_settings, start_nodes
+from nodes import PATIENT, environment, flatten, free_port, init_settings, start_nodes
 from processes import HERE, OFFICIAL, cap, cpu_micros, raise_open_files, start_plain_redis, started, thread_micros
 
 LOAD_NAMES = ("ack", "direct", "all", "all-10x", "ten", "one")
@@ -131,9 +131,7 @@ def has_peer() -> bool:
 def systems(options: argparse.Namespace) -> dict[str, str | None]:
     """The program of each system, or None for the peer."""
     found: dict[str, str | None] = {FLOTILLA: options.flotilla}
-    if options.baseline and not has_init(options.baseline):
-        print("Skipping the baseline: it has no command `init`.")
-    elif options.baseline:
+    if options.baseline:
         found["baseline"] = options.baseline
     elif has_peer():
         found[PEER] = None

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import quiet
 from crowd import Cluster
-from nodes import environment, flatten, free_port, has_init, init_settings, start_nodes, wait_for_page
+from nodes import environment, flatten, free_port, init_settings, start_nodes, wait_for_page
 from processes import HERE, OFFICIAL, start_redis, start_synced_redis, started
 from summary import BASELINE, FAULTS, RATES, REDIS_PAIRS, RUST_PAIRS, print_summary
 
@@ -219,13 +219,7 @@ class Init(Gateway):
         self.flags = flags
 
     def application_settings(self, options: argparse.Namespace) -> list[str]:
-        settings = init_settings(options.flotilla, self.flags)
-        # A baseline up to 0.1.6 has no `init`, and has recovery only for single namespaces.
-        if self.binary and has_init(self.binary):
-            settings = init_settings(self.binary, self.flags)
-        elif self.binary and "recovery" in settings:
-            recovery = settings.pop("recovery")
-            settings["namespaces"] = {name: {"recovery": recovery} for name in NAMESPACES}
+        settings = init_settings(self.binary or options.flotilla, self.flags)
         # `init` keeps the default scheduling, which `environment` replaces.
         return ["node.scheduling=inherit", *flatten(settings)]
 

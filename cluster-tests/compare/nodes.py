@@ -15,7 +15,8 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-NEWEST_COMPATIBILITY = "0.1.9"
+# With this value, a baseline of 0.1.11 behaves like this version.
+RELEASED_COMPATIBILITY = "0.1.9"
 MAX_VOTERS = 3
 # Long times, so that a busy machine causes no election, and heartbeats disturb the figures less.
 PATIENT = [
@@ -42,11 +43,7 @@ def free_port() -> int:
 def environment() -> dict[str, str]:
     """The settings of `make cluster`: the log is not synced, and a thread that wakes does not preempt another."""
     local = {"FLOTILLA_RAFT__DURABILITY": "os", "FLOTILLA_NODE__SCHEDULING": "batch"}
-    return local | {"FLOTILLA_COMPATIBILITY": NEWEST_COMPATIBILITY} | dict(os.environ)
-
-
-def has_init(binary: str) -> bool:
-    return subprocess.run([binary, "init", "--help"], capture_output=True).returncode == 0
+    return local | {"FLOTILLA_COMPATIBILITY": RELEASED_COMPATIBILITY} | dict(os.environ)
 
 
 def init_settings(binary: str, flags: Sequence[str]) -> dict[str, Any]:
@@ -54,7 +51,7 @@ def init_settings(binary: str, flags: Sequence[str]) -> dict[str, Any]:
     with tempfile.TemporaryDirectory(prefix="flotilla-") as folder:
         done = subprocess.run([binary, "init", "--dir", folder, *flags], capture_output=True, text=True)
         if done.returncode:
-            sys.exit(f"{binary} init has failed. Pass a version before 0.1.7 as --baseline.\n{done.stderr}")
+            sys.exit(f"{binary} init has failed:\n{done.stderr}")
         return tomllib.loads(Path(folder, "settings.toml").read_text())
 
 
@@ -109,9 +106,6 @@ class Node:
             time.sleep(0.02)
         sys.exit(f"waited in vain for a node to show {what}. Its log:\n{(self.directory / 'log').read_text()}")
 
-    def has_newest_level(self) -> bool:
-        return self.metric("flotilla_feature_level") == self.metric("flotilla_known_feature_level")
-
 
 def wait_for_page(node: Node, path: str, text: str) -> None:
     node.wait_until(f"{text!r} in {path}", lambda: text in node.page(path))
@@ -135,6 +129,4 @@ def start_nodes(
             nodes.append(Node(running, binary, own + common, wrapper))
         for node in nodes:
             wait_for_page(node, "/readyz", "")
-            # A baseline up to 0.1.3 is ready before that.
-            node.wait_until("the newest feature level", node.has_newest_level)
     return nodes
