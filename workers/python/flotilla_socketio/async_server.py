@@ -18,7 +18,7 @@ from flotilla_worker.session import Filter
 from flotilla_worker.settings import NODE_WAIT
 
 from . import contexts, fronts, middleware, outermost, process, two_servers
-from .base_server import SUSPEND_ADVICE, BaseServer, prepare
+from .base_server import BaseServer, prepare
 from .bridge import Bridge
 from .client_connections import kept_from_children
 from .environ import separate_underscores
@@ -159,8 +159,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             deadline = time.monotonic() + LINK_WAIT
             while self._is_serving and not self.bridge.client_port and time.monotonic() < deadline:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
-            if self.bridge.compatibility.has("underscore_headers"):
-                separate_underscores(environ)
+            separate_underscores(environ)
             return await self._proxy.forward(self.bridge.client_port, environ)
 
     async def emit(
@@ -182,7 +181,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         With `direct`, the packet skips the log. It arrives sooner, but recovery does not replay it.
         """
         rooms = target_rooms(to, room)
-        if kept := self._kept_for_emit(rooms, namespace, session, ignore_queue):
+        if kept := self._kept_for_emit(rooms, session, ignore_queue):
             await kept.emit(event, data, namespace or "/", rooms, skip_sid, callback, direct)
             await self._pace(kept.bridge)
         elif emitter := self._pushing():
@@ -201,7 +200,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         if is_serving and self._runs.note_emit():
             await self._suspend(bridge)
         if not is_serving or bridge.is_full:
-            with self._job_runner.pausing(bridge.compatibility, is_overdue=False):
+            with self._job_runner.pausing():
                 await self._wait_for_link(bridge)
 
     async def _wait_for_link(self, bridge: Bridge) -> None:
@@ -217,15 +216,11 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             await asyncio.sleep(EMIT_PAUSE)
 
     async def _suspend(self, bridge: Bridge) -> None:
-        if not bridge.compatibility.has("emit_suspends"):
-            return self._runs.warn(SUSPEND_ADVICE)
-        overdue_emits = self._runs.overdue_emits
-        with self._job_runner.pausing(bridge.compatibility, is_overdue=True):
+        with self._job_runner.pausing():
             await self._job_runner.wait_alone(Future(), EMIT_PAUSE)
-            if bridge.compatibility.has("emits_keep_order"):
-                # A full outbox must not cost this emit a second pause.
-                await self._wait_for_link(bridge)
-        self._runs.resume(overdue_emits)
+            # A full outbox must not cost this emit a second pause.
+            await self._wait_for_link(bridge)
+        self._runs.resume()
 
     async def drain(self, sid: str, namespace: str | None = None, *, timeout: float | None = None) -> bool:  # noqa: ASYNC109
         """Waits until the node has written the earlier emits to the client, and nothing else waits for that client.

@@ -4,7 +4,7 @@ import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from socketio import exceptions  # type: ignore[import-untyped]
 
@@ -24,16 +24,12 @@ from .sessions import Session
 from .settings import has_cluster, has_push, keeps_adapter, log, session_keys
 from .versions import name_warnings, version_warnings
 
-H = TypeVar("H", bound=Callable[[str, str], object])
-
 # Without a cluster: seconds between two looks at a client's queue.
 QUEUE_INTERVAL = 0.002
-NO_COROUTINE = "This server cannot await. Give on_handover a function without async"
 UNUSED_QUEUE = (
     "the message queue of client_manager is not used: the cluster replaces it. If other servers or emitters still use "
     "it, they reach no client here: set FLOTILLA_ADAPTER=keep"
 )
-SUSPEND_ADVICE = 'Set FLOTILLA_COMPATIBILITY=0.1.5, or compatibility = "0.1.5" on the nodes, so that emit lets them run'
 
 
 def is_kept_emitter(manager: Any) -> bool:
@@ -105,12 +101,9 @@ class BaseServer:
     def _is_own(self, sid: object, namespace: str | None) -> bool:
         return bool(self.bridge and self.bridge.registry.get(sid, namespace or "/"))
 
-    def _kept_for_emit(
-        self, rooms: object, namespace: str | None, session: Filter | None, ignore_queue: bool
-    ) -> KeptManager | None:
-        if not (kept := self._kept(session, ignore_queue)) or rooms in ([], (), set()):
-            return None
-        return None if self._is_own(rooms, namespace) and not kept.bridge.compatibility.has("sid_is_a_room") else kept
+    def _kept_for_emit(self, rooms: object, session: Filter | None, ignore_queue: bool) -> KeptManager | None:
+        kept = self._kept(session, ignore_queue)
+        return kept if kept and rooms not in ([], (), set()) else None
 
     def _pushing(self) -> Emitter | None:
         """A process that imports the application but serves nobody, such as a task queue, has no link."""
@@ -157,7 +150,7 @@ class BaseServer:
         elif emitter := self._pushing():
             await self._push(getattr(emitter, method), sid, namespace, room, session=session)
         elif self.bridge:
-            await self.bridge.wait_for(self.bridge.change_room(kind, sid, room, namespace or "/", session))
+            self.bridge.change_room(kind, sid, room, namespace or "/", session)
         else:
             for one in self._own_targets(sid, namespace, session):
                 await self._call_original(method, one, room, namespace)
@@ -168,15 +161,14 @@ class BaseServer:
         elif emitter := self._pushing():
             await self._push(emitter.close_room, room, namespace)
         elif self.bridge:
-            await self.bridge.wait_for(self.bridge.close_room(room, namespace or "/"))
+            self.bridge.close_room(room, namespace or "/")
         else:
             await self._call_original("close_room", room, namespace)
 
     async def _route_disconnect(
         self, sid: str | None, namespace: str | None, is_local: bool, session: Filter | None
     ) -> None:
-        stays_local = is_local and self.bridge and self.bridge.compatibility.has("local_disconnect")
-        if stays_local and session is None and not self._is_own(sid, namespace):
+        if self.bridge and is_local and session is None and not self._is_own(sid, namespace):
             return
         if kept := self._kept(session, is_local or self._is_own(sid, namespace)):
             await kept.disconnect(sid, namespace or "/")
@@ -202,17 +194,6 @@ class BaseServer:
     def _warn_once(self, message: str) -> None:
         if self.bridge:
             self.bridge.warn_once(message, message)
-
-    def on_handover(self, handler: H) -> H:
-        """Registers the function for each socket that this worker gives up without running `disconnect`.
-
-        It gets the sid and the namespace. If the client is still connected, its emits and changes are dropped.
-        """
-        if not self.is_asyncio_based() and inspect.iscoroutinefunction(handler):  # type: ignore[attr-defined]
-            raise TypeError(NO_COROUTINE)
-        if self.bridge:
-            self.bridge.handover_handler = handler
-        return handler
 
     async def _drain(
         self, sid: str, namespace: str | None, seconds: float | None, sleep: Callable[[float], Awaitable[None]]

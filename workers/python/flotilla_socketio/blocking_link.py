@@ -231,8 +231,7 @@ class BlockingLink:
             park_in_child(self._eio, self._pid)
             self._has_ended = True
             self._core.receive(self._take_frames())
-            for _ in self._core.salvage():
-                self._threads.run_turn()
+            self._core.drop_backlog()
             raise
         finally:
             if not self._is_lingering:

@@ -1,15 +1,13 @@
 """The calls of a python-socketio server as frames, across all its links. Both kinds of servers use it."""
 
 import itertools
-from collections.abc import Callable, Collection, Hashable
+from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from contextvars import Context, copy_context
 from typing import Any, NamedTuple, Protocol
 
 from flotilla_worker.codec import arguments, encode
-from flotilla_worker.compatibility import Compatibility
-from flotilla_worker.confirmations import EMPTY_ROOM, TIMEOUT, Confirmation, Confirmations, Write
-from flotilla_worker.drains import OLD_NODE_PAUSE
+from flotilla_worker.confirmations import TIMEOUT, Confirmation, Confirmations, Write
 from flotilla_worker.guests import guests_of
 from flotilla_worker.life import CONNECTING, GONE, LOST, SERVED, Cause, Effect, Fate, Phase, fate
 from flotilla_worker.link_core import Node
@@ -29,8 +27,8 @@ from flotilla_worker.payload import (
 )
 from flotilla_worker.presence import Presence
 from flotilla_worker.recovery_checks import RecoveryChecks
-from flotilla_worker.session import ABSENT, Filter, checked_filter, filtered, has_sessions, is_same, require_sessions
-from flotilla_worker.settings import VERSION, ConfigurationError, Nodes
+from flotilla_worker.session import ABSENT, Filter, checked_filter, filtered, is_same
+from flotilla_worker.settings import ConfigurationError, Nodes
 from flotilla_worker.standby_emits import StandbyEmits
 from flotilla_worker.streams import Streams
 
@@ -99,11 +97,8 @@ class Bridge:
         self.server = server
         self.runner = runner
         self.nodes = Nodes(Namespaces(lambda: {*server.handlers, *server.namespace_handlers, *server.namespaces}))
-        # The nodes decide by their own setting, unless the worker's variable names an older version.
-        self.nodes.extras["separate_sessions"] = Compatibility({"compatibility": VERSION}).has("separate_sessions")
+        self.nodes.extras["separate_sessions"] = True
         self.others = OtherApplications(lambda: events_of(server), log)
-        # By the last link.
-        self.compatibility = Compatibility()
         self._link_reports = LinkReports(log)
         self.reconnects = reconnects_at_handover()
         self.nodes.extras["reconnects"] = self.reconnects
@@ -115,7 +110,6 @@ class Bridge:
         self.transports: dict[int, str] = {}
         self.client_port: ClientPort | None = None
         self.open_flask_session: Callable[[Socket], object] | None = None
-        self.handover_handler: Callable[[str, str], object] | None = None
         self.replay: Replay | None = None
         # The path that the `ASGIApp` of this server expects, without the prefixes of its mounts.
         self.asgi_path: str | None = None
@@ -184,14 +178,15 @@ class Bridge:
             log.warning("%s", message)
 
     def link(self, node: Node, outbox: Outbox) -> Dispatcher:
-        self.note_node(node, outbox)
+        self.note_node(node)
+        self.members.note_link(outbox)
         with self.registry.lock:
             dispatcher = self._dispatcher = Dispatcher(self, outbox, node.welcome)
             self.emits.note_link(node.welcome, outbox)
         self._link_reports.note_link(node, self.nodes)
         return dispatcher
 
-    def note_node(self, node: Node, outbox: Outbox) -> None:
+    def note_node(self, node: Node) -> None:
         """Called for a new link, and when the link moves."""
         welcome = node.welcome
         settings = node_settings(self._options, welcome.get("settings", {})) + worker_timeout(self._options, welcome)
@@ -199,17 +194,11 @@ class Bridge:
             self.warn_once("settings", f"options of this server need these settings on the nodes:\n{lines}")
         if "generate_id" in vars(self.server.eio):
             self.warn_once("ids", "sio.eio.generate_id has no effect: the nodes choose the ids")
-        if self.session_keys and not has_sessions(welcome):
-            self.warn_once("sessions", "FLOTILLA_SESSION_KEYS has no effect until all nodes run 0.1.2 or later")
         with self.registry.lock:
-            self.compatibility = node.compatibility
-            self.registry.mirrors_guests = self.compatibility.has("sid_is_a_room")
             self.standby.note_link(welcome, node.local_host)
-            self.client_port = ClientPort.of(node.url, welcome, self.compatibility)
+            self.client_port = ClientPort.of(node.url, welcome)
             self.node_path = f"{self.client_port.path}/"
-            self.confirmations.note_link(welcome, outbox)
         self.presence.note_link(welcome)
-        self.members.note_link(welcome, outbox)
 
     def unlink(self) -> None:
         with self.registry.lock:
@@ -249,7 +238,6 @@ class Bridge:
             return frame
         frame = filtered(frame, session)
         if self._dispatcher:
-            require_sessions(self._dispatcher.has_sessions)
             self._dispatcher.share_sessions()
         if caller := current.get():
             private = (caller.session.keys() | (caller.flask_session or {}).keys()) - caller.shared.values.keys()
@@ -288,7 +276,7 @@ class Bridge:
             return
         if rooms and not ((caller := current.get()) and caller.running_handlers):
             self._streams.note_emit(self.runner.background_task(), rooms)
-        flags = DIRECT if is_direct and self._offers("direct") else 0
+        flags = DIRECT if is_direct else 0
         packet = Packet(self.encode((event, *arguments(data))), callback, flags)
         with self.registry.lock:
             if session is not None:
@@ -303,14 +291,11 @@ class Bridge:
                 self._broadcast(namespace, rooms or [], skip, packet, None)
 
     def _emit_to_sid(self, socket: Socket, skip: list[str], packet: Packet) -> None:
-        is_room, is_skipped = self.compatibility.has("sid_is_a_room"), socket.sid in skip
         # Only `send` waits for a socket that is not connected yet, and keeps its ack in order with its events.
-        if is_room and (is_skipped or not (packet.callback or socket.holds or self._check_of(socket))):
+        if socket.sid in skip or not (packet.callback or socket.holds or self._check_of(socket)):
             return self._broadcast(socket.namespace, [socket.sid], skip, packet, None)
-        if not is_skipped:
-            self._send(socket, packet)
-        if is_room:
-            self._broadcast(socket.namespace, [guests_of(socket.sid)], skip, packet, None)
+        self._send(socket, packet)
+        self._broadcast(socket.namespace, [guests_of(socket.sid)], skip, packet, None)
 
     def emit_to_own(
         self,
@@ -333,25 +318,18 @@ class Bridge:
         excepted = {*skip, *(socket.sid for socket in early)}
         caller = current.get()
         if (
-            self._offers("own_sockets")
-            and len(sockets) - len(early) > 1
+            len(sockets) - len(early) > 1
             and not packet.callback
             # A frame that waits for the caller's connect would select its recipients too late.
             and not (caller and caller.holds)
             and all(socket.rooms.keys().isdisjoint(excepted) for socket in sockets)
         ):
             head = ("emit", sockets[0].namespace, rooms, [*excepted])
-            flags = packet.flags | OWN_SOCKETS | self._except_flag(excepted)
+            flags = packet.flags | OWN_SOCKETS | (EXCEPT_SOCKETS if excepted else 0)
             sockets[0].outbox.write(frame_with_args(head, packet.args, (flags, 0, 0)))
             sockets = early
         for socket in sockets:
             self._send(socket, packet)
-
-    def _offers(self, feature: str) -> bool:
-        return self._dispatcher is not None and feature in self._dispatcher.features
-
-    def _except_flag(self, skip: Collection[str]) -> int:
-        return EXCEPT_SOCKETS if skip and self._offers("except_sockets") else 0
 
     def _ask(self, callback: Callable[..., object] | None, asked: Socket | None = None) -> int:
         if not callback:
@@ -409,14 +387,10 @@ class Bridge:
             skip = [*skip, caller.sid]
 
         def frame_except(names: list[str]) -> Payload:
-            flags = packet.flags | self._except_flag(names)
+            flags = packet.flags | (EXCEPT_SOCKETS if names else 0)
             return frame_with_args(("emit", namespace, target, names), packet.args, (flags, ask, 0))
 
         frame = self._filtered(frame_except(skip), session)
-        checks = self._check_of(caller) if caller and caller.is_checked and caller.sid not in skip else None
-        if caller and checks and (not rooms or self._reaches_early(caller, rooms, session)):
-            # The socket must get its own copy after the handler's earlier emits.
-            checks.release(caller.number)
         if not (caller and is_held):
             return self.emits.write(frame)
         wanted = dict(session or {})
@@ -456,13 +430,13 @@ class Bridge:
 
     def _keep_order(self, is_overtaken: Callable[[Held], bool]) -> None:
         """Called before a change for other sockets, which does not wait for the caller's connect."""
-        if (caller := current.get()) and self.compatibility.has("connect_keeps_order"):
+        if caller := current.get():
             caller.release_for_others(is_overtaken)
 
     def change_room(
-        self, kind: str, sid: object, room: object, namespace: str, session: Filter | None, is_awaited: bool = True
-    ) -> Confirmation | None:
-        """`kind` is "join" or "leave". The result is for `wait_for`."""
+        self, kind: str, sid: object, room: object, namespace: str, session: Filter | None, writes_early: bool = True
+    ) -> None:
+        """`kind` is "join" or "leave". With `writes_early`, the change leaves before the calling handler blocks."""
         if not isinstance(room, Hashable) or room is None:
             raise TypeError(f"A room is a string or a number, not {type(room).__name__}")
         if not isinstance(room, str) and has_no_name(room):
@@ -471,62 +445,52 @@ class Bridge:
         name = room_name(room)
         # A socket is in the room of its id already. It must not become its own guest.
         if self._drops(effect := Effect[kind.upper()]) or (kind == "join" and name == sid):
-            return None
+            return
         with self.registry.lock:
             socket = self._local(sid, namespace) if session is None else None
             # A held emit leaves out its new socket by itself if that joins the room later.
             if not socket or socket is not current.get():
                 self._keep_order(lambda held: name in held.names)
-            elif kind == "leave" and self.compatibility.has("connect_keeps_order"):
+            elif kind == "leave":
                 socket.keep_own_copies(name)
             if not socket:
                 frame = self._selection(f"sockets_{kind}", sid, namespace, session, [name])
-                return self._write_change(frame, self.emits.write, namespace, EMPTY_ROOM, is_awaited)
+                return self._write_change(frame, self.emits.write, namespace, writes_early)
             (self.registry.enter if kind == "join" else self.registry.leave)(socket, room)
             if fate(effect, target=socket) is Fate.DROP:
-                return None
+                return
             if socket is current.get() and (event := current_event.get()):
                 event.has_changed_rooms = True
             # The rooms of a new socket take effect together with its connect.
-            is_awaited = is_awaited and socket.phase not in (Phase.ADMITTING, *GONE)
+            writes_early = writes_early and socket.phase not in (Phase.ADMITTING, *GONE)
             frame = encode_frame(kind, socket.number, [name])
-            return self._write_change(frame, socket.outbox.write, namespace, socket.sid, is_awaited)
+            self._write_change(frame, socket.outbox.write, namespace, writes_early)
 
     def _selection(self, kind: str, sid: object, namespace: str, session: Filter | None, last: object) -> Payload:
         """For a socket of another worker, or for those of a filter."""
         rooms = [] if sid is None and session is not None else [room_name(sid)]
-        spares_guests = kind == "sockets_join" or self.compatibility.has("removal_spares_guests")
-        guests = [*map(guests_of, rooms)] if spares_guests else []
+        guests = [*map(guests_of, rooms)]
         return self._filtered(encode_frame(kind, namespace, rooms, guests, last), session)
 
-    def close_room(self, room: object, namespace: str) -> Confirmation | None:
+    def close_room(self, room: object, namespace: str) -> None:
         names = [room_name(room)]
         if self._drops(Effect.LEAVE):
-            return None
+            return
         with self.registry.lock:
-            keeps_order = self.compatibility.has("connect_keeps_order")
             self._keep_order(lambda held: names[0] in held.names)
             for socket in self.registry.members(namespace, names):
                 self.registry.leave(socket, room)
                 # The cluster cannot select a socket that is not connected yet.
-                if keeps_order and socket.holds:
+                if socket.holds:
                     socket.send("leave", names)
             frame = encode_frame("sockets_leave", namespace, names, [], names)
-            if not keeps_order and self._hold(current.get(), Held(frame)):
-                return None
-            return self._write_change(frame, self.emits.write, namespace, EMPTY_ROOM, True)
+            self._write_change(frame, self.emits.write, namespace, writes_early=True)
 
-    def _write_change(
-        self, frame: Payload, write: Write, namespace: str, sid: str, is_awaited: bool
-    ) -> Confirmation | None:
+    def _write_change(self, frame: Payload, write: Write, namespace: str, writes_early: bool) -> None:
         self._changed_namespace = namespace
-        is_immediate = self.compatibility.has("immediate_rooms")
-        if is_awaited and not is_immediate and self.compatibility.has("awaited_rooms") and self._can_wait():
-            return self.confirmations.send(frame, write, namespace, sid)
         write(frame)
-        if is_awaited and is_immediate:
+        if writes_early:
             self.runner.write_early()
-        return None
 
     def _can_wait(self) -> bool:
         caller = current.get()
@@ -539,12 +503,10 @@ class Bridge:
             if self._drops(Effect.JOIN) or not self._can_wait():
                 return
             confirmation = self.confirmations.barrier(self.emits.write, self._changed_namespace)
-        await self.wait_for(confirmation)
+        await self._wait_for(confirmation)
 
-    async def wait_for(self, confirmation: Confirmation | None) -> None:
+    async def _wait_for(self, confirmation: Confirmation) -> None:
         """Never raises, because the loops of an application must outlast an outage, as they do with Redis."""
-        if not confirmation:
-            return
         if event := current_event.get():
             self.waiting_events.append(event)
         try:
@@ -563,7 +525,7 @@ class Bridge:
             if socket.outbox.is_closed:
                 return
             confirmation = self.confirmations.fetch(socket.outbox.write, socket.namespace, socket.sid)
-        await self.wait_for(confirmation)
+        await self._wait_for(confirmation)
 
     async def drain(self, sid: object, namespace: str, seconds: float | None) -> bool | None:
         """Returns `None` after `seconds`."""
@@ -571,9 +533,6 @@ class Bridge:
         socket = self._local(sid, namespace)
         if not (socket and dispatcher and dispatcher.outbox is socket.outbox):
             return False
-        if not dispatcher.drains.check_node():
-            await self.runner.wait_alone(Future(), OLD_NODE_PAUSE)
-            return self._local(sid, namespace) is socket
         with dispatcher.drains.open(socket.number) as outcome:
             await self.runner.wait_alone(outcome, seconds)
             return outcome.result() if outcome.done() else None
@@ -595,7 +554,7 @@ class Bridge:
             socket.release_held()
             socket.send("disconnect", False)
             dispatcher.end_socket(socket, Cause.DISCONNECTED)
-        await dispatcher.run_last_handler(socket, "server disconnect")
+        await dispatcher.run_disconnect(socket, "server disconnect")
 
     def socket(self, sid: object, namespace: str | None) -> Socket:
         """For a caller that may change the session."""

@@ -13,7 +13,7 @@ SECONDS = 5
 STACK_LINES = 12
 DEADLOCK = (
     "no greenlet has run for %d s, while one waits for a join or a leave. If that one holds a lock, this process "
-    'hangs. Use monkey patching, or set compatibility = "0.1.6" and call confirm_rooms() only outside of locks.\n'
+    "hangs. Use monkey patching, or call confirm_rooms() only outside of locks.\n"
     "The waiting call:\n%sThe blocked line:\n%s"
 )
 

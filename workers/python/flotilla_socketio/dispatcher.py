@@ -11,7 +11,6 @@ from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: 
 from flotilla_worker.auth import is_for_application, visible_auth
 from flotilla_worker.codec import arguments, decode
 from flotilla_worker.connect_frame import Connect
-from flotilla_worker.data_copies import DataCopies
 from flotilla_worker.drains import Drains
 from flotilla_worker.failures import advice, is_temporary_status, should_retry
 from flotilla_worker.life import CONNECTING, HANDOVER, LOST, SERVED, Cause, Origin, Phase
@@ -30,8 +29,7 @@ from flotilla_worker.payload import JSON_ERRORS, Frame, socket_frame
 from flotilla_worker.presence import Batch
 from flotilla_worker.recovery_checks import RecoveryChecks
 from flotilla_worker.refusals import NodeWarning, send_refusal
-from flotilla_worker.session import has_sessions
-from flotilla_worker.settings import drain_seconds, has_reports
+from flotilla_worker.settings import drain_seconds
 
 from .contexts import inherit, inherit_from_middleware
 from .environ import is_origin_allowed, keys_with_underscores
@@ -60,10 +58,6 @@ REASONS = {
     "ping timeout": "ping timeout",
     "transport close": "transport close",
 }
-LOST_HEADER = (
-    "environ lacks %.100r, because the name of that header has an underscore. Let clients use hyphens, or set "
-    'compatibility = "0.1.6" on the nodes'
-)
 
 
 class UnavailableError(Exception):
@@ -74,13 +68,13 @@ class Dispatcher:
     def __init__(self, bridge: "Bridge", outbox: Outbox, welcome: dict[str, Any]) -> None:
         self.outbox = outbox
         self.events = OpenEvents(outbox, log)
-        self.drains = Drains(outbox, log)
+        self.drains = Drains(outbox)
         self.checks = RecoveryChecks(outbox)
         # The sockets that `let_go` has ended.
         self.former_sids: set[str] = set()
         self.reconnects = bridge.reconnects
         self._bridge = bridge
-        bridge.nodes.namespaces.note_link(welcome, outbox)
+        bridge.nodes.namespaces.note_link(outbox)
         self._server = bridge.server
         self._registry = bridge.registry
         self._sockets: dict[int, Socket] = {}
@@ -95,32 +89,17 @@ class Dispatcher:
         # With the handover `reconnect`: the number of the last event before it, and the connections that it has closed.
         self._last_early_event: int | None = None
         self._closed: set[int] = set()
-        self._note_welcome(welcome)
-
-    def _note_welcome(self, welcome: dict[str, Any]) -> None:
-        self.has_sessions = has_sessions(welcome)
-        self.features: list[str] = welcome.get("features", [])
-        self.events.note_welcome(welcome, self._bridge.compatibility)
-        self.drains.note_welcome(welcome)
-        self._copies = DataCopies(welcome)
-        self._compatibility = self._bridge.compatibility
-        self._is_placed = bool(welcome.get("placement")) and self._compatibility.has("disconnect_at_handover")
-        # Both came with the same version. Older nodes pass on no events after a `close`.
-        self._has_planned_close = has_reports(welcome)
+        # A move keeps the placement.
+        self._is_placed = bool(welcome.get("placement"))
 
     def note_move(self, node: Node) -> None:
-        self._bridge.note_node(node, self.outbox)
-        self._note_welcome(node.welcome)
+        self._bridge.note_node(node)
         log.info("moved to the node %s", node.welcome["node"])
 
     @property
     def is_active(self) -> bool:
         """With the placement "single". A socket can come before the lease that says so."""
         return not self._has_let_go and (self._is_chosen or bool(self._sockets))
-
-    @property
-    def _decoder(self) -> Any:
-        return self._server.packet_class.json if self._compatibility.has("json_module_decodes") else None
 
     def receive(self, frame: Frame) -> None:
         if frame[0] in ("answered", "sockets", "warning"):
@@ -208,7 +187,7 @@ class Dispatcher:
                 reason = "server disconnect" if is_closed else REASONS.get(reason, "transport error")
                 self._end_in_order(socket, Cause.DISCONNECTED, reason)
             case ["room", _, room, is_member, *_]:
-                if not self._registry.mirror(socket, room, is_member) and self._compatibility.has("sid_is_a_room"):
+                if not self._registry.mirror(socket, room, is_member):
                     log.warning("python-socketio does not let socket %s enter the room of socket %s", socket.sid, room)
                     socket.send("leave", [room])
             case ["rooms", _, rooms, *_]:
@@ -228,7 +207,7 @@ class Dispatcher:
 
     def _forget_session_writes(self, refusal: NodeWarning) -> None:
         with self._registry.lock:
-            for socket in refusal.unset_sessions(self._sockets):
+            if socket := self._sockets.get(refusal.session_of):
                 before = socket.shared.values
                 socket.shared.forget_writes()
                 socket.follow_session(before)
@@ -252,9 +231,8 @@ class Dispatcher:
             self.outbox.send("close", connect.connection_number)
 
     def _add(self, connect: Connect) -> None:
-        keys = self._bridge.session_keys if self.has_sessions else frozenset()
         siblings = self._connections.get(connect.connection_number, [])
-        socket = Socket(self.outbox, connect, keys, siblings, self._is_placed)
+        socket = Socket(self.outbox, connect, self._bridge.session_keys, siblings, self._is_placed)
         # With a kept queue, a connected socket has missed the packets of old servers while it had no worker.
         has_gap = self._bridge.kept and socket.origin is Origin.UNSERVED
         if has_gap or (socket.origin is Origin.TAKEN_OVER and self.reconnects):
@@ -268,12 +246,12 @@ class Dispatcher:
         # A client can recover its socket before the node of its old connection has reported the end.
         if (old := self._registry.get(socket.sid, socket.namespace)) and old.phase in SERVED:
             self.end_socket(old, Cause.REPLACED)
-            job = partial(self.run_last_handler, old, "transport close")
+            job = partial(self.run_disconnect, old, "transport close")
             self._bridge.runner.submit(socket.eio_sid, job, True, old.context.copy())
         self._sockets[socket.number] = socket
         self._connections.setdefault(socket.connection_number, socket.siblings).append(socket)
         if socket.is_checked:
-            self.checks.begin(socket.number, connect.holds_emits)
+            self.checks.begin(socket.number)
         self._submit(socket, self._admit, socket)
 
     def _forget(self, socket: Socket) -> None:
@@ -306,7 +284,7 @@ class Dispatcher:
                     return
                 refusal = await self._connect(socket)
         except Exception as error:
-            refusal, should_return = {"message": "Internal error"}, should_retry(error, self._compatibility)
+            refusal, should_return = {"message": "Internal error"}, should_retry(error)
             if not isinstance(error, UnavailableError):
                 self.events.fail_connect(socket.number, LOGIN_FAILED, error)
                 outcome = advice(should_return, "socketio.exceptions.ConnectionRefusedError")
@@ -326,9 +304,8 @@ class Dispatcher:
             socket.admit()
             socket.share_session()
             self.touch(socket)
-            if socket.number in self.checks.open or self._copies.is_enabled:
-                # From `admit` on, other workers can fetch the socket. At `accept`, the node proposes it with its data.
-                self.save_data()
+            # From `admit` on, other workers can fetch the socket. At `accept`, the node proposes it with its data.
+            self.save_data()
             self.checks.end(socket.number, is_admitted=True)
             if needs_verdict:
                 socket.send("accept")
@@ -336,11 +313,7 @@ class Dispatcher:
     async def _check_handshake(self, socket: Socket) -> Refusal | None:
         socket.environ = self._registry.find_environ(socket)
         if self._server.is_asyncio_based() and not socket.environ.get("flotilla.replayed") and not drops_underscores():
-            keys = keys_with_underscores(socket.environ)
-            if self._compatibility.has("underscore_headers"):
-                socket.environ |= keys
-            elif keys:
-                self._bridge.warn_once("underscores", LOST_HEADER % min(keys))
+            socket.environ |= keys_with_underscores(socket.environ)
         if not is_origin_allowed(self._server.eio, socket.environ):
             origin = socket.environ["HTTP_ORIGIN"]
             self._bridge.warn_once("origin", f"a page of {origin!r} was refused. Add it to cors_allowed_origins")
@@ -348,7 +321,7 @@ class Dispatcher:
         if self._bridge.replay and not socket.environ.get("flotilla.replayed"):
             if status := await self._bridge.replay(socket.environ):
                 self._bridge.warn_once(f"status {status}", f"HTTP middleware has answered a handshake with {status}")
-                if is_temporary_status(status) and self._compatibility.has("retry_after_middleware_failure"):
+                if is_temporary_status(status):
                     raise UnavailableError
                 return {"message": "Connection rejected by server", "data": {"status": status}}
             socket.environ["flotilla.replayed"] = True
@@ -372,7 +345,7 @@ class Dispatcher:
         if self._bridge.open_flask_session:
             self._bridge.open_flask_session(socket)
         inherit_from_middleware(socket.environ)
-        [auth] = decode([visible_auth(socket.auth, self._compatibility) or None], self._decoder)
+        [auth] = decode([visible_auth(socket.auth) or None], self._server.packet_class.json)
         trigger = partial(self._bridge.runner.call, self._server._trigger_event, "connect", socket.namespace)
         try:
             try:
@@ -388,7 +361,7 @@ class Dispatcher:
             return dict(error.error_args)
         except ConnectionRefusedError as error:
             # With this number, it comes from a server that the handler needs, and is no refusal of the client.
-            if error.errno == errno.ECONNREFUSED and self._compatibility.has("retry_after_connect_error"):
+            if error.errno == errno.ECONNREFUSED:
                 raise
             return {"message": "Connection refused by server"}
         return dict(RefusedError().error_args) if result is False else None
@@ -420,11 +393,11 @@ class Dispatcher:
         socket.running_handlers.append(event)
         current_event.set(running := RunningEvent())
         try:
-            trigger, args = self._server._trigger_event, decode(args, self._decoder)
+            trigger, args = self._server._trigger_event, decode(args, self._server.packet_class.json)
             result = await self._bridge.runner.call(trigger, event, socket.namespace, socket.sid, *args)
             if result is self._server.not_handled or (result is None and lacks_method(self._server, socket, event)):
                 self.events.fail(number, NO_LISTENER)
-            if running.has_changed_rooms and self._copies.is_enabled:
+            if running.has_changed_rooms:
                 self._save_with_rooms(socket)
             if ack and running.gets_ack and result is not self._server.not_handled:
                 answer = self._bridge.encode(arguments(result))
@@ -450,19 +423,19 @@ class Dispatcher:
     async def _call_back(self, callback: Callable[..., object], args: list[Any]) -> None:
         current.set(None)
         try:
-            await self._bridge.runner.call(callback, *decode(args, self._decoder))
+            await self._bridge.runner.call(callback, *decode(args, self._server.packet_class.json))
         except Exception:
             log.exception("the callback of an emit failed")
 
     def end_socket(self, socket: Socket, cause: Cause, is_stopping: bool = False) -> bool:
-        """Every ending begins here. Returns whether the caller must go on with `run_last_handler`."""
+        """Every ending begins here. Returns whether the caller must go on with `run_disconnect`."""
         with self._registry.lock:
-            if not socket.end(cause, self._compatibility, is_stopping, bool(self._bridge.handover_handler)):
+            if not socket.end(cause, is_stopping):
                 return False
             is_connecting = socket.phase in CONNECTING
             if is_connecting and cause in LOST and self._registry.get(socket.sid, socket.namespace) is not socket:
                 socket.finish()  # Its `connect` handler has not begun.
-            elif socket.last_handler or (not is_connecting and self.awaits_rooms()):
+            elif socket.runs_disconnect or (not is_connecting and self.awaits_rooms()):
                 return True
             elif not is_connecting:
                 socket.finish()
@@ -471,9 +444,9 @@ class Dispatcher:
 
     def _end_in_order(self, socket: Socket, cause: Cause, reason: str, is_stopping: bool = False) -> None:
         if self.end_socket(socket, cause, is_stopping):
-            self._submit(socket, self.run_last_handler, socket, reason)
+            self._submit(socket, self.run_disconnect, socket, reason)
 
-    async def run_last_handler(self, socket: Socket, reason: str) -> None:
+    async def run_disconnect(self, socket: Socket, reason: str) -> None:
         """Does so once. The socket keeps its rooms and its session until the handler ends."""
         with self._registry.lock:
             if socket.cause is Cause.DISCONNECTED and socket in self.touched:
@@ -485,14 +458,12 @@ class Dispatcher:
         token = current.set(socket)
         try:
             with socket.ending():
-                if socket.last_handler == "disconnect":
+                if socket.runs_disconnect:
                     # python-socketio has reasons since 5.12.
                     args = (socket.sid, reason) if hasattr(self._server, "reason") else (socket.sid,)
                     await self._bridge.runner.call(self._server._trigger_event, "disconnect", socket.namespace, *args)
-                elif socket.last_handler and (handler := self._bridge.handover_handler):
-                    await self._bridge.runner.call(handler, socket.sid, socket.namespace)
         except Exception:
-            log.exception("the handler of %r failed for socket %s", socket.last_handler, socket.sid)
+            log.exception("the handler of 'disconnect' failed for socket %s", socket.sid)
         finally:
             current.reset(token)
             self._registry.remove(socket)
@@ -512,11 +483,10 @@ class Dispatcher:
             while self.touched:
                 socket = self.touched.pop()
                 try:
-                    socket.save_data(self._copies)
+                    socket.save_data()
                 except (*JSON_ERRORS, RuntimeError):
                     log.exception("the session of socket %s cannot be saved", socket.sid)
-                    if self._copies.is_enabled:
-                        socket.report_unsaved()
+                    socket.report_unsaved()
 
     def close_connections(self, waited: float) -> bool:
         """With the handover `reconnect`, closes each connection at a moment when it waits for no handler.
@@ -540,21 +510,16 @@ class Dispatcher:
         self.touched.update(sockets)
         self.save_data()
         for number in numbers:
-            self.outbox.send(*(("close", number, True) if self._has_planned_close else ("close", number)))
-        # After a planned close, the events that the client has sent meanwhile still arrive.
-        if not self._has_planned_close:
-            self._end_sockets(sockets)
-
-    def _end_sockets(self, sockets: list[Socket]) -> None:
-        for socket in sockets:
-            self._end_in_order(socket, Cause.DISCONNECTED, "server disconnect")
+            # After a planned close, the events that the client has sent meanwhile still arrive.
+            self.outbox.send("close", number, True)
 
     def note_drained(self) -> None:
-        if self.reconnects and self._has_planned_close:
-            self._end_sockets([*self._sockets.values()])
+        if self.reconnects:
+            for socket in [*self._sockets.values()]:
+                self._end_in_order(socket, Cause.DISCONNECTED, "server disconnect")
 
     def awaits_rooms(self) -> bool:
-        return self._compatibility.has("awaited_rooms") and bool(self._unstarted_events or self._bridge.waiting_events)
+        return bool(self._unstarted_events or self._bridge.waiting_events)
 
     def prepare_release(self) -> None:
         self._has_let_go = True

@@ -22,7 +22,6 @@ def environ_of(connection: dict[str, Any], is_asyncio: bool) -> Environ:
     headers = {name: v if isinstance(v, str) else ", ".join(v) for name, v in connection["headers"].items()}
     scheme = "https" if connection["secure"] else "http"
     is_websocket = "upgrade" in headers
-    # Older nodes send no port.
     port = connection.get("port", 0)
     scope = {
         "type": "websocket" if is_websocket else "http",

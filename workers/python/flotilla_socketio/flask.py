@@ -1,6 +1,5 @@
 """Flask-SocketIO with its clients on a cluster: `from flotilla_socketio.flask import SocketIO, emit`."""
 
-import inspect
 from collections.abc import Callable
 from typing import Any
 
@@ -25,7 +24,6 @@ from flotilla_worker.presence import P, PresenceEvent, PresenceHandler, check_ha
 from flotilla_worker.session import Filter
 
 from . import fronts
-from .base_server import NO_COROUTINE, H
 from .environ import Environ
 from .flask_sessions import open_session
 from .threaded_server import is_test_request
@@ -102,7 +100,6 @@ def mark_test_requests(app: flask.Flask, server: Any) -> None:
 
 class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
     _presence_handler: PresenceHandler | None = None
-    _handover_handler: Callable[[str, str], object] | None = None
     _flask_app: flask.Flask | None = None
 
     def init_app(self, app: flask.Flask | None, **options: Any) -> None:
@@ -114,10 +111,10 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
             flask_socketio.socketio = original
         self._flask_app = app
         self._register_presence()
-        self._register_handover()
         if app is None or not self.server.bridge:
             return
         self.server.bridge.registry.extra_environ["flask.app"] = app
+        # Flask-SocketIO keeps one session for all namespaces of a connection.
         self.server.bridge.nodes.extras["separate_sessions"] = False
         if self.manage_session:
             self.server.bridge.open_flask_session = open_session
@@ -147,24 +144,6 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
                 return handler(events)
 
         self.server.on_presence(handle)
-
-    def on_handover(self, handler: H) -> H:
-        """See `Server.on_handover`. The function runs in the application's context. This works before `init_app`."""
-        if inspect.iscoroutinefunction(handler):
-            raise TypeError(NO_COROUTINE)
-        self._handover_handler = handler
-        self._register_handover()
-        return handler
-
-    def _register_handover(self) -> None:
-        if not ((app := self._flask_app) and (handler := self._handover_handler)):
-            return
-
-        def handle(sid: str, namespace: str) -> object:
-            with app.app_context():
-                return handler(sid, namespace)
-
-        self.server.on_handover(handle)
 
     def drain(self, sid: str, namespace: str | None = None, *, timeout: float | None = None) -> bool:
         """See `Server.drain`. As for `emit` of this class, the default is the main namespace."""

@@ -87,8 +87,7 @@ def is_for_front(standby: Standby, path: str, own_path: str) -> bool:
 def own_answer(standby: Standby, request: Request, path: str, own_path: str) -> tuple[Answer, ...]:
     """Returns nothing for a request that belongs to the active worker."""
     if path == check_path(own_path):
-        if standby.hides_checks:
-            hide_checks(path)
+        hide_checks(path)
         return plain(200, "active") if standby.is_active else plain(503, "not active")
     is_socketio = own_path == "/" and "EIO=" in request.target
     if is_socketio or standby.is_local(request.method, path, request.headers):

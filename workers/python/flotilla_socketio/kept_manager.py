@@ -56,6 +56,7 @@ def is_running(listener: Any) -> bool:
 
 
 def object_to_recovery(welcome: dict[str, Any]) -> str | None:
+    """A node of 0.1.11 offers `kept_adapter` only from the feature level 6 on."""
     if "kept_adapter" in welcome.get("features", ()):
         return None  # The nodes recover no socket of such a worker.
     for key, value in welcome.get("settings", {}).items():
@@ -141,20 +142,18 @@ class KeptManager:
                 await bridge.runner.call(self._class._handle_emit, self._manager, message)
             case "close_room":
                 for socket in bridge.registry.participants(namespace, [room]):
-                    bridge.change_room("leave", socket.sid, room, namespace, None, is_awaited=False)
+                    bridge.change_room("leave", socket.sid, room, namespace, None, writes_early=False)
             case "disconnect" if bridge.registry.get(sid, namespace):
                 await bridge.disconnect(sid, namespace, None)
             case "enter_room" | "leave_room" as call if bridge.registry.get(sid, namespace):
                 kind = "join" if call == "enter_room" else "leave"
-                bridge.change_room(kind, sid, room, namespace, None, is_awaited=False)
+                bridge.change_room(kind, sid, room, namespace, None, writes_early=False)
 
     async def _catch_up(self, message: Message) -> None:
         """Holds the queue back until this worker knows of a change of rooms that another worker has awaited.
 
         Otherwise the sender's next emit could overtake that change, if it goes through an old emitter.
         """
-        if not self.bridge.compatibility.has("awaited_rooms"):
-            return
         registry, namespace, room = self.bridge.registry, message.get("namespace") or "/", message.get("room")
         match message["method"]:
             case "close_room":
@@ -168,7 +167,7 @@ class KeptManager:
     async def _change_own_room(self, kind: str, sid: str, namespace: str, room: object, eio_sid: object = None) -> None:
         """For an application that calls its manager itself."""
         if not is_served.get():
-            await self.bridge.wait_for(self.bridge.change_room(kind, sid, room, namespace, None))
+            self.bridge.change_room(kind, sid, room, namespace, None)
 
     async def _deliver(
         self,
@@ -246,12 +245,12 @@ class KeptManager:
     async def change_room(self, kind: str, sid: object, room: object, namespace: str) -> None:
         """For an own socket, the manager publishes nothing. But its class may wait for a subscription."""
         if self._is_worker:
-            await self.bridge.wait_for(self.bridge.change_room(kind, sid, room, namespace, None))
+            self.bridge.change_room(kind, sid, room, namespace, None)
         await self._publish("enter_room" if kind == "join" else "leave_room", sid, namespace, room)
 
     async def close_room(self, room: object, namespace: str) -> None:
         if self._is_worker:
-            await self.bridge.wait_for(self.bridge.close_room(room, namespace))
+            self.bridge.close_room(room, namespace)
         await self._publish("close_room", room, namespace)
 
     async def disconnect(self, sid: object, namespace: str) -> None:

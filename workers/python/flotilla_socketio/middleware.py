@@ -20,7 +20,7 @@ Message = dict[str, Any]
 OTHER_ROUTE = (200, 404, 405)
 NO_MIDDLEWARE = (
     "the application's HTTP middleware does not run for clients of the cluster, because the path to its ASGIApp is "
-    "unknown. Set engine.path of the nodes to that path and compatibility to 0.1.6, or check clients in `connect`"
+    "unknown. Set engine.path of the nodes to that path, or check clients in `connect`"
 )
 GUESSED_PATH = (
     "the application has refused a handshake at %s with status %d. If its ASGIApp has another path, set engine.path "
@@ -86,10 +86,9 @@ class ASGIReplay:
         scope = environ["asgi.scope"]
         # Never the path of the request: a client must not be able to choose one that skips the middleware.
         path = self._path or self._bridge.node_path
-        may_try = self._bridge.compatibility.has("middleware_at_engine_path")
         if self._path:
             result = await self._run(scope, path)
-        elif not (may_try and path.endswith(self._bridge.asgi_path)) or not (result := await self._try(scope, path)):
+        elif not path.endswith(self._bridge.asgi_path) or not (result := await self._try(scope, path)):
             self._bridge.warn_once("middleware", NO_MIDDLEWARE)
             return None
         if isinstance(result, int):

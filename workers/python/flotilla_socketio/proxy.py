@@ -13,7 +13,6 @@ from websockets.datastructures import Headers as WebSocketHeaders
 from websockets.exceptions import WebSocketException
 from websockets.frames import CloseCode
 
-from flotilla_worker.compatibility import Compatibility
 from flotilla_worker.forks import keep_from_children
 from flotilla_worker.settings import NODE_WAIT
 
@@ -68,9 +67,9 @@ class ClientPort(NamedTuple):
     secret: str | None
 
     @classmethod
-    def of(cls, link_url: str, welcome: dict[str, Any], compatibility: Compatibility) -> "ClientPort":
+    def of(cls, link_url: str, welcome: dict[str, Any]) -> "ClientPort":
         path = welcome["path"].rstrip("/")
-        secret = welcome.get("proxy_secret") if compatibility.has("original_forwarding_headers") else None
+        secret = welcome.get("proxy_secret")
         if address := client_url():
             return cls(*address, path, secret)
         return cls(urlsplit(link_url).hostname or "", welcome["port"], welcome["tls"], path, secret)

@@ -21,8 +21,6 @@ class Registry:
         self.extra_environ: Environ = {}
         # A kept manager joins this list. Its class may subscribe to a channel for each room.
         self.managers = [server.manager]
-        # Whether the room of a local socket's id takes the guests that the cluster reports.
-        self.mirrors_guests = False
         self._server = server
         self._sockets: dict[tuple[str, str], Socket] = {}
         self._counts = Counter[str]()
@@ -104,7 +102,7 @@ class Registry:
                 socket.own_room.note(is_member)
             elif not is_member:
                 self.leave(socket, name)
-            elif self.mirrors_guests or not self.get(name, socket.namespace):
+            else:
                 try:
                     self.enter(socket, name)
                 except ValueError:

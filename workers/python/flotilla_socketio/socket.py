@@ -7,7 +7,6 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from flotilla_worker.connect_frame import Connect
-from flotilla_worker.data_copies import DataCopies, advise_once
 from flotilla_worker.guests import OwnRoom
 from flotilla_worker.life import SERVED, Effect, Fate, Life, Origin, Phase, fate
 from flotilla_worker.outbox import Outbox
@@ -16,7 +15,6 @@ from flotilla_worker.session import ABSENT, SessionCopy, is_same
 
 from .environ import Environ
 from .sessions import Session, json_of, keys_of, pack, unpack
-from .settings import log
 
 # Keys of `socket.data` beside those of the session.
 FLASK_SESSION, LAST_CONNECTION = "flotilla:flask", "flotilla:connection"
@@ -57,15 +55,10 @@ class Socket(Life):
         self.siblings = siblings
         # The context variables of the connection. `Dispatcher` sets them.
         self.context = contextvars.Context()
-        # Sockets of a connection with equal tags have one session in the cluster. A token has a session of its own.
-        token = self.auth.get("token") if isinstance(self.auth, dict) else None
-        values = connect.session
-        self._session_tag: object = connect.session_tag if connect.has_session_tag else token
+        # Sockets of a connection with equal tags have one session in the cluster.
+        self._session_tag: object = connect.session_tag
         sharers = [other for other in siblings if other._session_tag == self._session_tag]
-        if token is not None and not connect.has_session_tag:
-            # Released nodes send no tag, and may ignore the same token in one of the namespaces.
-            sharers = [other for other in sharers if is_same(other.shared.values, values)]
-        self.shared: SessionCopy = sharers[0].shared if sharers else SessionCopy(values)
+        self.shared: SessionCopy = sharers[0].shared if sharers else SessionCopy(connect.session)
         self._shared_keys = shared_keys
         # The shared keys that this socket has set. Other keys have come from a token, a call or another namespace.
         self._own_keys: set[str] = set()
@@ -199,22 +192,20 @@ class Socket(Life):
                 del packed[key]
         return packed
 
-    def save_data(self, copies: DataCopies) -> None:
+    def save_data(self) -> None:
         if self.phase not in SERVED:
             return
         self.share_session()
         data = self._pack(self.session, self._keys_at_connect)
         if self.flask_session is not None and (flask := self._pack(self.flask_session, self._flask_keys_at_connect)):
             data[FLASK_SESSION] = flask
-        # Released nodes check a recovery with a socket that never connects, and pass its data on to the real one.
+        # A node can check a recovery with a socket that never connects, and pass its data on to the real one.
         if self.can_recover and self.phase is Phase.OPEN:
             data[LAST_CONNECTION] = self.eio_sid
         text = to_json(data) if data else "{}"
         if text != self._saved_data:
             self._saved_data = text
             self.outbox.write(Payload(f'["data",{self.number},{text}]'))
-            if copies.needs_advice and data.keys() - self._shared_keys - {LAST_CONNECTION}:
-                advise_once(log, "the saved session")
 
     def report_unsaved(self) -> None:
         """Makes the cluster drop its outdated copy of the data, until the next `save_data` succeeds."""

@@ -56,8 +56,7 @@ class Obstacle(NamedTuple):
 
 
 NO_ACTIVE_WORKER = Obstacle(
-    "no active worker",
-    "no worker says that it is active. Check the nodes and the active worker, and upgrade workers of 0.1.2",
+    "no active worker", "no worker says that it is active. Check the nodes and the active worker"
 )
 SHARED_PORT = Obstacle(
     "shared port", "it has no port apart from that of the active worker. Give each worker its own port"
@@ -95,10 +94,6 @@ class Standby:
         self._last_active: Destination = NO_ACTIVE_WORKER
         # Since when `_last_active` is unconfirmed. All requests share this clock, so an outage has one wait.
         self._missing_since = math.inf
-
-    @property
-    def hides_checks(self) -> bool:
-        return self._bridge.compatibility.has("checks_are_not_logged")
 
     def note_start(self) -> None:
         self._started_at = time.monotonic()
@@ -145,8 +140,6 @@ class Standby:
 
     @property
     def answers_itself(self) -> bool:
-        if not self._bridge.compatibility.has("standby_forwards"):
-            return True
         if self._is_single is None:
             return time.monotonic() - self._started_at > FIRST_LINK_WAIT
         return not self._is_single or self._bridge.has_single_key
@@ -201,16 +194,9 @@ class Standby:
                 found = unreachable(f"{found.address}: {failures[-1]!r}")
                 break
             yield ASK_INTERVAL
-        if isinstance(found, Obstacle) and found is not SHARED_PORT and not self._serves_when_alone:
-            self._bridge.warn_once(found.kind, f"this standby responds to HTTP with 503, because {found.reason}")
-            found = Outcome.NOBODY
         if isinstance(found, Obstacle):
             self._bridge.warn_once(found.kind, f"this standby answers HTTP from its own memory, because {found.reason}")
         yield Outcome.NOBODY if found is Outcome.NOBODY else Outcome.HERE
-
-    @property
-    def _serves_when_alone(self) -> bool:
-        return self._bridge.compatibility.has("standby_serves_when_alone")
 
     def _expects_successor(self, port: ActivePort, began: float) -> bool:
         """Whether a request waits for another worker, after it has failed to connect."""
@@ -241,9 +227,6 @@ class Standby:
         if self._is_single is None:
             return None
         self._doubt()
-        if not self._serves_when_alone:
-            # Also the worker that was last active: another one may have its clients by now.
-            return NO_ACTIVE_WORKER if self._bridge.has_ended or time.monotonic() - began >= ACTIVE_WAIT else None
         has_lease, waited = self._has_lease, time.monotonic() - min(began, self._missing_since)
         if self._bridge.has_ended:
             # This worker has just handed over, and can no longer ask who has its clients.

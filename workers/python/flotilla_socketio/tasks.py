@@ -9,7 +9,6 @@ from collections.abc import Callable, Hashable, Iterator
 from concurrent.futures import Future
 from typing import Any
 
-from flotilla_worker.compatibility import Compatibility
 from flotilla_worker.emit_runs import EmitRuns
 from flotilla_worker.link import Uplink
 
@@ -18,8 +17,6 @@ from .dispatcher import MAX_HELD_JOBS, MAX_HELD_SECONDS, Job
 # In a *pause*, an emit suspends its handler to let the link run. The connection's later jobs wait during so many pauses
 # of a job. After that, the job counts as a stream, which a later event must be able to stop.
 ORDERED_PAUSES = 4
-# Without the behaviour `emits_keep_order`, they wait only in pauses that begin within so many seconds of the first.
-ORDERED_SECONDS = 0.5
 
 
 class RunningJob:
@@ -29,16 +26,10 @@ class RunningJob:
         self.task = asyncio.current_task()
         self.lane = lane
         self._pauses = 0
-        self._first_pause_at = 0.0
 
-    def note_pause(self, has_time_limit: bool) -> bool:
+    def note_pause(self) -> bool:
         """Returns whether the later jobs of the lane must wait during this pause."""
-        now = time.monotonic()
         self._pauses += 1
-        if self._pauses == 1:
-            self._first_pause_at = now
-        if has_time_limit and now - self._first_pause_at > ORDERED_SECONDS:
-            return False
         return self._pauses <= ORDERED_PAUSES
 
 
@@ -110,15 +101,10 @@ class Tasks:
         # Otherwise the next emit could suspend because of a join.
         self._runs.excuse(time.monotonic() - began)
 
-    def pausing(self, compatibility: Compatibility, is_overdue: bool) -> contextlib.AbstractContextManager[None]:
+    def pausing(self) -> contextlib.AbstractContextManager[None]:
         """Surrounds all waits of one emit. No clock can tell a blocking handler from a starved one, so this counts."""
-        if not (job := calling_job()):
-            return contextlib.nullcontext()
-        if compatibility.has("emits_keep_order"):
-            keeps_order = job.note_pause(has_time_limit=False)
-        else:
-            keeps_order = is_overdue and (job.note_pause(has_time_limit=True) or self._runs.overdue_emits == 1)
-        return self._hold(job.lane) if keeps_order else contextlib.nullcontext()
+        job = calling_job()
+        return self._hold(job.lane) if job and job.note_pause() else contextlib.nullcontext()
 
     async def wait(self, outcome: Future[Any], seconds: float) -> None:
         job = calling_job()

@@ -12,13 +12,12 @@ from weakref import WeakValueDictionary
 from socketio import middleware, server  # type: ignore[import-untyped]
 
 from flotilla_worker import ConfigurationError
-from flotilla_worker.emit_runs import BLOCKED
 from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
 from flotilla_worker.settings import NODE_WAIT
 
 from . import fronts, process, two_servers
-from .base_server import SUSPEND_ADVICE, BaseServer, prepare
+from .base_server import BaseServer, prepare
 from .blocking_link import BlockingUplink, park_in_child
 from .bridge import Bridge
 from .client_connections import kept_from_children
@@ -47,16 +46,13 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         # A signal handler can call `start` while its thread is in there.
         self._starting = threading.RLock()
         if not self._open_emitter(client_manager) and has_cluster():
-            threads = Threads(self.eio, self._needs_new_threads)
+            threads = Threads(self.eio)
             self._proxy = BlockingProxy(self.eio)
             self._uplink = BlockingUplink(self.eio, threads, self._join_cluster(threads, options).link)
 
     @property
     def _is_serving(self) -> bool:
         return self.bridge is not None and self.bridge.is_serving
-
-    def _needs_new_threads(self) -> bool:
-        return self.bridge is not None and self.bridge.compatibility.has("thread_for_each_event")
 
     def start(self) -> None:
         """Begins to take clients, without waiting for a node. A process that accepts connections calls it by itself."""
@@ -157,7 +153,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         With `direct`, the packet skips the log. It arrives sooner, but recovery does not replay it.
         """
         rooms = target_rooms(to, room)
-        if kept := self._kept_for_emit(rooms, namespace, session, ignore_queue):
+        if kept := self._kept_for_emit(rooms, session, ignore_queue):
             run_blocking(kept.emit(event, data, namespace or "/", rooms, skip_sid, callback, direct))
             self._pace(kept.bridge)
         elif emitter := self._pushing():
@@ -172,10 +168,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
 
     def _pace(self, bridge: Bridge) -> None:
         if self.async_mode != "threading" and bridge.is_linked and self._uplink.note_emit():
-            if bridge.compatibility.has("emit_suspends"):
-                self.sleep(EMIT_PAUSE)
-            else:
-                bridge.warn_once("blocked", BLOCKED % SUSPEND_ADVICE)
+            self.sleep(EMIT_PAUSE)
         self._wait_until(lambda: not bridge.is_full, float("inf"))
 
     def drain(self, sid: str, namespace: str | None = None, *, timeout: float | None = None) -> bool:

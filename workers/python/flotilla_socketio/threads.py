@@ -118,13 +118,12 @@ own_lane = ContextVar[tuple[Lane, object] | None]("flotilla_lane", default=None)
 class Threads:
     """`submit` and `run_turn` are for the thread of the link."""
 
-    def __init__(self, eio: Any, needs_new_threads: Callable[[], bool]) -> None:
+    def __init__(self, eio: Any) -> None:
         self.running = 0
         self.submitted_jobs = 0
         self.link: Link | None = None
         self.deadlocks = DeadlockWatch()
         self._eio = eio
-        self._needs_new_threads = needs_new_threads
         self._has_greenlets = eio.async_mode != "threading"
         # The jobs that are in no lane yet.
         self._submitted = deque[Submitted]()
@@ -350,7 +349,7 @@ class Threads:
             except BaseException:
                 # `sys.exit` and the timeouts of gevent end only their handler.
                 log.exception("a handler has ended its thread")
-            if self._needs_new_threads() and self._pass_on(lane, thread):
+            if self._pass_on(lane, thread):
                 return
 
     def _pass_on(self, lane: Lane, thread: object) -> bool:

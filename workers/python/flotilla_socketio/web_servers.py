@@ -8,15 +8,12 @@ import inspect
 import itertools
 import re
 import sys
-import threading
 from collections import deque
 from collections.abc import Iterable, Iterator
 from types import CoroutineType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 import engineio  # type: ignore[import-untyped]
-
-from flotilla_worker.compatibility import Compatibility
 
 from . import process
 from .stacks import all_frames, callers
@@ -39,14 +36,6 @@ OPAQUE = re.compile(
 MAX_OBJECTS = 100_000
 
 
-def needs_path() -> bool:
-    """Otherwise a port is enough whose objects or callers use the server, even one without handlers.
-
-    The process decides before it has a link, so only its own variable can select this.
-    """
-    return Compatibility().has("job_without_path")
-
-
 def of_caller(owner: object) -> str | None:
     """Names the web server, if the caller is one. Without an `owner` of the port, that is the package that waits."""
     frames = list(itertools.dropwhile(lambda frame: WAITING.match(module_of(frame)), callers(sys._getframe())))
@@ -54,8 +43,6 @@ def of_caller(owner: object) -> str | None:
     roots = variables(own) if owner is None else [owner]
     if "asyncio.streams" in map(module_of, frames):  # The callback of `start_server` gets plain TCP.
         roots = []
-    if not needs_path():
-        roots = [*roots, *variables(frames)]
     # gevent serves WSGI and plain TCP with the same functions.
     return known_among(frames) or (package if holds_path(roots, bool(GENERAL.match(type(owner).__module__))) else None)
 
@@ -63,9 +50,7 @@ def of_caller(owner: object) -> str | None:
 def of_process() -> str | None:
     """Names a web server that waits in native code, where no hook sees it."""
     for name in ("uwsgi", "mod_wsgi", "meinheld", "pyruvate"):  # These have no frames.
-        if name in sys.modules and (
-            not needs_path() or process.has_handlers() or any(map(serves_path, gc.get_objects()))
-        ):
+        if name in sys.modules and (process.has_handlers() or any(map(serves_path, gc.get_objects()))):
             return name
     # `gc.get_objects` comes last: its references make a `tuple(iterator)` fail that another thread is running.
     if known := known_among(all_frames()):
@@ -79,10 +64,7 @@ def known_among(frames: list[FrameType]) -> str | None:
     if not known:
         return None
     name = module_of(known[0]).partition(".")[0]
-    if DEDICATED.match(name) and not needs_path():
-        return name
-    are_handlers_enough = DEDICATED.match(name) or not Compatibility().has("job_unless_served")
-    return name if (are_handlers_enough and process.has_handlers()) or holds_path(variables(known), True) else None
+    return name if (DEDICATED.match(name) and process.has_handlers()) or holds_path(variables(known), True) else None
 
 
 def is_importing() -> bool:
@@ -124,22 +106,13 @@ def held_wsgi_apps() -> list[object]:
 def holds_path(roots: Iterable[object], is_web_server: bool) -> bool:
     queue, seen = deque(roots), dict[int, object]()
     is_server_enough = is_web_server and process.has_handlers()
-    is_any_use_enough = not needs_path()
     while queue and len(seen) < MAX_OBJECTS:
         if id(item := queue.popleft()) not in seen and gc.is_tracked(item):
-            if serves_path(item) or ((is_server_enough or is_any_use_enough) and is_server(item)):
+            if serves_path(item) or (is_server_enough and is_server(item)):
                 return True
             seen[id(item)] = item
-            queue.extend(referents(item, is_web_server or is_any_use_enough))
-            if is_any_use_enough and issubclass(type(item), type):
-                queue.extend(enclosing_methods(item))
-    is_main = threading.current_thread() is threading.main_thread()
-    return bool(queue) and (is_server_enough or (is_any_use_enough and is_main))
-
-
-def enclosing_methods(kind: Any) -> list[object]:
-    """A class that a function has defined can enclose the server."""
-    return [method for base in kind.__mro__ if "<locals>" in base.__qualname__ for method in [*vars(base).values()]]
+            queue.extend(referents(item, is_web_server))
+    return bool(queue) and is_server_enough
 
 
 def is_server(item: object) -> bool:

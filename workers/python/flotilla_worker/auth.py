@@ -3,8 +3,6 @@
 import re
 from typing import Any
 
-from .compatibility import Compatibility
-
 # An application can have keys of the same names. Its `pid` may be a hash, so hexadecimal digits alone do not count.
 PID = re.compile(r"(?![0-9a-fA-F]+$)[\w-]{40}")
 OFFSET = re.compile(r"[0-9a-f]{5,16}(-[0-9a-f]+){2,3}")
@@ -19,8 +17,8 @@ def added_keys(auth: Any) -> set[str]:
     return keys
 
 
-def visible_auth(auth: Any, compatibility: Compatibility) -> Any:
-    hidden = added_keys(auth) if compatibility.has("hidden_auth_keys") else None
+def visible_auth(auth: Any) -> Any:
+    hidden = added_keys(auth)
     return {key: value for key, value in auth.items() if key not in hidden} if hidden else auth
 
 

@@ -21,8 +21,6 @@ class BacklogReport:
     """The reader of a link calls `look`, and its writer `take_message`."""
 
     def __init__(self, outbox: Outbox) -> None:
-        # Whether the node knows the frame `backlog`.
-        self.is_wanted = False
         self._outbox = outbox
         self._next_look = -math.inf
         self._next_warning = -math.inf
@@ -43,7 +41,7 @@ class BacklogReport:
         if self._slow_looks >= SLOW_LOOKS and now >= self._next_warning:
             self._next_warning = now + WARNING_INTERVAL
             log.warning(PILE_UP, size, seconds)
-        if self.is_wanted and (is_large or self._was_large or self._outbox.dropped != self._reported_drops):
+        if is_large or self._was_large or self._outbox.dropped != self._reported_drops:
             with self._lock:
                 self._unsent = (size, round(seconds * 1000))
             self._outbox.wake()

@@ -8,7 +8,6 @@ from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from typing import Any
 
-from .outbox import Outbox
 from .payload import Frame, Payload, encode_frame
 from .refusals import ClusterError, NodeWarning
 
@@ -16,8 +15,6 @@ from .refusals import ClusterError, NodeWarning
 FIRST_ASK = 2**51
 # Seconds for which a caller waits.
 TIMEOUT = 30
-# A `fetch` for this room selects nobody, and still waits for the worker's earlier changes.
-EMPTY_ROOM = "$flotilla:empty"
 LINK_ENDED = "the link has ended before the node confirmed a join or a leave"
 
 Write = Callable[[Payload], None]
@@ -56,30 +53,20 @@ class Confirmations:
     def __init__(self) -> None:
         self._asks = itertools.count(FIRST_ASK)
         self._open = weakref.WeakValueDictionary[int, Confirmation]()
-        self._confirming_link: Outbox | None = None
         # A signal handler can make a call while its thread holds the lock.
         self._lock = threading.RLock()
 
-    def note_link(self, welcome: dict[str, Any], outbox: Outbox) -> None:
-        self._confirming_link = outbox if "confirmed_rooms" in welcome.get("features", ()) else None
-
-    def send(self, change: Payload, write: Write, namespace: str, sid: str = EMPTY_ROOM) -> Confirmation:
+    def send(self, change: Payload, write: Write) -> Confirmation:
         """Writes the frame of a join or a leave, which has no `ask` yet."""
-        link = self._confirming_link
-        if not link or link.is_closed:
-            write(change)
-            return self.fetch(write, namespace, sid)
         ask, confirmation = self._add(Confirmation())
         write(Payload(f"{change.text[:-1]},{ask}]"))
         return confirmation
 
     def barrier(self, write: Write, namespace: str) -> Confirmation:
         """Confirms the earlier changes, which had no `ask`."""
-        if self._confirming_link and not self._confirming_link.is_closed:
-            return self.send(encode_frame("sockets_join", namespace, [], [], []), write, namespace)
-        return self.fetch(write, namespace)
+        return self.send(encode_frame("sockets_join", namespace, [], [], []), write)
 
-    def fetch(self, write: Write, namespace: str, sid: str = EMPTY_ROOM) -> Confirmation:
+    def fetch(self, write: Write, namespace: str, sid: str) -> Confirmation:
         """Every node answers a `fetch` after it has committed the worker's earlier changes."""
         ask, confirmation = self._add(Confirmation(is_fetch=True))
         write(encode_frame("fetch", namespace, [sid], [], ask))
@@ -97,7 +84,7 @@ class Confirmations:
         if frame[0] != "warning":
             return self._settle(frame[1], None)
         refusal = NodeWarning.read(frame)
-        error = ClusterError(refusal.message, str(refusal.code))
+        error = ClusterError(refusal.message, refusal.code)
         if refusal.ask:
             self._settle(refusal.ask, error)
         elif refusal.code == "NoQuorum":

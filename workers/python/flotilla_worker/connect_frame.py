@@ -18,17 +18,13 @@ class Connect(NamedTuple):
     session: dict[str, Any]
     # "optional" or "required" if the node waits for `admit` at a recovery.
     check: str | None
-    # Whether the client's node holds the emits of that check behind the missed packets.
-    holds_emits: bool
     # Sockets of a connection with equal tags have one session in the cluster.
     session_tag: object
-    has_session_tag: bool
 
     @classmethod
     def read(cls, frame: Frame) -> "Connect":
-        """Older nodes do not send the fields after `data`."""
         _, number, connection_number, sid, namespace, stage, auth, connection, rooms, data, *rest = frame
-        details = rest[1] if len(rest) > 1 else {}
+        login = rest[1] if len(rest) > 1 else {}
         return cls(
             number=number,
             connection_number=connection_number,
@@ -40,8 +36,6 @@ class Connect(NamedTuple):
             rooms=rooms,
             data=data or {},
             session=rest[0] if rest else {},
-            check=details.get("check"),
-            holds_emits=bool(details.get("holds_emits")),
-            session_tag=details.get("session"),
-            has_session_tag="session" in details,
+            check=login.get("check"),
+            session_tag=login.get("session"),
         )

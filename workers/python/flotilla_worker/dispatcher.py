@@ -4,7 +4,6 @@ import inspect
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from .auth import visible_auth
 from .confirmations import Confirmations
 from .connect_frame import Connect
 from .failures import advice, should_retry
@@ -18,7 +17,6 @@ from .payload import JSON_ERRORS, Frame, encode_args, socket_frame
 from .presence import Batch, Presence
 from .questions import Questions
 from .refusals import NodeWarning, send_refusal
-from .session import has_sessions
 from .settings import log
 from .socket import LinkParts, Socket
 from .standby_emits import StandbyEmits
@@ -54,15 +52,13 @@ class Dispatcher:
         emits: StandbyEmits,
         confirmations: Confirmations,
         note_emit: Callable[[object], None],
-        handover_handler: Callable[[], Handler | None],
     ) -> None:
         self.outbox = outbox
         self.events = OpenEvents(outbox, log)
         self.questions = Questions()
-        self.parts = LinkParts(outbox, note_emit)
+        self.parts = LinkParts(outbox, self.questions, confirmations, note_emit, bool(node.welcome.get("placement")))
         self._handlers = handlers
         self._others = OtherApplications(lambda: [(name, event) for name in handlers for event in handlers[name]], log)
-        self._handover_handler = handover_handler
         self._spawn = spawn
         self._on_end = on_end
         self._emits = emits
@@ -74,22 +70,11 @@ class Dispatcher:
         # The ids of connected sockets that a handler has refused once, the oldest first.
         self._sent_back: dict[str, None] = {}
         self._is_released = False
-        self._note_node(node)
-
-    def _note_node(self, node: Node) -> None:
-        welcome = node.welcome
-        self.has_sessions = has_sessions(welcome)
-        self.compatibility = node.compatibility
-        self.parts.is_placed = bool(welcome.get("placement")) and self.compatibility.has("disconnect_at_handover")
-        self.events.note_welcome(welcome, self.compatibility)
-        self.parts.note_welcome(welcome)
-        self.parts.leaves_keys_out = self.compatibility.has("unsavable_keys_are_missing")
-        self._confirmations.note_link(welcome, self.outbox)
-        self._presence.note_link(welcome)
-        self._members.note_link(welcome, self.outbox)
+        presence.note_link(node.welcome)
+        members.note_link(outbox)
 
     def note_move(self, node: Node) -> None:
-        self._note_node(node)
+        self._presence.note_link(node.welcome)
 
     def receive(self, frame: Frame) -> None:
         if frame[0] in ("answered", "sockets", "warning"):
@@ -142,20 +127,15 @@ class Dispatcher:
                 refusal = NodeWarning.read(frame)
                 log.warning("the node reports: %s", str(refusal))
                 self.questions.fail(refusal.ask, refusal.message, refusal.code)
-                for socket in refusal.unset_sessions(self._sockets):
-                    socket.session_copy.forget_writes()
+                if refusal.session_of in self._sockets:
+                    self._sockets[refusal.session_of].session_copy.forget_writes()
 
     def _add(self, connect: Connect) -> None:
         self._emits.note_role(True)
-        confirmations = self._confirmations if self.compatibility.has("awaited_rooms") else None
-        socket = Socket(self.outbox, self.questions, connect, self.has_sessions, confirmations, self.parts)
-        socket.auth = visible_auth(socket.auth, self.compatibility)
+        socket = Socket(connect, self.parts)
         self._sockets[connect.number] = socket
         if connect.check:
-            self.parts.checks.begin(connect.number, connect.holds_emits)
-        # An older `connect` skips recovered sockets for handovers, and must not skip a required check.
-        if connect.check == "required":
-            socket.recovered = self.compatibility.has("check_sees_recovered")
+            self.parts.checks.begin(connect.number)
         self._spawn(self._admit(socket))
 
     def _receive_for(self, socket: Socket, frame: Frame) -> None:
@@ -216,7 +196,6 @@ class Dispatcher:
         self.events.finish(number)
 
     async def _admit(self, socket: Socket) -> None:
-        restored = socket.data
         try:
             if socket.namespace not in self._handlers:
                 raise RefusedError("Invalid namespace")
@@ -226,15 +205,8 @@ class Dispatcher:
         if socket.has_ended and not socket._life.cause:
             return self._end_socket(socket, Cause.REFUSED)
         self._sent_back.pop(socket.id, None)
-        if socket.number in self.parts.checks.open:
-            if socket._is_taken_for_new and socket.data is not restored and isinstance(socket.data, dict):
-                socket.data.update(restored | socket.data)
-            socket.recovered = True
-            # From `admit` on, other workers can fetch the socket.
-            self.save_data()
-        elif self.parts.copies.is_enabled:
-            # At `accept`, the node proposes the socket together with its data.
-            self.save_data()
+        # From `admit` on, other workers can fetch the socket. At `accept`, the node proposes it with its data.
+        self.save_data()
         self.parts.checks.end(socket.number, is_admitted=True)
         self.outbox.send("accept", socket.number)
         is_resuming = socket._life.phase is Phase.RESUMING
@@ -250,7 +222,7 @@ class Dispatcher:
         should_return = False
         if not isinstance(error, RefusedError):
             self.events.fail_connect(socket.number, LOGIN_FAILED, error)
-            should_return = should_retry(error, self.compatibility)
+            should_return = should_retry(error)
             outcome = advice(should_return, "RefusedError")
             log.error("the handler of 'connect' failed for socket %s. %s", socket.id, outcome, exc_info=error)
         # The credentials are as old as the connection. A client that recovers the socket brings fresh ones.
@@ -267,24 +239,18 @@ class Dispatcher:
 
     def _end_socket(self, socket: Socket, cause: Cause, reason: str = HANDOVER, is_stopping: bool = False) -> None:
         life = socket._life
-        if life.end(cause, self.compatibility, is_stopping):
+        if life.end(cause, is_stopping):
             self._sockets.pop(socket.number, None)
             self.parts.drains.note_end_of_socket(socket.number)
-            if socket.connected and life.last_handler:
+            if socket.connected and life.runs_disconnect:
                 life.begin_ending()
-                self._spawn(self._run_last_handler(socket, reason))
+                self._spawn(self._run_disconnect(socket, reason))
             else:
                 life.finish()
 
-    async def _run_last_handler(self, socket: Socket, reason: str) -> None:
+    async def _run_disconnect(self, socket: Socket, reason: str) -> None:
         with socket._life.ending():
-            if socket._life.last_handler == "disconnect":
-                return await self._handle(socket, "disconnect", [reason])
-            try:
-                if (handler := self._handover_handler()) and inspect.isawaitable(result := handler(socket)):
-                    await result
-            except Exception:
-                log.exception("the handler of on_handover failed for socket %s", socket.id)
+            await self._handle(socket, "disconnect", [reason])
 
     def save_data(self) -> None:
         while self._touched:
@@ -312,7 +278,7 @@ class Dispatcher:
         pass
 
     def note_drained(self) -> None:
-        self.parts.late_emits.note_drain(self.compatibility)
+        self.parts.late_emits.note_drain()
 
     def awaits_rooms(self) -> bool:
         return False

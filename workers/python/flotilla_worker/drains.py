@@ -2,44 +2,23 @@
 
 import contextlib
 import itertools
-import logging
 import threading
 from collections.abc import Iterator
 from concurrent.futures import Future
-from typing import Any
 
 from .outbox import Outbox
 from .payload import Frame
-
-# Seconds that a call waits at a node without the feature, so that a producer still lets the link run.
-OLD_NODE_PAUSE = 0.001
-OLD_NODE = "drain() does not wait for slow clients, because the linked node is older than 0.1.5. Upgrade the nodes"
 
 
 class Drains:
     """Any thread may call it."""
 
-    def __init__(self, outbox: Outbox, log: logging.Logger) -> None:
+    def __init__(self, outbox: Outbox) -> None:
         self._outbox = outbox
-        self._log = log
-        self._is_offered = False
-        self._has_warned = False
         self._marks = itertools.count(1)
         # For each watched socket, the outcome of each call by its mark.
         self._open: dict[int, dict[int, Future[bool]]] = {}
         self._lock = threading.RLock()
-
-    def note_welcome(self, welcome: dict[str, Any]) -> None:
-        self._is_offered = "outbox" in welcome.get("features", ())
-        if not self._is_offered:
-            self._settle_all(True)
-
-    def check_node(self) -> bool:
-        """Returns whether the node reports outboxes, and warns once if it does not."""
-        if not self._is_offered and not self._has_warned:
-            self._has_warned = True
-            self._log.warning(OLD_NODE)
-        return self._is_offered
 
     @contextlib.contextmanager
     def open(self, socket: int) -> Iterator[Future[bool]]:
@@ -70,13 +49,10 @@ class Drains:
             self._settle(socket, False)
 
     def note_end_of_link(self) -> None:
-        self._settle_all(False)
-
-    def _settle_all(self, result: bool) -> None:
         with self._lock:
             sockets = list(self._open)
         for socket in sockets:
-            self._settle(socket, result)
+            self._settle(socket, False)
 
     def _settle(self, socket: int, result: bool, last_mark: int | None = None) -> None:
         with self._lock:
@@ -92,6 +68,5 @@ class Drains:
             outcome = calls.pop(mark, None)
             if outcome and not calls:
                 del self._open[socket]
-                if self._is_offered:
-                    self._outbox.send("watch_outbox", socket, 0)
+                self._outbox.send("watch_outbox", socket, 0)
             return outcome

@@ -1,4 +1,4 @@
-"""Drops the effects of the last handler of a socket whose client is still connected."""
+"""Drops the effects of the `disconnect` handler of a socket whose client is still connected."""
 
 import math
 import time

@@ -15,7 +15,7 @@ WARNING_SECONDS = 0.25
 WARNING_EMITS = 2
 BLOCKED = (
     "a handler keeps emitting without a suspension, as over a synchronous iterator. Its emits and all other clients "
-    "wait until it ends. %s"
+    "wait until it ends. Call `await socket.drain()` or `await asyncio.sleep(0.001)` after each emit"
 )
 
 
@@ -24,7 +24,7 @@ class EmitRuns:
 
     def __init__(self, log: logging.Logger) -> None:
         # Of the current run.
-        self.overdue_emits = 0
+        self._overdue_emits = 0
         self._log = log
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: int | None = None
@@ -52,30 +52,27 @@ class EmitRuns:
             self._task = task
             self._began = now
             self._overdue_at = now + OVERDUE_SECONDS
-            self.overdue_emits = 0
+            self._overdue_emits = 0
         if now < self._overdue_at:
             return False
         self._overdue_at = now + OVERDUE_SECONDS
-        self.overdue_emits += 1
+        self._overdue_emits += 1
         return True
 
     def excuse(self, seconds: float) -> None:
         """The link has taken this time. A busy system often pauses a process at a write."""
         self._overdue_at += seconds
-        # Otherwise two pauses around a write would let the client's next event overtake this handler.
-        self.overdue_emits = 0
 
-    def resume(self, overdue_emits: int) -> None:
+    def resume(self) -> None:
         """Continues a run after an overdue emit has suspended, so that the next slow emit is overdue, too."""
         self.note_emit()
-        self.overdue_emits = overdue_emits
 
-    def warn(self, advice: str) -> None:
+    def warn(self) -> None:
         """Called for an overdue emit that cannot suspend."""
-        is_long = self.overdue_emits >= WARNING_EMITS and time.monotonic() - self._began >= WARNING_SECONDS
+        is_long = self._overdue_emits >= WARNING_EMITS and time.monotonic() - self._began >= WARNING_SECONDS
         if is_long and not self._has_warned:
             self._has_warned = True
-            self._log.warning(BLOCKED, advice)
+            self._log.warning(BLOCKED)
 
     def _end_run(self) -> None:
         self._task = None

@@ -7,11 +7,11 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec
 
 from .codec import arguments, encode
-from .compatibility import Compatibility
 from .guests import guests_of
 from .payload import room_name, room_names, target_rooms, to_json
 from .push import PushClient
 from .session import Filter, checked_filter
+from .settings import check_compatibility
 
 P = ParamSpec("P")
 # How the addresses of python-socketio's message queues begin.
@@ -55,6 +55,7 @@ class Emitter:
         timeout: float = 15,
         redis_options: object = None,
     ) -> None:
+        check_compatibility()
         self.json = json
         is_queue = isinstance(url, str) and url.startswith(QUEUES)
         self._client = functools.cache(lambda: PushClient(None if is_queue else url, key, timeout))
@@ -133,8 +134,7 @@ class Emitter:
 
     def _change(self, name: str, sid: str | None, namespace: str | None, session: Filter | None, **fields: Any) -> None:
         check_sockets(sid, session)
-        spares_guests = name == "join" or Compatibility().has("removal_spares_guests")
-        guests = [guests_of(one) for one in room_names(sid)] if spares_guests and sid is not None else None
+        guests = [guests_of(one) for one in room_names(sid)] if sid is not None else None
         self._client().call(name, to_json({"to": target(namespace, sid, guests, session), **fields}))
 
     def close(self) -> None:

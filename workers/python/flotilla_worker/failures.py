@@ -6,7 +6,6 @@ Libraries share no base class for a failed login or a failed server, but they sh
 import contextlib
 import re
 
-from .compatibility import Compatibility
 from .refusals import BAD_TARGET, ClusterError
 
 # Errors of the code, or of what a client has sent. Another attempt of that client would raise them again.
@@ -32,22 +31,13 @@ def is_temporary_status(status: int) -> bool:
     return status >= 500 or status in (408, 429)
 
 
-def should_retry(error: BaseException, compatibility: Compatibility | None = None) -> bool:
-    compatibility = compatibility or Compatibility()
-    if not compatibility.has("retry_after_connect_error"):
-        return False
-    if compatibility.has("login_errors_refuse"):
-        return may_be_temporary(error)
-    return error.code != BAD_TARGET if isinstance(error, ClusterError) else not isinstance(error, BUGS)
-
-
-def may_be_temporary(error: BaseException) -> bool:
+def should_retry(error: BaseException) -> bool:
     """An unknown error counts as temporary, because a refused client stays offline after the failure has ended."""
     chain = with_causes(error)
     if any(map(is_temporary, chain)):
         return True
     if isinstance(error, BaseExceptionGroup):
-        return all(map(may_be_temporary, error.exceptions))
+        return all(map(should_retry, error.exceptions))
     # A `KeyError` among the causes can be a miss in a cache.
     telling = [error, *(cause for cause in chain if not isinstance(cause, BUGS))]
     return all(is_temporary(cause) is None for cause in telling)

@@ -3,31 +3,26 @@
 import math
 import time
 
-from .compatibility import Compatibility
 from .life import Cause, Life
 from .outbox import Outbox
 from .settings import drain_seconds, log
 
 LATE_EMIT = (
     "this stopped worker still emits on a socket that it has handed over, and FLOTILLA_WORKER_DRAIN_TIMEOUT has "
-    "passed. %s. A stop runs no disconnect handler, so cancel the socket's tasks when the worker has stopped. For an "
-    "emit that must arrive, use worker.emit(..., to=socket.id)"
+    "passed. Such emits are dropped. A stop runs no disconnect handler, so cancel the socket's tasks when the worker "
+    "has stopped. For an emit that must arrive, use worker.emit(..., to=socket.id)"
 )
-DROPPED = "Such emits are dropped"
-DOUBLED = 'The client may get each message twice; compatibility = "0.1.7" drops such emits'
 
 
 class LateEmits:
     def __init__(self, outbox: Outbox) -> None:
         self._outbox = outbox
         self._deadline = math.inf
-        self._is_dropping = False
         self._has_warned = False
 
-    def note_drain(self, compatibility: Compatibility) -> None:
+    def note_drain(self) -> None:
         """Called when the drain timeout begins."""
         self._deadline = time.monotonic() + drain_seconds()
-        self._is_dropping = compatibility.has("drain_ends_socket_emits")
 
     def drops(self, socket: Life) -> bool:
         # With placement, the link ends with the handover, and carries the emits of `disconnect` until then.
@@ -36,5 +31,5 @@ class LateEmits:
             return False
         if not self._has_warned:
             self._has_warned = True
-            log.warning(LATE_EMIT, DROPPED if self._is_dropping else DOUBLED)
-        return self._is_dropping
+            log.warning(LATE_EMIT)
+        return True

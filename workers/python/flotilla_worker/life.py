@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import Enum, auto
 
-from .compatibility import Compatibility
 from .dropped_effects import dropping_effects, drops_effects
 
 # The reason for `disconnect` if the socket lives on in another worker.
@@ -20,7 +19,7 @@ class Phase(Enum):
     ACCEPTED = auto()  # It waits for the frame `connected`.
     RESUMING = auto()  # In place of both: `connect` runs for a socket that is connected already.
     OPEN = auto()
-    ENDING = auto()  # The last handler runs.
+    ENDING = auto()  # `disconnect` runs.
     ENDED = auto()
 
 
@@ -51,7 +50,7 @@ class Life:
         self.is_placed = is_placed
         self._phase = Phase.ADMITTING if origin is Origin.NEW else Phase.RESUMING
         self.cause: Cause | None = None
-        self.last_handler: str | None = None
+        self.runs_disconnect = False
 
     @property
     def phase(self) -> Phase:
@@ -73,11 +72,11 @@ class Life:
         self._phase = Phase.OPEN
 
     def note_late_verdict(self, is_admitted: bool) -> None:
-        """`connect` has returned for a socket that this worker has given up. Only its last handler may follow."""
-        self._phase = Phase.OPEN if is_admitted and self.last_handler else Phase.ENDED
+        """`connect` has returned for a socket that this worker has given up. Only `disconnect` may follow."""
+        self._phase = Phase.OPEN if is_admitted and self.runs_disconnect else Phase.ENDED
 
     def begin_ending(self) -> bool:
-        """Returns whether the caller must run the last handler now, inside `ending`. That is true at most once."""
+        """Returns whether the caller must run `disconnect` now, inside `ending`. That is true at most once."""
         if self._phase in CONNECTING:
             # With `always_connect`, `connect` still waited for the frame `connected`.
             self.finish()
@@ -90,8 +89,8 @@ class Life:
         """No further handler starts for this socket."""
         self._phase = Phase.ENDED
 
-    def end(self, cause: Cause, compatibility: Compatibility, is_stopping: bool = False, has_hook: bool = True) -> bool:
-        """Chooses the last handler. The phase stays until the earlier handlers have had their turn.
+    def end(self, cause: Cause, is_stopping: bool = False) -> bool:
+        """Decides whether `disconnect` runs. The phase stays until the earlier handlers have had their turn.
 
         Returns false if the socket has a cause already. Only a refusal replaces that.
         """
@@ -99,17 +98,12 @@ class Life:
             return False
         self.cause = cause
         is_given_up = cause in LOST if self._phase in CONNECTING else cause is Cause.HANDED_OVER and not self.is_placed
-        if cause is Cause.REFUSED or (is_given_up and is_stopping):
-            self.last_handler = None
-        elif not is_given_up or compatibility.has("disconnect_in_surviving_worker"):
-            self.last_handler = "disconnect"
-        elif has_hook:
-            self.last_handler = "on_handover"
+        self.runs_disconnect = cause is not Cause.REFUSED and not (is_given_up and is_stopping)
         return True
 
     @contextmanager
     def ending(self) -> Iterator[None]:
-        """Surrounds the last handler. If the client lives on, `fate` drops the effects of the handler and its tasks."""
+        """Surrounds `disconnect`. If the client lives on, `fate` drops the effects of the handler and its tasks."""
         try:
             with dropping_effects(self.cause is Cause.HANDED_OVER and not self.is_placed):
                 yield
@@ -119,7 +113,7 @@ class Life:
     @property
     def holds(self) -> bool:
         """Whether python-socketio's emits wait for the frame `connected`."""
-        return self._phase in NOT_CONNECTED and not (self.cause and not self.last_handler)
+        return self._phase in NOT_CONNECTED and not (self.cause and not self.runs_disconnect)
 
 
 def fate(effect: Effect, caller: Life | None = None, target: Life | None = None) -> Fate:
@@ -137,7 +131,7 @@ def fate(effect: Effect, caller: Life | None = None, target: Life | None = None)
 
 
 def is_dropped(effect: Effect, caller: Life | None, target: Life | None, is_muted: bool) -> bool:
-    """`is_muted` is true in the last handler of a socket whose client lives on, and in that handler's tasks."""
+    """`is_muted` is true in `disconnect` of a socket whose client lives on, and in that handler's tasks."""
     if target and effect is Effect.SHARE:
         # The cluster's session can be newer than the copy of a second run, or of a socket that has left.
         is_second_run = target.origin is Origin.TAKEN_OVER and target.phase is Phase.RESUMING

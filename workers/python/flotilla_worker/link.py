@@ -334,8 +334,7 @@ class Link:
         except Exception:
             # A silent node would not respond to a close frame.
             self._writing.transport.abort()
-            for _ in self.core.salvage():
-                await asyncio.sleep(0)
+            self.core.drop_backlog()
             raise
         finally:
             if not self.core.is_lingering:

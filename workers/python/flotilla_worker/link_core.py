@@ -9,17 +9,15 @@ import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from functools import cached_property
 from typing import Any, NamedTuple, Protocol
 
 from .backlog_report import BacklogReport
-from .compatibility import Compatibility
 from .liveness import Liveness
 from .lost_link import LostLink
 from .open_events import OpenEvents
 from .outbox import Message, Outbox
 from .payload import Frame, to_json
-from .settings import NODE_WAIT, Nodes, drain_seconds, has_reports, log
+from .settings import NODE_WAIT, Nodes, drain_seconds, log
 
 # Seconds for which clients wait at a handover for running handlers, so that the next worker gets their data.
 RELEASE_WAIT = 0.5
@@ -35,7 +33,6 @@ FIRST_TURN_FRAMES = 8
 RESTART_SECONDS = 0.5
 # After this time, the link also writes between two handlers. The node would give a silent worker up.
 REPORT_SECONDS = 0.1
-SOCKET_FRAMES = ("event", "connected", "disconnected", "room", "rooms", "session")
 # These begin the handlers that the next worker would run again.
 REPEATED_FRAMES = ("connect", "connected", "event", "disconnected")
 LEFT_EVENTS = "the link has ended before %d events of its node's clients ran. They are lost if that node has died"
@@ -49,10 +46,6 @@ class Node:
     # This end's IP address.
     local_host: str
     welcome: dict[str, Any]
-
-    @cached_property
-    def compatibility(self) -> Compatibility:
-        return Compatibility(self.welcome)
 
 
 class Receiver(Protocol):
@@ -151,22 +144,17 @@ class LinkCore:
         self, host: Host, nodes: Nodes, node: Node, wake: Callable[[], None], clock: Callable[[], float]
     ) -> None:
         """`wake` is called when `take_messages` has something to return."""
-        self.liveness = Liveness(node.welcome, node.compatibility, clock())
+        self.liveness = Liveness(node.welcome, clock())
         # A *lingering* link has handed its sockets over, and only carries the calls of a process that will exit.
         self.is_lingering = False
         self._host = host
         self._nodes = nodes
         self._clock = clock
         self._has_placement = bool(node.welcome.get("placement"))
-        # With placement, the memory of a released worker is stale.
-        self._may_linger = node.compatibility.has("heard_until_exit") and not self._has_placement
-        self._may_salvage = not node.compatibility.has("backlog_ends_with_link")
-        self._ends_come_first = node.compatibility.has("ends_come_first")
         self._ended_at = -math.inf
         nodes.placement = node.welcome.get("placement")
         self._outbox = Outbox(node.welcome["max_message_bytes"], wake)
         self._backlog = BacklogReport(self._outbox)
-        self._backlog.is_wanted = has_reports(node.welcome)
         self._welcome = node.welcome
         # The node limits the frames that are not done.
         self._inbox = deque[Frame]()
@@ -239,9 +227,9 @@ class LinkCore:
 
     def note_close_frame(self) -> None:
         """Called before each turn that follows this frame. No `done` can leave, so the next worker gets the events."""
-        if self._may_salvage or self._receiver.reconnects:
+        if self._receiver.reconnects:
             return
-        self._skipped_events += sum(frame[0] == "event" and self._receiver.is_local(frame[1]) for frame in self._inbox)
+        self._skipped_events += self._count_local_events()
         self._inbox = deque(frame for frame in self._inbox if frame[0] not in REPEATED_FRAMES)
 
     def begin_turn(self) -> None:
@@ -279,8 +267,8 @@ class LinkCore:
         elif self._turn_size == self._turn_frames:
             self._turn_frames = min(2 * self._turn_frames, TURN_FRAMES)
 
-    def salvage(self) -> Iterator[None]:
-        """Yields in each turn that remains after the link has failed. The caller runs the jobs of that turn.
+    def drop_backlog(self) -> None:
+        """Called after the link has failed. Warns of the events that may be lost.
 
         Each client's node gives its events to the next worker. But the node of this link may be dead, and then no
         other worker gets the events of its clients.
@@ -288,14 +276,12 @@ class LinkCore:
         for frame in self._inbox:
             if frame[0] == "resumed":
                 self._pass_on(frame)
-        is_local = self._receiver.is_local
-        self._inbox = deque(frame for frame in self._inbox if frame[0] in SOCKET_FRAMES and is_local(frame[1]))
-        while self._may_salvage and self._inbox and self._clock() < self.liveness.lease_ends_at:
-            self.begin_turn()
-            yield
-            self.end_turn()
-        if count := self._skipped_events + sum(frame[0] == "event" for frame in self._inbox):
+        if count := self._skipped_events + self._count_local_events():
             log.warning(LEFT_EVENTS, count)
+        self._inbox.clear()
+
+    def _count_local_events(self) -> int:
+        return sum(frame[0] == "event" and self._receiver.is_local(frame[1]) for frame in self._inbox)
 
     def needs_report(self) -> bool:
         """Called between two handlers that block the link. If true, the caller writes all messages and a pong."""
@@ -346,8 +332,7 @@ class LinkCore:
         self._move = Move.SWITCHING
         self._welcome = node.welcome
         self._outbox.max_bytes = node.welcome["max_message_bytes"]
-        self._backlog.is_wanted = has_reports(node.welcome)
-        self.liveness.note_welcome(node.welcome, node.compatibility)
+        self.liveness.note_welcome(node.welcome)
         self._nodes.moved(node.url)
         self._receiver.note_move(node)
         return messages
@@ -388,7 +373,8 @@ class LinkCore:
 
     @property
     def should_linger(self) -> bool:
-        return self._may_linger and self._host.is_exiting and "stopping" not in self._steps
+        # With placement, the memory of a released worker is stale.
+        return not self._has_placement and self._host.is_exiting and "stopping" not in self._steps
 
     def linger(self) -> None:
         """Called after the handover. From now on, `wake` must write at once, because the exit can come at any time."""
@@ -424,7 +410,7 @@ class LinkCore:
     @property
     def delays_next_link(self) -> bool:
         """Nodes take `replaces` in the next hello as the sign that this link's `disconnect` handlers have begun."""
-        may_wait = self._ends_come_first and self._nodes.lost_link is not None and not self._host.is_stopping
+        may_wait = self._nodes.lost_link is not None and not self._host.is_stopping
         return may_wait and self._clock() < self._ended_at + ENDS_WAIT and self._receiver.has_queued_ends()
 
 

@@ -1,13 +1,18 @@
-"""Tells the user that the worker has reached a node, and which `compatibility` applies."""
+"""Tells the user that the worker has reached a node."""
 
 import contextlib
 import logging
 import sys
 from urllib.parse import urlsplit
 
-from .compatibility import DEFAULT_VERSION, numbers
 from .link_core import Node
-from .settings import Nodes
+from .settings import COMPATIBILITY, Nodes, is_unsupported
+
+# A node of 0.1.11 without the setting `compatibility` behaves like this version.
+UNSET_COMPATIBILITY = "0.1.4"
+OTHER_BEHAVIOUR = (
+    'the node %s behaves like %s, but this worker always behaves like %s. Set compatibility = "%s" on all nodes'
+)
 
 
 class LinkReports:
@@ -17,11 +22,10 @@ class LinkReports:
         self._has_warned = False
 
     def note_link(self, node: Node, nodes: Nodes) -> None:
-        compatibility = node.compatibility
-        name, own = node.welcome.get("node"), compatibility.version
+        name = node.welcome.get("node")
         address = urlsplit(node.url).netloc.rpartition("@")[2]
-        line = f"linked to the node {name} at {address}, with compatibility {own}"
-        if self._was_linked or self._log.hasHandlers() or not compatibility.has("first_link_printed"):
+        line = f"linked to the node {name} at {address}"
+        if self._was_linked or self._log.hasHandlers():
             # A log that shows the warning of a lost link must also show its end.
             shows_info = self._log.hasHandlers() and self._log.isEnabledFor(logging.INFO)
             self._log.log(logging.WARNING if nodes.has_warned and not shows_info else logging.INFO, "%s", line)
@@ -31,13 +35,7 @@ class LinkReports:
                 sys.stderr.write(f"Flotilla: {line}\n")
         self._was_linked = True
         nodes.has_warned = False
-        of_node = node.welcome.get("compatibility") or DEFAULT_VERSION
-        if numbers(own) > numbers(of_node) and not self._has_warned:
+        compatibility = node.welcome.get("compatibility") or UNSET_COMPATIBILITY
+        if is_unsupported(compatibility) and not self._has_warned:
             self._has_warned = True
-            self._log.warning(
-                'FLOTILLA_COMPATIBILITY is %s, but the node %s behaves like %s. Set compatibility = "%s" on all nodes',
-                own,
-                name,
-                of_node,
-                own,
-            )
+            self._log.warning(OTHER_BEHAVIOUR, name, compatibility, COMPATIBILITY, COMPATIBILITY)

@@ -3,7 +3,6 @@
 import math
 from typing import Any
 
-from .compatibility import Compatibility
 from .death_check import DeathCheck
 from .payload import Frame
 from .settings import log
@@ -28,7 +27,7 @@ class LeaseExpiredError(TimeoutError):
 class Liveness:
     """For the reader of a link. Times are by `time.monotonic`."""
 
-    def __init__(self, welcome: dict[str, Any], compatibility: Compatibility, now: float) -> None:
+    def __init__(self, welcome: dict[str, Any], now: float) -> None:
         # Until then, the worker may keep its placement keys.
         self.lease_ends_at = math.inf
         self.reads = 0
@@ -43,22 +42,19 @@ class Liveness:
         self._pong_at = now
         self._awake_at = now
         self._death_check = DeathCheck({})
-        self.note_welcome(welcome, compatibility)
+        self.note_welcome(welcome)
 
-    def note_welcome(self, welcome: dict[str, Any], compatibility: Compatibility) -> None:
+    def note_welcome(self, welcome: dict[str, Any]) -> None:
         # After a move, the check of the previous node ends.
         self._death_check.is_needed = False
         self._death_check = DeathCheck(welcome)
         self._heartbeat: float = welcome.get("heartbeat_ms", 0) / 1000
         self._timeout: float = welcome.get("timeout_ms", math.inf) / 1000
         self._doubt_after: float = welcome.get("silence_ms", math.inf) / 1000
-        self._follows_lease = compatibility.has("worker_lease")
-        if not self._follows_lease:
-            self.lease_ends_at = math.inf
 
     def note_frames(self, frames: list[Frame], now: float) -> None:
         for frame in frames:
-            if frame[0] == "lease" and self._follows_lease and not self._is_released:
+            if frame[0] == "lease" and not self._is_released:
                 self.lease_ends_at = now + frame[1] / 1000
             elif frame[0] == "fenced":
                 self._death_check.fenced_at = now

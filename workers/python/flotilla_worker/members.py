@@ -11,7 +11,6 @@ from typing import Any, TypedDict
 from .namespaces import check_namespace
 from .outbox import Outbox
 from .payload import Frame, room_name, room_names
-from .presence import has_presence
 from .refusals import BAD_TARGET, ClusterError, NodeWarning
 
 # Seconds for all attempts of one call, and between two of them.
@@ -57,12 +56,11 @@ class Members:
         self._asks = itertools.count(FIRST_ASK)
         self._open: dict[int, Answer] = {}
         self._outbox: Outbox | None = None
-        self._is_offered = False
         self._lock = threading.Lock()
 
-    def note_link(self, welcome: dict[str, Any], outbox: Outbox) -> None:
+    def note_link(self, outbox: Outbox) -> None:
         with self._lock:
-            self._outbox, self._is_offered = outbox, has_presence(welcome)
+            self._outbox = outbox
 
     def note_end_of_link(self) -> None:
         with self._lock:
@@ -76,7 +74,7 @@ class Members:
             return
         if frame[0] == "warning":
             refusal = NodeWarning.read(frame)
-            answer.set_result(ClusterError(refusal.message, str(refusal.code)))
+            answer.set_result(ClusterError(refusal.message, refusal.code))
         else:
             answer.set_result(frame[2][0] if frame[0] == "answer" else None)
 
@@ -108,8 +106,6 @@ class Members:
         with self._lock:
             if not self._outbox:
                 return 0
-            if not self._is_offered:
-                raise ClusterError("the linked node has no presence. Upgrade all nodes", "Upgrading")
             ask = next(self._asks)
             self._outbox.send("members", room_name(namespace), rooms, ask)
             self._open[ask] = answer

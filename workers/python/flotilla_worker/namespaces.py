@@ -1,7 +1,7 @@
 """Tells the node which namespaces clients can enter. Nodes check the keys of push against them."""
 
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from .outbox import Outbox
@@ -25,8 +25,8 @@ class Namespaces:
         self._told = self.current()
         return self._told
 
-    def note_link(self, welcome: dict[str, Any], outbox: "Outbox") -> None:
-        self._outbox = outbox if "namespaces" in welcome.get("features", ()) else None
+    def note_link(self, outbox: "Outbox") -> None:
+        self._outbox = outbox
         self.report()
 
     def report(self) -> None:

@@ -2,11 +2,10 @@
 
 import logging
 import traceback
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from .compatibility import Compatibility
 from .outbox import Outbox
-from .settings import drain_seconds, has_reports
+from .settings import drain_seconds
 
 # The causes of the frame `dropped`.
 NO_LISTENER = "no_listener"
@@ -42,14 +41,6 @@ class OpenEvents:
         self._outbox = outbox
         self._log = log
         self._open: dict[int, OpenEvent] = {}
-        self._has_reports = False
-        self._has_connect_reports = False
-        self._closes_at_cut = False
-
-    def note_welcome(self, welcome: dict[str, Any], compatibility: Compatibility) -> None:
-        self._has_reports = has_reports(welcome)
-        self._has_connect_reports = "connect_reports" in welcome.get("features", ())
-        self._closes_at_cut = compatibility.has("cut_handler_closes")
 
     def add(self, socket: int, connection: int, name: object, ack: int) -> int:
         self.last_number += 1
@@ -64,17 +55,13 @@ class OpenEvents:
             self.drop(event.socket, cause, event.name, error)
 
     def fail_connect(self, socket: int, cause: str, error: BaseException) -> None:
-        if self._has_connect_reports:
-            self.drop(socket, cause, "connect", error)
+        self.drop(socket, cause, "connect", error)
 
     def drop(self, socket: int, cause: str, name: object, error: BaseException | None = None) -> None:
-        if self._has_reports:
-            detail = (
-                None
-                if error is None
-                else shortened(traceback.format_exception_only(error)[0].strip(), MAX_DETAIL_CHARS)
-            )
-            self._outbox.send("dropped", socket, cause, shortened(str(name), MAX_NAME_CHARS), detail)
+        detail = None
+        if error is not None:
+            detail = shortened(traceback.format_exception_only(error)[0].strip(), MAX_DETAIL_CHARS)
+        self._outbox.send("dropped", socket, cause, shortened(str(name), MAX_NAME_CHARS), detail)
 
     def busy_connections(self, last_number: int) -> set[int]:
         """The connections that have an open event up to this number."""
@@ -87,10 +74,9 @@ class OpenEvents:
             self._log.warning(CUT_HANDLERS, count, drain_seconds() * 1000)
         for number in events:
             self.fail(number, CUT)
-        if self._closes_at_cut:
-            # Only a disconnect fails the ack for which the client waits.
-            for connection in {event.connection for event in events.values() if event.ack}:
-                self._outbox.send("close", connection, True)
+        # Only a disconnect fails the ack for which the client waits.
+        for connection in {event.connection for event in events.values() if event.ack}:
+            self._outbox.send("close", connection, True)
 
     def note_end_of_link(self) -> None:
         if count := sum(1 for event in self._open.copy().values() if event.ack):

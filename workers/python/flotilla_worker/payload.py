@@ -12,7 +12,7 @@ Frame = list[Any]
 Binary = bytes | bytearray | memoryview
 # These are iterable, but name one room.
 ONE_ROOM = (str, bytes, bytearray, memoryview, dict)
-# The flag of `send` and `emit` for direct delivery, if the node has the feature "direct".
+# The flag of `send` and `emit` for direct delivery.
 DIRECT = 16
 # What `to_json` raises.
 JSON_ERRORS = (TypeError, ValueError, RecursionError)

@@ -32,10 +32,6 @@ PresenceHandler = Callable[[list[PresenceEvent]], object]
 P = TypeVar("P", bound=PresenceHandler)
 
 
-def has_presence(welcome: dict[str, Any]) -> bool:
-    return "presence" in welcome.get("features", ())
-
-
 class Batch(NamedTuple):
     outbox: Outbox
     question: int
@@ -76,8 +72,7 @@ class Presence:
             return
         self._has_warned = True
         self._log.warning(
-            'the handler of on_presence gets no events until all nodes have %spresence.notify = "application"',
-            "" if has_presence(self._welcome) else "a newer version and ",
+            'the handler of on_presence gets no events until all nodes have presence.notify = "application"'
         )
 
     def receive(self, batch: Batch) -> bool:

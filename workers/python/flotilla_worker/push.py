@@ -88,7 +88,7 @@ class PushClient:
                 if error.happened == "unknown":
                     happened = "unknown"
                 error.happened = happened
-                if error.code in ("NotReplicated", "Upgrading") and "Idempotency-Key" in headers and happened == "no":
+                if error.code == "NotReplicated" and "Idempotency-Key" in headers and happened == "no":
                     # The cluster takes this call only without a key.
                     del headers["Idempotency-Key"]
                     continue

@@ -2,12 +2,10 @@
 
 import logging
 from collections.abc import Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from .outbox import Outbox
 from .payload import JSON_ERRORS, Frame
-
-Socket = TypeVar("Socket")
 
 # The code of a call that names the wrong rooms.
 BAD_TARGET = "BadTarget"
@@ -25,25 +23,20 @@ class ClusterError(ConnectionError):
 
 
 class NodeWarning(NamedTuple):
-    """The elements of a `warning`. Nodes up to 0.1.2 send only the message."""
+    """The elements of a `warning`."""
 
     message: str
-    code: str | None = None
-    ask: int = 0
-    session_of: int = 0
+    code: str
+    ask: int
+    # The socket whose write to the session the node has refused, or 0.
+    session_of: int
 
     @classmethod
     def read(cls, frame: Frame) -> "NodeWarning":
         return cls(*frame[1 : 1 + len(cls._fields)])
 
     def __str__(self) -> str:
-        return f"{self.message} ({self.code})" if self.code else self.message
-
-    def unset_sessions(self, sockets: Mapping[int, Socket]) -> list[Socket]:
-        """The sockets whose writes to the session may be refused."""
-        if self.code is None and self.message.startswith(("a session was not set", "a session cannot be set")):
-            return list(sockets.values())
-        return [sockets[self.session_of]] if self.session_of in sockets else []
+        return f"{self.message} ({self.code})"
 
 
 def send_refusal(outbox: Outbox, number: int, sid: str, refusal: Mapping[str, object], log: logging.Logger) -> None:

@@ -9,7 +9,6 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from .payload import Payload, to_json
-from .settings import ConfigurationError
 
 Filter = Mapping[str, Any]
 # Stands for the value of a key that is removed.
@@ -19,15 +18,6 @@ CONFIRM_SECONDS = 30
 # Beyond so many unconfirmed writes of a key, the oldest goes if one of the `RECENT_WRITES` has the same value.
 MAX_REPEATED_WRITES = 64
 RECENT_WRITES = 16
-
-
-def has_sessions(welcome: dict[str, Any]) -> bool:
-    return "sessions" in welcome.get("features", ())
-
-
-def require_sessions(is_offered: bool) -> None:
-    if not is_offered:
-        raise ConfigurationError("The cluster offers no sessions to workers. Upgrade all nodes to 0.1.2 or later")
 
 
 def checked_filter(session: object) -> dict[str, Any]:

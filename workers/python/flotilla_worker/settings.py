@@ -5,6 +5,7 @@ import logging
 import os
 import platform
 import random
+import re
 import signal
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -21,6 +22,8 @@ from .ready_file import ready_file
 
 # Equal to the version in pyproject.toml.
 VERSION = "0.2.0"
+# The lowest value that the setting `compatibility` may have. No value changes the behaviour.
+COMPATIBILITY = "0.1.9"
 # Only Windows has SIGBREAK. uvicorn stops its processes with it there.
 STOP_SIGNALS = [getattr(signal, name) for name in ("SIGTERM", "SIGINT", "SIGBREAK") if hasattr(signal, name)]
 # Seconds in which a node must answer the hello, `drain` or `release`, unless a large message is under way.
@@ -43,7 +46,7 @@ log = logging.getLogger("flotilla_worker")
 
 
 class ConfigurationError(Exception):
-    """A setting is wrong or a node lacks a feature, so another attempt cannot help."""
+    """A setting is wrong, so another attempt cannot help."""
 
 
 class UnfitNodeError(ConnectionError):
@@ -63,8 +66,20 @@ def drain_seconds() -> float:
     return int(milliseconds) / 1000
 
 
-def has_reports(welcome: dict[str, Any]) -> bool:
-    return "reports" in welcome.get("features", ())
+def is_unsupported(compatibility: str) -> bool:
+    return [*map(int, compatibility.split("."))] < [*map(int, COMPATIBILITY.split("."))]
+
+
+def check_compatibility() -> None:
+    """Refuses a program that asks for the behaviour of an older version."""
+    version = os.environ.get("FLOTILLA_COMPATIBILITY", "").strip() or COMPATIBILITY
+    if not re.fullmatch(r"[0-9]+\.[0-9]+\.[0-9]+", version):
+        raise ConfigurationError(f"FLOTILLA_COMPATIBILITY is {version!r}. Remove it, or set it to {COMPATIBILITY}")
+    if is_unsupported(version):
+        raise ConfigurationError(
+            f"compatibility {version} is not supported: this version always behaves like {COMPATIBILITY}. "
+            f'Set "{COMPATIBILITY}" on Flotilla 0.1.11 first, and follow the upgrade steps of 0.2.0 in CHANGELOG.md'
+        )
 
 
 def is_unavailable(error: BaseException) -> bool:
@@ -95,6 +110,7 @@ class Nodes:
     """The nodes that a worker dials in turn."""
 
     def __init__(self, namespaces: Namespaces, url: str | None = None, key: str | None = None) -> None:
+        check_compatibility()
         self.namespaces = namespaces
         # Gets a `welcome`, and returns why the worker cannot use that node.
         self.objection: Callable[[dict[str, Any]], str | None] = lambda _welcome: None

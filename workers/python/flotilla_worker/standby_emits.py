@@ -21,8 +21,8 @@ UNSENT = (
     "Emit before the disconnect handlers end, and let timers check is_active()"
 )
 LOST = (
-    "an emit or a change is lost, because this worker has stopped and has no link. With compatibility = "
-    '"0.1.6" and without placement, the link stays from SIGTERM to the exit. Otherwise use an Emitter for such calls'
+    "an emit or a change is lost, because this worker has stopped and has no link. Without placement, the link stays "
+    "from SIGTERM to the exit. Otherwise use an Emitter for such calls"
 )
 
 

@@ -6,7 +6,6 @@ import signal
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
-from .compatibility import Compatibility
 from .confirmations import Confirmation, Confirmations
 from .dispatcher import Dispatcher, Handler
 from .emit_runs import EmitRuns
@@ -18,16 +17,15 @@ from .link_reports import LinkReports
 from .members import Members, RoomMember, member_rooms, wait_with_asyncio
 from .namespaces import Namespaces, check_namespace
 from .outbox import Outbox
-from .payload import Payload, encode_args, encode_frame, frame_with_args, room_names
+from .payload import DIRECT, Payload, encode_args, encode_frame, frame_with_args, room_names
 from .presence import P, Presence, check_handler
-from .session import Filter, filtered, require_sessions
+from .session import Filter, filtered
 from .settings import STOP_SIGNALS, Nodes, log
 from .standby_emits import StandbyEmits
 from .streams import Streams
 
 H = TypeVar("H", bound=Handler)
 Rooms = str | int | Iterable[str | int]
-RUN_ADVICE = "Call `await socket.drain()` or `await asyncio.sleep(0.001)` after each emit"
 ONLY_OWN_SOCKETS = (
     "this worker is stopping, so disconnect_sockets() without `to` or `session` ends only the sockets that it has not "
     "handed over. Remove the call from the shutdown code, or name a room"
@@ -53,7 +51,6 @@ class Worker:
         self._confirmations = Confirmations()
         self._runs = EmitRuns(log)
         self._streams = Streams(log, lambda task: not task.done())
-        self._handover_handler: Handler | None = None
         self._presence, self._members = Presence(log, can_await=True), Members(self._is_heard)
 
     def on(self, event: str, namespace: str = "/") -> Callable[[H], H]:
@@ -76,14 +73,6 @@ class Worker:
         self._presence.set_handler(handler)
         return handler
 
-    def on_handover(self, handler: H) -> H:
-        """Registers the function that gets each socket which this worker gives up without running `disconnect`.
-
-        The worker lives on, and the client is still connected. So the function's emits and changes are dropped.
-        """
-        self._handover_handler = handler
-        return handler
-
     def emit(
         self,
         event: str,
@@ -102,14 +91,14 @@ class Worker:
         if to is None:
             log.warning("emit(%r, to=None) reaches nobody. To reach the whole namespace, leave `to` out", event)
         head = ("emit", namespace, room_names(to), room_names(skip))
-        flags = self._dispatcher.parts.direct_flag if direct and self._dispatcher else 0
+        flags = DIRECT if direct else 0
         self._write(frame_with_args(head, encode_args((event, *args)), (flags, 0, 0)), session)
         self._note_emit(head[2])
 
     def _note_emit(self, target: object) -> None:
         self._streams.note_emit(self._uplink.background_task(), target)
         if self._runs.note_emit():
-            self._runs.warn(RUN_ADVICE)
+            self._runs.warn()
         if not self._is_heard():
             self._emits.report_loss()
 
@@ -120,7 +109,7 @@ class Worker:
         skip: Rooms = (),
         namespace: str = "/",
         session: Filter | None = None,
-    ) -> Any:
+    ) -> Confirmation:
         """Adds the selected sockets of all nodes to `rooms`. An empty `to` selects nobody. Returns as `Socket.join`."""
         return self._change_rooms("sockets_join", namespace, to, skip, session, room_names(*rooms))
 
@@ -131,22 +120,18 @@ class Worker:
         skip: Rooms = (),
         namespace: str = "/",
         session: Filter | None = None,
-    ) -> Any:
+    ) -> Confirmation:
         return self._change_rooms("sockets_leave", namespace, to, skip, session, room_names(*rooms))
 
     def _change_rooms(
         self, kind: str, namespace: str, to: Rooms | None, skip: Rooms, session: Filter | None, rooms: list[str]
-    ) -> Confirmation | None:
-        compatibility = self._dispatcher.compatibility if self._dispatcher else Compatibility()
-        if not compatibility.has("awaited_rooms"):
-            self._select(kind, namespace, to, skip, session, rooms)
-            return None
+    ) -> Confirmation:
         if not (frame := self._selection(kind, namespace, to, skip, rooms)):
             return Confirmation.immediate()
         frame = self._checked(frame, session)
         if self._emits.is_muted or fate(Effect.JOIN) is Fate.DROP:
             return Confirmation.immediate()
-        return self._confirmations.send(frame, self._emits.write, namespace)
+        return self._confirmations.send(frame, self._emits.write)
 
     def disconnect_sockets(
         self,
@@ -190,7 +175,7 @@ class Worker:
             with dispatcher.questions.open() as (ask, answer):
                 if not self._select("fetch", namespace, rooms, skipped, session, ask):
                     return []
-                return [{"session": {}} | socket for socket in await answer]
+                return await answer
 
         return await self._fetches.fetch(attempt)
 
@@ -229,9 +214,6 @@ class Worker:
         if session is not None:
             frame = filtered(frame, session)
         self._require_serving()
-        dispatcher = self._dispatcher
-        if session is not None and dispatcher and not dispatcher.outbox.is_closed:
-            require_sessions(dispatcher.has_sessions)
         return frame
 
     def is_active(self) -> bool:
@@ -257,7 +239,6 @@ class Worker:
 
     async def serve(self) -> None:
         """Serves until `stop`, and dials the next node when a link ends. Raises `ConfigurationError`."""
-        Compatibility()  # Raises for an invalid variable.
         self._is_serving, self._fetches = True, Fetches(self.linked)
         self._runs.note_loop()
         try:
@@ -273,7 +254,6 @@ class Worker:
             self._streams.note_stop()
 
     def _open(self, node: Node, outbox: Outbox) -> Dispatcher:
-        welcome = node.welcome
         dispatcher = Dispatcher(
             outbox,
             node,
@@ -285,11 +265,10 @@ class Worker:
             self._emits,
             self._confirmations,
             self._note_emit,
-            lambda: self._handover_handler,
         )
-        self._emits.note_link(welcome, outbox)
+        self._emits.note_link(node.welcome, outbox)
         self._dispatcher = dispatcher
-        self._namespaces.note_link(welcome, outbox)
+        self._namespaces.note_link(outbox)
         self._link_reports.note_link(node, self._nodes)
         self.linked.set()
         return dispatcher

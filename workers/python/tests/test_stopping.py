@@ -10,7 +10,7 @@ from flotilla_worker import Worker
 from flotilla_worker.link_core import Node
 from flotilla_worker.outbox import Outbox
 
-WELCOME = {"node": "a", "compatibility": "0.1.9", "features": ["sessions"]}
+WELCOME = {"node": "a", "compatibility": "0.1.9"}
 SOCKETS = [(1, "/", []), (2, "/", ["staff"]), (3, "/chat", [])]
 
 

@@ -71,14 +71,13 @@ def run_worker():
         socket.emit("answer")
 
     @worker.on("disconnect")
-    async def leave(socket, reason="hook"):
+    async def leave(socket, reason):
         await asyncio.sleep(0.01)
         worker.emit("left", socket.id)
         worker.sockets_join("mourners")
         worker.disconnect_sockets(to="guests")
         note("disconnect", socket.id, reason)
 
-    worker.on_handover(leave)
     asyncio.run(worker.run())
 
 
@@ -142,7 +141,6 @@ async def run_with_asyncio():
         await sio.disconnect("far")
         tasks.add(asyncio.create_task(announce(sid, reason)))
 
-    sio.on_handover(lambda sid, _namespace: disconnect(sid, "hook"))
     await sio.start()
     await asyncio.Event().wait()
 
@@ -220,7 +218,6 @@ def run_blocking():
         sio.emit("left", sid)
         note("disconnect", sid, reason)
 
-    front.on_handover(lambda sid, _namespace: disconnect(sid, "hook"))
     sio.start()
     while True:
         sio.sleep(60)

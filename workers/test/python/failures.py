@@ -11,7 +11,6 @@ from starlette.exceptions import HTTPException
 from werkzeug.exceptions import ServiceUnavailable, Unauthorized
 
 from flotilla_worker import ClusterError
-from flotilla_worker.compatibility import Compatibility
 from flotilla_worker.failures import should_retry
 
 
@@ -85,8 +84,3 @@ RETRIED = [
 for error in REFUSED + RETRIED:
     if should_retry(error) != (error in RETRIED):
         print(repr(error))
-
-# Without `login_errors_refuse`, only the class of the error itself counts.
-for error, retries in [(BAD_TOKEN, True), (Unauthorized(), True), (during(TimeoutError(), ValueError()), False)]:
-    if should_retry(error, Compatibility({"compatibility": "0.1.3"})) != retries:
-        print("0.1.3:", repr(error))
