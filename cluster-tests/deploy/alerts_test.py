@@ -14,7 +14,7 @@ RULES = ROOT / "deploy/alerts.yml"
 RUNBOOK = ROOT / "docs/runbook.md"
 
 sys.path.append(str(ROOT / "cluster-tests/released"))
-from history import RELEASES, lacks_sources  # noqa: E402
+from history import LAST_RELEASE, RELEASES, lacks_sources  # noqa: E402
 
 CHAT = {"job": "flotilla", "namespace": "chat"}
 # Healthy clusters in the same Prometheus. Each differs from CHAT in one label.
@@ -26,7 +26,6 @@ EXPIRY = 'flotilla_certificate_expiry_timestamp_seconds{setting="listen.tls.cert
 COVERAGE = "flotilla_recovery_window_coverage_ratio"
 LEADS, TERM, STARTED = "flotilla_raft_is_leader", "flotilla_raft_term", "process_start_time_seconds"
 MEMBERS_LAG, MEMBERS_CLOCK = "flotilla_members_lag_seconds", "flotilla_members_clock_offset_seconds"
-NEWER_THAN_0_1_1 = [VOTERS, LEARNERS, VOTERS_DOWN, LEARNERS_DOWN, EXPIRY, COVERAGE, "flotilla_gateway_enabled"]
 
 # A series has a value for each minute. Faults begin at minute FAULT.
 FAULT, MINUTES, DAY = 10, 80, 86400
@@ -81,10 +80,6 @@ def slow(histogram):
     """From the fault on, all observations are between 0.1 and 1 s."""
     count = then(0, *range(1, MINUTES))
     return {f'{histogram}_bucket{{le="{bound}"}}': values for bound, values in {"0.1": steady(0), "1": count, "+Inf": count}.items()}
-
-
-def of_0_1_1(nodes):
-    return [{name: values for name, values in node.items() if name not in NEWER_THAN_0_1_1} for node in nodes]
 
 
 def braces(labels, more=""):
@@ -143,11 +138,10 @@ class Alerts(unittest.TestCase):
         entries = re.findall(r"^### (Flotilla\w+)\n\n(?:\*\*(\w+)\.\*\*)?", RUNBOOK.read_text(), re.MULTILINE)
         self.assertCountEqual([(name, severity.lower()) for name, severity in entries], rules)
 
-    def test_each_alert_of_a_release_has_a_heading_in_the_runbook(self):
-        for version in RELEASES:
-            if reason := lacks_sources(version):
-                self.skipTest(reason)
-        search = ["git", "grep", "-ohE", "alert: Flotilla[[:alnum:]]+", *RELEASES.values(), "--", "deploy"]
+    def test_each_alert_of_the_last_release_has_a_heading_in_the_runbook(self):
+        if reason := lacks_sources(LAST_RELEASE):
+            self.skipTest(reason)
+        search = ["git", "grep", "-ohE", "alert: Flotilla[[:alnum:]]+", RELEASES[LAST_RELEASE], "--", "deploy"]
         released = set(re.findall(r"Flotilla\w+", subprocess.check_output(search, cwd=ROOT, text=True)))
         headings = set(re.findall(r"^### (\w+)$", RUNBOOK.read_text(), re.MULTILINE))
         self.assertEqual(released - headings, set())
@@ -178,9 +172,6 @@ class Alerts(unittest.TestCase):
         nodes = lose(healthy(4), 1, discovered=True)
         change(nodes[:3], {LEARNERS: then(1, *[1] * 10, 0), LEARNERS_DOWN: then(0, *[1] * 10, 0)})
         self.check(nodes, {6: "NodesMissing", 50: "NodesMissing", 65: ""})
-
-    def test_pod_of_version_0_1_1_is_gone(self):
-        self.check(of_0_1_1(lose(healthy(5), 1, discovered=True)), {20: "NodesMissing"})
 
     def test_all_pods_are_gone(self):
         self.check(lose(healthy(), 3, discovered=True), {2: "NoNodes", 60: "NoNodes"})
@@ -218,7 +209,6 @@ class Alerts(unittest.TestCase):
         nodes[0]["flotilla_workers"] = then(1, 0)
         nodes[1]["flotilla_workers"] = then(1, *[1] * 5, 0)
         self.check(nodes, {4: "", 7: "NoWorkers"})
-        self.check(of_0_1_1(nodes), {4: "", 7: "NoWorkers"})
 
     def test_second_worker_matters_only_to_an_application_for_one_process(self):
         for is_one_process, expected in [(1, {3: "SecondWorker"}), (0, {3: ""})]:
@@ -268,7 +258,7 @@ class Alerts(unittest.TestCase):
         self.check_one_node(waits, {0: "", 1: "EventsWait", 2: "", 3: "EventsWait"})
 
     def test_events_of_one_name_have_a_symptom(self):
-        for gauge, expected in {"failing": {1: "HandlersFail"}, "stalled": {1: "AcksStopped"}, "slow": {1: "AcksSlow"}}.items():
+        for gauge, expected in {"failing": {1: "SomeHandlersFail"}, "stalled": {1: "AcksMissing"}, "slow": {1: "AcksSlow"}}.items():
             self.check_one_node({f'flotilla_event_names_{gauge}{{event="other"}}': then(0, 1, 1, 0)}, {0: "", 2: ""} | expected)
 
     def test_symptom_pages_only_for_three_clients_in_the_cluster(self):
@@ -278,11 +268,6 @@ class Alerts(unittest.TestCase):
                 nodes = change(healthy(), {names: then(0, 1, 1, 0), clients: steady(0)})
                 change(nodes[:affected], {clients: then(0, 1, 1, 0)})
                 self.check(nodes, {0: "", 2: ""} | expected)
-            # Beside newer nodes, a node of 0.1.10 pages as before.
-            nodes = change(healthy(), {names: steady(0)})
-            change(nodes[1:], {clients: steady(0)})
-            nodes[0][names] = then(0, 1)
-            self.check(nodes, page)
 
     def test_counters_of_failures_page_only_for_three_clients(self):
         clients = 'flotilla_event_clients_failing{event="other"}'
@@ -305,7 +290,7 @@ class Alerts(unittest.TestCase):
         self.check_one_node({"flotilla_disk_free_bytes": steady(10**9), "flotilla_disk_low": then(0, 1, 1, 0)}, {0: "", 1: "DiskFillsUp", 2: ""})
 
     def test_rare_events_fail_at_all_nodes(self):
-        for step, expected in [(1, {6: "HandlersFail"}), (10, {6: ""})]:
+        for step, expected in [(1, {6: "SomeHandlersFail"}), (10, {6: ""})]:
             series = {"flotilla_events_total": growing(step), "flotilla_events_failed_total": then(0, *growing(1))}
             self.check(change(healthy(), series), expected)
 
@@ -402,7 +387,7 @@ class Alerts(unittest.TestCase):
         self.check(nodes, {minute: "" for minute in range(26)})
 
     def test_clock_is_wrong_in_the_view_of_its_node_or_of_the_leader(self):
-        for number, series, seconds in [(1, "flotilla_clock_offset_seconds", -600), (1, "flotilla_clock_difference_seconds", 600), (0, MEMBERS_CLOCK, 600)]:
+        for number, series, seconds in [(1, "flotilla_clock_offset_seconds", -600), (1, "flotilla_clock_offset_seconds", 600), (0, MEMBERS_CLOCK, 600)]:
             nodes = healthy()
             nodes[number][series] = then(1, *[seconds] * 4, 0)
             self.check(nodes, {1: "", 3: "ClockWrong", 4: ""})
@@ -429,7 +414,9 @@ class Alerts(unittest.TestCase):
 
     def test_backend_fails_at_many_events_of_clients(self):
         answered, failed = (f'flotilla_webhook_events_total{{outcome="{outcome}"}}' for outcome in ("answered", "failed"))
-        self.check(change(healthy(), {answered: growing(100), failed: then(0, *growing(100))}), {4: "", 8: "WebhookFails"})
+        clients = {f'flotilla_event_clients_{kind}{{event="other"}}': then(0, 1) for kind in ("failing", "with_failures")}
+        series = {answered: growing(100), failed: then(0, *growing(100))}
+        self.check(change(healthy(), series | clients), {4: "HandlersFail", 8: "HandlersFail WebhookFails"})
         self.check(change(healthy(), {answered: growing(100), failed: growing(1)}), {20: ""})
         self.check(change(healthy(), {answered: steady(0), failed: steady(0)}), {20: ""})
 
