@@ -13,8 +13,6 @@ x-node: &node
   stop_grace_period: 45s
 
 x-settings: &settings
-  # The newest behaviour. The nodes pass it on to the workers.
-  FLOTILLA_COMPATIBILITY: "0.1.9"
   # A client that reconnects misses no emit, and the application's login checks it again.
   FLOTILLA_RECOVERY__MAX_AGE: 2m
   FLOTILLA_RECOVERY__MAX_BYTES: 256 MiB

@@ -11,7 +11,7 @@ import kubernetes_validate
 import yaml
 
 from deployment import CHART, DEPLOY, FLOTILLA, ROOT, HelmError, check_settings, contents, documents, helm, new_secret, pod
-from deployment import blocks, parent_chart, pod_environment, printed_values, released_chart, rendered
+from deployment import LAST_RELEASE, blocks, parent_chart, pod_environment, printed_values, released_chart, rendered
 
 POD_VALUES = {
     "extraEnv": [{"name": "TZ", "value": "UTC"}],
@@ -123,10 +123,14 @@ class Chart(unittest.TestCase):
             rendered(EVERYTHING | {"program": {"paths": ["/"]}})
 
     def test_chart_works_with_the_defaults_of_a_release_in_place_of_its_own(self):
-        # As with --reuse-values, each new key is absent.
-        released = released_chart("0.1.8", self.enterContext(tempfile.TemporaryDirectory()))
+        released = released_chart(self.enterContext(tempfile.TemporaryDirectory()))
+        (defaults,) = documents(Path(released) / "values.yaml")
+        # With --reuse-values at each upgrade, all keys are absent that the chart has gained since the installation.
+        del defaults["program"], defaults["httpRoute"], defaults["extraObjects"]
+        for name in ("linkProbe", "disruptionBudget", "spread", "strategy", "trafficDistribution"):
+            del defaults["workers"][name]
         chart = shutil.copytree(CHART, Path(self.enterContext(tempfile.TemporaryDirectory())) / "flotilla")
-        shutil.copy(Path(released) / "values.yaml", chart)
+        (chart / "values.yaml").write_text(yaml.safe_dump(defaults))
         for values in (EVERYTHING, printed_values(), {"httpRoute": {"enabled": True, "parentRefs": [{"name": "public"}]}}):
             self.assertEqual(rendered(values, chart=chart), rendered(values))
 
@@ -139,8 +143,7 @@ class Chart(unittest.TestCase):
     def test_values_of_the_guide_work(self):
         objects = self.objects_of_the_guide()
         self.assertLessEqual({"Deployment flotilla-workers", "Ingress flotilla", "PrometheusRule flotilla"}, set(objects))
-        for owner in ("StatefulSet flotilla", "Deployment flotilla-workers"):
-            self.assertIn({"name": "FLOTILLA_COMPATIBILITY", "value": "0.1.9"}, pod(objects, owner)["containers"][0]["env"])
+        self.assertNotIn("FLOTILLA_COMPATIBILITY", yaml.safe_dump(objects))
         check_settings(self, *node(objects, OWN_SECRET))
 
     def test_values_of_the_guide_switch_presence_and_the_webhook_on(self):
@@ -207,10 +210,26 @@ class Chart(unittest.TestCase):
             check_settings(self, environment)
 
     def test_compatibility_reaches_nodes_and_workers(self):
-        objects = rendered({"workers": WORKERS, "existingSecret": "mine"}, "--set=settings.compatibility=0.1.2")
-        for owner in ("StatefulSet flotilla", "Deployment flotilla-workers"):
-            self.assertIn({"name": "FLOTILLA_COMPATIBILITY", "value": "0.1.2"}, pod(objects, owner)["containers"][0]["env"])
-        check_settings(self, *node(objects, OWN_SECRET))
+        for value in ("0.1.9", "0.1.10", "0.2.0"):
+            objects = rendered({"workers": WORKERS, "existingSecret": "mine"}, f"--set=settings.compatibility={value}")
+            for owner in ("StatefulSet flotilla", "Deployment flotilla-workers"):
+                self.assertIn({"name": "FLOTILLA_COMPATIBILITY", "value": value}, pod(objects, owner)["containers"][0]["env"])
+            check_settings(self, *node(objects, OWN_SECRET))
+
+    def test_older_compatibility_is_refused_with_the_error_of_a_node(self):
+        variable = [{"name": "FLOTILLA_COMPATIBILITY", "value": "0.1.8"}]
+        refusal = subprocess.run([FLOTILLA, "--check-config"], env={"FLOTILLA_COMPATIBILITY": "0.1.8"}, capture_output=True, text=True)
+        (error,) = re.findall(r"0\.1\.8 is not supported.*CHANGELOG\.md", refusal.stderr)
+        for values in [
+            {"settings": {"compatibility": "0.1.8"}},
+            {"extraEnv": variable},
+            {"workers": WORKERS | {"extraEnv": variable}},
+            {"args": ["--set=compatibility=0.1.8"]},
+            {"args": ["--set", "compatibility=0.1.8"]},
+        ]:
+            with self.subTest(values), self.assertRaisesRegex(HelmError, re.escape(f"compatibility {error}")):
+                rendered(values | {"existingSecret": "mine"})
+        check_settings(self, *node(rendered({"settings": {"compatibility": ""}})))
 
     def test_workers_get_standby_emits_only_if_it_is_chosen(self):
         for flags, wanted in (([], []), (["--set=workers.standbyEmits=local"], ["local"])):
@@ -233,12 +252,12 @@ class Chart(unittest.TestCase):
         for flags in ([], ["--set=settings.cluster.isolation_timeout=off"]):
             self.assertNotIn("FLOTILLA_CLUSTER__ISOLATION_TIMEOUT", node(rendered({}, *flags))[0])
 
-    def test_nodes_rebalance_only_if_asked_and_new_enough(self):
+    def test_nodes_rebalance_only_if_asked(self):
         name, flag = "FLOTILLA_CLUSTER__REBALANCE_AFTER", "--set=settings.cluster.rebalance_after="
         environment, _ = node(rendered({}, f"{flag}1m"))
         self.assertEqual(environment[name], "1m")
         check_settings(self, environment)
-        for flags in ([], [f"{flag}off"], [f"{flag}1m", "--set=image.tag=0.1.3"]):
+        for flags in ([], [f"{flag}off"]):
             self.assertNotIn(name, node(rendered({}, *flags))[0])
 
     def test_template_generates_no_secret(self):
@@ -352,84 +371,13 @@ class Chart(unittest.TestCase):
         with self.assertRaisesRegex(HelmError, "replica"):
             rendered(values, chart=chart)
 
-    def test_subchart_keeps_the_names_of_0_1_2(self):
+    def test_subchart_keeps_the_names_of_the_last_release(self):
         chart = parent_chart(self.enterContext(tempfile.TemporaryDirectory()), "chat")
-        released = released_chart("0.1.2", self.enterContext(tempfile.TemporaryDirectory()))
+        released = released_chart(self.enterContext(tempfile.TemporaryDirectory()))
         self.assertLessEqual(set(rendered(EVERYTHING, chart=released)), set(rendered({"chat": EVERYTHING}, chart=chart)))
 
-    def test_values_of_0_1_1_give_the_same_settings_and_immutable_fields(self):
-        chart = released_chart("0.1.1", self.enterContext(tempfile.TemporaryDirectory()))
-        (defaults,) = documents(Path(chart) / "values.yaml")
-        gateway = {"apps": "gateway,admin", "gateway.address": "0.0.0.0:6100", "gateway.keys": ["k" * 16], "admin_ui.password": "p" * 12}
-        for values in [
-            {},
-            {"clusterSecret": "c" * 32, "adminToken": "a" * 16, "replicas": 5, "voters": 5, "storage": {"size": "9Gi", "className": "ssd"}},
-            {"existingSecret": "mine", "clusterSecret": "c" * 32, "args": ["--set=namespaces./chat.delivery=direct"]},
-            {"settings": gateway | {"cluster.secret": "s" * 32, "node.threads": 2}},
-        ]:
-            values = defaults | values | {"image": {"tag": "0.1.1"}}
-            old, new = rendered(values, chart=chart), rendered(values)
-            written = {"flotilla": old.get("Secret flotilla", {}).get("stringData", {})}
-            (container,) = pod(old)["containers"]
-            # The image of the release has these two.
-            addresses = {"FLOTILLA_LISTEN__ADDRESS": "0.0.0.0:3001", "FLOTILLA_ADMIN__ADDRESS": "0.0.0.0:4001"}
-            self.assertEqual(node(new, OWN_SECRET), (addresses | pod_environment(container, written | OWN_SECRET), values["args"]))
-            for field in ("selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates"):
-                self.assertEqual(new["StatefulSet flotilla"]["spec"][field], old["StatefulSet flotilla"]["spec"][field])
-
-    def test_values_of_0_1_2_give_the_same_settings_and_immutable_fields(self):
-        self.compare_with_release("0.1.2", {"settings": {"auth": {"audience": 123456, "issuer": 2**53 - 1}}})
-
-    def test_values_of_0_1_3_give_the_same_settings_and_immutable_fields(self):
-        settings = {"auth": {"audience": ["1", "2"]}, "presence": {"rooms": ["*"]}, "webhook": {"url": "http://shop"}}
-        names = {"nameOverride": "chat", "fullnameOverride": "flotilla"}
-        self.compare_with_release("0.1.3", names | {"existingSecret": "mine", "settings": settings})
-
-    def test_values_of_0_1_4_give_the_same_settings_and_immutable_fields(self):
-        settings = {"compatibility": "0.1.2", "cluster": {"isolation_timeout": "1m", "rebalance_after": "1m"}}
-        self.compare_with_release("0.1.4", {"existingSecret": "mine", "workers": WORKERS, "settings": settings})
-
-    def test_values_of_0_1_5_give_the_same_settings_and_immutable_fields(self):
-        self.compare_with_release("0.1.5", {"existingSecret": "mine", "workers": WORKERS, "settings": {"compatibility": "0.1.5"}})
-
-    def test_values_of_0_1_6_give_the_same_settings_and_immutable_fields(self):
-        self.compare_with_release("0.1.6", {"existingSecret": "mine", "workers": WORKERS, "settings": {"compatibility": "0.1.6"}})
-
-    def test_values_of_0_1_7_give_the_same_settings_and_immutable_fields(self):
-        self.compare_with_release("0.1.7", {"existingSecret": "mine", "workers": WORKERS, "settings": {"compatibility": "0.1.7"}})
-
-    def test_values_of_0_1_8_give_the_same_settings_and_immutable_fields(self):
-        self.compare_with_release("0.1.8", {"existingSecret": "mine", "workers": WORKERS, "settings": {"compatibility": "0.1.8"}})
-
-    def test_values_of_0_1_9_give_the_same_settings_and_immutable_fields(self):
-        self.compare_with_release("0.1.9", {"existingSecret": "mine", "workers": WORKERS, "settings": {"compatibility": "0.1.9"}})
-
-    def test_values_of_0_1_10_give_the_same_settings_and_immutable_fields(self):
-        self.compare_with_release("0.1.10", {"existingSecret": "mine", "workers": WORKERS, "settings": {"compatibility": "0.1.9"}})
-
-    def test_unchanged_values_install_the_pods_of_0_1_4(self):
-        self.compare_pods_with_release("0.1.4")
-
-    def test_unchanged_values_install_the_pods_of_0_1_5(self):
-        self.compare_pods_with_release("0.1.5")
-
-    def test_unchanged_values_install_the_pods_of_0_1_6(self):
-        self.compare_pods_with_release("0.1.6")
-
-    def test_unchanged_values_install_the_pods_of_0_1_7(self):
-        self.compare_pods_with_release("0.1.7")
-
-    def test_unchanged_values_install_the_pods_of_0_1_8(self):
-        self.compare_pods_with_release("0.1.8")
-
-    def test_unchanged_values_install_the_pods_of_0_1_9(self):
-        self.compare_pods_with_release("0.1.9")
-
-    def test_unchanged_values_install_the_pods_of_0_1_10(self):
-        self.compare_pods_with_release("0.1.10")
-
-    def compare_pods_with_release(self, version):
-        chart = released_chart(version, self.enterContext(tempfile.TemporaryDirectory()))
+    def test_unchanged_values_install_the_pods_of_the_last_release(self):
+        chart = released_chart(self.enterContext(tempfile.TemporaryDirectory()))
         for values in ({}, EVERYTHING, {"existingSecret": "mine", "workers": WORKERS}):
             values = values | {"image": {"tag": "mine"}}
             old, new = rendered(values, chart=chart), rendered(values)
@@ -438,23 +386,31 @@ class Chart(unittest.TestCase):
             for owner in {"StatefulSet flotilla", "Deployment flotilla-workers"} & set(old):
                 self.assertEqual(pod(new, owner), pod(old, owner))
 
-    def compare_with_release(self, version, own_values):
-        chart = released_chart(version, self.enterContext(tempfile.TemporaryDirectory()))
+    def test_values_of_the_last_release_give_the_same_settings_and_immutable_fields(self):
+        chart = released_chart(self.enterContext(tempfile.TemporaryDirectory()))
         (defaults,) = documents(Path(chart) / "values.yaml")
         immutable = {
             "StatefulSet": ("selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates"),
             "Deployment": ("selector",),
             "Service": ("clusterIP", "selector", "ports"),
         }
+        gateway = {"apps": "gateway,admin", "gateway.address": "0.0.0.0:6100", "gateway.keys": ["k" * 16], "admin_ui.password": "p" * 12}
+        presence = {"auth": {"audience": ["1", "2"]}, "presence": {"rooms": ["*"]}, "webhook": {"url": "http://shop"}}
+        cluster = {"compatibility": "0.1.9", "cluster": {"isolation_timeout": "1m", "rebalance_after": "1m"}}
         for values in [
             {},
             EVERYTHING,
-            own_values,
+            {"clusterSecret": "c" * 32, "adminToken": "a" * 16, "storage": {"size": "9Gi", "className": "ssd"}},
+            {"existingSecret": "mine", "clusterSecret": "c" * 32, "args": ["--set=namespaces./chat.delivery=direct"]},
+            {"settings": gateway | {"cluster.secret": "s" * 32, "node.threads": 2}},
+            {"settings": {"auth": {"audience": 123456, "issuer": 2**53 - 1}}},
+            {"nameOverride": "chat", "fullnameOverride": "flotilla", "existingSecret": "mine", "settings": presence},
+            {"existingSecret": "mine", "workers": WORKERS, "settings": cluster},
             {"existingSecret": "mine", "replicas": 5, "voters": 5, "workers": WORKERS, "settings": {"raft.parcel_bytes": 0}},
             {"tls": {"nodes": {"secretName": "nodes"}}, "adminToken": "a" * 16, "serviceMonitor": {"enabled": True}},
         ]:
             # With --reuse-values, the released defaults take the place of the current ones.
-            values = defaults | values | {"image": {"tag": version}}
+            values = defaults | values | {"image": {"tag": LAST_RELEASE}}
             old, new = rendered(values, chart=chart), rendered(values)
             self.assertEqual(node(new, OWN_SECRET), node(old, OWN_SECRET))
             self.assertLessEqual(set(old), set(new))

@@ -23,14 +23,12 @@ def manifests():
     return by_name(each for path in (DEPLOY / "kubernetes").glob("*.yaml") for each in documents(path))
 
 
-class Upgrades(unittest.TestCase):
-    def test_files_that_an_upgrade_replaces_set_no_compatibility(self):
-        # The Debian package installs node.toml as /etc/flotilla.toml.
-        for path in (DEPLOY / "node.toml", DEPLOY / "flotilla.service", DEPLOY / "Dockerfile", *(DEPLOY / "kubernetes").iterdir()):
+class Samples(unittest.TestCase):
+    def test_no_sample_sets_compatibility(self):
+        files = [*DEPLOY.glob("*.toml"), *DEPLOY.glob("compose*.yaml"), *(DEPLOY / "kubernetes").iterdir()]
+        for path in (*files, DEPLOY / "flotilla.service", DEPLOY / "Dockerfile", CHART / "values.yaml"):
             self.assertNotIn("compatibility", path.read_text().lower(), path)
 
-
-class Samples(unittest.TestCase):
     def test_samples_have_the_settings_of_init(self):
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         subprocess.run([FLOTILLA, "init"], cwd=folder, capture_output=True, check=True)
@@ -38,10 +36,10 @@ class Samples(unittest.TestCase):
         cluster = (ROOT / "node/src/program/init/templates/cluster.toml").read_text()
         settings["cluster"] = tomllib.loads(re.search("^isolation_timeout.*", cluster, re.MULTILINE)[0])
         settings["cluster"] |= tomllib.loads((ROOT / "node/src/program/init/templates/stall-grace.toml").read_text())
-        wanted = {"FLOTILLA_COMPATIBILITY": settings.pop("compatibility")}
+        wanted = {}
         for section, table in settings.items():
             wanted |= {f"FLOTILLA_{section}__{name}".upper(): value if isinstance(value, str) else str(value).lower() for name, value in table.items()}
-        (listed,) = (yaml.safe_load(block) for block in blocks("deploy/helm/README.md") if "FLOTILLA_COMPATIBILITY" in block)
+        (listed,) = (yaml.safe_load(block) for block in blocks("deploy/helm/README.md") if "FLOTILLA_RECOVERY__MAX_AGE" in block)
         for sample, variables in {
             "Compose": service_environment(documents(DEPLOY / "compose.yaml")[0]["services"]["n1"], {}),
             "the printed values": {each["name"]: each.get("value") for each in pod(rendered(printed_values()))["containers"][0]["env"]},

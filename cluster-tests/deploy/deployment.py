@@ -17,7 +17,7 @@ from pathlib import Path
 import yaml
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "released"))
-from history import RELEASES, lacks_sources
+from history import LAST_RELEASE, RELEASES, lacks_sources
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
@@ -142,11 +142,11 @@ def rendered(values=None, *flags, chart=CHART):
     return by_name(each for each in yaml.safe_load_all(helm("template", "flotilla", chart, *flags, values=values)) if each)
 
 
-def released_chart(version, directory):
-    """Unpacks the chart of a release into a directory. Skips the test if Git does not have the release."""
-    if reason := lacks_sources(version):
+def released_chart(directory):
+    """Unpacks the chart of the last release into a directory. Skips the test if Git does not have the release."""
+    if reason := lacks_sources(LAST_RELEASE):
         raise unittest.SkipTest(reason)
-    command = ["git", "-C", ROOT, "archive", f"{RELEASES[version]}:deploy/helm/flotilla"]
+    command = ["git", "-C", ROOT, "archive", f"{RELEASES[LAST_RELEASE]}:deploy/helm/flotilla"]
     subprocess.run(["tar", "-xC", directory], input=subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout, check=True)
     return directory
 

@@ -40,6 +40,8 @@ class Kubelet:
         self.network = f"127.{random.randrange(1, 255)}.{random.randrange(256)}"
         self.running = {}
         self.starts = 0
+        # The program of a node's image, unless that is today's.
+        self.programs = {}
 
     def secrets(self):
         items = self.plane.call("GET", f"{self.path}/secrets?fieldSelector=type=Opaque").json()["items"]
@@ -96,7 +98,8 @@ class Kubelet:
                 return ",".join(f"{service[1] or ''}{node}{service[2]}" for node in nodes)
             return re.sub(r"^(\[::\]|0\.0\.0\.0):", f"{address}:", value).replace("/var/lib/flotilla", str(self.directory / name))
 
-        command = [FLOTILLA] if is_node else [shutil.which("node"), *APPLICATIONS[container["image"].partition(":")[0]]]
+        image = container["image"]
+        command = [self.programs.get(image, FLOTILLA)] if is_node else [shutil.which("node"), *APPLICATIONS[image.partition(":")[0]]]
         if not is_node and "ports" in container:
             environment |= {"HOST": address, "PORT": str(container["ports"][0]["containerPort"])}
         environment = {variable: self.in_volumes(pod, on_loopback(value)) for variable, value in environment.items()}

@@ -10,21 +10,16 @@ import socketio
 from chart_test import EVERYTHING
 from control_plane import ControlPlane
 from deployment import CHART, HelmError, check_settings, helm, new_secret, parent_chart, pod_environment, printed_values
-from deployment import released_chart, until
+from deployment import LAST_RELEASE, documents, released_chart, rendered, until
 from kubelet import Kubelet
 
 # isort: split
-from history import is_selected
+from history import lacks_program, program_of
 
 # No balancer needs time here, and no node may be declared dead when the machine stalls.
 QUICK = ["--set=settings.drain_delay=0s", r"--set=settings.cluster\.lease=20s", r"--set=settings.raft\.durability=os"]
 
 plane = ControlPlane()
-
-
-def upgrades_from(version):
-    """Leaves a test out if FLOTILLA_RELEASES does not select its release. A skip would report a missing tool."""
-    return lambda test: test if is_selected(version) else None
 
 
 def setUpModule():
@@ -84,6 +79,17 @@ class Rollouts(unittest.TestCase):
 
     def create_secret(self, name, content):
         plane.call("POST", f"{self.kubelet.path}/secrets", {"metadata": {"name": name}, "stringData": content})
+
+    def released_chart(self):
+        return released_chart(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def install_without_defaults(self, values):
+        """The chart gives generated secrets and an isolation timeout only to a release that has no headless Service yet."""
+        service = rendered()["Service flotilla-nodes"]
+        service["metadata"]["labels"]["app.kubernetes.io/managed-by"] = "Helm"
+        service["metadata"]["annotations"] = {"meta.helm.sh/release-name": "flotilla", "meta.helm.sh/release-namespace": self.namespace}
+        plane.call("POST", f"{self.kubelet.path}/services", service)
+        return self.upgrade(values)
 
     def test_secret_of_the_webhook_is_generated_once(self):
         values = {"settings": {"presence": {"rooms": ["user:*"], "notify": "webhook"}, "webhook": {"url": "http://shop"}}}
@@ -210,33 +216,51 @@ class Rollouts(unittest.TestCase):
         (claim,) = plane.call("GET", self.stateful_set).json()["spec"]["volumeClaimTemplates"]
         self.assertEqual(claim["spec"]["resources"]["requests"]["storage"], "5Gi")
 
-    @upgrades_from("0.1.1")
     def test_cluster_gets_no_secret_when_its_volumes_are_enlarged(self):
-        self.upgrade({}, chart=released_chart("0.1.1", self.enterContext(tempfile.TemporaryDirectory())))
+        self.install_without_defaults({})
         plane.call("DELETE", self.stateful_set)
         self.upgrade({"storage": {"size": "5Gi"}})
         self.assertEqual([self.variable("CLUSTER__SECRET"), self.variable("ADMIN__TOKEN")], [None, None])
 
-    @upgrades_from("0.1.1")
-    def test_cluster_of_0_1_1_is_upgraded_and_gets_its_first_secret(self):
-        self.roll_out({}, chart=released_chart("0.1.1", self.enterContext(tempfile.TemporaryDirectory())))
-        # This flag keeps the defaults of the released chart, and hides those of the current one.
-        notes = self.upgrade({}, "--reuse-values")
-        self.assertRegex(notes, "(?s)not encrypted.*run the relay")
+    def test_cluster_without_a_secret_gets_its_first_one(self):
+        self.install_without_defaults({"settings": {"apps": "relay"}})
+        self.wait()
+        self.assertRegex(self.upgrade({}, "--reuse-values"), "(?s)not encrypted.*run the relay")
         self.assertEqual([self.variable("CLUSTER__SECRET"), self.variable("ADMIN__TOKEN")], [None, None])
         values = {"clusterSecret": new_secret()}
         self.assertIn("ONE STEP IS LEFT", self.roll_out(values))
         self.upgrade(values)
         self.assertEqual([self.variable("CLUSTER__ALLOW_PLAIN"), self.variable("APPS")], [None, None])
 
-    @upgrades_from("0.1.2")
-    def test_cluster_of_0_1_2_is_upgraded_and_keeps_its_secrets(self):
-        chart = released_chart("0.1.2", self.enterContext(tempfile.TemporaryDirectory()))
-        self.roll_out({"push": {"enabled": True}}, chart=chart)
+    def test_cluster_of_the_last_release_is_upgraded_and_rolled_back_with_its_secrets(self):
+        if reason := lacks_program(LAST_RELEASE):
+            self.skipTest(reason)
+        self.kubelet.programs[f"flotilla:{LAST_RELEASE}"] = program_of(LAST_RELEASE)
+
+        def versions():
+            members = requests.get(f"{self.url(4001)}/status", timeout=60).json()["members"]
+            return [member["version"] for member in members]
+
+        self.roll_out({"push": {"enabled": True}, "settings": {"compatibility": "0.1.9"}}, chart=self.released_chart())
+        until("the released nodes", lambda: versions() == [LAST_RELEASE] * 3)
         secrets = self.kubelet.secrets()
+        # This flag keeps the defaults of the released chart, and hides those of the current one.
         self.roll_out({}, "--reuse-values")
-        self.assertEqual(self.kubelet.secrets(), secrets)
-        self.assertEqual(len(self.roles()), 3)
+        (chart,) = documents(CHART / "Chart.yaml")
+        until("the new nodes", lambda: versions() == [chart["appVersion"]] * 3)
+        self.assertEqual([self.variable("COMPATIBILITY"), self.kubelet.secrets()], ["0.1.9", secrets])
+
+        helm("rollback", "flotilla", f"--kubeconfig={plane.kubeconfig}", f"--namespace={self.namespace}")
+        self.wait()
+        until("the released nodes", lambda: versions() == [LAST_RELEASE] * 3)
+        self.assertEqual([self.variable("COMPATIBILITY"), self.kubelet.secrets()], ["0.1.9", secrets])
+
+    def test_upgrade_with_an_older_compatibility_changes_nothing(self):
+        self.upgrade({"settings": {"compatibility": "0.1.8"}}, chart=self.released_chart())
+        before = plane.call("GET", self.stateful_set).json()["spec"]
+        with self.assertRaisesRegex(HelmError, "compatibility 0.1.8 is not supported.*upgrade steps of 0.2.0"):
+            self.upgrade({}, "--reuse-values")
+        self.assertEqual(plane.call("GET", self.stateful_set).json()["spec"], before)
 
     def test_one_node_grows_to_five_and_shrinks_to_three(self):
         self.roll_out({"replicas": 1})
@@ -277,17 +301,15 @@ class Rollouts(unittest.TestCase):
             ({}, "30s"),
             ({"settings": {"cluster": {"isolation_timeout": "1m"}}}, "1m"),
             ({"settings": {"cluster.isolation_timeout": False}}, None),
-            ({"image": {"tag": "0.1.3"}}, None),
             ({"image": {"tag": "mine"}}, "30s"),
         )
 
-    def test_upgraded_release_gets_no_isolation_timeout_unasked(self):
-        self.upgrade({}, chart=released_chart("0.1.3", self.enterContext(tempfile.TemporaryDirectory())))
+    def test_release_without_an_isolation_timeout_gets_only_a_note(self):
+        self.assertIn("isolation_timeout=30s", self.install_without_defaults({}))
         self.check_isolation_timeouts(({}, None), ({"settings": {"cluster.isolation_timeout": "30s"}}, "30s"), ({}, None))
 
-    def test_image_of_unknown_version_gets_only_a_note_on_the_isolation_timeout(self):
-        self.assertIn("isolation_timeout=30s", self.upgrade({"image": {"tag": "2.0.0"}}))
-        self.assertIsNone(self.variable("CLUSTER__ISOLATION_TIMEOUT"))
+    def test_new_installation_with_its_own_image_tag_gets_the_isolation_timeout(self):
+        self.check_isolation_timeouts(({"image": {"tag": "2.0.0"}}, "30s"))
 
     def test_installed_cluster_is_not_renamed(self):
         self.upgrade({})
@@ -295,60 +317,25 @@ class Rollouts(unittest.TestCase):
             self.upgrade({"nameOverride": "chat"})
         self.upgrade({"nameOverride": "chat", "fullnameOverride": "flotilla"})
 
-    @upgrades_from("0.1.3")
-    def test_release_of_0_1_3_keeps_its_name_and_its_secrets(self):
-        chart = released_chart("0.1.3", self.enterContext(tempfile.TemporaryDirectory()))
-        self.upgrade({"nameOverride": "chat", "push": {"enabled": True}, "settings": {"webhook.url": "http://shop"}}, chart=chart)
+    def test_last_release_keeps_its_name_and_its_secrets(self):
+        values = {"nameOverride": "chat", "push": {"enabled": True}, "settings": {"webhook.url": "http://shop"}}
+        self.upgrade(values, chart=self.released_chart())
         secrets = self.kubelet.secrets()
         self.assertIn("webhook-secret", secrets["flotilla-chat-keys"])
         self.upgrade({}, "--reuse-values")
         self.assertEqual(self.kubelet.secrets(), secrets)
 
-    @upgrades_from("0.1.4")
-    def test_release_of_0_1_4_keeps_its_defaults_and_gets_no_compatibility_unasked(self):
-        self.upgrade({"push": {"enabled": True}}, chart=released_chart("0.1.4", self.enterContext(tempfile.TemporaryDirectory())))
+    def test_last_release_keeps_its_defaults_and_gets_no_compatibility_unasked(self):
+        self.upgrade({"push": {"enabled": True}}, chart=self.released_chart())
         secrets = self.kubelet.secrets()
         for values, flags in (({}, ["--reuse-values"]), ({"push": {"enabled": True}}, [])):
             self.upgrade(values, *flags)
             self.assertEqual([self.variable("COMPATIBILITY"), self.variable("CLUSTER__ISOLATION_TIMEOUT")], [None, "30s"])
             self.assertEqual(self.kubelet.secrets(), secrets)
 
-    @upgrades_from("0.1.5")
-    def test_release_of_0_1_5_keeps_its_compatibility(self):
-        self.upgrade_with_compatibility_of("0.1.5")
-
-    @upgrades_from("0.1.6")
-    def test_release_of_0_1_6_keeps_its_compatibility(self):
-        self.upgrade_with_compatibility_of("0.1.6")
-
-    @upgrades_from("0.1.7")
-    def test_release_of_0_1_7_keeps_its_compatibility(self):
-        self.upgrade_with_compatibility_of("0.1.7")
-
-    @upgrades_from("0.1.8")
-    def test_release_of_0_1_8_keeps_its_compatibility(self):
-        self.upgrade_with_compatibility_of("0.1.8")
-
-    @upgrades_from("0.1.9")
-    def test_release_of_0_1_9_keeps_its_compatibility(self):
-        self.upgrade_with_compatibility_of("0.1.9")
-
-    @upgrades_from("0.1.10")
-    def test_release_of_0_1_10_keeps_its_compatibility(self):
-        self.upgrade_with_compatibility_of("0.1.10", compatibility="0.1.9")
-
-    def upgrade_with_compatibility_of(self, version, compatibility=None):
-        compatibility = compatibility or version
-        chart = released_chart(version, self.enterContext(tempfile.TemporaryDirectory()))
-        self.upgrade({"settings": {"compatibility": compatibility}}, chart=chart)
-        secrets = self.kubelet.secrets()
-        self.upgrade({}, "--reuse-values")
-        self.assertEqual(self.variable("COMPATIBILITY"), compatibility)
-        self.assertEqual(self.kubelet.secrets(), secrets)
-
-    def test_subchart_of_0_1_2_is_not_renamed(self):
-        released, old, new = (self.enterContext(tempfile.TemporaryDirectory()) for _ in range(3))
-        parents = [parent_chart(old, "chat", chart=released_chart("0.1.2", released)), parent_chart(new, "chat")]
+    def test_subchart_of_the_last_release_is_not_renamed(self):
+        old, new = (self.enterContext(tempfile.TemporaryDirectory()) for _ in range(2))
+        parents = [parent_chart(old, "chat", chart=self.released_chart()), parent_chart(new, "chat")]
         for parent in parents:
             # It would have the name of the cluster's own Service.
             (parent / "templates/service.yaml").unlink()

@@ -22,15 +22,14 @@ replicas: 3
 voters: 3
 
 # Settings of docs/settings.md, nested or with dots in their keys. The chart itself sets node.name and the addresses.
-# It writes secret settings, such as session.secrets, into a Secret. Workers of the chart get `compatibility`, too.
+# It writes secret settings, such as session.secrets, into a Secret.
 # Put identifiers such as auth.audience in quotes: Helm rounds long numbers, and reads 0123 as an octal number.
-#   compatibility: "0.1.9"   the newest behaviour, for a new application: docs/upgrading.md#compatibility
 #   apps: push      for a backend that uses HTTP
 #   apps: gateway   for workers that you deploy yourself
 #   presence: {rooms: ["user:*"], notify: webhook}      for who is online: docs/kubernetes.md#presence
 #   webhook: {url: "http://shop/flotilla"}              the chart generates its secret
 #   cluster: {isolation_timeout: 30s}                   or off. For its default, see docs/kubernetes.md#faulty-nodes
-#   cluster: {stall_grace: 2s}                          a node can stall for 4 s without losing a client. From 0.1.11 on
+#   cluster: {stall_grace: 2s}                          a node can stall for 4 s without losing a client
 #   cluster: {rebalance_after: 1m}                      moves clients to new and restarted pods: docs/deploy.md#rebalancing
 settings:
   # Until all load balancers know that the node is stopping.
@@ -79,7 +78,7 @@ workers:
   resources: {}
   # By default, a check that `port` is open. With gateway.placement single, standbys must pass it, too.
   readinessProbe: {}
-  # A worker is ready only after its first link to a node. The image needs the package of Flotilla 0.1.9 or later.
+  # A worker is ready only after its first link to a node.
   linkProbe:
     enabled: false
     # For an image without `cat`: a command that succeeds if /run/flotilla/ready exists.

@@ -1,8 +1,8 @@
 {{/*
 Decides once what the objects of a release contain, and stores that as `.plan`. Templates call this first.
 
-`helm upgrade --reuse-values` takes the defaults of the installed chart, not those of this one. So each value that 0.1.1
-does not have may be missing, and a path to it needs parentheses: (.Values.push).enabled
+`helm upgrade --reuse-values` takes the defaults of the installed chart, not those of this one. It passes them on with
+each upgrade. So a value that was added to the chart may be missing, and a path to it needs parentheses: (.Values.push).enabled
 */}}
 {{- define "flotilla.plan" }}
   {{- if not (hasKey . "plan") }}
@@ -13,6 +13,7 @@ does not have may be missing, and a path to it needs parentheses: (.Values.push)
     {{- include "flotilla.readInstalled" . }}
     {{- include "flotilla.checkName" . }}
     {{- include "flotilla.planSettings" . }}
+    {{- include "flotilla.checkCompatibility" . }}
     {{- include "flotilla.planIsolation" . }}
     {{- include "flotilla.planRebalance" . }}
     {{- include "flotilla.planPaths" . }}
@@ -53,8 +54,7 @@ does not have may be missing, and a path to it needs parentheses: (.Values.push)
     {{- range get (lookup "apps/v1" "StatefulSet" .Release.Namespace "") "items" | default list }}
       {{- $hasNodes := eq (dig "metadata" "labels" "app.kubernetes.io/name" "" .) "flotilla" }}
       {{- $isOfRelease := eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name }}
-      {{- /* Up to 0.1.2, the chart wrote no alias, and a release had only one cluster. */}}
-      {{- $isOfAlias := eq (dig "metadata" "annotations" "flotilla/chart" $.Chart.Name .) $.Chart.Name }}
+      {{- $isOfAlias := eq (dig "metadata" "annotations" "flotilla/chart" "" .) $.Chart.Name }}
       {{- if and $hasNodes $isOfRelease $isOfAlias }}
         {{- fail (printf "a new name would replace the cluster %s with an empty one. Set fullnameOverride=%s, or install another release" .metadata.name .metadata.name) }}
       {{- end }}

@@ -14,20 +14,19 @@
   {{- end }}
   {{- $_ := set $plan "apps" $apps }}
 
-  {{- /* From 0.1.2 on, [::] also works on a machine without IPv6. */}}
-  {{- $any := ternary "0.0.0.0" "[::]" (regexMatch `^v?0\.1\.[01]$` (toString .Values.image.tag)) }}
+  {{- /* [::] also works on a machine without IPv6. */}}
   {{- $own := dict
-    "listen.address" (print $any ":3001")
-    "admin.address" (print $any ":4001")
-    "cluster.address" (print $any ":5001")
+    "listen.address" "[::]:3001"
+    "admin.address" "[::]:4001"
+    "cluster.address" "[::]:5001"
     "cluster.advertise" "$(POD_IP):5001"
     "cluster.seeds" (print (include "flotilla.fullname" .) "-nodes:5001")
     "cluster.bootstrap_expect" (min (int .Values.voters) (int .Values.replicas | default .Values.voters) | toString) }}
   {{- if has "gateway" $apps }}
-    {{- $_ := set $own "gateway.address" (print $any ":6001") }}
+    {{- $_ := set $own "gateway.address" "[::]:6001" }}
   {{- end }}
   {{- if or (.Values.push).enabled (has "push" $apps) }}
-    {{- $_ := set $own "push.address" (print $any ":7001") }}
+    {{- $_ := set $own "push.address" "[::]:7001" }}
   {{- end }}
   {{- if has "push" $apps }}
     {{- $_ := set $own "auth.namespaces" "/" }}
@@ -56,35 +55,48 @@
 {{/*
 Gives a new installation a default for cluster.isolation_timeout. The headless Service keeps the default for later upgrades,
 because operators delete the StatefulSet to resize volumes. Without an API server, an upgrade looks like an installation.
-Nodes before 0.1.4 refuse the setting, and a tag of the user's own does not tell the version.
 */}}
 {{- define "flotilla.planIsolation" }}
   {{- $key := "cluster.isolation_timeout" }}
   {{- $settings := .plan.settings }}
-  {{- $tag := .Values.image.tag | default .Chart.AppVersion | toString }}
-  {{- $version := regexFind `^v?\d+\.\d+\.\d+` $tag | trimPrefix "v" }}
   {{- $service := lookup "v1" "Service" .Release.Namespace (print (include "flotilla.fullname" .) "-nodes") }}
   {{- $default := dig "metadata" "annotations" "flotilla/default-isolation-timeout" "" $service }}
   {{- $isNew := and (not $service) (not .plan.installed) (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}
-  {{- if and $isNew (eq $version .Chart.AppVersion) }}{{ $default = "30s" }}{{ end }}
+  {{- if $isNew }}{{ $default = "30s" }}{{ end }}
   {{- $_ := set .plan "defaultIsolationTimeout" $default }}
   {{- if hasKey $settings $key }}
     {{- /* YAML reads a bare `off` as false. */}}
     {{- if has (get $settings $key) (list "off" "false" "") }}{{ $_ := unset $settings $key }}{{ end }}
-  {{- else if and $default (not (regexMatch `^0\.1\.[0-3]$` $version)) }}
+  {{- else if $default }}
     {{- $_ := set $settings $key $default }}
   {{- else }}
     {{- $_ := set .plan "lacksIsolationTimeout" (not (has (include "flotilla.variable" $key) .plan.extraVariables)) }}
   {{- end }}
 {{- end }}
 
-{{/* Leaves cluster.rebalance_after out if it is `off`, or if the nodes are too old to start with it. */}}
+{{/* Leaves cluster.rebalance_after out if it is `off`. */}}
 {{- define "flotilla.planRebalance" }}
   {{- $key := "cluster.rebalance_after" }}
-  {{- $isOld := regexMatch `^v?0\.1\.[0-3](\D|$)` (toString .Values.image.tag) }}
-  {{- $isOn := not (has (get .plan.settings $key) (list "off" "false" "")) }}
-  {{- if or $isOld (not $isOn) }}{{ $_ := unset .plan.settings $key }}{{ end }}
-  {{- $_ := set .plan "rebalance" (dict "isOn" $isOn "isOld" $isOld) }}
+  {{- if has (get .plan.settings $key) (list "off" "false" "") }}{{ $_ := unset .plan.settings $key }}{{ end }}
+{{- end }}
+
+{{/* Nodes and workers do not start with a `compatibility` below 0.1.9. This refuses it before a rollout stops a pod. */}}
+{{- define "flotilla.checkCompatibility" }}
+  {{- $values := list (get .plan.settings "compatibility") }}
+  {{- $variables := .Values.extraEnv | default list }}
+  {{- if (.Values.workers).enabled }}{{ $variables = concat $variables (.Values.workers.extraEnv | default list) }}{{ end }}
+  {{- range $variables }}
+    {{- if eq .name "FLOTILLA_COMPATIBILITY" }}{{ $values = append $values (toString .value) }}{{ end }}
+  {{- end }}
+  {{- range .Values.args }}
+    {{- $setting := toString . | trimPrefix "--set=" }}
+    {{- if hasPrefix "compatibility=" $setting }}{{ $values = append $values (trimPrefix "compatibility=" $setting) }}{{ end }}
+  {{- end }}
+  {{- range $values }}
+    {{- if regexMatch `^0\.(0\.\d+|1\.[0-8])$` . }}
+      {{- fail (printf `compatibility %s is not supported: this version always behaves like 0.1.9. Set "0.1.9" on Flotilla 0.1.11 first, and follow the upgrade steps of 0.2.0 in CHANGELOG.md` .) }}
+    {{- end }}
+  {{- end }}
 {{- end }}
 
 {{/* Adds the settings of a table. Nested tables come last, so that they override the defaults, which have dots. */}}

@@ -10,7 +10,7 @@
   {{- $env = append $env (dict "name" "FLOTILLA_PUSH_URL" "value" (printf "http%s://%s-push:%s" $s (include "flotilla.fullname" $) .)) }}
 {{- end }}
 {{- with get $plan.settings "compatibility" }}
-  {{- /* The nodes pass it on, too, but only with the first link. */}}
+  {{- /* Workers with the packages of 0.1.11 need it before their first link. */}}
   {{- $env = append $env (dict "name" "FLOTILLA_COMPATIBILITY" "value" .) }}
 {{- end }}
 {{- with $workers.standbyEmits }}
