@@ -67,6 +67,7 @@ Installed-Size: $size
 Description: clustered Socket.IO server
  Clients connect to any node. Rooms, sessions and broadcasts span all nodes.
 END
+install -m 755 "$root/deploy/preinst" "$package/DEBIAN/preinst"
 # Writes a script that dpkg calls, and that runs a command of systemd for one action: on_action SCRIPT ACTION COMMAND
 on_action() {
     install -m 755 /dev/stdin "$package/DEBIAN/$1" <<END

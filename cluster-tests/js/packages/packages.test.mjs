@@ -134,3 +134,25 @@ test("the settings that the packages install do not run the relay", () => {
     assert.match(shell(`archive/flotilla settings --config ${file}`), /^apps\b.*\[\]/m);
   }
 });
+
+test("the .deb refuses an upgrade of a node with an older compatibility, unless `install` has set it up", () => {
+  shell('dpkg-deb --control "$DIST"/*.deb control');
+  const older = 'compatibility = "0.1.8"   # ours\n';
+  for (const [files, refused] of [
+    [{}],
+    [{ "flotilla.toml": `# ${older}compatibility = "0.1.9"` }],
+    [{ "flotilla.toml": "compatibility = '0.1.10'" }],
+    [{ "flotilla.toml": older, "flotilla.env": "FLOTILLA_COMPATIBILITY=0.1.9" }],
+    [{ "flotilla.toml": older, "flotilla/machine.toml": "" }],
+    [{ "flotilla.toml": older, "flotilla.env": "FLOTILLA_ADMIN__TOKEN=0.1.9" }, "flotilla.toml"],
+    [{ "flotilla.toml": 'compatibility = "0.1.9"', "flotilla.env": "FLOTILLA_COMPATIBILITY=0.1.8" }, "flotilla.env"],
+  ]) {
+    const root = mkdtempSync(join(work, "root-"));
+    mkdirSync(join(root, "etc/flotilla"), { recursive: true });
+    for (const [name, text] of Object.entries(files)) writeFileSync(join(root, "etc", name), text);
+    const env = { PATH: process.env.PATH, DPKG_ROOT: root };
+    const { status, stderr } = spawnSync(join(work, "control/preinst"), ["upgrade", "0.1.11"], { encoding: "utf8", env });
+    assert.equal(status, refused ? 1 : 0, JSON.stringify(files));
+    assert.match(stderr, refused ? RegExp(`^/etc/${refused}: compatibility 0.1.8 is not supported.*upgrade steps of 0.2.0`) : /^$/);
+  }
+});
