@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { releasedProgram } from "../../../workers/test/lib/releases.mjs";
+import { NEWEST_RELEASE, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { obstacle, openShell, path } from "./computer.mjs";
 import { CALM, blocks, npmInstall, onAll, page, pipDownload, runFailing, runLoop, status } from "./guide.mjs";
 
@@ -115,17 +115,14 @@ test("an application for one process loses no saved data", { skip: obstacle() },
     await assertServesAlone();
   });
 
-  await t.test("install works with the edited releases.sh of each release", async (t) => {
-    await paste("cp flotilla/releases.sh .");
-    for (const release of ["0.1.8", "0.1.9", "0.1.10"]) {
-      const program = releasedProgram(t, release);
-      if (!program) continue;
-      await paste(`${program} init --dir old-${release} --nodes ${MACHINES} --domain chat.example.com
-        sed 's/--omit=dev/& --legacy-peer-deps/' old-${release}/releases.sh > flotilla/releases.sh; flotilla init`);
-      assert.doesNotMatch(await runLoop(shell, `bash flotilla/deploy ${home} --keep-app`, ready(1)), /not found/);
-      assert.equal(await onHome("grep -c PREFERRED_NODE=10.0.0.1: /etc/flotilla/compatibility.env"), "1\n");
-      await assertSaved();
-    }
+  await t.test("install works with the edited releases.sh of the last release", async (t) => {
+    const program = releasedProgram(t, NEWEST_RELEASE);
+    if (!program) return;
+    await paste(`cp flotilla/releases.sh .; ${program} init --dir old --nodes ${MACHINES} --domain chat.example.com
+      sed 's/--omit=dev/& --legacy-peer-deps/' old/releases.sh > flotilla/releases.sh; flotilla init`);
+    assert.doesNotMatch(await runLoop(shell, `bash flotilla/deploy ${home} --keep-app`, ready(1)), /not found/);
+    assert.equal(await onHome("grep -c PREFERRED_NODE=10.0.0.1: /etc/flotilla/compatibility.env"), "1\n");
+    await assertSaved();
     await paste("mv releases.sh flotilla/");
   });
 
@@ -173,10 +170,6 @@ test("an application for one process loses no saved data", { skip: obstacle() },
   await t.test("the ways to all machines and back need --force too", async () => {
     await paste(`flotilla init --backend node --app-on all; ${ADD_NODE_APP}`);
     assert.match(await runFailing(shell, INSTALL), /would move from 10\.0\.0\.1 to each machine/);
-    // The scripts of 0.1.10 do not know where the application runs.
-    await paste(`scp flotilla/flotilla-app.service root@10.0.0.3:
-      ssh root@10.0.0.3 'cp flotilla-app.service /etc/systemd/system/ && systemctl start flotilla-app'
-      ssh root@10.0.0.3 '! systemctl is-active --quiet flotilla-app'`);
     await runLoop(shell, "bash flotilla/deploy 10.0.0.3 --force", ready(1));
     await eventually(STATUS.trim(), /for one process, but 2 workers run/);
     await paste("flotilla init --app-on 10.0.0.1");

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
+import { NEWEST_RELEASE, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { obstacle, openShell, path } from "./computer.mjs";
 import {
   CALM,
@@ -164,6 +165,11 @@ describe(
             shell,
             "printf '[engine]\\nping_intervall = 1\\n' >> settings.toml",
             /ping_intervall: unknown key/,
+          );
+          await assertRefused(
+            shell,
+            `sed -i '1i compatibility = "0.1.8"' settings.toml`,
+            /0\.1\.8 is not supported.*upgrade steps of 0\.2\.0/,
           );
           await assertRefused(shell, "openssl genrsa -out privkey.pem 2048", /HAProxy refuses/);
           await assertRefused(shell, "rm start", /lacks start/);
@@ -359,13 +365,22 @@ app.get("/who")(lambda: f"{flask.request.scheme} {flask.request.remote_addr}")`,
         await paste("kill $!");
       });
 
-      await t.test("a failed Rust program stays installed until the operator rolls back", async () => {
+      await t.test("a failed Rust program stays installed until the operator rolls back", async (t) => {
         const current = () => paste(onAll("ssh root@$N readlink /opt/flotilla/current"));
         const good = await current();
         write("flotilla/program", '#!/bin/sh\ncase "$*" in *--check-config | settings*) exec flotilla "$@" ;; esac\n');
         await shell.eventually(STATUS.trim(), THREE_ALIVE);
         assert.match(await runFailing(shell, "bash flotilla/deploy --wait 3"), /node has not started/);
         assert.notEqual(await current(), good);
+        await t.test("a program of the last release does not return without its compatibility", async (t) => {
+          const released = releasedProgram(t, NEWEST_RELEASE);
+          if (!released) return;
+          const program = "/opt/flotilla/good/release/program";
+          await paste(`ssh root@10.0.0.1 'mv ${program} kept; cat > ${program}; chmod +x ${program}' < ${released}`);
+          const refusal = await runFailing(shell, "bash flotilla/deploy --rollback");
+          await paste(`ssh root@10.0.0.1 mv kept ${program}`);
+          assert.match(refusal, /would behave like 0\.1\.4.*Nothing was replaced/);
+        });
         const output = await runLoop(shell, "bash flotilla/deploy --rollback");
         assert.deepEqual(output.match(/restarting .*/g), ["restarting the node on 10.0.0.1"]);
         assert.equal(await current(), good);

@@ -1,14 +1,14 @@
-// Pastes the commands of docs/second-month.md into a shell, unchanged. The machines run the last release.
-// Their files are from the `init` of 0.1.7, whose scripts and `compatibility` differ most from today's.
+// Pastes the commands of docs/second-month.md into a shell, unchanged.
+// The machines begin with the last release, and with the files of its `init`.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { NEWEST_RELEASE, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { obstacle, openShell } from "./computer.mjs";
-import { CALM, blocks, npmInstall, onAll, runFailing, runLoop, status, watchClients } from "./guide.mjs";
+import { CALM, assertRefused, blocks, npmInstall, onAll, runFailing, runLoop, status, watchClients } from "./guide.mjs";
 
 const [INIT, ADD_APP] = blocks("production", "sh");
-const [CI, ROLL_BACK, ROOT_KEY, RENEW, REPLACE, ROTATE, UPGRADE, DOWNGRADE, FINISH_UPGRADE, NEW_FILES, REMOVE] = blocks(
+const [CI, ROLL_BACK, ROOT_KEY, RENEW, REPLACE, ROTATE, UPGRADE, DOWNGRADE, FINISH_UPGRADE, REMOVE] = blocks(
   "second-month",
   "sh",
 );
@@ -21,14 +21,14 @@ const inProject = (commands) => commands.replaceAll(/ (?=\/(etc|root)\/)/g, " $P
 const stepsIn = (printed) => printed.split("The machines have changed")[1].match(/(?<=^ {2}).*/gm);
 
 /** Leaves the new program in the `PATH`, and the new package in the project's folder. */
-async function installRelease(shell, program, initProgram) {
+async function installRelease(shell, program) {
   const { paste, write } = shell;
   write("app.js", blocks("node", "js")[0]);
   await paste("npm init --yes");
   await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
   // The machines' caches must lack these.
   await paste("npm install --save-optional ./flotilla-node-*.tgz");
-  await paste(`${INIT.replace("flotilla", initProgram)}${ADD_APP}
+  await paste(`${INIT.replace("flotilla", program)}${ADD_APP}
     dpkg-deb --raw-extract flotilla/*.deb released; rm flotilla/*.deb
     strip -o released/usr/bin/flotilla ${program}
     sed -i 's/^Version: .*/Version: ${NEWEST_RELEASE}/' released/DEBIAN/control
@@ -39,16 +39,17 @@ async function installRelease(shell, program, initProgram) {
 
 test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) => {
   const program = releasedProgram(t, NEWEST_RELEASE);
-  const initProgram = program && releasedProgram(t, "0.1.7");
-  if (!initProgram) return;
+  if (!program) return;
   const shell = openShell(t);
   const { paste, eventually } = shell;
   const onEach = (command) => paste(onAll(`ssh root@$N '${command}'`));
   const installedApps = () =>
     onEach("readlink /opt/flotilla/current; cat /etc/flotilla/app.env /etc/systemd/system/flotilla-app.service");
   const members = async (field) => (await status(shell)).members.map((member) => member[field]).sort();
+  const assertWorkersHaveCompatibility = async () =>
+    assert.equal(await onEach("grep -cx FLOTILLA_COMPATIBILITY=0.1.9 /etc/flotilla/compatibility.env"), "1\n1\n1\n");
 
-  await installRelease(shell, program, initProgram);
+  await installRelease(shell, program);
   // Clients trust all certificates from their start on, and try the machine that will die first.
   await paste(`certify() {
       mkdir $1
@@ -60,6 +61,22 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     hosts=$(tac /etc/hosts); echo "$hosts" > /etc/hosts`);
   const { report, survive } = await watchClients(t, shell, 500);
 
+  await t.test(
+    "the released install refuses an older compatibility, and takes the new package with 0.1.9",
+    async () => {
+      await paste(`cp -R flotilla older; rm older/*.deb; cp flotilla_*.deb older/
+      sed -i /^compatibility/s/0.1.9/0.1.8/ older/settings.toml`);
+      assert.match(
+        await runFailing(shell, "bash older/deploy --keep-app"),
+        /0\.1\.8 is not supported.*upgrade steps of 0\.2\.0.*Nothing was replaced/s,
+      );
+      assert.equal(await onEach("flotilla --version"), `flotilla ${NEWEST_RELEASE}\n`.repeat(3));
+      await runLoop(shell, "cp flotilla/settings.toml older/; bash older/deploy 10.0.0.1 --keep-app", ready(1));
+      assert.equal(await paste("ssh root@10.0.0.1 flotilla --version"), await paste("flotilla --version"));
+      await assertWorkersHaveCompatibility();
+    },
+  );
+
   await survive("an upgrade, the way back, and the final upgrade", async () => {
     const { feature_level: level } = await status(shell);
     const version = (await paste("flotilla --version")).trim().split(" ")[1];
@@ -70,8 +87,15 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
       await onEach("cat /etc/flotilla/settings.toml"),
       RegExp(`^cluster.max_feature_level = ${level}$`, "m"),
     );
+    assert.equal(await onEach("grep -c 'on-marked-down' /etc/haproxy/haproxy.cfg"), "1\n1\n1\n");
     await runLoop(shell, DOWNGRADE);
     assert.deepEqual(await members("version"), Array(3).fill(NEWEST_RELEASE));
+    await assertWorkersHaveCompatibility();
+    for (const [edit, message] of [
+      ["d", /would behave like 0\.1\.4.*Nothing was replaced/],
+      ["s/0.1.9/0.1.8/", /would behave like 0\.1\.8.*Nothing was replaced/],
+    ])
+      await assertRefused(shell, `sed -i /^compatibility/${edit} settings.toml`, message, "--keep-app");
     await paste(`mkdir old-package && mv flotilla/*.deb old-package/; cp flotilla_*.deb flotilla/
       cp flotilla/haproxy.cfg .; sed -i 's/hard-stop-after .*/hard-stop-after 3s/' flotilla/haproxy.cfg`);
     await runLoop(shell, FINISH_UPGRADE);
@@ -98,9 +122,6 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
 
   const first = await installedApps();
   await survive("a deployment from a checkout by Git for Windows, without secrets", async () => {
-    // A folder of an older `init` prefers the machine's node only after the step in the changelog.
-    await paste(`grep -x "prefers_own_node='false'" flotilla/install
-      sed -i /^prefers_own_node=/s/false/true/ flotilla/install; flotilla init`);
     await paste(`echo '// second-version' >> app.js
       git init --quiet; git -c core.fileMode=false add flotilla app.js package*.json flotilla-[cs]*.tgz
       git -c core.autocrlf=true checkout-index --all --prefix=checkout/`);
@@ -153,14 +174,6 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     assert.equal(await installedApps(), before);
   });
 
-  await t.test("with compatibility 0.1.7, install takes an older certificate and a carriage return", async () => {
-    await paste(`cp -R flotilla older; cp expiring/* older/; sed -i '$i UNUSED=1\\r' older/start
-      cat renewed/* | ssh root@10.0.0.1 'cat > /etc/haproxy/site.pem'`);
-    assert.match(await runLoop(shell, "bash older/deploy 10.0.0.1", ready(1)), /warning: start has a carriage return/);
-    assert.match(await paste("ssh root@10.0.0.1 openssl x509 -noout -subject -in /etc/haproxy/site.pem"), /expiring/);
-    await runLoop(shell, ROLL_BACK);
-  });
-
   const served = onAll("openssl s_client -connect $N:443 2> /dev/null | grep ^subject");
   await survive("a renewal and HAProxy's hard stop, and the alert ends", async () => {
     const pids = await onEach("cat /run/flotilla*.main-pid");
@@ -209,13 +222,6 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     const removing = stepsIn(await paste("flotilla init --nodes 10.0.0.1,10.0.0.2,10.0.0.3"));
     await runLoop(shell, removing.filter((step) => !step.includes("flotilla remove")).join("\n"));
     assert.deepEqual(await members("name"), ["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
-  });
-
-  await survive("the new files of a newer compatibility", async () => {
-    const version = (await paste("flotilla --version")).trim().split(" ")[1];
-    await paste(`sed -i '/^compatibility/s/".*"/"${version}"/' flotilla/settings.toml`);
-    await runLoop(shell, NEW_FILES);
-    assert.equal(await onEach("grep -c 'on-marked-down' /etc/haproxy/haproxy.cfg"), "1\n1\n1\n");
   });
 
   await t.test("the removal leaves only the data", async () => {

@@ -6,7 +6,6 @@ import { mkdtempSync, readFileSync, readdirSync, rmSync, symlinkSync, writeFileS
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Cluster, path } from "../../../workers/test/lib/cluster.mjs";
-import { COMPATIBILITY } from "../../../workers/test/lib/compatibility.mjs";
 import { connect } from "../lib/client.mjs";
 
 export const ROOT = path("..");
@@ -18,7 +17,6 @@ export const OFFLINE = { npm_config_offline: "true", npm_config_audit: "false", 
 /** Emulated programs without optimisation need these times. */
 export const PATIENCE = 300_000;
 export const SLOW = {
-  compatibility: COMPATIBILITY,
   "cluster.lease": "30s",
   "raft.durability": "fsync",
   "raft.heartbeat_interval": "1s",

@@ -106,11 +106,7 @@ test("the command from npm runs a node without warnings, which drains at Ctrl-C"
 test("the command from pip runs three nodes", async (t) => {
   const dev = await startDev(t, "venv/Scripts/flotilla.exe dev --nodes 3 --no-tokens");
   const { listen, gateway } = dev.addresses;
-  const env = {
-    FLOTILLA_URL: `ws://${gateway}`,
-    FLOTILLA_COMPATIBILITY: SLOW.compatibility,
-    FLOTILLA_APPLICATION: "chat",
-  };
+  const env = { FLOTILLA_URL: `ws://${gateway}`, FLOTILLA_APPLICATION: "chat" };
   const count = (pattern) => dev.screen.split(pattern).length;
 
   /** Runs `action`, and waits until the nodes have logged `pattern` once more. */

@@ -5,7 +5,7 @@
 #   /opt/flotilla/good      the record of the last release that got ready: its id, a link to it, its app.env and its unit
 #   /opt/flotilla/previous  the record of the good release before that
 #
-# shellcheck shell=bash disable=SC2154 # install sets the other variables.
+# shellcheck shell=bash disable=SC2034,SC2154 # install sets and reads the other variables.
 
 good=/opt/flotilla/good
 previous=/opt/flotilla/previous
