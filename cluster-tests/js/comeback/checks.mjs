@@ -5,7 +5,7 @@ import { DEVICE_RULES } from "./device-checks.mjs";
 import { LINGER, revokes, roomsOf, troublesAround } from "./history.mjs";
 import { LIST_RULES } from "./list-checks.mjs";
 import { PUBLISH_RULES } from "./publish-checks.mjs";
-import { MAX_AGE, has, hasWorkers } from "./setups.mjs";
+import { MAX_AGE, hasWorkers } from "./setups.mjs";
 import { STREAM_RULES, hasWholeStream } from "./stream-checks.mjs";
 import { TICK_RULES } from "./tick-checks.mjs";
 import { WEBHOOK_RULES } from "./webhook-checks.mjs";
@@ -40,12 +40,6 @@ function copiesOf(tries) {
   return tries.length + tries.filter(mayRepeat).length;
 }
 
-/** Whether `reconnect` may have come after `call`, and before `socket` has got a later note. */
-function meetsReconnect({ changes, notes }, socket, call) {
-  const later = socket.received.find(({ note }) => notes.get(note)[0].at > call.confirmed);
-  return changes.some(({ name, user, at, over }) => name === "reconnect" && user === socket.tab.user && over > call.at && at < later.at);
-}
-
 /** What must never happen. @type {Rules} */
 export const ALWAYS = {
   *doubled(story) {
@@ -77,8 +71,7 @@ export const ALWAYS = {
   },
 
   /** A socket has no gap, also across recoveries. The rule `deaf` makes each one that lives get a further note. */
-  *lost(story, setup) {
-    const { handlers } = setup;
+  *lost(story, { handlers }) {
     for (const socket of socketsOf(story)) {
       const [got, decider] = [new Set(socket.received.map(({ note }) => note)), roomsOf(story, socket)];
       const end = Math.max(...[...got].map((note) => story.notes.get(note)[0].at));
@@ -86,18 +79,13 @@ export const ALWAYS = {
         // With the webhook's idempotency key, an ack can confirm the effect of an earlier try.
         const { at } = call.note && handlers === "webhook" ? story.notes.get(call.note)[0] : call;
         const isDue = call.note && !got.has(call.note) && at > socket.settled && call.confirmed < end;
-        const cause = isDue && decider(call.room, at, call.confirmed);
-        if (!cause?.isIn) continue;
-        // The older `reconnect` takes away the backend's rooms, with the notes that the socket has yet to get.
-        const isWithheld = !has(setup, "reconnect_undoes_calls") && cause.user && meetsReconnect(story, socket, call);
-        if (!isWithheld) yield [socket.tab.name, `lacks ${describe(call)}`, { call, socket }];
+        if (isDue && decider(call.room, at, call.confirmed)?.isIn) yield [socket.tab.name, `lacks ${describe(call)}`, { call, socket }];
       }
     }
   },
 
-  /** Nobody gets a note without its room, with a revoked token, or on a connection or a socket that `reconnect` has ended. */
-  *forbidden(story, setup) {
-    const endsSocket = has(setup, "reconnect_gives_new_socket");
+  /** Nobody gets a note without its room, with a revoked token, or on a socket that `reconnect` has ended. */
+  *forbidden(story) {
     for (const socket of socketsOf(story)) {
       const [{ tab }, decider] = [socket, roomsOf(story, socket)];
       const orders = story.changes.filter(({ user }) => user === tab.user);
@@ -105,7 +93,7 @@ export const ALWAYS = {
         const [call] = story.notes.get(note);
         const ends = (order) =>
           (revokes(order, tab) && connection.token.issued < order.at && !tab.tokens.some((token) => token.issued > order.at && token.at < at)) ||
-          (order.name === "reconnect" && socket.settled < order.at && (endsSocket || connection.at < order.at));
+          (order.name === "reconnect" && socket.settled < order.at);
         const cause = orders.find((order) => order.confirmed < call.at && ends(order)) ?? decider(call.room, call.at, at);
         if (cause && !cause.isIn) yield [tab.name, `got ${describe(call)} ${cause.id ? `after ${describe(cause)}` : "without that room"}`, { cause, socket }];
       }
@@ -120,8 +108,7 @@ export const ALWAYS = {
     }
   },
 
-  *unrecovered(story, setup) {
-    const endsForRoom = has(setup, "reconnect_undoes_calls");
+  *unrecovered(story) {
     for (const tab of story.tabs.filter(({ canRecover }) => canRecover)) {
       for (const { at, previous, isRecovered } of tab.connections) {
         if (isRecovered || !(previous?.socket.settled < previous?.ended)) continue;
@@ -129,13 +116,8 @@ export const ALWAYS = {
         const left = Math.min(previous.ended, troublesAround(story, previous.ended, at).find(({ part }) => part === "node")?.at ?? Infinity);
         const tokens = tab.tokens.filter((token) => previous.at <= token.at && token.at <= at);
         const hasLess = tokens.some(({ rooms }, number) => tokens[number - 1]?.rooms.some((room) => !rooms.includes(room)));
-        const orders = story.changes.filter((call) => call.user === tab.user && call.at < at && call.over > previous.socket.dialled);
-        const joins = orders.filter(({ name }) => name === "join");
-        // The older `reconnect` takes the room away. If a later call gives it again, a recovery would have a gap.
-        const isGivenAgain = (join, call) => joins.some((later) => later !== join && later.room === join.room && later.over > call.at);
-        const endsByRoom = (call) => joins.some((join) => join.at < call.over && (endsForRoom || isGivenAgain(join, call)));
-        const endsSocket = (call) => call.name === "reconnect" && (has(setup, "reconnect_gives_new_socket") || endsByRoom(call));
-        const isEnded = orders.some((call) => call.over > previous.dialled && (revokes(call, tab) || endsSocket(call)));
+        const orders = story.changes.filter((call) => call.user === tab.user && call.at < at && call.over > previous.dialled);
+        const isEnded = orders.some((call) => revokes(call, tab) || call.name === "reconnect");
         if (at - left + NOTICE < MAX_AGE && !hasLess && !isEnded) yield [tab.name, `has a new socket, and was offline only from ${time(left)} to ${time(at)}`];
       }
     }
@@ -152,12 +134,10 @@ export const ALWAYS = {
     }
   },
 
-  /** Push gives no final error. The application's pages work as long as its processes do. With 0.1.3, a standby also needs the nodes. */
-  *refused(story, setup) {
-    const needsNodes = has(setup, "standby_forwards") && !has(setup, "standby_serves_when_alone");
+  /** Push gives no final error. The application's pages work as long as its processes do. */
+  *refused(story) {
     for (const call of story.calls.filter(({ tab, result }) => !tab && result?.error)) {
-      const parts = ["worker", ...(needsNodes && /^503/.test(call.result.error) ? ["node"] : [])];
-      const isExcused = call.name === "page" && parts.some((part) => hasTrouble(story, part, call.at, call.answered));
+      const isExcused = call.name === "page" && hasTrouble(story, "worker", call.at, call.answered);
       if (!isExcused) yield [call.port ?? "push", `has answered ${describe(call)} with ${JSON.stringify(call.result.error)}`, { call }];
     }
   },
@@ -243,8 +223,7 @@ export const AFTER_CALM = {
   },
 
   /** One worker has all tabs of a key. With `single`, it also makes the pages of all ports. */
-  *misplaced(story, setup) {
-    const { placement, workers } = setup;
+  *misplaced(story, { placement, workers }) {
     if (!placement) return;
     const answers = story.calls.filter(({ at, result }) => at > story.steps.at(-1).calm && result?.worker);
     const workerOf = (who) => answers.findLast(({ tab, port }) => (tab ?? port) === who)?.result.worker;
@@ -255,7 +234,7 @@ export const AFTER_CALM = {
     }
     for (let number = 1; placement === "single" && number <= workers; number += 1) {
       const [maker, active] = [workerOf(`w${number}`), answers.findLast(({ tab }) => tab)?.result.worker];
-      if (!maker || (maker !== active && has(setup, "standby_forwards"))) yield [`w${number}`, `has the page of ${maker ?? "nobody"}, but ${active} is active`];
+      if (!maker || maker !== active) yield [`w${number}`, `has the page of ${maker ?? "nobody"}, but ${active} is active`];
     }
   },
 

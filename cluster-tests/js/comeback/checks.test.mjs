@@ -8,7 +8,6 @@ import { read } from "./history.mjs";
 import { KNOWN } from "./known.mjs";
 import { LIST_RULES } from "./list-checks.mjs";
 import { MONITORING_RULES } from "./monitoring-checks.mjs";
-import { CHOICES } from "./setups.mjs";
 
 const RULES = { ...ALWAYS, ...AFTER_CALM, ...MONITORING_RULES };
 const SETUP = { handlers: "webhook", nodes: 1, workers: 1, handover: "seamless", placement: "single", presence: "1s", tokens: "renewed" };
@@ -39,8 +38,7 @@ const ticks = (numbers, process = "w1") => numbers.map((number) => event("tick",
 const mark = (state, process, socket = "ann") => event("mark", { state, process, socket });
 const lateEnd = [mark("online", "w1"), mark("online", "w2"), mark("offline", "w1")];
 const NO_COUNTS = { events: 0, failures: 0, acks: 0, awaited: 0, lostWorkers: 0 };
-/** Without `counts`, the node is of a release. */
-const reading = (counts, traces = {}, process = "n1-1") => event("reading", { counts: counts ? { [process]: { ...NO_COUNTS, ...counts } } : {}, traces });
+const reading = (counts, traces = {}, process = "n1-1") => event("reading", { counts: { [process]: { ...NO_COUNTS, ...counts } }, traces });
 const nextStep = (isLast) => event("step", { isLast });
 const stop = (part, cause) => event("trouble", { part, cause });
 const trace = (reasons, isListed = false) => ({ ann: { reasons, isListed } });
@@ -56,7 +54,6 @@ const CASES = {
   uncounted: {
     "an ack is not counted": (bad) => [ask("echo"), reading({ events: 1, acks: +!bad })],
     "a node that has not restarted lacks an event": (bad) => [reading({}), nextStep(), ask("echo"), reading({}, {}, bad ? "n1-1" : "n1-2")],
-    "a node that is not of a release lacks an event": (bad) => [ask("echo"), reading(bad && {})],
   },
   awaiting: {
     "a node awaits an ack of an ended connection": (bad) => [ask("echo", {}, null), bad ? reconnect("ann") : [], reading({ awaited: 1 })],
@@ -117,6 +114,9 @@ const CASES = {
   lost: {
     "a recovery leaves a gap": (bad) => [emit(1), reconnect(bad ? "ann" : "new"), emit(2), got([2])],
     "a retry is confirmed and never shown": (bad) => [say(1), reconnect(bad ? "ann" : "new"), bad ? [] : event("settled"), ask("emit", { note: 1, room: "staff" }), emit(2), got([2])],
+    "reconnect withholds a note of an added room": (bad) => [order("join", "guests"), emit(1, "guests"), order("reconnect"), reconnect(bad ? "ann" : "new"), emit(2), got([2])],
+    "reconnect withholds a note of a token's room": (bad) => [emit(1), order("reconnect"), reconnect(bad ? "ann" : "new"), emit(2), got([2])],
+    "a note is missing before reconnect": (bad) => [order("join", "guests"), emit(1, "guests"), emit(2), got(bad ? [2] : [1, 2]), order("reconnect")],
     "a confirmed join has no effect": (bad) => [ask("join", { room: "doc" }, bad ? {} : null), emit(1, "doc"), emit(2), got([2])],
     "a join has no effect after a leave has timed out": (bad) => [
       [ask("leave", { room: "doc" }, null), bad ? calm : []],
@@ -131,14 +131,16 @@ const CASES = {
     "a revoked token gets in": (bad) => [order("revoke"), reconnect("new", { token: token(["staff"], bad ? 0 : 99) }), emit(1), got([1])],
     "a device gets a note after its logout": (bad) => [logout(bad ? "phone" : "laptop"), emit(1), got([1])],
     "an added room outlives reconnect": (bad) => [order("join", "guests"), bad ? order("reconnect") : [], reconnect("ann"), emit(1, "guests"), got([1])],
-    "a connection outlives reconnect": (bad) => [order("reconnect"), emit(1), bad ? [] : reconnect("ann"), got([1])],
+    "a connection outlives reconnect": (bad) => [order("reconnect"), emit(1), bad ? [] : reconnect("new"), got([1])],
+    "a socket outlives reconnect": (bad) => [order("reconnect"), reconnect(bad ? "ann" : "new"), emit(1), got([1])],
+    "an offline socket outlives reconnect": (bad) => [event("disconnect"), order("reconnect"), connect(bad ? "ann" : "new"), emit(1), got([1])],
   },
   outdated: {
     "a renewal follows a newer login": (bad) => [reconnect("ann", { token: token([], 9) }), ask("renew", { token: token([], 8) }, bad ? {} : { error: "OlderToken" })],
     "a renewal goes back behind the login": (bad) => [reconnect("ann", { token: token([], 8) }), ask("renew", { token: token([], 9) }), ask("renew", { token: token([], bad ? 7 : 8) })],
   },
   unrecovered: {
-    "reconnect ends a socket that loses no room": (bad) => [bad ? [] : order("join", "guests"), order("reconnect"), reconnect("new")],
+    "a call other than reconnect ends a socket": (bad) => [order("join", "guests"), bad ? [] : order("reconnect"), reconnect("new")],
     "the logout of another device ends a socket": (bad) => [logout(bad ? "laptop" : "phone"), reconnect("new")],
     "a short absence ends a socket": (bad) => reconnect("new", !bad && { at: 30_000 }),
     "an equal token ends a socket": (bad) => reconnect("new", !bad && { token: token([]) }),
@@ -214,35 +216,10 @@ const CASES = {
 
 const eventsOf = (history) => [event("step", { isLast: true }), open("ann"), history].flat(Infinity).map((one, at) => ({ at, began: at, ...one }));
 
-const ALL = CHOICES.compatibility.values;
-const FROM_0_1_5 = ALL.slice(ALL.indexOf("0.1.5"));
-
-/** Histories, and the values of `compatibility` with which each breaks a rule. */
-const VERSIONED = [
-  ["lost", "reconnect withholds a note of an added room", [false, ...FROM_0_1_5], [order("join", "guests"), emit(1, "guests"), order("reconnect"), reconnect("ann"), emit(2), got([2])]],
-  ["lost", "reconnect withholds a note of a token's room", ALL, [emit(1), order("reconnect"), reconnect("ann"), emit(2), got([2])]],
-  ["lost", "a note is missing before reconnect", ALL, [order("join", "guests"), emit(1, "guests"), emit(2), got([2]), order("reconnect")]],
-  ["forbidden", "a socket outlives reconnect", FROM_0_1_5, [order("reconnect"), reconnect("ann"), emit(1), got([1])]],
-  ["forbidden", "an offline socket outlives reconnect", FROM_0_1_5, [event("disconnect"), order("reconnect"), connect("ann"), emit(1), got([1])]],
-  ["unrecovered", "reconnect ends a socket that loses no room", [false, "0.1.2", "0.1.3"], [order("reconnect"), reconnect("new")]],
-  ["unrecovered", "reconnect ends a socket that loses a room", ["0.1.2", "0.1.3"], [order("join", "guests"), order("reconnect"), reconnect("new")]],
-  ["unrecovered", "reconnect ends a socket that gets its room again", [], [order("join", "guests"), order("reconnect"), order("join", "guests"), reconnect("new")]],
-  ["unrecovered", "reconnect ends a socket that gets another room", ["0.1.2", "0.1.3"], [order("join", "guests"), order("reconnect"), order("join", "other"), reconnect("new")]],
-  ["refused", "a page gets 503 while a node fails", [false, "0.1.2", ...FROM_0_1_5], [trouble("node"), call("page", { port: "w1" }, { error: "503" })]],
-  ["misplaced", "a standby makes the page", [false, "0.1.3", ...FROM_0_1_5], [calm, ask("echo", {}, { worker: "a" }), call("page", { port: "w1" }, { worker: "b" })]],
-];
-
-for (const [rule, name, versions, history] of VERSIONED) {
-  test(`${rule}: compatibility decides whether ${name}`, () => {
-    const isWrong = (compatibility) => check({ [rule]: RULES[rule] }, read(eventsOf(history)), { ...SETUP, compatibility }).length > 0;
-    assert.deepEqual(ALL.filter(isWrong), versions);
-  });
-}
-
 for (const [rule, find] of Object.entries(RULES)) {
   for (const [name, history] of Object.entries(CASES[rule])) {
     test(`${rule}: the checker notices that ${name}`, () => {
-      const setup = ["stalled", "forgotten", "falseFailure"].includes(rule) || rule in LIST_RULES ? { ...SETUP, handlers: "node", handover: "reconnect", compatibility: rule === "forgotten" ? "0.1.8" : "0.1.7" } : SETUP;
+      const setup = ["stalled", "forgotten", "falseFailure"].includes(rule) || rule in LIST_RULES ? { ...SETUP, handlers: "node", handover: "reconnect" } : SETUP;
       const findings = (bad) => check({ [rule]: find }, read(eventsOf(history(bad))), setup).map(({ text }) => text);
       assert.deepEqual(findings(false), []);
       assert.notDeepEqual(findings(true), []);

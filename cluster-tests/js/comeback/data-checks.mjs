@@ -1,7 +1,5 @@
 // The rule for `socket.data`, in which the applications count the calls of each socket. No I/O and no clock.
 
-import { has } from "./setups.mjs";
-
 /** The manual promises 2 s. The rest is for a busy machine. */
 const DATA_LAG = 4000;
 
@@ -15,8 +13,7 @@ function isCopied({ steps }, { at, answered, connection, result }) {
 /** @type {import("./checks.mjs").Rules} */
 export const DATA_RULES = {
   /** A recovered socket goes on counting. */
-  *forgotten(story, setup) {
-    if (!has(setup, "data_is_copied")) return;
+  *forgotten(story) {
     const calls = story.calls.filter(
       ({ result, answered, connection }) => result?.count && answered < connection?.ended,
     );

@@ -4,7 +4,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { returnLate, stallBriefly, wakeWorkerLast } from "./link-faults.mjs";
 import { newKey, sign } from "./provider.mjs";
 import { assertNobodyIsClosed, connectIdle, untilServed } from "./serving.mjs";
-import { has, hasWebhook, hasWorkers, keepsList } from "./setups.mjs";
+import { hasWebhook, hasWorkers } from "./setups.mjs";
 import { breakLogins, crashWorkers, holdHandshakes, killNode } from "./user-faults.mjs";
 
 /**
@@ -80,7 +80,7 @@ const way = ["both", "out", "in"];
 export const FAULTS = {
   "a node is killed": {
     values: { node, seconds: [0, 2, 5] },
-    prepare: (round, { node }) => keepsList(round.setup) && connectIdle(round, round.roles[node]).then(({ id }) => id),
+    prepare: (round, { node }) => hasWorkers(round.setup) && connectIdle(round, round.roles[node]).then(({ id }) => id),
     run: (round, { node, seconds }, socket) => killNode(round, round.roles[node], seconds, socket),
   },
   "a node is restarted": {
@@ -228,7 +228,7 @@ export const FAULTS = {
     ...LASTING,
     isAlone: true,
     // A placement key stays with its broken worker.
-    fits: (setup) => setup.workers > 1 && !setup.placement && has(setup, "retry_after_connect_error"),
+    fits: ({ workers, placement }) => workers > 1 && !placement,
     values: { how: ["fail", "hang"] },
     run: breakLogins,
   },

@@ -2,7 +2,7 @@
 // offline. No I/O and no clock.
 
 import { LINGER, troublesAround } from "./history.mjs";
-import { keepsList } from "./setups.mjs";
+import { hasWorkers } from "./setups.mjs";
 
 /** A log line can come this long before or after the handlers that it explains. */
 const LOG_DISTANCE = 15_000;
@@ -53,7 +53,7 @@ function isAbandoned({ steps }, { handover }, { process, began }) {
 export const LIST_RULES = {
   /** For one socket id, `connection` and `disconnect` alternate. Otherwise a connected user counts as offline. */
   *inverted(story, setup) {
-    const entries = keepsList(setup) ? entriesOf(story) : [];
+    const entries = hasWorkers(setup) ? entriesOf(story) : [];
     for (const [at, old] of entries.entries()) {
       const next = entries.slice(at + 1).find(({ socket }) => socket === old.socket);
       if (next && isOvertaken(story, setup, old, next))
@@ -63,7 +63,7 @@ export const LIST_RULES = {
 
   /** The sockets of a killed node end before their users get new ones. A node that starts meanwhile sees no outage. */
   *duplicated(story, setup) {
-    const entries = keepsList(setup) ? entriesOf(story) : [];
+    const entries = hasWorkers(setup) ? entriesOf(story) : [];
     for (const { at, previous, socket, node } of story.returns) {
       if (troublesAround(story, at, at).some((it) => isStop(it) && it.name.startsWith(`${node}-`))) continue;
       const old = entries.find((entry) => entry.socket === previous);
@@ -75,7 +75,7 @@ export const LIST_RULES = {
 
   /** The list has the sockets of the connected tabs, and no earlier ones. */
   *miscounted(story, setup) {
-    if (!keepsList(setup)) return;
+    if (!hasWorkers(setup)) return;
     const online = entriesOf(story).filter((entry) => !entry.ended);
     for (const { name, sockets, connections, transports } of story.tabs) {
       // A node cannot see at once that a polling client has gone.

@@ -1,6 +1,5 @@
 // Reads the nodes' metrics of events and their ended sockets into the history, as an operator would.
 
-import { FLOTILLA } from "../../../workers/test/lib/cluster.mjs";
 import { read } from "./history.mjs";
 
 /**
@@ -11,7 +10,7 @@ import { read } from "./history.mjs";
  * @typedef {object} Reading
  * @property {number} began
  * @property {number} at
- * @property {Record<string, Counts>} counts by the name of the node's process. Released nodes are left out
+ * @property {Record<string, Counts>} counts by the name of the node's process
  * @property {Record<string, Trace>} traces by the socket's id
  */
 
@@ -47,7 +46,7 @@ export class Monitor {
 
   async #read() {
     const began = this.history.now();
-    const nodes = this.site.nodes.filter(({ program }) => program === FLOTILLA);
+    const { nodes } = this.site;
     /** @type {Reading["counts"]} */
     const counts = {};
     for (const node of nodes) {
@@ -57,7 +56,7 @@ export class Monitor {
     }
     /** @type {Reading["traces"]} */
     const traces = {};
-    for (const [at, id] of nodes.length > 0 ? this.#socketsOfStep().entries() : [])
+    for (const [at, id] of this.#socketsOfStep().entries())
       traces[id] = await this.#explain(nodes[at % nodes.length], id);
     this.history.add("reading", { began, counts, traces });
   }

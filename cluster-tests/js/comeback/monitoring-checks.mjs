@@ -22,15 +22,14 @@ function growth(/** @type {Story} */ story, /** @type {keyof Counts} */ field) {
 }
 
 /**
- * Whether the last reading has all that has happened after `since`: no node is of a release, or has restarted.
+ * Whether the last reading has all that has happened after `since`: no node has restarted.
  * @param {Story} story
- * @param {import("./setups.mjs").Setup} setup
  * @param {number} since
  */
-function isComplete({ readings }, { nodes }, since) {
+function isComplete({ readings }, since) {
   const names = Object.keys(readings.at(-1).counts);
   const before = readings.findLast(({ at }) => at <= since) ?? readings[0];
-  return names.length === nodes && names.every((name) => name in before.counts);
+  return names.every((name) => name in before.counts);
 }
 
 /**
@@ -52,9 +51,9 @@ export const MONITORING_RULES = {
   },
 
   /** Each event that the application has confirmed counts, and so does its ack. */
-  *uncounted(story, setup) {
+  *uncounted(story) {
     const since = readingBefore(story)?.at ?? -Infinity;
-    if (!isComplete(story, setup, since)) return;
+    if (!isComplete(story, since)) return;
     const { began } = story.readings.at(-1);
     const isDue = ({ tab, name, at, confirmed }) => tab && name !== "renew" && at > since && confirmed < began;
     const due = story.calls.filter(isDue).length;
@@ -82,25 +81,25 @@ export const MONITORING_RULES = {
   },
 
   /** A planned stop of a worker or a node counts no lost worker. A kill counts one, while the nodes work. */
-  *lostWorkers(story, setup) {
+  *lostWorkers(story) {
     const { at, troubles } = story.steps.at(-1);
     const relevant = troubles.filter(({ part }) => part === "node" || part === "worker");
     const lost = growth(story, "lostWorkers");
     if (relevant.every(({ cause }) => PLANNED.test(cause))) {
       if (lost > 0) yield ["the nodes", `have counted ${lost} lost workers, but all stops were planned`];
     } else if (relevant.every(({ part, cause }) => part === "worker" && cause === "SIGKILL")) {
-      if (lost > relevant.length || (lost === 0 && isComplete(story, setup, at)))
+      if (lost > relevant.length || (lost === 0 && isComplete(story, at)))
         yield ["the nodes", `have counted ${lost} lost workers for ${relevant.length} kills`];
     }
   },
 
   /** `explain` has the end of a socket with its reason, unless the cluster has yet to notice that end. */
-  *untraced(story, setup) {
+  *untraced(story) {
     const { began, traces } = story.readings.at(-1);
     for (const { socket, dialled, ended } of story.tabs.flatMap(({ connections }) => connections)) {
       const trace = traces[socket.id];
       if (!trace || ended > began) continue;
-      const isUnknown = trace.reasons.length === 0 && !trace.isListed && isComplete(story, setup, dialled);
+      const isUnknown = trace.reasons.length === 0 && !trace.isListed && isComplete(story, dialled);
       if (isUnknown) yield [socket.tab.name, `has ended ${socket.id}, which explain does not know`];
       if (trace.reasons.includes(null)) yield [socket.tab.name, `has ended ${socket.id}, and explain has no reason`];
     }

@@ -39,7 +39,6 @@ export class Round {
   constructor(seed) {
     Object.assign(this, { seed, setup: drawSetup(seed), directory: path(`../target/comeback-test/${seed}`) });
     if (this.isAllReleased) Object.assign(this.setup, { releasedNodes: true, releasedWorkers: hasWorkers(this.setup) || undefined });
-    if (process.env.STRICT === "1") this.setup.strict = true;
     this.site = new Site(this);
     this.users = new Users(this);
     this.backend = new Backend(this);
@@ -167,7 +166,7 @@ export class Round {
       `Seed ${this.seed} has failed at ${time(this.history.now())}: ${error.name === "Error" ? error.message : error.stack}`,
       `Set-up: ${choicesOf(this.setup).join(" ")}`,
       ...events.filter(({ faults }) => faults?.length).map(({ at, faults }) => `${time(at).padStart(10)}  ${faults.map(describe).join(", and ")}`),
-      `Repeat: make comeback-test SEED=${this.seed} FAULTS=${this.#steps}${this.isAllReleased ? " RELEASED=1" : ""}${this.setup.strict ? " STRICT=1" : ""}`,
+      `Repeat: make comeback-test SEED=${this.seed} FAULTS=${this.#steps}${this.isAllReleased ? " RELEASED=1" : ""}`,
       `History and logs: ${this.directory}`,
     ].join("\n");
   }

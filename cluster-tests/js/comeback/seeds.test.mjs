@@ -2,11 +2,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { NEWEST_COMPATIBILITY } from "../../../workers/test/lib/compatibility.mjs";
 import { ACTIONS } from "./actions.mjs";
 import { FAULTS } from "./faults.mjs";
 import { SHORT, choicesOf, drawAction, drawFaults, drawSetup, longRun, pairsOf } from "./seeds.mjs";
-import { CHOICES, repeatsLostChecks, valuesOf } from "./setups.mjs";
+import { CHOICES, valuesOf } from "./setups.mjs";
 import { holdHandshakes } from "./user-faults.mjs";
 
 const range = (length) => [...Array(length).keys()];
@@ -45,7 +44,7 @@ test("the rounds of CI have a rebalance that can move clients with recovery", ()
 });
 
 test("the rounds of CI stop a worker between a handshake and its CONNECT", () => {
-  const isChecked = (setup) => setup.checkedRequests && repeatsLostChecks(setup) && !setup.releasedWorkers;
+  const isChecked = (setup) => setup.checkedRequests && !setup.releasedWorkers;
   assertDrawn(["stop"], (seed, setup, step) => drawFaults(seed, setup, step).map(({ kind }) => FAULTS[kind].prepare === holdHandshakes && isChecked(setup) && "stop"));
 });
 
@@ -57,8 +56,7 @@ test("the rounds of CI have each value of each choice, and the production guide"
   assertDrawn([...ALL_CHOICES.map((choice) => choice.join("=")), "production=true"], (_, setup) => choicesOf(setup));
 });
 
-test("current workers run with the newest compatibility in both languages, and without any", () => {
-  const wanted = [`node ${NEWEST_COMPATIBILITY}`, `python ${NEWEST_COMPATIBILITY}`, false];
+test("current workers run in both languages", () => {
   const hasCurrentWorker = ({ workers, releasedWorkers }) => workers > (releasedWorkers ? 1 : 0);
-  assertDrawn(wanted, (_, setup) => (hasCurrentWorker(setup) ? [setup.compatibility, `${setup.handlers} ${setup.compatibility}`] : []));
+  assertDrawn(["node", "python"], (_, setup) => (hasCurrentWorker(setup) ? [setup.handlers] : []));
 });

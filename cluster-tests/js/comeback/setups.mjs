@@ -1,35 +1,12 @@
 // The choices of a set-up.
 
-import { NEWEST_COMPATIBILITY } from "../../../workers/test/lib/compatibility.mjs";
-
-/** @typedef {Record<keyof typeof CHOICES, any> & {production?: true, strict?: true}} Setup A choice that does not apply is `undefined`. */
+/** @typedef {Record<keyof typeof CHOICES, any> & {production?: true}} Setup A choice that does not apply is `undefined`. */
 
 /** @param {Setup} setup */
 export const hasWorkers = ({ handlers }) => handlers === "node" || handlers === "python";
 
 /** @param {Setup} setup */
 export const hasWebhook = ({ handlers, presence }) => handlers === "webhook" || Boolean(presence);
-
-/** The first value of `compatibility` with each behaviour that the checks depend on, as docs/compatibility.md lists it. */
-const BEHAVIOURS = {
-  retry_without_worker: "0.1.3",
-  retry_after_connect_error: "0.1.3",
-  standby_forwards: "0.1.3",
-  standby_serves_when_alone: "0.1.4",
-  reconnect_undoes_calls: "0.1.4",
-  reconnect_gives_new_socket: "0.1.5",
-  ends_come_first: "0.1.7",
-  data_is_copied: "0.1.8",
-};
-
-/** @param {Setup} setup @param {keyof typeof BEHAVIOURS} behaviour */
-export const has = ({ compatibility }, behaviour) => (compatibility || "0.1.4").localeCompare(BEHAVIOURS[behaviour], "en", { numeric: true }) >= 0;
-
-/** Whether the promises of 0.1.7 for the list of users and for broken workers apply. @param {Setup} setup */
-export const keepsList = (setup) => hasWorkers(setup) && (setup.strict || has(setup, "ends_come_first"));
-
-/** Whether a current worker closes a new connection that lacks the values of `allowRequest`. At a node of 0.1.10, a standby checks. @param {Setup} setup */
-export const repeatsLostChecks = ({ placement, releasedNodes }) => !placement || !releasedNodes;
 
 /** Whether sessions have `user`. @param {Setup} setup */
 export const hasSessions = ({ tokens, presence }) => Boolean(tokens || presence);
@@ -82,9 +59,6 @@ export const CHOICES = {
   releasedWorkers: { values: SWITCH, fits: hasWorkers },
   releasedNodes: { values: SWITCH },
   isolation: { values: SWITCH, settings: () => ({ "cluster.isolation_timeout": "10s" }) },
-  compatibility: {
-    values: [false, "0.1.2", "0.1.3", "0.1.5", "0.1.6", "0.1.7", "0.1.8", NEWEST_COMPATIBILITY],
-  },
   namespace: { values: ["/", "/recoverable"] },
   recovery: { values: SWITCH, settings: (_, setup) => ({ [`${recoveryKey(setup)}.max_age`]: `${MAX_AGE}ms` }) },
   transports: { values: ["websocket", "polling", "upgrading", "mixed"] },
@@ -97,7 +71,6 @@ export const CHOICES = {
   // It acts only behind a balancer.
   relayTimeout: { values: [false, "8s"], settings: (timeout) => ({ "cluster.relay_timeout": timeout }) },
   drainHandlers: { values: SWITCH, settings: () => ({ drain_handlers: true }) },
-  // The nodes of the last release run without it.
   stallGrace: { values: [false, "2s"], isRecent: true, settings: (grace) => ({ "cluster.stall_grace": grace }) },
 };
 
@@ -111,7 +84,6 @@ export const PRODUCTION = {
   workers: 3,
   handover: "reconnect",
   placement: false,
-  compatibility: NEWEST_COMPATIBILITY,
   namespace: "/",
   recovery: false,
   transports: "upgrading",

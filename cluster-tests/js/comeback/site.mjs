@@ -6,13 +6,18 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { setTimeout as delay } from "node:timers/promises";
 import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
-import { NEWEST_RELEASE, programOf, unpackRelease } from "../../../workers/test/lib/releases.mjs";
+import {
+  NEWEST_RELEASE,
+  RELEASED_COMPATIBILITY,
+  programOf,
+  unpackRelease,
+} from "../../../workers/test/lib/releases.mjs";
 import { threadsNamed } from "../../../workers/test/lib/usage.mjs";
 import { Deployment } from "../lib/deployment.mjs";
 import { HAS_MANY_CORES } from "../lib/machine.mjs";
 import { workerEnvironment } from "../lib/manual-configs.mjs";
 import { KEY } from "../push/push.mjs";
-import { MAX_AGE, hasWorkers, repeatsLostChecks, settingsOf } from "./setups.mjs";
+import { MAX_AGE, hasWorkers, settingsOf } from "./setups.mjs";
 
 /** After this time, the operator interrupts a rebalance. The nodes then need a moment to notice. */
 const REBALANCE_TIME = 14_000;
@@ -53,7 +58,6 @@ export class Site extends Deployment {
   async start(settings) {
     const { setup } = this;
     await this.planNodes(setup.nodes, {
-      compatibility: setup.compatibility || undefined,
       "push.keys": KEY,
       "log.filter": "info,openraft=error,flotilla::disconnects=debug",
       ...(!setup.production && settingsOf(setup)),
@@ -64,7 +68,7 @@ export class Site extends Deployment {
     for (const [at, node] of this.nodes.entries()) {
       if (this.#isReleased("releasedNodes", at)) {
         node.program = programOf(NEWEST_RELEASE);
-        node.settings["cluster.stall_grace"] = undefined;
+        node.settings.compatibility = RELEASED_COMPATIBILITY;
       }
       this.#recordFaults("node", node);
     }
@@ -134,8 +138,7 @@ export class Site extends Deployment {
       // It acts only with `single`, and must never cost a client an emit of the active worker.
       FLOTILLA_STANDBY_EMITS: "local",
       ...(setup.recovery && { MAX_AGE }),
-      // Releases restore only JSON.
-      ...(!setup.releasedWorkers && !setup.releasedNodes && { TYPED_DATA: "1" }),
+      ...(setup.checkedRequests && { REQUEST_VALUES: "1" }),
       ...(setup.presence && !setup.tokens && { FLOTILLA_SESSION_KEYS: "user" }),
     };
     const env = { NAMESPACE: setup.namespace, ...(setup.production ? workerEnvironment() : drawn) };
@@ -143,9 +146,6 @@ export class Site extends Deployment {
       const packages = this.#isReleased("releasedWorkers", at) ? released : undefined;
       const preferred = { own: this.nodes[at], next: this.nodes[(at + 1) % setup.nodes] }[setup.preferred];
       const variables = { ...env, FLOTILLA_PREFERRED_NODE: preferred?.workersUrl };
-      // Workers of 0.1.10 serve a client without these values.
-      if (setup.checkedRequests)
-        variables.REQUEST_VALUES = repeatsLostChecks(setup) && !packages ? "required" : "optional";
       this.#recordFaults("worker", await this.addWorker(file, { env: variables, packages }));
     }
   }
@@ -208,12 +208,7 @@ export class Site extends Deployment {
 
   /** Waits until all nodes are ready and vote, and all workers are linked. */
   async untilWhole() {
-    const levels = [];
-    for (const node of this.nodes) {
-      await this.untilReady(node);
-      levels.push(await node.metric("flotilla_known_feature_level"));
-    }
-    for (const node of this.nodes) await this.untilReady(node, Math.min(...levels));
+    for (const node of this.nodes) await this.untilReady(node);
     for (const worker of this.workers) await this.nodeOf(worker);
   }
 

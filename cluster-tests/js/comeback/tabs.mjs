@@ -5,7 +5,6 @@ import { Agent } from "node:http";
 import { decodeJwt } from "jose";
 import { io } from "socket.io-client";
 import { path } from "../../../workers/test/lib/cluster.mjs";
-import { has } from "./setups.mjs";
 
 /** @import { Round } from "./round.mjs" */
 /** @typedef {{user: string, team: string, login: string, usesPackage: boolean, transports: string[], rooms: string[], tokenUrl?: string}} Profile The tab joins `rooms` itself. */
@@ -230,10 +229,6 @@ export class JavaScriptTab extends SocketTab {
 
   #listen() {
     const { client } = this;
-    client.on("connect_error", ({ data }) => {
-      // Pages for 0.1.2 handle this refusal.
-      if (!has(this.setup, "retry_without_worker") && data?.code === "NoBackend") setTimeout(() => client.connect(), data.retry_after_ms);
-    });
     client.on("presence", ({ room, members, joined = [], left = [] }) => {
       if (members) this.#lists.set(room, new Set());
       const list = this.#lists.get(room);

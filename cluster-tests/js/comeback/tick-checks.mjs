@@ -2,13 +2,8 @@
 
 /** @type {import("./checks.mjs").Rules} */
 export const TICK_RULES = {
-  /**
-   * A socket gets the ticks of one process once and in their order, across all links and recoveries. A fault may lose
-   * some. A new link can overtake the old one at a node of 0.1.10, and for such a worker if a firewall refuses connections.
-   */
-  *ticked({ tabs, steps }, { releasedNodes, releasedWorkers }) {
-    const hasRefusals = steps.some(({ troubles }) => troubles.some(({ rule }) => rule === "refused"));
-    const mayOvertake = releasedNodes || (releasedWorkers && hasRefusals);
+  /** A socket gets the ticks of one process once and in their order, across all links and recoveries. A fault may lose some. */
+  *ticked({ tabs }) {
     for (const { tab, ticks } of tabs.flatMap(({ sockets }) => sockets)) {
       const seen = new Set();
       /** @type {Map<string, number>} */
@@ -17,7 +12,7 @@ export const TICK_RULES = {
         const name = `tick ${number} of ${process}`;
         const before = highest.get(process) ?? 0;
         if (seen.has(name)) yield [tab.name, `got ${name} twice`];
-        else if (number < before && !mayOvertake) yield [tab.name, `got ${name} after tick ${before}`];
+        else if (number < before) yield [tab.name, `got ${name} after tick ${before}`];
         seen.add(name);
         highest.set(process, Math.max(number, before));
       }

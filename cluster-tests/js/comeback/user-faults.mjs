@@ -4,7 +4,6 @@ import { rmSync } from "node:fs";
 import { setTimeout as delay } from "node:timers/promises";
 import { io } from "socket.io-client";
 import { connectIdle, openIdle } from "./serving.mjs";
-import { keepsList } from "./setups.mjs";
 
 /** @import { Round } from "./round.mjs" */
 
@@ -78,7 +77,7 @@ async function logIn(round, node) {
 
 /** Breaks the worker that its node prefers. Retries must reach the others. @param {Round} round */
 export async function breakLogins(round, { how }) {
-  const { history, roles, setup, site } = round;
+  const { history, roles, site } = round;
   const idle = await connectIdle(round, roles.workersNode);
   site.readMarks();
   const mark = history.events.find(({ type, socket }) => type === "mark" && socket === idle.id);
@@ -103,7 +102,7 @@ export async function breakLogins(round, { how }) {
     rmSync(file);
     // A busy machine can take the healthy workers away.
     const isOnlyFault = !history.events.slice(since).some(({ type }) => type === "trouble" || type === "exception");
-    if (admitted < GUESTS && isOnlyFault && keepsList(setup))
+    if (admitted < GUESTS && isOnlyFault)
       throw new Error(`${failed} logins in a row have failed, although only ${worker.process.name} is broken`);
   });
 }
@@ -113,7 +112,7 @@ export async function crashWorkers(round) {
   const { setup, site } = round;
   const clients = await Promise.all(site.nodes.map((node) => connectIdle(round, node)));
   await Promise.all(site.workers.map((worker) => worker.inject("SIGKILL", () => worker.stop("SIGKILL"))));
-  if (keepsList(setup) && setup.handover === "reconnect")
+  if (setup.handover === "reconnect")
     await site.until("the nodes to close the clients of the last worker", () => !clients.some((it) => it.connected));
   // Some tabs come back before a worker does.
   await delay(2 * RECONNECT_DELAY);

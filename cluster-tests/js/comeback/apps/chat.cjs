@@ -6,7 +6,7 @@ const { createServer } = require("node:http");
 const { setTimeout: delay } = require("node:timers/promises");
 const { Server } = require("socket.io");
 
-const { MAX_AGE, NAMESPACE, PORT, REQUEST_VALUES, TYPED_DATA, FLOTILLA_HANDOVER, FLOTILLA_SESSION_KEYS, FLOTILLA_WORKER_NAME: worker } = process.env;
+const { MAX_AGE, NAMESPACE, PORT, REQUEST_VALUES, FLOTILLA_HANDOVER, FLOTILLA_SESSION_KEYS, FLOTILLA_WORKER_NAME: worker } = process.env;
 const http = createServer((_request, response) => response.end(worker));
 const io = new Server(http, {
   ...(MAX_AGE && { connectionStateRecovery: { maxDisconnectionDuration: Number(MAX_AGE) } }),
@@ -30,14 +30,14 @@ function isNewGuest({ handshake, id }) {
 function assertChecked(socket) {
   const { handshake, recovered, request } = socket;
   const mayLackValues = recovered || (FLOTILLA_HANDOVER === "seamless" && !isNewGuest(socket));
-  if (REQUEST_VALUES === "required" && !mayLackValues && request.user !== handshake.query.user)
+  if (REQUEST_VALUES && !mayLackValues && request.user !== handshake.query.user)
     throw new Error("a handler runs without the values of allowRequest");
 }
 
 const answer = (ack, fields) => ack({ worker, ...fields });
 
 /** Counts the calls of a socket in its data. */
-const countCall = ({ data }) => (data.count = TYPED_DATA ? countInTypes(data) : (data.count ?? 0) + 1);
+const countCall = ({ data }) => (data.count = countInTypes(data));
 
 const PROFILE = `${Array.from({ length: 200 }, (_, number) => number).join()}\ud83d`;
 
