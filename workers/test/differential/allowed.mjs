@@ -12,16 +12,20 @@ import { isWorker } from "./setups.mjs";
  */
 
 const isEmptyList = (value) => Array.isArray(value) && value.length === 0;
-const isOldWorker = (setup, place) => isWorker(setup, place) && setup.compatibility === "none";
 const isServerEvent = ({ method }) => method.startsWith("serverSideEmit");
-const methodOf = ({ method, args }) => (method === "forEachFetched" ? args[0] : method);
-const isChange = (call) => /join|leave|_room$|disconnect/i.test(methodOf(call));
 const hasGuest = (sid, { plan, earlier }) =>
   earlier.some(({ method, args }) => method === "enter_room" && args[1] === sid) ||
   Object.values(plan.state).some(({ id, rooms }) => id !== sid && rooms.includes(sid));
 const NOBODY = "a room without members";
 
 export const isDroppable = (event) => typeof event === "string" && event.endsWith(" or nothing");
+
+/** A stopping worker has handed all its sockets over, so its disconnect without a room reaches nobody. */
+export function sparingOtherWorkers(call, { isStopping }) {
+  if (!isStopping || call.method !== "disconnectSockets") return call;
+  const hasRoom = call.chain.some(([name, rooms]) => (name === "to" || name === "in") && !isEmptyList(rooms));
+  return hasRoom ? call : { ...call, chain: [["in", NOBODY]] };
+}
 
 /** @type {Record<string, Difference>} */
 export const ALLOWED = {
@@ -66,15 +70,6 @@ export const ALLOWED = {
       return observation;
     },
   },
-  missingNamespace: {
-    link: "compatibility.md#behaviour-of-015",
-    quote: "The call fails after 5 s",
-    avoids: ({ method }, { plan: { setup }, namespace }) =>
-      method === "serverSideEmitWithAck" &&
-      namespace === "dynamic" &&
-      setup.system === "moved" &&
-      setup.compatibility === "none",
-  },
   /** A server event reaches the processes that have the dynamic namespace. A new worker may not have it. */
   namespacesAfterHandover: {
     link: "worker-deployments.md#choose-a-handover",
@@ -88,27 +83,20 @@ export const ALLOWED = {
     avoids: (call, { plan, namespace }) =>
       isServerEvent(call) && namespace === "dynamic" && plan.setup.routing === "pinned",
   },
-  /** So a program confirms a change before another process emits. With 0.1.5, it only awaits the change. */
+  /** So a program confirms a change before another process emits. */
   confirmedRooms: {
-    link: "compatibility.md#behaviour-of-015",
-    quote: "an emit of another process can overtake the change",
+    link: "guarantees.md#await-a-join",
+    quote: "confirm the join first, or that emit could miss the socket",
   },
-  awaitedRooms: {
-    link: "compatibility.md#behaviour-of-016",
-    quote: "while other handlers run",
-    normalises: (key, value, { compatibility }) =>
-      key === "log" && compatibility === "0.1.5" ? value.filter(({ what }) => what !== "overlap") : value,
+  disconnectAtShutdown: {
+    link: "worker-deployments.md#calls-after-the-handover",
+    quote: "reaches only the worker's own remaining sockets",
+    officially: sparingOtherWorkers,
   },
-  callsAfterHandover: {
-    link: "compatibility.md#behaviour-of-016",
-    quote: "These calls reach nobody",
-    avoids: (_call, { plan, isStopping }) =>
-      Boolean(isStopping) && ["none", "0.1.5"].includes(plan.setup.compatibility),
-  },
-  /** Without the newer behaviour, the interpreter changes no rooms when its handlers run again after a handover. */
+  /** The interpreter repeats only its joins and leaves when its handlers run again after a handover. */
   secondRun: {
-    link: "compatibility.md#behaviour-of-015",
-    quote: "The second run restores rooms",
+    link: "worker-deployments.md#seamless-in-nodejs",
+    quote: "Its joins, leaves and session writes for the socket are dropped",
   },
   /** Official servers send all of these emits. `withoutDropped` in compare.mjs lets ours omit some, but not move them. */
   volatileEmits: {
@@ -133,20 +121,6 @@ export const ALLOWED = {
     quote: "A socket that leaves the room of its sid stays in that room",
     avoids: ({ method, args }) => method === "leave_room" && args[0] === args[1],
   },
-  /** Officially, the room can only have guests in other processes. */
-  pythonEmitToOwnSid: {
-    link: "compatibility.md#behaviour-of-015",
-    quote: "The emit reaches only that client",
-    officially(call, { plan, place, label, offline }) {
-      const rooms = [call.options?.to?.$tuple ?? call.options?.to ?? call.options?.room].flat();
-      const isOwn = plan.sockets.some((socket) => socket.label === rooms[0] && socket.place === place);
-      if (rooms[0] === offline) return call;
-      // The sid of a socket that has ended is an ordinary room.
-      if (rooms[0] !== label && !Object.hasOwn(plan.state, rooms[0])) return call;
-      if (call.on !== "sio" || rooms.length > 1 || !isOwn || !isOldWorker(plan.setup, place)) return call;
-      return { ...call, options: { ...call.options, ignore_queue: true } };
-    },
-  },
   pythonCloseOfSid: {
     link: "socketio.md#python-workers",
     quote: "raises no error, and removes the guests",
@@ -166,7 +140,7 @@ export const ALLOWED = {
   },
   pythonDisconnectAfterHandover: {
     link: "worker-deployments.md#calls-after-the-handover",
-    quote: "which spare the sockets that were handed over. So does Python's `disconnect`",
+    quote: "spare the sockets that were handed over. So does Python's `disconnect`",
     avoids: ({ method, args }, { plan, place, isStopping }) =>
       Boolean(isStopping) &&
       method === "disconnect" &&
@@ -192,27 +166,6 @@ export const ALLOWED = {
       const members = entry.value.flatMap(({ room, ids }) => ids.map((id) => ({ room, id })));
       return { ...entry, value: members };
     },
-  },
-  pythonRemovalOfGuests: {
-    link: "compatibility.md#behaviour-of-015",
-    quote: "The call also affects the other sockets in the room of that name",
-    avoids({ on, method, args }, caller) {
-      if (caller.plan.setup.compatibility !== "none") return false;
-      if (method !== "leave_room" && !(method === "disconnect" && on !== "socket")) return false;
-      const socket = caller.plan.connected.find(({ label }) => label === args[0]);
-      const isOwn = on !== "emitter" && socket?.place === caller.place && args[0] !== caller.offline;
-      return !isOwn && hasGuest(args[0], caller);
-    },
-  },
-  pythonOrderInConnect: {
-    link: "compatibility.md#behaviour-of-015",
-    quote: "so the later calls overtake them",
-    avoids: (call, { plan, place, script, earlier }) =>
-      plan.setup.language === "python" &&
-      isOldWorker(plan.setup, place) &&
-      script === "onConnect" &&
-      isChange(call) &&
-      earlier.some(({ method }) => method === "emit" || method === "close_room"),
   },
   pythonCallbackOfRoom: {
     link: "socketio.md#python-workers",

@@ -3,20 +3,20 @@
 import assert from "node:assert/strict";
 import { randomInt } from "node:crypto";
 import { test } from "node:test";
-import { NEWEST_RELEASE, RELEASES, hasSources, releasedProgram } from "../lib/releases.mjs";
+import { NEWEST_RELEASE, hasSources, releasedProgram } from "../lib/releases.mjs";
 import { search } from "./search.mjs";
 import { CHOICES, choicesOf, hasHandovers, setupOf } from "./setups.mjs";
 
-const { SEED, SETUP, MINUTES, PROGRAMS_PER_SEED, AGAINST, TESTED } = process.env;
+const { SEED, SETUP, MINUTES, PROGRAMS_PER_SEED, AGAINST } = process.env;
 
 /** The run of CI. Each language has both systems. */
 const SHORT = { seeds: [11, 69, 401, 686, 2656], programs: 6 };
-/** What CI compares with the last release. Each language has both values of `compatibility`, and both kinds of recovery. */
+/** What CI compares with the last release. Each language has both kinds of recovery. */
 const SHORT_WITH_RELEASE = [
-  [11, "language=node system=moved compatibility=none recovery=checked"],
-  [69, "language=node system=moved compatibility=newest recovery=unchecked"],
-  [401, "language=python system=moved compatibility=none recovery=unchecked"],
-  [686, "language=python system=moved compatibility=newest recovery=checked"],
+  [11, "language=node system=moved recovery=checked"],
+  [69, "language=node system=moved recovery=unchecked"],
+  [401, "language=python system=moved recovery=unchecked"],
+  [686, "language=python system=moved recovery=checked"],
 ];
 const SHORT_PROGRAMS_WITH_RELEASE = 2;
 const hasEnoughChecks = (actions) => actions["recover with a check"] >= 5;
@@ -42,34 +42,21 @@ test("the fixed seeds have each value of each choice", () => {
     assert.deepEqual(new Set(setups.flatMap((setup) => setup[name] ?? [])), new Set(values));
 });
 
-/** Runs the programs of a seed on a release and on ours: with the release's `compatibility`, and with none. */
+/** Runs the programs of a seed on the last release and on ours. */
 async function compareWithRelease(t, seed, wanted, count, isEnough) {
-  const release = AGAINST || NEWEST_RELEASE;
-  const drawn = setupOf(seed, wanted);
-  const isFixed = wanted.some((choice) => choice.startsWith("compatibility="));
-  for (const compatibility of isFixed ? [drawn.compatibility] : ["newest", "none"]) {
-    const choices = choicesOf({ ...drawn, compatibility });
-    await t.test(`seed ${seed} on ${release}: ${choices}`, async (t) => {
-      for (const version of [release, TESTED].filter(Boolean))
-        if (!releasedProgram(t, version) || !hasSources(t, version)) return;
-      const setup = { ...drawn, compatibility: compatibility === "newest" ? release : compatibility };
-      const { programs, steps, actions, failure } = await search(
-        setup,
-        seed,
-        count,
-        { release, tested: TESTED },
-        isEnough,
-      );
-      t.diagnostic(`${programs} programs, ${steps} steps, actions: ${JSON.stringify(actions)}`);
-      const options = `SEED=${seed} SETUP="${choices}" AGAINST=${release}${TESTED ? ` TESTED=${TESTED}` : ""}`;
-      if (failure) assert.fail(`${failure}\nRepeat it: make parity-test ${options}`);
-      if (isEnough) assert.ok(isEnough(actions), "this seed has too few checks, so choose another");
-    });
-  }
+  const setup = setupOf(seed, wanted);
+  await t.test(`seed ${seed} on ${NEWEST_RELEASE}: ${choicesOf(setup)}`, async (t) => {
+    if (!releasedProgram(t, NEWEST_RELEASE) || !hasSources(t, NEWEST_RELEASE)) return;
+    const { programs, steps, actions, failure } = await search(setup, seed, count, NEWEST_RELEASE, isEnough);
+    t.diagnostic(`${programs} programs, ${steps} steps, actions: ${JSON.stringify(actions)}`);
+    const options = `SEED=${seed} SETUP="${choicesOf(setup)}" AGAINST=${NEWEST_RELEASE}`;
+    if (failure) assert.fail(`${failure}\nRepeat it: make parity-test ${options}`);
+    if (isEnough) assert.ok(isEnough(actions), "this seed has too few checks, so choose another");
+  });
 }
 
 test("drawn programs have the results that they have on official servers, and on the last release", async (t) => {
-  const references = ["official", ...Object.keys(RELEASES)];
+  const references = ["official", NEWEST_RELEASE];
   assert.ok(!AGAINST || references.includes(AGAINST), `AGAINST must be one of ${references.join(", ")}`);
   const usual = SEED || MINUTES ? PROGRAMS_OF_LONG_RUN : SHORT.programs;
   const count = PROGRAMS_PER_SEED ? number("PROGRAMS_PER_SEED", PROGRAMS_PER_SEED) : usual;

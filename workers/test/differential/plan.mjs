@@ -15,6 +15,7 @@ import { commute } from "./overlap.mjs";
  */
 
 const CONFIRMATION = { on: "server", method: "confirmRooms", args: [], awaits: true };
+const DISCONNECT_ALL = { on: "io", chain: [], method: "disconnectSockets", args: [false] };
 
 const choose = (items, pick) => items[pick % items.length];
 
@@ -57,7 +58,7 @@ export class Plan {
     const change = this.#withCalls("process", { label, place, namespace }, [{ ...step.change, awaits: true }]);
     if (change.length === 0) return [];
     // See "confirmedRooms" in allowed.mjs.
-    if (this.setup.compatibility !== "0.1.5") change[0].calls.push(CONFIRMATION);
+    change[0].calls.push(CONFIRMATION);
     const emitter = { place: step.place, namespace, follows: true };
     return [...change, ...this.#withCalls("process", emitter, [step.emit], change[0].calls)];
   }
@@ -65,7 +66,9 @@ export class Plan {
   #handover({ place, namespace: pick, calls }) {
     this.hasHandedOver = true;
     const caller = { place, namespace: choose(this.program.namespaces, pick), isStopping: true };
-    return { kind: "handover", ...caller, calls: this.#calls(caller, calls) };
+    // See "disconnectAtShutdown" in allowed.mjs. python-socketio has no such call.
+    const shutdownCode = this.setup.language === "node" && calls.length > 0 ? [DISCONNECT_ALL] : [];
+    return { kind: "handover", ...caller, calls: this.#calls(caller, [...calls, ...shutdownCode]) };
   }
 
   /** Two clients of one process, if a process has two. */
@@ -132,7 +135,6 @@ export class Plan {
       onConnect: plan("onConnect", middleware),
       onDisconnecting: plan("onDisconnecting"),
       onDisconnect: plan("onDisconnect"),
-      repeatsRoomChanges: this.setup.compatibility !== "none",
     };
     return { kind: "connect", ...socket, via, beside: host?.label, scripts: planned, check };
   }

@@ -12,12 +12,12 @@ const keyOf = ({ first, steps, ...rest }, length) => JSON.stringify([rest, [...f
 
 /**
  * @param {import("./setups.mjs").Setup} setup
- * @param {import("./trial.mjs").Versions} [versions]
+ * @param {string} [release] takes the place of the official system
  * @param {(actions: Record<string, number>) => boolean} [isEnough] until it holds, up to ten times as many programs run
  * @returns {Promise<{ programs: number, steps: number, actions: object, verdicts: object, failure?: string }>} the counts are those before the shrinking
  */
-export async function search(setup, seed, count, versions = {}, isEnough = () => true) {
-  const trial = new Trial(setup, versions);
+export async function search(setup, seed, count, release, isEnough = () => true) {
+  const trial = new Trial(setup, release);
   const result = { programs: 0, steps: 0 };
   const passed = new Set();
   let smallest;
@@ -39,7 +39,7 @@ export async function search(setup, seed, count, versions = {}, isEnough = () =>
 
   try {
     await trial.start();
-    const property = fc.asyncProperty((versions.release ? programsWithChecks : programs)(setup), passes);
+    const property = fc.asyncProperty((release ? programsWithChecks : programs)(setup), passes);
     const numRuns = isEnough({}) ? count : 10 * count;
     const { failed, errorInstance } = await fc.check(property, { seed, numRuns, unbiased: true });
     if (failed && !smallest) throw errorInstance;

@@ -11,7 +11,6 @@ export const PLACES = [0, 1, 2];
 export const CHOICES = {
   language: ["node", "python"],
   system: ["moved", "moved", "half-moved"],
-  compatibility: ["newest", "newest", "newest", "newest", "0.1.5", "none"],
   /** A client goes to the worker of its node, or names a worker at any node. A pinned client has no handover. */
   routing: ["nearest", "nearest", "pinned"],
   /** With "mixed", half of the connections use polling. */

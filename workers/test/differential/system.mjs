@@ -1,9 +1,8 @@
 // A system has three places. Each has an official server, or a node with its worker.
 
 import { Cluster, path, until } from "../lib/cluster.mjs";
-import { COMPATIBILITY } from "../lib/compatibility.mjs";
 import { startRedis } from "../lib/redis.mjs";
-import { programOf, unpackRelease } from "../lib/releases.mjs";
+import { RELEASED_COMPATIBILITY, programOf, unpackRelease } from "../lib/releases.mjs";
 import { App } from "./app.mjs";
 import { Barrier } from "./barrier.mjs";
 import { PLACES, isWorker } from "./setups.mjs";
@@ -15,8 +14,6 @@ export class System {
   /** @type {App[]} */
   apps = [];
   barrier = new Barrier(this);
-  /** Whether Node.js keeps drawn values in `socket.data` also in a `Set` and a `Map`. Releases restore only JSON. */
-  hasTypedData = false;
   #cluster = new Cluster();
   #cleanups = [];
   #redis;
@@ -43,12 +40,6 @@ export class System {
     return this.setup.system === "official";
   }
 
-  get #compatibility() {
-    const { compatibility } = this.setup;
-    if (compatibility === "none") return undefined;
-    return compatibility === "newest" ? COMPATIBILITY : compatibility;
-  }
-
   async start() {
     const { system, recovery, routing } = this.setup;
     if (system !== "moved") this.#redis = await startRedis({ after: (cleanup) => this.#cleanups.push(cleanup) });
@@ -59,7 +50,6 @@ export class System {
         "namespaces./direct.delivery": "direct",
         "namespaces./direct-witness.delivery": "direct",
         "namespaces./.recovery.skip_middlewares": recovery === "off" ? undefined : recovery === "unchecked",
-        compatibility: this.#compatibility,
         "gateway.prefer_own_workers": true,
         "gateway.placement": routing === "pinned" ? "query:worker" : undefined,
       });
@@ -71,26 +61,17 @@ export class System {
 
   #startApp(place) {
     const { language, system, handlers, routing } = this.setup;
-    const env = {
-      PLACE: place,
-      REDIS: this.#redis?.url,
-      HANDLERS: handlers,
-      TYPED_DATA: this.hasTypedData || undefined,
-    };
+    const env = { PLACE: place, REDIS: this.#redis?.url, HANDLERS: handlers };
     if (!isWorker(this.setup, place)) return new App().start(this.#cluster, language, undefined, env);
     const node = this.#cluster.nodes[place];
-    const moved = {
-      FLOTILLA_HANDOVER: "seamless",
-      FLOTILLA_PUSH_URL: `http://${node.addresses.push}`,
-      // An emitter has no link on which it could learn the setting of the nodes.
-      JOB_COMPATIBILITY: this.#compatibility,
-      FLOTILLA_COMPATIBILITY: language === "python" ? this.#compatibility : undefined,
-    };
+    const moved = { FLOTILLA_HANDOVER: "seamless", FLOTILLA_PUSH_URL: `http://${node.addresses.push}` };
     return new App().start(this.#cluster, language, node, {
       ...env,
       ...(system === "moved" ? moved : { FLOTILLA_ADAPTER: "keep" }),
       FLOTILLA_PUSH_KEY: this.#cluster.key,
       FLOTILLA_WORKER_NAME: routing === "pinned" ? `worker-${place}` : `worker-${place}-${this.#handovers}`,
+      // An emitter of a release has no link on which it could learn the setting of the nodes.
+      ...(this.#packages !== path("") && { FLOTILLA_COMPATIBILITY: RELEASED_COMPATIBILITY }),
       PACKAGES: this.#packages,
       NODE_OPTIONS: `--require "${this.#packages}/node/register.js"`,
       PYTHONPATH: `${this.#packages}/python`,

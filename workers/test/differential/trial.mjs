@@ -10,12 +10,6 @@ import { System } from "./system.mjs";
 import { Verdicts } from "./verdicts.mjs";
 import { isWorker } from "./setups.mjs";
 
-/**
- * @typedef {object} Versions
- * @property {string} [release] takes the place of the official system
- * @property {string} [tested] a release that takes the place of today's version
- */
-
 /** Like `Promise.all`, but nothing still runs after a failure. */
 async function both(promises) {
   const results = await Promise.allSettled(promises);
@@ -36,23 +30,18 @@ export class Trial {
   actionCounts = {};
   verdictCounts = { recipients: 0, reached: 0, none: 0 };
 
-  /** The actions of the last step, and the observations of both systems. */
-  lastStep;
-
   /**
    * @param {import("./setups.mjs").Setup} setup
-   * @param {Versions} versions
+   * @param {string} [release] takes the place of the official system
    */
-  constructor(setup, { release, tested }) {
+  constructor(setup, release) {
     this.setup = setup;
     this.release = release;
-    this.tested = tested;
   }
 
   async start() {
     const reference = this.release ? this.setup : { ...this.setup, system: "official" };
-    this.#systems = [new System(reference, this.release), new System(this.setup, this.tested)];
-    for (const system of this.#systems) system.hasTypedData = !this.release && !this.tested && !process.env.PACKAGES;
+    this.#systems = [new System(reference, this.release), new System(this.setup)];
     await both(this.#systems.map((system) => system.start()));
     if (!this.release) this.#verdicts = new Verdicts(this.#systems[1], this.verdictCounts);
   }
@@ -104,7 +93,6 @@ export class Trial {
       observations = await both([official.settle(), ours.settle()]);
       found = await compare(observations);
     }
-    this.lastStep = { actions, observations };
     plan.state = observations[0].sockets;
     if (!this.#verdicts) return found;
     const first = plan.connected.find(({ place }) => isWorker(this.setup, place));

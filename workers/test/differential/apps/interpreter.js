@@ -8,7 +8,7 @@ const { createInterface } = require("node:readline");
 const { inspect } = require("node:util");
 const { Server } = require("socket.io");
 
-const { CONTROL_PORT, REDIS, PLACE, PACKAGES, FLOTILLA_URL, JOB_COMPATIBILITY, TYPED_DATA } = process.env;
+const { CONTROL_PORT, REDIS, PLACE, PACKAGES, FLOTILLA_URL } = process.env;
 const WITNESSES = ["/witness", "/direct-witness"];
 const ACK_TIMEOUT_MS = 20_000;
 const ROOM_CHANGES = ["join", "leave", "socketsJoin", "socketsLeave"];
@@ -60,7 +60,7 @@ const withTypes = (value) => ({
 /** The calls that are more than one method of Socket.IO, or whose result needs a conversion. */
 const METHODS = {
   confirmRooms: () => io.confirmRooms?.(),
-  setData: (socket, key, value) => void (socket.data[key] = TYPED_DATA && key === "y" ? withTypes(value) : value),
+  setData: (socket, key, value) => void (socket.data[key] = key === "y" ? withTypes(value) : value),
   deleteData: (socket, key) => void delete socket.data[key],
   replaceData: (socket, data) => void (socket.data = data),
   emitWithAck(target, ...args) {
@@ -85,7 +85,7 @@ const METHODS = {
 function invoke({ on, chain = [], method, args = [] }, namespace, socket) {
   let target = on === "emitter" ? emitter.of(namespace.name) : { io: namespace, job: namespace, socket, parent }[on];
   for (const [name, ...values] of decode(chain, socket)) {
-    // Official servers lack this flag, and so do sockets and namespaces without `compatibility`.
+    // Official servers lack this flag.
     if (name === "direct") target = target.direct ?? target;
     else target = values.length > 0 ? target[name](...values) : target[name];
   }
@@ -122,11 +122,8 @@ async function run(origin, calls, namespace, socket) {
 
 /** Makes the calls through a further server, which never starts. */
 async function runAsJob(calls, name) {
-  // Only the variable can tell such a server the compatibility. The worker gets it from its node.
-  if (JOB_COMPATIBILITY) process.env.FLOTILLA_COMPATIBILITY = JOB_COMPATIBILITY;
   const ownSubscriber = redis?.duplicate();
   const job = new Server(redis ? { adapter: createAdapter(redis, ownSubscriber) } : {});
-  delete process.env.FLOTILLA_COMPATIBILITY;
   const namespace = job.of(name);
   await ownSubscriber?.ping();
   await run("step", calls, namespace);
@@ -135,8 +132,8 @@ async function runAsJob(calls, name) {
 
 /** See "secondRun" in allowed.mjs. */
 function runAtConnect(socket, calls) {
-  const { label, repeatsRoomChanges } = socket.handshake.auth;
-  const repeated = calls.filter(({ method }) => repeatsRoomChanges && ROOM_CHANGES.includes(method));
+  const { label } = socket.handshake.auth;
+  const repeated = calls.filter(({ method }) => ROOM_CHANGES.includes(method));
   return run(label, socket.recovered ? repeated : calls, socket.nsp, socket);
 }
 
@@ -175,9 +172,7 @@ function serve(socket) {
     else note(label, "run", "done");
   });
   socket.on("echo", (...args) => args.pop()(...args));
-  socket.on("state", (ack) =>
-    ack({ ...describe(socket), types: TYPED_DATA && inspect(socket.data, { depth: null, sorted: true }) }),
-  );
+  socket.on("state", (ack) => ack({ ...describe(socket), types: inspect(socket.data, { depth: null, sorted: true }) }));
   socket.on("going offline", (ack) => {
     willRecover = true;
     ack();

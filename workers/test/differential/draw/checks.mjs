@@ -75,7 +75,9 @@ export function programsWithChecks(setup) {
     check: atRecovery,
   });
   const insertions = fc.array(fc.tuple(fc.nat(12), recovery), { maxLength: setup.recovery === "off" ? 0 : 8 });
-  return fc.tuple(programs(setup), fc.array(atConnect, { maxLength: 6 }), insertions).map(([program, checks, all]) => ({
+  // The last steps are left out, because a release may drop other volatile emits than this version.
+  const plain = programs(setup, fc.constant([]));
+  return fc.tuple(plain, fc.array(atConnect, { maxLength: 6 }), insertions).map(([program, checks, all]) => ({
     ...program,
     first: program.first.map((step, at) => ({ ...step, check: checks[at] })),
     steps: all.reduce((steps, [at, step]) => steps.toSpliced(at, 0, step), program.steps),

@@ -11,7 +11,7 @@ const place = fc.constantFrom(...PLACES);
 const step = (kind, fields) => fc.record({ kind: fc.constant(kind), ...fields });
 
 /** @param {import("../setups.mjs").Setup} setup */
-export function programs(setup) {
+export function programs(setup, lastSteps = recipes(setup)) {
   const calls = setup.language === "node" ? NODE_CALLS : PYTHON_CALLS;
   const connect = step("connect", {
     place,
@@ -54,7 +54,7 @@ export function programs(setup) {
       [2, fc.constant(["main", "dynamic"])],
     ),
     // These are drawn and run last, so that the other steps of a seed do not depend on them.
-    lastSteps: recipes(setup),
+    lastSteps,
   });
-  return program.map(({ steps, lastSteps, ...rest }) => ({ steps: [...steps, ...lastSteps], ...rest }));
+  return program.map(({ steps, lastSteps: last, ...rest }) => ({ steps: [...steps, ...last], ...rest }));
 }

@@ -1,4 +1,4 @@
-// Draws the steps that have the official result only with the newest `compatibility`.
+// Draws the last steps of a program: volatile emits, calls of a job, and clients at the application's port.
 
 import fc from "fast-check";
 import { PLACES } from "../setups.mjs";
@@ -19,8 +19,7 @@ const proxyHeaders = fc.record(
 );
 
 /** @param {import("../setups.mjs").Setup} setup */
-export function recipes({ language, compatibility }) {
-  if (compatibility !== "newest") return fc.constant([]);
+export function recipes({ language }) {
   const visit = step("visit", { place, transport: fc.constantFrom("websocket", "polling"), headers: proxyHeaders });
   // Python has no volatile emits, and each of its emitters is a server that never starts.
   if (language !== "node") return fc.array(visit, { maxLength: 2 });
