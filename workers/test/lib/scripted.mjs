@@ -28,8 +28,10 @@ export const WELCOME = {
   tls: false,
   path: "/socket.io/",
   settings: { "engine.path": "/socket.io" },
+  proxy_secret: "secret",
   heartbeat_ms: 60_000,
   timeout_ms: 240_000,
+  dead_after_ms: 3000,
   max_message_bytes: 100_000,
 };
 
