@@ -5,17 +5,17 @@ import type {} from "./index";
 
 declare module "socket.io" {
   interface Socket {
-    /** The next emit skips the log: it is faster, but a recovery does not replay it. Needs `compatibility` 0.1.5. */
+    /** The next emit skips the log: it is faster, but a recovery does not replay it. */
     readonly direct: this;
   }
 
   interface Namespace {
-    /** The emit skips the log: it is faster, but a recovery does not replay it. Needs `compatibility` 0.1.5. */
+    /** The emit skips the log: it is faster, but a recovery does not replay it. */
     readonly direct: ReturnType<this["to"]>;
   }
 
   interface Server {
-    /** The emit skips the log: it is faster, but a recovery does not replay it. Needs `compatibility` 0.1.5. */
+    /** The emit skips the log: it is faster, but a recovery does not replay it. */
     readonly direct: ReturnType<this["to"]>;
   }
 }

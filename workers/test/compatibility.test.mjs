@@ -1,100 +1,96 @@
-// The setting `compatibility` selects the behaviours of workers. The node is scripted.
+// Workers and emitters refuse an older `FLOTILLA_COMPATIBILITY`, and workers warn of a node with an older behaviour.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
-import { createServer } from "node:http";
-import { test } from "node:test";
-import { setTimeout as delay } from "node:timers/promises";
-import { Server } from "@flotilla/socket.io";
-import { selectBehaviours } from "../node/lib/compatibility.js";
-import { Cluster, path, until, within } from "./lib/cluster.mjs";
+import { describe, test } from "node:test";
+import { Cluster, Process, path, startCluster, within } from "./lib/cluster.mjs";
+import { NEWEST_RELEASE, releasedProgram } from "./lib/releases.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 
-const CONNECTION = { id: "c", url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
-const connect = (number, auth = {}) => ["connect", number, number, `s${number}`, "/", 0, auth, CONNECTION, [], {}, {}];
-const ENDED_LEASE = ["lease", 0, null, null];
-/** The time for which the node stays silent after the lease has ended. */
-const SILENCE_MS = 200;
+const WORKERS = {
+  "Node.js": ["counter.js"],
+  flotilla_worker: ["compatibility.py", "flotilla_worker"],
+  flotilla_socketio: ["compatibility.py", "flotilla_socketio"],
+};
+const EMITTERS = {
+  "Node.js": [process.execPath, ["-e", 'new (require("@flotilla/socket.io/emitter").Emitter)()']],
+  Python: [path(".venv/bin/python"), ["-c", "from flotilla_worker import Emitter; Emitter()"]],
+};
+const REFUSAL =
+  "compatibility 0.1.8 is not supported: this version always behaves like 0.1.9. " +
+  'Set "0.1.9" on Flotilla 0.1.11 first, and follow the upgrade steps of 0.2.0 in CHANGELOG.md';
 
-async function spawn(t, app, env) {
-  const [cluster, node] = [new Cluster(), await scriptedNode(t)];
+function spawn(cluster, node, name, FLOTILLA_COMPATIBILITY) {
+  const [app, PACKAGE] = WORKERS[name];
+  return cluster.spawn(path(`test/apps/${app}`), [node], { PACKAGE, FLOTILLA_COMPATIBILITY });
+}
+
+async function atScriptedNode(t, name, variable) {
+  const cluster = new Cluster();
   t.after(() => cluster.stop());
-  return [node, cluster.spawn(path(`test/apps/${app}`), [node], env)];
+  const node = await scriptedNode(t);
+  return { node, worker: spawn(cluster, node, name, variable) };
 }
 
-/** After "close", the client retries. */
-async function outcome({ frames }) {
-  const [kind] = await until("a verdict", () => frames.find(([kind]) => kind === "close" || kind === "refuse"));
-  return kind;
+/** Resolves to the whole output of a worker that has linked to the node. */
+async function outputAt(cluster, node, name, variable) {
+  const worker = spawn(cluster, node, name, variable);
+  const line = `linked to the node n1 at ${node.addresses.gateway}\n`;
+  await worker.until("the first link", () => worker.output.includes(line));
+  await worker.stop("SIGTERM");
+  return worker.output;
 }
 
-for (const PACKAGE of ["flotilla_worker", "flotilla_socketio"]) {
-  for (const [compatibility, own, isOld] of [
-    ["0.1.2", "", true],
-    [null, "0.1.1", true],
-    ["0.1.2", "0.1.10", false],
-  ]) {
-    test(`${PACKAGE} with "${own}" at a node with ${compatibility} acts ${isOld ? "like" : "unlike"} 0.1.2`, async (t) => {
-      const [node, worker] = await spawn(t, "compatibility.py", { PACKAGE, FLOTILLA_COMPATIBILITY: own });
-      const link = await node.link({ compatibility, placement: "query" }, ...(isOld ? [ENDED_LEASE] : []), connect(1));
-      await link.take("accept");
-      await delay(SILENCE_MS);
-      link.send(["connected", 1], ["event", 1, ["echo", 7], 0, 1]);
-      assert.deepEqual((await link.take("ack"))[2], [PACKAGE === "flotilla_socketio" && !isOld ? "7" : 7]);
-      link.send(connect(2, { fails: true }));
-      assert.equal(await outcome(link), isOld ? "refuse" : "close");
-      await worker.stop("SIGTERM");
-      assert.deepEqual(worker.output.match(/^disconnect .*/gm), isOld ? null : ["disconnect handover"]);
+describe("a worker", { concurrency: 2 }, () => {
+  for (const name of Object.keys(WORKERS)) {
+    test(`of ${name} does not start with an older variable, or with one that is no version`, async (t) => {
+      for (const [variable, error] of [
+        ["0.1.8", REFUSAL],
+        ["old", "Remove it"],
+      ]) {
+        const { worker } = await atScriptedNode(t, name, variable);
+        assert.equal(await within("the end", worker.ended), 1);
+        assert.ok(worker.output.includes(error), worker.output);
+      }
+    });
+
+    test(`of ${name} warns only once of older nodes`, async (t) => {
+      const { node, worker } = await atScriptedNode(t, name);
+      for (const compatibility of ["0.1.8", null]) {
+        const link = await node.link({ compatibility });
+        await link.take("done");
+        link.ws.close();
+      }
+      await worker.stop("SIGKILL");
+      assert.deepEqual(worker.output.match(/scripted behaves like [\d.]+\d/g), ["scripted behaves like 0.1.8"]);
     });
   }
-}
-
-test("like 0.1.2, a Node.js worker outlasts its lease, and an error of io.engine.use refuses the client", async (t) => {
-  const node = await scriptedNode(t);
-  const io = new Server({ flotilla: { url: node.workersUrl } });
-  t.after(() => io.close());
-  io.engine.use((_request, _response, next) => next(new Error("no login")));
-  const [link] = await Promise.all([
-    node.link({ compatibility: "0.1.2", placement: "query" }, ENDED_LEASE),
-    io.start(),
-  ]);
-  await delay(SILENCE_MS);
-  link.send(connect(1));
-  assert.equal(await outcome(link), "refuse");
 });
 
-test("a Node.js behaviour applies from its version on, and none after 0.1.4 applies without the setting", () => {
-  const select = (compatibility) => selectBehaviours({ compatibility });
-  assert.deepEqual(select(null), select("0.1.4"));
-  assert.deepEqual([...select("0.1.1")], []);
-  assert.deepEqual([...select("0.1.2")], ["one_server"]);
-  assert.ok(!select("0.1.4").has("awaited_rooms"));
-  for (const version of ["0.1.5", "0.1.10", "0.2.0", "1.0.0"]) assert.ok(select(version).has("awaited_rooms"), version);
+test("workers link without a word on the compatibility if their variable is empty, 0.1.9 or newer", async (t) => {
+  const cluster = await startCluster(t, 1);
+  for (const name of Object.keys(WORKERS)) {
+    for (const variable of ["", "0.1.9", "0.1.10"])
+      assert.doesNotMatch(await outputAt(cluster, cluster.nodes[0], name, variable), /compatibility|behaves like/i);
+  }
 });
 
-for (const [compatibility, status] of [
-  ["0.1.3", 503],
-  [null, 201],
-]) {
-  test(`with ${compatibility}, a Node.js standby that cannot reach the active worker responds with ${status}`, async (t) => {
-    const node = await scriptedNode(t);
-    const http = createServer((_request, response) => response.writeHead(201).end()).listen(0, "127.0.0.1");
-    const io = new Server(http, { flotilla: { url: node.workersUrl } });
-    t.after(() => io.close());
-    await once(http, "listening");
-    const link = await node.link({ compatibility, placement: "single" });
-    await io.start();
-    const response = fetch(`http://127.0.0.1:${http.address().port}/games`, { method: "POST" });
-    const ask = (await link.take("server_emit"))[3];
-    link.send(["answer", ask, [{ url: null, machine: "another" }], 0]);
-    assert.equal((await within("a response", response)).status, status);
-  });
-}
+test("workers warn of a node of the last release without the setting", async (t) => {
+  const program = releasedProgram(t, NEWEST_RELEASE);
+  if (!program) return;
+  const cluster = new Cluster([program]);
+  t.after(() => cluster.stop());
+  await cluster.start(1, { compatibility: undefined });
+  for (const name of Object.keys(WORKERS))
+    assert.match(await outputAt(cluster, cluster.nodes[0], name), /node n1 behaves like 0\.1\.4.*"0\.1\.9"/);
+});
 
-for (const app of ["counter.js", "counter.py"]) {
-  test(`${app} does not start with a compatibility that is no version`, async (t) => {
-    const [, worker] = await spawn(t, app, { FLOTILLA_COMPATIBILITY: "old" });
-    assert.equal(await within("the end", worker.ended), 1);
-    assert.match(worker.output, /Set it to a version such as 0.1.2/);
+for (const [name, [command, args]] of Object.entries(EMITTERS)) {
+  test(`an emitter of ${name} refuses only an older variable`, async () => {
+    const env = { FLOTILLA_PUSH_URL: "http://127.0.0.1:1", PYTHONPATH: path("python") };
+    for (const [FLOTILLA_COMPATIBILITY, code] of Object.entries({ "0.1.8": 1, "0.1.9": 0, "": 0 })) {
+      const job = new Process(command, args, { ...env, FLOTILLA_COMPATIBILITY }, { cwd: path("test") });
+      assert.equal(await within("the end", job.ended), code, job.output);
+      assert.equal(job.output.includes(REFUSAL), code === 1, job.output);
+    }
   });
 }

@@ -15,18 +15,17 @@ const APPLICATIONS = {
 
 describe("after a seamless handover", { concurrency: 2 }, () => {
   for (const [name, [app, env]] of Object.entries(APPLICATIONS)) {
-    for (const [compatibility, drainTimeout, events, warning] of [
-      ["0.1.7", "600000", BOTH],
-      ["0.1.7", "0", ["to the id"], /Such emits are dropped.*socket\.id/],
-      ["0.1.6", "0", BOTH, /twice; compatibility = "0.1.7".*socket\.id/],
+    for (const [drainTimeout, events, warning] of [
+      ["600000", BOTH],
+      ["0", ["to the id"], /Such emits are dropped.*socket\.id/],
     ]) {
-      test(`${name} with ${compatibility} and the drain timeout ${drainTimeout} emits ${events}`, async (t) => {
+      test(`${name} with the drain timeout ${drainTimeout} emits ${events}`, async (t) => {
         const cluster = new Cluster();
         t.after(() => cluster.stop());
         const node = await scriptedNode(t);
         const variables = { ...env, FLOTILLA_WORKER_DRAIN_TIMEOUT: drainTimeout };
         const worker = cluster.spawn(path(`test/apps/${app}`), [node], variables);
-        const link = await node.link({ compatibility, max_data_bytes: 1000 }, connectFrame(1));
+        const link = await node.link({ max_data_bytes: 1000 }, connectFrame(1));
         await link.take("accept");
         worker.child.kill("SIGTERM");
         await worker.until("the handover", () => worker.output.includes("stopped\n"));

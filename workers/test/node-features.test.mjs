@@ -3,9 +3,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect, next } from "./lib/clients.mjs";
-import { Cluster, FLOTILLA, Process, startCluster, until, untilWorkers } from "./lib/cluster.mjs";
+import { FLOTILLA, Process, startCluster, until, untilWorkers } from "./lib/cluster.mjs";
 import { newAsk, rawWorker } from "./lib/raw-worker.mjs";
-import { releasedProgram } from "./lib/releases.mjs";
 import { isStopped } from "./lib/usage.mjs";
 
 const SETTINGS = { "namespaces./direct.delivery": "direct", "namespaces./kept.recovery.max_age": "2m" };
@@ -109,7 +108,6 @@ async function checkOwnSockets(t, cluster, namespace) {
   await until("the handover", () => other.sockets.has(near.id) && other.sockets.has(far.id));
   worker.send(note(namespace, [], "last"));
   assert.deepEqual(await heardBy(worker, clients), [["last"], ["last"], []]);
-  if (!other.welcome.features.includes("own_sockets")) return;
   other.send(note(namespace, [], "next"));
   assert.deepEqual(await heardBy(other, clients), [["next"], ["next"], ["next"]]);
 }
@@ -153,12 +151,6 @@ async function heardAfterRecovery(t, cluster) {
   assert.deepEqual([far.recovered, foreign.recovered], [true, true]);
   return heardBy(worker, clients);
 }
-
-test("with 0.1.6, a recovery replays an emit with own_sockets only to a socket of its worker", async (t) => {
-  const cluster = await startCluster(t, 3, { ...SETTINGS, compatibility: "0.1.6" });
-  await t.test("before a recovery", (t) => checkOwnSockets(t, cluster, "/kept"));
-  assert.deepEqual(await heardAfterRecovery(t, cluster), [["own"], ["own"], []]);
-});
 
 test("on three nodes", async (t) => {
   const cluster = await startCluster(t, 3, SETTINGS);
@@ -319,24 +311,6 @@ test("on three nodes", async (t) => {
     await returnOf(client);
     assert.deepEqual([Boolean(client.recovered), ids.add(client.id).size], [false, 3]);
   });
-});
-
-test("beside a node of 0.1.4", async (t) => {
-  const released = releasedProgram(t, "0.1.4");
-  if (!released) return;
-  const cluster = new Cluster([FLOTILLA, released, released]);
-  t.after(() => cluster.stop());
-  await cluster.start(3, { ...SETTINGS, "cluster.max_feature_level": 5 });
-  await t.test("the node announces no kept_adapter", async (t) => {
-    const { welcome } = await rawWorker(t, cluster, cluster.nodes[0], { kept_adapter: true });
-    assert.deepEqual(welcome.features.slice(3, 6), ["own_sockets", "except_sockets", "confirmed_rooms"]);
-    assert.ok(!welcome.features.includes("kept_adapter"));
-  });
-  await t.test("a join in a direct namespace waits for that node", (t) => checkPausedNode(t, cluster));
-  for (const namespace of ["/", "/direct"])
-    await t.test(`own_sockets reaches only the worker's sockets in ${namespace}`, (t) =>
-      checkOwnSockets(t, cluster, namespace),
-    );
 });
 
 test("with placement by namespace, own_sockets tells the sockets of one connection apart", async (t) => {

@@ -23,7 +23,7 @@ async function start(t, app, welcome, env) {
 }
 
 test("calls after the handover arrive however the process ends, and spare its own client", async (t) => {
-  const cluster = await startCluster(t, 1, { compatibility: "0.1.6" });
+  const cluster = await startCluster(t, 1);
   let client;
   for (const [ENDING, exit] of Object.entries({ itself: 0, exit: 0, kill: "SIGTERM" })) {
     const worker = cluster.spawn(path("test/apps/stopping.js"), cluster.nodes, { ...MOVED, ENDING });
@@ -43,18 +43,13 @@ test("calls after the handover arrive however the process ends, and spare its ow
   }
 });
 
-for (const [welcome, cure] of [
-  [{ compatibility: "0.1.5" }, /reaches nobody.*compatibility = "0.1.6"/],
-  [{ placement: "query" }, /reaches nobody.*placement.*emitter/],
-]) {
-  test(`with ${JSON.stringify(welcome)}, such calls reach nobody, and cause one warning`, async (t) => {
-    const { worker, kinds } = await start(t, "stopping.js", welcome, { ENDING: "exit" });
-    assert.equal(await worker.stop("SIGTERM"), 0);
-    assert.deepEqual(kinds(), ["accept"]);
-    assert.equal(worker.output.match(/Warning/g).length, 1, worker.output);
-    assert.match(worker.output, cure);
-  });
-}
+test("with placement, such calls reach nobody, and cause one warning", async (t) => {
+  const { worker, kinds } = await start(t, "stopping.js", { placement: "query" }, { ENDING: "exit" });
+  assert.equal(await worker.stop("SIGTERM"), 0);
+  assert.deepEqual(kinds(), ["accept"]);
+  assert.equal(worker.output.match(/Warning/g).length, 1, worker.output);
+  assert.match(worker.output, /reaches nobody.*placement.*emitter/);
+});
 
 const LOCAL_WARNING = /disconnectSockets\(\) without a room or a filter reaches only its own/g;
 
@@ -112,7 +107,7 @@ test("while a closed server finishes a handler, only a disconnect with a room or
 });
 
 test("a node that stops ends the last link and its open question", async (t) => {
-  const { worker, link } = await start(t, "stopping.js", { compatibility: "0.1.6" });
+  const { worker, link } = await start(t, "stopping.js", {});
   const stopped = worker.stop("SIGTERM");
   await link.take("fetch");
   link.send(["stopping"]);
@@ -122,27 +117,28 @@ test("a node that stops ends the last link and its open question", async (t) => 
 });
 
 test("an exit that cuts a stream in a background task warns", async (t) => {
-  const { worker, link } = await start(t, "stopping.js", { compatibility: "0.1.6" }, { ENDING: "cut" });
+  const { worker, link } = await start(t, "stopping.js", {}, { ENDING: "cut" });
   link.send(STREAM);
   for (let count = 0; count < 5; count++) await link.take("send");
   await worker.stop("SIGTERM");
   assert.match(worker.output, /a stream may be cut/);
 });
 
-test("NestJS: with 0.1.6, a second run includes handleConnection", async (t) => {
-  const { kinds } = await start(t, "nest/streams.js", { compatibility: "0.1.6" });
+test("NestJS: a second run includes handleConnection, and so does a recovery", async (t) => {
+  const { worker, link, kinds } = await start(t, "nest/streams.js", {});
   assert.deepEqual(kinds(), ["send", "accept"]);
-});
-
-test("NestJS: with 0.1.5, events do not wait for handleConnection, and an Observable delays only the exit", async (t) => {
-  const env = { FLOTILLA_WORKER_DRAIN_TIMEOUT: "600000" };
-  const { worker, link, kinds } = await start(t, "nest/streams.js", { compatibility: "0.1.5" }, env);
-  await worker.until("the end of the hook", () => kinds().includes("send"));
-  assert.deepEqual(kinds(), ["accept", "join", "send"]);
   link.frames.length = 0;
   link.send(connectFrame(2, { stage: 2, auth: { pid: "p2" } }));
-  await link.take("accept");
-  await link.take("send"); // A recovery has not waited for the hook.
+  await worker.until("a verdict", () => kinds().includes("accept"));
+  assert.deepEqual(
+    kinds().filter((kind) => kind !== "data"),
+    ["join", "send", "accept"],
+  );
+});
+
+test("NestJS: an Observable delays only the exit", async (t) => {
+  const env = { FLOTILLA_WORKER_DRAIN_TIMEOUT: "600000" };
+  const { worker, link } = await start(t, "nest/streams.js", {}, env);
   link.send(STREAM);
   await sync(link);
   worker.child.kill("SIGTERM");

@@ -7,7 +7,6 @@ const { flagBits, wholeMilliseconds } = require("./handle");
 const { behindGate, dropsLateEmit, gate } = require("./life-cycle");
 const { readMembers } = require("./members");
 const { encode, payloadBytes } = require("./payload");
-const { inParts } = require("./questions");
 const { compareByName, prepareForRooms } = require("./room-index");
 const { exceededLimit, roomName, roomNames } = require("./rooms");
 const { takeNotes } = require("./saved-data");
@@ -29,7 +28,7 @@ const SHUTDOWN_DISCONNECT =
 
 /** @param {any} details a row of the frame `sockets` */
 function remoteDetails(details) {
-  // An older worker passes on the notes that a client has put into `socket.data`.
+  // Another worker library can pass on notes that a client has put into `socket.data`.
   for (const [key, value] of Object.entries(takeNotes(details.data)?.handshake ?? {}))
     if (key !== "__proto__") details.handshake[key] = value;
   sessionsByHandshake.set(details.handshake, details.session ?? {});
@@ -127,13 +126,12 @@ class ClusterAdapter extends Adapter {
     const isPresent = (/** @type {string} */ room) => this.#roomsOf(id, [room]).has(room);
     if (this.#dropsChange(id, () => !names.every(isPresent))) {
       if (this.sids.has(id)) this.#index(id, new Set([...rooms].filter(isPresent)));
-      return Promise.resolve();
+      return;
     }
     const limit = exceededLimit(id, new Set(names), this.#roomsOf(id, rooms));
     if (limit) return warnOnce(limit, `A join of the socket ${id} was refused with all its rooms, because ${limit}`);
-    const result = this.#sendChange(id, "join", names);
+    this.#sendChange(id, "join", names);
     super.addAll(id, rooms);
-    return result;
   }
 
   /** @type {Adapter["del"]} */
@@ -141,10 +139,9 @@ class ClusterAdapter extends Adapter {
     const name = roomName(room);
     // The cluster keeps this room. Applications leave it so that `adapter.rooms` lists only their own rooms.
     if (name === id) return super.del(id, id);
-    if (this.#dropsChange(id, () => Boolean(this.sids.get(id)?.has(name)))) return Promise.resolve();
-    const result = this.#sendChange(id, "leave", [name]);
+    if (this.#dropsChange(id, () => Boolean(this.sids.get(id)?.has(name)))) return;
+    this.#sendChange(id, "leave", [name]);
     super.del(id, this.sids.get(id)?.has(room) ? room : name);
-    return result;
   }
 
   /** @type {(id: string, isChange: () => boolean) => boolean} */
@@ -162,12 +159,7 @@ class ClusterAdapter extends Adapter {
     const handle = this.handles.get(id);
     handle?.send(kind, names);
     handle?.noteRoomChange();
-    return handle && this.#worker.roomChanges.promise(this.nsp.name, handle);
-  }
-
-  /** The result of `socketsJoin` and `socketsLeave`. */
-  promiseOfChange() {
-    return this.#worker.roomChanges.promise(this.nsp.name);
+    this.#worker.roomChanges.lastNamespace = this.nsp.name;
   }
 
   /** @type {Adapter["delAll"]} */
@@ -202,7 +194,6 @@ class ClusterAdapter extends Adapter {
   #target(kind, options) {
     const fields = [kind, this.nsp.name, roomNames(options.rooms), roomNames(options.except)];
     const filter = options.flags?.session;
-    if (filter) this.#worker.requireSessions();
     return JSON.stringify(filter ? ["where", filter, ...fields] : fields).slice(0, -1);
   }
 
@@ -224,25 +215,18 @@ class ClusterAdapter extends Adapter {
    */
   #emit(decision, target, packet, options, own, question) {
     const { flags = {} } = options;
-    const { dispatcher, engine, link, questions } = this.#worker;
+    const { engine, link, questions } = this.#worker;
     const payload = encode(packet.data);
     const { json, attachments } = payload;
     if (debug.enabled) debug("broadcasting event %s to %s]", json, target);
     const timeout = question ? wholeMilliseconds(flags.timeout ?? 1) : 0;
-    /** @type {(head: string, bits: number, asked?: Question) => string} */
-    const frame = (head, bits, asked) =>
-      `${head},${json},${attachments.length},${bits},${asked ? questions.ask(asked, timeout) : 0},${timeout}]`;
-    const bits = flagBits(flags, dispatcher?.features);
-    if (!own) this.#worker.writeEffect(decision, frame(target, bits, question), attachments);
+    const bits = flagBits(flags) | (own ? OWN_SOCKETS : 0);
+    const frame = () =>
+      `${target},${json},${attachments.length},${bits},${question ? questions.ask(question, timeout) : 0},${timeout}]`;
+    if (!own) this.#worker.writeEffect(decision, frame(), attachments);
+    else if (link) link.write(frame(), attachments);
     // The sockets of this worker end with its link, so their packets do not wait for the next one.
-    else if (!link) question?.end?.(false);
-    else if (dispatcher?.features.has("own_sockets"))
-      link.write(frame(target, bits | OWN_SOCKETS, question), attachments);
-    else {
-      // An id in place of a room would also reach the sockets that have joined the room of that name.
-      const part = question && inParts(question, own.length);
-      for (const { number } of own) link.write(frame(`["send",${number}`, bits, part), attachments);
-    }
+    else question?.end?.(false);
     // Unless the application observes its sockets, a broadcast costs the worker nothing for each recipient.
     if (!this.#worker.hasOutgoingListeners && engine.measuredCount === 0) return;
     packet.nsp = this.nsp.name;
@@ -353,6 +337,7 @@ class ClusterAdapter extends Adapter {
 
   /** @type {Adapter["addSockets"]} */
   addSockets(options, rooms) {
+    this.#worker.roomChanges.lastNamespace = this.nsp.name;
     this.#change("sockets_join", options, roomNames(rooms), () => super.addSockets(options, rooms));
   }
 
@@ -360,6 +345,7 @@ class ClusterAdapter extends Adapter {
   delSockets(options, rooms) {
     // Only members can leave, so the other sockets of the namespace need no visit.
     const members = options.rooms.size > 0 ? options : { ...options, rooms: new Set(rooms) };
+    this.#worker.roomChanges.lastNamespace = this.nsp.name;
     this.#change("sockets_leave", options, roomNames(rooms), () => super.delSockets(members, rooms));
   }
 

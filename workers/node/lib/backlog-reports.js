@@ -26,7 +26,7 @@ class BacklogReports {
   }
 
   /** @param {import("./dispatcher").Dispatcher} dispatcher */
-  check({ link, features, url }) {
+  check({ link, url }) {
     if (!link.isOpen) return;
     const now = performance.now();
     const { queuedBytes, unsentBytes } = link;
@@ -42,7 +42,7 @@ class BacklogReports {
       );
     }
     const hasNews = isPiling || this.#hasReportedBytes || this.dropped > 0;
-    if (!hasNews || !features.has("reports") || now - this.#reportedAt < REPORT_INTERVAL_MS) return;
+    if (!hasNews || now - this.#reportedAt < REPORT_INTERVAL_MS) return;
     link.send("backlog", unsentBytes, ageMs, this.dropped);
     this.dropped = 0;
     this.#hasReportedBytes = isPiling;

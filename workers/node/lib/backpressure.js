@@ -4,16 +4,10 @@
 // reports that mark, the packet is part of the reported size. One mark is under way at a time, which limits the cost.
 "use strict";
 
-const { setTimeout } = require("./timers");
-const { warnOnce } = require("./warnings");
-
 /** @import { Dispatcher } from "./dispatcher" */
 /** @import { Connection } from "./engine" */
 /** @import { SocketHandle } from "./handle" */
 /** @typedef {{ packets: number, bytes: number }} Size */
-
-/** With a node that reports nothing, `drain` follows a write after this time. */
-const BLIND_DRAIN_MS = 10;
 
 /** @returns {Size} */
 const noPackets = () => ({ packets: 0, bytes: 0 });
@@ -101,15 +95,7 @@ class Backpressure {
     this.#awaited = new Set(handles);
     this.#marked = this.#unmarked;
     this.#unmarked = noPackets();
-    if (this.#dispatcher.features.has("outbox")) {
-      for (const handle of handles) handle.send("watch_outbox", mark);
-      return;
-    }
-    warnOnce(
-      "outbox",
-      `The event drain and writeBuffer of socket.conn cannot follow a slow client, because the node at ${this.#dispatcher.url.host} is too old. Upgrade the nodes`,
-    );
-    for (const handle of handles) setTimeout(() => this.report(handle, mark, noPackets()), BLIND_DRAIN_MS).unref();
+    for (const handle of handles) handle.send("watch_outbox", mark);
   }
 
   /**

@@ -7,7 +7,7 @@ const { NOTES_KEY } = require("./saved-data");
 const Stage = { NEW: 0, CONNECTED: 1, RECOVERED: 2 };
 
 class Connect {
-  /** @param {any[]} frame older nodes do not send the fields after `data` */
+  /** @param {any[]} frame */
   constructor([, number, connectionNumber, id, namespace, stage, auth, connection, rooms, data, session, details]) {
     /** @type {number} */
     this.number = number;
@@ -24,10 +24,10 @@ class Connect {
     /** @type {string[]} */
     this.rooms = rooms;
     this.data = data;
-    this.session = session ?? {};
+    this.session = session;
     /** @type {"optional" | "required" | null | undefined} set if the node waits for `admit` at a recovery */
     this.check = details?.check;
-    /** Whether the client's node has recovery for this namespace. Older nodes do not say it. */
+    /** Whether the client's node has recovery for this namespace. */
     this.hasRecovery = details?.recovery === true;
     /** The node uses one stage for a recovery and for a handover. */
     this.recovered = stage === Stage.RECOVERED;

@@ -38,13 +38,13 @@ class CutHandlers {
     }
   }
 
-  /** @param {boolean} closes whether the waiting clients lose their connections, which makes their acks fail */
-  report(closes) {
+  /** Also closes the connections of the waiting clients, which makes their acks fail. */
+  report() {
     const { link, runningHandlers } = this.#dispatcher;
     const count = Math.max(this.#count, runningHandlers);
     // If the link has broken, the timeout is not the cause.
     if (count === 0 || !link.isOpen) return;
-    if (closes) for (const { number } of this.#waiting) link.send("close", number, true);
+    for (const { number } of this.#waiting) link.send("close", number, true);
     warn(
       `This worker has stopped with ${count} running ${count === 1 ? "handler" : "handlers"}, whose acks and further emits are lost. ` +
         `Raise FLOTILLA_WORKER_DRAIN_TIMEOUT, which is ${this.#drainTimeout} ms`,

@@ -1,8 +1,7 @@
 // Encodes `socket.data` key by key, for data that is not plain JSON. One key cannot keep the others from being saved.
 "use strict";
 
-const { OLDER_RULES } = require("./older-data-rules");
-const { Encoder, MISSING, UNSAVABLE, classOf, encodeNote, joinNotes } = require("./typed-values");
+const { Encoder, MISSING, classOf, encodeNote, joinNotes } = require("./typed-values");
 const { printWarning } = require("./warnings");
 
 /** @import { EncodedNote } from "./typed-values" */
@@ -20,40 +19,20 @@ const { printWarning } = require("./warnings");
  * @typedef {object} DataRules
  * @property {number} maxDataBytes
  * @property {boolean} hasRecovery
- * @property {boolean} [isOutdatedDataFatal] whether the node ends such a socket at each reconnect, not only at a crash
- * @property {ReadonlySet<string>} behaviours
  */
 
 /**
- * What becomes of a key that cannot return as it is.
- * @typedef {object} LossRules
- * @property {boolean} keepsEndedTimers
- * @property {boolean} keepsLastValue of a key that cannot be saved
- * @property {(field: Field) => EncodedNote[]} removals replaces notes that do not fit
- * @property {(field: Field) => EncodedNote[]} incompleteNotes the notes of a key that has lost one of its values
- * @property {string} ifUnsavable for the warning
- * @property {string} ifIncomplete for the warning
+ * A key returns whole, or is missing.
+ * @param {Field} field
  */
-
-/** @param {Field} field */
 const removeKey = ({ key }) => [encodeNote([key], MISSING)];
-
-/** @type {LossRules} a key returns whole, or is missing */
-const CURRENT_RULES = {
-  keepsEndedTimers: false,
-  keepsLastValue: false,
-  removals: removeKey,
-  incompleteNotes: removeKey,
-  ifUnsavable: "is missing",
-  ifIncomplete: "this key is missing",
-};
-
-/** @param {DataRules} rules */
-const lossRules = ({ behaviours }) => (behaviours.has("unsavable_keys_are_missing") ? CURRENT_RULES : OLDER_RULES);
 
 const SHARED =
   "has a Set or a Map that other sockets have too. After a recovery or a handover, the socket has a private copy, " +
   "whose changes no other socket sees. Keep only a name in socket.data, and look the collection up by it";
+const LOST_CONTENTS =
+  "has a Set or a Map with a function, a timer or a circular value, or its typed values exceed gateway.max_data_bytes. " +
+  "After a recovery or a handover, this key is missing";
 
 /** Clients can choose keys, so each kind of warning names only this many. */
 const MAX_NAMED_KEYS = 10;
@@ -94,12 +73,11 @@ const lostMethods = (name) =>
  * @param {DataRules} rules
  * @param {boolean} needsTypes
  * @param {import("./shared-collections").CacheLookup} [cache]
- * @returns {Field | undefined | typeof UNSAVABLE} nothing if JSON leaves the value out
+ * @returns {Field | undefined} nothing if the value cannot be saved, or if JSON leaves it out
  */
 function encodeField(data, key, rules, needsTypes, cache) {
   const { maxDataBytes, hasRecovery } = rules;
-  const { keepsEndedTimers, ifUnsavable } = lossRules(rules);
-  const encoder = new Encoder(needsTypes ? maxDataBytes : 0, keepsEndedTimers, cache);
+  const encoder = new Encoder(needsTypes ? maxDataBytes : 0, cache);
   const sharedBefore = cache?.sharedCount;
   let json;
   try {
@@ -108,9 +86,9 @@ function encodeField(data, key, rules, needsTypes, cache) {
     warnOfKey("unsavable", key, () => {
       const cause =
         error instanceof Error ? `Reading it has failed with ${error}` : "It has a timer or a circular value";
-      return `is not saved. ${cause}. After a recovery or a handover, and in fetchSockets(), this key ${ifUnsavable}. Keep such values in a variable of the handler`;
+      return `is not saved. ${cause}. After a recovery or a handover, and in fetchSockets(), this key is missing. Keep such values in a variable of the handler`;
     });
-    return UNSAVABLE;
+    return undefined;
   }
   if (json === undefined) return undefined;
   if (cache?.sharedCount !== sharedBefore) warnOfKey("shared", key, () => SHARED);
@@ -131,21 +109,18 @@ const isComplete = ({ notes, hasLostNotes }) => !hasLostNotes && !notes.some(({ 
  * Chooses the notes that fit beside the JSON, the smallest first. A key without its notes must not return as `{}`.
  * @param {Field[]} fields
  * @param {number} freeBytes for the list of notes
- * @param {DataRules} rules
- * @param {string} limit the name of the limit, for the warning
  * @returns {{ fields: Field[], types: string }} `types` is the JSON of the notes, or ""
  */
-function fitTypes(fields, freeBytes, rules, limit) {
-  const { removals, incompleteNotes, ifIncomplete } = lossRules(rules);
+function fitTypes(fields, freeBytes) {
   const choices = fields
     .filter(({ notes }) => notes.length > 0)
-    .map((field) => ({ field, notes: isComplete(field) ? field.notes : incompleteNotes(field) }));
+    .map((field) => ({ field, notes: isComplete(field) ? field.notes : removeKey(field) }));
   let excess = choices.reduce((sum, { notes }) => sum + sizeOf(notes), 0) - freeBytes;
   if (excess > 0) choices.sort((one, other) => sizeOf(other.notes) - sizeOf(one.notes));
   for (const choice of choices) {
     if (excess <= 0) break;
     excess -= sizeOf(choice.notes);
-    choice.notes = removals(choice.field);
+    choice.notes = removeKey(choice.field);
     excess += sizeOf(choice.notes);
   }
   /** @type {EncodedNote[]} */
@@ -153,8 +128,7 @@ function fitTypes(fields, freeBytes, rules, limit) {
   /** @type {Set<Field> | undefined} */
   let leftOut;
   for (const { field, notes } of choices) {
-    if (notes !== field.notes || !isComplete(field))
-      warnOfKey("contents", field.key, () => lostContents(ifIncomplete, limit));
+    if (notes !== field.notes) warnOfKey("contents", field.key, () => LOST_CONTENTS);
     if (excess <= 0) {
       for (const note of notes) kept.push(note);
       continue;
@@ -167,8 +141,4 @@ function fitTypes(fields, freeBytes, rules, limit) {
   return { fields: leftOut ? fields.filter((field) => !leftOut.has(field)) : fields, types };
 }
 
-/** @type {(result: string, limit: string) => string} */
-const lostContents = (result, limit) =>
-  `has a Set or a Map with a function, a timer or a circular value, or its typed values exceed ${limit}. After a recovery or a handover, ${result}`;
-
-module.exports = { checkRoot, encodeField, fitTypes, lossRules, textOf };
+module.exports = { checkRoot, encodeField, fitTypes, textOf };

@@ -19,7 +19,7 @@ function ask({ key, tls }, node, incarnation) {
   const url = new URL(node);
   url.search += `${url.search && "&"}flotilla-incarnation=${encodeURIComponent(incarnation)}`;
   return new Promise((resolve) => {
-    // A node up to 0.1.7 ignores the question, and opens the WebSocket.
+    // The WebSocket opens if a proxy drops the query.
     const cancel = () => ws.fail(NOT_NEEDED);
     const timer = setTimeout(cancel, RESPONSE_MS).unref();
     /** @param {import("./websocket").Failure} failure */

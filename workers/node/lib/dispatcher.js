@@ -4,7 +4,6 @@
 const { inspect } = require("node:util");
 const { version } = require("../package.json");
 const { Adoptions } = require("./adoptions");
-const { nodeHas, selectBehaviours } = require("./compatibility");
 const { Connect } = require("./connect-frame");
 const { CutHandlers } = require("./cut-handlers");
 const { reportDropped } = require("./dropped-events");
@@ -13,8 +12,7 @@ const { SocketHandle } = require("./handle");
 const { Cause, Origin, Phase, end } = require("./life-cycle");
 const { Link } = require("./link");
 const { findArrival } = require("./move");
-const { recoverySetting } = require("./node-settings");
-const { SESSIONS_FIX } = require("./options");
+const { hasRecovery } = require("./node-settings");
 const { PAST_ADAPTER_EVENT, PROBE_EVENT } = require("./server-events");
 const { SharedCollections } = require("./shared-collections");
 const { isDeclaredDead } = require("./death-check");
@@ -117,22 +115,16 @@ class Dispatcher {
   stoppedAt = 0;
   maxDataBytes = Infinity;
   hasRecovery = false;
-  isOutdatedDataFatal = false;
-  /** Whether the nodes replicate `socket.data`. */
-  copiesData = false;
-  /** @type {Set<string>} the optional parts of the protocol that the node has */
-  features = new Set();
-  dropsSecondWrites = false;
+  /** Whether `fetch` can tell the node its timeout. Only a node with `cluster.stall_grace` uses that. */
+  hasFetchTimeout = false;
   /** @type {"dialling" | "serving" | "drained" | "released"} */
   state = "dialling";
   /** Whether the frame `release` was sent. From then on, other workers can have the sockets. */
   hasReleased = false;
-  /** @type {string | undefined} why this worker has refused the node */
-  objection;
   /** @type {string | undefined} how the cluster knows this link */
   linkId;
-  /** @type {number | undefined} after this silence, the cluster declares the link's node dead */
-  deadAfterMs;
+  /** After this silence, the cluster declares the link's node dead. */
+  deadAfterMs = 0;
   /** @type {string | null} */
   placement = null;
   /** By the last frame `lease` or `connect`. */
@@ -152,7 +144,7 @@ class Dispatcher {
   #unswept;
   /** @type {NodeJS.Timeout | undefined} */
   #sweeps;
-  /** @type {string[] | undefined} what the node was told last, unless it is too old for that */
+  /** @type {string[]} what the node was told last */
   #namespaces;
   #hello;
   /** @type {AbortController | undefined} ends the search for the next node, after `move` */
@@ -201,10 +193,6 @@ class Dispatcher {
     this.link = new Link(ws, { ...this.#hello, ...lostLink, preferred: worker.prefers(url) }, this);
   }
 
-  get behaviours() {
-    return this.worker.behaviours;
-  }
-
   /** @returns {import("./request").LocalEnd} */
   get localEnd() {
     return { server: this.worker.server.httpServer, address: this.link.localAddress };
@@ -228,7 +216,6 @@ class Dispatcher {
 
   /** @param {any[]} frame */
   receive(frame) {
-    if (this.objection) return;
     if (!this.link.isOpen && this.#skipsAfterClose(frame)) return;
     if (frame[0] === "connect") return this.#receiveConnect(new Connect(frame));
     const connection = this.#connectionOf(frame);
@@ -249,7 +236,6 @@ class Dispatcher {
     if (this.worker.options.handover !== "seamless") return false;
     const connection = this.#connectionOf(frame);
     if (connection?.details.remote) return true;
-    if (!this.behaviours.has("backlog_ends_with_link")) return false;
     if (connection && frame[0] === "event") this.#skippedEvents += 1;
     return REPEATED_FRAMES.has(frame[0]);
   }
@@ -278,19 +264,14 @@ class Dispatcher {
   }
 
   /**
-   * Selects the frames that still run after the link has failed. Each client's node gives its events to the next
-   * worker. But the node of this link may be dead, and then no other worker gets the events of its clients.
+   * Drops the frames that still wait when the link has failed. Each client's node gives its events to the next worker.
+   * But the node of this link may be dead, and then the events of its own clients are lost.
    * @param {any[][]} backlog
-   * @param {boolean} hasLostLease
    */
-  salvage(backlog, hasLostLease) {
+  dropBacklog(backlog) {
     for (const frame of backlog) if (frame[0] === "resumed") this.receive(frame);
-    const local = backlog.filter(
-      ([kind, s]) => SOCKET_FRAMES[kind] && this.handles.get(s)?.connection.details.remote === false,
-    );
-    if (!hasLostLease && !this.behaviours.has("backlog_ends_with_link")) return local;
-    this.#skippedEvents += local.filter(([kind]) => kind === "event").length;
-    return [];
+    for (const [kind, s] of backlog)
+      if (kind === "event" && this.handles.get(s)?.connection.details.remote === false) this.#skippedEvents += 1;
   }
 
   /**
@@ -327,17 +308,12 @@ class Dispatcher {
     this.linkId = welcome.link;
     this.deadAfterMs = welcome.dead_after_ms;
     this.#incarnation = welcome.incarnation;
-    this.features = new Set(welcome.features);
+    this.hasFetchTimeout = welcome.features.includes("fetch_timeout");
     this.maxDataBytes = welcome.max_data_bytes;
-    this.hasRecovery = Boolean(welcome.settings?.recovery || recoverySetting(welcome.settings));
-    this.isOutdatedDataFatal = nodeHas(welcome, "unsaved_data_ends_socket");
-    this.copiesData = this.features.has("data_copies");
-    if (!this.features.has("namespaces")) this.#namespaces = undefined;
+    this.hasRecovery = hasRecovery(welcome.settings);
     this.placement = welcome.placement ?? null;
-    this.worker.engine.keptRequests.outlast(welcome.settings?.["socketio.connect_timeout"]);
-    const behaviours = (this.worker.behaviours = selectBehaviours(welcome));
-    this.dropsSecondWrites = this.worker.options.handover === "seamless" && behaviours.has("handover_drops_writes");
-    this.link.configure(welcome, behaviours.has("worker_lease"));
+    this.worker.engine.keptRequests.outlast(welcome.settings["socketio.connect_timeout"]);
+    this.link.configure(welcome);
   }
 
   /**
@@ -391,12 +367,6 @@ class Dispatcher {
   /** @type {Record<string, (frame: any[]) => void>} */
   #otherFrames = {
     welcome: ([, welcome]) => {
-      const couldRecover = this.worker.options.keepsAdapter && !welcome.features?.includes("kept_adapter");
-      const recovery = couldRecover && recoverySetting(welcome.settings);
-      if (recovery) {
-        this.objection = `FLOTILLA_ADAPTER=keep does not work with ${recovery} of the node at ${this.url.host}: a client would recover without the packets of old servers. Remove that setting until the move is complete`;
-        return this.link.fail({ reason: this.objection });
-      }
       this.state = "serving";
       this.#sweeps ??= setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
       this.#configure(welcome);
@@ -527,9 +497,8 @@ class Dispatcher {
     if (args[0] === PROBE_EVENT) return answer(true);
     if (args[0] === ACTIVE_EVENT) return answer(this.worker.standby.answer());
     if (namespace) namespace._onServerSideEmit(q === 0 ? args : [...args, answer]);
-    // As with Redis, a process without this dynamic namespace does not count. Released askers misread this answer.
-    else if (q !== 0 && this.worker.behaviours.has("missing_namespace_is_skipped"))
-      this.link.send("server_answer", q, []);
+    // As with Redis, a process without this dynamic namespace does not count.
+    else if (q !== 0) this.link.send("server_answer", q, []);
   }
 
   /**
@@ -544,13 +513,7 @@ class Dispatcher {
 
   #reportNamespaces() {
     const namespaces = namespacesOf(this.worker.server);
-    if (this.#namespaces && String(namespaces) !== String(this.#namespaces))
-      this.link.send("namespaces", (this.#namespaces = namespaces));
-  }
-
-  requireSessions() {
-    if (!this.features.has("sessions"))
-      throw new Error(`The node at ${this.url.host} has no sessions for workers. ${SESSIONS_FIX}`);
+    if (String(namespaces) !== String(this.#namespaces)) this.link.send("namespaces", (this.#namespaces = namespaces));
   }
 
   /** Writes the frames that belong behind the effects of a message. */
@@ -598,9 +561,7 @@ class Dispatcher {
       const { isExiting, isStopped, options } = this.worker;
       const isReleased = this.link.isOpen && this.state === "released" && !this.#isNodeStopping;
       // With placement, this worker's memory is stale now. With a kept adapter, that adapter carries the calls.
-      const mayLinger = isReleased && isExiting && isStopped && !this.placement && !options.keepsAdapter;
-      if (mayLinger && (this.behaviours.has("heard_until_exit") || this.streams.observables > 0))
-        return this.link.linger();
+      if (isReleased && isExiting && isStopped && !this.placement && !options.keepsAdapter) return this.link.linger();
       this.streams.reportObservables();
       return this.link.close();
     }));
@@ -659,7 +620,7 @@ class Dispatcher {
     await this.#until(isQuiet, timeLeft - RELEASE_WAIT_MS);
     if (this.worker.isStopped) await this.#until(() => this.worker.standby.openRequests === 0, PASS_ON_WAIT_MS);
     cutHandlers.note(this.handles.values());
-    cutHandlers.report(this.worker.behaviours.has("cut_handler_closes"));
+    cutHandlers.report();
   }
 
   /**
@@ -741,7 +702,7 @@ class Dispatcher {
   /** @param {(connection: Connection) => boolean} livesOn whether another worker takes the connection over */
   #endConnections(livesOn) {
     this.#hasLetGo = true;
-    const guard = guarded(!this.worker.isStopped && this.behaviours.has("disconnect_in_surviving_worker"));
+    const guard = guarded(!this.worker.isStopped);
     for (const [c, connection] of this.#connections) {
       const isHandedOver = livesOn(connection);
       if (isHandedOver) for (const handle of connection.handles) guard(() => end(handle, Cause.HANDED_OVER));

@@ -18,9 +18,8 @@ const MAX_DETAIL_CHARS = 200;
  * @param {unknown} event its name
  * @param {any} [error] whatever the application has thrown
  */
-function reportDropped({ features, link }, s, cause, event, error) {
+function reportDropped({ link }, s, cause, event, error) {
   const isConnection = cause === "handler_failed" && event === CONNECT_EVENT;
-  if (!features.has(isConnection ? "connect_reports" : "reports")) return;
   const message = typeof error === "string" ? error : error?.message;
   const detail = typeof message === "string" ? message.slice(0, MAX_DETAIL_CHARS).toWellFormed() : null;
   const name = String(event).slice(0, MAX_NAME_CHARS).toWellFormed();

@@ -17,7 +17,7 @@ const {
 const { end, unfinishedDisconnect } = require("./life-cycle");
 const { RequestSocket, createRequest } = require("./request");
 const { HandshakeResponse, warnOfFailedEnd } = require("./response");
-const { ConstantTransport, Transport } = require("./transport");
+const { Transport } = require("./transport");
 const { warnOfIgnored, warnOfSilentEvent, warnOnce } = require("./warnings");
 
 /** @import { IncomingMessage, ServerResponse } from "node:http" */
@@ -84,8 +84,6 @@ class Engine extends EventEmitter {
   middlewares = [];
   /** @type {import("engine.io").ServerOptions & { path?: string }} */
   opts = {};
-  /** Whether a middleware that fails refuses the client, as in 0.1.2. */
-  isFailureFinal = false;
   /** @type {Set<string>} the clients for which a middleware has failed, by `clientKey` */
   #failedClients = new Set();
   keptRequests = new KeptRequests();
@@ -158,7 +156,7 @@ class Engine extends EventEmitter {
   /**
    * Only a refused handshake gives a client both a `connect_error` and a retry, as on npm's server. So the middlewares
    * also run here, but only for a client for which they have failed: they may use up a ticket.
-   * @param {RequestDetails & { id?: string }} details
+   * @param {RequestDetails & { id: string }} details
    * @param {import("./request").LocalEnd} local
    * @param {(verdict: string | null | { keeps_request: true }) => void} decide
    */
@@ -175,7 +173,8 @@ class Engine extends EventEmitter {
       if (!isAllowed) return decide(String(message ?? "Forbidden"));
       if (!hasChanged()) return decide(null);
       const addedKeys = Reflect.ownKeys(request).filter((key) => !ownKeys.includes(key));
-      decide(this.keptRequests.keep(details.id, { request, addedKeys, input }) ? { keeps_request: true } : null);
+      this.keptRequests.keep(details.id, { request, addedKeys, input });
+      decide({ keeps_request: true });
     });
   }
 
@@ -190,7 +189,6 @@ class Engine extends EventEmitter {
     const outcome =
       middlewares.length === 0 ? "admitted" : await this.#runMiddlewares(middlewares, request, endsResponse);
     if (outcome !== "failed") return outcome;
-    if (this.isFailureFinal) return "refused";
     const [first] = this.#failedClients.add(clientKey(details));
     if (this.#failedClients.size > MAX_FAILED_CLIENTS) this.#failedClients.delete(first);
     return outcome;
@@ -281,8 +279,8 @@ class Connection extends EventEmitter {
     this.id = details.id;
     this.protocol = details.protocol;
     this.remoteAddress = details.address;
-    /** @type {Transport | ConstantTransport} */
-    this.transport = this.#createTransport(details.transport);
+    /** @type {Transport} */
+    this.transport = new Transport(this, details.transport);
     const kept = details.request_id === undefined ? undefined : engine.keptRequests.take(details.request_id);
     const close = () => this.close();
     if (kept) RequestSocket.attach(kept.request.socket, close);
@@ -291,8 +289,7 @@ class Connection extends EventEmitter {
     this.request = kept?.request ?? createRequest(details, { ...dispatcher.localEnd, close });
     engine.clients[this.id] = this;
     engine.clientsCount += 1;
-    const endsResponse = isNew && dispatcher.behaviours.has("handshake_response_ends");
-    const admit = () => engine.admit(this.request, details, endsResponse);
+    const admit = () => engine.admit(this.request, details, isNew);
     // The middlewares do not run for a connection that closes, because they may use up a ticket.
     if (this.#lacksCheckedRequest && repeatsLostCheck) this.#admission = Promise.resolve("failed");
     else this.#admission = kept && engine.middlewares.length > 0 ? withoutAddedKeys(kept, admit) : admit();
@@ -310,10 +307,7 @@ class Connection extends EventEmitter {
     if (outcome === "failed") return handle.reconnect();
     if (outcome === "refused") return handle.refuse({ message: "Bad request" });
     if (handle.hasEnded) return;
-    if (this.#lacksCheckedRequest)
-      warnOfLostValues(
-        "this worker does not have that request, as with placement, a late first namespace or a seamless handover",
-      );
+    if (this.#lacksCheckedRequest) warnOfLostValues();
     handlesByAuth.set(auth, handle);
     // For protocol 3, Socket.IO would connect to "/" by itself and look for `auth` in the name. The node has done both.
     this.protocol = 4;
@@ -412,21 +406,14 @@ class Connection extends EventEmitter {
 
   emitDrain() {
     this.emit("drain");
-    if (!(this.transport instanceof Transport)) return;
     this.transport.emit("drain");
     this.transport.emit("ready");
   }
 
   /** @param {string} name */
-  #createTransport(name) {
-    const showsBacklog = this.#dispatcher.behaviours.has("transport_shows_backlog");
-    return showsBacklog ? new Transport(this, name) : new ConstantTransport(name);
-  }
-
-  /** @param {string} name */
   upgrade(name) {
     this.upgraded = true;
-    this.transport = this.#createTransport(name);
+    this.transport = new Transport(this, name);
     this.emit("upgrade", this.transport);
   }
 

@@ -75,11 +75,6 @@ class Fetches {
   #ask(target, calls) {
     const { link, questions } = this.#worker;
     if (!link) return this.#defer(target, calls);
-    try {
-      if (target.startsWith('["where"')) this.#worker.requireSessions();
-    } catch (error) {
-      return this.#reject(calls, error);
-    }
     /** @type {unknown[][]} */
     const parts = [];
     const hasMoved = link.watchTransfers();
@@ -105,7 +100,7 @@ class Fetches {
    */
   #timeLeft(calls) {
     const endsAt = calls.reduce((earliest, call) => Math.min(earliest, call.endsAt), Infinity);
-    if (!Number.isFinite(endsAt) || !this.#worker.dispatcher?.features.has("fetch_timeout")) return "";
+    if (!Number.isFinite(endsAt) || !this.#worker.dispatcher?.hasFetchTimeout) return "";
     return `,${Math.max(0, Math.floor(endsAt - performance.now()))}`;
   }
 

@@ -9,7 +9,7 @@ const { PacketType } = require("./engine");
 const { Cause, Origin, Phase, dropsLateEmit, end, enter, gate } = require("./life-cycle");
 const { encode, payloadBytes } = require("./payload");
 const { PendingAcks } = require("./pending-acks");
-const { SavedData, adviseCopies, takeNotes } = require("./saved-data");
+const { SavedData, takeNotes } = require("./saved-data");
 const { SessionCopy } = require("./session-copy");
 const { applyChanges } = require("./session-values");
 const { CacheLookup } = require("./shared-collections");
@@ -23,12 +23,9 @@ const { atMost } = require("./timers");
  */
 const wholeMilliseconds = (timeout) => (timeout >= 1 && timeout < 2 ** 31 ? Math.ceil(timeout) : 1);
 
-/**
- * @param {Flags} flags
- * @param {ReadonlySet<string>} [features] of the node. Without `direct`, the emit has the delivery of its namespace
- */
-const flagBits = ({ volatile, compress, direct }, features) =>
-  (volatile ? 1 : 0) | (compress === false ? 2 : 0) | (direct && features?.has("direct") ? 16 : 0);
+/** @param {Flags} flags */
+const flagBits = ({ volatile, compress, direct }) =>
+  (volatile ? 1 : 0) | (compress === false ? 2 : 0) | (direct ? 16 : 0);
 
 /** The flag of `send` for an emit of the middleware at a recovery. It also reaches a client that is then refused. */
 const FROM_CHECK = 32;
@@ -133,7 +130,7 @@ class SocketHandle {
     if (this.origin !== Origin.NEW) return proceed();
     this.#proceed = keepContext(proceed);
     // At `accept`, the node proposes the socket together with its data.
-    if (this.#isDataUsed && this.dispatcher.copiesData) this.saveData();
+    if (this.#isDataUsed) this.saveData();
     this.accept();
   }
 
@@ -252,7 +249,7 @@ class SocketHandle {
         this.dispatcher.streams.noteEmit(this.number, link.step);
       const timeout = flags.timeout === undefined ? 0 : wholeMilliseconds(flags.timeout);
       const ask = this.#ask(packet.id, flags);
-      const bits = flagBits(flags, this.dispatcher.features) | (this.isInRecoveryCheck ? FROM_CHECK : 0);
+      const bits = flagBits(flags) | (this.isInRecoveryCheck ? FROM_CHECK : 0);
       const isWritten = link.write(`["send",${fields},${bits},${ask},${timeout}]`, attachments);
       if (!isWritten) this.dispatcher.questions.end(ask, false);
     }
@@ -367,7 +364,6 @@ class SocketHandle {
 
   /** @param {import("./session-values").Changes} changes */
   setSession(changes) {
-    this.dispatcher.requireSessions();
     const { values } = this.session;
     const isChange = () => !isDeepStrictEqual(values, applyChanges(values, changes));
     if (gate(this.worker, "session", this, isChange) === "drop") return;
@@ -420,16 +416,15 @@ class SocketHandle {
   /** @param {import("./shared-collections").Pass | undefined} pass */
   #save(pass) {
     if (this.hasEnded) return;
-    const { copiesData, hasRecovery, lagging, sharedCollections } = this.dispatcher;
+    const { lagging, sharedCollections } = this.dispatcher;
     const cache = new CacheLookup(sharedCollections, this.number, pass);
-    const json = this.#savedData.update(this.#data, copiesData, cache);
+    const json = this.#savedData.update(this.#data, cache);
     this.#hasChangedRooms = false;
     this.hasCachedData = cache.hasCached || this.#savedData.isOversized;
     if (cache.isLagging) lagging.add(this);
     if (!json) return;
     this.link.write(`["data",${this.number},${json}]`);
-    if (copiesData && this.#savedData.isOutdated) this.send("data_unsaved");
-    if (hasRecovery && !copiesData && !this.#savedData.isEmpty) adviseCopies();
+    if (this.#savedData.isOutdated) this.send("data_unsaved");
   }
 
   /** @param {boolean} close whether the connection ends, too */

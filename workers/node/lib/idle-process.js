@@ -24,8 +24,8 @@ const NOT_CHOSEN =
 const NOT_STARTED =
   "A Socket.IO server takes no clients of the cluster so far, because it has no HTTP server that listens. " +
   "That is right during a slow start. Does the application never listen? Call io.start() when its handlers are ready. " +
-  "For a job that only emits, FLOTILLA_ROLE=job ends this warning. Its calls arrive if it has FLOTILLA_PUSH_URL and " +
-  "FLOTILLA_COMPATIBILITY=0.1.7, or uses @flotilla/socket.io/emitter";
+  "For a job that only emits, FLOTILLA_ROLE=job ends this warning. Its calls arrive if it has FLOTILLA_PUSH_URL, " +
+  "or uses @flotilla/socket.io/emitter";
 
 /** @type {string | undefined} */
 let reason;

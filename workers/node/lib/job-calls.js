@@ -15,8 +15,7 @@ const LAST_ANSWER_MS = 500;
 const VOLATILE = 1;
 const CHANGES = { sockets_join: "join", sockets_leave: "leave", sockets_disconnect: "disconnect" };
 
-const NO_PUSH_FIX =
-  "In a job, set FLOTILLA_PUSH_URL and FLOTILLA_COMPATIBILITY=0.1.7, or use @flotilla/socket.io/emitter. Otherwise, await io.start()";
+const NO_PUSH_FIX = "In a job, set FLOTILLA_PUSH_URL, or use @flotilla/socket.io/emitter. Otherwise, await io.start()";
 const NO_START_FIX = "Await io.start() before the calls. In a job, use @flotilla/socket.io/emitter";
 const NEEDS_LINK_FIX = "Acks, fetchSockets() and serverSideEmit() need a worker, so await io.start() before them";
 const EARLY_EXIT_FIX = "Await io.close() before process.exit()";
@@ -75,7 +74,7 @@ class JobCalls {
   /** Whether calls go to the HTTP API now. */
   get isSending() {
     if (this.#hasStarted || this.#worker.isStopped || this.#isExempt) return false;
-    return this.#worker.behaviours.has("job_uses_push") && variable("FLOTILLA_PUSH_URL") !== undefined;
+    return variable("FLOTILLA_PUSH_URL") !== undefined;
   }
 
   /**
@@ -154,8 +153,7 @@ class JobCalls {
   get #fix() {
     if (this.#unconfirmed > 0) return EARLY_EXIT_FIX;
     if (this.#isExempt) return NO_START_FIX;
-    const hasPush = this.#worker.behaviours.has("job_uses_push") && variable("FLOTILLA_PUSH_URL");
-    return hasPush ? (this.#failure ?? NEEDS_LINK_FIX) : NO_PUSH_FIX;
+    return variable("FLOTILLA_PUSH_URL") ? (this.#failure ?? NEEDS_LINK_FIX) : NO_PUSH_FIX;
   }
 }
 

@@ -20,11 +20,11 @@ const DEFAULT_CONNECT_TIMEOUT_MS = 45_000;
 const AGE_MARGIN_MS = 15_000;
 const EXPIRY_INTERVAL_MS = 5000;
 
-/** @param {string} cause */
-function warnOfLostValues(cause) {
+function warnOfLostValues() {
   printOnce(
     "lost request",
-    `socket.request lacks the values that allowRequest has put on the request, because ${cause}. ` +
+    "socket.request lacks the values that allowRequest has put on the request, because this worker does not have that request, " +
+      "as with placement, a late first namespace or a seamless handover. " +
       "Set them in a middleware of io.engine.use, which runs in each worker that serves the connection",
   );
 }
@@ -116,19 +116,13 @@ class KeptRequests {
   }
 
   /**
-   * @param {string | undefined} id nothing from a node that cannot tell which connection the request belongs to
+   * @param {string} id
    * @param {KeptRequest} kept
-   * @returns {boolean} whether the request is kept
    */
   keep(id, kept) {
-    if (id === undefined) {
-      warnOfLostValues("a client's node is older than 0.1.10");
-      return false;
-    }
     this.#requests.set(id, { ...kept, keptAt: performance.now() });
     if (this.#requests.size > MAX_REQUESTS) this.#dropOldest();
     this.#scheduleExpiry();
-    return true;
   }
 
   /** Spares every second request, so that abandoned handshakes take longer to fill the reserve. */

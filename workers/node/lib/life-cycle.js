@@ -74,10 +74,9 @@ function gate(worker, effect, target, changes) {
  * @param {SocketHandle} handle
  * @param {Effect} effect
  */
-function reachesHandedOver({ link, observables, worker }, effect) {
-  const isHeard = link === worker.link || (observables > 0 && (effect === "emit" || effect === "ack"));
+function reachesHandedOver({ link, worker }, effect) {
   // Shutdown code disconnects its own sockets, which must not undo their handover.
-  if (link.isLingering && link.isOpen && isHeard && effect !== "disconnect") return true;
+  if (link.isLingering && link.isOpen && effect !== "disconnect") return true;
   if (worker.isStopped && !worker.link) worker.warnOfLostCall();
   else
     warnNow(
@@ -94,17 +93,13 @@ function reachesHandedOver({ link, observables, worker }, effect) {
 function dropsLateEmit({ cause, dispatcher, link, worker }) {
   const isHeard = cause === Cause.HANDED_OVER && link.isLingering && link === worker.link;
   if (!isHeard || performance.now() < dispatcher.stoppedAt + worker.options.drainTimeout) return false;
-  const isDropped = worker.behaviours.has("drain_ends_socket_emits");
-  const outcome = isDropped
-    ? "Such emits are dropped"
-    : 'The client may get each message twice; compatibility = "0.1.7" drops such emits';
   warnNow(
     "late emit",
-    `This stopped worker still emits on a socket that it has handed over, and FLOTILLA_WORKER_DRAIN_TIMEOUT has passed. ${outcome}. ` +
+    "This stopped worker still emits on a socket that it has handed over, and FLOTILLA_WORKER_DRAIN_TIMEOUT has passed. Such emits are dropped. " +
       "A stop runs no disconnect handler, so clear the socket's timers at SIGTERM, or call process.exit() after `await io.close()`. " +
       "For an emit that must arrive, use io.to(socket.id)",
   );
-  return isDropped;
+  return true;
 }
 
 /** @param {SocketHandle} handle */
@@ -121,23 +116,20 @@ const isInSecondRun = ({ origin, phase }) => origin === Origin.TAKEN_OVER && pha
 function isRepeated(effect, caller, target, changes) {
   const handle = target ?? caller;
   if (!handle || !isInSecondRun(handle)) return false;
-  const { dropsSecondWrites } = handle.dispatcher;
   const isChange = changes(handle);
   if (isChange === undefined) {
-    if (dropsSecondWrites && immediateCaller !== handle) warnOnce("second run: others", LATE_CHANGE);
-    return dropsSecondWrites && immediateCaller === handle;
+    if (immediateCaller !== handle) warnOnce("second run: others", LATE_CHANGE);
+    return immediateCaller === handle;
   }
   // Other code cannot find a socket that is in the middleware.
-  const isCertain = caller === handle || !handle.socket.connected;
-  if (isCertain && dropsSecondWrites) return true;
-  if (!isChange) return false;
-  const fix = dropsSecondWrites
-    ? "If the write comes from a callback of the connection handler, use await there, or skip the write if socket.recovered is true"
-    : 'Skip the write if socket.recovered is true, or set compatibility = "0.1.5", which drops it';
-  warnOnce(
-    `second run: ${effect} ${isCertain}`,
-    `After a seamless handover, ${isCertain ? "the second run of middleware or a connection handler" : "code outside the awaited connection handler"} has changed the ${effect} of a socket. That can restore what your backend has removed. ${fix}`,
-  );
+  if (caller === handle || !handle.socket.connected) return true;
+  if (isChange) {
+    warnOnce(
+      `second run: ${effect}`,
+      `After a seamless handover, code outside the awaited connection handler has changed the ${effect} of a socket. That can restore what your backend has removed. ` +
+        "If the write comes from a callback of the connection handler, use await there, or skip the write if socket.recovered is true",
+    );
+  }
   return false;
 }
 
@@ -207,8 +199,7 @@ function handOver(handle) {
     for (const listener of socket.rawListeners(event)) handle.extendPhase(listener.apply(socket, args));
   };
   try {
-    if (!worker.isStopped && worker.behaviours.has("disconnect_in_surviving_worker"))
-      runFor(handle, () => socket._onclose("handover"));
+    if (!worker.isStopped) runFor(handle, () => socket._onclose("handover"));
   } finally {
     delete socket.emitReserved;
     socket._forget();

@@ -21,9 +21,9 @@ const { NO_LISTENER } = require("./websocket");
 /** @import { WebSocketClient } from "./websocket" */
 /**
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, silence_ms?: number, max_message_bytes: number, max_data_bytes: number }} Limits
- * @typedef {Limits & { node: string, link?: string, dead_after_ms?: number, incarnation?: string | null, arrival?: string, port: number, tls: boolean, path: string, proxy_secret?: string, settings?: Record<string, unknown>, features?: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
+ * @typedef {Limits & { node: string, link: string, dead_after_ms: number, incarnation?: string | null, arrival?: string, port: number, tls: boolean, path: string, proxy_secret: string, settings: Record<string, unknown>, features: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
  * @typedef {import("./websocket").Failure} Failure
- * @typedef {{ receive(frame: any[]): void, isUrgent(frame: any[]): boolean, salvage(backlog: any[][], hasLostLease: boolean): any[][], finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
+ * @typedef {{ receive(frame: any[]): void, isUrgent(frame: any[]): boolean, dropBacklog(backlog: any[][]): void, finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
  */
 
 const CLOSE_TIMEOUT_MS = 5000;
@@ -70,9 +70,7 @@ class Link {
   /** @type {(failure: Failure) => void} */
   #resolveClosed = () => {};
   #resolveFinished = this.#resolveClosed;
-  #hasLostLease = false;
   #lease = new Lease(() => {
-    this.#hasLostLease = true;
     const reason = "it has not renewed the lease, so this worker has given up its placement keys";
     this.#ws.fail({ reason, isStall: true });
   });
@@ -211,12 +209,8 @@ class Link {
     return () => last !== (last = read());
   }
 
-  /**
-   * @param {Welcome} welcome
-   * @param {boolean} obeysLease
-   */
-  configure(welcome, obeysLease) {
-    if (!obeysLease) this.#lease.cancel();
+  /** @param {Welcome} welcome */
+  configure(welcome) {
     this.#maxBytes = welcome.max_message_bytes - ENVELOPE_BYTES;
     clearTimeout(this.#welcomeTimer);
     this.#heartbeat?.stop();
@@ -311,7 +305,8 @@ class Link {
   #beginSlice() {
     this.#isSliceScheduled = false;
     const backlog = this.#inbox.slice(this.#position);
-    this.#inbox = this.isOpen ? backlog : this.#receiver.salvage(backlog, this.#hasLostLease);
+    if (!this.isOpen) this.#receiver.dropBacklog(backlog);
+    this.#inbox = this.isOpen ? backlog : [];
     this.#position = 0;
     this.#slices += 1;
     this.readAt = performance.now();

@@ -20,13 +20,12 @@ function lostLinkOf(id, { isReset, status }) {
 
 /**
  * @param {Failure} failure
- * @param {number | undefined} deadAfterMs nodes up to 0.1.10 do not tell it
+ * @param {number} deadAfterMs
  * @returns {string} the end of the warning, which is empty unless the node has stalled
  */
 function stallNote({ isStall, reason }, deadAfterMs) {
   if (!isStall && !STALLED_NODE.test(reason)) return "";
-  const limit = deadAfterMs ? `about ${deadAfterMs / 1000} s` : "cluster.lease";
-  return `. If that node has stalled for more than ${limit}, the broadcasts that it got meanwhile can be lost`;
+  return `. If that node has stalled for more than about ${deadAfterMs / 1000} s, the broadcasts that it got meanwhile can be lost`;
 }
 
 module.exports = { lostLinkOf, stallNote };

@@ -20,11 +20,9 @@ const HAS_EMPTY_LIST = Symbol("has an empty list of rooms");
  * @param {number} timeoutMs
  * @returns {Promise<RoomMember[] | undefined>} nothing if no answer has come
  */
-function askOnce({ link, questions, presence }, target, timeoutMs) {
+function askOnce({ link, questions }, target, timeoutMs) {
   return new Promise((resolve, reject) => {
     if (!link) return resolve(undefined);
-    if (!presence.isOffered)
-      return reject(failure("members: the linked node has no presence. Upgrade all nodes", "Upgrading"));
     const ask = questions.ask(
       {
         answer: ([members]) => resolve(members),

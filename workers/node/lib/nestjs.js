@@ -92,7 +92,7 @@ function hookController(controller) {
         const handle = handleOf(args[0]);
         if (!handle) return run();
         const result = handle.call(hook === "handleConnection" ? () => reportFailure(handle, run) : run, undefined, []);
-        if (handle.worker.behaviours.has("all_nest_hooks_awaited")) handle.extendPhase(result);
+        handle.extendPhase(result);
         return result;
       };
       return subscribe.call(this, isHook ? followed : { [hook]: followed }, ...rest);

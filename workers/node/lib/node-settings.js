@@ -122,9 +122,7 @@ function recoveryKeys(namespaces, settings) {
   // No client can enter a namespace with a comma in its name.
   for (const namespace of namespaces.filter((name) => !name.includes(","))) {
     const own = `namespaces.${JSON.stringify(namespace)}.recovery`;
-    if (settings.recovery === undefined) {
-      if (namespace !== "*") keys.add(own);
-    } else if (!settings.recovery_exceptions.includes(namespace)) keys.add("recovery");
+    if (!settings.recovery_exceptions?.includes(namespace)) keys.add("recovery");
     // Otherwise the namespace has direct delivery.
     else if (settings[own]) keys.add(own);
   }
@@ -177,11 +175,10 @@ function differingSettings(options, namespaces, settings) {
 }
 
 /**
+ * Whether any namespace has recovery.
  * @param {Table} settings of a node
- * @returns {string | undefined} the key of a setting that enables recovery
  */
-const recoverySetting = (settings = {}) =>
-  Object.keys(settings).find((key) => key.endsWith(".recovery") && settings[key]);
+const hasRecovery = (settings) => Object.keys(settings).some((key) => /(^|\.)recovery$/.test(key) && settings[key]);
 
 /** @param {Table} options of Socket.IO */
 function warnOfIgnoredOptions(options) {
@@ -193,4 +190,4 @@ function warnOfIgnoredOptions(options) {
   if (isDerived || !values.parserName(options.parser)) warnOnce("parser", OWN_PARSER);
 }
 
-module.exports = { differingSettings, recoverySetting, warnOfIgnoredOptions };
+module.exports = { differingSettings, hasRecovery, warnOfIgnoredOptions };

@@ -3,14 +3,12 @@
 
 const { readFileSync } = require("node:fs");
 const { hostname } = require("node:os");
-const { selectBehaviours } = require("./compatibility");
+const { checkCompatibility } = require("./compatibility");
 
 const WORKERS_PATH = "/v1/workers";
 const URL_FIX =
   "Set FLOTILLA_URL (or the option flotilla.url) to the gateway.address of one or more nodes, such as ws://10.0.0.1:6001,ws://10.0.0.2:6001";
 const KEY_FIX = "Set FLOTILLA_KEY (or the option flotilla.key) to one of the gateway.keys of the nodes";
-
-const SESSIONS_FIX = "Upgrade all nodes to 0.1.2 or later";
 
 /** `register` changes these. */
 const defaults = { handover: "seamless", application: () => "" };
@@ -123,7 +121,7 @@ function readOptions(options) {
     throw new Error("Set FLOTILLA_WORKER_URL (or the option flotilla.workerUrl) to a URL such as http://10.0.0.1:3000");
   if (!Array.isArray(localPaths) || !localPaths.every((path) => String(path).startsWith("/")))
     throw new Error("Set FLOTILLA_LOCAL_PATHS (or the option flotilla.localPaths) to paths such as /healthz,/metrics");
-  selectBehaviours(); // Refuses a wrong value at the start.
+  checkCompatibility();
   const hasUrl = String(url) !== "" || process.env.NODE_ENV === "production";
   return {
     /** Empty if there is no cluster, outside of production. */
@@ -147,7 +145,6 @@ function readOptions(options) {
 
 module.exports = {
   KEY_FIX,
-  SESSIONS_FIX,
   URL_FIX,
   WORKERS_PATH,
   defaults,

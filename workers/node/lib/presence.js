@@ -30,11 +30,6 @@ class Presence {
   #isRunning = false;
   #hasWarned = false;
 
-  /** Whether the node of the last link knows the frames of presence. */
-  get isOffered() {
-    return Boolean(this.#welcome?.features?.includes("presence"));
-  }
-
   /** @param {Handler} handler */
   setHandler(handler) {
     this.#handler = handler;
@@ -50,8 +45,7 @@ class Presence {
   #checkNode() {
     if (this.#hasWarned || !this.#handler || !this.#welcome || this.#welcome.presence) return;
     this.#hasWarned = true;
-    const upgrade = this.isOffered ? "" : "a newer version and ";
-    warn(`The handler of onPresence gets no events until all nodes have ${upgrade}presence.notify = "application"`);
+    warn('The handler of onPresence gets no events until all nodes have presence.notify = "application"');
   }
 
   /**

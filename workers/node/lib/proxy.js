@@ -9,7 +9,7 @@ const { clearInterval, setInterval, setTimeout } = require("./timers");
 /** @import { Duplex } from "node:stream" */
 /** @import { AttachOptions, ServerOptions } from "engine.io" */
 
-/** @typedef {{ node: URL, path: string, secret?: string }} ClientAddress where a node serves clients. `path` has no slash at its end */
+/** @typedef {{ node: URL, path: string, secret: string }} ClientAddress where a node serves clients. `path` has no slash at its end */
 /** @typedef {{ server: URL, path: string, secret?: string }} Target */
 /** @typedef {(request: any, response: any, next: (error?: unknown) => void) => void} Middleware */
 
@@ -169,13 +169,6 @@ function destroyAfterGrace(streams) {
 function endKeepAlive(client) {
   if (client instanceof http.ServerResponse) client.shouldKeepAlive = false;
 }
-
-/**
- * `close(callback)` and `events.once` add such a listener. An older program that does not wait may still emit to the
- * proxied clients before it exits.
- * @param {http.Server} server
- */
-const isCloseAwaited = (server) => server.rawListeners("close").some((listener) => "listener" in listener);
 
 class ClientProxy {
   /** @type {Set<Duplex | http.ServerResponse>} */
@@ -341,10 +334,7 @@ class ClientProxy {
       if (!needsChecks) this.#closeChecks = void clearInterval(this.#closeChecks);
       // Until the handover ends, the worker's own clients may need these connections.
       if (!needsChecks || (isStarted && engine.clientsCount > 0)) return;
-      const endsAlways = this.#worker.behaviours.has("close_ends_proxied_clients");
-      /** @param {http.Server} server */
-      const mustEnd = (server) => !server.listening && (endsAlways || isCloseAwaited(server));
-      const clients = [...this.#lasting].filter(([, server]) => mustEnd(server)).map(([client]) => client);
+      const clients = [...this.#lasting].filter(([, server]) => !server.listening).map(([client]) => client);
       for (const client of clients) {
         this.#lasting.delete(client);
         endKeepAlive(client);

@@ -4,6 +4,7 @@
 const { randomInt, randomUUID } = require("node:crypto");
 const http = require("node:http");
 const https = require("node:https");
+const { checkCompatibility } = require("./compatibility");
 const { tlsOfEnvironment, variable } = require("./options");
 const { clearTimeout, delay, performance, setTimeout } = require("./timers");
 const { warn, warnOnce } = require("./warnings");
@@ -96,6 +97,7 @@ class PushClient {
 
   /** @param {import("../emitter").EmitterOptions} options */
   constructor(options) {
+    checkCompatibility();
     const {
       url = variable("FLOTILLA_PUSH_URL") ?? "",
       key = variable("FLOTILLA_PUSH_KEY"),
@@ -147,9 +149,8 @@ class PushClient {
       const error = await this.#attempt(name, headers, body, signal);
       mayHaveHappened ||= error?.happened === "unknown";
       if (error && mayHaveHappened) error.happened = "unknown";
-      const { status = 503, code } = error ?? { status: 200 };
-      // The caller goes on without a key after `Upgrading`.
-      if (!error || (status !== 429 && status < 500) || (code === "Upgrading" && isKeyed && !mayHaveHappened)) {
+      const status = error?.status ?? 503;
+      if (!error || (status !== 429 && status < 500)) {
         this.#failingSince = undefined;
         this.#failures = 0;
         return error;

@@ -15,11 +15,9 @@ const { performance } = require("./timers");
  */
 
 const MAX_BATCH_CALLS = 1000;
-/** Half of the default of `push.max_body_bytes` in 0.1.2. A batch that is too large for a node is split. */
+/** A batch that is too large for a node is split. */
 const MAX_BATCH_BYTES = 256 * 1024;
 const MAX_WAITING_BYTES = 128 * 1024 * 1024;
-/** How long the queue does without keys and batches after a node has said that the cluster cannot take them yet. */
-const UPGRADING_MS = 1000;
 /** Beyond this number, the queue forgets the oldest direct namespace. Its next emit then takes a second request. */
 const MAX_DIRECT_NAMESPACES = 10_000;
 /** With these, one call of a batch may be the cause. */
@@ -71,7 +69,6 @@ class PushQueue {
   #lastOutcome;
   /** @type {Set<string>} Emits in these namespaces do not go through the log, so they can have no key. */
   #directNamespaces = new Set();
-  #upgradingUntil = 0;
   #client;
   #reportsExit;
 
@@ -141,8 +138,7 @@ class PushQueue {
 
   /** @param {Call} call */
   #canHaveKey({ name, namespace, isVolatile }) {
-    const isDirect = isVolatile || (name === "emit" && this.#directNamespaces.has(namespace));
-    return !isDirect && performance.now() >= this.#upgradingUntil;
+    return !isVolatile && !(name === "emit" && this.#directNamespaces.has(namespace));
   }
 
   #takeBatch() {
@@ -171,10 +167,6 @@ class PushQueue {
     const error = await this.#client.post(name, body, isKeyed, last.calledAt);
     // Every node refuses a bad request, so an earlier attempt without an answer has not happened either.
     if (isKeyed && error && (error.happened === "no" || error.status === 400)) {
-      if (error.code === "Upgrading") {
-        this.#upgradingUntil = performance.now() + UPGRADING_MS;
-        return this.#send(calls);
-      }
       if (isBatch && STATUSES_OF_ONE_CALL.includes(error.status ?? 0)) return this.#sendHalves(calls);
       if (error.code === "NotReplicated" && name === "emit") {
         const [oldest] = this.#directNamespaces.add(last.namespace);

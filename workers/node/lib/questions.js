@@ -14,23 +14,6 @@ const ATTEMPT_MS = 30_000;
  */
 const failure = (message, code) => Object.assign(new Error(message), code && { code });
 
-/**
- * @param {Question} question
- * @param {number} count
- * @returns {Question} to be asked `count` times. `question` gets all answers, and ends with the last part
- */
-function inParts(question, count) {
-  let open = count;
-  let areComplete = true;
-  return {
-    answer: question.answer,
-    end(isComplete) {
-      areComplete &&= isComplete;
-      if (--open === 0) question.end?.(areComplete);
-    },
-  };
-}
-
 class Questions {
   /** @type {Map<number, Question & { timer?: NodeJS.Timeout }>} */
   #open = new Map();
@@ -86,4 +69,4 @@ class Questions {
   }
 }
 
-module.exports = { ATTEMPT_MS, Questions, failure, inParts };
+module.exports = { ATTEMPT_MS, Questions, failure };

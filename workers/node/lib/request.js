@@ -6,7 +6,7 @@ const { IncomingMessage } = require("node:http");
 const { isIPv6 } = require("node:net");
 
 /**
- * @typedef {{ url: string, method?: string, headers: Record<string, string>, address: string, port?: number, secure?: boolean, query?: object }} RequestDetails
+ * @typedef {{ url: string, method?: string, headers: Record<string, string>, address: string, port: number, secure?: boolean, query?: object }} RequestDetails
  * @typedef {{ server?: import("node:net").Server, address?: string, close?(): void }} LocalEnd the application's HTTP server, this worker's address, and the connection
  */
 
@@ -19,10 +19,10 @@ class RequestSocket extends EventEmitter {
   #close;
 
   /**
-   * @param {RequestDetails} details older nodes send no port
+   * @param {RequestDetails} details
    * @param {LocalEnd} local
    */
-  constructor({ address, port = 0, secure }, local) {
+  constructor({ address, port, secure }, local) {
     super();
     const bound = local.server?.address?.();
     this.remoteAddress = address;

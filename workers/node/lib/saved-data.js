@@ -1,10 +1,9 @@
 // The nodes' copy of `socket.data`, and the notes that this package keeps in it for other workers.
 "use strict";
 
-const { checkRoot, encodeField, fitTypes, lossRules, textOf } = require("./data-fields");
-const { mayHideChanges, savedField } = require("./older-data-rules");
-const { UNSAVABLE, isPlain, restoreTypes } = require("./typed-values");
-const { printWarning, warnOnce } = require("./warnings");
+const { checkRoot, encodeField, fitTypes, textOf } = require("./data-fields");
+const { isPlain, restoreTypes } = require("./typed-values");
+const { warnOnce } = require("./warnings");
 
 /** @import { Field } from "./data-fields" */
 /** @import { CacheLookup } from "./shared-collections" */
@@ -12,8 +11,6 @@ const { printWarning, warnOnce } = require("./warnings");
 const NOTES_KEY = "$flotilla";
 /** The bytes that the note `types` needs besides its items, if it is the only note. */
 const TYPES_BYTES = `"${NOTES_KEY}":{"types":[]},`.length;
-/** Without a copy, a node keeps no larger data for a recovery, whatever `gateway.max_data_bytes` allows. */
-const MAX_UNCOPIED_BYTES = 16_384;
 
 /**
  * @typedef {object} Notes
@@ -34,17 +31,6 @@ function takeNotes(data) {
   return notes;
 }
 
-let hasAdvised = false;
-
-/** For nodes that have recovery, but keep no copies of `socket.data`. */
-function adviseCopies() {
-  if (hasAdvised) return;
-  hasAdvised = true;
-  printWarning(
-    'If a node crashes, its clients recover without socket.data. To keep it, set compatibility = "0.1.8" on the nodes',
-  );
-}
-
 class SavedData {
   /** Whether the last `update` has found data that cannot be saved. */
   isOutdated = false;
@@ -52,8 +38,6 @@ class SavedData {
   #text;
   /** The note `types` for that text as JSON, or "". */
   #types;
-  /** @type {Map<string, Field | undefined> | undefined} the last values of unsavable keys */
-  #keptFields;
   /** @type {Notes | undefined} all but `types` */
   #notes;
   #hasNewNotes = false;
@@ -77,10 +61,6 @@ class SavedData {
     restoreTypes(data, types);
   }
 
-  get isEmpty() {
-    return this.#text === "{}" && !this.isOutdated;
-  }
-
   /** @param {Notes} notes */
   addNotes(notes) {
     this.#notes = { ...this.#notes, ...notes };
@@ -89,11 +69,10 @@ class SavedData {
 
   /**
    * @param {unknown} data
-   * @param {boolean} [isCopied] whether the node must also learn of each change of `isOutdated`
    * @param {CacheLookup} [cache]
-   * @returns {string | undefined} the text for the node, if it has changed
+   * @returns {string | undefined} the text for the node, if it or `isOutdated` has changed
    */
-  update(data, isCopied = false, cache) {
+  update(data, cache) {
     if (this.isOversized && cache?.mayLag && !this.#hasNewNotes) {
       cache.isLagging = true;
       return undefined;
@@ -104,11 +83,11 @@ class SavedData {
     const oldTypes = this.#types;
     this.isOutdated = false;
     try {
-      this.#encode(data ?? {}, isCopied, cache);
+      this.#encode(data ?? {}, cache);
     } catch (error) {
       this.#keepLast("data: JSON", `Keep only JSON in it: ${error}`);
     }
-    const mustReport = this.#hasNewNotes || (isCopied && this.isOutdated !== wasOutdated);
+    const mustReport = this.#hasNewNotes || this.isOutdated !== wasOutdated;
     if (this.#text === oldText && this.#types === oldTypes && !mustReport) return undefined;
     this.#hasNewNotes = false;
     return this.#withNotes(this.#text, this.#types);
@@ -117,16 +96,14 @@ class SavedData {
   /**
    * Sets `#text` and `#types`, or else `isOutdated`.
    * @param {any} data
-   * @param {boolean} isCopied
    * @param {CacheLookup} [cache]
    */
-  #encode(data, isCopied, cache) {
+  #encode(data, cache) {
     const json = typeof data.toJSON === "function" ? data.toJSON("") : data;
     if (typeof json !== "object" || json === null || Array.isArray(json))
       return this.#keepLast("data: type", "It must be an object");
     const plain = json === data ? plainText(data, this.#needsTypes) : undefined;
     if (plain !== undefined) {
-      this.#keptFields = undefined;
       if (plain !== this.#text && !this.#fits(plain)) return;
       this.#text = plain;
       this.#types = "";
@@ -137,7 +114,7 @@ class SavedData {
     const text = textOf(fields);
     this.isOversized = !this.#fits(text);
     if (this.isOversized) return;
-    const fitted = this.#needsTypes ? this.#fitTypes(fields, text, isCopied) : { fields, types: "" };
+    const fitted = this.#needsTypes ? this.#fitTypes(fields, text) : { fields, types: "" };
     this.#text = fitted.fields === fields ? text : textOf(fitted.fields);
     this.#types = fitted.types;
   }
@@ -145,16 +122,10 @@ class SavedData {
   /**
    * @param {Field[]} fields
    * @param {string} text their JSON
-   * @param {boolean} isCopied
    */
-  #fitTypes(fields, text, isCopied) {
-    const { maxDataBytes, hasRecovery } = this.#rules;
+  #fitTypes(fields, text) {
     const bytes = Buffer.byteLength(this.#withNotes(text, ""));
-    // The types must not cost data that fits without them.
-    const isCapped = hasRecovery && !isCopied && bytes <= MAX_UNCOPIED_BYTES && maxDataBytes > MAX_UNCOPIED_BYTES;
-    const freeBytes = (isCapped ? MAX_UNCOPIED_BYTES : maxDataBytes) - bytes - TYPES_BYTES;
-    const limit = isCapped ? `16 KiB, the limit below compatibility = "0.1.8"` : "gateway.max_data_bytes";
-    return fitTypes(fields, freeBytes, this.#rules, limit);
+    return fitTypes(fields, this.#rules.maxDataBytes - bytes - TYPES_BYTES);
   }
 
   /**
@@ -162,30 +133,13 @@ class SavedData {
    * @param {CacheLookup} [cache]
    */
   #encodeFields(data, cache) {
-    const keptBefore = this.#keptFields;
-    this.#keptFields = undefined;
     const fields = [];
     for (const key of Object.keys(data)) {
       // A client's input must not pass for the notes of this package.
-      let field = key === NOTES_KEY ? undefined : encodeField(data, key, this.#rules, this.#needsTypes, cache);
-      if (field === UNSAVABLE)
-        field = lossRules(this.#rules).keepsLastValue ? this.#keepLastValue(data, key, keptBefore) : undefined;
+      const field = key === NOTES_KEY ? undefined : encodeField(data, key, this.#rules, this.#needsTypes, cache);
       if (field) fields.push(field);
     }
     return fields;
-  }
-
-  /**
-   * The older rule for a key that cannot be saved.
-   * @param {object} data
-   * @param {string} key
-   * @param {Map<string, Field | undefined> | undefined} keptBefore
-   */
-  #keepLastValue(data, key, keptBefore) {
-    const field = keptBefore?.has(key) ? keptBefore.get(key) : savedField(key, this.#text, this.#types);
-    (this.#keptFields ??= new Map()).set(key, field);
-    if (field && !this.#rules.isOutdatedDataFatal && mayHideChanges(field, data)) this.isOutdated = true;
-    return field;
   }
 
   /** @param {string} text */
@@ -257,4 +211,4 @@ function plainText(data, needsTypes) {
   }
 }
 
-module.exports = { NOTES_KEY, SavedData, adviseCopies, takeNotes };
+module.exports = { NOTES_KEY, SavedData, takeNotes };

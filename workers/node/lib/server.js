@@ -4,7 +4,7 @@
 const { ClusterAdapter } = require("./adapter");
 const { warnOfRedisMembers } = require("./adapter-members");
 const { mayBeInRequest, outsideRequests } = require("./async-context");
-const { DIRECT_OF_SERVER, workersByServer } = require("./direct");
+const { DIRECT_OF_NAMESPACE } = require("./direct");
 const { Connection, identityParser } = require("./engine");
 const { noteServer, noteStart } = require("./idle-process");
 const { KeptAdapter } = require("./kept-adapter");
@@ -21,6 +21,9 @@ const { Worker } = require("./worker");
 const OWN_ENGINE =
   "Clients of the engine in io.bind(engine) cannot connect, because the nodes hold the connections. " +
   "Call io.start() when the handlers are ready, and send the clients to the nodes: by their URL, or by a load balancer that sends /socket.io/ there";
+
+/** @type {WeakMap<object, Worker>} by server, unless it runs without a cluster */
+const workersByServer = new WeakMap();
 
 let hasPrintedNotice = false;
 
@@ -159,15 +162,12 @@ class Server extends official.Server {
    */
   #followPrimary(worker) {
     const stopIfDisconnected = () => {
-      if (process.connected === false && worker.behaviours.has("sticky_child_stops"))
-        worker.stop().then(() => worker.proxy.close());
+      if (process.connected === false) worker.stop().then(() => worker.proxy.close());
     };
     process.once("disconnect", stopIfDisconnected);
-    setImmediate(async () => {
+    setImmediate(() => {
       stopIfDisconnected();
-      if (!worker.isStopped) await this.#startByItself("it has called setupWorker() of @socket.io/sticky");
-      // The first link brings the node's `compatibility`.
-      if (!worker.isStopped) stopIfDisconnected();
+      if (!worker.isStopped) this.#startByItself("it has called setupWorker() of @socket.io/sticky");
     });
   }
 
@@ -245,6 +245,6 @@ for (const option of ["connectTimeout", "path", "serveClient"]) {
   };
 }
 
-Object.defineProperty(Server.prototype, "direct", DIRECT_OF_SERVER);
+Object.defineProperty(Server.prototype, "direct", DIRECT_OF_NAMESPACE);
 
 module.exports = { Server };

@@ -239,7 +239,7 @@ function createSocket(namespace, client, auth) {
 /** @param {SocketHandle} handle whose `connection` handlers have started */
 async function followHandlers(handle) {
   // If this worker dies in the first run, the next worker must not drop the joins that are still missing.
-  const isNoted = handle.origin !== Origin.TAKEN_OVER && handle.dispatcher.dropsSecondWrites;
+  const isNoted = handle.origin !== Origin.TAKEN_OVER && handle.worker.options.handover === "seamless";
   const handlers = handle.phaseHandlers(HANDLER_WAIT_MS);
   if (handlers) {
     if (isNoted) handle.addNotes({ isConnecting: true });
@@ -257,31 +257,6 @@ async function followHandlers(handle) {
   handle.accept();
 }
 
-/**
- * Older middleware skips recovered sockets, to spare its database at a handover. It must not skip a required check.
- * @param {Socket} socket
- * @param {boolean} skipsMiddlewares the option of Socket.IO, with which middleware expects no recovered socket
- * @returns {() => void} shows the recovery. Middleware that has taken the socket for a new one may have replaced `data`,
- *   so its other keys return
- */
-function hideRecovery(socket, skipsMiddlewares) {
-  const restored = socket.data;
-  let isTakenForNew = skipsMiddlewares;
-  Object.defineProperty(socket, "recovered", {
-    get() {
-      isTakenForNew = true;
-      return false;
-    },
-    set() {},
-  });
-  return () => {
-    Object.defineProperty(socket, "recovered", { value: true, writable: true });
-    const { data } = socket;
-    if (!isTakenForNew || !Object.isExtensible(data) || data === restored) return;
-    for (const key of Object.keys(restored)) if (!(key in data)) data[key] = restored[key];
-  };
-}
-
 /** @param {any} namespace */
 function hookNamespace(namespace) {
   const { _doConnect, run, emitReserved } = Object.getPrototypeOf(namespace);
@@ -297,13 +272,9 @@ function hookNamespace(namespace) {
   namespace.run = (socket, proceed) => {
     const handle = handleOf(socket);
     socket.recovered = handle.recovered;
-    const hidesRecovery = handle.check === "required" && !handle.worker.behaviours.has("check_sees_recovered");
-    const skipsMiddlewares = Boolean(namespace.server._opts.connectionStateRecovery?.skipMiddlewares);
-    const reveal = hidesRecovery ? hideRecovery(socket, skipsMiddlewares) : undefined;
     const findChanges = namespace._fns.length > 0 ? watchHandshake(socket.handshake) : undefined;
     /** @param {Error | undefined} error */
     const decide = (error) => {
-      reveal?.();
       const handshake = error ? undefined : findChanges?.();
       if (handshake) handle.addNotes({ handshake });
       if (!error && !handle.hasEnded) socket._adoptId();

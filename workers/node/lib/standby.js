@@ -35,7 +35,7 @@ const PROCESS_PATHS = /^\/(healthz|metrics)\/?(\?|$)/;
 
 const NO_ACTIVE_WORKER = {
   kind: "no active worker",
-  reason: "no worker says that it is active. Check the nodes and the active worker, and upgrade workers of 0.1.2",
+  reason: "no worker says that it is active. Check the nodes and the active worker",
 };
 const SHARED_PORT = {
   kind: "shared port",
@@ -133,7 +133,6 @@ class Standby {
   }
 
   get #answersItself() {
-    if (!this.#worker.behaviours.has("standby_forwards")) return true;
     if (this.#isSingle === undefined)
       return !this.#worker.isStarted || performance.now() - this.#startedAt > FIRST_LINK_WAIT_MS;
     return !this.#isSingle || this.#worker.hasSingleKey;
@@ -195,13 +194,11 @@ class Standby {
 
   /**
    * @param {Obstacle} obstacle
-   * @returns {"here" | "nobody"}
+   * @returns {"here"}
    */
-  #fallBack(obstacle) {
-    const servesItself = obstacle === SHARED_PORT || this.#worker.behaviours.has("standby_serves_when_alone");
-    const outcome = servesItself ? "answers HTTP from its own memory" : "responds with 503";
-    warnOnce(obstacle.kind, `This standby ${outcome}, because ${obstacle.reason}`);
-    return servesItself ? "here" : "nobody";
+  #fallBack({ kind, reason }) {
+    warnOnce(kind, `This standby answers HTTP from its own memory, because ${reason}`);
+    return "here";
   }
 
   /**
@@ -240,8 +237,6 @@ class Standby {
   #withoutAnswer(began) {
     if (this.#answersItself) return "here";
     if (this.#isSingle === undefined) return undefined;
-    if (!this.#worker.behaviours.has("standby_serves_when_alone"))
-      return this.#worker.isStarted && performance.now() - began < ACTIVE_WAIT_MS ? undefined : "nobody";
     const waited = performance.now() - Math.min(began, this.#doubt());
     if (!this.#worker.isStarted) {
       // This worker has just handed over, and can no longer ask who has its clients.

@@ -92,21 +92,4 @@ class Transport extends EventEmitter {
   }
 }
 
-/** Older programs can depend on a transport that is always writable, and has no WebSocket. */
-class ConstantTransport {
-  /** @param {string} name */
-  constructor(name) {
-    this.name = name;
-    this.writable = true;
-  }
-
-  get socket() {
-    warnOnce(
-      "transport.socket",
-      'socket.conn.transport.socket is undefined. For its bufferedAmount, set compatibility = "0.1.5"',
-    );
-    return undefined;
-  }
-}
-
-module.exports = { ConstantTransport, Transport };
+module.exports = { Transport };

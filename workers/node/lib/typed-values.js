@@ -97,21 +97,18 @@ class Encoder {
   #bytesLeft;
   #isInCollection = false;
   #maxBytes;
-  #keepsEndedTimers;
   #cache;
 
   /**
    * @param {number} maxBytes of the notes
-   * @param {boolean} keepsEndedTimers whether a timer that is no longer circular returns as its fields
    * @param {import("./shared-collections").CacheLookup} [cache]
    * @param {Set<object>} [ancestors] of the value
    */
-  constructor(maxBytes, keepsEndedTimers, cache, ancestors = new Set()) {
+  constructor(maxBytes, cache, ancestors = new Set()) {
     this.#ancestors = ancestors;
     this.#maxBytes = maxBytes;
     this.#cache = cache;
     this.#bytesLeft = maxBytes;
-    this.#keepsEndedTimers = keepsEndedTimers;
   }
 
   /**
@@ -151,12 +148,11 @@ class Encoder {
     const className = classOf(value);
     const type = className && typeOf(value);
     if (type !== className) this.className ??= className;
-    if (type === "Timer" && !(value._destroyed && this.#keepsEndedTimers)) throw UNSAVABLE;
-    if (this.#ancestors.has(value)) throw UNSAVABLE;
+    if (type === "Timer" || this.#ancestors.has(value)) throw UNSAVABLE;
     if (type === "Set" || type === "Map") this.#collection(value, type);
     else if (type === "Date") this.#note(type, value.getTime());
     else if (type === "Buffer") this.#note(type);
-    if (type && type !== "Timer") return value;
+    if (type) return value;
 
     const json = typeof value.toJSON === "function" ? value.toJSON(String(key)) : value;
     if (typeof json !== "object" || json === null || isBoxedPrimitive(json)) return json;
@@ -199,7 +195,7 @@ class Encoder {
   #encodeItems(collection, type) {
     // A failure leaves entries behind. Inside another collection, it also ends that walk, so no copy is needed.
     const ancestors = this.#isInCollection ? this.#ancestors : new Set(this.#ancestors);
-    const inner = new Encoder(this.#maxBytes, this.#keepsEndedTimers, this.#cache, ancestors.add(collection));
+    const inner = new Encoder(this.#maxBytes, this.#cache, ancestors.add(collection));
     inner.#isInCollection = true;
     try {
       inner.#charge(collection.size);
@@ -261,21 +257,6 @@ function typeOf(value) {
 const isTimer = (value) => typeof value?.hasRef === "function" && "_destroyed" in value;
 
 /**
- * Before 0.1.9, a `Buffer` returned as its JSON. So programs may read `type` and `data`.
- * @param {number[]} bytes
- */
-function restoreBuffer(bytes) {
-  const hidden = { writable: true, configurable: true };
-  return Object.defineProperties(Buffer.from(bytes), {
-    type: { ...hidden, value: "Buffer" },
-    data: { ...hidden, value: bytes },
-  });
-}
-
-/** @param {EncodedNote} note whether JSON has nothing of its value */
-const isCollection = ({ type }) => type === "Set" || type === "Map" || type === MISSING;
-
-/**
  * Each returns nothing if the note does not fit the JSON at its place.
  * @type {Record<string, (json: any, contents: any) => unknown>}
  */
@@ -283,7 +264,7 @@ const RESTORERS = {
   Set: (_, items) => (Array.isArray(items) ? new Set(items) : undefined),
   Map: (_, pairs) => (Array.isArray(pairs) ? new Map(pairs) : undefined),
   Date: (_, time) => new Date(typeof time === "number" ? time : NaN),
-  Buffer: (json) => (Array.isArray(json?.data) ? restoreBuffer(json.data) : undefined),
+  Buffer: (json) => (Array.isArray(json?.data) ? Buffer.from(json.data) : undefined),
   BigInt: (_, digits) => (typeof digits === "string" ? BigInt(digits) : undefined),
   Number: (json, name) => (json === null && typeof name === "string" ? Number(name) : undefined),
 };
@@ -324,15 +305,4 @@ function restoreValue(json, [path, type, contents, notes]) {
   if (restored !== undefined) owner[key] = restored;
 }
 
-module.exports = {
-  Encoder,
-  MISSING,
-  UNSAVABLE,
-  classOf,
-  encodeNote,
-  isCollection,
-  isPlain,
-  isTimer,
-  joinNotes,
-  restoreTypes,
-};
+module.exports = { Encoder, MISSING, classOf, encodeNote, isPlain, joinNotes, restoreTypes };

@@ -13,7 +13,7 @@ const reported = new Set();
 const warn = (message, code) => process.emitWarning(message, { type: "FlotillaWarning", code });
 
 /**
- * For a set-up that released workers accept in silence, because some programs exit at a process warning.
+ * For a set-up that still works. This is no process warning, because some programs exit at a process warning.
  * @param {string} message
  */
 const printWarning = (message) => new Console(process.stderr).log("FlotillaWarning: %s", message);

@@ -1,20 +1,20 @@
 // Keeps one link to the cluster: dials the nodes in turn, and stores broadcasts while there is no link.
 "use strict";
 
+const { Console } = require("node:console");
 const { randomInt } = require("node:crypto");
 const { EventEmitter, once } = require("node:events");
 const { BacklogReports } = require("./backlog-reports");
-const { selectBehaviours } = require("./compatibility");
+const { warnOfOlderNode } = require("./compatibility");
 const { Dialer, NOT_NEEDED, urlsAfter } = require("./dialer");
 const { Dispatcher } = require("./dispatcher");
 const { Engine } = require("./engine");
 const { Fetches } = require("./fetches");
-const { reportLink, warnOfOlderNode } = require("./first-link");
 const { JobCalls } = require("./job-calls");
 const { frameBytes } = require("./link");
 const { lostLinkOf, stallNote } = require("./lost-link");
 const { differingSettings, warnOfIgnoredOptions } = require("./node-settings");
-const { KEY_FIX, SESSIONS_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
+const { KEY_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
 const { findPreferredUrl } = require("./preferred-node");
 const { Presence } = require("./presence");
@@ -77,9 +77,16 @@ function wouldMixClients(one, other) {
   return one.urls.some((url) => other.urls.some(({ href }) => href === url.href));
 }
 
+/**
+ * Writes to standard error, and not to the global console, which tests and loggers replace.
+ * @param {URL} url
+ * @param {import("./link").Welcome} welcome
+ */
+function reportLink({ host }, { node }) {
+  new Console(process.stderr).log("%s", `Flotilla: linked to the node ${node} at ${host}`);
+}
+
 class Worker {
-  /** By the last link. Before the first one, only the worker's own variable counts. */
-  behaviours = selectBehaviours();
   /** @type {ClientProxy} */
   proxy = new ClientProxy(this);
   engine = new Engine(this.proxy);
@@ -144,7 +151,6 @@ class Worker {
   /** @returns {import("./link").Link | undefined} the link, if it takes frames */
   get link() {
     const dispatcher = this.dispatcher;
-    if (dispatcher?.link.isLingering && !this.behaviours.has("heard_until_exit")) return undefined;
     return dispatcher?.link.isOpen && dispatcher.state !== "dialling" ? dispatcher.link : undefined;
   }
 
@@ -161,10 +167,8 @@ class Worker {
   /** Resolves at the first link, or at `stop`. Rejects if the nodes refuse the worker before that. */
   start() {
     if (!this.#run) {
-      if ([...workers].some((other) => !other.isStopped && wouldMixClients(this.options, other.options))) {
-        if (this.behaviours.has("one_server")) return (this.#refusal ??= Promise.reject(new Error(TWO_SERVERS)));
-        warnOnce("two servers", TWO_SERVERS);
-      }
+      if ([...workers].some((other) => !other.isStopped && wouldMixClients(this.options, other.options)))
+        return (this.#refusal ??= Promise.reject(new Error(TWO_SERVERS)));
       if (this.dispatcher?.link.isLingering) {
         this.dispatcher.link.close();
         this.#endCalls();
@@ -221,8 +225,6 @@ class Worker {
     if (!this.isExiting) reason = "its server was closed. Close the server after the last call";
     else if (this.dispatcher?.placement)
       reason = "with placement, its memory may be stale. Use @flotilla/socket.io/emitter for calls that must arrive";
-    else if (!this.behaviours.has("heard_until_exit"))
-      reason = 'it has handed its clients over. With compatibility = "0.1.6", such calls work until the exit';
     warnNow("lost call", `An emit, a change or a query of this stopped worker reaches nobody, because ${reason}`);
   }
 
@@ -273,11 +275,11 @@ class Worker {
         fallbacks.push(fallback);
         continue;
       }
-      const fault = dispatcher?.objection ?? misconfiguration(url, failure, this.options.application);
+      const fault = misconfiguration(url, failure, this.options.application);
       const isNewFault = fault !== undefined && !refusing.has(given);
       if (fault) refusing.add(given);
       else refusing.delete(given);
-      const isLasting = refusing.size === urls.length || failure.status === OTHER_APPLICATION || dispatcher?.objection;
+      const isLasting = refusing.size === urls.length || failure.status === OTHER_APPLICATION;
       if (isLasting && !this.#clientAddress) throw new Error(fault);
       if (isNewFault || (dispatcher?.state !== "released" && failures <= urls.length)) {
         this.#hasWarnedOfLink = true;
@@ -317,12 +319,10 @@ class Worker {
     if (!this.#clientAddress || this.#hasWarnedOfLink) reportLink(url, welcome);
     this.#hasWarnedOfLink = false;
     warnOfOlderNode(welcome);
-    const { port, tls, path } = welcome;
+    const { port, tls, path, proxy_secret: secret } = welcome;
     const node = new URL(this.options.clientUrl || `${tls ? "https" : "http"}://${url.hostname}:${port}`);
-    const secret = this.behaviours.has("original_forwarding_headers") ? welcome.proxy_secret : undefined;
     this.#clientAddress = { node, path: path.replace(/\/$/, ""), secret };
     this.#compareSettings(url, welcome);
-    this.engine.isFailureFinal = !this.behaviours.has("retry_after_middleware_failure");
     this.backlogReports.restart();
   }
 
@@ -345,14 +345,7 @@ class Worker {
     this.#backlogBytes = 0;
     const { isMuted } = this.standbyEmits;
     const backlog = this.#backlog.splice(0).filter(([frame]) => !isMuted || frame.startsWith('["server_emit"'));
-    const known = backlog.filter(
-      ([frame]) => this.dispatcher?.features.has("sessions") || !frame.startsWith('["where"'),
-    );
-    if (known.length < backlog.length)
-      warn(
-        `Calls with a session filter were dropped, because the node at ${this.dispatcher?.url.host} has no sessions for workers. ${SESSIONS_FIX}`,
-      );
-    for (const [frame, attachments] of known) this.write(frame, attachments);
+    for (const [frame, attachments] of backlog) this.write(frame, attachments);
   }
 
   /**
@@ -370,12 +363,11 @@ class Worker {
     const toml = differingSettings(this.givenOptions, [...named, ...dynamic], actual);
     if (toml === "" || toml === this.#reportedSettings) return;
     this.#reportedSettings = toml;
-    const finding = settings ? "differ from the settings of" : "need settings, which this version cannot check, on";
     // `flotilla dev` names the timeout of production. Its own is longer.
     const inForce = { ...actual, "gateway.worker_timeout": timeout_ms };
     const report = differingSettings(this.givenOptions, named, inForce) === "" ? printWarning : warn;
     report(
-      `Options of Socket.IO ${finding} the node at ${host}. Put this into the settings of all nodes:\n\n${toml}\n`,
+      `Options of Socket.IO differ from the settings of the node at ${host}. Put this into the settings of all nodes:\n\n${toml}\n`,
     );
   }
 
@@ -384,11 +376,6 @@ class Worker {
     if (!this.link && this.isStarted)
       await Promise.allSettled([once(this.#events, "linked", { signal: AbortSignal.timeout(LINK_WAIT_MS) })]);
     return this.link && this.isStarted ? this.#clientAddress : undefined;
-  }
-
-  /** Throws if the linked node knows no session filters. Without a link, `linked` makes that check later. */
-  requireSessions() {
-    if (this.link) this.dispatcher?.requireSessions();
   }
 
   /**
