@@ -8,7 +8,6 @@ import { setTimeout as delay } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 import { launch } from "../../../cluster-tests/js/lib/pages.mjs";
 import { FLOTILLA, Process, path, until } from "../../test/lib/cluster.mjs";
-import { COMPATIBILITY } from "../../test/lib/compatibility.mjs";
 
 const WIDE = { width: 1180, height: 760 };
 const PHONE = { width: 360, height: 700 };
@@ -39,7 +38,7 @@ async function untilEqual(what, read, expected) {
 }
 
 test("the chat stores and shows each message once, and its lists are exact", async (t) => {
-  const env = { PORT: "0", RESTART: "2", FLOTILLA_BIN: FLOTILLA, FLOTILLA_COMPATIBILITY: COMPATIBILITY ?? "" };
+  const env = { PORT: "0", RESTART: "2", FLOTILLA_BIN: FLOTILLA };
   const example = new Process(process.execPath, [path("client/example/run.mjs")], env);
   const last = (pattern) => [...example.output.matchAll(new RegExp(pattern, "g"))].at(-1)?.[1];
   const pidOf = (name) => Number(last(`${name} runs. Try: kill -9 (\\d+)`));

@@ -11,7 +11,6 @@ import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { createServer as createVite } from "vite";
-import { COMPATIBILITY } from "../../test/lib/compatibility.mjs";
 
 const { FLOTILLA_BIN = "flotilla", PORT = "3001", RESTART = "8", ...variables } = process.env;
 const inherited = Object.fromEntries(Object.entries(variables).filter(([name]) => !name.startsWith("FLOTILLA_")));
@@ -88,7 +87,6 @@ const secrets = {
 function runNode(node) {
   console.log(`${node.name} has the clients at ${node.clients}, and its status at http://${node.admin}/status`);
   return supervise(node.name, [FLOTILLA_BIN, "--config", here("flotilla.toml")], {
-    ...(COMPATIBILITY && { FLOTILLA_COMPATIBILITY: COMPATIBILITY }),
     FLOTILLA_NODE__NAME: node.name,
     FLOTILLA_DATA_DIR: join(directory, node.name),
     FLOTILLA_LISTEN__ADDRESS: node.clients,

@@ -14,14 +14,13 @@ const TOKEN_EVENT = "flotilla:token";
 const PROBE_AFTER_MS = 3000;
 const PROBE_TIMEOUT_MS = 5000;
 const DAY_MS = 86_400_000;
-/** The official client gives up after these refusals. The last two come only with an old `compatibility`. */
-const TEMPORARY_REFUSALS = ["TokenExpired", "TokenRevoked", "NoBackend", "TooManySessions"];
+/** The official client gives up after these refusals. */
+const TEMPORARY_REFUSALS = ["TokenExpired", "TokenRevoked"];
 /** How often the client replaces a first token that is no JWT, such as a maintenance page. */
 const FIRST_TOKEN_RETRIES = 5;
 /** Rooms that the page has left make no token grow beyond this many rooms, because its size is limited. */
 const MAX_KEPT_ROOMS = 50;
 
-/** Without `compatibility = "0.1.5"`, a node sends only `expires_in`. */
 interface TokenAck {
   expires_in?: number;
   user?: string;
@@ -54,8 +53,8 @@ export interface Connection {
   refresh(): void;
   close(): void;
   report(error: ClientError): void;
-  /** Makes one attempt, and never rejects. `isForNode`: the node handles the event, not the application. */
-  request(event: string, args: unknown[], isForNode: boolean): Promise<Outcome>;
+  /** Makes one attempt, and never rejects. */
+  request(event: string, args: unknown[]): Promise<Outcome>;
   /** Waits before a retry, but not beyond `signal`. Reports the second failure, so that a mistake does not stay hidden. */
   pause(failures: number, error: ClientError, signal: AbortSignal): Promise<void>;
 }
@@ -97,7 +96,7 @@ export function createConnection(
   /** Counts each fetch until a node accepts a token, so that refusals and lost connections back off too. */
   let fetches = 0;
   let fetchPause: Promise<void> | undefined;
-  /** The last response to a token. Without one, the nodes may not know the event. */
+  /** The last response to a token. A namespace outside `auth.namespaces` gives none. */
   let tokenAck: TokenAck | undefined;
 
   const socket = io(urls[address], {
@@ -228,14 +227,14 @@ export function createConnection(
     report(reason);
   }
 
-  function request(event: string, args: unknown[], isForNode: boolean): Promise<Outcome> {
+  function request(event: string, args: unknown[]): Promise<Outcome> {
     const probes = setInterval(probe, PROBE_AFTER_MS);
     return new Promise<Outcome>((resolve) => {
       if (isTooLarge(socket, [event, ...args])) return resolve({ error: new ClientError("TooLarge") });
       emitUnbuffered(socket.timeout(options.ackTimeout ?? 12_000), event, ...args, (lost: unknown, ack: unknown) => {
         if (lost) return resolve({ error: new ClientError("NoAck", `${event} got no ack`), retry: true });
         probeTimeout = PROBE_TIMEOUT_MS;
-        resolve(readAck(ack, isForNode));
+        resolve(readAck(ack));
       });
     })
       .catch((cause) => {
@@ -330,7 +329,7 @@ export function createConnection(
   /** Begins with the token of the handshake: its ack gives the lifetime, whatever the device's clock says. */
   async function keepTokenFresh(signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
-      const { value, error, retry } = await request(TOKEN_EVENT, [token], true);
+      const { value, error, retry } = await request(TOKEN_EVENT, [token]);
       if (signal.aborted) return;
       const ack = (value ?? {}) as TokenAck;
       const user = tokenAck?.user ?? ack.user;

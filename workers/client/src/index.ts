@@ -21,7 +21,6 @@ export type {
   Room,
   RoomState,
   RoomStatus,
-  Sending,
   Shapes,
 } from "./types.js";
 

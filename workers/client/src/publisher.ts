@@ -58,7 +58,7 @@ export function createPublisher(connection: Connection): Publisher {
   async function send(key: string, value: Value): Promise<void> {
     const { signal } = connection;
     value.sent = true;
-    const { error } = await connection.request("flotilla:publish", value.args, true);
+    const { error } = await connection.request("flotilla:publish", value.args);
     if (signal.aborted) return;
     if (error) value.onError(error);
     if (error?.code === "RateLimited") {

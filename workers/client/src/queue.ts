@@ -46,7 +46,7 @@ export function createQueue(connection: Connection, firstJoins: () => Promise<un
         }
         deadline = Math.min(deadline, Date.now() + RETRY_MS);
         attempts++;
-        const { value, error, retry } = await connection.request(event, [...args, id], false);
+        const { value, error, retry } = await connection.request(event, [...args, id]);
         if (!error || cancelled.signal.aborted) return value;
         if (!retry) throw failure(error);
         error.message = `${event} ${id}: ${error.message}`;

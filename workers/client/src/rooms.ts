@@ -105,7 +105,7 @@ export function createRoom(
         markOutside();
         epoch = 0;
       }
-      const { error, retry } = await connection.request(event, [name], true);
+      const { error, retry } = await connection.request(event, [name]);
       const needed = error?.code === "Forbidden" && references > 0 ? neededToken : 0;
       if (error && retry) {
         endFirstAttempt();

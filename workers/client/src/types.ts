@@ -99,33 +99,22 @@ export interface Client<
    * Emits an event with a random id as its last argument, after all earlier events of `send`, and retries for up to
    * four minutes. Resolves to the first argument of the ack. Rejects with a `ClientError`.
    */
-  send<
-    Name extends keyof Emit & string,
-    // A caller gets the default. A fake or a wrapper of `send` must meet only the constraint, and so needs no `cancel`.
-    Returns extends { sending: AnySending<Result<Emit[Name]>> } = { sending: CancellableSending<Result<Emit[Name]>> },
-  >(
+  send<Name extends keyof Emit & string>(
     event: Name,
     ...args: Arguments<Emit[Name]>
-  ): Returns["sending"];
+  ): CancellableSending<Result<Emit[Name]>>;
   /** Fetches a new token now, for example because the user's permissions have changed. */
   refresh(): void;
   /** Ends the client, and rejects the events that wait. */
   close(): void;
 }
 
-export interface Sending<Value> extends Promise<Value> {
+export interface CancellableSending<Value> extends Promise<Value> {
   /** The id that the backend receives. */
   readonly id: string;
-}
-
-export interface CancellableSending<Value> extends Sending<Value> {
   /** Stops the retries, lets later events go, and rejects with `Cancelled`. Does nothing to a settled promise. */
   cancel(): void;
 }
-
-/** The type of `ReturnType<Client["send"]>`. With `any`, a program may call `cancel`, and may also leave it out. */
-// eslint-disable-next-line @typescript-eslint/no-explicit-any
-type AnySending<Value> = Sending<Value> & { cancel?: any };
 
 /** A room is also `joining` while the client is offline, and `left` once the client has ended. */
 export type RoomStatus = "joining" | "joined" | "refused" | "left";

@@ -1,13 +1,12 @@
-// The package in Chromium under StrictMode, on three nodes of this version and of the oldest supported release.
-// TIMED=1 adds the later releases and the time limits, and sends 100 events beyond the rate limit. That needs a quiet machine.
-// LONG=1 adds only the later releases.
+// The package in Chromium under StrictMode, on three nodes of this version and of the last release.
+// TIMED=1 adds the time limits, and sends 100 events beyond the rate limit. That needs a quiet machine.
 
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { launch } from "../../../cluster-tests/js/lib/pages.mjs";
 import { FLOTILLA } from "../../test/lib/cluster.mjs";
-import { NEWEST_RELEASE, isSelected, releasedProgram } from "../../test/lib/releases.mjs";
+import { NEWEST_RELEASE, RELEASED_COMPATIBILITY, releasedProgram } from "../../test/lib/releases.mjs";
 import { startSite, until } from "./site.mjs";
 
 const IS_TIMED = process.env.TIMED === "1";
@@ -53,10 +52,10 @@ const CASES = {
     assert.deepEqual(backend.textsOf("cid"), texts);
   },
 
-  async "a send outlasts a failing backend, and a refusal is final"(t, { open, backend }, isCurrent) {
-    const dan = await open(t, "dan", { list: "doc:d" }, { ackTimeout: IS_TIMED || isCurrent ? undefined : 3000 });
+  async "a send outlasts a failing backend, and a refusal is final"(t, { open, backend }) {
+    const dan = await open(t, "dan", { list: "doc:d" });
     backend.failing.add("late");
-    const sending = takesAtMost(t, isCurrent ? 6000 : 15_000, dan.say("doc:d", "late"));
+    const sending = takesAtMost(t, 6000, dan.say("doc:d", "late"));
     await until("an attempt", () => backend.attempts.includes("late"));
     if (IS_TIMED) await delay(2000);
     backend.failing.delete("late");
@@ -98,15 +97,13 @@ const CASES = {
     await laptop.sees("a new epoch", ({ list }) => list.epoch > epoch && list.members === "hal");
   },
 
-  async "publish reaches the other member, and a released node refuses it"(t, { open }, isCurrent) {
-    const ida = await open(t, "ida", { list: "doc:i" }, isCurrent ? {} : { ackTimeout: 3000 });
+  async "publish reaches the other member"(t, { open }) {
+    const ida = await open(t, "ida", { list: "doc:i" });
     const jon = await open(t, "jon", { list: "doc:i" });
-    // 0.1.3 ignores an unknown event, so it needs the whole timeout of the ack.
-    const hasArrived = () => (isCurrent ? jon.view.cursors.includes("ida 7") : ida.view.errors.length > 0);
-    await until("the event or its refusal", async () => {
+    await until("the event", async () => {
       await ida.run(({ publish }) => publish("cursor", 7));
       await delay(500);
-      return hasArrived();
+      return jon.view.cursors.includes("ida 7");
     });
     assert.deepEqual(ida.view.cursors, []);
   },
@@ -149,19 +146,13 @@ describe("the package on nodes", { concurrency: true }, () => {
   before(async () => (browser = await launch()));
   after(() => browser?.close());
 
-  const releases = [
-    "0.1.3",
-    ...(IS_TIMED || process.env.LONG ? ["0.1.4", "0.1.5", "0.1.6", "0.1.7", "0.1.8", "0.1.9"] : []),
-    NEWEST_RELEASE,
-  ];
-  for (const release of [undefined, ...releases.filter(isSelected)]) {
+  for (const release of [undefined, NEWEST_RELEASE]) {
     test(`of ${release ?? "this version"}`, { concurrency: true }, async (t) => {
       const program = release ? releasedProgram(t, release) : FLOTILLA;
       if (!program) return;
-      const isCurrent = !["0.1.3", "0.1.4"].includes(release);
-      const settings = isCurrent ? { ...PUBLISH, ...(release && { compatibility: release }) } : {};
+      const settings = { ...PUBLISH, ...(release && { compatibility: RELEASED_COMPATIBILITY }) };
       const site = await startSite(t, browser, program, settings);
-      const run = ([name, body]) => t.test(name, { timeout: 300_000 }, (t) => body(t, site, isCurrent));
+      const run = ([name, body]) => t.test(name, { timeout: 300_000 }, (t) => body(t, site));
       await Promise.all(Object.entries(CASES).map(run));
       for (const fault of Object.entries(FAULTS)) await run(fault);
       assert.deepEqual(site.pageErrors, []);

@@ -290,13 +290,10 @@ describe("send", () => {
     });
   }
 
-  test("retries only what is temporary, in the formats of all nodes", async (t) => {
+  test("retries only what is temporary", async (t) => {
     const { client, node, advance } = scripted(t);
     for (const [first, expected] of [
       [temporary("Busy"), "resolved"],
-      [{ error: { message: "too many events (limits.event_rate)" } }, "resolved"],
-      [{ error: { message: "too many events wait for their handlers" } }, "resolved"],
-      [{ error: { message: "Draining" } }, "resolved"],
       [{ error: null }, "resolved"],
       [{ error: { code: "Refused", status: 403 } }, ["Refused", false]],
       [{ error: { code: "Draining", retry: false } }, ["Draining", false]],
@@ -439,10 +436,10 @@ describe("rooms", () => {
     });
   }
 
-  test("each temporary code of a released node is retried", async (t) => {
+  test("a join is retried after each temporary failure", async (t) => {
     const { client, node, advance } = scripted(t);
     const codes = ["NoQuorum", "Timeout", "Draining", "Overloaded", "Gone"];
-    node.handlers.join = (ack) => ack({ error: codes.shift() });
+    node.handlers.join = (ack) => ack(codes.length > 0 ? temporary(codes.shift()) : undefined);
     const room = client.join("doc:1");
     await advance(10_000);
     assert.equal(room.status, "joined");

@@ -6,7 +6,7 @@ import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 import { buildSync } from "esbuild";
 import { Deployment } from "../../../cluster-tests/js/lib/deployment.mjs";
-import { FLOTILLA, PATIENT, path, until as untilWithin } from "../../test/lib/cluster.mjs";
+import { PATIENT, path, until as untilWithin } from "../../test/lib/cluster.mjs";
 import { signToken } from "../../test/lib/tokens.mjs";
 
 const SECRET = "the-secret-that-signs-the-tokens";
@@ -42,7 +42,6 @@ async function startNodes(t, program, settings) {
   const cluster = new Deployment(t);
   await cluster.planNodes(3, {
     ...PATIENT,
-    ...(program !== FLOTILLA && { compatibility: undefined }),
     apps: "push",
     "push.keys": KEY,
     "auth.namespaces": "/",
