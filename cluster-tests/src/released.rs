@@ -1,4 +1,4 @@
-//! The releases, for tests of clusters and data that two versions share.
+//! The program of the last release, and the data that each release has written.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -8,6 +8,9 @@ use serde_json::Value;
 
 const TABLE: &str = include_str!("../released/releases.toml");
 
+/// The `compatibility` with which a node of the last release behaves like today's.
+pub const COMPATIBILITY: &str = "0.1.9";
+
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
     pub version: &'static str,
@@ -15,7 +18,7 @@ pub struct Release {
 }
 
 /// All releases, the oldest first.
-pub fn all() -> impl Iterator<Item = Release> {
+fn all() -> impl Iterator<Item = Release> {
     let rows = TABLE.lines().skip_while(|line| *line != "[releases]").skip(1);
     rows.map_while(|row| row.trim_matches('"').split_once(r#"" = ""#))
         .map(|(version, commit)| Release { version, commit })
@@ -25,32 +28,28 @@ pub fn newest() -> Release {
     all().last().expect("releases.toml lists the releases")
 }
 
-pub fn release(version: &str) -> Release {
-    all().find(|it| it.version == version).expect("releases.toml lists this release")
+/// Each folder with a `data` that a release has written, and its `state.json`.
+pub fn data_folders() -> Vec<PathBuf> {
+    let mut folders: Vec<_> = all().map(|release| folder(release.commit)).collect();
+    folders.push(folder("d3bca7c6-old-values"));
+    folders
 }
 
-/// The releases for a test that takes each in turn. `FLOTILLA_RELEASES=last` leaves only the last.
-pub fn selected() -> Vec<Release> {
-    #[expect(clippy::disallowed_methods, reason = "an option of the tests, not of a node")]
-    let is_only_last = env::var("FLOTILLA_RELEASES").is_ok_and(|value| value == "last");
-    if is_only_last { vec![newest()] } else { all().collect() }
+/// What the release's own `flotilla inspect` has printed for the data in this folder.
+pub fn recorded_state(folder: &Path) -> Value {
+    let text = fs::read(folder.join("state.json")).expect("each folder has a state");
+    serde_json::from_slice(&text).expect("inspect prints JSON")
+}
+
+fn folder(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(name)
 }
 
 impl Release {
-    /// The output of the release's `flotilla inspect` for its own data.
-    pub fn state(self) -> Value {
-        let text = fs::read(self.folder().join("state.json")).expect("each release has a state");
-        serde_json::from_slice(&text).expect("inspect prints JSON")
-    }
-
-    /// Its highest feature level. 0.1.0 prints none.
+    /// Its highest feature level.
     pub fn level(self) -> u32 {
-        self.state()["feature_level"].as_u64().unwrap_or(1) as u32
-    }
-
-    /// The folder with what the release has written.
-    pub fn folder(self) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(self.commit)
+        let state = recorded_state(&folder(self.commit));
+        state["feature_level"].as_u64().expect("inspect prints the level") as u32
     }
 
     /// The released program. If it is missing, this reports the test as skipped, and the test must

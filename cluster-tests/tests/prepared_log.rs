@@ -4,7 +4,7 @@ use std::fs;
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::Cluster;
-use cluster_tests::released::{self, Release};
+use cluster_tests::released;
 use cluster_tests::wait;
 use serde_json::json;
 
@@ -27,17 +27,19 @@ pub(crate) async fn write_for_two_marks(cluster: &Cluster, client: &Client) {
     }
 }
 
-async fn start_at_level_of(release: &Release) -> Cluster {
-    let builder = Cluster::builder(1).durability("fsync").setting(&["compatibility"], "");
-    let cluster = builder.setting(&["cluster", "max_feature_level"], release.level()).start().await;
+/// The node stays at the level of the last release, which can then open its data.
+async fn start_with_zeros() -> Cluster {
+    let builder = Cluster::builder(1).durability("fsync");
+    let level = released::newest().level();
+    let cluster = builder.setting(&["cluster", "max_feature_level"], level).start().await;
     write_for_two_marks(&cluster, &cluster.client("n1", "/").await).await;
+    assert!(has_zeros(&cluster));
     cluster
 }
 
 #[tokio::test]
 async fn a_kill_is_no_torn_write_and_a_stop_leaves_no_zeros() {
-    let mut cluster = start_at_level_of(&released::release("0.1.5")).await;
-    assert!(has_zeros(&cluster));
+    let mut cluster = start_with_zeros().await;
     cluster.kill("n1");
     cluster.restart("n1").await;
     assert_eq!(cluster.metrics("n1").await.unwrap().sum("flotilla_raft_torn_writes_total"), 0.0);
@@ -48,18 +50,16 @@ async fn a_kill_is_no_torn_write_and_a_stop_leaves_no_zeros() {
 }
 
 #[tokio::test]
-async fn releases_open_the_log_of_a_killed_node() {
-    for release in released::selected().iter().filter(|it| it.level() >= 4) {
-        let Some(binary) = release.binary() else { continue };
-        let mut cluster = start_at_level_of(release).await;
-        assert_eq!(has_zeros(&cluster), release.level() >= 5);
-        let client = cluster.client("n1", "/").await;
-        client.confirm("login", &[json!("last login")]).await.unwrap();
-        cluster.kill("n1");
-        cluster.set_binary("n1", Some(binary));
-        cluster.restart("n1").await;
-        assert!(cluster.terminate("n1").await.success());
-        let state = cluster.inspect("n1").await.to_string();
-        assert!(state.contains("last login"), "{state}");
-    }
+async fn last_release_opens_the_log_of_a_killed_node() {
+    let Some(binary) = released::newest().binary() else { return };
+    let mut cluster = start_with_zeros().await;
+    let client = cluster.client("n1", "/").await;
+    client.confirm("login", &[json!("last login")]).await.unwrap();
+    cluster.kill("n1");
+    cluster.set_binary("n1", Some(binary));
+    cluster.set_setting(&["compatibility"], released::COMPATIBILITY);
+    cluster.restart("n1").await;
+    assert!(cluster.terminate("n1").await.success());
+    let state = cluster.inspect("n1").await.to_string();
+    assert!(state.contains("last login"), "{state}");
 }

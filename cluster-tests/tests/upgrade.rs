@@ -1,37 +1,67 @@
-//! Tests a rolling upgrade from each release, and a partial rollback, under load. No
-//! acknowledged change may be lost, and clients that reconnect must miss no message.
+//! Tests a rolling upgrade from the last release and a rollback, under load, and the stored data of
+//! each release. No acknowledged change may be lost, and clients that reconnect must miss no
+//! message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use cluster_tests::client::Client;
-use cluster_tests::cluster::Cluster;
-use cluster_tests::released::{self, Release, newest, release};
+use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::released::{self, newest};
 use cluster_tests::{traffic, wait};
-use flotilla::raft::state::FeatureLevel;
+use flotilla::state::FeatureLevel;
 use serde_json::{Value, json};
 use tokio::task::LocalSet;
 
 use crate::load::{LoadedCluster, with_recovery};
 
-const NO_COMPATIBILITY: &str = "";
+/// No node is ready below this feature level.
+const LOWEST_SERVING_LEVEL: u32 = 10;
+
+/// Starts all nodes with the released program.
+async fn start_released(builder: Builder, released: &Path) -> Cluster {
+    let mut cluster = builder.prepare().unwrap();
+    for id in cluster.ids() {
+        set_version(&mut cluster, &id, Some(released.to_owned()));
+        cluster.start_node(&id);
+    }
+    cluster.wait_all_ready().await;
+    cluster
+}
+
+/// Selects the program of a node's next start. `None` is the current version, which gets no value
+/// of `compatibility`.
+fn set_version(cluster: &mut Cluster, id: &str, binary: Option<PathBuf>) {
+    let compatibility = if binary.is_some() { released::COMPATIBILITY } else { "" };
+    cluster.set_setting(&["compatibility"], compatibility);
+    cluster.set_binary(id, binary);
+}
+
+async fn level_at(cluster: &Cluster, id: &str) -> u32 {
+    cluster.metrics(id).await.unwrap().sum("flotilla_feature_level") as u32
+}
+
+async fn expect_level(cluster: &Cluster, level: u32) {
+    wait::until(&format!("feature level {level}"), async || {
+        let mut levels = Vec::new();
+        for id in cluster.running() {
+            levels.push(level_at(cluster, &id).await);
+        }
+        wait::holds(levels.iter().all(|found| *found == level), format!("{levels:?}"))
+    })
+    .await;
+}
 
 struct Upgrade(LoadedCluster);
 
 impl Upgrade {
-    async fn start(nodes: usize, released: &Path, compatibility: &str) -> Self {
-        let mut cluster = with_recovery(Cluster::builder(nodes))
-            .setting(&["compatibility"], compatibility)
+    async fn start(nodes: usize, released: &Path) -> Self {
+        let builder = with_recovery(Cluster::builder(nodes))
             // Snapshots of each version are read by the other.
-            .setting(&["raft", "snapshot_interval"], 100)
-            .prepare()
-            .unwrap();
-        for id in cluster.ids() {
-            cluster.set_binary(&id, Some(released.to_owned()));
-            cluster.start_node(&id);
-        }
-        cluster.wait_all_ready().await;
+            .setting(&["raft", "snapshot_interval"], 100);
+        let cluster = start_released(builder, released).await;
+        expect_level(&cluster, newest().level()).await;
         Self(LoadedCluster::new(cluster).await)
     }
 
@@ -43,11 +73,7 @@ impl Upgrade {
         let status = load.cluster.terminate(id).await;
         assert!(status.success(), "{id} ended with {status}\n{}", load.cluster.logs());
         load.work().await;
-        // 0.1.0 can fail if it writes a snapshot while it installs the leader's. So a node that is
-        // rolled back writes none. The releases have written theirs before their first stop.
-        let interval = if binary.is_some() { 1_000_000 } else { 100 };
-        load.cluster.set_setting(&["raft", "snapshot_interval"], interval);
-        load.cluster.set_binary(id, binary);
+        set_version(&mut load.cluster, id, binary);
         load.cluster.restart(id).await;
         load.cluster.wait_peers().await;
         load.work().await;
@@ -55,80 +81,36 @@ impl Upgrade {
         load.assert_all_hear().await;
         assert!(load.reconnects() > before, "nobody was at {id}");
     }
-
-    async fn expect_level(&self, level: u32) {
-        wait::until(&format!("feature level {level}"), async || {
-            let mut levels = Vec::new();
-            for id in self.0.cluster.running() {
-                let metrics =
-                    self.0.cluster.metrics(&id).await.map_err(|error| error.to_string())?;
-                levels.push(metrics.sum("flotilla_feature_level"));
-            }
-            wait::holds(
-                levels.iter().all(|found| *found == f64::from(level)),
-                format!("{levels:?}"),
-            )
-        })
-        .await;
-    }
 }
 
 #[tokio::test]
-async fn last_release_is_upgraded_and_rolled_back_with_its_compatibility_and_loses_nothing() {
-    LocalSet::new().run_until(story_with(newest(), Route::WithRollback, newest().version)).await;
-}
-
-#[tokio::test]
-#[ignore = "`make upgrades-test` runs it"]
 async fn last_release_is_upgraded_and_rolled_back_under_load_and_loses_nothing() {
-    LocalSet::new().run_until(story(newest(), Route::WithRollback)).await;
+    LocalSet::new().run_until(story_with_rollback()).await;
 }
 
-/// A rollback more than doubles the restarts. So `make test-all` rolls back only to the oldest and
-/// the two newest releases.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Route {
-    Direct,
-    WithRollback,
-}
-
-async fn story(release: Release, route: Route) {
-    story_with(release, route, NO_COMPATIBILITY).await;
-}
-
-async fn story_with(release: Release, route: Route, compatibility: &str) {
-    let Some(released) = release.binary() else { return };
-    let mut upgrade = Upgrade::start(3, &released, compatibility).await;
-    // 0.1.0 has no metric for its level.
-    if release.level() > 1 {
-        upgrade.expect_level(release.level()).await;
-    }
+async fn story_with_rollback() {
+    let Some(released) = newest().binary() else { return };
+    let mut upgrade = Upgrade::start(3, &released).await;
+    // A higher level would rule out the rollback.
+    upgrade.0.cluster.set_setting(&["cluster", "max_feature_level"], newest().level());
     upgrade.0.work().await;
-    if route == Route::WithRollback {
-        upgrade.replace("n1", None).await;
-        upgrade.replace("n2", None).await;
-        // A rollback is possible as long as one node runs the old version.
-        upgrade.replace("n1", Some(released.clone())).await;
-        upgrade.replace("n2", Some(released)).await;
+    for id in ["n1", "n2", "n3"] {
+        upgrade.replace(id, None).await;
     }
-    upgrade.replace("n3", None).await;
-    upgrade.replace("n2", None).await;
-    let level = upgrade.0.cluster.metrics("n2").await.unwrap().sum("flotilla_feature_level");
-    assert_eq!(level, f64::from(release.level()), "one node has the old version");
-    upgrade.replace("n1", None).await;
-    upgrade.expect_level(FeatureLevel::LATEST.number()).await;
+    for id in ["n2", "n3", "n1"] {
+        upgrade.replace(id, Some(released.clone())).await;
+    }
     upgrade.0.assert_nothing_lost().await;
 }
 
 #[tokio::test]
 async fn last_release_is_upgraded_with_parcels_in_use_and_loses_nothing() {
-    LocalSet::new().run_until(story_with_parcels(newest())).await;
+    LocalSet::new().run_until(story_with_parcels()).await;
 }
 
-async fn story_with_parcels(release: Release) {
-    let Some(released) = release.binary() else { return };
-    let mut upgrade = Upgrade::start(5, &released, NO_COMPATIBILITY).await;
-    upgrade.expect_level(release.level()).await;
+async fn story_with_parcels() {
+    let Some(released) = newest().binary() else { return };
+    let mut upgrade = Upgrade::start(5, &released).await;
     for id in upgrade.0.cluster.ids() {
         let mut room = ParcelRoom::join(&upgrade.0.cluster, &id).await;
         room.exchange_parcels(&upgrade.0.cluster).await;
@@ -139,8 +121,8 @@ async fn story_with_parcels(release: Release) {
         upgrade.replace(&id, None).await;
         room.assert_all_heard().await;
     }
-    upgrade.expect_level(FeatureLevel::LATEST.number()).await;
     let cluster = &upgrade.0.cluster;
+    expect_level(cluster, FeatureLevel::LATEST.number()).await;
     ParcelRoom::join(cluster, "upgraded").await.exchange_parcels(cluster).await;
     upgrade.0.assert_nothing_lost().await;
 }
@@ -249,89 +231,57 @@ fn copy_directory(from: &Path, to: &Path) {
 
 #[tokio::test]
 async fn data_of_each_release_opens_whole() {
-    for release in released::all() {
-        data_opens_whole(release).await;
+    for folder in released::data_folders() {
+        data_opens_whole(&folder).await;
     }
 }
 
-async fn data_opens_whole(release: Release) {
-    let kept = release.folder();
+async fn data_opens_whole(folder: &Path) {
+    let name = folder.display().to_string();
     let mut cluster = Cluster::builder(1).prepare().unwrap();
-    copy_directory(&kept.join("data"), cluster.data_dir("n1"));
-    let then = release.state();
-    assert_has(&cluster.inspect("n1").await, &then, release.version);
+    copy_directory(&folder.join("data"), cluster.data_dir("n1"));
+    let then = released::recorded_state(folder);
+    assert_has(&cluster.inspect("n1").await, &then, &name);
 
     cluster.restart("n1").await;
+    assert!(level_at(&cluster, "n1").await >= LOWEST_SERVING_LEVEL, "{name}");
     let metrics = cluster.metrics("n1").await.unwrap();
-    assert!(metrics.sum("flotilla_raft_applied_index") > then["index"].as_f64().unwrap());
+    assert!(metrics.sum("flotilla_raft_applied_index") > then["index"].as_f64().unwrap(), "{name}");
     let client = cluster.client("n1", "/").await;
     traffic::last_word(&client, &[&client]).await;
 }
 
-/// The upgrades from the releases before the last one. CI skips this module by its name.
-mod older_releases {
-    use super::Route::{Direct, WithRollback};
-    use super::*;
+#[tokio::test]
+async fn stopped_cluster_of_an_old_level_rises_before_it_serves_and_keeps_its_data() {
+    let Some(released) = newest().binary() else { return };
+    // With this limit, the last release writes the formats of 0.1.4.
+    let old_level: u32 = 5;
+    let builder = Cluster::builder(3).setting(&["cluster", "max_feature_level"], old_level);
+    let mut cluster = start_released(builder, &released).await;
+    expect_level(&cluster, old_level).await;
+    let client = cluster.client("n1", "/").await;
+    client.confirm("login", &[json!("early login")]).await.unwrap();
+    assert!(cluster.stop().await.is_empty(), "{}", cluster.logs());
 
-    /// Makes a test of each row.
-    macro_rules! tests {
-        ($($(#[$attribute:meta])* $name:ident: $story:expr;)*) => {$(
-            #[tokio::test]
-            $(#[$attribute])*
-            async fn $name() {
-                LocalSet::new().run_until($story).await;
-            }
-        )*};
+    cluster.set_setting(&["cluster", "max_feature_level"], FeatureLevel::LATEST.number());
+    for id in cluster.ids() {
+        set_version(&mut cluster, &id, None);
     }
+    // A member that is down must not hold the level back.
+    cluster.start_node("n1");
+    cluster.start_node("n2");
+    for id in ["n1", "n2"] {
+        cluster.wait_ready(id).await;
+        assert!(level_at(&cluster, id).await >= LOWEST_SERVING_LEVEL, "{id}");
+    }
+    cluster.restart("n3").await;
+    assert!(level_at(&cluster, "n3").await >= LOWEST_SERVING_LEVEL);
+    cluster.wait_peers().await;
+    let first = cluster.client("n1", "/").await;
+    let last = cluster.client("n3", "/").await;
+    traffic::last_word(&first, &[&first, &last]).await;
 
-    macro_rules! long_tests {
-        ($($name:ident: $story:expr;)*) => {
-            tests! { $(#[ignore = "`make upgrades-test` runs it"] $name: $story;)* }
-        };
-    }
-
-    async fn without_compatibility(version: &str, route: Route) {
-        story(release(version), route).await;
-    }
-
-    async fn with_compatibility(version: &str, route: Route) {
-        story_with(release(version), route, version).await;
-    }
-
-    tests! {
-        from_0_1_0_and_back: without_compatibility("0.1.0", WithRollback);
-        from_0_1_1: without_compatibility("0.1.1", Direct);
-        from_0_1_2: without_compatibility("0.1.2", Direct);
-        from_0_1_3: without_compatibility("0.1.3", Direct);
-        from_0_1_4: without_compatibility("0.1.4", Direct);
-        from_0_1_5_with_compatibility: with_compatibility("0.1.5", Direct);
-        from_0_1_6_with_compatibility: with_compatibility("0.1.6", Direct);
-        from_0_1_7_with_compatibility: with_compatibility("0.1.7", Direct);
-        from_0_1_8_with_compatibility: with_compatibility("0.1.8", Direct);
-        from_0_1_9_and_back_with_compatibility: with_compatibility("0.1.9", WithRollback);
-        from_0_1_9_with_parcels: story_with_parcels(release("0.1.9"));
-    }
-
-    long_tests! {
-        from_0_1_1_and_back: without_compatibility("0.1.1", WithRollback);
-        from_0_1_2_and_back: without_compatibility("0.1.2", WithRollback);
-        from_0_1_3_and_back: without_compatibility("0.1.3", WithRollback);
-        from_0_1_4_and_back: without_compatibility("0.1.4", WithRollback);
-        from_0_1_5_and_back_with_compatibility: with_compatibility("0.1.5", WithRollback);
-        from_0_1_5_and_back: without_compatibility("0.1.5", WithRollback);
-        from_0_1_6_and_back_with_compatibility: with_compatibility("0.1.6", WithRollback);
-        from_0_1_6_and_back: without_compatibility("0.1.6", WithRollback);
-        from_0_1_7_and_back_with_compatibility: with_compatibility("0.1.7", WithRollback);
-        from_0_1_7_and_back: without_compatibility("0.1.7", WithRollback);
-        from_0_1_8_and_back_with_compatibility: with_compatibility("0.1.8", WithRollback);
-        from_0_1_8_and_back: without_compatibility("0.1.8", WithRollback);
-        from_0_1_9_and_back: without_compatibility("0.1.9", WithRollback);
-        from_0_1_2_with_parcels: story_with_parcels(release("0.1.2"));
-        from_0_1_3_with_parcels: story_with_parcels(release("0.1.3"));
-        from_0_1_4_with_parcels: story_with_parcels(release("0.1.4"));
-        from_0_1_5_with_parcels: story_with_parcels(release("0.1.5"));
-        from_0_1_6_with_parcels: story_with_parcels(release("0.1.6"));
-        from_0_1_7_with_parcels: story_with_parcels(release("0.1.7"));
-        from_0_1_8_with_parcels: story_with_parcels(release("0.1.8"));
-    }
+    cluster.kill("n3");
+    let state = cluster.inspect("n3").await.to_string();
+    assert!(state.contains("early login"), "{state}");
 }
