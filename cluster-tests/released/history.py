@@ -1,6 +1,7 @@
-"""Lists the releases, and says which of them this checkout lacks. An archive or a shallow clone has none."""
+"""Lists the releases, and says what this checkout lacks of one. An archive or a shallow clone has no sources."""
 
 import os
+import re
 import shutil
 import subprocess
 import tomllib
@@ -11,6 +12,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 # The commit of each version, from the oldest on.
 RELEASES: dict[str, str] = tomllib.loads((HERE / "releases.toml").read_text())["releases"]
+LAST_RELEASE = list(RELEASES)[-1]
 
 
 class MissingReleaseError(Exception):
@@ -39,12 +41,30 @@ def lacks_sources(version: str) -> str | None:
     )
 
 
+def program_of(version: str) -> Path:
+    return ROOT / "target/released" / RELEASES[version] / "flotilla"
+
+
 def lacks_program(version: str) -> str | None:
     """The reason to skip a test, if the release's program is not built."""
     commit = RELEASES[version]
-    if (ROOT / "target/released" / commit / "flotilla").exists():
+    if program_of(version).exists():
         return None
     return allowed_skip(f"needs the program of the release {version}: run cluster-tests/released/binary.sh {commit}")
+
+
+def unpack(version: str, folder: Path, *paths: str) -> None:
+    """Copies these paths of a release into the folder. Check `lacks_sources` first."""
+    archive = subprocess.check_output(["git", "archive", RELEASES[version], *paths], cwd=ROOT)
+    subprocess.run(["tar", "-xC", folder], input=archive, check=True)
+
+
+def upgrade_steps() -> str:
+    """The upgrade steps of the changelog's first section. They are empty if that section is the last release."""
+    section = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
+    if section.split()[0] == LAST_RELEASE:
+        return ""
+    return "\n".join(part for part in section.split("\n### ") if re.match(r"(?i).*upgrade steps", part))
 
 
 def report_skip(what: str, reason: str) -> None:

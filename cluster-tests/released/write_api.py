@@ -1,8 +1,8 @@
-"""Extends `api.rs`: a program that names every public path of each release, and lists all fields and variants.
+"""Writes `api.rs`: a program that names each path, field, variant and method that a release's rustdoc shows.
 
     write_api.py flotilla.json
 
-The input is rustdoc's JSON; README.md has the command. Only lines that no earlier release has are added.
+The input is rustdoc's JSON; README.md has the command.
 """
 
 import json
@@ -15,8 +15,20 @@ Item = dict[str, Any]
 
 CRATE = json.loads(Path(sys.argv[1]).read_text())
 API = Path(__file__).with_name("api.rs")
-# Only the code that the macros of the same version generate names these.
-MACRO_MODULES = ("glue", "api_macro", "controller_macro")
+HEADER = """\
+// The names that the rustdoc of {version} shows. write_api.py writes this file: do not edit it.
+// Types may gain fields and variants. A name may go only if the changelog's upgrade steps list it.
+
+macro_rules! field {{
+    ($owner:path, $name:tt) => {{ const _: fn() = || drop(|value| matches!(value, $owner {{ $name: _, .. }})); }};
+}}
+macro_rules! variant {{
+    ($variant:path) => {{ const _: fn() = || drop(|value| matches!(value, $variant {{ .. }})); }};
+}}
+macro_rules! method {{
+    ($method:path) => {{ const _: fn() = || drop($method); }};
+}}
+"""
 
 
 def item(number: int) -> Item:
@@ -40,28 +52,20 @@ def paths(module: Item, prefix: str) -> Iterator[tuple[str, Item | None]]:
                 assert target, f"{prefix} has all names of another crate's module"
                 yield from paths(target, prefix)
                 continue
-        if name in MACRO_MODULES:
-            continue
         yield f"{prefix}::{name}", target
         if target and "module" in target["inner"]:
             yield from paths(target, f"{prefix}::{name}")
 
 
-def is_open(of: Item) -> bool:
-    return "non_exhaustive" in of["attrs"]
-
-
-def pattern(path: str, of: Item) -> str:
-    """A pattern that names all public fields of a struct or a variant."""
+def fields(path: str, of: Item) -> Iterator[str]:
+    """The public fields of a struct or a variant. Those of a tuple have numbers as their names."""
     shape = kind(of)[1]["kind"]
     if isinstance(shape, str):
-        return path
-    [(form, fields)] = shape.items()
-    if form == "tuple":
-        return f"{path} {{ .. }}" if None in fields else f"{path}({', '.join('_' for _ in fields)})"
-    names = [f"{item(field)['name']}: _" for field in fields["fields"]]
-    rest = [".."] if fields["has_stripped_fields"] or is_open(of) else []
-    return f"{path} {{ {', '.join(names + rest)} }}"
+        return
+    [(form, inner)] = shape.items()
+    for number in inner if form == "tuple" else inner["fields"]:
+        if number is not None:
+            yield f"field!({path}, {item(number)['name']});"
 
 
 def has_type_parameters(of: Item) -> bool:
@@ -73,17 +77,14 @@ def checks(path: str, of: Item) -> Iterator[str]:
     name, inner = kind(of)
     if name not in ("struct", "enum") or has_type_parameters(of):
         return
-    if name == "enum":
-        arms = [pattern(f"T::{item(each)['name']}", item(each)) for each in inner["variants"]]
-        arms += ["_"] * is_open(of)
-    else:
-        arms = [pattern("T", of)]
+    if name == "struct":
+        yield from fields(path, of)
+    for variant in map(item, inner.get("variants", [])):
+        yield f"variant!({path}::{variant['name']});"
+        yield from fields(f"{path}::{variant['name']}", variant)
     blocks = [item(each)["inner"]["impl"] for each in inner["impls"]]
     members = [item(each) for block in blocks if not block["trait"] for each in block["items"]]
-    names = sorted(f"T::{member['name']}" for member in members if not has_type_parameters(member))
-    if arms != ["T { .. }"] or names:
-        body = f"match value {{ {' | '.join(arms)} => () }}" + "".join(f" let _ = {name};" for name in names)
-        yield f"const _: () = {{ use {path} as T; fn check(value: T) {{ {body} }} }};"
+    yield from sorted(f"method!({path}::{member['name']});" for member in members if not has_type_parameters(member))
 
 
 def statements() -> Iterator[str]:
@@ -95,13 +96,4 @@ def statements() -> Iterator[str]:
             yield from checks(path, target)
 
 
-def main() -> None:
-    lines = API.read_text().splitlines()
-    heading = f"// {CRATE['crate_version']}"
-    if heading in lines:
-        sys.exit(f"{API} already has the release {CRATE['crate_version']}")
-    new = [line for line in statements() if line not in lines]
-    API.write_text("\n".join([*lines, "", heading, *new, ""]))
-
-
-main()
+API.write_text("\n".join([HEADER.format(version=CRATE["crate_version"]), *statements(), ""]))

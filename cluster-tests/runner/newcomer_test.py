@@ -27,7 +27,7 @@ FAKE = """cargo cc c++ node npm chromium haproxy nginx redis-server openssl pkg-
     curl jq ip lintian shellcheck x86_64-w64-mingw32-gcc wine qemu-aarch64 dpkg micromamba ssh-keygen"""
 IN_EVERY_RUN = """rust-check js-check python-check shell-check unit-test sim-test cluster-test client-test
     workers-test.daily workers-test push-test.daily push-test presence-test comeback-test.daily parity-test.daily
-    api-check files-check"""
+    api-check names-check files-check"""
 REPLACED = {"comeback-test.daily", "parity-test.daily"}
 BUILDS = list(tomllib.loads((HERE / "parts.toml").read_text())["builds"])
 

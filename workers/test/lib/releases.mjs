@@ -1,11 +1,12 @@
-// The programs and worker packages of the releases. cluster-tests/released/README.md says when a release is available.
+// The program and the worker packages of the last release. cluster-tests/released/README.md says when they are available.
 
 import { execFileSync, spawnSync } from "node:child_process";
 import { cpSync, existsSync, mkdirSync, readFileSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
-import { path } from "./cluster.mjs";
+import { fileURLToPath } from "node:url";
 
-const table = readFileSync(new URL("../../../cluster-tests/released/releases.toml", import.meta.url), "utf8");
+const ROOT = fileURLToPath(new URL("../../../", import.meta.url));
+const table = readFileSync(join(ROOT, "cluster-tests/released/releases.toml"), "utf8");
 
 /** The commit of each release, from the oldest on. The functions below take a version or its commit. */
 export const RELEASES = Object.fromEntries([...table.matchAll(/^"([\d.]+)" = "(\w+)"$/gm)].map((row) => row.slice(1)));
@@ -30,7 +31,7 @@ function skip(t, reason) {
 }
 
 /** The place of the release's program, which may be missing. */
-export const programOf = (release) => path(`../target/released/${commitOf(release)}/flotilla`);
+export const programOf = (release) => join(ROOT, "target/released", commitOf(release), "flotilla");
 
 /** Returns the path of the release's program. If that is missing, this skips the test `t`, which must then return. */
 export function releasedProgram(t, release) {
@@ -41,7 +42,7 @@ export function releasedProgram(t, release) {
 
 /** Whether Git has the release. If not, this skips the test `t`, which must then return. */
 export function hasSources(t, release) {
-  const args = ["--git-dir", path("../.git"), "cat-file", "-e", `${commitOf(release)}^{commit}`];
+  const args = ["--git-dir", join(ROOT, ".git"), "cat-file", "-e", `${commitOf(release)}^{commit}`];
   if (spawnSync("git", args).status === 0) return true;
   skip(t, `needs the release ${release} in the Git history: use a full clone, or run git fetch --unshallow`);
   return false;
@@ -49,15 +50,12 @@ export function hasSources(t, release) {
 
 /** Unpacks the release's packages and test applications. Returns its folder `workers`. Check `hasSources` first. */
 export function unpackRelease(release, directory) {
-  const archive = execFileSync("git", ["archive", commitOf(release), "workers"], {
-    cwd: path(".."),
-    maxBuffer: 2 ** 26,
-  });
+  const archive = execFileSync("git", ["archive", commitOf(release), "workers"], { cwd: ROOT, maxBuffer: 2 ** 26 });
   execFileSync("tar", ["-x", "-C", directory], { input: archive });
   const workers = join(directory, "workers");
   // The released package is found first, and its dependencies one folder above.
   mkdirSync(join(workers, "node_modules/@flotilla"), { recursive: true });
   cpSync(join(workers, "node"), join(workers, "node_modules/@flotilla/socket.io"), { recursive: true });
-  symlinkSync(path("node_modules"), join(directory, "node_modules"));
+  symlinkSync(join(ROOT, "workers/node_modules"), join(directory, "node_modules"));
   return workers;
 }
