@@ -10,29 +10,23 @@ const require = createRequire(import.meta.url);
 const { SavedData, takeNotes } = require("../node/lib/saved-data.js");
 const { Encoder } = require("../node/lib/typed-values.js");
 
-const NEW = new Set(["unsavable_keys_are_missing"]);
-const OLD = new Set();
-const rulesOf = (behaviours, maxDataBytes = 2000) => ({
-  behaviours,
-  maxDataBytes,
-  hasRecovery: true,
-});
+const rulesOf = (maxDataBytes = 2000) => ({ maxDataBytes, hasRecovery: true });
 
 /** What the next worker makes of a text, and what `fetchSockets()` shows. */
-function read(text, rules = rulesOf(NEW)) {
+function read(text, rules = rulesOf()) {
   const [restored, fetched] = [JSON.parse(text), JSON.parse(text)];
   takeNotes(fetched);
   const saved = new SavedData(restored, rules, takeNotes(restored)?.types);
   return { restored, fetched, saved };
 }
 
-function roundTrip(data, rules = rulesOf(NEW)) {
+function roundTrip(data, rules = rulesOf()) {
   const saved = new SavedData({}, rules);
   saved.addNotes({ connection: "c1" });
-  const text = saved.update(data, true);
+  const text = saved.update(data);
   assert.ok(Buffer.byteLength(text) <= rules.maxDataBytes);
   assert.equal(saved.isOutdated, false);
-  assert.equal(saved.update(data, true), undefined);
+  assert.equal(saved.update(data), undefined);
   return read(text, rules);
 }
 
@@ -53,36 +47,28 @@ const asJson = (object) =>
   JSON.parse(JSON.stringify(object, (_, item) => (typeof item === "bigint" ? `${item}` : item)));
 
 test("typed values return at any depth, and other readers see JSON", () => {
-  const property = (drawn, behaviours) => {
-    const { restored, fetched } = roundTrip(drawn, rulesOf(behaviours, 100_000));
+  const property = (drawn) => {
+    const { restored, fetched } = roundTrip(drawn, rulesOf(100_000));
     assert.deepEqual(restored, drawn);
     assert.deepEqual(fetched, asJson(drawn));
   };
-  fc.assert(fc.property(data, fc.constantFrom(NEW, OLD), property), { numRuns: 300 });
+  fc.assert(fc.property(data, property), { numRuns: 300 });
 });
 
 test("data whose JSON fits is saved, and each key returns whole or is missing", (t) => {
   printedWarnings(t);
   const property = (drawn, spare) => {
     const limit = Buffer.byteLength(JSON.stringify(asJson(drawn))) + spare;
-    for (const [key, item] of Object.entries(roundTrip(drawn, rulesOf(NEW, limit)).restored))
+    for (const [key, item] of Object.entries(roundTrip(drawn, rulesOf(limit)).restored))
       assert.deepEqual(item, drawn[key]);
     const plain = asJson(drawn);
-    assert.deepEqual(roundTrip(plain, rulesOf(NEW, limit)).restored, plain);
+    assert.deepEqual(roundTrip(plain, rulesOf(limit)).restored, plain);
   };
   fc.assert(fc.property(data, fc.nat(200), property), { numRuns: 300 });
 });
 
-test("without copies, types do not push data beyond the 16 KiB that a node keeps for a recovery", (t) => {
-  const warnings = printedWarnings(t);
-  const large = { user: 7, seen: new Set(["x".repeat(20_000)]) };
-  const restore = (isCopied) => read(new SavedData({}, rulesOf(OLD, 65_536)).update(large, isCopied)).restored;
-  assert.deepEqual([restore(false), restore(true)], [{ user: 7 }, large]);
-  assert.match(warnings.join(), /"seen".*exceed 16 KiB/);
-});
-
 test("a change inside a Set is saved, although its JSON stays", () => {
-  const rules = rulesOf(NEW);
+  const rules = rulesOf();
   const { restored, saved } = roundTrip({ rooms: new Set(["a"]) }, rules);
   assert.equal(saved.update(restored), undefined);
   restored.rooms.add("b");
@@ -90,7 +76,7 @@ test("a change inside a Set is saved, although its JSON stays", () => {
   assert.deepEqual(read(saved.update({ rooms: {} })).restored, { rooms: {} });
 });
 
-test("a collection that cannot return is missing. An older compatibility keeps the rest of its key", (t) => {
+test("a collection that cannot return is missing, and so is the rest of its key", (t) => {
   printedWarnings(t);
   const timer = setTimeout(() => {}, 60_000);
   t.after(() => clearTimeout(timer));
@@ -108,8 +94,6 @@ test("a collection that cannot return is missing. An older compatibility keeps t
     const { restored, fetched } = roundTrip(given);
     assert.deepEqual(restored, { role: "guest", small: new Set([1]) });
     assert.deepEqual(fetched, { role: "guest", lost: {}, user: { id: 7, lost: {} }, small: {} });
-    const older = roundTrip({ role: "guest", lost, user: { id: 7, lost } }, rulesOf(OLD));
-    assert.deepEqual(older.restored, { role: "guest", user: { id: 7 } });
   }
 });
 
@@ -125,16 +109,11 @@ test("an unsavable key holds no other key back, and one warning names it", (t) =
     },
   };
   for (const unsavable of [timer, { timer }, circle, failing]) {
-    for (const [behaviours, kept] of [
-      [NEW, {}],
-      [OLD, { feed: new Set([1]) }],
-    ]) {
-      const saved = new SavedData({}, rulesOf(behaviours));
-      saved.update({ role: "admin", feed: new Set([1]) });
-      for (const role of ["member", "guest"])
-        assert.deepEqual(read(saved.update({ role, feed: unsavable }, true)).restored, { role, ...kept });
-      assert.equal(saved.isOutdated, false);
-    }
+    const saved = new SavedData({}, rulesOf());
+    saved.update({ role: "admin", feed: new Set([1]) });
+    for (const role of ["member", "guest"])
+      assert.deepEqual(read(saved.update({ role, feed: unsavable })).restored, { role });
+    assert.equal(saved.isOutdated, false);
   }
   assert.equal(warnings.length, 1);
   assert.match(warnings[0], /socket.data\["feed"\] is not saved/);
@@ -147,7 +126,7 @@ test("an instance returns as its fields, and with recovery one warning says so",
     isAdmin() {}
   }
   const given = { owner: new User(), id: { toJSON: () => "7" } };
-  assert.deepEqual(roundTrip(given, { ...rulesOf(NEW), hasRecovery: false }).restored.owner, { since: new Date(0) });
+  assert.deepEqual(roundTrip(given, { ...rulesOf(), hasRecovery: false }).restored.owner, { since: new Date(0) });
   assert.deepEqual(warnings, []);
   assert.deepEqual(roundTrip(given).restored, { owner: { since: new Date(0) }, id: "7" });
   assert.equal(warnings.length, 1);
@@ -162,7 +141,7 @@ test("the input of a client neither passes for notes nor reaches a prototype", (
   assert.deepEqual(Object.keys(restored), ["__proto__", "role", "rooms"]);
   assert.equal(restored.isAdmin, undefined);
 
-  // An older worker passes such notes on.
+  // A worker of another package can pass such notes on.
   const paths = [
     ["__proto__"],
     ["__proto__", "isAdmin"],
@@ -207,50 +186,16 @@ test("undefined returns in a collection, and a collection with toJSON returns as
 });
 
 test("the notes of a client's input stop at the limit", () => {
-  const encoder = new Encoder(16_000, false);
+  const encoder = new Encoder(16_000);
   encoder.encode(JSON.parse(`{"${"k".repeat(8000)}":[${Array(1000).fill("1e999")}]}`), "input");
   assert.deepEqual([encoder.notes.length, encoder.hasLostNotes], [2, true]);
 });
 
 test("data that no worker will restore is saved without types", (t) => {
   printedWarnings(t);
-  const saved = new SavedData({}, rulesOf(NEW), undefined, false);
+  const saved = new SavedData({}, rulesOf(), undefined, false);
   assert.equal(saved.update({ ids: new Set([1]) }), '{"ids":{}}');
   const circle = [];
   circle.push(circle);
   assert.equal(saved.update({ ids: new Set([1]), circle, total: 1n }), '{"ids":{},"total":"1"}');
-});
-
-test("with the older rules, a kept object or array is outdated, but a timer in its own key is not", (t) => {
-  printedWarnings(t);
-  const timer = setTimeout(() => {}, 60_000);
-  t.after(() => clearTimeout(timer));
-  const ended = setTimeout(() => {}, 1);
-  clearTimeout(ended);
-  for (const [before, after, isOutdated] of [
-    [{ role: "admin" }, { role: "guest", timer }, true],
-    [["admin"], ["guest", timer], true],
-    [null, timer, false],
-    [ended, timer, false],
-  ]) {
-    const saved = new SavedData({}, rulesOf(OLD));
-    const states = [before, after, after, before].map((user) => {
-      saved.update({ user }, true);
-      return saved.isOutdated;
-    });
-    assert.deepEqual(states, [false, isOutdated, isOutdated, false]);
-  }
-});
-
-test("a worker with the older rules keeps the last value at a node that would end the socket for it", () => {
-  const saved = new SavedData({ user: { idle: null } }, { ...rulesOf(OLD), isOutdatedDataFatal: true });
-  const user = {};
-  user.self = user;
-  assert.equal(saved.update({ user, count: 1 }, true), '{"user":{"idle":null},"count":1}');
-  assert.equal(saved.isOutdated, false);
-});
-
-test("a restored Buffer also has the fields of its JSON", () => {
-  const { key } = roundTrip({ key: Buffer.from([1, 2]) }).restored;
-  assert.deepEqual([key, key.type, key.data], [Buffer.from([1, 2]), "Buffer", [1, 2]]);
 });

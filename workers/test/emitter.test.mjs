@@ -185,23 +185,6 @@ test("a batch keeps its key through 429, 503, 504 and a lost connection", async 
   );
 });
 
-test("during an upgrade, calls go singly and without a key, and are repeated only if they have not happened", async (t) => {
-  const { url, calls } = await standIn(t, [[503, "Upgrading"], [503, "Draining"], [200], [504, "Timeout"]]);
-  const emitter = new Emitter({ url: [url, url], key });
-  const outcomes = await Promise.allSettled([emitter.emit("a"), emitter.emit("b")]);
-  assert.deepEqual(
-    outcomes.map(({ reason }) => reason?.happened),
-    [undefined, "unknown"],
-  );
-  assert.deepEqual(
-    calls.slice(1).map((call) => [call.body.event, call.key]),
-    [
-      ["a", undefined],
-      ["a", undefined],
-      ["b", undefined],
-    ],
-  );
-});
 
 test("after its timeout, a call says whether it may have happened", async (t) => {
   const { url } = await standIn(t, [[503, "NoQuorum"], [0]]);

@@ -116,8 +116,6 @@ test("a worker without the request closes the connection, except with a key or a
     ["accept", "reconnect", { stage: 0 }, "query"],
     ["accept", "reconnect", { stage: 0 }, "namespace"],
     ["close", "reconnect", { stage: 0 }, "single", { active_worker_checks: true }],
-    // A node of 0.1.10 would let a standby check each further handshake, too.
-    ["accept", "reconnect", { stage: 0 }, "single"],
     // No worker has kept the request.
     ["accept", "reconnect", { stage: 0 }, null, { request_id: undefined }],
   ]) {

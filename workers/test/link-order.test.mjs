@@ -12,8 +12,8 @@ import { rawWorker } from "./lib/raw-worker.mjs";
 /** No wait of a test lasts until such a node is declared dead. */
 const LONG_LEASE = { "cluster.lease": "10m", "raft.replace_voter_after": "10m" };
 
-/** A worker of 0.1.10 does not say whether it saw a reset. */
-const RELEASED_HELLO = {};
+/** The protocol lets a worker leave `reset` out. */
+const WITHOUT_RESET = {};
 
 const emit = (worker, value) => worker.send(["emit", "/", [], [], ["value", value], 0, 0, 0, 0]);
 
@@ -95,7 +95,7 @@ describe("a worker's new link", { concurrency: 3 }, () => {
     // The close of the old stream arrives before a new stream.
     await pause(sick.process.child);
     emit(old, 1);
-    emit(await relink(old, RELEASED_HELLO), 2);
+    emit(await relink(old, WITHOUT_RESET), 2);
     await repair();
     await passOtherEmit();
     sick.process.child.kill("SIGCONT");
@@ -164,15 +164,6 @@ describe("a worker's new link", { concurrency: 3 }, () => {
     assert.doesNotMatch(site.nodes[0].output, /goes on before/);
   });
 
-  test("of a released worker does not wait for the long lease of a silent node", async (t) => {
-    const { site, sick, old, relink, cut, untilValue } = await startSite(t);
-    await cut();
-    await sick.stop("SIGKILL");
-    emit(await relink(old, RELEASED_HELLO), 1);
-    await untilValue(1);
-    assert.doesNotMatch(site.nodes[0].output, /declaring a node dead/);
-  });
-
   // The proxy in front of a killed node accepts connections, as does the one of a container.
   for (const proof of ["refuses connections", "has reset the link", "has closed its streams"]) {
     test(`does not wait for a killed node that ${proof}`, async (t) => {
@@ -180,7 +171,7 @@ describe("a worker's new link", { concurrency: 3 }, () => {
       await sick.stop("SIGKILL");
       const reset = proof === "has reset the link";
       if (proof === "refuses connections") await cut("refused");
-      emit(await relink(old, reset ? { reset } : RELEASED_HELLO), 1);
+      emit(await relink(old, reset ? { reset } : WITHOUT_RESET), 1);
       await untilValue(1);
       assert.doesNotMatch(site.nodes[0].output, /declaring a node dead/);
     });

@@ -257,12 +257,12 @@ test("a worker reports the emits that wait in it, and those that it drops", asyn
 test("a worker warns once if the same bytes wait for many checks, but not if its emits flow", async (t) => {
   const warnings = t.mock.method(process, "emitWarning", () => {});
   const reports = new BacklogReports();
-  const link = { isOpen: true, queuedBytes: 0, unsentBytes: 100_000 };
+  const link = { isOpen: true, queuedBytes: 0, unsentBytes: 100_000, send() {} };
   const check = (newBytes, waitingBytes) => {
     for (let count = 0; count < 50; count++) {
       link.queuedBytes += newBytes;
       link.unsentBytes += waitingBytes;
-      reports.check({ link, features: new Set(), url: new URL("ws://node:6001") });
+      reports.check({ link, url: new URL("ws://node:6001") });
     }
     return warnings.mock.calls.map((call) => call.arguments[0]);
   };

@@ -26,7 +26,7 @@ const WARNING_OPTIONS = {
   allowEIO3: [true, "allow_eio3 = true"],
   allowUpgrades: [false, "allow_upgrades = false"],
   cleanupEmptyChildNamespaces: [true, "cleanup_empty_child_namespaces = true"],
-  connectionStateRecovery: [{}, "recovery = "],
+  connectionStateRecovery: [{}, "\\[recovery\\]"],
   connectTimeout: [1000, "connect_timeout = "],
   cookie: [true, "cookie = "],
   cors: [{ origin: "https://a.test" }, "cors = "],

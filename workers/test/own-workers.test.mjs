@@ -7,6 +7,13 @@ import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
 import { rawClient } from "./lib/raw-client.mjs";
 import { again } from "./lib/until.mjs";
 
+/** How many connections the worker of a node may have beyond 110 % of the emptiest one, and how many in a burst. */
+const MARGIN = 8;
+const BURST_MARGIN = MARGIN + 32;
+
+/** A report can be two connections behind. */
+const isEven = (counts, margin) => Math.max(...counts) <= 1.1 * Math.min(...counts) + margin + 3;
+
 async function start(t, settings) {
   const cluster = await startCluster(t, 3, settings);
   const workers = await Promise.all(cluster.nodes.map((node) => cluster.worker("greeter.mjs", [node])));
@@ -24,8 +31,12 @@ test("clients get the worker of their node while the workers stay even", async (
   for (let turn = 0; turn < 60; turn++) assert.equal(await greet(turn % 3), turn % 3);
   const counts = [20, 20, 20];
   for (let turn = 0; turn < 60; turn++) counts[await greet(0)]++;
-  // A report can be two connections behind.
-  assert.ok(Math.max(...counts) <= 1.1 * Math.min(...counts) + 8 + 3, `${counts}`);
+  assert.ok(isEven(counts, BURST_MARGIN), `${counts}`);
+  await until(
+    "a lasting stream to spread",
+    async () => (counts[await greet(0)]++, isEven(counts, MARGIN)),
+    () => counts,
+  );
 
   await t.test("a connect with three joins and two emits takes two log entries", async () => {
     const index = async () =>
@@ -51,8 +62,10 @@ test("a wave within the margin keeps the workers of its nodes, and a larger one 
   const even = Array.from({ length: 27 }, (_, turn) => Math.floor(turn / 9));
   assert.deepEqual(await Promise.all(even.map(greet)), even);
   const counts = [9, 9, 9];
+  // A node gives a worker its share of a wave only after that worker has accepted one of the node's clients.
+  while (counts.includes(9)) counts[await greet(0)]++;
   for (const worker of await Promise.all(Array.from({ length: 60 }, () => greet(0)))) counts[worker]++;
-  assert.ok(Math.max(...counts) <= 1.1 * Math.min(...counts) + 8 + 3, `${counts}`);
+  assert.ok(isEven(counts, BURST_MARGIN), `${counts}`);
 });
 
 test("a wave of 63 clients keeps the workers of its nodes", async (t) => {

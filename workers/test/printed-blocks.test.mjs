@@ -13,8 +13,8 @@ import { FLOTILLA, path } from "./lib/cluster.mjs";
 const cwd = mkdtempSync(join(tmpdir(), "flotilla-blocks-"));
 after(() => rmSync(cwd, { recursive: true }));
 
-/** The pages whose first block is no addition: a Cargo manifest, a whole first file, or `compatibility` itself. */
-const FIRST_FILES = { "getting-started.md": 2, "settings.md": 1, "upgrading.md": 1 };
+/** The pages whose first block is no addition: a Cargo manifest, or a whole first file. */
+const FIRST_FILES = { "getting-started.md": 2, "settings.md": 1 };
 
 const common = (app) => `apps = ["${app}", "admin"]
 [cluster]
@@ -62,7 +62,7 @@ for (const page of readdirSync(path("../docs"), { recursive: true }).filter((nam
     test(`${page}: ${block.split("\n", 2).join(" ")}`, () => assertCanBeAdded(block));
 }
 
-test("the block of a Node.js worker, for a node of this version and of an older one", () => {
+test("the block of a Node.js worker, for a node with and without recovery", () => {
   const options = {
     cors: { origin: "https://a.test" },
     path: "/live",
@@ -70,8 +70,8 @@ test("the block of a Node.js worker, for a node of this version and of an older 
     connectionStateRecovery: { maxDisconnectionDuration: 5000, skipMiddlewares: true },
   };
   const recovery = { max_age: 120_000, skip_middlewares: false };
-  for (const settings of [{ recovery, recovery_exceptions: [] }, {}])
-    assertCanBeAdded(differingSettings(options, ["/", "*"], settings));
+  for (const settings of [{ recovery }, { recovery: false }])
+    assertCanBeAdded(differingSettings(options, ["/", "*"], { ...settings, recovery_exceptions: [] }));
 });
 
 test("the block of a Python worker", () => {

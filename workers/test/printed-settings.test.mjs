@@ -105,12 +105,11 @@ test(`a node accepts the printed settings, SEED=${SEED}`, (t) => {
   });
 });
 
-test("a worker prints the key for all namespaces if its node knows it, and never takes a check away", () => {
+test("a worker prints the key for all namespaces, and never takes a check away", () => {
   const printed = (option, namespaces, settings) =>
     differingSettings({ connectionStateRecovery: option }, namespaces, settings);
   const [checked, own] = [{ max_age: 120_000, skip_middlewares: false }, 'namespaces."/".recovery'];
   const off = { recovery: false, recovery_exceptions: [] };
-  assert.equal(printed({}, ["/", "*"], {}), '[namespaces."/"]\nrecovery = {}');
   assert.equal(printed({ skipMiddlewares: true }, ["/", "*"], off), "[recovery]");
   assert.equal(printed({ skipMiddlewares: true }, ["/", "*"], { ...off, recovery: checked }), "");
   assert.equal(printed({}, ["/"], { ...off, recovery_exceptions: ["/"] }), "", "direct delivery");

@@ -8,7 +8,7 @@ import { until } from "./lib/cluster.mjs";
 import { printedWarnings } from "./lib/printed-warnings.mjs";
 import { admit, scriptedServer, sync } from "./lib/scripted-server.mjs";
 
-const RULES = { behaviours: new Set(["unsavable_keys_are_missing"]), maxDataBytes: 2000, hasRecovery: true };
+const RULES = { maxDataBytes: 2000, hasRecovery: true };
 const LARGE = "x".repeat(1100);
 
 test("a large shared collection is walked once between two sweeps, also if it is nested or never fits", (t) => {
@@ -22,7 +22,7 @@ test("a large shared collection is walked once between two sweeps, also if it is
     const players = new Map([["ann", player]]);
     const cache = new SharedCollections();
     const sockets = [1, 2].map((id) => ({ id, saved: new SavedData({}, RULES), data: { room: wrap(players) } }));
-    const saveAll = () => sockets.map(({ id, saved, data }) => saved.update(data, true, new CacheLookup(cache, id)));
+    const saveAll = () => sockets.map(({ id, saved, data }) => saved.update(data, new CacheLookup(cache, id)));
     saveAll();
     cache.expire();
     player.toJSON.mock.resetCalls();
