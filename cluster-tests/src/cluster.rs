@@ -63,12 +63,6 @@ impl Node {
     }
 }
 
-/// The newest value is the version of the workspace. An empty value stands for the absent setting.
-#[expect(clippy::disallowed_methods, reason = "an option of the tests, not of a node")]
-fn default_compatibility() -> String {
-    std::env::var("FLOTILLA_COMPATIBILITY").unwrap_or_else(|_| "0.1.9".to_owned())
-}
-
 impl Cluster {
     /// A cluster of `nodes` nodes with the relay application and default settings.
     pub async fn start(nodes: usize) -> Self {
@@ -174,11 +168,7 @@ impl Cluster {
     /// Writes the node's config, as it is done before each start, and returns its path.
     pub fn write_config(&self, id: &str) -> PathBuf {
         let node = self.node(id);
-        let mut table = node.settings.over(&self.base);
-        let value = table.entry("compatibility").or_insert_with(|| default_compatibility().into());
-        if value.as_str() == Some("") {
-            table.remove("compatibility");
-        }
+        let table = node.settings.over(&self.base);
         let text = toml::to_string(&table).expect("a table is valid TOML");
         std::fs::write(&node.config, text).expect("the config can be written");
         node.config.clone()

@@ -17,7 +17,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use flotilla::adapter::{Local, Outbox, OutboxLimits, Plane, Recipient};
-use flotilla::raft::state::{
+use flotilla::state::{
     Change, Pid, Rooms, SessionFilter, SessionId, SessionKeys, SessionValue, SocketId, SocketUp,
     State, Target, next_revision,
 };
@@ -51,7 +51,7 @@ fn main() {
             assert_eq!(bench.state.matching("/", &team(n % (CLIENTS / TEAM))).len(), TEAM);
         });
         time("state: sessions that expired", 200, |_| {
-            assert_eq!(black_box(&bench.state).expired_sessions(u64::MAX).count(), 0);
+            assert_eq!(black_box(&bench.state).sessions_to_expire(u64::MAX).count(), 0);
         });
         drop(bench);
 

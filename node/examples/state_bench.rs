@@ -18,10 +18,10 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use bytestring::ByteString;
-use flotilla::raft::state::{
+use flotilla::socketio::Payload;
+use flotilla::state::{
     Change, FeatureLevel, Packet, Pid, Rooms, SessionId, SocketId, SocketUp, State, Target,
 };
-use flotilla::socketio::Payload;
 
 use measure::{Bench, resident_bytes, time};
 

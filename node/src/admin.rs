@@ -31,7 +31,6 @@ use tracing::{debug, info};
 
 use crate::apps::diagnostics::{Diagnostics, ServiceMonitor, ServiceStatus};
 use crate::apps::rebalance::Rebalancer;
-use crate::compatibility::Compatibility;
 use crate::net::{Admission, GuardedAcceptor, http_server};
 use crate::telemetry::Exporter;
 use crate::transport::skip_proxy_header;
@@ -48,12 +47,6 @@ type Check = dyn Fn() -> Result<(), String> + Send + Sync;
 pub trait Operations: Send + Sync + 'static {
     /// Called for each request for `/status`, and must be quick.
     fn report(&self) -> ClusterReport;
-
-    /// Sentences about what needs an operator's attention, although the cluster works. Called
-    /// with [`report`](Self::report).
-    fn warnings(&self) -> Vec<String> {
-        Vec::new()
-    }
 
     /// Removes a member that is gone for good, by its name or id. Returns the result, or the
     /// reason why the member stays, as a sentence for operators.
@@ -78,7 +71,6 @@ pub struct Admin {
     rebalancer: Option<Arc<Rebalancer>>,
     monitor: Option<Arc<ServiceMonitor>>,
     token: Option<AdminToken>,
-    compatibility: Option<Compatibility>,
 }
 
 /// How many connections may be open. One more closes the oldest, because anybody may connect. Those
@@ -116,7 +108,6 @@ impl Admin {
             rebalancer: None,
             monitor: None,
             token: None,
-            compatibility: None,
         }
     }
 
@@ -129,12 +120,6 @@ impl Admin {
     /// Also serves `/explain` and `/watch`.
     pub(crate) fn with_diagnostics(mut self, diagnostics: Diagnostics) -> Self {
         self.diagnostics = Some(diagnostics);
-        self
-    }
-
-    /// The value in effect, for `/status`.
-    pub(crate) fn with_compatibility(mut self, compatibility: Compatibility) -> Self {
-        self.compatibility = Some(compatibility);
         self
     }
 
@@ -244,7 +229,7 @@ impl Admin {
             let Some(operations) = self.operations.as_deref().filter(|_| waits) else {
                 return Ok::<_, Infallible>(self.answer(&head, from));
             };
-            if let Err(denied) = self.check(&head, from, false) {
+            if let Err(denied) = self.check(&head, from) {
                 return Ok(refuse(denied));
             }
             admission.admit();
@@ -291,7 +276,7 @@ impl Admin {
             "/healthz" if reads => probe_response((self.healthy)(), "ok\n"),
             "/readyz" if reads => probe_response((self.ready)(), "ready\n"),
             "/drain" if method == Method::POST => {
-                if let Err(denied) = self.check(head, from, true) {
+                if let Err(denied) = self.check(head, from) {
                     return refuse(denied);
                 }
                 info!("drain requested on the admin port");
@@ -318,7 +303,7 @@ impl Admin {
         if head.method != Method::POST {
             return not_allowed("POST");
         }
-        if let Err(denied) = self.check(head, from, false) {
+        if let Err(denied) = self.check(head, from) {
             return refuse(denied);
         }
         let body = Limited::new(body, MAX_QUERY_BYTES).collect();
@@ -330,13 +315,8 @@ impl Admin {
     }
 
     /// Checks a request that changes something. See [`access::check`].
-    fn check(
-        &self,
-        head: &Parts,
-        from: Source,
-        is_open_by_default: bool,
-    ) -> Result<(), AccessDenied> {
-        access::check(self.token.as_ref(), &head.headers, from, is_open_by_default)
+    fn check(&self, head: &Parts, from: Source) -> Result<(), AccessDenied> {
+        access::check(self.token.as_ref(), &head.headers, from)
     }
 
     async fn report(&self, operations: &dyn Operations) -> Response<Full<Bytes>> {
@@ -349,19 +329,9 @@ impl Admin {
         let report = StatusReport {
             cluster,
             degraded: !services.warnings.is_empty(),
-            warnings: [
-                operations.warnings(),
-                services.workers_awaited.clone(),
-                services.warnings,
-                services.table_warnings,
-            ]
-            .concat(),
+            warnings: [services.warnings, services.table_warnings].concat(),
             workers: services.workers,
             workers_unknown: services.workers_unknown,
-            workers_optional: services.workers_optional,
-            workers_awaited: services.workers_awaited,
-            compatibility: self.compatibility.map(|it| it.to_string()),
-            newer_compatibility: self.compatibility.and_then(|it| Some(it.newer()?.to_string())),
         };
         json_response(serde_json::to_string_pretty(&report).expect("a report is plain values"))
     }

@@ -10,10 +10,9 @@ use tokio_util::task::TaskTracker;
 use tracing::warn;
 
 use crate::adapter::{Cluster, Encoder};
-use crate::compatibility::{Behaviour, Compatibility};
 use crate::net::{self, Incoming};
 use crate::peers::{Member, Peers, PeersConfig, Tunnels};
-use crate::raft::{Options, Peer, Raft, StartError};
+use crate::raft::{Options, Peer, Raft, RaftStartError};
 use crate::state::NodeStatus;
 
 /// The parts of a node that work with other nodes. Clones share the same parts.
@@ -28,27 +27,15 @@ pub struct Backbone {
 }
 
 impl Backbone {
-    /// Starts raft, and serves other nodes at `incoming` until `stop` is cancelled.
-    pub async fn start(
+    /// Starts raft, and serves other nodes at `incoming` until `stop` is cancelled. The future is
+    /// boxed, so that the caller's crate does not compile raft again.
+    pub fn start(
         options: Options,
         incoming: Incoming,
         encoder: Encoder,
         tasks: TaskTracker,
         stop: CancellationToken,
-    ) -> Result<Self, StartError> {
-        Self::start_as(Compatibility::default(), options, incoming, encoder, tasks, stop).await
-    }
-
-    /// Like [`start`](Self::start), with the behaviour of another release. The future is boxed, so
-    /// that the caller's crate does not compile raft again.
-    pub(crate) fn start_as(
-        compatibility: Compatibility,
-        options: Options,
-        incoming: Incoming,
-        encoder: Encoder,
-        tasks: TaskTracker,
-        stop: CancellationToken,
-    ) -> BoxFuture<'static, Result<Self, StartError>> {
+    ) -> BoxFuture<'static, Result<Self, RaftStartError>> {
         Box::pin(async move {
             let dialer = options.dialer.clone();
             let raft = Arc::new(Raft::start(options).await?);
@@ -71,17 +58,12 @@ impl Backbone {
             tasks.spawn_on(serving, raft.handle());
             let cluster =
                 Cluster::new(raft.clone(), peers.clone(), encoder, tasks.clone(), stop.clone());
-            cluster.set_compatibility(compatibility);
             cluster.drop_unwanted_packets();
             cluster.order_changes_behind_direct_packets();
-            peers.set_compatibility(compatibility);
-            if compatibility.has(Behaviour::LogHasFewerWarnings) {
-                raft.warn_less();
-                let weak = Arc::downgrade(&raft);
-                peers.expect_end_if(move |peer| {
-                    weak.upgrade().is_none_or(|raft| raft.expects_end_of_link(peer))
-                });
-            }
+            let weak = Arc::downgrade(&raft);
+            peers.expect_end_if(move |peer| {
+                weak.upgrade().is_none_or(|raft| raft.expects_end_of_link(peer))
+            });
             let backbone = Self { raft, peers, cluster, tunnels, tasks, stop };
             backbone.stop_with_runtime();
             backbone.spawn(backbone.cluster.clone().run_inbound(inbound));

@@ -35,7 +35,6 @@ mod spelling;
 mod table;
 mod values;
 mod variables;
-mod weaknesses;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -78,7 +77,7 @@ pub(crate) use report::log_warnings;
 pub(crate) use sources::Reader;
 pub use table::FullConfig;
 
-/// The settings that version 0.1.1 has. They are the field `base` of a [`FullConfig`], which has
+/// The basic settings. They are the field `base` of a [`FullConfig`], which has
 /// all settings.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]

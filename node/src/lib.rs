@@ -40,7 +40,7 @@ pub mod socketio;
 pub mod telemetry;
 pub mod testing;
 
-// Internals that the releases have offered. They stay public, so that programs keep compiling.
+// Internals, for the tests, the fuzzers, the benchmarks and the simulation. They can change.
 #[doc(hidden)]
 pub mod adapter;
 #[doc(hidden)]
@@ -63,12 +63,10 @@ pub mod state;
 pub mod transport;
 
 mod auth;
-mod compatibility;
 mod errors;
 mod fairness;
 mod interim_log;
 mod program;
-mod released;
 mod system;
 mod ticks;
 

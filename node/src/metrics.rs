@@ -14,7 +14,6 @@ pub(crate) mod worker_metrics;
 
 use declare::Metric;
 
-pub use crate::released::gauges::Gauges;
 pub use declare::Sample;
 pub(crate) use gauges::NodeGauges;
 pub use gauges::RAFT_ROLES;
@@ -22,12 +21,6 @@ pub use instruments::{Counter, Delays};
 pub use node_metrics::*;
 pub(crate) use process::{open_file_count, set_certificate_expiry};
 pub(crate) use tables::{Table, TableUsage};
-
-// The names of version 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    NODE_CONNECTIONS_REFUSED as STRANGERS_REFUSED, NodeConnectionsRefused as StrangersRefused,
-};
 
 /// All counters, with their present totals.
 pub fn counters() -> Vec<Sample<u64>> {

@@ -39,9 +39,3 @@ pub(crate) use tls::{
     read_secrets,
 };
 pub use tls::{ClusterSecret, ClusterTls, ListenTls};
-
-// The names of version 0.1.0.
-#[doc(hidden)]
-pub use byte_stream::ByteStream as Io;
-#[doc(hidden)]
-pub use tcp_listener::bind_cluster_port as bind;

@@ -35,7 +35,6 @@ use crate::apps::gateway::Gateway;
 use crate::apps::push::ClientEvents;
 use crate::apps::rebalance::{RebalanceSettings, Rebalancer};
 use crate::backbone::Backbone;
-use crate::compatibility::Behaviour;
 use crate::config::{App, Config, Durability, FullConfig};
 use crate::net::ClientTls;
 use crate::raft::Status;
@@ -164,11 +163,7 @@ impl Node {
         warn_of_open_admin_port(&self.config.base, port.address);
         let admin = self.admin(has_client_port);
         let (tasks, stop) = (self.tasks.clone(), self.stop_tasks.clone());
-        if self.config.selected_release().has(Behaviour::ReadinessHasOwnThread) {
-            self.tasks.spawn(admin.serve_with_readiness_thread(port.listener, tasks, stop));
-        } else {
-            self.tasks.spawn(admin.serve(port.listener, tasks, stop));
-        }
+        self.tasks.spawn(admin.serve_with_readiness_thread(port.listener, tasks, stop));
     }
 
     fn publish_addresses(&self) -> Result<(), StartError> {
@@ -176,18 +171,6 @@ impl Node {
         self.addresses.write(&self.config.base.data_dir, optional)?;
         let Addresses { name, listen, admin, cluster, .. } = &self.addresses;
         info!(%name, %listen, %admin, %cluster, "node is up");
-        let compatibility = self.config.selected_release().in_effect();
-        match compatibility.newer() {
-            None => info!(%compatibility, "node has the newest behaviour"),
-            Some(newest) => info!(
-                %compatibility,
-                %newest,
-                "node has the behaviour of an older release; a newer value of compatibility exists"
-            ),
-        }
-        if let Some(weaknesses) = self.config.weaknesses() {
-            info!("{weaknesses}");
-        }
         Ok(())
     }
 
@@ -291,7 +274,6 @@ impl Node {
             has_client_port,
             max_session_bytes: self.config.max_session_total_bytes,
             max_idempotency_keys: self.config.push.max_keys,
-            compatibility: self.config.selected_release().in_effect(),
         };
         let (measured, ready, healthy) =
             (admin_view.clone(), admin_view.clone(), admin_view.clone());
@@ -312,7 +294,6 @@ impl Node {
             move |name| machine.machine_warnings(name),
         );
         let admin = admin.with_monitor(monitor);
-        let admin = admin.with_compatibility(self.config.selected_release().in_effect());
         let has_admin_ui = self.config.base.apps.contains(&App::Admin);
         let is_dev = self.config.development.is_some();
         let admin = admin.with_diagnostics(Diagnostics::new(&self.io, has_admin_ui, is_dev));

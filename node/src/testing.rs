@@ -25,19 +25,16 @@ mod test_error;
 
 use std::path::Path;
 
-use crate::compatibility::Compatibility;
 use crate::config::FullConfig;
 
 pub use client::{TestClient, TestClientBuilder, TestEvent};
 pub use test_error::TestError;
 
-/// Returns the settings of a single node on free ports, with the newest `compatibility`. Each node
-/// needs its own `data_dir`.
+/// Returns the settings of a single node on free ports. Each node needs its own `data_dir`.
 pub fn config(data_dir: &Path) -> FullConfig {
     let mut config = FullConfig::default();
     config.base.data_dir = data_dir.to_owned();
     config.base.listen.address.set_port(0);
     config.base.admin.address.set_port(0);
-    config.compatibility = Some(Compatibility::newest().to_string());
     config
 }

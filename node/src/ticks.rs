@@ -18,14 +18,10 @@ const ON_TIME: Duration = Duration::from_millis(5);
 const PING_STEP_MS: u64 = 50;
 
 static ORIGIN: OnceLock<Instant> = OnceLock::new();
-static PING_ORIGIN: OnceLock<Instant> = OnceLock::new();
 
 /// Without this call, each timer keeps its own phase. Simulated clocks have no common origin.
-pub(crate) fn coalesce(also_pings: bool) {
-    let origin = *ORIGIN.get_or_init(Instant::now);
-    if also_pings {
-        PING_ORIGIN.get_or_init(|| origin);
-    }
+pub(crate) fn coalesce() {
+    ORIGIN.get_or_init(Instant::now);
 }
 
 /// The first tick is immediate. Missed ticks are not made up for, so a timeout that is counted in
@@ -41,7 +37,7 @@ pub(crate) fn sleep_about(period: Duration) -> Sleep {
 
 /// A common instant, at most 50 ms before `exact`. This reads no clock.
 pub(crate) fn ping_time(exact: Instant) -> Instant {
-    PING_ORIGIN.get().map_or(exact, |origin| round_down(*origin, exact, PING_STEP_MS))
+    ORIGIN.get().map_or(exact, |origin| round_down(*origin, exact, PING_STEP_MS))
 }
 
 #[derive(Debug)]

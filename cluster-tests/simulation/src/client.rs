@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use flotilla::adapter::{Adapter, Encoded, Outbox, OutboxLimits, OutboxPolicy, Phase, Recipient};
-use flotilla::raft::state::{SessionId, SocketId};
 use flotilla::random::{self, Sequence};
+use flotilla::state::{SessionId, SocketId};
 
 use super::frames::{self, Connect, Packet};
 use super::history::{ClientId, Event, History, Label, now_ms};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use flotilla::raft::ProposeError;
-use flotilla::raft::state::Outcome;
+use flotilla::raft::ChangeResult;
+use flotilla::state::Outcome;
 
 use super::faults::Fault;
 
@@ -45,23 +45,14 @@ pub enum Answer {
     Unknown,
 }
 
-impl From<&Result<Outcome, ProposeError>> for Answer {
-    fn from(result: &Result<Outcome, ProposeError>) -> Self {
+impl From<&ChangeResult> for Answer {
+    fn from(result: &ChangeResult) -> Self {
         match result {
             Ok(Outcome::Applied | Outcome::Written { .. } | Outcome::Registered { .. }) => {
                 Self::Agreed
             }
-            Ok(
-                Outcome::Conflict { .. }
-                | Outcome::UnknownSocket
-                | Outcome::UnknownSession
-                | Outcome::TooManyRooms
-                | Outcome::Lost,
-            ) => Self::Refused,
-            Err(ProposeError::Timeout) => Self::Unknown,
-            Err(ProposeError::NoQuorum | ProposeError::Draining | ProposeError::Overloaded) => {
-                Self::Refused
-            }
+            Err(error) if !error.is_final() => Self::Unknown,
+            Ok(_) | Err(_) => Self::Refused,
         }
     }
 }

@@ -33,7 +33,7 @@ pub use forming::{Formed, Forming};
 pub use gateway::{EXCUSED_END, Served, UserFault, serve_clients, serve_subscribers, serve_users};
 pub use history::{Aim, Alteration, Answer, At, ClientId, Event, History, Label};
 pub use lag::{Lag, Lagged, slow_down};
-pub use machine::{choose_compatibility, choose_stall_grace};
+pub use machine::choose_stall_grace;
 pub use report::{Answers, Report, Returns};
 pub use restarts::{Restarted, restart_all};
 pub use run::{Coverage, Outcome, Run, Scenario};

@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
-use flotilla::adapter::DeliveryMode;
-use flotilla::apps::gateway::simulated::{set_stall_grace, start_backbone};
+use flotilla::adapter::{DeliveryMode, Encoder};
+use flotilla::apps::gateway::simulated::set_stall_grace;
 use flotilla::backbone::Backbone;
 use flotilla::net::{BoxedIo, Dialer, Incoming};
 use flotilla::raft::config::{ClusterConfig, RaftConfig};
-use flotilla::raft::state::SessionKeys;
 use flotilla::raft::{MemoryDisk, Options, ParcelSettings, Raft, Status, Threads};
+use flotilla::state::SessionKeys;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -34,22 +35,6 @@ const SNAPSHOT_INTERVAL: u64 = 250;
 /// Short, so that most runs in which a disk is lost see its node replaced.
 const REPLACE_VOTER_AFTER: Duration = Duration::from_secs(10);
 
-const NEWEST_COMPATIBILITY: &str = "0.1.9";
-
-static COMPATIBILITY: OnceLock<String> = OnceLock::new();
-
-/// Chooses the setting `compatibility` for all machines of this process: `FLOTILLA_COMPATIBILITY`,
-/// or else the newest, except for two in ten values of `seed`. An empty string stands for no setting.
-pub fn choose_compatibility(seed: Option<u64>) {
-    let of_seed = match seed.map(|seed| seed % 10) {
-        Some(5) => "",
-        Some(8) => "0.1.5",
-        _ => NEWEST_COMPATIBILITY,
-    };
-    let chosen = std::env::var_os("FLOTILLA_COMPATIBILITY").unwrap_or_else(|| of_seed.into());
-    COMPATIBILITY.get_or_init(|| chosen.to_string_lossy().into_owned());
-}
-
 /// All fixed seeds are smaller, so they keep their histories.
 const FIRST_SEED_WITH_GRACE: u64 = 1_000_000;
 
@@ -65,15 +50,6 @@ pub fn choose_stall_grace(seed: u64) {
 
 pub(super) fn stall_grace() -> Duration {
     STALL_GRACE.get().copied().unwrap_or_default()
-}
-
-pub(super) fn compatibility() -> Option<&'static str> {
-    let chosen = COMPATIBILITY.get().map_or(NEWEST_COMPATIBILITY, String::as_str);
-    (!chosen.is_empty()).then_some(chosen)
-}
-
-pub(super) fn has_newest_compatibility() -> bool {
-    compatibility() == Some(NEWEST_COMPATIBILITY)
 }
 
 pub(super) struct Machine {
@@ -146,8 +122,9 @@ impl Machine {
     pub(super) async fn start(&self, tasks: &TaskTracker) -> turmoil::Result<Backbone> {
         let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
         let incoming = incoming(listener, self.uplinks.clone());
+        let (encoder, stop) = (Encoder::default(), CancellationToken::new());
         let backbone =
-            start_backbone(self.options(), incoming, tasks.clone(), compatibility()).await?;
+            Backbone::start(self.options(), incoming, encoder, tasks.clone(), stop).await?;
         set_stall_grace(&backbone, stall_grace());
         backbone.raft.configure_parcels(self.parcels.clone());
         *self.raft.lock().expect("nothing panics while it holds it") =

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use flotilla::raft::state::{Owner, SocketId, SocketView, State};
 use flotilla::raft::{Raft, Status};
+use flotilla::state::{Owner, SocketId, SocketView, State};
 
 use super::checks::Violation;
 use super::faults::Network;

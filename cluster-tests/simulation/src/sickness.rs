@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use flotilla::peers::Question;
-use flotilla::raft::state::{Change, SessionId};
 use flotilla::raft::{MemoryDisk, Raft, Status};
 use flotilla::random::{self, Sequence};
+use flotilla::state::{Change, SessionId};
 use tokio_util::task::TaskTracker;
 use turmoil::Sim;
 
@@ -80,7 +80,7 @@ async fn propose_changes(machine: Arc<Machine>, pause: Duration) -> turmoil::Res
         }
         let change = Change::SessionDestroy { session: SessionId::random() };
         // The checks look at the progress of the log.
-        let _ = backbone.raft.proposals().propose(change).await;
+        let _ = backbone.raft.proposals().enqueue(change).await;
         tokio::time::sleep(pause).await;
     }
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytestring::ByteString;
 use flotilla::adapter::EmitFlags;
-use flotilla::raft::state::{Change, Outcome, Rooms, SessionFilter, SocketId, Target};
 use flotilla::raft::{Raft, Receipt};
 use flotilla::random::{self, Sequence};
 use flotilla::socketio::Payload;
+use flotilla::state::{Change, Outcome, Rooms, SessionFilter, SocketId, Target};
 use serde_json::json;
 use tokio_util::task::TaskTracker;
 
@@ -198,7 +198,7 @@ impl Life {
         // No salt is needed: each write is awaited, so none builds on a pending write.
         let (session, salt) = (self.client.session, 0);
         let change = Change::SessionPut { session, expected, salt, value };
-        let put = || self.raft.proposals().propose(change);
+        let put = || self.raft.proposals().enqueue(change);
         let outcome = self.alter(Alteration::Group(circle), put).await;
         if let Some(Outcome::Written { revision: at } | Outcome::Conflict { revision: at, .. }) =
             outcome

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use flotilla::adapter::{Adapter, Claim, Phase, Recipient, RecoveryConfig};
-use flotilla::raft::state::{Outcome, Rooms, SessionId, SocketId};
-use flotilla::raft::{ProposeError, Raft, Status};
+use flotilla::raft::{ChangeResult, Raft, Status};
 use flotilla::random::{self, Sequence};
+use flotilla::state::{Outcome, Rooms, SessionId, SocketId};
 use serde_json::json;
 use tokio_util::task::TaskTracker;
 
@@ -283,7 +283,9 @@ impl Visit {
         town.list(client);
         tasks.spawn(client.clone().read());
         match self.ask().await {
-            Ok(Outcome::UnknownSocket | Outcome::Lost) if self.claim.is_some() => self.give_up(),
+            Ok(Outcome::UnknownSocket | Outcome::Refused(_)) if self.claim.is_some() => {
+                self.give_up()
+            }
             Ok(_) => self.stay().await,
             // Close the connection, so that the client tries another machine.
             Err(_) => client.end(),
@@ -291,7 +293,7 @@ impl Visit {
         neighbours.remove(client);
     }
 
-    async fn ask(&self) -> Result<Outcome, ProposeError> {
+    async fn ask(&self) -> ChangeResult {
         let client = &self.life.client;
         let recipient = client.recipient.clone();
         match &self.claim {

@@ -121,7 +121,7 @@ fn assert_promises_hold(reports: &[Report]) {
 
 #[test]
 fn promises_hold_whatever_happens() {
-    // Eight seeds have each size of a cluster, each setting of parcels, and each `compatibility`.
+    // Eight seeds have each size of a cluster, and each setting of parcels.
     let mut reports = run_all(first_seeds(8, *SEEDS.end()), &[]);
     assert_promises_hold(&reports);
     let mut further = seeds().skip(reports.len());

@@ -48,16 +48,7 @@ fn program() -> Command {
 
 /// Runs one simulation, in a process of its own.
 fn simulate<T: DeserializeOwned>(kind: &str, seed: u64, options: &[&str]) -> T {
-    simulate_by(&mut program(), kind, seed, options)
-}
-
-fn simulate_by<T: DeserializeOwned>(
-    program: &mut Command,
-    kind: &str,
-    seed: u64,
-    options: &[&str],
-) -> T {
-    let output = program
+    let output = program()
         .args([kind, "--seed", &seed.to_string()])
         .args(options)
         .stderr(Stdio::inherit())
@@ -182,7 +173,7 @@ fn workers_keep_their_promises_with_every_kind_of_frame() {
         lost_links += served.received["welcome"].saturating_sub(2 + served.received["released"]);
         unsent.retain(|kind| !served.sent.contains_key(*kind));
         unreceived.retain(|kind| !served.received.contains_key(*kind));
-        // The first eight seeds have each choice of the set-up, and each `compatibility`.
+        // The first eight seeds have each choice of the set-up.
         let is_covered = seed >= 8 && unsent.is_empty() && unreceived.is_empty();
         if is_covered && acks > 10_000 && lost_links > 2 && !is_long() {
             return;
@@ -205,9 +196,7 @@ fn assert_case_is_handled(
 ) {
     let (kind, options) = (arguments[0], &arguments[1..]);
     let run = |seed, planted: &[&str]| {
-        let mut program = program();
-        program.env("FLOTILLA_COMPATIBILITY", "0.1.9");
-        simulate_by::<Served>(&mut program, kind, seed, &[options, planted].concat()).violations
+        simulate::<Served>(kind, seed, &[options, planted].concat()).violations
     };
     let shows = |seed: &u64| run(*seed, &["--gateway-bug", bug]).concat().contains(symptom);
     let seed = seeds.find(shows).unwrap_or_else(|| panic!("the case of {bug} has not occurred"));
@@ -235,17 +224,11 @@ fn bugs_in_draining_moving_and_refusing_are_found() {
     }
 }
 
-fn serve_users(compatibility: &str, seed: u64, options: &[&str]) -> Vec<String> {
-    let mut program = program();
-    program.env("FLOTILLA_COMPATIBILITY", compatibility);
-    simulate_by::<Served>(&mut program, "--users", seed, options).violations
-}
-
 #[test]
 fn list_of_users_stays_right_and_a_broken_worker_stops_nobody() {
     // Each kind of fault comes first with each handover.
     for seed in first_seeds(2 * UserFault::drawn().len(), usize::MAX) {
-        let violations = serve_users("0.1.9", seed, &[]);
+        let violations = simulate::<Served>("--users", seed, &[]).violations;
         assert!(violations.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {violations:#?}");
     }
 }
@@ -274,10 +257,8 @@ fn recoveries_wait_for_old_sockets_that_the_asked_side_does_not_see() {
 fn only_a_refused_leader_lets_an_end_follow_its_recovery() {
     // The odd seeds have the handover `reconnect`.
     let has_occurred = (1..200).step_by(2).any(|seed| {
-        let mut program = program();
-        program.env_remove("FLOTILLA_COMPATIBILITY");
         let Served { coverage, violations, .. } =
-            simulate_by(&mut program, "--users", seed, &["--user-fault", "refuse-worker"]);
+            simulate("--users", seed, &["--user-fault", "refuse-worker"]);
         assert!(violations.is_empty(), "seed {seed}: {violations:#?}");
         coverage.contains_key(EXCUSED_END)
     });
@@ -285,15 +266,16 @@ fn only_a_refused_leader_lets_an_end_follow_its_recovery() {
 }
 
 #[test]
-fn late_ends_and_unserved_users_of_0_1_6_are_found() {
-    for (fault, symptom) in [
-        ("cut-connections", "after its recovery"),
-        ("kill-node", "after the next socket of its user"),
-        ("fail-logins", "over its share"),
-        ("hang-logins", "over its share"),
-        ("crash-last-worker", "stayed connected"),
+fn late_ends_and_unserved_users_are_found() {
+    for (fault, bug, symptom) in [
+        ("cut-connections", "connects-overtake-ends", "after its recovery"),
+        ("kill-node", "connects-overtake-ends", "after the next socket of its user"),
+        ("fail-logins", "failing-worker-is-chosen", "over its share"),
+        ("hang-logins", "failing-worker-is-chosen", "over its share"),
+        ("crash-last-worker", "lost-worker-keeps-clients", "stayed connected"),
     ] {
-        let run = |seed| serve_users("0.1.6", seed, &["--user-fault", fault]);
+        let options = ["--user-fault", fault, "--gateway-bug", bug];
+        let run = |seed| simulate::<Served>("--users", seed, &options).violations;
         let is_found = seeds().flat_map(run).any(|violation| violation.contains(symptom));
         assert!(is_found || seeds() != SEEDS, "{fault} shows nothing");
     }
@@ -315,9 +297,7 @@ fn calls_in_slices_and_mass_ends_survive_faults() {
         "early return to another node",
     ];
     for seed in seeds() {
-        let mut program = program();
-        program.env_remove("FLOTILLA_COMPATIBILITY");
-        let Served { coverage, violations, .. } = simulate_by(&mut program, "--slices", seed, &[]);
+        let Served { coverage, violations, .. } = simulate("--slices", seed, &[]);
         assert!(violations.is_empty(), "replay with FLOTILLA_SIM_SEED={seed}: {violations:#?}");
         missing.retain(|part| !coverage.keys().any(|situation| situation.contains(part)));
         // The first seven seeds have each pair of an operation and a fault.
@@ -331,9 +311,7 @@ fn calls_in_slices_and_mass_ends_survive_faults() {
 /// With this seed, a worker gets a recovered socket that has ended before the verdict of its check.
 #[test]
 fn recovered_socket_that_ends_during_its_check_keeps_its_rooms() {
-    let mut program = program();
-    program.env("FLOTILLA_COMPATIBILITY", "0.1.9");
-    let Served { violations, .. } = simulate_by(&mut program, "--slices", 773_019, &[]);
+    let Served { violations, .. } = simulate("--slices", 773_019, &[]);
     assert!(violations.is_empty(), "{violations:#?}");
 }
 

@@ -31,7 +31,6 @@ use super::peer_lags::PeerLags;
 use super::recovery::{RecoveryConfig, WindowLimit};
 use super::socket_ends::SocketEnds;
 use super::unconfirmed_packets::UnconfirmedPackets;
-use crate::compatibility::{Behaviour, Compatibility};
 use crate::fairness::step_size;
 use crate::limits::WarningLimit;
 use crate::metrics::events::EventMonitor;
@@ -54,7 +53,6 @@ pub struct Cluster {
     pub(super) close_listener: OnceLock<CloseListener>,
     /// Unset if no room has presence.
     presence_rooms: OnceLock<PresenceRooms>,
-    compatibility: OnceLock<Compatibility>,
     pub(super) member_lists: ListCache,
     pub(crate) observer: ObserverSlot,
     pub(crate) handler_waits: HandlerWaits,
@@ -103,7 +101,6 @@ impl Cluster {
             call_handlers: CallHandlers::default(),
             close_listener: OnceLock::new(),
             presence_rooms: OnceLock::new(),
-            compatibility: OnceLock::new(),
             member_lists: ListCache::default(),
             observer: ObserverSlot::default(),
             handler_waits: HandlerWaits::default(),
@@ -235,29 +232,12 @@ impl Cluster {
         self.close_listener.get_or_init(|| Box::new(listener));
     }
 
-    /// Only the first call counts.
-    pub(crate) fn set_compatibility(&self, compatibility: Compatibility) {
-        self.compatibility.get_or_init(|| compatibility);
-        if self.has(Behaviour::EndsArePaced) {
-            self.ends.start_pacing();
-        }
-        if self.has(Behaviour::SessionSlicesAreSmall) {
-            self.raft.use_small_session_slices();
-        }
-    }
-
-    /// Whether the setting `compatibility` of this node selects `behaviour`.
-    pub(crate) fn has(&self, behaviour: Behaviour) -> bool {
-        self.compatibility.get().copied().unwrap_or_default().has(behaviour)
-    }
-
     /// Whether a join, leave, session write or disconnect of a worker or of the HTTP API must be
     /// applied in slices.
     pub(crate) fn needs_slices(&self, namespace: &str, target: &Target) -> bool {
         let most = step_size(MAX_WHOLE_CALL);
         // The exact count takes too long for the lock of `read_state`.
-        self.has(Behaviour::LargeCallsHaveSlices)
-            && self.raft.feature_level() >= FeatureLevel::EIGHTH
+        self.raft.feature_level() >= FeatureLevel::EIGHTH
             && self.raft.read_state(|state| state.may_visit_more_than(most, namespace, target))
             && self.view().visits_more_than(most, namespace, target)
     }
@@ -266,8 +246,7 @@ impl Cluster {
     pub(crate) fn prepare_filter(&self, filter: SessionFilter) -> SessionFilter {
         static WARNINGS: WarningLimit = WarningLimit::new();
         let Some(hint) = filter.rounding_hint() else { return filter };
-        let is_exact = self.has(Behaviour::ExactIntegers)
-            && self.raft.feature_level() >= FeatureLevel::SEVENTH;
+        let is_exact = self.raft.feature_level() >= FeatureLevel::SEVENTH;
         if WARNINGS.admit("filter") {
             warn!(%hint, is_exact, "a session filter has a large number");
         }

@@ -30,10 +30,10 @@ use super::observer::SocketChange;
 use super::packets::emit_flags::EmitFlags;
 use super::tickets::{Redeemed, RedeemedTickets, has_ticket};
 use crate::peers::Broadcast;
-use crate::raft::open::{Delivery, DeliveryBatch, DeliveryEvent};
-use crate::raft::{MAX_EXTENSION, Status};
-use crate::state::open::Effect;
-use crate::state::{LogPosition, NodeId, Owner, PacketRun, PlainPacket, RoomAction, Target};
+use crate::raft::{Delivery, DeliveryBatch, DeliveryEvent, MAX_EXTENSION, Status};
+use crate::state::{
+    Effect, LogPosition, NodeId, Owner, PacketRun, PlainPacket, RoomAction, Target,
+};
 
 /// How long a direct packet waits for the log at most. This is longer than an election and than
 /// the default lease, so it ends only the wait of a node that is far behind or is draining. It

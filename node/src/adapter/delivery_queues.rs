@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use super::node_messages::inbound_budget::Reservation;
 use crate::metrics::DROPS_VOLATILE;
 use crate::peers::Broadcast;
-use crate::raft::open::DeliveryBatch;
+use crate::raft::DeliveryBatch;
 use crate::state::NodeId;
 
 /// A broadcast that waits for the delivery task, with its sender and its share of the budget.

@@ -71,13 +71,3 @@ pub use recovery::RecoveryConfig;
 pub(crate) use recovery::WindowLimit;
 pub use recovery::claim::Claim;
 pub(crate) use recovery::notice::ConnectAuth;
-
-// The names of version 0.1.0.
-#[doc(hidden)]
-pub use acks::ack_collectors::AnswersFuture as Gathering;
-#[doc(hidden)]
-pub use local::recipient::SocketHandler as Above;
-#[doc(hidden)]
-pub use namespace::sockets::ConnectSession as Brought;
-#[doc(hidden)]
-pub use node_messages::questions::InboundQuestion as Asked;

@@ -2,8 +2,7 @@
 
 use bytestring::ByteString;
 
-use crate::state::open::Change;
-use crate::state::{ClaimKey, CopyData, EmptySpan, SocketId};
+use crate::state::{Change, ClaimKey, CopyData, EmptySpan, SocketId};
 
 /// Each variant becomes the [`Change`] with the same fields.
 #[derive(Clone, Debug, PartialEq)]

@@ -48,15 +48,11 @@ impl SocketEnds {
             raft,
             tasks,
             shutdown,
-            is_paced: AtomicBool::new(false),
+            is_paced: AtomicBool::new(true),
             paced: Mutex::default(),
             open: AtomicUsize::new(0),
             postponed: Mutex::default(),
         }
-    }
-
-    pub(crate) fn start_pacing(&self) {
-        self.is_paced.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn is_paced(&self) -> bool {
@@ -92,7 +88,7 @@ impl SocketEnds {
     async fn propose_backlog(self: Arc<Self>) {
         while let Some(last) = self.propose_batch() {
             // Each end handles its own failure.
-            let _ = last.result().await;
+            let _ = last.await;
         }
     }
 

@@ -17,12 +17,10 @@ use super::local::Local;
 use crate::engineio::ServerCause;
 use crate::limits::WarningLimit;
 use crate::metrics;
-use crate::raft::open::{DeliveryBatch, DeliveryEvent};
-use crate::raft::{ParcelBug, Raft, WantedPackets};
-use crate::state::open::Effect;
+use crate::raft::{DeliveryBatch, DeliveryEvent, ParcelBug, Raft, WantedPackets};
 use crate::state::{
-    Namespace, NodeId, Owner, PacketTexts, SessionValue, SocketId, TargetHash, Ticket, node_hash,
-    room_hash,
+    Effect, Namespace, NodeId, Owner, PacketTexts, SessionValue, SocketId, TargetHash, Ticket,
+    node_hash, room_hash,
 };
 
 static WARNINGS: WarningLimit = WarningLimit::new();

@@ -33,16 +33,12 @@ pub(super) enum AccessDenied {
     Relayed(&'static str),
 }
 
-/// Checks a request that changes something.
-///
-/// If no token is configured, the request must come from this machine, unless its path
-/// `is_open_by_default`. Only `/drain` is, for compatibility with version 0.1.0. No path is open
-/// to web pages and proxies.
+/// Checks a request that changes something. Without a token, it must come from this machine, and
+/// not from a web page or a proxy.
 pub(super) fn check(
     token: Option<&AdminToken>,
     headers: &HeaderMap,
     from: Source,
-    is_open_by_default: bool,
 ) -> Result<(), AccessDenied> {
     if let Some(token) = token {
         return if has_token(headers, token) { Ok(()) } else { Err(AccessDenied::NoToken) };
@@ -50,11 +46,7 @@ pub(super) fn check(
     match (from, relay_header(headers)) {
         (_, Some(header)) => Err(AccessDenied::Relayed(header)),
         (Source::Proxy, None) => Err(AccessDenied::Relayed("PROXY")),
-        (Source::Direct(address), None)
-            if is_open_by_default || address.to_canonical().is_loopback() =>
-        {
-            Ok(())
-        }
+        (Source::Direct(address), None) if address.to_canonical().is_loopback() => Ok(()),
         (Source::Direct(_), None) => Err(AccessDenied::NotLocal),
     }
 }
@@ -79,7 +71,7 @@ mod tests {
     #[test]
     fn token_is_needed_from_everywhere_once_it_is_set() {
         let token = AdminToken::from(TOKEN);
-        let check = |headers: &HeaderMap| check(Some(&token), headers, ip("127.0.0.1"), true);
+        let check = |headers: &HeaderMap| check(Some(&token), headers, ip("127.0.0.1"));
         for value in ["Bearer a-token-of-an-operator", "bearer  a-token-of-an-operator "] {
             assert_eq!(check(&headers(AUTHORIZATION, value)), Ok(()), "{value}");
         }
@@ -94,25 +86,17 @@ mod tests {
     }
 
     #[test]
-    fn without_a_token_new_changes_must_come_from_this_machine() {
+    fn without_a_token_changes_must_come_from_this_machine() {
         let none = HeaderMap::new();
         for address in ["127.0.0.1", "127.8.0.1", "::1", "::ffff:127.0.0.1"] {
-            assert_eq!(check(None, &none, ip(address), false), Ok(()), "{address}");
+            assert_eq!(check(None, &none, ip(address)), Ok(()), "{address}");
         }
         for address in ["10.0.0.1", "::", "0.0.0.0", "::ffff:10.0.0.1", "2001:db8::1"] {
-            assert_eq!(
-                check(None, &none, ip(address), false),
-                Err(AccessDenied::NotLocal),
-                "{address}"
-            );
-            assert_eq!(check(None, &none, ip(address), true), Ok(()), "{address}");
+            assert_eq!(check(None, &none, ip(address)), Err(AccessDenied::NotLocal), "{address}");
         }
         let page = headers(ORIGIN, "http://example.com");
-        for is_open_by_default in [false, true] {
-            let check = |headers, from| check(None, headers, from, is_open_by_default);
-            assert_eq!(check(&page, ip("127.0.0.1")), Err(AccessDenied::Relayed("origin")));
-            assert_eq!(check(&none, Source::Proxy), Err(AccessDenied::Relayed("PROXY")));
-        }
+        assert_eq!(check(None, &page, ip("127.0.0.1")), Err(AccessDenied::Relayed("origin")));
+        assert_eq!(check(None, &none, Source::Proxy), Err(AccessDenied::Relayed("PROXY")));
     }
 
     #[test]

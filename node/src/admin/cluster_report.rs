@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::apps::diagnostics::WorkerStatus;
 
-/// The response of `/status`. New fields go here, because [`ClusterReport`] is closed.
+/// The response of `/status`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct StatusReport {
@@ -17,14 +17,6 @@ pub(crate) struct StatusReport {
     pub(crate) workers: Vec<WorkerStatus>,
     /// For each node whose workers are not listed, the reason.
     pub(crate) workers_unknown: Vec<String>,
-    /// Whether all is well without workers, as up to 0.1.4.
-    pub(crate) workers_optional: bool,
-    /// The warnings that would be problems without `workers_optional`. They fail `--check`.
-    pub(crate) workers_awaited: Vec<String>,
-    /// The value that is in effect at this node. Nodes before 0.1.7 do not say it.
-    pub(crate) compatibility: Option<String>,
-    /// The newest value that this node knows, unless it is in effect.
-    pub(crate) newer_compatibility: Option<String>,
 }
 
 /// The cluster as one node sees it. A node without a quorum may see old members and states.

@@ -117,7 +117,7 @@ impl Tokens {
         let rows_before = raft.read_state(rows);
         let change = raft.read_state(|state| state.revocations_to_end(now_ms, self.keep_ms()));
         let Some(change) = change else { return Ok(false) };
-        raft.proposals().enqueue(change).result().await?;
+        raft.proposals().enqueue(change).await?;
         Ok(raft.read_state(rows) < rows_before)
     }
 }

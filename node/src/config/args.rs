@@ -19,7 +19,7 @@ A secret can be read from a file: cluster.secret_file sets cluster.secret.
 
 Examples:
   A node for development, with workers, the HTTP API, tokens and the admin UI:
-    flotilla dev --set compatibility=0.1.9
+    flotilla dev
 
   Three such nodes behind the same ports, to try a failure:
     flotilla dev --config settings.toml --nodes 3

@@ -1,75 +1,61 @@
-//! The setting `compatibility`: the release whose behaviour the application expects.
-
-use std::sync::LazyLock;
+//! Checks the setting `compatibility`, which has no effect. A rollback to 0.1.11 needs it.
 
 use super::FullConfig;
-use crate::compatibility::Compatibility;
+use super::setting_checks::{SettingProblem, require};
 
-pub(super) fn is_valid(config: &FullConfig) -> bool {
-    config.expected_version().is_none_or(|version| Compatibility::parse(version).is_some())
+/// How this version behaves, in the terms of 0.1.11.
+pub(super) const DEFAULT: &str = "0.1.9";
+
+/// An older value asks for behaviour that this version lacks.
+pub(super) fn check(config: &FullConfig) -> Result<(), SettingProblem> {
+    let Some(value) = config.compatibility.as_deref().filter(|it| !it.is_empty()) else {
+        return Ok(());
+    };
+    let version = parse(value);
+    require(version.is_some(), "compatibility", "must be a version such as 0.1.9; or remove it")?;
+    let problem = format!(
+        "compatibility {value} is not supported: this version always behaves like {DEFAULT}. Set \
+         \"{DEFAULT}\" on Flotilla 0.1.11 first, and follow the upgrade steps of 0.2.0 in CHANGELOG.md"
+    );
+    require(version >= parse(DEFAULT), "compatibility", &problem)
 }
 
-impl FullConfig {
-    pub(crate) fn expected_version(&self) -> Option<&str> {
-        self.compatibility.as_deref().filter(|version| !version.is_empty())
-    }
-
-    /// A later version is no error, because a rollback must work with the same settings.
-    pub(super) fn compatibility_warning(&self) -> Option<(&'static str, &'static str)> {
-        static PROBLEM: LazyLock<String> = LazyLock::new(|| {
-            format!(
-                "is above this node's version, so an upgrade can change the behaviour; the newest \
-                 value is {}",
-                Compatibility::newest()
-            )
-        });
-        let own = Compatibility::parse(env!("CARGO_PKG_VERSION"))?;
-        (self.selected_release() > own).then(|| ("compatibility", PROBLEM.as_str()))
-    }
-
-    pub(crate) fn selected_release(&self) -> Compatibility {
-        self.expected_version().and_then(Compatibility::parse).unwrap_or_default()
-    }
+fn parse(version: &str) -> Option<[u32; 3]> {
+    let numbers = version.split('.').map(|part| part.parse().ok()).collect::<Option<Vec<_>>>()?;
+    numbers.try_into().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compatibility::Behaviour;
     use crate::config::{Args, Config};
 
-    #[test]
-    fn program_with_only_a_config_gets_the_setting() {
-        // This value changes nothing for the other tests of the process.
-        let args = Args { set: vec!["compatibility=0.1.4".to_owned()], ..Args::default() };
-        let config = FullConfig::from(std::sync::Arc::new(Config::load(&args).unwrap()));
-        assert_eq!(config.expected_version(), Some("0.1.4"));
+    fn load(value: &str) -> Result<FullConfig, String> {
+        let variable = ("FLOTILLA_COMPATIBILITY".to_owned(), value.to_owned());
+        FullConfig::from_sources(&Args::default(), [variable]).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn values_above_the_last_one_select_the_last_one() {
-        for value in ["0.1.9", "0.1.10", "0.2.0"] {
-            let in_effect = Compatibility::parse(value).unwrap().in_effect();
-            assert_eq!(in_effect.describe(), "0.1.9, the newest value");
+    fn only_values_from_0_1_9_on_are_accepted() {
+        for value in ["", "0.1.9", "0.1.10", "0.2.0"] {
+            assert!(load(value).is_ok(), "{value}");
         }
-    }
-
-    #[test]
-    fn behaviour_applies_from_its_release_on() {
-        let load = |value: &str| {
-            let variable = ("FLOTILLA_COMPATIBILITY".to_owned(), value.to_owned());
-            FullConfig::from_sources(&Args::default(), [variable])
-        };
-        for (value, expected) in
-            [("0.1.0", false), ("0.1.2", false), ("0.1.3", true), ("0.1.10", true), ("", true)]
-        {
-            let release = load(value).unwrap().selected_release();
-            assert_eq!(release.has(Behaviour::RetryWithoutWorker), expected, "{value}");
+        for value in ["0.1.0", "0.1.4", "0.1.8"] {
+            let error = load(value).unwrap_err();
+            assert!(error.contains(value) && error.contains("upgrade steps"), "{error}");
         }
-        assert_eq!(FullConfig::default().selected_release().to_string(), "0.1.4");
-        for value in ["0.1", "v0.1.2", "0.1.2.0", "true"] {
-            let error = load(value).unwrap_err().to_string();
+        for value in ["0.1", "v0.1.9", "0.1.9.0", "true"] {
+            let error = load(value).unwrap_err();
             assert!(error.contains("a version such as"), "{error}");
         }
+    }
+
+    #[test]
+    fn program_with_only_a_config_checks_the_setting() {
+        let load = |value: &str| {
+            Config::load(&Args { set: vec![format!("compatibility={value}")], ..Args::default() })
+        };
+        assert!(load("0.1.9").is_ok() && load("0.1.11").is_ok());
+        assert!(load("0.1.4").unwrap_err().to_string().contains("upgrade steps"));
     }
 }

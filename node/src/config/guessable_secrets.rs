@@ -4,7 +4,6 @@ use std::path::Path;
 
 use super::FullConfig;
 use super::setting_checks::{SettingProblem, require};
-use crate::compatibility::Behaviour;
 use crate::server::Secret;
 
 const KEY_FILE_ENDINGS: [&str; 7] = [".pem", ".key", ".pub", ".crt", ".json", ".jwks", ".txt"];
@@ -55,9 +54,7 @@ impl FullConfig {
     }
 
     /// The keys and problems of secrets that others can guess. The problems show no secret.
-    pub(crate) fn guessable_secrets(
-        &self,
-    ) -> impl Iterator<Item = (&'static str, &'static str)> + use<> {
+    fn guessable_secrets(&self) -> impl Iterator<Item = (&'static str, &'static str)> + use<> {
         let has = |secrets: &[Secret]| secrets.iter().any(|it| is_location(it.as_bytes()));
         let problems = [
             (
@@ -79,8 +76,7 @@ impl FullConfig {
 }
 
 pub(super) fn check(config: &FullConfig) -> Result<(), SettingProblem> {
-    let is_allowed = !config.selected_release().has(Behaviour::GuessableSecretsRefused);
-    config.guessable_secrets().try_for_each(|(key, problem)| require(is_allowed, key, problem))
+    config.guessable_secrets().try_for_each(|(key, problem)| require(false, key, problem))
 }
 
 fn is_sample(secret: &[u8]) -> bool {

@@ -1,7 +1,7 @@
 //! The keys of the sections `[listen]` and `[admin]` beyond the address.
 //!
-//! Programs for version 0.1.0 write `ListenConfig { address }` and `AdminConfig { address }`. They
-//! would not compile if these types had more fields. So the other keys have types of their own.
+//! The manual shows `ListenConfig { address }` and `AdminConfig { address }` as literals. So the
+//! other keys have types of their own.
 
 use std::time::Duration;
 

@@ -13,9 +13,7 @@ use super::listing::{self, Row};
 use super::places::{Override, Places, Source};
 use super::setting_checks::SettingProblem;
 use super::table::SETTINGS;
-use super::variables::suggests_later_key;
 use super::{App, Config, ConfigError, FullConfig, setting};
-use crate::compatibility::Behaviour;
 use crate::net::Certificates;
 
 /// The warnings about the sources of the settings that were loaded last. The log starts later, and
@@ -44,9 +42,7 @@ impl SettingsReport {
     pub fn warnings(&self) -> Vec<String> {
         let of_values = value_warnings(&self.config.base).chain(self.config.auth.warnings());
         let of_values = of_values.chain(self.config.presence_warning());
-        let of_values = of_values.chain(self.config.guessable_secrets());
         let of_values = of_values.chain(self.config.sample_secrets());
-        let of_values = of_values.chain(self.config.compatibility_warning());
         let of_values = of_values.map(|(key, problem)| self.places.warning(key, problem));
         let of_keys = self.config.auth.key_file_warning();
         let of_values = of_values.chain(of_keys.map(|it| self.places.warning("auth.jwks", &it)));
@@ -61,26 +57,10 @@ impl SettingsReport {
         &self.notices
     }
 
-    pub(crate) fn weaknesses(&self) -> Option<String> {
-        self.config.weaknesses()
-    }
-
     /// Also describes the unprotected ports, of which a node warns when it has bound them.
     pub(crate) fn warnings_with_ports(&self) -> Vec<String> {
         let of_ports = open_ports(&self.config.base).map(|(key, it)| self.places.warning(key, it));
         self.warnings().into_iter().chain(of_ports).collect()
-    }
-
-    /// The number of these warnings that do not change the verdict of `--check-config`.
-    pub(crate) fn tolerated_warnings(&self) -> usize {
-        let config = &self.config;
-        let of_variables = self.source_warnings.iter().filter(|it| suggests_later_key(it)).count();
-        if config.selected_release().has(Behaviour::AllWarningsCount) {
-            return of_variables;
-        }
-        let patterns = config.auth.warnings().filter(|(key, _)| *key == "auth.namespaces");
-        of_variables
-            + patterns.chain(config.sample_secrets()).chain(open_ports(&config.base)).count()
     }
 
     /// Returns the settings. The next node that starts logs the warnings.
@@ -204,8 +184,7 @@ fn open_ports(config: &Config) -> impl Iterator<Item = (&'static str, &'static s
 /// Logs the warnings about the settings of a node that starts.
 pub(crate) fn log_warnings(config: &FullConfig) {
     let of_sources = std::mem::take(&mut *UNLOGGED.lock().unwrap_or_else(PoisonError::into_inner));
-    let of_values = value_warnings(&config.base).chain(config.guessable_secrets());
-    let of_values = of_values.chain(config.sample_secrets()).chain(config.compatibility_warning());
+    let of_values = value_warnings(&config.base).chain(config.sample_secrets());
     let of_values = of_values.map(|(key, problem)| format!("{key}: {problem}"));
     let of_keys = config.auth.key_file_warning().map(|problem| format!("auth.jwks: {problem}"));
     for problem in of_sources.into_iter().chain(of_values).chain(of_keys) {

@@ -1,34 +1,46 @@
-//! Keeps the settings that `Config::load` accepts, although the closed `Config` cannot carry them to
-//! the node. The programs that need them must not have to change.
+//! Loads the settings of programs that know only [`Config`], which cannot carry `drain_handlers`.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Config, FullConfig, SettingsReport};
+use super::{Args, Config, ConfigError, FullConfig, SettingsReport};
 
-#[derive(Clone)]
-struct SetAside {
-    compatibility: Option<String>,
-    drain_handlers: bool,
+/// The value that [`Config::load`] has read last.
+static DRAIN_HANDLERS: AtomicBool = AtomicBool::new(false);
+
+impl Config {
+    /// Like [`FullConfig::load`]. Fails if a key is set that only a [`FullConfig`] has, except
+    /// `compatibility` and `drain_handlers`.
+    pub fn load(args: &Args) -> Result<Self, ConfigError> {
+        let mut report = SettingsReport::read(args)?;
+        report.set_aside_for_closed_config()?;
+        // A node that ignored `[auth]` would let everybody in.
+        report.require_only_base(
+            "this program does not read this setting; it must call flotilla::main, or \
+             FullConfig::load and Node::start_full",
+        )?;
+        Ok(report.into_checked()?.base)
+    }
+
+    /// Like [`FullConfig::load_for_command`].
+    pub fn load_for_command(args: &Args) -> Result<Self, ConfigError> {
+        Ok(FullConfig::load_for_command(args)?.base)
+    }
 }
 
-/// The values that `Config::load` has read last.
-static SET_ASIDE: Mutex<SetAside> =
-    Mutex::new(SetAside { compatibility: None, drain_handlers: false });
-
 impl SettingsReport {
-    /// Moves some settings to the nodes that start with only a `Config`.
-    pub(crate) fn set_aside_for_closed_config(&mut self) {
-        *SET_ASIDE.lock().unwrap_or_else(PoisonError::into_inner) = SetAside {
-            compatibility: self.config.compatibility.take(),
-            drain_handlers: std::mem::take(&mut self.config.drain_handlers),
-        };
+    /// Moves `drain_handlers` to the nodes that start with only a `Config`.
+    fn set_aside_for_closed_config(&mut self) -> Result<(), ConfigError> {
+        super::compatibility::check(&self.config).map_err(|problem| self.places.error(problem))?;
+        self.config.compatibility = FullConfig::default().compatibility;
+        DRAIN_HANDLERS.store(std::mem::take(&mut self.config.drain_handlers), Ordering::Relaxed);
+        Ok(())
     }
 }
 
 impl From<Arc<Config>> for FullConfig {
     fn from(base: Arc<Config>) -> Self {
-        let SetAside { compatibility, drain_handlers } =
-            SET_ASIDE.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        Self { compatibility, drain_handlers, ..Arc::unwrap_or_clone(base).into() }
+        let drain_handlers = DRAIN_HANDLERS.load(Ordering::Relaxed);
+        Self { drain_handlers, ..Arc::unwrap_or_clone(base).into() }
     }
 }

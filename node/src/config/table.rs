@@ -29,12 +29,10 @@ settings! {
     "drain_rate" => base.drain_rate, bounds = "1 to 1000000";
     /// A shutdown waits for [Rust handlers and your HTTP server](server-api/axum.md#shutdown)
     "drain_handlers" => drain_handlers: bool = false;
-    /// Release whose [behaviour](upgrading.md#compatibility) the application expects. The same on
-    /// every node
-    "compatibility" => compatibility: Option<String> = None,
-        bounds = "a version such as `0.1.5`",
-        default = "as `0.1.4`",
-        is_valid = super::compatibility::is_valid;
+    /// Has no effect. [A rollback to 0.1.11](upgrading.md#compatibility) needs it
+    // The `install` of a folder of 0.1.11 copies the listed value into the workers' environment.
+    "compatibility" => compatibility: Option<String> = Some(super::compatibility::DEFAULT.to_owned()),
+        bounds = "a version from `0.1.9` on";
 
     /// Name of the node in logs. Give each node another name
     "node.name" => base.node.name, bounds = "1 to 64 printable ASCII characters, no spaces";
@@ -336,7 +334,7 @@ settings! {
     "gateway.one_process" => one_process: bool = false;
     /// Give new clients to the [workers of this node](workers.md), if it has any
     "gateway.prefer_own_workers" => prefer_own_workers: Option<bool> = None,
-        default = "`true` with direct delivery; otherwise by [`compatibility`](upgrading.md#compatibility)";
+        default = "`true` with direct delivery; otherwise as long as the workers stay about even";
 
     /// Address of the [HTTP API for backends](push.md)
     "push.address" => push.address,

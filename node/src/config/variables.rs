@@ -23,10 +23,6 @@ const OF_OTHER_PROGRAMS: [&str; 8] = [
     "URL",
 ];
 
-/// Only a variable that resembles one of these keys changes the verdict of `--check-config`.
-/// Never add a key: a program that is older than the key may use such a variable for itself.
-const KEYS_OF_0_1_6: &str = include_str!("keys_of_0_1_6.txt");
-
 /// Returns the environment variables of this process. Fails if one sets a key but is not text.
 pub(super) fn of_process() -> Result<Vec<(String, String)>, ConfigError> {
     let mut variables = Vec::new();
@@ -61,13 +57,6 @@ pub(super) fn read(
     }
     overrides.sort_by(|a, b| a.key.cmp(&b.key));
     overrides
-}
-
-/// Whether this is a warning of [`read`] about a variable that resembles no key of 0.1.6.
-pub(super) fn suggests_later_key(warning: &str) -> bool {
-    let old_keys = || KEYS_OF_0_1_6.lines().map(str::to_owned).collect::<Vec<_>>();
-    let variable = warning.strip_prefix(&place_of("")).and_then(|it| it.split_once(IS_IGNORED));
-    variable.is_some_and(|(variable, _)| advice(variable, "", old_keys).is_none())
 }
 
 fn warning_of(variable: &str, advice: &str) -> String {
@@ -180,39 +169,6 @@ mod tests {
             let warnings = warnings(name, "3001");
             assert!(warnings.len() == 1 && warnings[0].ends_with(right), "{name}: {warnings:?}");
         }
-    }
-
-    #[test]
-    fn near_misses_of_later_keys_are_told_apart() {
-        let is_later = |name| suggests_later_key(&warnings(&format!("{PREFIX}{name}"), "1")[0]);
-        for name in ["RECOVERY", "RECOVERY_MAX_AGE", "RECOVERY_MODE", "SKIP_MIDDLEWARES"] {
-            assert!(is_later(name), "{name}");
-        }
-        for name in ["METRICS", "METRICS_PORT", "METRICS_EVENTS", "RELAY_TIMEOUT"] {
-            assert!(is_later(name), "{name}");
-        }
-        for name in ["SEEDS", "SECRET", "LISTEN_PORT", "CLUSTER_RELAY_TIMEOUT", "CONFIG"] {
-            assert!(!is_later(name), "{name}");
-        }
-        assert!(!suggests_later_key("environment variable FLOTILLA_CLUSTER__SECRET is empty"));
-    }
-
-    #[test]
-    fn near_misses_of_future_keys_are_told_apart_without_an_edit() {
-        let future_keys = || {
-            let added = ["tracing.endpoint", "cluster.zone", "dry_run"].map(str::to_owned);
-            listing::all_keys().into_iter().chain(added).collect::<Vec<_>>()
-        };
-        for name in ["TRACING", "TRACING_ENDPOINT", "TRACING_PORT", "ENDPOINT", "ZONE", "DRYRUN"] {
-            let variable = format!("{PREFIX}{name}");
-            let advice = advice(&variable, "1", future_keys).expect(name);
-            assert!(suggests_later_key(&warning_of(&variable, &advice)), "{name}");
-        }
-    }
-
-    #[test]
-    fn the_keys_of_0_1_6_gain_no_key() {
-        assert_eq!(KEYS_OF_0_1_6.lines().count(), 179);
     }
 
     #[test]

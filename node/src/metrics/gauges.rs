@@ -41,10 +41,6 @@ declare_gauges! {
         "flotilla_feature_level" { feature_level: u64 }
         /// The newest feature level that this node agrees to.
         "flotilla_known_feature_level" { known_feature_level: u64 }
-        /// Always 1. The label is the value of `compatibility` that is in effect.
-        "flotilla_compatibility_info" by version { compatibility: Rows<f64> }
-        /// 1 if this node knows a newer value of `compatibility` than the one in effect.
-        "flotilla_compatibility_outdated" { compatibility_outdated: bool }
         /// How far this machine's clock is from the cluster's time.
         "flotilla_clock_difference_seconds" { clock_difference_seconds: u64 }
         /// Other live nodes with the same `node.name`. After a node was replaced, this is 1 for the

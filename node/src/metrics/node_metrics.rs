@@ -170,8 +170,6 @@ declare_counters! {
     "flotilla_raft_changes_refused_total" { pub static PROPOSALS_REFUSED; }
     /// Proposals sent again after an attempt with an unknown result. Each is applied once.
     "flotilla_raft_proposals_repeated_total" { pub static PROPOSALS_REPEATED; }
-    /// Always 0. Kept for dashboards made for 0.1.0.
-    "flotilla_raft_early_commits_total" { pub static EARLY_COMMITS; }
     /// Leader changes that this node has seen.
     "flotilla_raft_leader_changes_total" { pub static LEADER_CHANGES; }
     /// Snapshot files that this node could not read, and has replaced.
@@ -236,7 +234,7 @@ declare_counters! {
         pub static RELAYED_TO_CLIENT_BYTES = "to_client";
     }
 
-    // Recovery. The released struct `Recoveries` holds the counters of three metrics.
+    // Recovery. The struct `Recoveries` holds the counters of three metrics.
 
     /// Attempts to recover a socket: `recovered`, `refused` (the client got a new socket),
     /// `renewed` (the client stayed connected while its node was cut off).

@@ -92,14 +92,6 @@ impl Table {
                  add a node and run flotilla rebalance",
     };
 
-    pub(crate) const PLACEMENT_GROUPS: Self = Self {
-        label: "placement_groups",
-        is_replicated: true,
-        entries: "groups of placement keys",
-        advice: "At the limit, a new worker gets no keys. Set compatibility to 0.1.5, which \
-                 frees unused groups, or replace the old workers",
-    };
-
     pub(crate) const DATA_COPIES: Self = Self {
         label: "data_copies",
         is_replicated: true,

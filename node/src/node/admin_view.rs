@@ -12,7 +12,6 @@ use crate::apps::gateway::Gateway;
 use crate::apps::push::ClientEvents;
 use crate::auth::{KeysStatus, Tokens};
 use crate::backbone::Backbone;
-use crate::compatibility::Compatibility;
 use crate::limits;
 use crate::metrics::waits::long_seconds;
 use crate::metrics::{NodeGauges, TableUsage};
@@ -47,22 +46,15 @@ pub(super) struct AdminView {
     pub(super) max_session_bytes: u64,
     /// `push.max_keys`.
     pub(super) max_idempotency_keys: u32,
-    /// The value in effect.
-    pub(super) compatibility: Compatibility,
 }
 
 impl AdminView {
     pub(super) fn exporter(self) -> Exporter {
-        // Labels are static. These are a few bytes, once for each node.
-        let version: &str = self.compatibility.to_string().leak();
         let cluster = self.io.cluster().clone();
         let io = self.io.clone();
-        Exporter::of_node(move || NodeGauges {
-            compatibility: vec![(version, 1.0)],
-            ..self.gauges()
-        })
-        .with_events(move || cluster.events.render(Instant::now()))
-        .with_application(io)
+        Exporter::of_node(move || self.gauges())
+            .with_events(move || cluster.events.render(Instant::now()))
+            .with_application(io)
     }
 
     fn gauges(&self) -> NodeGauges {
@@ -102,7 +94,6 @@ impl AdminView {
             raft_applied_index: stats.applied_index,
             feature_level: stats.feature_level.into(),
             known_feature_level: stats.known_feature_level.into(),
-            compatibility_outdated: self.compatibility.newer().is_some(),
             clock_difference_seconds: stats.clock_difference_ms.unsigned_abs() / 1000,
             namesakes: stats.namesakes as u64,
             peers_up: peers.up() as u64,

@@ -169,7 +169,6 @@ pub(super) fn start_gateway(
             .prefer_own_workers
             .or_else(|| has_direct_namespace.then_some(true)),
         notifies_workers: *presence_notify == Some(PresenceNotify::Application),
-        compatibility: full.expected_version().map(str::to_owned),
         settings: settings_for_workers(full),
     };
     let gateway = Gateway::start(io, config.gateway.clone(), details);

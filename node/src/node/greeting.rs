@@ -93,8 +93,6 @@ impl Greeting {
         if let Some(address) = self.push {
             export("FLOTILLA_PUSH_URL", format!("http{secure}://{address}"));
         }
-        let compatibility = config.selected_release().in_effect();
-        rows.push(("Behaviour", format!("compatibility {}", compatibility.describe())));
         if let Some(file) = development.unread_settings {
             rows.push(("Settings", format!("{file} is not read. To use it, add --config {file}")));
         }

@@ -9,7 +9,6 @@ use futures_util::future::BoxFuture;
 use super::admin_view::AdminView;
 use crate::admin::{ClusterReport, MemberReport, Operations};
 use crate::apps::presence;
-use crate::compatibility::Compatibility;
 use crate::config::FullConfig;
 use crate::raft::{CatchUp, GroupMember, Raft, RaftStats};
 use crate::state::{NodeId, NodeStatus, State};
@@ -18,38 +17,11 @@ use crate::state::{NodeId, NodeStatus, State};
 pub(super) struct NodeOperations {
     name: String,
     admin_view: AdminView,
-    compatibility: Compatibility,
-    setting_warnings: Vec<String>,
 }
 
 impl NodeOperations {
     pub(super) fn new(config: &FullConfig, admin_view: AdminView) -> Self {
-        let name = config.base.node.name.clone();
-        let warning = |(key, problem)| format!("{key} of {name} {problem}");
-        let setting_warnings = config.guessable_secrets().map(warning).collect();
-        Self { name, admin_view, compatibility: config.selected_release(), setting_warnings }
-    }
-
-    /// Says if a member behaves like another release than this node.
-    fn disagreement(&self, member: &GroupMember, view: &State) -> Option<String> {
-        let row = view.node(member.node).filter(|row| row.status != NodeStatus::Down)?;
-        let own = self.compatibility;
-        let GroupMember { name, node, .. } = member;
-        if let Some(version) = Compatibility::parse(&row.up.version)
-            && version.max(Compatibility::default()) < own.in_effect()
-        {
-            return Some(format!(
-                "{name} runs {version}, which lacks the behaviour of {own}; upgrade it"
-            ));
-        }
-        let other = self.admin_view.backbone.peers.compatibility_of(*node)?;
-        (other != own).then(|| {
-            format!(
-                "{name} has the behaviour of {other}, but {} that of {own}; give all nodes \
-                 the same value of compatibility",
-                self.name
-            )
-        })
+        Self { name: config.base.node.name.clone(), admin_view }
     }
 }
 
@@ -89,14 +61,6 @@ impl Operations for NodeOperations {
         report
     }
 
-    fn warnings(&self) -> Vec<String> {
-        let raft = &self.admin_view.backbone.raft;
-        let view = raft.view();
-        let members = raft.members();
-        let disagreements = members.iter().filter_map(|member| self.disagreement(member, &view));
-        self.setting_warnings.iter().cloned().chain(disagreements).collect()
-    }
-
     fn remove(&self, member: String) -> BoxFuture<'static, Result<String, String>> {
         Box::pin(remove(self.admin_view.backbone.raft.clone(), member))
     }
@@ -119,9 +83,6 @@ fn check_leave(members: &[MemberReport], me: NodeId) -> Result<(), &'static str>
     let others = || members.iter().filter(|member| member.id != me);
     if others().next().is_none() {
         return Err("it knows no other member. To stop it, run flotilla drain");
-    }
-    if others().any(|member| member.version == "0.1.0" && member.state != DOWN) {
-        return Err("a member has version 0.1.0, which cannot do this; upgrade it first");
     }
     let stays = |member: &&MemberReport| member.state == NodeStatus::Alive.as_str();
     let drains = |member: &&MemberReport| member.state == NodeStatus::Draining.as_str();

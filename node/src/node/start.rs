@@ -19,7 +19,6 @@ use crate::adapter::{Encoder, OutboxLimits};
 use crate::apps::push::PushPort;
 use crate::auth::USER_KEY;
 use crate::backbone::Backbone;
-use crate::compatibility::Behaviour;
 use crate::config::{
     App, Config, FullConfig, OutboxConfig, log_warnings, refuse_if_asked_for_command,
 };
@@ -231,8 +230,7 @@ fn new_server(backbone: &Backbone, full: &FullConfig) -> Io {
     let config = &full.base;
     let io = Io::new(backbone.cluster.clone(), server_settings(config));
     // With `session.required`, even an empty session is a permission to connect.
-    let ends_empty =
-        full.selected_release().has(Behaviour::EmptySessionsEndFirst) && !config.session.required;
+    let ends_empty = !config.session.required;
     io.limit_sessions(full.max_session_total_bytes, ends_empty);
     if let Some(recovery) = full.recovery {
         io.recover_all_namespaces(recovery);
@@ -268,10 +266,8 @@ async fn start_backbone(
     let options = raft_options(config, port.address, Dialer::with_redial(tls.clone(), redial));
     let incoming = net::incoming_with_tls(port.listener, tls);
     let encoder = Encoder::new(config.socketio.parser.parser());
-    let release = full.selected_release();
     let stop = stop_tasks.clone();
-    let backbone =
-        Backbone::start_as(release, options, incoming, encoder, tasks.clone(), stop).await?;
+    let backbone = Backbone::start(options, incoming, encoder, tasks.clone(), stop).await?;
     backbone.outlast_stalls(config.cluster.lease, full.stall_grace);
     if let Some(timeout) = full.relay_timeout.filter(|_| full.stall_grace.is_zero()) {
         backbone.tunnels.outlast_silence(timeout.min(config.cluster.lease));

@@ -29,7 +29,6 @@ pub(super) fn usage(node: &AdminView) -> Vec<TableUsage> {
         let files = metrics::open_file_count().unwrap_or(connections);
         tables.push(Table::OPEN_FILES.usage(files, limits::max_files_with_clients()));
     }
-    tables.extend(node.gateway.iter().filter_map(|gateway| gateway.bucket_usage(&view)));
     tables.push(Table::REVOCATIONS.usage(view.revocations_len() as u64, MAX_REVOCATIONS as u64));
     let revoked_logins = view.revoked_logins_len() as u64;
     tables.push(Table::REVOKED_LOGINS.usage(revoked_logins, MAX_REVOCATIONS as u64));

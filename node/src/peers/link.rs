@@ -41,8 +41,6 @@ pub(super) struct PeerLink {
     peer_name: Option<String>,
     queue: PeerQueue,
     progress: Progress,
-    /// Whether clients have needed the link since the last report to the leader.
-    is_needed: AtomicBool,
     is_refused: AtomicBool,
     stop: CancellationToken,
 }
@@ -55,9 +53,8 @@ impl PeerLink {
         stop: CancellationToken,
     ) -> Self {
         let (peer_name, queue) = (peer_name.map(str::to_owned), PeerQueue::new(config));
-        let is_needed = AtomicBool::new(false);
         let is_refused = AtomicBool::new(false);
-        Self { to, peer_name, queue, progress: Progress::default(), is_needed, is_refused, stop }
+        Self { to, peer_name, queue, progress: Progress::default(), is_refused, stop }
     }
 
     pub(super) fn to(&self) -> &Member {
@@ -74,22 +71,11 @@ impl PeerLink {
     }
 
     pub(super) fn send(&self, message: Message) -> Result<(), SendError> {
-        if message.is_for_clients() {
-            self.note_needed();
-        }
         self.queue.push(message)
     }
 
     pub(super) fn send_optional(&self, message: Message) -> bool {
         self.queue.push_optional(message)
-    }
-
-    pub(super) fn note_needed(&self) {
-        self.is_needed.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn take_needed(&self) -> bool {
-        self.is_needed.swap(false, Ordering::Relaxed)
     }
 
     /// Whether the peer accepts messages now.
@@ -248,7 +234,7 @@ impl LocalNode {
             from_incarnation: self.incarnation(),
             to: to.node,
             to_incarnation: to.incarnation,
-            compatibility: self.compatibility.get().copied().unwrap_or_default().to_string(),
+            compatibility: "0.1.9".to_owned(),
         }
     }
 }

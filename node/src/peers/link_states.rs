@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{Arriving, Peers};
-use crate::compatibility::Behaviour;
 use crate::raft::{LinkState, PeerLinks};
 use crate::state::{NodeId, Owner};
 
@@ -69,14 +68,6 @@ impl Peers {
     pub(crate) fn was_heard_within(&self, node: NodeId, time: Duration) -> bool {
         self.0.arriving.load().get(&node).is_some_and(|it| it.progress.was_heard_within(time))
     }
-
-    /// Notes that clients stay unserved without a link to `node`. If that link stays broken, the
-    /// leader takes one end out of service. Call it again while the need lasts.
-    pub(crate) fn note_needed(&self, node: NodeId) {
-        if let Some(link) = self.0.links.load().get(&node) {
-            link.note_needed();
-        }
-    }
 }
 
 impl PeerLinks for Peers {
@@ -89,14 +80,6 @@ impl PeerLinks for Peers {
             is_refused: link.is_refused(),
         });
         states.collect()
-    }
-
-    fn take_needed(&self) -> Vec<NodeId> {
-        let compatibility = self.0.me.compatibility.get().copied().unwrap_or_default();
-        let needs_all = compatibility.has(Behaviour::EveryLinkCounts);
-        let links = self.0.links.load();
-        let needed = links.iter().filter(|(_, link)| link.take_needed() || needs_all);
-        needed.map(|(node, _)| *node).collect()
     }
 }
 

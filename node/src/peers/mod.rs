@@ -32,21 +32,16 @@ use self::peer_message::OVERHEAD_BYTES;
 pub use self::peer_message::{Broadcast, Inbound, Message, Question};
 pub(crate) use self::peer_message::{ack_with_socket, split_ack};
 pub use self::receiver::Service;
-#[doc(hidden)]
-/// The name of version 0.1.0.
-pub use self::tunnel::StopNotifier as Leaver;
 pub use self::tunnel::{StopNotifier, Tunnel};
 pub use self::tunnels::{Accepted, OpenError, RelayService, Tunnels};
-use crate::compatibility::Compatibility;
 use crate::metrics;
 use crate::net::{Dialer, Progress};
 use crate::state::{Incarnation, NodeId};
 
 /// The version of the messages in a stream. A node accepts its own version and all earlier ones.
-/// Flotilla 0.1.0 accepts only version 1. A new kind of message needs no new version, because
-/// nodes ignore the kinds that they do not know. But an unknown [`Question`] ends the stream, and
-/// the messages on their way are lost. So send a new kind of question only when the cluster has
-/// reached its feature level.
+/// A new kind of message needs no new version, because nodes ignore the kinds that they do not
+/// know. But an unknown [`Question`] ends the stream, and the messages on their way are lost. So
+/// send a new kind of question only when the cluster has reached its feature level.
 const VERSION: u32 = 1;
 
 /// How many frames of all peers together may wait for this node. Beyond that the node stops
@@ -128,8 +123,6 @@ struct PeersShared {
 struct Arriving {
     /// Of the stream's connection.
     progress: Progress,
-    /// `None` if the peer is too old to tell.
-    compatibility: Option<Compatibility>,
     /// Cancelled when the stream has ended.
     ended: CancellationToken,
     /// Set if the stream has ended before it fell silent.
@@ -142,7 +135,6 @@ struct LocalNode {
     node: NodeId,
     cluster: AtomicU64,
     incarnation: AtomicU64,
-    compatibility: OnceLock<Compatibility>,
     /// Notified when a peer begins to refuse connections.
     refusal: Notify,
     /// Whether the link to this peer is about to end as planned.
@@ -182,7 +174,6 @@ impl Peers {
             node,
             cluster,
             incarnation,
-            compatibility: OnceLock::new(),
             refusal: Notify::new(),
             expects_end: OnceLock::new(),
         });
@@ -329,16 +320,6 @@ impl Peers {
     pub(crate) fn is_receiving_large(&self, node: NodeId) -> bool {
         let arriving = self.0.arriving.load();
         arriving.get(&node).is_some_and(|stream| stream.progress.has_moved_within(BUSY_FOR))
-    }
-
-    /// Call this before the first link starts. Only the first call counts.
-    pub(crate) fn set_compatibility(&self, compatibility: Compatibility) {
-        self.0.me.compatibility.get_or_init(|| compatibility);
-    }
-
-    /// The release that the peer's setting selects, if the peer has told it.
-    pub(crate) fn compatibility_of(&self, node: NodeId) -> Option<Compatibility> {
-        self.0.arriving.load().get(&node)?.compatibility
     }
 
     /// The size of all messages that wait for peers.

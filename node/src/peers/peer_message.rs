@@ -58,13 +58,13 @@ pub struct Inbound {
 /// No JSON begins with this.
 const SOCKET_MARK: char = '@';
 
-/// Puts the socket that has answered into the payload of a [`Message::Ack`]. That variant is
-/// released, and can gain no field.
+/// Puts the socket that has answered into the payload of a [`Message::Ack`]. Nodes of 0.1.11
+/// send and expect this form.
 pub(crate) fn ack_with_socket(socket: SocketId, Payload { json, attachments }: Payload) -> Payload {
     Payload { json: format!("{SOCKET_MARK}{socket}{json}").into(), attachments }
 }
 
-/// Reverses [`ack_with_socket`]. The ack of a node before 0.1.3 has no socket.
+/// Reverses [`ack_with_socket`]. An answer to a question has no socket.
 pub(crate) fn split_ack(Payload { json, attachments }: Payload) -> (Option<SocketId>, Payload) {
     let parts = json.strip_prefix(SOCKET_MARK).and_then(|rest| rest.split_at_checked(20));
     match parts {
@@ -91,17 +91,6 @@ impl Message {
                 }
                 Self::Ask { namespace, question, .. } => namespace.len() + question.bytes(),
             }
-    }
-
-    /// Whether a client waits for the message. Notices of the gateway name no namespace, but a comma.
-    /// Server-side events are for the application, the admin UI, or the node's own services.
-    pub(super) fn is_for_clients(&self) -> bool {
-        match self {
-            Self::Broadcast(packet) => !packet.volatile && !packet.namespace.starts_with(','),
-            Self::Ask { question, .. } => matches!(question, Question::Details(_)),
-            Self::AckCount { .. } | Self::Ack { .. } => true,
-            Self::Answer { .. } => false,
-        }
     }
 
     /// Whether the message may be dropped instead of waiting for a connection.

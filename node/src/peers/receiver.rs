@@ -17,7 +17,6 @@ use tracing::{Instrument, debug, debug_span};
 use super::peer_message::{Inbound, Message};
 use super::wire::message_from_wire;
 use super::{LocalNode, PeersShared, VERSION};
-use crate::compatibility::Compatibility;
 use crate::metrics;
 use crate::net::Progress;
 use crate::state::{Incarnation, NodeId};
@@ -85,10 +84,8 @@ impl PeersRpc for Service {
             .ok_or_else(|| Status::invalid_argument("the first frame has no hello"))?;
         self.peers.me.check(&hello)?;
         let stream = self.streams.open(hello.from, hello.from_incarnation, &self.peers.shutdown)?;
-        let compatibility = Compatibility::parse(&hello.compatibility);
         let ended = stream.current.clone();
-        let arriving =
-            super::Arriving { progress, compatibility, ended, was_reset: Arc::default() };
+        let arriving = super::Arriving { progress, ended, was_reset: Arc::default() };
         self.peers.arriving.rcu(|known| {
             let (mut known, links) = (BTreeMap::clone(known), self.peers.links.load());
             known.retain(|node, _| links.contains_key(node));

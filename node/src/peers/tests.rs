@@ -309,7 +309,6 @@ async fn link_to_another_cluster_sends_no_messages() {
         node: 1,
         cluster: AtomicU64::new(CLUSTER),
         incarnation: AtomicU64::new(10),
-        compatibility: OnceLock::new(),
         refusal: Notify::new(),
         expects_end: OnceLock::new(),
     };

@@ -113,7 +113,6 @@ impl Tunnels {
         let link = link.ok_or(OpenError::UnknownOwner)?;
         let owner = link.to();
         let channel = self.channel(owner, link.stopped())?;
-        self.0.peers.note_needed(owner.node);
         let (outbound, queue) = Tunnel::queue(Some(proto::Opening {
             hello: Some(self.0.peers.0.me.hello(owner)),
             sid: Bytes::copy_from_slice(sid.as_bytes()),

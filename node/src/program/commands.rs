@@ -332,8 +332,7 @@ fn check_config(settings: &SettingsReport) -> Result<(), Failure> {
     print_warnings(&warnings);
     print_notices(settings.notices());
     settings.check()?;
-    print_notices(settings.weaknesses().as_slice());
-    let verdict = if warnings.len() == settings.tolerated_warnings() {
+    let verdict = if warnings.is_empty() {
         "the settings are right"
     } else {
         "a node would start, but see the warnings"

@@ -24,7 +24,6 @@ use std::sync::Arc;
 use clap::{ArgMatches, FromArgMatches as _};
 use tokio::runtime::Builder;
 
-use crate::compatibility::Behaviour;
 use crate::config::{ConfigError, FullConfig, Reread};
 use crate::limits::raise_open_files;
 use crate::node::{Node, Signals};
@@ -147,7 +146,7 @@ impl Program {
     ) -> ExitCode {
         let config = self.parse();
         schedule(config.base.node.scheduling);
-        crate::ticks::coalesce(config.selected_release().has(Behaviour::PingsLeaveTogether));
+        crate::ticks::coalesce();
         let threads = config.base.node.threads();
         let mut runtime = Builder::new_multi_thread();
         runtime.worker_threads(threads).thread_name("clients").enable_all();

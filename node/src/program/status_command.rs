@@ -6,7 +6,6 @@ use super::admin_commands::{AdminClient, Configure};
 use super::terminal::{Failure, escape};
 use crate::admin::{ClusterReport, MemberReport, StatusReport};
 use crate::apps::diagnostics::WorkerStatus;
-use crate::compatibility::{self, Behaviour, Compatibility};
 use crate::config::AskedNode;
 use crate::system;
 
@@ -31,7 +30,7 @@ pub(super) fn status(
     let lines =
         if json { response.lines().map(escape).collect() } else { describe(&status, reader) };
     lines.iter().try_for_each(|line| writeln!(io::stdout(), "{line}"))?;
-    match status.cluster.problems.first().or_else(|| status.workers_awaited.first()) {
+    match status.cluster.problems.first() {
         Some(first) if check => Err(format!("the cluster has a problem: {first}").into()),
         _ => Ok(()),
     }
@@ -53,16 +52,10 @@ fn describe(status: &StatusReport, reader: Reader) -> Vec<String> {
         lines.extend(workers_unknown.iter().map(|why| format!("(more may exist: {why})")));
     }
     lines.push(String::new());
-    if let Some(value) = &status.compatibility {
-        let newer = status.newer_compatibility.as_ref();
-        lines.push(format!("Compatibility: {}", compatibility::describe(value, newer)));
-    }
     lines.push(format!("{node} has {clients} clients. Feature level: {feature_level}"));
     let mut lines: Vec<_> = lines.iter().map(|line| escape(line)).collect();
-    let selected = status.compatibility.as_deref().and_then(Compatibility::parse);
-    let warns_first = selected.is_some_and(|it| it.has(Behaviour::StatusWarnsFirst));
     if problems.is_empty() {
-        lines.extend(verdict(status, reader, if warns_first { "above" } else { "below" }));
+        lines.extend(verdict(status, reader));
     }
     let list = |(heading, items): (&str, &Vec<String>)| {
         let items = items.iter().map(|item| format!("- {}", escape(item)));
@@ -71,29 +64,26 @@ fn describe(status: &StatusReport, reader: Reader) -> Vec<String> {
     let lists = [("Problems:", problems), ("Warnings:", warnings)];
     let mut blocks: Vec<_> =
         lists.into_iter().filter(|(_, items)| !items.is_empty()).map(list).collect();
-    blocks.insert(if warns_first { blocks.len() } else { 0 }, lines);
+    blocks.push(lines);
     blocks.join(&String::new())
 }
 
-/// The verdict about a cluster without problems. `place` says where the warnings stand.
-fn verdict(status: &StatusReport, reader: Reader, place: &str) -> Vec<String> {
-    let is_well = !status.degraded || status.workers_optional;
-    let lacks_service = status.degraded || !status.workers_awaited.is_empty();
-    let phrases = [is_well.then_some("All is well"), lacks_service.then_some("No problems")];
-    let phrases = phrases.into_iter().flatten().map(str::to_owned);
+/// The verdict about a cluster without problems.
+fn verdict(status: &StatusReport, reader: Reader) -> Vec<String> {
+    let phrase = if status.degraded { "No problems" } else { "All is well" }.to_owned();
     let count = match status.warnings.len() {
-        0 => return phrases.collect(),
-        1 => format!("1 warning {place} needs attention"),
-        count => format!("{count} warnings {place} need attention"),
+        0 => return vec![phrase],
+        1 => "1 warning above needs attention".to_owned(),
+        count => format!("{count} warnings above need attention"),
     };
     if reader == Reader::Script {
-        // Deployments wait for these exact lines, also when they bring the fix for a warning.
-        return [count].into_iter().chain(phrases).collect();
+        // Deployments wait for this exact line, also when they bring the fix for a warning.
+        return vec![count, phrase];
     }
-    let shown = if lacks_service { format!("No problems, but {count}") } else { count };
-    // A script can have a terminal too, as with `expect`. It receives the phrases.
-    // On the screen, `shown` overwrites them, because it is longer.
-    vec![phrases.chain([shown]).collect::<Vec<_>>().join("\r")]
+    let shown = if status.degraded { format!("No problems, but {count}") } else { count };
+    // A script can have a terminal too, as with `expect`. It receives the phrase.
+    // On the screen, `shown` overwrites it, because it is longer.
+    vec![format!("{phrase}\r{shown}")]
 }
 
 /// Sorts `n2` before `n10`.
@@ -140,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn report_has_tables_with_the_problems_and_warnings_below() {
+    fn report_has_tables_with_the_problems_and_warnings_above() {
         let member = |name: &str, state: &str, lag| MemberReport {
             name: name.to_owned(),
             role: "voter".to_owned(),
@@ -169,21 +159,21 @@ n1 has 7 clients. Feature level: 2
 ";
         assert_eq!(text(&status), format!("{table}All is well"));
         status.warnings = vec!["no worker".to_owned()];
-        let count = "1 warning below needs attention";
-        let list = "\n\nWarnings:\n- no worker";
+        let count = "1 warning above needs attention";
+        let list = "Warnings:\n- no worker\n\n";
         let on_terminal = |status: &StatusReport| describe(status, Reader::Person).join("\n");
-        assert_eq!(text(&status), format!("{table}{count}\nAll is well{list}"));
-        assert_eq!(on_terminal(&status), format!("{table}All is well\r{count}{list}"));
+        assert_eq!(text(&status), format!("{list}{table}{count}\nAll is well"));
+        assert_eq!(on_terminal(&status), format!("{list}{table}All is well\r{count}"));
         status.degraded = true;
-        assert_eq!(text(&status), format!("{table}{count}\nNo problems{list}"));
+        assert_eq!(text(&status), format!("{list}{table}{count}\nNo problems"));
         let shown = format!("No problems, but {count}");
-        assert_eq!(on_terminal(&status), format!("{table}No problems\r{shown}{list}"));
-        status.workers_optional = true;
-        assert!(text(&status).contains("All is well\nNo problems\n"));
-        assert!(on_terminal(&status).contains(&format!("\nAll is well\rNo problems\r{shown}\n")));
+        assert_eq!(on_terminal(&status), format!("{list}{table}No problems\r{shown}"));
         status.warnings.clear();
         status.cluster.problems = vec!["long-name is down".to_owned()];
-        assert_eq!(text(&status), format!("{table}\nProblems:\n- long-name is down"));
+        assert_eq!(
+            text(&status),
+            format!("Problems:\n- long-name is down\n\n{}", table.trim_end())
+        );
     }
 
     #[test]
@@ -205,7 +195,6 @@ n1 has 7 clients. Feature level: 2
             cluster: ClusterReport { members, ..ClusterReport::default() },
             warnings: vec!["no worker".to_owned()],
             degraded: true,
-            compatibility: Some("0.1.9".to_owned()),
             ..StatusReport::default()
         };
         let lines = describe(&status, Reader::Script);

@@ -90,14 +90,7 @@ pub(super) fn watch(flags: WatchFlags, configure: Configure<'_>) -> Result<(), F
 }
 
 fn poll(client: &AdminClient, request: &WatchRequest) -> Result<Vec<NodeReport>, Failure> {
-    let reports: Vec<NodeReport> = serde_json::from_str(&client.post("/watch", &json!(request))?)?;
-    // An older node does not pass the flag on to the others.
-    if request.filter.all && reports.iter().flat_map(|report| &report.lines).any(|it| !it.all) {
-        return Err("the asked node is too old for --all, which needs 0.1.11; name a newer node \
-                    with --admin, or use --user, --room or --socket"
-            .into());
-    }
-    Ok(reports)
+    Ok(serde_json::from_str(&client.post("/watch", &json!(request))?)?)
 }
 
 #[derive(Default)]

@@ -130,10 +130,6 @@ pub struct InvalidRaftSetting {
     pub problem: String,
 }
 
-/// The name of version 0.1.0.
-#[doc(hidden)]
-pub use InvalidRaftSetting as InvalidSetting;
-
 fn require(
     holds: bool,
     key: &'static str,

@@ -26,13 +26,11 @@ pub mod config;
 mod lifecycle;
 mod membership;
 pub(crate) mod network;
-pub(crate) mod open;
 mod parcels;
 mod proposals;
 mod storage;
 
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -45,8 +43,7 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tracing::{error, warn};
 
-use crate::state::open::Change;
-use crate::state::{FeatureLevel, Incarnation, Namespace, NodeId, State};
+use crate::state::{Change, FeatureLevel, Incarnation, Namespace, NodeId, State};
 use crate::ticks::sleep_about;
 use apply::apply_outputs::PacketFilter;
 use base::failure_cause::FailureCause;
@@ -57,17 +54,16 @@ use network::transfers::RECENT;
 use parcels::Parcels;
 use storage::Storage;
 
-/// [`crate::state`], for applications that use it by this path.
-pub use crate::state;
 pub use apply::apply_outputs::Peer;
 pub use apply::delivery_batch::{BatchGuard, UnhandledBatches};
+pub(crate) use apply::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent};
 pub(crate) use apply::packet_states::PacketState;
 pub(crate) use apply::recent_reconnects::{NewSocket, RecentReconnects, ShownToken};
 pub use base::cluster_clock::Clock;
 pub(crate) use base::cluster_clock::system_clock;
 pub(crate) use base::markers::{AwaitedMarker, AwaitedMarkers, Marker};
 pub use base::planted::{ParcelBug, PlantedBug};
-pub use base::receipt::{ProposeError, Receipt, Waiter};
+pub use base::receipt::{ChangeResult, ProposeError, Receipt, Waiter};
 pub use lifecycle::inspect::{inspect, last_entry};
 pub(crate) use lifecycle::recover::recover_and_report;
 pub use lifecycle::recover::{RecoveredCluster, recover};
@@ -84,24 +80,6 @@ pub use parcels::{ParcelSettings, ParcelStats};
 pub(crate) use proposals::Persistence;
 pub use proposals::ProposalQueue;
 pub use storage::MemoryDisk;
-
-// The closed types of the releases. The node uses those in `open`.
-pub use crate::released::deliveries::{Delivery, DeliveryBatch, DeliveryEvent};
-pub use crate::released::receipts::ChangeResult;
-
-// The names of version 0.1.0.
-#[doc(hidden)]
-pub use crate::released::deliveries::{DeliveryBatch as Handed, DeliveryEvent as News};
-#[doc(hidden)]
-pub use crate::released::receipts::ChangeResult as Answer;
-#[doc(hidden)]
-pub use apply::delivery_batch::{BatchGuard as BeingHandled, UnhandledBatches as Unhandled};
-#[doc(hidden)]
-pub use lifecycle::start::start_options::RaftStartError as StartError;
-#[doc(hidden)]
-pub use lifecycle::stats::RaftStats as Numbers;
-#[doc(hidden)]
-pub use proposals::ProposalQueue as Pump;
 
 /// How often [`Raft::failed`] checks whether consensus still runs.
 const FAILURE_POLL: Duration = Duration::from_millis(250);
@@ -131,11 +109,6 @@ impl Raft {
     /// The runtime on which consensus runs.
     pub fn handle(&self) -> &Handle {
         &self.handle
-    }
-
-    /// As the leader, this node then proposes smaller slices of calls that write sessions.
-    pub(crate) fn use_small_session_slices(&self) {
-        self.shared.leader_state.has_small_session_slices.store(true, Ordering::Relaxed);
     }
 
     pub fn proposals(&self) -> &ProposalQueue {
@@ -174,7 +147,7 @@ impl Raft {
     pub(crate) fn deliveries(
         &self,
         namespace: Namespace,
-    ) -> (mpsc::Receiver<open::DeliveryBatch>, UnhandledBatches) {
+    ) -> (mpsc::Receiver<DeliveryBatch>, UnhandledBatches) {
         self.shared.outputs.subscribe(namespace)
     }
 
@@ -192,7 +165,7 @@ impl Raft {
     }
 
     /// Asks for the state at the log position of a packet that this node is about to propose.
-    pub(crate) fn request_packet_state(&self, packet: &state::Packet) -> PacketState {
+    pub(crate) fn request_packet_state(&self, packet: &crate::state::Packet) -> PacketState {
         self.shared.outputs.packet_states.request(packet)
     }
 

@@ -119,7 +119,3 @@ pub use crate::state::{FilterError, NodeId, Rooms, SessionId, SocketId};
 pub use crate::transport::{
     ConnectionError, Engine, ErrorContext, Exchange, Forbidden, Halt, Handshake,
 };
-
-/// The name in version 0.1.0.
-#[doc(hidden)]
-pub use objects::handler_call::AckOnce as Answered;

@@ -19,7 +19,6 @@ mod change;
 mod lookup;
 mod nodes;
 mod once_keys;
-pub(crate) mod open;
 mod presence;
 mod recovery;
 mod revocations;
@@ -31,10 +30,11 @@ mod sockets;
 mod tests;
 mod workers;
 
-pub use apply::Verdict;
 pub use apply::effect::Recovered;
 pub(crate) use apply::effect::{CloseMotive, MissedDisconnect, ReconnectCall};
+pub(crate) use apply::effect::{Effect, Effects};
 pub(crate) use apply::socket_changes::RoomAction;
+pub use apply::{Applied, Verdict};
 pub(crate) use change::Login;
 pub(crate) use change::copy_data::{CopyData, NewData};
 pub use change::feature_level::FeatureLevel;
@@ -47,20 +47,22 @@ pub(crate) use change::login::{
     USER_KEY, USER_ROOM, UserHash, right_to_join, right_to_room, rights_to_values, user_hash,
 };
 pub(crate) use change::notice::AddressedNotice;
-pub(crate) use change::outcome::ClaimRefusal;
+pub use change::outcome::ClaimRefusal;
+pub use change::outcome::Outcome;
 pub(crate) use change::packet_run::{PacketRun, PlainPacket, RawPacket, RunBuilder};
 pub(crate) use change::packet_texts::PacketTexts;
 pub(crate) use change::presence::{
     Audience, MemberKey, NO_AUDIENCE, PresenceRooms, PresenceStep, RoomKey, WATCH_ROOM,
 };
 pub use change::session_value::SessionValue;
+pub(crate) use change::sliced_call::{CallKey, SlicedChange};
 pub(crate) use change::target::{FIELD_HEADER_BYTES, GUESTS_PREFIX, large_integer};
 pub use change::target::{FilterError, SessionFilter, Target};
 pub(crate) use change::text_patch::{PatchPiece, TextPatch};
 pub(crate) use change::ticket::{Keepers, TargetHash, Ticket, node_hash, room_hash};
 pub use change::{
-    ClaimKey, Incarnation, NO_CLAIM, Namespace, NodeId, NodeUp, Owner, Packet, RecoveryTerms,
-    Rooms, SocketClaim, SocketUp,
+    Change, ClaimKey, Incarnation, NO_CLAIM, Namespace, NodeId, NodeUp, Owner, Packet, Proposal,
+    RecoveryTerms, Rooms, SocketClaim, SocketUp,
 };
 pub use lookup::SocketView;
 pub(crate) use lookup::room_sizes::RoomSize;
@@ -84,19 +86,7 @@ pub(crate) use sessions::row::SessionRow;
 pub use sessions::{SESSION_TTL_MS, SOCKETLESS_SESSION_TTL_MS, next_revision};
 pub use snapshot::DecodeError;
 pub use sockets::MAX_ROOMS;
-pub(crate) use workers::{BUCKETS, KeyPlace, bucket_of};
-
-// The closed types of the releases. The node uses those in `open`.
-pub use crate::released::changes::{Change, Proposal};
-pub use crate::released::effects::{Applied, Effect, Effects, Outcome};
-
-// The names of version 0.1.0.
-#[doc(hidden)]
-pub use change::log_position::LogPosition as Place;
-#[doc(hidden)]
-pub use recovery::WindowStats as WindowNumbers;
-#[doc(hidden)]
-pub use sessions::SOCKETLESS_SESSION_TTL_MS as UNENTERED_TTL_MS;
+pub(crate) use workers::{KeyPlace, bucket_of};
 
 use std::sync::Arc;
 
@@ -121,7 +111,7 @@ use workers::WorkerTable;
 /// clone. The writer pays for it: a row that changes while a clone exists is copied first, with
 /// the tree nodes above it. `Raft::view` also takes a lock, and waits while an entry is applied.
 ///
-/// Only `apply_logged` and [`advance_to`](Self::advance_to) change the state. The result
+/// Only `apply` and [`advance_to`](Self::advance_to) change the state. The result
 /// must be the same on every node, so the code iterates in the order of keys, never in the order
 /// of hashes.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -149,11 +139,11 @@ pub struct State {
 
 /// How many changes of each kind were applied. An array of this length has no `Default`.
 #[derive(Clone, Debug, PartialEq)]
-struct AppliedCounts([u64; open::Change::KINDS.len()]);
+struct AppliedCounts([u64; Change::KINDS.len()]);
 
 impl Default for AppliedCounts {
     fn default() -> Self {
-        Self([0; open::Change::KINDS.len()])
+        Self([0; Change::KINDS.len()])
     }
 }
 

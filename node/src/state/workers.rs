@@ -18,8 +18,6 @@ use super::change::outcome::Outcome;
 use super::change::{NodeId, Owner};
 use super::nodes::NodeTable;
 
-pub(crate) const BUCKETS: usize = 1 << u16::BITS;
-
 /// How long the buckets of a worker wait for it after its node has ended.
 pub(super) const RETURN_MS: u64 = 2000;
 

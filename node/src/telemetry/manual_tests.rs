@@ -18,7 +18,6 @@ fn rows() -> BTreeMap<String, String> {
     metrics::set_certificate_expiry("manual", 0);
     let members = || vec![("voter", 0.0)];
     let gauges = move || NodeGauges {
-        compatibility: vec![("0.1.4", 1.0)],
         members: members(),
         members_down: members(),
         event_waits: vec![("workers", 0.0)],

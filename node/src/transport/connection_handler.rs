@@ -56,11 +56,6 @@ pub trait ConnectionHandler: Send + 'static {
     fn awaits_namespace(&self) -> bool {
         false
     }
-    /// The transport does not call this. A program may still implement it.
-    #[doc(hidden)]
-    fn may_recover(&self) -> bool {
-        false
-    }
     /// Whether the client has said that it closes its WebSocket when it gets an invalid packet. A
     /// planned close then sends one.
     #[doc(hidden)]
@@ -103,11 +98,6 @@ pub trait Accept: Send + Sync + 'static {
     /// Whether the transport must call [`admit`](Self::admit) for the next handshake. Without the
     /// check, it saves a copy of the request.
     fn checks_handshakes(&self) -> bool {
-        self.admits()
-    }
-    /// The name of `checks_handshakes` in version 0.1.0, which a program may still implement.
-    #[doc(hidden)]
-    fn admits(&self) -> bool {
         false
     }
     /// Checks a handshake before it is accepted. The request comes without its body.

@@ -58,10 +58,6 @@ pub(crate) use http::proxy_protocol::skip_proxy_header;
 pub(crate) use late_input::DropCounter;
 pub use shutdown::Pace;
 
-/// The name in version 0.1.0.
-#[doc(hidden)]
-pub use connection_handler::ConnectionHandler as Client;
-
 /// How often the node checks the memory of all packets.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -39,12 +39,6 @@ pub(crate) fn capture_log() {
     let _ = log.with_ansi(false).with_test_writer().try_init();
 }
 
-/// The newest value, unless `FLOTILLA_COMPATIBILITY` names another. An empty one means none.
-pub(crate) fn compatibility() -> Option<String> {
-    let given = std::env::var_os("FLOTILLA_COMPATIBILITY").map(|it| it.into_string().unwrap());
-    Some(given.unwrap_or_else(|| "0.1.9".to_owned())).filter(|it| !it.is_empty())
-}
-
 /// Starts a single node, and waits until it serves clients.
 pub(crate) async fn start(register: impl FnOnce(&Io)) -> TestNode {
     start_with("n1", Vec::new(), |_config| {}, register).await
@@ -103,7 +97,6 @@ pub(crate) async fn start_full(
         ..Config::default()
     };
     let mut config = FullConfig::from(config);
-    config.compatibility = compatibility();
     change(&mut config);
     let node = Node::start_full(config, register).await.unwrap();
     tokio::time::timeout(PATIENCE, node.ready()).await.expect("the node should become ready");

@@ -40,33 +40,36 @@ fn refused(limit: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn events_beyond_the_rate_are_refused_and_the_client_stays() {
+async fn events_beyond_the_rate_wait_or_are_refused_and_the_client_stays() {
     let settings = |config: &mut FullConfig| {
         config.base.limits.event_rate = NonZeroUsize::new(1);
-        config.compatibility = None;
     };
     let node = start_full("n1", Vec::new(), settings, echo).await;
-    let mut client = node.connect().await;
+    let mut client = node.open().await;
+    client.connect("/", r#"{"flotilla":1}"#).await;
     let before = refused("event_rate");
     for id in 0..MANY {
         client.send(&format!(r#"2{id}["echo",{id}]"#)).await;
     }
-    client.expect("30[0]").await;
-    let mut count = 0;
-    for id in 1..MANY {
-        let error = r#"{"error":{"message":"too many events (limits.event_rate)"}}"#;
-        match client.text().await {
-            text if text == format!("3{id}[{error}]") => count += 1,
-            text => assert_eq!(text, format!("3{id}[{id}]")),
+    // Events within ten seconds of the rate wait for their turn, and the others are refused.
+    let error = json!({"error": {
+        "code": "RateLimited", "message": "too many events (limits.event_rate)", "retry": true
+    }});
+    let (mut handled, mut count) = (Vec::new(), 0);
+    for _ in 0..MANY {
+        let text = client.text().await;
+        let (id, answer) = text[1..].split_once('[').unwrap();
+        if answer == format!("{error}]") {
+            count += 1;
+        } else {
+            assert_eq!(answer, format!("{id}]"));
+            handled.push(id.parse::<usize>().unwrap());
         }
     }
-    assert!(count > 0, "all {MANY} events were handled");
+    assert!(count > 0 && handled.len() > 2 && handled.is_sorted(), "{handled:?}");
     assert_eq!(refused("event_rate"), before + count);
-    until("the next event to be handled", async || {
-        client.send(r#"21["echo","again"]"#).await;
-        (client.text().await == r#"31["again"]"#).then_some(())
-    })
-    .await;
+    client.send(r#"21["echo","again"]"#).await;
+    client.expect(r#"31["again"]"#).await;
 }
 
 /// Opens many connections in a row. Returns the answers to the refused ones.
@@ -179,10 +182,7 @@ struct Gate {
 }
 
 async fn start_with_gate() -> (TestNode, Arc<Gate>) {
-    add_gate(start(|_| {}).await)
-}
-
-fn add_gate(node: TestNode) -> (TestNode, Arc<Gate>) {
+    let node = start(|_| {}).await;
     let gate = Arc::new(Gate { open: Semaphore::new(0), started: AtomicUsize::new(0) });
     let shared = gate.clone();
     node.io().of("/").on("wait", move |ack: Ack| {
@@ -227,29 +227,9 @@ async fn client_with_many_waiting_handlers_is_not_read_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn client_that_owes_an_ack_is_read_and_its_surplus_events_are_refused() {
+async fn client_that_owes_an_ack_is_read_and_its_surplus_events_get_no_ack() {
     const ADMITTED: usize = 8 * 2048;
-    let settings = |config: &mut FullConfig| config.compatibility = None;
-    let (node, gate) = add_gate(start_full("n1", Vec::new(), settings, |_| {}).await);
-    let mut client = node.connect().await;
-    let socket = until("the socket", async || node.io().of("/").sockets().pop()).await;
-    let asked = socket.timeout(Duration::MAX).emit_with_ack("there?", ());
-    let question = client.text().await;
-    for id in 0..=ADMITTED {
-        client.send(&format!(r#"2{id}["wait"]"#)).await;
-    }
-    let refusal = r#"[{"error":{"message":"too many events wait for their handlers"}}]"#;
-    client.expect(&format!("3{ADMITTED}{refusal}")).await;
-    client.send(&question.replacen('2', "3", 1)).await;
-    assert_eq!(asked.answer::<String>().await.unwrap(), "there?");
-    assert_eq!(gate.started.load(Ordering::SeqCst), ADMITTED);
-}
-
-#[tokio::test]
-async fn with_0_1_5_surplus_events_get_no_ack() {
-    const ADMITTED: usize = 8 * 2048;
-    let settings = |config: &mut FullConfig| config.compatibility = Some("0.1.5".to_owned());
-    let (node, gate) = add_gate(start_full("n1", Vec::new(), settings, |_| {}).await);
+    let (node, gate) = start_with_gate().await;
     let mut client = node.connect().await;
     let socket = until("the socket", async || node.io().of("/").sockets().pop()).await;
     let asked = socket.timeout(Duration::MAX).emit_with_ack("there?", ());

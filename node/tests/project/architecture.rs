@@ -1,17 +1,12 @@
 //! The rules of docs/ARCHITECTURE.md that a test can check.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 
 use regex::Regex;
 
-use super::import_circles::Modules;
-
 /// Top to bottom; a part may use those below it.
-const PARTS: [&str; 31] = [
-    "released",
+const PARTS: [&str; 29] = [
     "testing",
     "extractors",
     "program",
@@ -31,7 +26,6 @@ const PARTS: [&str; 31] = [
     "state",
     "socketio",
     "engineio",
-    "compatibility",
     "limits",
     "scheduling",
     "net",
@@ -95,69 +89,13 @@ fn code_after_the_declaration_of_a_file_of_tests_is_checked() {
     assert!(code.contains("kept") && !code.contains("cut"), "{code}");
 }
 
-/// The code without the lines that give the items of `released` their public paths.
-fn without_released_exports(text: &str) -> String {
-    static EXPORT: LazyLock<Regex> =
-        LazyLock::new(|| Regex::new(r"pub use crate::released::[^;]*;").unwrap());
-    EXPORT.replace_all(&code(text), "").into_owned()
-}
-
-/// The paths by which files outside `released` name an item that it defines. Closed and open types
-/// can have the same name, so each path is followed to its definition.
-fn uses_of_released(files: &[(&str, &str)]) -> Vec<String> {
-    let modules = Modules::parse(files.iter().copied());
-    let (export, path) = (Regex::new(r"pub use [^;]*;"), Regex::new(r"[A-Za-z_]\w*(::\w+)*"));
-    let (export, path) = (export.unwrap(), path.unwrap());
-    let mut found = Vec::new();
-    for (file, text) in files.iter().filter(|(file, _)| !file.starts_with("released/")) {
-        let code = without_released_exports(text);
-        let code = export.replace_all(&code, "");
-        let paths: BTreeSet<&str> = path.find_iter(&code).map(|found| found.as_str()).collect();
-        let is_released = |written: &&str| {
-            modules.defining_written(file, written).is_some_and(|module| module[0] == "released")
-        };
-        found.extend(paths.into_iter().filter(is_released).map(|used| format!("{file}: {used}")));
-    }
-    found
-}
-
-#[test]
-fn closed_type_is_found_by_any_path_and_its_open_namesake_is_not() {
-    let found = uses_of_released(&[
-        ("released/old.rs", "pub enum Kind { A } fn own(_: Kind) {}"),
-        ("part/mod.rs", "pub use crate::released::old::{Kind, Kind as Old}; fn f(_: Old) {}"),
-        ("part/open.rs", "pub(crate) enum Kind { A }"),
-        ("prelude.rs", "pub use crate::part::Kind;"),
-        ("fine.rs", "use crate::part::open::Kind; fn f() { Kind::A; }"),
-        ("named.rs", "use crate::part::{Kind as Sort, open}; fn f(_: open::Kind) { Sort::A; }"),
-        ("qualified.rs", "use crate::part; fn f(_: part::Kind) {}"),
-    ]);
-    let expected =
-        ["part/mod.rs: Old", "named.rs: Sort", "named.rs: Sort::A", "qualified.rs: part::Kind"];
-    assert_eq!(found, expected);
-}
-
-#[test]
-fn only_released_uses_what_it_defines() {
-    let (root, sources) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), sources(""));
-    let files = sources.iter().filter(|(path, _)| !is_test(path));
-    let files: Vec<_> = files
-        .map(|(path, text)| (path.strip_prefix(&root).unwrap().to_str().unwrap(), &**text))
-        .collect();
-    for (file, text) in files.iter().filter(|(file, _)| !file.starts_with("released/")) {
-        assert!(!without_released_exports(text).contains("released::"), "{file} names released");
-    }
-    let found = uses_of_released(&files);
-    assert!(found.is_empty(), "use the open types instead: {found:#?}");
-}
-
 #[test]
 fn imports_point_down() {
     let mut seen = 0;
     for (index, part) in PARTS.iter().enumerate() {
         for (path, text) in sources(part) {
             seen += 1;
-            let code = without_released_exports(&text);
+            let code = code(&text);
             for above in &PARTS[..index] {
                 let import = format!("crate::{above}::");
                 assert!(!code.contains(&import), "{} imports {above} from above", path.display());

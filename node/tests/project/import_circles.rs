@@ -63,13 +63,6 @@ impl Modules {
         }
     }
 
-    /// The module that defines what `written`, such as `state::Change::Join`, names in a file.
-    pub(super) fn defining_written(&self, file: &str, written: &str) -> Option<&ItemPath> {
-        let mut path = module_of(file);
-        written.split("::").for_each(|name| follow(&mut path, name.to_owned()));
-        self.defining(&path)
-    }
-
     fn reachable<'a>(&'a self, from: &'a ItemPath) -> BTreeSet<&'a ItemPath> {
         let (mut reached, mut next) = (BTreeSet::new(), vec![from]);
         while let Some(module) = next.pop() {

@@ -1,7 +1,6 @@
 //! Checks the project itself: the structure of its code, its docs and its examples.
 
 mod architecture;
-mod behaviours;
 mod examples;
 mod import_circles;
 mod links;

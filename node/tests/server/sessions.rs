@@ -8,11 +8,11 @@ use crate::common::roaming::{Answer, receive, send};
 use crate::common::{TestNode, start, start_with, until};
 use flotilla::adapter::RecoveryConfig;
 use flotilla::config::Config;
-use flotilla::raft::state::SessionId;
 use flotilla::server::{
     Ack, Data, ErrorContext, Io, Secret, Session, SessionConfig, SessionError, SessionSource,
     Socket,
 };
+use flotilla::state::SessionId;
 use http::HeaderMap;
 use serde_json::{Value, json};
 

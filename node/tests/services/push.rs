@@ -76,26 +76,6 @@ async fn sessions_end_at_their_total_limit_and_large_ones_at_half_of_it() {
 }
 
 #[tokio::test]
-async fn page_of_0_1_2_is_told_that_the_sessions_are_full() {
-    let settings = |config: &mut FullConfig| {
-        config.base.session.sources = vec![SessionSource::Cookie];
-        config.base.session.secrets = vec!["secret".into()];
-        config.max_session_total_bytes = 1 << 20;
-        config.compatibility = Some("0.1.2".to_owned());
-    };
-    let node = start_full("n1", Vec::new(), settings, application).await;
-    for _ in 0..1000 {
-        let mut client = node.open().await;
-        client.ask("/", "").await;
-        if client.text().await.contains("TooManySessions") {
-            return;
-        }
-        client.call(&json!(["set", "x".repeat(4000)])).await;
-    }
-    panic!("no client was refused");
-}
-
-#[tokio::test]
 async fn namespaces_that_a_client_invents_share_one_session_write_and_are_freed() {
     let settings = |config: &mut FullConfig| {
         config.push.address = Some(config.base.listen.address);

@@ -10,8 +10,8 @@ use std::time::Duration;
 use clap::{ArgGroup, Parser, ValueEnum};
 use simulation::{
     Ailment, At, FaultKind, Forming, GatewayBug, Lag, ParcelBug, PlantedBug, Report, Run, Scenario,
-    UserFault, choose_compatibility, choose_stall_grace, restart_all, serve_clients,
-    serve_subscribers, serve_users, sicken, slow_down,
+    UserFault, choose_stall_grace, restart_all, serve_clients, serve_subscribers, serve_users,
+    sicken, slow_down,
 };
 
 /// Simulates a cluster with faults, and prints the result as one line of JSON.
@@ -115,7 +115,6 @@ impl From<BugOfParcels> for ParcelBug {
 fn main() -> io::Result<()> {
     let arguments = Arguments::parse();
     let (seed, bug) = (arguments.seed, arguments.bug.map(PlantedBug::from));
-    choose_compatibility((!arguments.users && !arguments.slices).then_some(seed));
     if arguments.slices {
         println!("{}", serde_json::to_string(&serve_subscribers(seed))?);
         return Ok(());

@@ -11,7 +11,6 @@ use super::journal::Journal;
 use super::user_list::Login;
 use super::visitor::{MISSING, SIDE};
 use super::{ClientKind, Setup, lock, now_ms};
-use crate::machine::has_newest_compatibility;
 
 /// Flags of an emit.
 const OWN_SOCKETS: u64 = 4;
@@ -188,7 +187,7 @@ impl<'a> Application<'a> {
         let Some(violation) = self.setup.user_list().remove(self.worker, socket) else { return };
         if self.setup.clients == ClientKind::Users {
             self.journal.violate(violation);
-        } else if has_newest_compatibility() {
+        } else {
             self.journal.violate_if_calm(violation);
         }
     }

@@ -18,7 +18,7 @@ use turmoil::net::TcpListener;
 
 use super::{ClientKind, Setup, WORKER_PORT, now_ms, subscribers, talker, users, visitor};
 use crate::connection::{Connection, server};
-use crate::machine::{Machine, compatibility, name};
+use crate::machine::{Machine, name};
 
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -33,7 +33,7 @@ pub(super) async fn run(setup: Arc<Setup>, machine: Arc<Machine>) -> turmoil::Re
     };
     let io = server(&backbone, HashMap::from([(visitor::SIDE.to_owned(), recovery)]));
     let placement = setup.has_placement.then_some(Placement::Single);
-    let gateway = SimulatedGateway::start(&io, placement, compatibility());
+    let gateway = SimulatedGateway::start(&io, placement);
     let listener = TcpListener::bind(("0.0.0.0", WORKER_PORT)).await?;
     let leave = setup.clients_leave.child_token();
     let places = [Some(machine.number * 2), Some(machine.number * 2 + 1), None];

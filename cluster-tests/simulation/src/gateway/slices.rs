@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla::apps::gateway::simulated::set_step_size;
-use flotilla::raft::state::State;
 use flotilla::random::{self, Sequence};
+use flotilla::state::State;
 
 use super::application::{CALL_ROOM, Job, OVERTAKING};
 use super::journal::Stage;
@@ -44,7 +44,7 @@ const FAULTS: [Fault; 7] = [
     Fault::Snapshot,
 ];
 
-/// Runs one seed, with a fault for each operation. It expects the newest `compatibility`.
+/// Runs one seed, with a fault for each operation.
 pub fn serve_subscribers(seed: u64) -> Served {
     let _seeded = random::seed_thread(seed);
     let mut draw = Sequence::new(seed);

@@ -51,7 +51,7 @@ impl UserFault {
     }
 }
 
-/// Runs one seed with two faults, or `only` with this one. It expects the newest `compatibility`.
+/// Runs one seed with two faults, or `only` with this one.
 pub fn serve_users(seed: u64, only: Option<UserFault>, bug: Option<GatewayBug>) -> Served {
     let _seeded = random::seed_thread(seed);
     GatewayBug::plant(bug);

@@ -7,9 +7,7 @@ use serde_json::json;
 
 use super::*;
 use crate::adapter::packets::outbox::{Outbox, OutboxLimits};
-use crate::state::LogPosition;
-use crate::state::NO_CLAIM;
-use crate::state::SessionFilter;
+use crate::state::{LogPosition, NO_CLAIM, SessionFilter};
 
 fn recipient() -> Arc<Recipient> {
     let limits = OutboxLimits { max_bytes: 1024, max_packets: 16, ..OutboxLimits::default() };

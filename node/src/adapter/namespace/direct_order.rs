@@ -31,8 +31,7 @@ use crate::limits::WarningLimit;
 use crate::peers::{Broadcast, Message};
 use crate::raft::{AwaitedMarker, Marker};
 use crate::socketio::Payload;
-use crate::state::open::{Change, SlicedChange};
-use crate::state::{Namespace, NodeId, NodeIds, State, Target};
+use crate::state::{Change, Namespace, NodeId, NodeIds, SlicedChange, State, Target};
 
 /// How soon a wait notices that its link has broken.
 const LINK_CHECK: Duration = Duration::from_millis(50);

@@ -10,7 +10,6 @@ use bytestring::ByteString;
 use super::Adapter;
 use crate::adapter::cluster::Cluster;
 use crate::adapter::packets::emit_flags::{DeliveryMode, EmitFlags};
-use crate::compatibility::Behaviour;
 use crate::peers::Broadcast;
 use crate::state::{FeatureLevel, GUESTS_PREFIX, NodeId, SocketId, State, Target};
 
@@ -39,7 +38,7 @@ impl Adapter {
         let mut others = self.cluster.other_nodes();
         let is_small = self.is_small(others.len());
         // A client may have the ack of its join already, so each node counts.
-        if is_small && is_direct_namespace && self.cluster.has(Behaviour::DirectJoinsAckAtOnce) {
+        if is_small && is_direct_namespace {
             return Route { peers: others, optional: Vec::new() };
         }
         let peers = self.interested_peers(target);

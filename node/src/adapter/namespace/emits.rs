@@ -52,8 +52,7 @@ use crate::adapter::packets::encoded::Encoded;
 use crate::peers::{Broadcast, Message};
 use crate::raft::Receipt;
 use crate::socketio::Payload;
-use crate::state::open::Change;
-use crate::state::{Packet, Target};
+use crate::state::{Change, Packet, Target};
 
 impl Adapter {
     /// Sends an event to all sockets that match `target`.

@@ -47,8 +47,7 @@ use super::tickets::Redeemer;
 use crate::raft::{Receipt, UnhandledBatches};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
-use crate::state::open::Change;
-use crate::state::{Namespace, NodeId, SocketId, State, Target};
+use crate::state::{Change, Namespace, NodeId, SocketId, State, Target};
 use matching_joins::MatchingJoins;
 
 type LastRoomsListener = Box<dyn Fn(SocketId, Vec<ByteString>) + Send + Sync>;

@@ -66,10 +66,9 @@ use crate::metrics;
 use crate::raft::{Receipt, Waiter};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
-use crate::state::open::{CallKey, Change, Outcome};
 use crate::state::{
-    CloseMotive, FeatureLevel, Login, NO_CLAIM, RoomAction, Rooms, SessionId, SessionValue,
-    SocketId, SocketUp, State, Target,
+    CallKey, Change, CloseMotive, FeatureLevel, Login, NO_CLAIM, Outcome, RoomAction, Rooms,
+    SessionId, SessionValue, SocketId, SocketUp, State, Target,
 };
 
 /// The session of a new socket.

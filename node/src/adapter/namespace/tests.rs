@@ -28,7 +28,7 @@ use crate::errors::ErrorKind;
 use crate::net::Dialer;
 use crate::peers::{Peers, PeersConfig};
 use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
-use crate::raft::{Options, ProposeError, Raft, Status, Threads};
+use crate::raft::{Options, Raft, Status, Threads};
 use crate::state::{Rooms, SessionId, SessionKeys};
 
 /// Much longer than any wait in these tests. A wait that takes this long has failed.
@@ -155,7 +155,7 @@ async fn connection_that_ends_while_its_socket_connects_leaves_no_socket_behind(
         node.adapter.leave_namespace(&socket);
         receipt.await.unwrap();
         let receipt = node.adapter.connect(socket.clone(), SessionId::random(), Rooms::new());
-        assert_eq!(receipt.await, Err(ProposeError::NoQuorum), "the socket has ended");
+        assert_eq!(receipt.await, Err(ErrorKind::NoQuorum), "the socket has ended");
         until("the socket to be gone", || node.adapter.view().socket(socket.id).is_none()).await;
         assert_eq!(take(&socket), Vec::<String>::new());
         assert!(node.adapter.local.get(&socket.id).is_none());
@@ -217,16 +217,16 @@ async fn without_a_quorum_direct_emits_work_and_everything_else_is_refused() {
     let node = Node::start(3).await;
     let socket = node.admit();
     let adapter = &node.adapter;
-    assert_eq!(adapter.join(socket.id, rooms("r")).await, Err(ProposeError::NoQuorum));
+    assert_eq!(adapter.join(socket.id, rooms("r")).await, Err(ErrorKind::NoQuorum));
     let replicated = adapter.emit(Target::default(), event("x"), EmitFlags::default());
-    assert_eq!(replicated.await, Err(ProposeError::NoQuorum));
+    assert_eq!(replicated.await, Err(ErrorKind::NoQuorum));
     let direct = EmitFlags { direct: true, ..EmitFlags::default() };
     adapter.emit(room("r"), event("undone"), direct).await.unwrap();
     adapter.emit(Target::default(), event("direct"), direct).await.unwrap();
     assert_eq!(take(&socket), [r#"42["direct"]"#]);
 
     let ended = adapter.disconnect_matching(room(socket.id.as_str()), false);
-    assert_eq!(ended.await, Err(ProposeError::NoQuorum));
+    assert_eq!(ended.await, Err(ErrorKind::NoQuorum));
     assert_eq!(take(&socket), ["41"]);
     assert_eq!(socket.phase(), Phase::Disconnected);
     adapter.leave_namespace(&socket);
@@ -260,7 +260,7 @@ async fn disconnect_that_times_out_still_disconnects_the_sockets_of_this_node() 
     let node = Node::start(1).await;
     let [socket, other] = [node.connect().await, node.connect().await];
     let (waiter, _receipt) = node.adapter.disconnect_waiter(&room(socket.id.as_str()), false);
-    waiter.answer(Err(ProposeError::Timeout));
+    waiter.resolve(Err(ErrorKind::Timeout));
     assert_eq!([socket.phase(), other.phase()], [Phase::Disconnected, Phase::Connected]);
     // The change may still be committed.
     node.adapter.disconnect_matching(room(socket.id.as_str()), false).await.unwrap();
@@ -298,7 +298,7 @@ async fn disconnect_that_fails_spares_sockets_that_connected_after_the_call() {
     let before = node.connect().await;
     let (waiter, _receipt) = node.adapter.disconnect_waiter(&Target::default(), false);
     let after = node.connect().await;
-    waiter.answer(Err(ProposeError::NoQuorum));
+    waiter.resolve(Err(ErrorKind::NoQuorum));
     assert_eq!([before.phase(), after.phase()], [Phase::Disconnected, Phase::Connected]);
 }
 
@@ -309,7 +309,7 @@ async fn disconnect_that_fails_spares_sockets_that_joined_after_the_call() {
     let room = Target { rooms: ["room".into()].into_iter().collect(), ..Target::default() };
     let (waiter, _receipt) = node.adapter.disconnect_waiter(&room, false);
     node.adapter.join(socket.id, room.rooms).await.unwrap();
-    waiter.answer(Err(ProposeError::Timeout));
+    waiter.resolve(Err(ErrorKind::Timeout));
     assert_eq!(socket.phase(), Phase::Connected);
 }
 
@@ -321,5 +321,5 @@ async fn changes_are_answered_when_raft_stops_without_a_drain() {
     let queued = join();
     node.adapter.cluster.raft.stop().await;
     let _any_outcome = tokio::time::timeout(Duration::from_secs(30), queued).await.unwrap();
-    assert_eq!(futures_util::FutureExt::now_or_never(join()), Some(Err(ProposeError::Draining)));
+    assert_eq!(futures_util::FutureExt::now_or_never(join()), Some(Err(ErrorKind::Draining)));
 }

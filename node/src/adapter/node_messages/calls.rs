@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 
 use super::questions::CallHandler;
 use crate::adapter::cluster::Cluster;
-use crate::compatibility::Compatibility;
 use crate::peers::Question;
 use crate::socketio::Payload;
 use crate::state::{Namespace, NodeId};
@@ -22,15 +21,12 @@ use crate::state::{Namespace, NodeId};
 pub(crate) struct NodeCall<Request, Response> {
     namespace: &'static str,
     event: &'static str,
-    since: &'static str,
     types: PhantomData<fn(Request) -> Response>,
 }
 
 /// The messages complete a sentence that begins with the node.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallFailure {
-    #[error("runs version {0}")]
-    OldVersion(String),
     #[error("is down or unreachable")]
     Unreachable,
     /// Also if the node has no handler, or cannot read the request.
@@ -39,14 +35,10 @@ pub(crate) enum CallFailure {
 }
 
 impl<Request: Serialize + DeserializeOwned, Response> NodeCall<Request, Response> {
-    /// `since` is the first release that has the call. Begin a new `namespace` with a comma: no
-    /// application has such a namespace, so a node without the handler says so at once.
-    pub(crate) const fn new(
-        namespace: &'static str,
-        event: &'static str,
-        since: &'static str,
-    ) -> Self {
-        Self { namespace, event, since, types: PhantomData }
+    /// Begin a new `namespace` with a comma: no application has such a namespace, so a node without
+    /// the handler says so at once.
+    pub(crate) const fn new(namespace: &'static str, event: &'static str) -> Self {
+        Self { namespace, event, types: PhantomData }
     }
 
     /// A tuple is several arguments.
@@ -104,7 +96,6 @@ impl Cluster {
             let responding = self.call_handlers.start(call.namespace, &question);
             Some(responding.ok_or(CallFailure::NoResponse)?.await)
         } else {
-            self.check_version(call, node)?;
             if !self.is_connected_to(node) {
                 return Err(CallFailure::Unreachable);
             }
@@ -114,20 +105,6 @@ impl Cluster {
         };
         let response = response.and_then(|it| serde_json::from_str(it.elements().text()).ok());
         response.ok_or(CallFailure::NoResponse)
-    }
-
-    /// Fails if the node is too old for the call.
-    pub(crate) fn check_version<Request, Response>(
-        &self,
-        call: &NodeCall<Request, Response>,
-        node: NodeId,
-    ) -> Result<(), CallFailure> {
-        let version = self.raft.read_state(|state| Some(state.node(node)?.up.version.to_string()));
-        let is_old = |version: &String| {
-            Compatibility::parse(version)
-                .is_some_and(|it| Some(it) < Compatibility::parse(call.since))
-        };
-        version.filter(is_old).map_or(Ok(()), |version| Err(CallFailure::OldVersion(version)))
     }
 }
 
@@ -143,13 +120,13 @@ mod tests {
     fn requests_have_the_form_of_released_nodes() {
         type Pair = NodeCall<(String, u64), bool>;
         let pair = ("id".to_owned(), u64::MAX);
-        let question = Pair::new("/", "earlier", "0.1.4").encode(&pair);
+        let question = Pair::new("/", "earlier").encode(&pair);
         assert_eq!(question.json, r#"["earlier","id",18446744073709551615]"#);
         assert_eq!(Pair::decode(&question), Some(pair));
 
         type Single = NodeCall<Value, bool>;
         for request in [json!("load"), json!({"follow": null})] {
-            let question = Single::new(",call", "call", "0.1.4").encode(&request);
+            let question = Single::new(",call", "call").encode(&request);
             assert_eq!(question.json, format!(r#"["call",{request}]"#));
             assert_eq!(Single::decode(&question), Some(request));
             assert_eq!(Pair::decode(&question), None);

@@ -9,8 +9,7 @@ use crate::adapter::cluster::Cluster;
 use crate::peers::{Broadcast, Message};
 use crate::raft::Receipt;
 use crate::socketio::Payload;
-use crate::state::open::Change;
-use crate::state::{AddressedNotice, Namespace, NodeId, Owner, Packet, Target};
+use crate::state::{AddressedNotice, Change, Namespace, NodeId, Owner, Packet, Target};
 
 /// No namespace has a comma in its name. So a notice with this name waits for no delivery task.
 pub(in crate::adapter) const NO_NAMESPACE: &str = ",";
@@ -56,11 +55,6 @@ impl Cluster {
 
     pub(crate) async fn next_refusal(&self) {
         self.peers.next_refusal().await
-    }
-
-    /// Tells the health check that clients need the link to `node`, because of its workers.
-    pub(crate) fn note_needed(&self, node: NodeId) {
-        self.peers.note_needed(node);
     }
 
     /// Sends a notice through the log. A node that has the namespace handles the notice between

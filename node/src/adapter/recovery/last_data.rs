@@ -9,9 +9,7 @@ use crate::adapter::local::recipient::Recipient;
 use crate::adapter::namespace::Adapter;
 use crate::adapter::socket_end::SocketEnd;
 use crate::adapter::socket_ends::EndUrgency;
-use crate::compatibility::Behaviour;
-use crate::state::open::Change;
-use crate::state::{CopyData, FeatureLevel};
+use crate::state::{Change, CopyData, FeatureLevel};
 
 impl Adapter {
     pub(crate) fn copies_data_of(&self, recipient: &Recipient) -> bool {
@@ -23,7 +21,6 @@ impl Adapter {
     /// Whether the socket must not live on, because its worker has newer data than this node.
     pub(crate) fn has_outdated_data(&self, recipient: &Recipient) -> bool {
         recipient.is_data_unsaved.load(Ordering::Acquire)
-            && self.cluster.has(Behaviour::UnsavedDataEndsSocket)
     }
 
     /// For a socket that begins or is detached. A queue that refuses this write also refuses the

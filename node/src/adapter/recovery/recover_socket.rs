@@ -40,18 +40,16 @@ use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::Projection;
 use crate::adapter::socket_end::SocketEnd;
 use crate::adapter::socket_ends::{EndUrgency, PROPOSE_RETRY};
-use crate::compatibility::Behaviour;
 use crate::engineio::ServerCause;
 use crate::errors::ErrorKind;
 use crate::metrics::{self, RecoveryRefusal};
-use crate::raft::Receipt;
-use crate::raft::open::ChangeResult;
+use crate::raft::{ChangeResult, Receipt};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
-use crate::state::open::{Change, Outcome};
 use crate::state::{
-    Backlog, ClaimKey, EmptySpan, FeatureLevel, LogPosition, Login, MissedDisconnect, NodeId, Pid,
-    Recovered, SharedPacket, SocketClaim, SocketId, State, Target, WindowPacket,
+    Backlog, Change, ClaimKey, EmptySpan, FeatureLevel, LogPosition, Login, MissedDisconnect,
+    NodeId, Outcome, Pid, Recovered, SharedPacket, SocketClaim, SocketId, State, Target,
+    WindowPacket,
 };
 
 impl Adapter {
@@ -283,9 +281,6 @@ impl Adapter {
         &self,
         missed: MissedDisconnect,
     ) -> OutgoingEvents {
-        if !self.cluster.has(Behaviour::OfflineDisconnect) {
-            return OutgoingEvents::default();
-        }
         let MissedDisconnect { socket, claim, backlog, has_gap, is_unsent } = missed;
         let Some(mut socket) = self.connecting().remove(&(socket, claim)) else {
             return OutgoingEvents::default();

@@ -8,8 +8,7 @@
  * @typedef {{name: string, node: string, state: string, version: string | null, sockets: number, unhandled: number,
  *   backlog_bytes: number, delay_ms: number}} Worker
  * @typedef {{node: string, ready: boolean, feature_level: number, leader: string | null, members: Member[],
- *   problems: string[], warnings: string[], workers: Worker[], workers_unknown: string[],
- *   compatibility: string | null}} Status
+ *   problems: string[], warnings: string[], workers: Worker[], workers_unknown: string[]}} Status
  */
 
 /** @typedef {"good" | "warning" | "problem" | "unknown" | "stopping" | "leader"} Tone A colour with its icon. */
@@ -663,8 +662,7 @@ function render() {
     show("nodes", ...(latest?.status.members ?? []).map(unknownCard));
   }
   showWorkerTable(status?.workers ?? []);
-  const compatibility = status?.compatibility ? `Compatibility ${status.compatibility} · ` : "";
-  show("versions", status && `${compatibility}Feature level ${status.feature_level}`);
+  show("versions", status && `Feature level ${status.feature_level}`);
   showChart(status !== undefined);
 }
 

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::adapter::{Encoded, Outbox};
 use crate::engineio::{CloseReason, Message};
 use crate::server::{Ack, Args, Io, Socket};
-use crate::transport::{Accept, Client, Handshake, Refusal};
+use crate::transport::{Accept, ConnectionHandler, Handshake, Refusal};
 
 /// Registers the test server of the Socket.IO suite. It sends `auth`, with the auth data of the
 /// handshake, to each socket that connects to `/` or `/custom`. In `/` it answers `message` with
@@ -46,7 +46,11 @@ impl Accept for Echo {
         self.io.ready()
     }
 
-    fn accept(&self, _handshake: Arc<Handshake>, outbox: Arc<Outbox>) -> Box<dyn Client> {
+    fn accept(
+        &self,
+        _handshake: Arc<Handshake>,
+        outbox: Arc<Outbox>,
+    ) -> Box<dyn ConnectionHandler> {
         Box::new(EchoClient { outbox })
     }
 }
@@ -55,7 +59,7 @@ struct EchoClient {
     outbox: Arc<Outbox>,
 }
 
-impl Client for EchoClient {
+impl ConnectionHandler for EchoClient {
     fn handle_message(&mut self, message: Message) {
         self.outbox.push(Encoded::messages(&[message]));
     }

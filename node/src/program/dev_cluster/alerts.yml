@@ -104,13 +104,9 @@ groups:
           summary: "{{ $labels.instance }} refuses changes: no quorum, or too much load"
           runbook: docs/runbook.md#flotillachangesrefused
       - alert: FlotillaNoWorkers
-        # Version 0.1.1 does not report whether it has a gateway. For its nodes, a worker within the last day counts.
         expr: |
           sum by (cluster, namespace, job) (flotilla_workers) == 0
-          and on (cluster, namespace, job) (
-            flotilla_gateway_enabled == 1
-            or (max_over_time(flotilla_workers[1d]) > 0 unless on (cluster, namespace, job) flotilla_gateway_enabled)
-          )
+          and on (cluster, namespace, job) flotilla_gateway_enabled == 1
         for: 1m
         labels: { severity: page }
         annotations:
@@ -134,25 +130,15 @@ groups:
           summary: "the backend fails at {{ $value | humanizePercentage }} of the events of clients. These get no ack"
           runbook: docs/runbook.md#flotillawebhookfails
       - alert: FlotillaHandlersFail
-        # One client must not page. Nodes of 0.1.10 count no clients, so the other terms keep that version's rule for them.
-        expr: |
-          sum by (cluster, namespace, job, event) (flotilla_event_clients_failing) >= 3
-          or sum by (cluster, namespace, job, event) (flotilla_event_names_failing unless flotilla_event_clients_failing) > 0
-          or (
-            sum by (cluster, namespace, job, event) (increase(flotilla_events_failed_total[5m])) >= 10
-              > 0.2 * sum by (cluster, namespace, job, event) (increase(flotilla_events_total[5m]))
-            unless on (cluster, namespace, job) last_over_time(flotilla_event_clients_failing[5m])
-          )
+        # One client must not page.
+        expr: sum by (cluster, namespace, job, event) (flotilla_event_clients_failing) >= 3
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "handlers fail at 20 % or more of {{ if and $labels.event (ne $labels.event \"other\") }}the event {{ $labels.event }}{{ else }}an event that flotilla status names{{ end }}"
           runbook: docs/runbook.md#flotillahandlersfail
       - alert: FlotillaAcksStopped
-        # The second term is for nodes of 0.1.10.
-        expr: |
-          sum by (cluster, namespace, job, event) (flotilla_event_clients_stalled) >= 3
-          or sum by (cluster, namespace, job, event) (flotilla_event_names_stalled unless flotilla_event_clients_stalled) > 0
+        expr: sum by (cluster, namespace, job, event) (flotilla_event_clients_stalled) >= 3
         for: 1m
         labels: { severity: page }
         annotations:
@@ -244,9 +230,9 @@ groups:
           summary: "a member keeps dropping out of the cluster without a restart. Check its disk and its network"
           runbook: docs/runbook.md#flotillamemberflaps
       - alert: FlotillaClockWrong
-        # A node's own value adds its name. Up to 0.1.3, nodes report only the difference.
+        # A node's own value adds its name.
         expr: |
-          abs(flotilla_clock_offset_seconds or flotilla_clock_difference_seconds) > 5
+          abs(flotilla_clock_offset_seconds) > 5
           or on (cluster, namespace, job) max by (cluster, namespace, job) (
             flotilla_members_clock_offset_seconds > 5 and flotilla_raft_is_leader == 1
             unless flotilla_raft_term < on (cluster, namespace, job) group_left () quantile by (cluster, namespace, job) (0.5, flotilla_raft_term)
@@ -316,7 +302,7 @@ groups:
         # A node judges each event name by itself. The counters add events that are too rare for one node to judge.
         expr: |
           (
-            sum by (cluster, namespace, job, event) (flotilla_event_names_failing and flotilla_event_clients_failing) > 0
+            sum by (cluster, namespace, job, event) (flotilla_event_names_failing) > 0
             or (
               sum by (cluster, namespace, job, event) (increase(flotilla_events_failed_total[5m])) >= 10
                 > 0.2 * sum by (cluster, namespace, job, event) (increase(flotilla_events_total[5m]))
@@ -324,7 +310,6 @@ groups:
             or on (cluster, namespace, job) sum by (cluster, namespace, job) (rate(flotilla_webhook_events_total{outcome="failed"}[5m]))
               / sum by (cluster, namespace, job) (rate(flotilla_webhook_events_total[5m])) > 0.1
           )
-          and on (cluster, namespace, job) flotilla_event_clients_failing
           unless on (cluster, namespace, job) max_over_time(sum by (cluster, namespace, job, event) (flotilla_event_clients_failing)[6m:15s]) >= 3
         for: 1m
         labels: { severity: ticket }
@@ -333,7 +318,7 @@ groups:
           runbook: docs/runbook.md#flotillasomehandlersfail
       - alert: FlotillaAcksMissing
         expr: |
-          sum by (cluster, namespace, job, event) (flotilla_event_names_stalled and flotilla_event_clients_stalled) > 0
+          sum by (cluster, namespace, job, event) (flotilla_event_names_stalled) > 0
           unless sum by (cluster, namespace, job, event) (flotilla_event_clients_stalled) >= 3
         for: 1m
         labels: { severity: ticket }

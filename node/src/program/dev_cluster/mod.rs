@@ -8,7 +8,7 @@ mod node_process;
 mod prometheus;
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 
@@ -17,7 +17,6 @@ use serde_json::Value;
 use tokio::runtime::Builder;
 
 use super::terminal::{Failure, print_warnings};
-use crate::compatibility::Behaviour;
 use crate::config::{App, DevMember, FullConfig, NODES_DIR, SettingsReport};
 use crate::limits::raise_open_files;
 use crate::node::{Addresses, Greeting, Port, Signals, StartError};
@@ -50,9 +49,7 @@ async fn serve(config: &FullConfig, count: usize) -> Result<(), Failure> {
     let nodes = members.into_iter().map(node).collect::<io::Result<Vec<_>>>()?;
 
     // The start of three nodes logs some 40 lines, which would bury the greeting.
-    let is_quiet = config.development.as_ref().is_some_and(|it| it.has_preset_log_filter)
-        && (io::stderr().is_terminal()
-            || config.selected_release().has(Behaviour::DevStartsQuietly));
+    let is_quiet = config.development.as_ref().is_some_and(|it| it.has_preset_log_filter);
     nodes.iter().for_each(|node| node.set_quiet(is_quiet));
 
     let front = async {

@@ -21,8 +21,9 @@ use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::markers::AwaitedMarkers;
 use crate::raft::base::planted::Planted;
 use crate::raft::base::receipt::Receipt;
-use crate::state::open::{Change, Effect};
-use crate::state::{Incarnation, LogPosition, Namespace, NodeId, NodeStatus, Owner, State};
+use crate::state::{
+    Change, Effect, Incarnation, LogPosition, Namespace, NodeId, NodeStatus, Owner, State,
+};
 
 /// How many batches may wait for the delivery task of a namespace. If there are more, the apply
 /// task waits. A delivery task never waits for a client, so only a slow listener or projector of
@@ -294,7 +295,7 @@ impl ApplyOutputs {
         }
         for receipt in asked {
             // Without an answer, the task has ended meanwhile.
-            let _ = receipt.result().await;
+            let _ = receipt.await;
         }
     }
 

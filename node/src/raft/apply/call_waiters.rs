@@ -9,8 +9,7 @@ use tracing::warn;
 
 use crate::errors::ErrorKind;
 use crate::raft::base::receipt::Waiter;
-use crate::state::LogPosition;
-use crate::state::open::Outcome;
+use crate::state::{LogPosition, Outcome};
 
 #[derive(Debug, Default)]
 pub(crate) struct CallWaiters {

@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::raft::base::markers::AwaitedMarker;
 use crate::raft::base::receipt::Waiter;
-use crate::state::LogPosition;
-use crate::state::open::{Effect, Outcome};
+use crate::state::{Effect, LogPosition, Outcome};
 
 /// One batch for the delivery task of a namespace.
 #[derive(Debug)]

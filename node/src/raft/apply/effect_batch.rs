@@ -12,8 +12,9 @@ use super::view::SharedState;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::markers::Marker;
 use crate::raft::base::receipt::Waiter;
-use crate::state::open::{Applied, Effect, Outcome};
-use crate::state::{Incarnation, LogPosition, Namespace, NodeId, Owner, State};
+use crate::state::{
+    Applied, Effect, Incarnation, LogPosition, Namespace, NodeId, Outcome, Owner, State,
+};
 
 /// The effects of entries that are applied together.
 #[derive(Debug, Default)]
@@ -258,8 +259,7 @@ mod tests {
             let mut batch = EffectBatch::default();
             let namespaces = ["/a", "/b"]
                 .map(|name| batch.push(&name.into(), Delivery::of(DeliveryEvent::Registered)));
-            let (waiter, receipt) = Receipt::pending();
-            let mut receipt = receipt.result();
+            let (waiter, mut receipt) = Receipt::pending();
             batch.answer_after(&namespaces, waiter, Outcome::Applied);
             for at in order {
                 assert_eq!((&mut receipt).now_or_never(), None);

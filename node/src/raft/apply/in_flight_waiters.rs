@@ -88,7 +88,7 @@ mod tests {
     use super::*;
     use crate::errors::ErrorKind;
     use crate::raft::base::receipt::Receipt;
-    use crate::state::open::Outcome;
+    use crate::state::Outcome;
 
     /// Stores two waiters of incarnation 7.
     fn send_two(in_flight: &InFlightWaiters, first_seq: u64) -> [Receipt; 2] {
@@ -114,7 +114,7 @@ mod tests {
         let in_flight = InFlightWaiters::default();
         let [left, _] = send_two(&in_flight, 1);
         let _next = send_two(&in_flight, 3);
-        assert_eq!(left.result().await, Err(ErrorKind::Timeout));
+        assert_eq!(left.await, Err(ErrorKind::Timeout));
     }
 
     #[tokio::test]
@@ -124,8 +124,8 @@ mod tests {
         let taken = in_flight.take(7, 1).unwrap();
         in_flight.fail_all(FailureCause::NoLeader);
         taken.resolve(Ok(Outcome::Applied));
-        assert_eq!(applied.result().await, Ok(Outcome::Applied));
-        assert_eq!(failed.result().await, Err(ErrorKind::NoQuorum));
+        assert_eq!(applied.await, Ok(Outcome::Applied));
+        assert_eq!(failed.await, Err(ErrorKind::NoQuorum));
         let _again = send_two(&in_flight, 2);
         assert!(in_flight.take(7, 2).is_some());
     }

@@ -6,8 +6,7 @@
 use std::mem;
 use std::sync::{Mutex, MutexGuard};
 
-use crate::state::Owner;
-use crate::state::open::{Applied, Change, Effect, Effects, Outcome};
+use crate::state::{Applied, Change, Effect, Effects, Outcome, Owner};
 
 /// The packets of one ticket.
 #[derive(Debug)]

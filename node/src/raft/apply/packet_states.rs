@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use super::view::SharedState;
-use crate::state::open::{Applied, Change, Effect, Proposal};
-use crate::state::{Packet, State};
+use crate::state::{Applied, Change, Effect, Packet, Proposal, State};
 
 /// Further packets get no state until earlier ones are applied. The apply task compares each of
 /// its packets with all requested ones.
@@ -98,7 +97,7 @@ impl PacketState {
         };
         let changes = proposal.changes.iter().take_while(is_earlier).cloned().collect();
         let mut state = State::clone(before);
-        state.apply_logged(*index, Proposal { changes, ..*proposal }, &mut Vec::new());
+        state.apply(*index, Proposal { changes, ..*proposal }, &mut Vec::new());
         Some(Arc::new(state))
     }
 }

@@ -25,8 +25,7 @@ use crate::raft::base::types::{
 use crate::raft::network::wire::{decode_proposal, decode_with_markers};
 use crate::raft::storage::log::SyncWaiter;
 use crate::raft::storage::snapshot_files::{Snapshots, decode_state};
-use crate::state::open::{Applied, Change, Proposal};
-use crate::state::{LogPosition, MANY_SOCKETS, Owner, State, Verdict};
+use crate::state::{Applied, Change, LogPosition, MANY_SOCKETS, Owner, Proposal, State, Verdict};
 
 /// How many entries are applied, at most, before their effects are handed over. Each batch
 /// reserves memory for this many entries.
@@ -148,7 +147,7 @@ impl StateMachine {
             self.changes_in_a_row += CHANGES_WITHOUT_PAUSE;
         }
         let head = ProposalHead::of(index, &proposal, &self.outputs, &self.view);
-        let apply = |state: &mut State| state.apply_logged(index, proposal, &mut self.changes);
+        let apply = |state: &mut State| state.apply(index, proposal, &mut self.changes);
         let verdict = if is_wide { self.view.change_copy(apply) } else { self.view.change(apply) };
         head.add_results(&self.outputs, &self.view, verdict, &mut self.changes, batch)
     }
@@ -168,8 +167,7 @@ impl StateMachine {
         let mut applying = pin!(self.snapshots.run(move || {
             let head = ProposalHead::of(index, &proposal, &outputs, &view);
             let mut changes = Vec::new();
-            let verdict =
-                view.change_copy(|state| state.apply_logged(index, proposal, &mut changes));
+            let verdict = view.change_copy(|state| state.apply(index, proposal, &mut changes));
             let mut batch = EffectBatch::begin(&outputs);
             (head.add_results(&outputs, &view, verdict, &mut changes, &mut batch), batch)
         }));
@@ -253,7 +251,7 @@ pub(crate) fn replay(state: &mut State, entries: Vec<Entry>) -> io::Result<()> {
         match entry.payload {
             EntryPayload::Normal(data) => {
                 let proposal = decode_proposal(&data.0)?;
-                state.apply_logged(entry.log_id.index, proposal, &mut changes);
+                state.apply(entry.log_id.index, proposal, &mut changes);
                 changes.clear();
             }
             EntryPayload::Blank | EntryPayload::Membership(_) => {

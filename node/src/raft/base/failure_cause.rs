@@ -6,8 +6,7 @@ use tracing::{debug, error, warn};
 
 use crate::errors::ErrorKind;
 use crate::metrics;
-use crate::state::FeatureLevel;
-use crate::state::open::Change;
+use crate::state::{Change, FeatureLevel};
 
 /// The exact cause behind an [`ErrorKind`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

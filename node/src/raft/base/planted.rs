@@ -1,8 +1,7 @@
 //! Bugs that a simulation can plant in its nodes, to show that its checks find them. Without the
 //! feature `planted-bugs`, no node can have one.
 
-use crate::state::NodeId;
-use crate::state::open::{Effect, Effects, Proposal};
+use crate::state::{Effect, Effects, NodeId, Proposal};
 
 /// A rule that a node breaks on purpose. Only a simulated node can have such a bug
 /// (`MemoryDisk::with_planted_bug`): no setting enables one.

@@ -8,8 +8,8 @@
 //! earlier changes. If a change has effects in several namespaces, its receipt waits for all these
 //! namespaces.
 
-use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 use std::{fmt, mem};
@@ -18,7 +18,7 @@ use tokio::task::coop;
 use tracing::error;
 
 use crate::errors::ErrorKind;
-use crate::state::open::Outcome;
+use crate::state::Outcome;
 
 /// Why a change was not applied, or may not have been. The log has the exact cause: for a
 /// proposal in flight as a warning, and otherwise at level `debug`.
@@ -214,12 +214,15 @@ impl Drop for AnswerSender {
     }
 }
 
-impl Receipt {
-    /// Waits for the answer. To await the receipt itself gives the closed types of the releases.
-    pub(crate) fn result(self) -> impl Future<Output = ChangeResult> + Unpin {
-        poll_fn(move |context| self.poll_result(context))
-    }
+impl Future for Receipt {
+    type Output = ChangeResult;
 
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<ChangeResult> {
+        self.poll_result(context)
+    }
+}
+
+impl Receipt {
     pub(crate) fn poll_result(&self, context: &mut Context<'_>) -> Poll<ChangeResult> {
         match &self.0 {
             ReceiptState::Answered(answer) => Poll::Ready(answer.clone()),
@@ -247,7 +250,7 @@ impl Receipt {
 }
 
 /// The outcome of a proposed change.
-pub(crate) type ChangeResult = Result<Outcome, ErrorKind>;
+pub type ChangeResult = Result<Outcome, ErrorKind>;
 
 type OnOutcome = Box<dyn FnOnce(&ChangeResult) + Send>;
 
@@ -297,6 +300,8 @@ impl fmt::Debug for Waiter {
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
+
     use super::*;
 
     #[tokio::test]
@@ -311,7 +316,7 @@ mod tests {
         assert!(!receipt.is_pending());
         let (dropped, receipt) = Receipt::pending();
         drop(dropped);
-        assert_eq!(receipt.result().await, Err(ErrorKind::Timeout), "the node goes down");
+        assert_eq!(receipt.await, Err(ErrorKind::Timeout), "the node goes down");
     }
 
     #[test]
@@ -360,6 +365,6 @@ mod tests {
         });
         let ready = ready.await;
         assert!((1..1_000).contains(&ready), "{ready} in one go");
-        assert_eq!(Receipt::done_yielding().result().await, Ok(Outcome::Applied));
+        assert_eq!(Receipt::done_yielding().await, Ok(Outcome::Applied));
     }
 }

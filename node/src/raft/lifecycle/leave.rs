@@ -20,8 +20,7 @@ use crate::raft::membership::member::status::Status;
 use crate::raft::membership::{ask_for_successor, is_removed, report_exit, still_votes};
 use crate::raft::network::transfers::MAX_EXTENSION;
 use crate::raft::{GroupMember, Raft};
-use crate::state::open::Change;
-use crate::state::{NodeId, NodeStatus};
+use crate::state::{Change, NodeId, NodeStatus};
 
 /// How long a draining node waits for each step that needs other nodes.
 const DRAIN_STEP: Duration = Duration::from_secs(2);
@@ -45,7 +44,7 @@ impl Raft {
     /// changes.
     pub async fn announce_drain(&self) {
         self.shared.member_state.begin_drain();
-        let announced = self.shared.proposals.enqueue(Change::NodeDraining).result();
+        let announced = self.shared.proposals.enqueue(Change::NodeDraining);
         if !matches!(self.unless_quorum_lost(DRAIN_STEP, announced).await, Some(Ok(_))) {
             warn!("could not tell the cluster that this node drains");
         }

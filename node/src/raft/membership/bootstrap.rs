@@ -190,7 +190,7 @@ async fn find_or_form_cluster(shared: &RaftShared, attempts: &mut Attempts) {
         *forming_since = None;
     }
     let error = done.err().map(|error| error.to_string());
-    let is_repeated = shared.warns_less() && error == *last_error;
+    let is_repeated = error == *last_error;
     if let Some(error) = error.as_ref().filter(|_| !is_repeated) {
         warn!(%error, "could not form or join the cluster");
     }

@@ -1,7 +1,6 @@
 //! Lists the members of the raft group for operators, and removes one that is gone for good.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
@@ -108,11 +107,6 @@ impl Raft {
     /// Whether that node or this one has announced its stop, so that their link is expected to end.
     pub(crate) fn expects_end_of_link(&self, peer: NodeId) -> bool {
         self.shared.is_stopping(peer) || self.current_status() == Status::Draining
-    }
-
-    /// Selects `Behaviour::LogHasFewerWarnings`.
-    pub(crate) fn warn_less(&self) {
-        self.shared.warns_less.store(true, Ordering::Relaxed);
     }
 
     /// Whether this node takes no part in its cluster any more, because of its data.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock};
 use std::time::Duration;
 
@@ -103,8 +103,6 @@ pub(crate) struct RaftShared {
     pub(crate) too_old_logged: Once,
     /// The last term whose leader has told this node that it hands over.
     pub(crate) resigned_term: AtomicU64,
-    /// See `Raft::warn_less`.
-    pub(crate) warns_less: AtomicBool,
 }
 
 impl fmt::Debug for RaftShared {
@@ -131,10 +129,6 @@ impl RaftShared {
 
     pub(crate) fn stall_grace(&self) -> Duration {
         self.stall_grace.get().copied().unwrap_or_default()
-    }
-
-    pub(crate) fn warns_less(&self) -> bool {
-        self.warns_less.load(Ordering::Relaxed)
     }
 
     /// Whether the node has announced its stop, or has stopped.

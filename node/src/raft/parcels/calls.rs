@@ -21,8 +21,7 @@ use crate::net::Progress;
 use crate::raft::base::planted::ParcelBug;
 use crate::raft::network::client_pool::ParcelClient;
 use crate::raft::network::wire::decode_change;
-use crate::state::open::Effect;
-use crate::state::{Keepers, NodeId, Owner};
+use crate::state::{Effect, Keepers, NodeId, Owner};
 use crate::ticks::every;
 
 /// How often a node that fetches looks at its calls.

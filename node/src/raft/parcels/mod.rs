@@ -40,8 +40,9 @@ use super::network::transfers::MAX_EXTENSION;
 use super::network::wire::encode_change;
 use crate::metrics;
 use crate::net::Progress;
-use crate::state::open::{Change, Proposal};
-use crate::state::{FeatureLevel, Keepers, NodeId, NodeIds, NodeStatus, Owner, State};
+use crate::state::{
+    Change, FeatureLevel, Keepers, NodeId, NodeIds, NodeStatus, Owner, Proposal, State,
+};
 use crate::ticks::every;
 pub(crate) use calls::WantedPackets;
 use keepers::KeeperChoice;

@@ -9,9 +9,9 @@ use smallvec::SmallVec;
 
 use crate::raft::apply::own_packets::PackedRun;
 use crate::raft::network::wire::max_change_wire_bytes;
-use crate::state::open::{Change, Proposal};
 use crate::state::{
-    Keepers, Namespace, NodeId, Packet, SessionKeys, TargetHash, Ticket, node_hash, room_hash,
+    Change, Keepers, Namespace, NodeId, Packet, Proposal, SessionKeys, TargetHash, Ticket,
+    node_hash, room_hash,
 };
 
 /// A smaller run stays in the log: its ticket would cost each node as much as its packets.

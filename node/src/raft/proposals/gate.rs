@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::queue_contents::QueuedChange;
 use crate::raft::base::markers::Marker;
-use crate::state::open::Change;
+use crate::state::Change;
 
 /// Gets the changes of a proposal. Returns what they must wait for, which ends by the given time.
 /// The wait results in the markers that the proposal must name.

@@ -24,8 +24,7 @@ use std::sync::Arc;
 use super::base::agreed_level::AgreedLevel;
 use super::base::receipt::{Receipt, Waiter};
 use crate::errors::ErrorKind;
-use crate::state::SocketId;
-use crate::state::open::Change;
+use crate::state::{Change, SocketId};
 use gate::GateCheck;
 use queue::{ChangeQueue, PersistenceScope};
 use queue_contents::{AcceptPolicy, Urgency};
@@ -57,7 +56,7 @@ impl ProposalQueue {
     }
 
     /// Proposes a change. Dropping the receipt does not withdraw the change.
-    pub(crate) fn enqueue(&self, change: Change) -> Receipt {
+    pub fn enqueue(&self, change: Change) -> Receipt {
         let (waiter, receipt) = Receipt::pending();
         self.enqueue_with(change, waiter);
         receipt

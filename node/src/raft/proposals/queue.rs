@@ -16,8 +16,7 @@ use crate::raft::base::agreed_level::AgreedLevel;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::receipt::{Receipt, Waiter};
 use crate::raft::network::wire::max_change_wire_bytes;
-use crate::state::SocketId;
-use crate::state::open::Change;
+use crate::state::{Change, SocketId};
 
 thread_local! {
     /// Applies to all changes that this thread proposes. Those of a worker pass through the server

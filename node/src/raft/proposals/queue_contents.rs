@@ -8,8 +8,7 @@ use tokio::time::Instant;
 
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::receipt::Waiter;
-use crate::state::open::Change;
-use crate::state::{Incarnation, SocketId};
+use crate::state::{Change, Incarnation, SocketId};
 
 /// The queue refuses larger changes. A log entry must fit into a message to a follower
 /// (`MAX_MESSAGE_BYTES`), together with other entries. Otherwise replication stops at that entry.

@@ -28,8 +28,7 @@ use crate::raft::base::planted::PlantedBug;
 use crate::raft::base::types::ProposalResult;
 use crate::raft::network::wire::encode_with_markers;
 use crate::raft::parcels::Parcels;
-use crate::state::open::Proposal;
-use crate::state::{Incarnation, NodeId, Owner};
+use crate::state::{Incarnation, NodeId, Owner, Proposal};
 
 /// How long an attempt may take to reach the leader. Once it has sent the proposal, it lasts as long
 /// as that leader and the stream to it: a repeat would only add to the load.

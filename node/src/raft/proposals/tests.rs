@@ -20,8 +20,9 @@ use crate::raft::base::agreed_level::AgreedLevel;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::types::ProposalResult;
 use crate::raft::network::wire::decode_proposal;
-use crate::state::open::{Outcome, Proposal};
-use crate::state::{Incarnation, NodeId, Pid, Rooms, SessionId, SocketUp, State};
+use crate::state::{
+    Incarnation, NodeId, Outcome, Pid, Proposal, Rooms, SessionId, SocketUp, State,
+};
 
 const ME: NodeId = 1;
 const INCARNATION: Incarnation = 1;
@@ -73,7 +74,7 @@ impl FakeLeader {
             let (incarnation, first) = (proposal.incarnation, proposal.first_seq);
             let changes = proposal.changes.clone();
             let mut applied = Vec::new();
-            world.state.apply_logged(index, proposal, &mut applied);
+            world.state.apply(index, proposal, &mut applied);
             for change in applied {
                 world.applied.push(changes[(change.seq - first) as usize].clone());
                 if let Some(waiter) = self.outputs.waiters.take(incarnation, change.seq) {
@@ -170,7 +171,7 @@ fn bench_with(plan: &[Leader], otherwise: Leader, limits: QueueLimits) -> Fixtur
     };
     let changes = vec![Change::NodeUp(Box::new(up))];
     let registration = Proposal { node: ME, incarnation: 0, first_seq: 0, stamp_ms: 0, changes };
-    state.apply_logged(INCARNATION, registration, &mut Vec::new());
+    state.apply(INCARNATION, registration, &mut Vec::new());
     let world = World {
         plan: plan.iter().copied().collect(),
         otherwise,
@@ -219,7 +220,7 @@ async fn proposal_after_a_burst_waits_for_as_many_changes() {
     };
     let answered = async |receipts: Vec<Receipt>| {
         for receipt in receipts {
-            receipt.result().await.unwrap();
+            receipt.await.unwrap();
         }
     };
     answered(propose(0..6)).await;
@@ -254,7 +255,7 @@ async fn changes_apply_once_and_in_order_whatever_the_leader_does() {
         }
     }
     for receipt in receipts {
-        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
+        assert_eq!(receipt.await, Ok(Outcome::Applied));
     }
     assert_eq!(bench.world().applied, changes(0..50));
 }
@@ -263,8 +264,8 @@ async fn changes_apply_once_and_in_order_whatever_the_leader_does() {
 async fn only_attempts_after_an_unknown_outcome_count_as_repeated() {
     use Leader::{Absent, CommitsSilently, Loses};
     let bench = bench(&[Absent, Loses, Absent, CommitsSilently, Absent], Leader::Commits);
-    assert_eq!(bench.proposals.enqueue(change(0)).result().await, Ok(Outcome::Applied));
-    assert_eq!(bench.proposals.enqueue(change(1)).result().await, Ok(Outcome::Applied));
+    assert_eq!(bench.proposals.enqueue(change(0)).await, Ok(Outcome::Applied));
+    assert_eq!(bench.proposals.enqueue(change(1)).await, Ok(Outcome::Applied));
     // Change 0: its second attempt is lost, and two more follow. Change 1: no attempt may have
     // reached a log before the last one.
     assert_eq!(bench.world().repeats, 2);
@@ -279,8 +280,8 @@ async fn changes_queued_during_a_proposal_share_the_next_entry() {
     for number in 1..100 {
         last = Some(bench.proposals.enqueue(change(number)));
     }
-    assert_eq!(first.result().await, Ok(Outcome::Applied));
-    assert_eq!(last.unwrap().result().await, Ok(Outcome::Applied));
+    assert_eq!(first.await, Ok(Outcome::Applied));
+    assert_eq!(last.unwrap().await, Ok(Outcome::Applied));
     let sizes: Vec<_> = bench.world().proposals.iter().map(|p| p.changes.len()).collect();
     assert_eq!(sizes, [1, 99]);
 }
@@ -302,7 +303,7 @@ async fn entries_are_bounded_by_their_bytes() {
         receipts.push(bench.proposals.enqueue(put(len)));
     }
     for receipt in receipts {
-        receipt.result().await.unwrap();
+        receipt.await.unwrap();
     }
     let sizes: Vec<_> = bench.world().proposals.iter().map(|p| p.changes.len()).collect();
     assert_eq!(sizes, [1, 2, 2]);
@@ -320,7 +321,7 @@ async fn session_filter_counts_towards_the_bytes_of_an_entry() {
     tokio::time::sleep(Duration::from_millis(1)).await;
     receipts.extend((0..4).map(|_| bench.proposals.enqueue(disconnect.clone())));
     for receipt in receipts {
-        receipt.result().await.unwrap();
+        receipt.await.unwrap();
     }
     let sizes: Vec<_> = bench.world().proposals.iter().map(|p| p.changes.len()).collect();
     assert_eq!(sizes, [1, 2, 2]);
@@ -333,12 +334,12 @@ async fn without_a_leader_changes_are_refused_at_their_deadline() {
     let first = bench.proposals.enqueue(change(0));
     tokio::time::sleep(Duration::from_secs(1)).await;
     let second = bench.proposals.enqueue(change(1));
-    assert_eq!(first.result().await, Err(ErrorKind::NoQuorum));
+    assert_eq!(first.await, Err(ErrorKind::NoQuorum));
     assert_eq!(start.elapsed().as_secs(), 5);
-    assert_eq!(second.result().await, Err(ErrorKind::NoQuorum));
+    assert_eq!(second.await, Err(ErrorKind::NoQuorum));
     assert_eq!(start.elapsed().as_secs(), 6);
     bench.world().otherwise = Leader::Commits;
-    assert_eq!(bench.proposals.enqueue(change(2)).result().await, Ok(Outcome::Applied));
+    assert_eq!(bench.proposals.enqueue(change(2)).await, Ok(Outcome::Applied));
     assert_eq!(bench.world().applied, [change(2)]);
 }
 
@@ -348,10 +349,10 @@ async fn sent_change_is_unknown_at_its_deadline_and_still_applied_once() {
     let sent = bench.proposals.enqueue(change(0));
     tokio::time::sleep(Duration::from_millis(1)).await;
     let queued = bench.proposals.enqueue(change(1));
-    assert_eq!(sent.result().await, Err(ErrorKind::Timeout));
-    assert_eq!(queued.result().await, Err(ErrorKind::NoQuorum));
+    assert_eq!(sent.await, Err(ErrorKind::Timeout));
+    assert_eq!(queued.await, Err(ErrorKind::NoQuorum));
     bench.world().otherwise = Leader::CommitsSilently;
-    assert_eq!(bench.proposals.enqueue(change(2)).result().await, Ok(Outcome::Applied));
+    assert_eq!(bench.proposals.enqueue(change(2)).await, Ok(Outcome::Applied));
     assert_eq!(bench.world().applied, [change(0), change(2)]);
 }
 
@@ -374,7 +375,7 @@ async fn changes_wait_for_a_transfer_that_moves_and_are_sent_once() {
     let (bench, receipts) = behind_a_transfer(60).await;
     bench.fake.catch_up();
     for receipt in receipts {
-        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
+        assert_eq!(receipt.await, Ok(Outcome::Applied));
     }
     assert_eq!(bench.world().attempts, 2);
 }
@@ -387,7 +388,7 @@ async fn transfer_extends_no_wait_of_a_fenced_node() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         bench.transfers.note(Instant::now());
     }
-    let outcome = tokio::time::timeout(Duration::ZERO, sent.result()).await;
+    let outcome = tokio::time::timeout(Duration::ZERO, sent).await;
     assert_eq!(outcome, Ok(Err(ErrorKind::Timeout)));
 }
 
@@ -396,8 +397,8 @@ async fn changes_expire_when_a_transfer_stalls_or_takes_twenty_timeouts() {
     for (seconds, remaining) in [(60, limits().timeout), (101, Duration::ZERO)] {
         let (bench, [sent, queued]) = behind_a_transfer(seconds).await;
         let start = Instant::now();
-        assert_eq!(sent.result().await, Err(ErrorKind::Timeout));
-        assert_eq!(queued.result().await, Err(ErrorKind::NoQuorum));
+        assert_eq!(sent.await, Err(ErrorKind::Timeout));
+        assert_eq!(queued.await, Err(ErrorKind::NoQuorum));
         assert_eq!(start.elapsed(), remaining, "the clock is simulated");
         assert_eq!(bench.world().attempts, 1);
     }
@@ -407,9 +408,9 @@ async fn changes_expire_when_a_transfer_stalls_or_takes_twenty_timeouts() {
 async fn change_behind_an_overdue_proposal_is_refused_at_its_deadline() {
     let timeout = Duration::from_millis(100);
     let bench = bench_with(&[], Leader::Hangs, QueueLimits { timeout, ..limits() });
-    assert_eq!(bench.proposals.enqueue(change(0)).result().await, Err(ErrorKind::Timeout));
+    assert_eq!(bench.proposals.enqueue(change(0)).await, Err(ErrorKind::Timeout));
     let start = Instant::now();
-    assert_eq!(bench.proposals.enqueue(change(1)).result().await, Err(ErrorKind::NoQuorum));
+    assert_eq!(bench.proposals.enqueue(change(1)).await, Err(ErrorKind::NoQuorum));
     assert_eq!(start.elapsed(), timeout, "the clock is simulated");
 }
 
@@ -426,7 +427,7 @@ async fn node_that_lags_behind_the_leader_answers_when_it_has_applied() {
     assert!(receipts.iter().all(Receipt::is_pending));
     bench.fake.catch_up();
     for receipt in receipts {
-        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
+        assert_eq!(receipt.await, Ok(Outcome::Applied));
     }
 }
 
@@ -437,7 +438,7 @@ async fn proposal_is_repeated_after_a_lost_answer_and_applied_once() {
     let receipt = bench.proposals.enqueue(change(0));
     tokio::time::sleep(Duration::from_millis(1)).await;
     bench.fake.catch_up();
-    assert_eq!(receipt.result().await, Ok(Outcome::Applied));
+    assert_eq!(receipt.await, Ok(Outcome::Applied));
     let world = bench.world();
     assert_eq!(world.proposals.len(), 3);
     assert!(world.proposals.iter().all(|proposal| *proposal == world.proposals[0]));
@@ -450,7 +451,7 @@ async fn committed_change_that_is_not_applied_here_in_time_is_unknown() {
     bench.world().lagging = true;
     let receipt = bench.proposals.enqueue(change(0));
     let start = Instant::now();
-    assert_eq!(receipt.result().await, Err(ErrorKind::Timeout));
+    assert_eq!(receipt.await, Err(ErrorKind::Timeout));
     assert_eq!(start.elapsed().as_secs(), 5);
 }
 
@@ -462,13 +463,13 @@ async fn fence_refuses_unsent_changes_at_once() {
     let start = Instant::now();
     let queued = bench.proposals.enqueue(change(1));
     bench.proposals.fence();
-    assert_eq!(queued.result().await, Err(ErrorKind::NoQuorum));
-    assert_eq!(bench.proposals.enqueue(change(2)).result().await, Err(ErrorKind::NoQuorum));
+    assert_eq!(queued.await, Err(ErrorKind::NoQuorum));
+    assert_eq!(bench.proposals.enqueue(change(2)).await, Err(ErrorKind::NoQuorum));
     assert_eq!(start.elapsed(), Duration::ZERO);
-    assert_eq!(sent.result().await, Err(ErrorKind::Timeout));
+    assert_eq!(sent.await, Err(ErrorKind::Timeout));
     bench.world().otherwise = Leader::Commits;
     bench.proposals.open();
-    assert_eq!(bench.proposals.enqueue(change(3)).result().await, Ok(Outcome::Applied));
+    assert_eq!(bench.proposals.enqueue(change(3)).await, Ok(Outcome::Applied));
     assert_eq!(bench.world().applied, [change(0), change(3)]);
 }
 
@@ -479,11 +480,11 @@ async fn fenced_queue_accepts_changes_that_go_ahead_and_sends_them_first() {
     assert!(bench.proposals.is_fenced());
     let (waiter, ahead) = Receipt::pending();
     bench.proposals.enqueue_while_fenced(change(0), waiter);
-    assert_eq!(bench.proposals.enqueue(change(1)).result().await, Err(ErrorKind::NoQuorum));
+    assert_eq!(bench.proposals.enqueue(change(1)).await, Err(ErrorKind::NoQuorum));
     bench.proposals.open();
     let receipts = [ahead, bench.proposals.enqueue(change(2))];
     for receipt in receipts {
-        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
+        assert_eq!(receipt.await, Ok(Outcome::Applied));
     }
     assert_eq!(bench.world().applied, [change(0), change(2)]);
 }
@@ -497,7 +498,7 @@ async fn changes_fail_when_their_incarnation_ends() {
     let outputs = &bench.fake.outputs;
     outputs.waiters.fail_all(FailureCause::DeclaredDead);
     outputs.registration.clear();
-    assert_eq!(receipt.result().await, Err(ErrorKind::NoQuorum));
+    assert_eq!(receipt.await, Err(ErrorKind::NoQuorum));
     outputs.registration.begin(50);
     let _again = bench.proposals.enqueue(change(1));
     tokio::time::sleep(Duration::from_millis(1)).await;
@@ -514,7 +515,7 @@ async fn queue_is_bounded_by_number_and_bytes() {
     let _in_flight = bench.proposals.enqueue(change(0));
     tokio::time::sleep(Duration::from_millis(1)).await;
     let _queued: Vec<_> = (1..4).map(|number| bench.proposals.enqueue(change(number))).collect();
-    assert_eq!(bench.proposals.enqueue(change(4)).result().await, Err(ErrorKind::QueueFull));
+    assert_eq!(bench.proposals.enqueue(change(4)).await, Err(ErrorKind::QueueFull));
     assert_eq!(bench.proposals.enqueue_without_receipt(change(4)), Err(ErrorKind::QueueFull));
 
     let put = |len: usize| Change::SessionPut {
@@ -525,15 +526,15 @@ async fn queue_is_bounded_by_number_and_bytes() {
     };
     let small = QueueLimits { bytes: 1000, ..limits() };
     let bench = bench_with(&[], Leader::Hangs, small);
-    assert_eq!(bench.proposals.enqueue(put(1000)).result().await, Err(ErrorKind::ChangeTooLarge));
+    assert_eq!(bench.proposals.enqueue(put(1000)).await, Err(ErrorKind::ChangeTooLarge));
 
     let large = QueueLimits { bytes: 64 << 20, ..limits() };
     let bench = bench_with(&[], Leader::Commits, large);
     assert_eq!(
-        bench.proposals.enqueue(put(MAX_CHANGE_BYTES)).result().await,
+        bench.proposals.enqueue(put(MAX_CHANGE_BYTES)).await,
         Err(ErrorKind::ChangeTooLarge)
     );
-    assert!(bench.proposals.enqueue(put(MAX_CHANGE_BYTES / 2)).result().await.is_ok());
+    assert!(bench.proposals.enqueue(put(MAX_CHANGE_BYTES / 2)).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
@@ -542,12 +543,12 @@ async fn drain_completes_accepted_changes_and_refuses_new_ones() {
     let receipts: Vec<_> = (0..10).map(|number| bench.proposals.enqueue(change(number))).collect();
     let (_, refused) = tokio::join!(bench.proposals.drain(), async {
         tokio::time::sleep(Duration::from_millis(1)).await;
-        bench.proposals.enqueue(change(10)).result().await
+        bench.proposals.enqueue(change(10)).await
     });
     assert_eq!(refused, Err(ErrorKind::Draining));
     assert_eq!(bench.world().applied, changes(0..10));
     for receipt in receipts {
-        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
+        assert_eq!(receipt.await, Ok(Outcome::Applied));
     }
 }
 
@@ -559,8 +560,8 @@ async fn deferrable_changes_are_proposed_after_the_longest_deferral() {
     let second = bench.proposals.try_enqueue_deferrable(change(1)).unwrap();
     assert_eq!(bench.world().attempts, 0);
     let start = Instant::now();
-    assert_eq!(first.result().await, Ok(Outcome::Applied));
-    assert_eq!(second.result().await, Ok(Outcome::Applied));
+    assert_eq!(first.await, Ok(Outcome::Applied));
+    assert_eq!(second.await, Ok(Outcome::Applied));
     assert!(Instant::now() - start <= MAX_DEFERRAL / 2 + Duration::from_millis(2));
     assert_eq!(bench.world().attempts, 1, "one entry for both");
     assert_eq!(bench.world().applied, changes(0..2));
@@ -575,7 +576,7 @@ async fn deferrable_change_goes_with_the_next_urgent_one_and_keeps_its_place() {
     let second = bench.proposals.enqueue(change(1));
     let third = bench.proposals.try_enqueue_deferrable(change(2)).unwrap();
     for receipt in [first, second, third] {
-        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
+        assert_eq!(receipt.await, Ok(Outcome::Applied));
     }
     assert_eq!(Instant::now(), start);
     assert_eq!(bench.world().applied, changes(0..3));
@@ -587,10 +588,10 @@ async fn flush_and_drain_propose_deferrable_changes_at_once() {
     let start = Instant::now();
     let flushed = bench.proposals.try_enqueue_deferrable(change(0)).unwrap();
     bench.proposals.flush();
-    assert_eq!(flushed.result().await, Ok(Outcome::Applied));
+    assert_eq!(flushed.await, Ok(Outcome::Applied));
     let drained = bench.proposals.try_enqueue_deferrable(change(1)).unwrap();
     bench.proposals.drain().await;
-    assert_eq!(drained.result().await, Ok(Outcome::Applied));
+    assert_eq!(drained.await, Ok(Outcome::Applied));
     assert_eq!(Instant::now(), start);
     let refused = bench.proposals.try_enqueue_deferrable(change(2)).map(drop);
     assert_eq!(refused, Err(ErrorKind::Draining));
@@ -606,8 +607,8 @@ async fn withdraw_removes_the_deferred_change_of_one_socket() {
     assert!(bench.proposals.withdraw(first));
     assert!(!bench.proposals.withdraw(first), "it is not there any more");
     let [taken_back, stays] = receipts;
-    assert_eq!(taken_back.result().await, Err(ErrorKind::Gone));
-    assert_eq!(stays.result().await, Ok(Outcome::Applied));
+    assert_eq!(taken_back.await, Err(ErrorKind::Gone));
+    assert_eq!(stays.await, Ok(Outcome::Applied));
     assert!(!bench.proposals.withdraw(second), "it was sent");
     assert_eq!(bench.proposals.queued(), (0, 0));
     // If the only queued change is withdrawn, nothing is sent.
@@ -626,7 +627,7 @@ async fn flushed_change_cannot_be_withdrawn() {
     let receipt = bench.proposals.try_enqueue_deferrable(socket_up(id)).unwrap();
     bench.proposals.flush();
     assert!(!bench.proposals.withdraw(id), "it may be on its way");
-    assert_eq!(receipt.result().await, Ok(Outcome::Applied));
+    assert_eq!(receipt.await, Ok(Outcome::Applied));
 }
 
 #[tokio::test(start_paused = true)]
@@ -634,9 +635,9 @@ async fn fence_refuses_deferred_changes() {
     let bench = bench(&[], Leader::Commits);
     let receipt = bench.proposals.try_enqueue_deferrable(change(0)).unwrap();
     bench.proposals.fence();
-    assert_eq!(receipt.result().await, Err(ErrorKind::NoQuorum));
+    assert_eq!(receipt.await, Err(ErrorKind::NoQuorum));
     bench.proposals.open();
-    assert_eq!(bench.proposals.enqueue(change(1)).result().await, Ok(Outcome::Applied));
+    assert_eq!(bench.proposals.enqueue(change(1)).await, Ok(Outcome::Applied));
     assert_eq!(bench.world().applied, changes(1..2));
 }
 
@@ -666,15 +667,12 @@ async fn persistent_changes_outlast_a_fence_and_the_timeout_while_others_fail() 
     let later = persist(4);
     let held_back = Persistence { passes_fence: false, ..PERSISTENT };
     let refused = proposals.in_one_entry(held_back, || proposals.enqueue(change(5)));
-    assert_eq!(
-        [fenced.result().await, refused.result().await],
-        [Err(ErrorKind::NoQuorum), Err(ErrorKind::NoQuorum)]
-    );
-    assert_eq!(beside.result().await, Err(ErrorKind::Timeout));
+    assert_eq!([fenced.await, refused.await], [Err(ErrorKind::NoQuorum), Err(ErrorKind::NoQuorum)]);
+    assert_eq!(beside.await, Err(ErrorKind::Timeout));
     tokio::time::sleep(limits().timeout * 4).await;
     bench.world().otherwise = Leader::Commits;
     for receipt in [in_flight, queued, later] {
-        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
+        assert_eq!(receipt.await, Ok(Outcome::Applied));
     }
     assert_eq!(bench.world().applied, [0, 1, 2, 4].map(change));
 }
@@ -684,8 +682,8 @@ async fn persistent_change_of_an_ended_incarnation_is_never_applied() {
     let bench = bench(&[], Leader::Commits);
     let ended = Persistence { incarnation: INCARNATION + 1, ..PERSISTENT };
     let stale = bench.proposals.in_one_entry(ended, || bench.proposals.enqueue(change(0)));
-    assert_eq!(stale.result().await, Err(ErrorKind::NoQuorum));
-    assert_eq!(bench.proposals.enqueue(change(1)).result().await, Ok(Outcome::Applied));
+    assert_eq!(stale.await, Err(ErrorKind::NoQuorum));
+    assert_eq!(bench.proposals.enqueue(change(1)).await, Ok(Outcome::Applied));
     assert_eq!(bench.world().applied, [change(1)]);
 }
 
@@ -696,7 +694,7 @@ async fn joined_changes_are_never_split_and_are_refused_together() {
     let accepted = [0..3000, 3000..8000].map(|numbers| propose_all(numbers).unwrap());
     assert_eq!(propose_all(8000..10_001).unwrap_err(), ErrorKind::QueueFull);
     for receipt in accepted.into_iter().flatten() {
-        assert_eq!(receipt.result().await, Ok(Outcome::Applied));
+        assert_eq!(receipt.await, Ok(Outcome::Applied));
     }
     let sizes: Vec<_> = bench.world().proposals.iter().map(|all| all.changes.len()).collect();
     assert_eq!(sizes, [3000, 5000]);

@@ -15,9 +15,9 @@ async fn single_node_commits_its_changes() {
     let outputs = ReceivedPackets::of(&nodes[0]);
     let socket = SocketId::random();
     let proposals = nodes[0].raft.proposals();
-    assert_eq!(proposals.propose(socket_up(socket)).await, Ok(Outcome::Applied));
+    assert_eq!(proposals.enqueue(socket_up(socket)).await, Ok(Outcome::Applied));
     assert!(nodes[0].raft.view().socket(socket).is_some());
-    assert_eq!(proposals.propose(packet("hello")).await, Ok(Outcome::Applied));
+    assert_eq!(proposals.enqueue(packet("hello")).await, Ok(Outcome::Applied));
     assert_eq!(outputs.texts(), [r#"["hello"]"#]);
 }
 
@@ -36,7 +36,7 @@ async fn single_node_does_not_wait_for_the_next_replication_round() {
     let nodes = machines.start_all().await;
     let _deliveries = ReceivedPackets::of(&nodes[0]);
     for _ in 0..3 {
-        let agreed = nodes[0].raft.proposals().propose(packet("at once")).await;
+        let agreed = nodes[0].raft.proposals().enqueue(packet("at once")).await;
         assert_eq!(agreed, Ok(Outcome::Applied));
     }
 }
@@ -79,14 +79,14 @@ async fn changes_of_any_node_are_seen_by_all_in_one_order() {
     let nodes = machines.start_all().await;
     let outputs: Vec<_> = nodes.iter().map(ReceivedPackets::of).collect();
     let socket = SocketId::random();
-    assert_eq!(nodes[0].raft.proposals().propose(socket_up(socket)).await, Ok(Outcome::Applied));
+    assert_eq!(nodes[0].raft.proposals().enqueue(socket_up(socket)).await, Ok(Outcome::Applied));
     for node in &nodes {
         node.view("the socket is known", |view| view.socket(socket).is_some()).await;
     }
     let mut receipts = Vec::new();
     for round in 0..200 {
         for (at, node) in nodes.iter().enumerate() {
-            receipts.push(node.raft.proposals().propose(packet(&format!("{at}-{round}"))));
+            receipts.push(node.raft.proposals().enqueue(packet(&format!("{at}-{round}"))));
         }
     }
     for receipt in receipts {

@@ -11,9 +11,10 @@ use super::harness::{
     Machines, ReceivedPackets, TEST_TIMEOUT, TestNode, eventually, leader, packet, socket_up,
 };
 use super::links::Links;
+use crate::errors::ErrorKind;
+use crate::raft::Status;
 use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient, Propose};
-use crate::raft::{ProposeError, Status};
-use crate::state::{NodeStatus, Outcome, SocketId, open};
+use crate::state::{Change, NodeStatus, Outcome, SocketId};
 
 async fn start_linked(links: &Links, machines: &mut Machines) -> Vec<TestNode> {
     let mut nodes = Vec::new();
@@ -33,7 +34,7 @@ async fn dead_node_is_declared_down_and_its_sockets_are_removed() {
     let mut nodes = machines.start_all().await;
     let socket = SocketId::random();
     let victim = (leader(&nodes).await + 1) % 3;
-    nodes[victim].raft.proposals().propose(socket_up(socket)).await.unwrap();
+    nodes[victim].raft.proposals().enqueue(socket_up(socket)).await.unwrap();
     let victim = nodes.remove(victim);
     let id = victim.raft.node_id();
     let killed = Instant::now();
@@ -56,7 +57,7 @@ async fn dead_leader_is_replaced_and_declared_down() {
     let flow = async {
         for round in 0..300 {
             for (at, node) in nodes.iter().enumerate() {
-                let sent = node.raft.proposals().propose(packet(&format!("{at}-{round}")));
+                let sent = node.raft.proposals().enqueue(packet(&format!("{at}-{round}")));
                 assert_eq!(sent.await, Ok(Outcome::Applied));
             }
         }
@@ -82,7 +83,7 @@ async fn packet_is_delivered_once_if_the_reply_to_its_proposal_is_lost() {
     let outputs: Vec<_> = nodes.iter().map(ReceivedPackets::of).collect();
     let (from, to) = (machines.seeds[follower], machines.seeds[lead]);
     for round in 0..200 {
-        let sent = nodes[follower].raft.proposals().propose(packet(&round.to_string()));
+        let sent = nodes[follower].raft.proposals().enqueue(packet(&round.to_string()));
         // Cut the connection while the answer is on its way, each time at another moment.
         for _ in 0..round % 20 {
             tokio::task::yield_now().await;
@@ -109,17 +110,17 @@ async fn isolated_node_fences_itself_and_returns_as_a_new_incarnation() {
     for victim in [leading, (leading + 1) % 3] {
         let node = &nodes[victim];
         let socket = SocketId::random();
-        node.raft.proposals().propose(socket_up(socket)).await.unwrap();
+        node.raft.proposals().enqueue(socket_up(socket)).await.unwrap();
         let before = node.raft.incarnation().unwrap();
         links.isolate(machines.seeds[victim], &machines.seeds);
         node.status(Status::Fenced).await;
         assert!(!node.raft.is_fresh());
-        let refused = node.raft.proposals().propose(packet("lost")).await;
-        assert_eq!(refused, Err(ProposeError::NoQuorum));
+        let refused = node.raft.proposals().enqueue(packet("lost")).await;
+        assert_eq!(refused, Err(ErrorKind::NoQuorum));
         let other = &nodes[(victim + 1) % 3];
         other.ready().await;
         other.view("the socket is gone", |view| view.socket(socket).is_none()).await;
-        let elsewhere = other.raft.proposals().propose(packet("goes on")).await;
+        let elsewhere = other.raft.proposals().enqueue(packet("goes on")).await;
         assert_eq!(elsewhere, Ok(Outcome::Applied));
         links.heal();
         eventually("there is a new incarnation", || {
@@ -127,7 +128,7 @@ async fn isolated_node_fences_itself_and_returns_as_a_new_incarnation() {
         })
         .await;
         node.ready().await;
-        assert_eq!(node.raft.proposals().propose(packet("back")).await, Ok(Outcome::Applied));
+        assert_eq!(node.raft.proposals().enqueue(packet("back")).await, Ok(Outcome::Applied));
         assert!(node.raft.view().socket(socket).is_none());
     }
 }
@@ -140,7 +141,7 @@ async fn short_network_failure_does_not_end_an_incarnation() {
     let victim = (leader(&nodes).await + 1) % 3;
     let before = nodes[victim].raft.incarnation();
     links.isolate(machines.seeds[victim], &machines.seeds);
-    let sent = nodes[victim].raft.proposals().propose(packet("waits"));
+    let sent = nodes[victim].raft.proposals().enqueue(packet("waits"));
     eventually("connections broke and were refused", || links.failures() > 20).await;
     links.heal();
     assert_eq!(sent.await, Ok(Outcome::Applied));
@@ -155,11 +156,11 @@ async fn proposals_fail_without_a_quorum() {
     for node in nodes {
         node.kill().await;
     }
-    let answer = survivor.raft.proposals().propose(packet("nobody agrees")).await;
-    assert!(matches!(answer, Err(ProposeError::NoQuorum | ProposeError::Timeout)), "{answer:?}");
+    let answer = survivor.raft.proposals().enqueue(packet("nobody agrees")).await;
+    assert!(matches!(answer, Err(ErrorKind::NoQuorum | ErrorKind::Timeout)), "{answer:?}");
     survivor.status(Status::Fenced).await;
-    let answer = survivor.raft.proposals().propose(packet("still nobody")).await;
-    assert_eq!(answer, Err(ProposeError::NoQuorum));
+    let answer = survivor.raft.proposals().enqueue(packet("still nobody")).await;
+    assert_eq!(answer, Err(ErrorKind::NoQuorum));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,7 +171,7 @@ async fn draining_leader_transfers_leadership_and_loses_no_change() {
     let leaving = nodes.remove(at);
     let outputs = ReceivedPackets::of(&nodes[0]);
     let receipts: Vec<_> = (0..500)
-        .map(|round| leaving.raft.proposals().propose(packet(&round.to_string())))
+        .map(|round| leaving.raft.proposals().enqueue(packet(&round.to_string())))
         .collect();
     leaving.raft.announce_drain().await;
     let id = leaving.raft.node_id();
@@ -183,7 +184,7 @@ async fn draining_leader_transfers_leadership_and_loses_no_change() {
     for receipt in receipts {
         assert_eq!(receipt.await, Ok(Outcome::Applied));
     }
-    assert_eq!(leaving.raft.proposals().propose(packet("late")).await, Err(ProposeError::Draining));
+    assert_eq!(leaving.raft.proposals().enqueue(packet("late")).await, Err(ErrorKind::Draining));
     assert!(!leaving.raft.stats().is_leader, "it has handed over");
     leader(&nodes).await;
     leaving.kill().await;
@@ -198,19 +199,19 @@ async fn nodes_that_drain_together_do_not_wait_for_each_other() {
     machines.tune = |options| options.raft.propose_timeout = TEST_TIMEOUT * 2;
     let nodes = machines.start_all().await;
     let receipts: Vec<_> =
-        nodes.iter().map(|node| node.raft.proposals().propose(packet("a"))).collect();
+        nodes.iter().map(|node| node.raft.proposals().enqueue(packet("a"))).collect();
     for receipt in receipts {
         assert_eq!(receipt.await, Ok(Outcome::Applied));
     }
     let ends = nodes.into_iter().map(|node| async move {
         node.raft.drain().await;
         // After the drain, a proposal is refused at once.
-        let late = node.raft.proposals().propose(packet("late")).await;
+        let late = node.raft.proposals().enqueue(packet("late")).await;
         node.kill().await;
         late
     });
     let drained = tokio::time::timeout(TEST_TIMEOUT, futures_util::future::join_all(ends)).await;
-    assert!(drained.unwrap().iter().all(|late| *late == Err(ProposeError::Draining)));
+    assert!(drained.unwrap().iter().all(|late| *late == Err(ErrorKind::Draining)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -257,18 +258,18 @@ async fn node_whose_consensus_has_ended_reports_it_and_drains_at_once() {
     };
     let node = machines.start_all().await.remove(0);
     // The change would wait behind any other proposal, such as this one.
-    let (proposals, any) = (node.raft.proposals(), open::Change::NodeDraining);
+    let (proposals, any) = (node.raft.proposals(), Change::NodeDraining);
     eventually("nothing is in flight", || proposals.is_idle_and_accepts(&any)).await;
     node.raft.shared.consensus.shutdown().await.unwrap();
     let reason = tokio::time::timeout(TEST_TIMEOUT, node.raft.failed()).await.unwrap();
     assert!(!reason.is_empty());
     eventually("nobody leads", || node.raft.leader().is_none()).await;
-    let open = proposals.propose(packet("in vain"));
+    let open = proposals.enqueue(packet("in vain"));
     // A change that is still queued at the end gets `Draining` instead.
     eventually("the change is in flight", || proposals.queued().0 == 0).await;
     tokio::time::timeout(TEST_TIMEOUT, node.raft.drain()).await.unwrap();
     node.kill().await;
-    assert_eq!(open.await, Err(ProposeError::Timeout));
+    assert_eq!(open.await, Err(ErrorKind::Timeout));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -50,7 +50,7 @@ async fn level_is_raised_once_every_member_agrees() {
 
     // While the node is down, it may come back with its old version.
     nodes.pop().unwrap().kill().await;
-    assert_eq!(nodes[0].raft.proposals().propose(packet("goes on")).await, Ok(Outcome::Applied));
+    assert_eq!(nodes[0].raft.proposals().enqueue(packet("goes on")).await, Ok(Outcome::Applied));
     assert_eq!(levels(&nodes[0]).0, 1);
 
     machines.tune = |_| {};
@@ -117,7 +117,7 @@ async fn old_node_is_refused_if_the_level_rises_while_its_join_waits() {
     let mut join = Box::pin(membership::join(shared, request));
     assert!(join.as_mut().now_or_never().is_none());
     let level = FeatureLevel::LATEST;
-    shared.proposals.propose(Change::RaiseFeatureLevel { level }).await.unwrap();
+    shared.proposals.enqueue(Change::RaiseFeatureLevel { level }).await.unwrap();
     nodes[0].view("the level is raised", |state| state.feature_level() == level).await;
     drop(other_change);
 

@@ -223,7 +223,7 @@ pub(super) struct ReceivedPackets {
 
 impl ReceivedPackets {
     pub(super) fn of(node: &TestNode) -> Self {
-        let (mut queue, _unhandled) = node.raft.subscribe(ByteString::from_static("/"));
+        let (mut queue, _unhandled) = node.raft.deliveries(ByteString::from_static("/"));
         let packets = Arc::new(std::sync::Mutex::new(Vec::new()));
         let seen = packets.clone();
         node.server.reopen();
@@ -231,11 +231,21 @@ impl ReceivedPackets {
         node.server.spawn(async move {
             while let Some(Some(received)) = stop.run_until_cancelled(queue.recv()).await {
                 for Delivery { news, waiter } in received.batch {
-                    if let DeliveryEvent::Applied(position, Effect::Packet(packet, _)) = news {
+                    let note = |position, packet: &Packet| {
                         seen.lock().unwrap().push((position, packet.payload.json.to_string()));
+                    };
+                    match news {
+                        DeliveryEvent::Applied(position, Effect::Packet(packet, _)) => {
+                            note(position, &packet)
+                        }
+                        DeliveryEvent::Applied(last, Effect::Packets(run, _)) => {
+                            run.packets_at(last)
+                                .for_each(|(position, it)| note(position, &it.to_packet()));
+                        }
+                        _ => {}
                     }
                     if let Some((waiter, outcome)) = waiter {
-                        waiter.answer(Ok(outcome));
+                        waiter.resolve(Ok(outcome));
                     }
                 }
             }

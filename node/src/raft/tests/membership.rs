@@ -7,8 +7,7 @@ use super::harness::{Machines, TestNode, eventually, leader, packet};
 use crate::net::Dialer;
 use crate::raft::config::Durability;
 use crate::raft::membership::leader::timekeeping::keep_time;
-use crate::raft::{Options, RemoveError, last_entry};
-use crate::raft::{inspect, recover};
+use crate::raft::{Options, RemoveError, inspect, last_entry, recover};
 use crate::state::{Change, Outcome, SessionId, State};
 
 fn session_put(session: SessionId) -> Change {
@@ -37,13 +36,13 @@ async fn state_survives_a_rolling_restart_of_nodes_without_disks() {
         let mut nodes = machines.start_all().await;
         let cluster = nodes[0].raft.cluster_id();
         let session = SessionId::random();
-        nodes[0].raft.proposals().propose(session_put(session)).await.unwrap();
+        nodes[0].raft.proposals().enqueue(session_put(session)).await.unwrap();
         restart_all(&mut machines, &mut nodes, drains).await;
         let ids: Vec<_> = nodes.iter().map(|node| node.raft.node_id()).collect();
         for node in &nodes {
             assert_eq!(node.raft.cluster_id(), cluster);
             assert!(node.raft.view().session(session).is_some());
-            assert_eq!(node.raft.proposals().propose(packet("on")).await, Ok(Outcome::Applied));
+            assert_eq!(node.raft.proposals().enqueue(packet("on")).await, Ok(Outcome::Applied));
             eventually("all of them vote", || {
                 let voters = node.raft.voters();
                 voters.len() == 3 && voters.iter().all(|voter| ids.contains(voter))
@@ -84,7 +83,7 @@ async fn member_that_was_removed_while_it_was_away_joins_again() {
     let learner = machines.start(1).await;
     learner.ready().await;
     assert_eq!(learner.raft.node_id(), id);
-    assert_eq!(learner.raft.proposals().propose(packet("back")).await, Ok(Outcome::Applied));
+    assert_eq!(learner.raft.proposals().enqueue(packet("back")).await, Ok(Outcome::Applied));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,7 +142,7 @@ async fn recovered_survivor_forms_a_new_cluster_with_its_state() {
     let nodes = machines.start_all().await;
     let before = nodes[0].raft.cluster_id();
     let session = SessionId::random();
-    nodes[0].raft.proposals().propose(session_put(session)).await.unwrap();
+    nodes[0].raft.proposals().enqueue(session_put(session)).await.unwrap();
     nodes[2].view("it is there", |view| view.session(session).is_some()).await;
     for node in nodes {
         node.kill().await;
@@ -273,6 +272,6 @@ async fn either_node_of_two_can_stop_and_be_removed() {
         stopping.kill().await;
         last.view("it is down", |view| view.alive(id).is_none()).await;
         last.raft.remove_member(id).await.unwrap();
-        assert_eq!(last.raft.proposals().propose(packet("on")).await, Ok(Outcome::Applied));
+        assert_eq!(last.raft.proposals().enqueue(packet("on")).await, Ok(Outcome::Applied));
     }
 }

@@ -81,7 +81,7 @@ async fn first_node_without_its_data_joins_again_or_says_that_there_are_two_clus
     }
     eventually("all vote", || nodes.iter().all(|node| node.raft.voters().len() == 3)).await;
     // This is committed after the change of the voters.
-    nodes[1].raft.proposals().propose(packet("three")).await.unwrap();
+    nodes[1].raft.proposals().enqueue(packet("three")).await.unwrap();
 
     links.isolate(machines.seeds[0], &machines.seeds);
     nodes.remove(0).kill().await;
@@ -142,7 +142,7 @@ async fn copy_of_a_data_directory_stays_out_beside_its_original_and_in_its_place
     let copy = machines.start(3).await;
     is_kept_out(&copy, &format!("the data_dir of n3 is a copy of that of n{machine}")).await;
     reports(&nodes[0], "is a copy").await;
-    assert_eq!(original.raft.proposals().propose(packet("on")).await, Ok(Outcome::Applied));
+    assert_eq!(original.raft.proposals().enqueue(packet("on")).await, Ok(Outcome::Applied));
     assert_eq!(original.raft.incarnation(), incarnation);
     assert!(nodes[0].raft.members().iter().all(|member| member.name != "n3"));
     nodes[0].view("it has the packet", |view| view.index() >= original.raft.applied_index()).await;
@@ -190,7 +190,7 @@ async fn single_node_with_a_shortened_log_starts_only_after_a_recovery() {
     let mut machines = Machines::new(1, 1).await;
     let node = machines.start_all().await.remove(0);
     for round in 0..20 {
-        node.raft.proposals().propose(packet(&round.to_string())).await.unwrap();
+        node.raft.proposals().enqueue(packet(&round.to_string())).await.unwrap();
     }
     node.kill().await;
     let files = fs::read_dir(machines.data_dir(0).join("log")).unwrap();
@@ -211,7 +211,7 @@ async fn node_stops_if_the_others_have_lost_entries_that_it_has_applied() {
     nodes.remove(2).kill().await;
     copy_directory(&machines.data_dir(1), &machines.data_dir(3));
     for round in 0..60 {
-        nodes[0].raft.proposals().propose(packet(&round.to_string())).await.unwrap();
+        nodes[0].raft.proposals().enqueue(packet(&round.to_string())).await.unwrap();
     }
     let old_term = nodes[0].raft.stats().term;
     for node in nodes {
@@ -238,7 +238,7 @@ async fn node_stops_if_the_others_have_lost_entries_that_it_has_applied() {
     let witness = machines.start(0).await;
     let reason = tokio::time::timeout(TEST_TIMEOUT, witness.raft.failed()).await.unwrap();
     assert!(reason.contains("n0 is damaged") && reason.contains("have lost"), "{reason}");
-    assert_eq!(others[0].raft.proposals().propose(packet("on")).await, Ok(Outcome::Applied));
+    assert_eq!(others[0].raft.proposals().enqueue(packet("on")).await, Ok(Outcome::Applied));
 }
 
 #[tokio::test(flavor = "multi_thread")]

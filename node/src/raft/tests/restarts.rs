@@ -11,8 +11,7 @@ use super::harness::{
 };
 use crate::net;
 use crate::raft::config::Durability;
-use crate::raft::inspect;
-use crate::raft::{MemoryDisk, Options, RaftStartError, Role, Threads};
+use crate::raft::{MemoryDisk, Options, RaftStartError, Role, Threads, inspect};
 use crate::state::{Change, Outcome, SessionId, SocketId};
 
 fn session_put(session: SessionId, value: &str) -> Change {
@@ -22,9 +21,9 @@ fn session_put(session: SessionId, value: &str) -> Change {
 /// Without a socket, a session would end after a minute, which a busy machine needs for some tests.
 async fn lasting_session(node: &TestNode) -> SessionId {
     let session = SessionId::random();
-    node.raft.proposals().propose(session_put(session, r#"{"a":1}"#)).await.unwrap();
+    node.raft.proposals().enqueue(session_put(session, r#"{"a":1}"#)).await.unwrap();
     let keep = Change::SessionTouch { session, keep_ms: 3_600_000 };
-    node.raft.proposals().propose(keep).await.unwrap();
+    node.raft.proposals().enqueue(keep).await.unwrap();
     session
 }
 
@@ -33,17 +32,17 @@ async fn restarted_node_catches_up_and_serves_again() {
     let mut machines = Machines::new(3, 3).await;
     let mut nodes = machines.start_all().await;
     let old = SocketId::random();
-    nodes[2].raft.proposals().propose(socket_up(old)).await.unwrap();
+    nodes[2].raft.proposals().enqueue(socket_up(old)).await.unwrap();
     let id = nodes[2].raft.node_id();
     nodes.pop().unwrap().kill().await;
     let session = SessionId::random();
-    nodes[0].raft.proposals().propose(session_put(session, r#"{"a":1}"#)).await.unwrap();
+    nodes[0].raft.proposals().enqueue(session_put(session, r#"{"a":1}"#)).await.unwrap();
     let node = machines.start(2).await;
     node.ready().await;
     assert_eq!(node.raft.node_id(), id, "it is the same node");
     assert!(node.raft.view().session(session).is_some());
     assert!(node.raft.view().socket(old).is_none(), "its older process is gone");
-    assert_eq!(node.raft.proposals().propose(packet("back")).await, Ok(Outcome::Applied));
+    assert_eq!(node.raft.proposals().enqueue(packet("back")).await, Ok(Outcome::Applied));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -54,7 +53,7 @@ async fn acknowledged_changes_survive_a_restart_of_all_nodes() {
     let sessions: Vec<_> = (0..50).map(|_| SessionId::random()).collect();
     for (at, session) in sessions.iter().enumerate() {
         let proposals = nodes[at % 3].raft.proposals();
-        proposals.propose(session_put(*session, r#"{"a":1}"#)).await.unwrap();
+        proposals.enqueue(session_put(*session, r#"{"a":1}"#)).await.unwrap();
     }
     for node in nodes {
         node.kill().await;
@@ -106,7 +105,7 @@ async fn fourth_node_is_a_learner_until_it_replaces_a_dead_voter() {
     assert_eq!((stats.voters, stats.learners), (3, 1));
     assert_eq!(stats.role, Some(Role::Learner));
     assert_eq!(fourth.raft.cluster_id(), nodes[0].raft.cluster_id());
-    assert_eq!(fourth.raft.proposals().propose(packet("new")).await, Ok(Outcome::Applied));
+    assert_eq!(fourth.raft.proposals().enqueue(packet("new")).await, Ok(Outcome::Applied));
     let victim = (leader(&nodes).await + 1) % 3;
     let victim = nodes.remove(victim);
     let (dead, new) = (victim.raft.node_id(), fourth.raft.node_id());
@@ -126,7 +125,7 @@ async fn snapshots_are_taken_and_bring_a_new_node_up_to_date() {
     let outputs = ReceivedPackets::of(&nodes[0]);
     let session = lasting_session(&nodes[0]).await;
     for round in 0..1000 {
-        nodes[0].raft.proposals().propose(packet(&round.to_string())).await.unwrap();
+        nodes[0].raft.proposals().enqueue(packet(&round.to_string())).await.unwrap();
     }
     assert_eq!(outputs.texts().len(), 1000);
     for node in &nodes {
@@ -155,12 +154,12 @@ async fn follower_behind_the_purged_log_catches_up_from_a_snapshot() {
     nodes.pop().unwrap().kill().await;
     let session = lasting_session(&nodes[0]).await;
     for round in 0..1000 {
-        nodes[0].raft.proposals().propose(packet(&round.to_string())).await.unwrap();
+        nodes[0].raft.proposals().enqueue(packet(&round.to_string())).await.unwrap();
     }
     let node = machines.start(2).await;
     node.ready().await;
     assert!(node.raft.view().session(session).is_some());
-    assert_eq!(node.raft.proposals().propose(packet("back")).await, Ok(Outcome::Applied));
+    assert_eq!(node.raft.proposals().enqueue(packet("back")).await, Ok(Outcome::Applied));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,7 +170,7 @@ async fn error_for_damaged_or_locked_data_names_the_directory() {
     let busy = inspect(&data_dir).await.unwrap_err();
     assert!(matches!(busy, RaftStartError::InUse { .. }), "{busy:?}");
     for round in 0..50 {
-        nodes[0].raft.proposals().propose(packet(&round.to_string())).await.unwrap();
+        nodes[0].raft.proposals().enqueue(packet(&round.to_string())).await.unwrap();
     }
     for node in nodes {
         node.kill().await;
@@ -224,7 +223,7 @@ async fn member_that_lost_its_log_does_not_start() {
             _ => |options| options.raft.durability = Durability::Os,
         };
         let node = machines.start_all().await.remove(0);
-        node.raft.proposals().propose(packet("kept")).await.unwrap();
+        node.raft.proposals().enqueue(packet("kept")).await.unwrap();
         node.kill().await;
         let data_dir = machines.data_dir(0);
         let file = log_files(&data_dir).remove(0);
@@ -250,12 +249,12 @@ async fn node_whose_log_ends_before_its_snapshot_does_not_start() {
     machines.tune = |options| options.raft.snapshot_interval = 100;
     let node = machines.start_all().await.remove(0);
     for round in 0..20 {
-        node.raft.proposals().propose(packet(&round.to_string())).await.unwrap();
+        node.raft.proposals().enqueue(packet(&round.to_string())).await.unwrap();
     }
     let file = log_files(&machines.data_dir(0)).remove(0);
     let early = fs::metadata(&file).unwrap().len();
     for round in 0..150 {
-        node.raft.proposals().propose(packet(&round.to_string())).await.unwrap();
+        node.raft.proposals().enqueue(packet(&round.to_string())).await.unwrap();
     }
     eventually("there is a snapshot", || node.raft.stats().snapshot_index > 50).await;
     node.kill().await;
@@ -278,7 +277,7 @@ async fn state_in_a_memory_disk_survives_a_restart() {
         let node = TestNode::start(options, machines.listener(0).await).await;
         node.ready().await;
         if start == 0 {
-            node.raft.proposals().propose(session_put(session, r#"{"a":1}"#)).await.unwrap();
+            node.raft.proposals().enqueue(session_put(session, r#"{"a":1}"#)).await.unwrap();
         }
         assert!(node.raft.view().session(session).is_some());
         node.kill().await;
@@ -304,7 +303,7 @@ async fn leader_drops_sockets_of_an_ended_incarnation_in_several_entries() {
     let mut nodes = machines.start_all().await;
     let proposals = nodes[0].raft.proposals();
     let sockets: Vec<_> =
-        (0..1_200).map(|_| proposals.propose(socket_up(SocketId::random()))).collect();
+        (0..1_200).map(|_| proposals.enqueue(socket_up(SocketId::random()))).collect();
     for socket in sockets {
         socket.await.unwrap();
     }

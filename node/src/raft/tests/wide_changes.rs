@@ -15,8 +15,9 @@ use crate::raft::apply::view::SharedState;
 use crate::raft::base::types::{EncodedProposal, Entry, LogId};
 use crate::raft::network::wire::encode_proposal;
 use crate::raft::storage::snapshot_files::Snapshots;
-use crate::state::open::{Change, Proposal};
-use crate::state::{MANY_SOCKETS, NodeUp, Pid, Rooms, SessionId, SocketId, SocketUp, State};
+use crate::state::{
+    Change, MANY_SOCKETS, NodeUp, Pid, Proposal, Rooms, SessionId, SocketId, SocketUp, State,
+};
 
 /// The first entry registers the node that proposes the others.
 fn entry(index: u64, change: Change) -> Entry {

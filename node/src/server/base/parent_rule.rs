@@ -7,25 +7,14 @@ use std::pin::Pin;
 use bytestring::ByteString;
 use futures_util::FutureExt as _;
 use regex::Regex;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tracing::error;
-
-use super::connect_error::ConnectError;
 
 type Allowed = Pin<Box<dyn Future<Output = Result<bool, NoWorker>> + Send>>;
 
 /// No worker is there to decide. That will pass, so the client must not be refused.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NoWorker;
-
-impl NoWorker {
-    /// The refusal of 0.1.2. The time is random, so that the clients do not return together.
-    pub(crate) fn refusal() -> ConnectError {
-        let retry_after_ms = 1000 + crate::random::number() % 1000;
-        let data = json!({"code": "NoBackend", "retry_after_ms": retry_after_ms});
-        ConnectError::with_data("no backend", data)
-    }
-}
 
 /// Decides which names a parent allows.
 pub(crate) enum Rule {

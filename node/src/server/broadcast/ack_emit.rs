@@ -57,7 +57,7 @@ impl AckEmit {
     /// the answers.
     pub async fn committed(self) -> Result<Self, Error> {
         let (receipt, answers) = self.sent?;
-        receipt.result().await?;
+        receipt.await?;
         Ok(Self::new(Ok((Receipt::done(), answers)), self.timeout))
     }
 
@@ -69,7 +69,7 @@ impl AckEmit {
     /// ends, the result is [`AckError::Partial`].
     pub async fn answers(self) -> Result<Vec<Payload>, AckError> {
         let (receipt, collector) = self.sent.map_err(EmitError::of)?;
-        receipt.result().await.map_err(|kind| EmitError::of(kind.into()))?;
+        receipt.await.map_err(|kind| EmitError::of(kind.into()))?;
         collector.skip_lapsed_peers_within(self.timeout);
         let answers = collector.answers(self.timeout).await;
         if answers.is_complete {

@@ -7,10 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use crate::errors::ErrorKind;
-use crate::raft::open::ChangeResult;
-use crate::raft::{ProposeError, Receipt};
+use crate::raft::{ChangeResult, ProposeError, Receipt};
 use crate::server::base::error::{Cause, Error};
-use crate::state::open::Outcome;
+use crate::state::Outcome;
 
 /// Why an emit, a join or a similar call failed.
 ///

@@ -133,10 +133,6 @@ impl Accept for Io {
         self.sessions().is_some()
     }
 
-    fn admits(&self) -> bool {
-        self.checks_handshakes()
-    }
-
     fn admit(&self, request: Parts) -> BoxFuture<'static, Result<Admitted, Denied>> {
         let io = self.clone();
         Box::pin(async move {

@@ -21,7 +21,6 @@ use tracing::{debug, error};
 
 use super::login::{Login, log_in, start_over_if_outdated};
 use crate::adapter::{Claim, ConnectSession, Encoded, Phase, RefusedConnect};
-use crate::compatibility::Behaviour;
 use crate::engineio::{DISCONNECTS_TARGET, Revision, ServerCause};
 use crate::errors::ErrorKind;
 use crate::metrics::{self, RecoveryRefusal};
@@ -35,8 +34,7 @@ use crate::server::objects::server_object::Io;
 use crate::server::objects::socket_object::Socket;
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
-use crate::state::open::Outcome;
-use crate::state::{ClaimRefusal, Rooms};
+use crate::state::{ClaimRefusal, Outcome, Rooms};
 
 /// How long a CONNECT waits for a quorum before the node closes the connection.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -135,13 +133,8 @@ async fn choose_session(socket: &Socket, token: Result<Option<String>, NoSession
     let is_new = socket.session_ref().is_some_and(|session| session.max_age_to_create().is_some());
     if is_new && !socket.recovered() && io.check_new_session(socket.session_id()).is_err() {
         metrics::CONNECTS_REFUSED.session.add(1);
-        if !io.cluster().has(Behaviour::RetryAtSessionLimit) {
-            let data = serde_json::json!({"code": "TooManySessions"});
-            reject(socket, &ConnectError::with_data(ErrorKind::SessionsFull.to_string(), data));
-        } else {
-            // Other sessions will end, so the client must try again.
-            socket.recipient().outbox.close_because(ServerCause::SessionsFull);
-        }
+        // Other sessions will end, so the client must try again.
+        socket.recipient().outbox.close_because(ServerCause::SessionsFull);
         return false;
     }
     true
@@ -223,7 +216,7 @@ async fn register_socket(
         if let Some(login) = &mut login {
             login.repair(socket);
         }
-        let result = propose_socket(socket, claim.as_ref(), &rooms, login.as_ref()).result().await;
+        let result = propose_socket(socket, claim.as_ref(), &rooms, login.as_ref()).await;
         turn.leave();
         match result {
             Ok(Outcome::Refused(ClaimRefusal::OtherPid))

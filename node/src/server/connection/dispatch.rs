@@ -9,8 +9,6 @@
 //! In a namespace of the gateway, an event without a handler goes to the *sink* instead of the
 //! companions and fallbacks.
 
-use serde_json::json;
-
 use super::event_failure::EventFailure;
 use crate::adapter::{Activity, EventProblem};
 use crate::metrics;
@@ -75,8 +73,8 @@ fn refuse_for_now(socket: &Socket, ack_id: Option<u64>, code: &'static str, mess
 }
 
 fn temporary_error(socket: &Socket, code: &'static str, message: &str) -> Option<Payload> {
-    let plain = || json!({"error": {"message": message}});
-    EventFailure::temporary(code, message).ack_for(socket, plain)
+    // A temporary failure has no plain ack.
+    EventFailure::temporary(code, message).ack_for(socket, serde_json::Value::default)
 }
 
 /// Refuses an event without waiting for pending emits, so that its connection can end.

@@ -9,7 +9,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::compatibility::Behaviour;
 use crate::metrics::push_metrics::TEMPORARY_FAILURES;
 use crate::raft::Status;
 use crate::server::handlers::ack::Ack;
@@ -44,7 +43,7 @@ impl EventFailure {
     }
 
     /// The ack for this socket, if it gets one. `plain` is the shape for clients that have not
-    /// asked for error acks. Released programs read it, and it differs between events.
+    /// asked for error acks. It differs between events.
     pub(crate) fn ack_for(
         &self,
         socket: &Socket,
@@ -52,7 +51,7 @@ impl EventFailure {
     ) -> Option<Payload> {
         let error = if socket.wants_error_acks() {
             self.to_json()
-        } else if self.is_temporary && socket.waits_out_failures() {
+        } else if self.is_temporary {
             TEMPORARY_FAILURES.no_ack.add(1);
             return None;
         } else {
@@ -85,7 +84,7 @@ impl Socket {
     /// Whether the node retries its own events for this client. A client that wants error acks
     /// retries by itself.
     pub(crate) fn waits_out_failures(&self) -> bool {
-        self.cluster().has(Behaviour::TemporaryFailuresWait) && !self.wants_error_acks()
+        !self.wants_error_acks()
     }
 }
 

@@ -7,7 +7,6 @@ use super::event_failure::MAX_WAIT;
 use super::waiting_handlers::HandlerLoad;
 use super::{ConnectionSockets, dispatch, publish, renewal};
 use crate::adapter::Activity;
-use crate::compatibility::Behaviour;
 use crate::metrics;
 use crate::metrics::push_metrics::TEMPORARY_FAILURES;
 use crate::server::objects::socket_object::Socket;
@@ -48,8 +47,7 @@ impl ConnectionSockets {
             && (entry.events.has_reservations(now) || !entry.events.admit(rate, now))
         {
             // A drain waits for delayed events, so a busy client must not add more.
-            let may_wait = self.io.cluster().has(Behaviour::TemporaryFailuresWait)
-                && !self.outbox.is_asked_to_end()
+            let may_wait = !self.outbox.is_asked_to_end()
                 && self.delayed.as_ref().is_none_or(|delayed| delayed.has_room_for(payload));
             if may_wait && let Some(due) = entry.events.reserve(rate, now, MAX_WAIT) {
                 TEMPORARY_FAILURES.waited.add(1);

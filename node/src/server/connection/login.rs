@@ -24,8 +24,7 @@ use crate::server::base::token_refusals;
 use crate::server::broadcast::room_names;
 use crate::server::objects::socket_object::{ConnectionUser, HeldToken, Socket};
 use crate::server::session::SessionUpdate;
-use crate::state::open::{Change, Outcome};
-use crate::state::{self, FeatureLevel, SessionEdit, Target, TokenLogin};
+use crate::state::{self, Change, FeatureLevel, Outcome, SessionEdit, Target, TokenLogin};
 
 /// A client whose token was accepted, until its socket is committed.
 pub(super) struct Login {

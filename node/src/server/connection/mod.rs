@@ -52,7 +52,6 @@ use super::namespace::namespace_table::NamespaceGuard;
 use super::objects::server_object::Io;
 use super::objects::socket_object::{SharedConnection, Socket};
 use crate::adapter::{Activity, Adapter, Ending, Outbox, Phase};
-use crate::compatibility::Behaviour;
 use crate::engineio::{
     CloseReason, DISCONNECTS_TARGET, Message, ServerCause, TransportKind, query_parameter,
 };
@@ -331,8 +330,7 @@ impl ConnectionHandler for ConnectionSockets {
     /// A handshake does not show which library the client uses, so the client has to ask.
     fn client_closes_first(&self, _: NodeOnly) -> bool {
         let query = self.shared.handshake.url.split_once('?').map_or("", |(_path, query)| query);
-        self.io.cluster().has(Behaviour::ClientClosesFirst)
-            && query_parameter(query, "flotilla_close").is_some_and(|side| side == "client")
+        query_parameter(query, "flotilla_close").is_some_and(|side| side == "client")
     }
 
     fn drop_counter(&self, _: NodeOnly) -> Option<DropCounter> {

@@ -10,11 +10,9 @@ use super::phase_steps::Handled;
 use super::{ConnectTime, ConnectionSockets, SocketEntry, connect};
 use crate::adapter::{Claim, ConnectAuth, Recipient, RefusedConnect};
 use crate::auth::Credentials;
-use crate::compatibility::Behaviour;
 use crate::engineio::{Revision, ServerCause};
 use crate::limits::RateUsage;
 use crate::server::base::connect_error::ConnectError;
-use crate::server::base::parent_rule::NoWorker;
 use crate::server::base::session_store::sessions::NoSession;
 use crate::server::base::socketio2_clients;
 use crate::server::handlers::handler;
@@ -78,12 +76,6 @@ impl ConnectionSockets {
             Err(SearchFailure::Refused(error)) => {
                 metrics::CONNECTS_REFUSED.unavailable.add(1);
                 self.refuse(&search.name, &error);
-            }
-            Err(SearchFailure::NoWorker)
-                if !self.io.cluster().has(Behaviour::RetryWithoutWorker) =>
-            {
-                metrics::CONNECTS_REFUSED.unavailable.add(1);
-                self.refuse(&search.name, &NoWorker::refusal());
             }
             // A close would also end the client's other sockets.
             Err(SearchFailure::NoWorker) if self.shared.has_connected_socket() => {
@@ -196,9 +188,7 @@ impl ConnectionSockets {
                 self.found_session.as_ref().map(|found_session| found_session.session_ref.clone()),
             ),
         );
-        if self.io.cluster().has(Behaviour::ErrorAcksOnRequest)
-            && socket.raw_auth().is_some_and(asks_for_error_acks)
-        {
+        if socket.raw_auth().is_some_and(asks_for_error_acks) {
             socket.enable_error_acks();
         }
         socket.attach_to_recipient();

@@ -16,7 +16,6 @@ use super::ConnectionSockets;
 use super::event_failure::{EventFailure, RetryWindow};
 use super::login::{as_stored, has_logins, merge, record, start_over, stores_login};
 use crate::auth::{Credentials, Grant, HeldLogin, MayJoin, Rights, TokenRefusal, Tokens, USER_KEY};
-use crate::compatibility::Behaviour;
 use crate::engineio::ServerCause;
 use crate::errors::ErrorKind;
 use crate::metrics::push_metrics::{TOKEN_EXPIRIES, TokenOutcome};
@@ -24,8 +23,7 @@ use crate::server::handlers::ack::Ack;
 use crate::server::handlers::handler;
 use crate::server::objects::socket_object::{HeldToken, Socket};
 use crate::socketio::Payload;
-use crate::state::open::{Change, Outcome};
-use crate::state::{Login, SessionEdit, SessionId};
+use crate::state::{Change, Login, Outcome, SessionEdit, SessionId};
 
 /// The event with which a client hands in a token. The application does not see it.
 pub(super) const TOKEN_EVENT: &str = "flotilla:token";
@@ -106,17 +104,9 @@ impl ConnectionSockets {
     pub(super) fn token_expiry(&self) -> Option<Instant> {
         let expires_at = self.shared.user()?.expires_at;
         match self.outbox.closing() {
-            None => Some(self.close_time(expires_at)),
+            None => Some(close_time(expires_at)),
             // A planned close handles events, but not beyond the expiry.
             Some(_) => (!self.outbox.is_closed_abruptly()).then_some(expires_at),
-        }
-    }
-
-    fn close_time(&self, expires_at: Instant) -> Instant {
-        if self.io.cluster().has(Behaviour::CloseBeforeExpiry) {
-            expires_at.checked_sub(CLOSE_AHEAD).unwrap_or(expires_at)
-        } else {
-            expires_at
         }
     }
 
@@ -127,7 +117,7 @@ impl ConnectionSockets {
         let expires_at = expiries.min().unwrap_or(user.expires_at);
         user.expires_at = expires_at;
         drop(user);
-        if self.close_time(expires_at) <= now {
+        if close_time(expires_at) <= now {
             TOKEN_EXPIRIES.add(u64::from(self.outbox.closing().is_none()));
             let cause = if expires_at <= now {
                 ServerCause::TokenExpired
@@ -344,7 +334,7 @@ fn changes(socket: &Socket, old: &Rights, new: &Rights) -> Result<Vec<Change>, E
 async fn commit(socket: &Socket, login: Login) -> Result<Outcome, ErrorKind> {
     let mut may_have_happened = false;
     loop {
-        let result = socket.adapter().renew_login(login.clone()).result().await;
+        let result = socket.adapter().renew_login(login.clone()).await;
         may_have_happened |= result.as_ref().is_err_and(|error| !error.is_final());
         let is_decided = result.as_ref().is_ok_and(|outcome| *outcome != Outcome::UnknownSocket);
         if is_decided || !may_have_happened || !socket.is_connected() {
@@ -366,4 +356,8 @@ impl Socket {
         let may_join = self.token().map(|token| token.rights.may_join.clone());
         act(&may_join.unwrap_or_default());
     }
+}
+
+fn close_time(expires_at: Instant) -> Instant {
+    expires_at.checked_sub(CLOSE_AHEAD).unwrap_or(expires_at)
 }

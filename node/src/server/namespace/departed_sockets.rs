@@ -19,8 +19,7 @@ use crate::adapter::Cluster;
 use crate::raft::Status;
 use crate::server::base::gone_socket::{DepartedHook, GoneSocket};
 use crate::server::objects::server_object::Io;
-use crate::state::open::Change;
-use crate::state::{Departed, Owner};
+use crate::state::{Change, Departed, Owner};
 
 /// How many hooks run at the same time.
 const MAX_CONCURRENT_HOOKS: usize = 64;
@@ -104,7 +103,7 @@ async fn announce_hook(cluster: &Cluster) -> bool {
         view.has_departure_listener(Owner { node, incarnation })
     });
     drop(view);
-    is_done || raft.proposals().enqueue(Change::HearDeparted).result().await.is_ok()
+    is_done || raft.proposals().enqueue(Change::HearDeparted).await.is_ok()
 }
 
 /// Runs the hook for all waiting sockets, as long as this node is responsible. Returns false if a
@@ -125,7 +124,7 @@ async fn handle_departed(io: &Io) -> bool {
         // The view must not be kept while the hooks run, which can take minutes.
         drop(view);
         run_hooks(io, &departed).await;
-        if let Err(error) = raft.proposals().enqueue(Change::DepartedTold { end }).result().await {
+        if let Err(error) = raft.proposals().enqueue(Change::DepartedTold { end }).await {
             debug!(%error, "the hook will run again for these sockets");
             return false;
         }

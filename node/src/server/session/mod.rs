@@ -25,8 +25,7 @@ use super::objects::server_object::Io;
 use super::objects::socket_object::Socket;
 use crate::errors::ErrorKind;
 use crate::raft::Receipt;
-use crate::state::open::{Change, Outcome};
-use crate::state::{Namespace, SessionEdit, SessionId, SessionMerge, Target};
+use crate::state::{Change, Namespace, Outcome, SessionEdit, SessionId, SessionMerge, Target};
 
 pub use http_layer::{SessionLayer, SessionService};
 
@@ -130,7 +129,7 @@ impl Session {
     /// Returns the object with all writes that any node has made before this call.
     pub async fn reload(&self) -> Result<Reading, SessionError> {
         // When this change has been applied here, so have all changes before it in the log.
-        match self.propose(Change::SessionTouch { session: self.id, keep_ms: 0 }).result().await {
+        match self.propose(Change::SessionTouch { session: self.id, keep_ms: 0 }).await {
             Ok(Outcome::UnknownSession) if self.was_created() => Err(SessionError::Over),
             Ok(_) => Ok(self.read()),
             Err(error) => Err(SessionError::of(error)),
@@ -217,7 +216,7 @@ impl Session {
                 return Err(SessionError::OfConnection);
             };
             destroyed.await?;
-            created.result().await.map_err(SessionError::of)?;
+            created.await.map_err(SessionError::of)?;
             session.session_ref.iter().for_each(|session_ref| session_ref.set_created());
             Ok(session)
         }

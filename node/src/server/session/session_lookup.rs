@@ -11,8 +11,7 @@ use crate::server::base::session_store::config::SessionSource;
 use crate::server::base::session_store::credentials;
 use crate::server::base::session_store::sessions::{FoundSession, NoSession, SessionRef, Sessions};
 use crate::server::objects::server_object::Io;
-use crate::state::SessionId;
-use crate::state::open::{Change, Outcome};
+use crate::state::{Change, Outcome, SessionId};
 use crate::transport::{Admitted, Denied, Forbidden, Refusal};
 
 impl Sessions {
@@ -29,7 +28,7 @@ impl Sessions {
         if raft.view().kept_session_row(id, raft.now_ms()).is_none() {
             // Another node may have created the session a moment ago. A touch goes through the
             // log, so its outcome says whether the session exists.
-            let touched = raft.proposals().enqueue(touch(0)).result().await?;
+            let touched = raft.proposals().enqueue(touch(0)).await?;
             if touched != Outcome::Applied {
                 return Ok(None);
             }

@@ -33,7 +33,7 @@ use socket_changes::RoomAction;
 
 /// One change that was applied.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Applied {
+pub struct Applied {
     /// The change's sequence number, or the last of a ticket or a run. The proposer recognizes its
     /// change by this number.
     pub(crate) seq: u64,
@@ -79,12 +79,7 @@ pub enum Verdict {
 impl State {
     /// Applies the changes of a proposal that the state has not applied yet. Appends the result of
     /// each change to `applied`, in order.
-    pub(crate) fn apply_logged(
-        &mut self,
-        index: u64,
-        proposal: Proposal,
-        applied: &mut Vec<Applied>,
-    ) -> Verdict {
+    pub fn apply(&mut self, index: u64, proposal: Proposal, applied: &mut Vec<Applied>) -> Verdict {
         self.index = index;
         let Proposal { node, incarnation, first_seq, stamp_ms, mut changes } = proposal;
         if incarnation == 0 {

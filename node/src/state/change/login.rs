@@ -62,8 +62,8 @@ pub(crate) struct Revoke {
     pub(crate) keep_ms: u64,
 }
 
-/// What becomes of a socket after `reconnect`. It is part of the change, because the nodes may
-/// disagree on `compatibility`. All modes but the first need feature level 6.
+/// What becomes of a socket after `reconnect`. Nodes propose only `NewSocket`. Stored logs have
+/// the other modes too, and must replay with the same result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReconnectMode {
     /// A recovery needs a token that grants all that calls have given.

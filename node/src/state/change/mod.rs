@@ -50,20 +50,21 @@ pub type Incarnation = u64;
 /// number of the first change, and the others follow without a gap. The state refuses the whole
 /// proposal if the incarnation is not alive, or if changes before `first_seq` are missing.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Proposal {
-    pub(crate) node: NodeId,
+pub struct Proposal {
+    pub node: NodeId,
     /// 0 while the node registers. Such a proposal contains only one [`Change::NodeUp`].
-    pub(crate) incarnation: Incarnation,
-    pub(crate) first_seq: u64,
+    pub incarnation: Incarnation,
+    pub first_seq: u64,
     /// Milliseconds since the Unix epoch, in the cluster's time as the proposer knew it. The state
     /// reads no other clock.
-    pub(crate) stamp_ms: u64,
-    pub(crate) changes: Vec<Change>,
+    pub stamp_ms: u64,
+    pub changes: Vec<Change>,
 }
 
 /// One change of the replicated state. Each kind has a row in `change_kinds.rs`.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Change {
+#[expect(private_interfaces, reason = "the simulation and the benchmarks need only some kinds")]
+pub enum Change {
     /// The proposer registers. This ends the previous incarnation of its node, as
     /// [`NodeDown`](Self::NodeDown) would.
     NodeUp(Box<NodeUp>),

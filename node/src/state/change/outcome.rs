@@ -6,7 +6,7 @@ use super::Incarnation;
 
 /// The result of one change. It is the same on every node.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     Applied,
     /// The change belongs to a call whose [`Once`](super::Once) was refused.
     Skipped,
@@ -69,7 +69,7 @@ pub(crate) enum Outcome {
 
 /// Why the state has refused a claim for a socket that it knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ClaimRefusal {
+pub enum ClaimRefusal {
     /// The `pid` is wrong, or the client's token grants less. The socket is unchanged.
     OtherPid,
     /// The application has disconnected the socket.

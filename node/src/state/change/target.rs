@@ -148,13 +148,13 @@ const MAX_SCALAR_BYTES: usize = 24;
 pub(in crate::state) const TEXT_BYTES: usize = 4;
 
 /// A JSON object of scalars. A session matches if it has every key with a strictly equal value,
-/// like JavaScript's `filter[key] === session[key]`. So 1 equals 1.0. Large integers are rounded
-/// as in JavaScript, unless the node's `compatibility` is 0.1.6 or newer.
+/// like JavaScript's `filter[key] === session[key]`. So 1 equals 1.0. Integers of up to 64
+/// bits compare exactly.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SessionFilter {
     pairs: Vec<(String, Value)>,
-    /// The caller's node decides this, so that nodes with different settings select alike. Indexes
-    /// and their hashes always round, and only find candidates.
+    /// Stored logs have filters that round large integers, and must replay with the same result.
+    /// Indexes and their hashes always round, and only find candidates.
     is_exact: bool,
 }
 

@@ -169,7 +169,7 @@ impl State {
     }
 
     /// Changes for the leader to propose. They end the expired sessions that no socket uses.
-    pub(crate) fn sessions_to_expire(&self, now_ms: u64) -> impl Iterator<Item = Change> {
+    pub fn sessions_to_expire(&self, now_ms: u64) -> impl Iterator<Item = Change> {
         self.sessions.expired(now_ms).map(|(id, row)| Change::SessionExpired {
             session: SessionId::from_bits(*id),
             revision: row.revision,

@@ -136,15 +136,7 @@ impl State {
     }
 
     /// Changes for the leader to propose. They remove packets and detached sockets that are older
-    /// than their namespace's window.
-    pub(crate) fn windows_to_expire(&self, now_ms: u64) -> impl Iterator<Item = Change> {
-        self.windows
-            .iter()
-            .filter(move |(_, window)| window.has_overdue(now_ms))
-            .map(|(namespace, _)| Change::WindowExpired { namespace: namespace.clone() })
-    }
-
-    /// The first of these changes, which remove about as many sockets together as a single one may.
+    /// than their namespace's window: together about as many sockets as a single change may.
     pub(crate) fn next_window_expiries(&self, now_ms: u64) -> Vec<Change> {
         let (_, max_sockets) = self.max_expired();
         let mut spent = 0;

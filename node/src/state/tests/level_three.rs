@@ -16,8 +16,8 @@ impl Log {
         let mut copy = State::decode(self.state.encode()).unwrap();
         let (mut applied, mut by_copy) = (Vec::new(), Vec::new());
         self.index += 1;
-        self.state.apply_logged(self.index, proposal.clone(), &mut applied);
-        copy.apply_logged(self.index, proposal, &mut by_copy);
+        self.state.apply(self.index, proposal.clone(), &mut applied);
+        copy.apply(self.index, proposal, &mut by_copy);
         assert_eq!((&by_copy, copy.dump()), (&applied, self.state.dump()));
         assert_eq!(copy.sessions_bytes(), self.state.sessions_bytes());
         applied
@@ -216,7 +216,7 @@ fn ticket_takes_a_number_for_each_packet_and_is_applied_once() {
     assert_eq!(results.collect::<Vec<_>>(), [(1, 0), (4, 1), (5, 0), (8, 0), (11, 1)]);
     assert_eq!(applied[3].outcome, Outcome::Skipped);
     let mut again = Vec::new();
-    let verdict = log.state.apply_logged(log.index + 1, first, &mut again);
+    let verdict = log.state.apply(log.index + 1, first, &mut again);
     assert_eq!((verdict, again), (Verdict::Applied { skipped: 5 }, Vec::new()));
     assert_eq!(log.state.node(1).unwrap().last_seq, before + 11);
 }

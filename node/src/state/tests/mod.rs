@@ -18,8 +18,8 @@ use bytestring::ByteString;
 use serde_json::json;
 use smallvec::smallvec;
 
-use super::open::{Applied, Change, Effect, Effects, Outcome, Proposal};
 use super::*;
+use super::{Applied, Change, Effect, Effects, Outcome, Proposal};
 
 const EVICTED: Outcome = Outcome::Refused(ClaimRefusal::Evicted);
 
@@ -112,7 +112,7 @@ impl Log {
     fn apply(&mut self, proposal: Proposal) -> (Verdict, Vec<Applied>) {
         self.index += 1;
         let mut applied = Vec::new();
-        let verdict = self.state.apply_logged(self.index, proposal, &mut applied);
+        let verdict = self.state.apply(self.index, proposal, &mut applied);
         (verdict, applied)
     }
 

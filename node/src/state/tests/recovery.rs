@@ -417,8 +417,8 @@ fn packets_and_detached_sockets_older_than_the_window_are_removed() {
     log.propose_at(1, 5_000, packet(Target::default()));
     log.propose_at(1, 5_500, packet(Target::default()));
     log.propose_at(1, 5_200, detached(1, 0));
-    assert_eq!(log.state.windows_to_expire(5_999).count(), 0);
-    let due: Vec<_> = log.state.windows_to_expire(6_000).collect();
+    assert_eq!(log.state.next_window_expiries(5_999).len(), 0);
+    let due = log.state.next_window_expiries(6_000);
     log.propose_at(2, 6_000, due[0].clone());
     assert_eq!(log.state.window_stats().packets, 1);
     // The window had already seen the time 5,500 when the socket was detached.

@@ -2,7 +2,7 @@
 
 use super::selection::{crowd, targets};
 use super::*;
-use crate::state::open::CallKey;
+use crate::state::CallKey;
 
 fn merge(target: Target, value: serde_json::Value) -> Change {
     Change::SessionMerge(Box::new(SessionMerge {

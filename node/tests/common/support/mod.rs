@@ -9,7 +9,9 @@ use flotilla::adapter::{Encoded, Outbox, OutboxLimits};
 use flotilla::engineio::{CloseReason, EngineConfig, Message, Packet};
 use flotilla::socketio::Payload;
 use flotilla::socketio::codec::Kind;
-use flotilla::transport::{Accept, Client, Engine, Handshake, Pages, Refusal, Transport};
+use flotilla::transport::{
+    Accept, ConnectionHandler, Engine, Handshake, Pages, Refusal, Transport,
+};
 use futures_util::{SinkExt, StreamExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
@@ -91,7 +93,7 @@ impl Accept for EchoAccept {
         Arc::clone(&self.0.engine)
     }
 
-    fn accept(&self, handshake: Arc<Handshake>, outbox: Arc<Outbox>) -> Box<dyn Client> {
+    fn accept(&self, handshake: Arc<Handshake>, outbox: Arc<Outbox>) -> Box<dyn ConnectionHandler> {
         assert!(!handshake.url.contains("panic"), "the test asked for a panic");
         self.0.outboxes.lock().unwrap().push(Arc::clone(&outbox));
         self.0.handshakes.lock().unwrap().push(handshake);
@@ -132,7 +134,7 @@ impl EchoClient {
     }
 }
 
-impl Client for EchoClient {
+impl ConnectionHandler for EchoClient {
     fn handle_message(&mut self, received: Message) {
         match received {
             Message::Text(text) => {

@@ -124,8 +124,7 @@ async fn surplus_worker_moves_with_its_epoch_and_gets_each_event_once() {
 
 #[tokio::test]
 async fn worker_that_cannot_move_hands_over_and_its_closes_end_before_drained() {
-    let [stopping, staying] =
-        placement::start_two_with(|config| config.compatibility = Some("0.1.5".to_owned())).await;
+    let [stopping, staying] = placement::start_two_with(|_| {}).await;
     let mut worker = open_mover([&stopping, &staying]).await;
     let mut clients = [worker.serve(&staying).await, worker.serve(&staying).await];
     let stopped = spawn(stopping.node.drain());

@@ -101,7 +101,7 @@ async fn no_socket_is_accepted_early_without_a_quorum() {
     let adapter = node.direct();
     let socket = recipient();
     let receipt = adapter.connect(socket.clone(), SessionId::random(), Rooms::new());
-    assert_eq!(receipt.await, Err(ProposeError::NoQuorum));
+    assert_eq!(receipt.await, Err(ErrorKind::NoQuorum));
     assert_eq!((socket.phase(), take(&socket).len()), (Phase::Connecting, 0));
 }
 
@@ -150,7 +150,7 @@ async fn unknown_socket_is_committed_before_its_next_change() {
     adapter.cluster().raft().proposals().fence();
     let joined = loop {
         match adapter.join(socket.id, rooms("r")).await {
-            Err(ProposeError::NoQuorum) => tokio::time::sleep(Duration::from_millis(1)).await,
+            Err(ErrorKind::NoQuorum) => tokio::time::sleep(Duration::from_millis(1)).await,
             joined => break joined,
         }
     };

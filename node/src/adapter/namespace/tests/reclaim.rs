@@ -200,7 +200,7 @@ async fn count(adapter: Arc<Adapter>, end: CancellationToken) -> [Vec<u64>; 2] {
         let name = number.to_string();
         match adapter.emit(Target::default(), event(&name), EmitFlags::default()).await {
             Ok(_) => agreed.push(number),
-            Err(ProposeError::Timeout) => {}
+            Err(ErrorKind::Timeout) => {}
             Err(_) => refused.push(number),
         }
         if end.is_cancelled() {
@@ -232,7 +232,7 @@ async fn node_that_registers_again_and_again_keeps_its_clients() {
         // The node accepts proposals only after it has claimed its sockets.
         let joined = loop {
             match adapter.join(socket.id, named.clone()).await {
-                Err(ProposeError::NoQuorum | ProposeError::Timeout) => {
+                Err(ErrorKind::NoQuorum | ErrorKind::Timeout) => {
                     tokio::task::yield_now().await;
                 }
                 answered => break answered,

@@ -77,7 +77,7 @@ async fn packet_that_is_too_large_for_the_log_is_refused() {
     settled(&node).await;
     let large = Payload::event("x", &format!("\"{}\"", "y".repeat(17 << 20)), Vec::new());
     let refused = node.adapter.emit(Target::default(), large, EmitFlags::default());
-    assert_eq!(refused.await, Err(ProposeError::Overloaded));
+    assert_eq!(refused.await, Err(ErrorKind::QueueFull));
     assert!(take(&socket).is_empty());
 }
 
@@ -158,10 +158,10 @@ async fn packets_are_refused_while_their_node_is_fenced() {
     settled(&node).await;
     node.adapter.cluster.raft.proposals().fence();
     let refused = node.adapter.emit(Target::default(), event("x"), EmitFlags::default());
-    assert_eq!(refused.await, Err(ProposeError::NoQuorum));
+    assert_eq!(refused.await, Err(ErrorKind::NoQuorum));
     node.adapter.cluster.raft.drain().await;
     let refused = node.adapter.emit(Target::default(), event("x"), EmitFlags::default());
-    assert_eq!(refused.await, Err(ProposeError::Draining));
+    assert_eq!(refused.await, Err(ErrorKind::Draining));
     assert!(take(&socket).is_empty());
 }
 

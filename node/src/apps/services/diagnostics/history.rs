@@ -16,7 +16,7 @@ use crate::adapter::{Cluster, EndedSocket, EndedSockets, MAX_ROOM_NAME_BYTES, No
 use crate::server::room_names::name_for_worker;
 use crate::state::{SessionFilter, Target, USER_KEY};
 
-const SEARCH: NodeCall<HistoryQuery, NodeHistory> = NodeCall::new(",explain", "ended", "0.1.10");
+const SEARCH: NodeCall<HistoryQuery, NodeHistory> = NodeCall::new(",explain", "ended");
 
 const MAX_LISTED: usize = 20;
 const MAX_SEARCHED_ROOMS: usize = 1000;

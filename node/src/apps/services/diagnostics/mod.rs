@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::push;
-use crate::adapter::{CallFailure, NodeCall};
+use crate::adapter::NodeCall;
 use crate::raft::Status;
 use crate::server::Io;
 use crate::state::NodeId;
@@ -55,8 +55,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a silent node delays an explanation.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
-const WATCH: NodeCall<WatchRequest, Result<NodeLines, String>> =
-    NodeCall::new(",watch", "watch", "0.1.4");
+const WATCH: NodeCall<WatchRequest, Result<NodeLines, String>> = NodeCall::new(",watch", "watch");
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ExplainRequest {
@@ -144,16 +143,7 @@ impl Diagnostics {
 
     async fn lines_of(&self, node: NodeId, request: &WatchRequest) -> Result<NodeLines, String> {
         let response = self.io.cluster().call(&WATCH, node, request, ANSWER_TIMEOUT).await;
-        let lines = response.map_err(|failure| match failure {
-            CallFailure::OldVersion(_) => format!("it {failure}, and watch needs 0.1.4"),
-            _ => format!("it {failure}"),
-        })??;
-        if request.filter.all && !lines.all {
-            return Err("it is too old for --all, which needs 0.1.11; watch its clients with \
-                        --user, --room or --socket"
-                .to_owned());
-        }
-        Ok(lines)
+        response.map_err(|failure| format!("it {failure}"))?
     }
 }
 

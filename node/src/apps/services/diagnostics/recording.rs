@@ -44,7 +44,7 @@ pub(crate) struct WatchFilter {
     pub(crate) subject: Option<Subject>,
     pub(crate) event: Option<String>,
     pub(crate) payloads: bool,
-    /// All sockets, in place of a subject. Nodes before 0.1.11 ignore this field.
+    /// All sockets, in place of a subject.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) all: bool,
 }
@@ -65,7 +65,7 @@ pub(crate) struct NodeLines {
     pub(crate) continues: bool,
     /// JSON objects.
     pub(crate) lines: Vec<String>,
-    /// Confirms [`WatchFilter::all`].
+    /// Confirms [`WatchFilter::all`] to a node or a command of 0.1.11, which fails without it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) all: bool,
 }

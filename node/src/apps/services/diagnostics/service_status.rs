@@ -13,14 +13,13 @@ use super::silent_nodes::SilentNodes;
 use crate::adapter::{CallFailure, Cluster, NodeCall};
 use crate::apps::services::gateway::{Gateway, GatewayReport, WorkerReport};
 use crate::apps::services::push::ClientEvents;
-use crate::compatibility::Behaviour;
 use crate::metrics::TableUsage;
 use crate::metrics::events::Finding;
 use crate::metrics::waits::long_seconds;
 use crate::raft::GroupMember;
 use crate::ticks::sleep_about;
 
-pub(super) const REPORT: NodeCall<(), NodeServices> = NodeCall::new(",status", "services", "0.1.5");
+const REPORT: NodeCall<(), NodeServices> = NodeCall::new(",status", "services");
 
 /// Operators ask for the status just when a node hangs, so it must not wait long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -34,7 +33,7 @@ pub(crate) struct WorkerStatus {
     pub(crate) node: String,
     /// `alive`, `overloaded` or `stopping`.
     pub(crate) state: String,
-    /// The language and the version of its package. Packages before 0.1.5 do not tell them.
+    /// The language and the version of its package, if the worker tells them.
     pub(crate) version: Option<String>,
     pub(crate) sockets: u64,
     /// The events and other frames that the worker has got, and not handled yet.
@@ -51,10 +50,6 @@ pub(crate) struct ServiceStatus {
     /// For each node whose workers are not listed, the reason.
     pub(crate) workers_unknown: Vec<String>,
     pub(crate) problems: Vec<String>,
-    /// Whether a script may wait for a healthy cluster before it starts the workers.
-    pub(crate) workers_optional: bool,
-    /// The warnings that would be problems without `workers_optional`.
-    pub(crate) workers_awaited: Vec<String>,
     pub(crate) warnings: Vec<String>,
     /// The warnings that do not make the cluster `degraded`: about tables, waits and handlers.
     pub(crate) table_warnings: Vec<String>,
@@ -62,7 +57,7 @@ pub(crate) struct ServiceStatus {
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct NodeServices {
+struct NodeServices {
     gateway: Option<GatewayReport>,
     wait_warnings: Vec<String>,
     findings: Vec<Finding>,
@@ -125,8 +120,7 @@ impl ServiceMonitor {
             .filter_map(|(member, _)| self.silent_nodes.warning(member.node, &member.name))
             .collect();
         reports.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
-        let workers_optional = !self.cluster.has(Behaviour::StatusNeedsWorkers);
-        let mut status = ServiceStatus::of(reports, workers_optional);
+        let mut status = ServiceStatus::of(reports);
         status.table_warnings.extend(silent_warnings);
         if members.iter().all(|member| member.node != raft.node_id()) {
             // These warnings may explain why this node cannot join.
@@ -188,11 +182,8 @@ async fn collect_events(cluster: Arc<Cluster>) {
 }
 
 impl ServiceStatus {
-    fn of(
-        reports: Vec<(String, Result<NodeServices, CallFailure>)>,
-        workers_optional: bool,
-    ) -> Self {
-        let mut status = Self { workers_optional, ..Self::default() };
+    fn of(reports: Vec<(String, Result<NodeServices, CallFailure>)>) -> Self {
+        let mut status = Self::default();
         let mut gateways = Vec::new();
         let mut all_findings = Vec::new();
         for (node, report) in reports {
@@ -227,7 +218,6 @@ impl ServiceStatus {
         }
         status.table_warnings.extend(GatewayReport::wait_warnings(&gateways));
         let has_workers = gateways.iter().any(|(_, gateway)| gateway.cluster_workers > 0);
-        let has_lost_worker = gateways.iter().any(|(_, gateway)| gateway.has_lost_worker);
         for (node, gateway) in gateways {
             if gateway.client_waits() {
                 status.problems.push(format!("{node} has no worker, and clients wait for one"));
@@ -241,9 +231,6 @@ impl ServiceStatus {
         }
         if !has_workers && status.workers.is_empty() && status.problems.is_empty() {
             status.warnings.push("no worker is connected to any node".to_owned());
-        }
-        if workers_optional && !has_workers && !has_lost_worker {
-            status.workers_awaited = std::mem::take(&mut status.problems);
         }
         status.workers.sort_by(|a, b| a.name.cmp(&b.name));
         status

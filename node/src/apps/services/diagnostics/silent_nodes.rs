@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::service_status::REPORT;
 use crate::adapter::{CallFailure, Cluster, NodeCall};
 use crate::state::{NodeId, NodeStatus};
 use crate::ticks::sleep_about;
 
-const PING: NodeCall<(), bool> = NodeCall::new(",status", "ping", "0.1.11");
+const PING: NodeCall<(), bool> = NodeCall::new(",status", "ping");
 
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -69,11 +68,7 @@ impl SilentNodes {
     }
 
     async fn ping(self: Arc<Self>, cluster: Arc<Cluster>, node: NodeId) {
-        let failure = match cluster.call(&PING, node, &(), SILENCE_LIMIT).await {
-            Ok(_) => None,
-            // An older node has only the call for its whole report.
-            Err(_) => cluster.call(&REPORT, node, &(), SILENCE_LIMIT).await.err(),
-        };
+        let failure = cluster.call(&PING, node, &(), SILENCE_LIMIT).await.err();
         let mut silences = self.lock();
         if !matches!(failure, Some(CallFailure::NoResponse)) {
             silences.remove(&node);

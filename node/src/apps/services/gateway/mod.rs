@@ -27,7 +27,7 @@
 //! | To follow | In `clients/` | In `workers/` |
 //! | --- | --- | --- |
 //! | an event and its ack | `routing/router/` | `worker_commands.rs`, `replies.rs` |
-//! | which worker gets a client | `routing/worker_pool.rs`, `routing/choice.rs`, `routing/kept_requests.rs`, `placing.rs`; `../legacy.rs` selects the `WorkerChoice` | |
+//! | which worker gets a client | `routing/worker_pool.rs`, `routing/choice.rs`, `routing/kept_requests.rs`, `placing.rs` | |
 //! | which worker runs `allowRequest` | `server_hooks.rs`, `checking_worker.rs` | |
 //! | a worker that stops or dies | `routing/router/lost_workers.rs` | `agent_task.rs` |
 //! | a node that dies | `remote_workers.rs` | `channels.rs`, `death_checks.rs` |
@@ -40,12 +40,11 @@
 //! Outside the gateway, `server/connection/connect.rs` and `adapter/recovery/recover_socket.rs` write
 //! a socket's first copy of `socket.data`. The latter also restores the copy at a recovery.
 //!
-//! `report.rs` says why events wait, and `legacy.rs` what an older `compatibility` changes.
+//! `report.rs` says why events wait.
 
 mod clients;
 mod config;
 mod fast_map;
-mod legacy;
 mod placement;
 #[cfg(feature = "planted-bugs")]
 mod planted;
@@ -77,9 +76,8 @@ use crate::socketio::Payload;
 use crate::state::{FeatureLevel, Incarnation, NodeId};
 use crate::ticks::every;
 use crate::transport::Pace;
-use clients::{EndOrder, Facts, RemoteWorkers, Router, RouterShell, Signals};
+use clients::{EndOrder, Facts, RemoteWorkers, Router, RouterShell, Signals, WorkerChoice};
 use fast_map::FastMap;
-use legacy::Legacy;
 use protocol::{ChannelId, Notice, NoticeContent};
 
 pub(crate) use clients::WorkerNamespaces;
@@ -111,7 +109,6 @@ pub(crate) struct Gateway {
     node: NodeDetails,
     /// The parent of all namespaces that workers serve, except `/`.
     parent: ParentNamespace,
-    legacy: Legacy,
     router: Mutex<RouterShell>,
     signals: Arc<Signals>,
     /// Locked before `router`, if both are needed.
@@ -180,26 +177,8 @@ pub(crate) struct NodeDetails {
     pub(crate) prefers_own_workers: Option<bool>,
     /// Whether `presence.notify` is `application`.
     pub(crate) notifies_workers: bool,
-    /// The setting `compatibility`, which also applies to workers.
-    pub(crate) compatibility: Option<String>,
     /// The settings that workers compare with their own options.
     pub(crate) settings: Value,
-}
-
-impl NodeDetails {
-    /// Workers up to 0.1.6 do not know the key `recovery`, and look for one for each namespace.
-    fn settings_for(&self, namespaces: &[String]) -> Value {
-        let mut settings = self.settings.clone();
-        let (recovery, exceptions) =
-            (&self.settings["recovery"], &self.settings["recovery_exceptions"]);
-        if let (true, Some(exceptions)) = (recovery.is_object(), exceptions.as_array()) {
-            let names = namespaces.iter().map(String::as_str).filter(|name| *name != "*");
-            for name in names.chain(["/"]).map(Value::from).filter(|it| !exceptions.contains(it)) {
-                settings[format!("namespaces.{name}.recovery")] = recovery.clone();
-            }
-        }
-        settings
-    }
 }
 
 impl Gateway {
@@ -214,14 +193,13 @@ impl Gateway {
         io.prefix_id_rooms();
         let config = Arc::new(config);
         let cluster = io.cluster().clone();
-        let legacy = Legacy::new(|behaviour| cluster.has(behaviour), node.prefers_own_workers);
+        let choice = WorkerChoice::of(node.prefers_own_workers);
         let ends = EndOrder::new(node.lease).with_stall_grace(cluster.raft().stall_grace());
-        let router = Router::new(config.clone(), legacy, ends, Instant::now());
+        let router = Router::new(config.clone(), choice, ends, Instant::now());
         let signals = Arc::<Signals>::default();
         let gateway = Arc::new_cyclic(|gateway: &Weak<Self>| Self {
             io: io.clone(),
             parent: clients::add_parent(io, gateway.clone()),
-            legacy,
             router: RouterShell::new(router, gateway.clone(), cluster, signals.clone()).into(),
             signals,
             reloaded: ArcSwap::new(config.clone()),
@@ -249,9 +227,7 @@ impl Gateway {
         if gateway.node.placement.is_some() {
             io.cluster().spawn(gateway.clone().place_connections());
         }
-        if !legacy.connects_overtake_ends {
-            io.cluster().spawn(gateway.clone().query_ends());
-        }
+        io.cluster().spawn(gateway.clone().query_ends());
         io.cluster().spawn(gateway.clone().copy_data());
         io.cluster().spawn(gateway.clone().watch_workers());
         io.cluster().spawn(gateway.clone().watch_broken_channels());

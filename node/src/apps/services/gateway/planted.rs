@@ -22,6 +22,12 @@ pub enum GatewayBug {
     RouterDeniesUntoldClose,
     /// A client's waits for several unreached workers count towards one limit.
     WaitsForWorkersAddUp,
+    /// A new or recovered socket does not wait for the end of its client's old socket.
+    ConnectsOvertakeEnds,
+    /// A worker whose logins fail or hang gets clients like any other.
+    FailingWorkerIsChosen,
+    /// The clients of a lost worker with the handover `reconnect` stay connected.
+    LostWorkerKeepsClients,
 }
 
 thread_local! {

@@ -37,8 +37,6 @@ pub(crate) struct GatewayReport {
     pub(crate) waits: Vec<WaitReport>,
     /// The agents whose workers owe a verdict, and for how long.
     pub(crate) login_waits: Vec<(u64, Duration)>,
-    /// Whether the worker that has gone last had not announced its stop.
-    pub(crate) has_lost_worker: bool,
     /// The workers that this node has lost within `LOSS_WINDOW`.
     pub(crate) recent_losses: u64,
     /// The setting `gateway.one_process`.
@@ -137,7 +135,6 @@ impl Gateway {
             waits,
             login_waits: login_waits.filter(|(_, wait)| *wait >= LONG_WAIT).collect(),
             has_turned_away: is_recent && cluster_workers == 0,
-            has_lost_worker: router.has_lost_worker,
             // A reloader such as nodemon kills the worker at each save.
             recent_losses: if self.node.is_trial { 0 } else { recent_losses },
             has_one_process: self.node.has_one_process,

@@ -3,32 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
-
 pub use super::planted::GatewayBug;
 use super::{Gateway, GatewayConfig, NodeDetails, Placement, lock};
-use crate::adapter::Encoder;
 use crate::backbone::Backbone;
-use crate::compatibility::Compatibility;
-use crate::net::{BoxedIo, Incoming};
+use crate::net::BoxedIo;
 use crate::raft::config::ClusterConfig;
-use crate::raft::{Options, StartError};
 use crate::server::Io;
 use crate::transport::Pace;
-
-/// Starts a node's backbone with the setting `compatibility`.
-pub async fn start_backbone(
-    options: Options,
-    incoming: Incoming,
-    tasks: TaskTracker,
-    compatibility: Option<&str>,
-) -> Result<Backbone, StartError> {
-    let parse = |version| Compatibility::parse(version).expect("compatibility must be a version");
-    let release = compatibility.map(parse).unwrap_or_default();
-    let stop = CancellationToken::new();
-    Backbone::start_as(release, options, incoming, Encoder::default(), tasks, stop).await
-}
 
 /// Sets `cluster.stall_grace`, beside the default lease.
 pub fn set_stall_grace(backbone: &Backbone, grace: Duration) {
@@ -54,7 +35,7 @@ pub fn lag_warnings(io: &Io, node_name: &str) -> Vec<String> {
 pub struct SimulatedGateway(Arc<Gateway>);
 
 impl SimulatedGateway {
-    pub fn start(io: &Io, placement: Option<Placement>, compatibility: Option<&str>) -> Self {
+    pub fn start(io: &Io, placement: Option<Placement>) -> Self {
         let config = GatewayConfig::default();
         let node = NodeDetails {
             has_admin_ui: false,
@@ -71,7 +52,6 @@ impl SimulatedGateway {
             has_one_process: false,
             prefers_own_workers: None,
             notifies_workers: false,
-            compatibility: compatibility.map(str::to_owned),
             settings: serde_json::Value::Null,
         };
         Self(Gateway::start(io, config, node))

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub(crate) struct WorkerReport {
     pub(crate) name: String,
-    /// The language and version of its package, such as `node 0.1.5`. Older ones do not tell.
+    /// The language and version of its package, such as `node 0.2.0`, if the worker tells them.
     pub(crate) package: Option<String>,
     /// Its sockets at all nodes.
     pub(crate) sockets: u64,
@@ -19,7 +19,7 @@ pub(crate) struct WorkerReport {
     pub(crate) backlog_bytes: u64,
     /// How long the frames of the worker take to reach the node.
     pub(crate) delay_ms: u64,
-    /// The id of its agent. Nodes before 0.1.6 do not tell this and the next field.
+    /// The id of its agent.
     pub(crate) agent: u64,
     /// How long the worker has left its oldest frame unhandled.
     pub(crate) wait: Duration,

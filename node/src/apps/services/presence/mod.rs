@@ -22,10 +22,9 @@ use crate::metrics::presence_metrics::CANCELLED_EVENTS;
 use crate::raft::{Raft, Status};
 use crate::random;
 use crate::server::{Io, room_names};
-use crate::state::open::Change;
 use crate::state::{
-    Audience, FeatureLevel, NO_AUDIENCE, PresenceRooms, PresenceRules, PresenceStep, Tracker,
-    TrackerTime,
+    Audience, Change, FeatureLevel, NO_AUDIENCE, PresenceRooms, PresenceRules, PresenceStep,
+    Tracker, TrackerTime,
 };
 use crate::ticks::every;
 
@@ -92,7 +91,7 @@ pub(super) async fn reset(raft: &Raft) -> Result<(), ErrorKind> {
         let (expected, resets) = read();
         let (version, audience) = (random::number(), random::number() | UNUSED_KIND);
         let step = PresenceStep { expected, version, audience, ..PresenceStep::default() };
-        raft.proposals().enqueue(Change::PresenceStep(Box::new(step))).result().await?;
+        raft.proposals().enqueue(Change::PresenceStep(Box::new(step))).await?;
         if read().1 > resets {
             return Ok(());
         }
@@ -208,7 +207,7 @@ impl PresenceTasks {
             }
             let (wanted, (_, cancelled_before)) = (step.version, read());
             let receipt = raft.proposals().enqueue(Change::PresenceStep(Box::new(step)));
-            let outcome = receipt.result().await;
+            let outcome = receipt.await;
             let (version, cancelled) = read();
             if version != wanted {
                 return debug!(?outcome, "a step of presence was not applied");

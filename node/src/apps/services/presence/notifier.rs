@@ -13,12 +13,10 @@ use super::pacing::{FIRST_PAUSE, Pacing, asked_pause};
 use super::{PresenceTasks, STANDBY_INTERVAL};
 use crate::apps::services::webhook::failure_log::{Failure, FailureLog};
 use crate::apps::services::webhook::{Webhook, read_body, retry_after, wrong_status};
-use crate::compatibility::Behaviour;
 use crate::limits::shorten;
 use crate::metrics::presence_metrics::{CONFIRMED_EVENTS, PRESENCE_BATCHES};
 use crate::server::PresenceEvent;
-use crate::state::EventQueue;
-use crate::state::open::Change;
+use crate::state::{Change, EventQueue};
 
 /// With its envelope, a batch stays below 64 KiB. Common frameworks refuse bodies of more than
 /// 100 kB, which would block the queue for ever.
@@ -105,7 +103,7 @@ impl PresenceTasks {
             if log.handle_success(Instant::now()) {
                 info!(backend, "backend takes events of presence again");
             }
-            match self.raft().proposals().enqueue(Change::PresenceTold { end }).result().await {
+            match self.raft().proposals().enqueue(Change::PresenceTold { end }).await {
                 Ok(_) => CONFIRMED_EVENTS.add(count as u64),
                 Err(error) => {
                     debug!(%error, "the backend will get these events of presence again");
@@ -117,7 +115,7 @@ impl PresenceTasks {
 
     /// Waits for `pause`, or longer if the backend has asked for that.
     async fn pause_after(&self, failure: &Failure, pause: Duration, may_end_early: bool) {
-        let asked = asked_pause(failure, self.io.cluster().has(Behaviour::LongRetryAfter));
+        let asked = asked_pause(failure);
         // A success for a client's event shows that a maintenance is over.
         let outage_ends = async {
             while !may_end_early || self.webhook().is_some_and(Webhook::is_unavailable) {

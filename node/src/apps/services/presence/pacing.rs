@@ -61,9 +61,8 @@ impl Pacing {
 }
 
 /// The backend's `Retry-After`, up to a limit.
-pub(super) fn asked_pause(failure: &Failure, may_be_long: bool) -> Duration {
-    let limit = if may_be_long { LONGEST_RETRY_AFTER } else { LONGEST_PAUSE };
-    failure.retry_after.unwrap_or_default().min(limit)
+pub(super) fn asked_pause(failure: &Failure) -> Duration {
+    failure.retry_after.unwrap_or_default().min(LONGEST_RETRY_AFTER)
 }
 
 #[cfg(test)]
@@ -110,8 +109,7 @@ mod tests {
         {
             let (mut pacing, mut failure) = (Pacing::default(), Failure::new("status", "429"));
             failure.retry_after = Some(Duration::from_secs(asked));
-            assert_eq!(pacing.handle_failure(10, &failure).max(asked_pause(&failure, true)), pause);
-            assert!(asked_pause(&failure, false) <= LONGEST_PAUSE);
+            assert_eq!(pacing.handle_failure(10, &failure).max(asked_pause(&failure)), pause);
             assert_eq!(pacing.max_events, MAX_BATCH_EVENTS);
         }
     }

@@ -10,7 +10,6 @@ use super::config::{PushKey, Scope};
 use crate::apps::services::gateway::{Gateway, WorkerNamespaces};
 use crate::apps::services::keys::{self, KeyHash};
 use crate::auth::USER_KEY;
-use crate::compatibility::Behaviour;
 use crate::metrics::push_metrics::ErrorCode;
 use crate::server::Io;
 
@@ -131,8 +130,7 @@ impl Permissions {
             Call::Members { .. } | Call::Token { .. } => Ok(()),
         };
         let hides_sessions = || matches!(call, Call::Sockets { to, .. } if !self.has_sessions_of(&to.namespace, served));
-        let awaits_namespaces = served.io.cluster().has(Behaviour::SocketsAwaitNamespaces);
-        if may_pass_later && (checked.is_err() || (awaits_namespaces && hides_sessions())) {
+        if may_pass_later && (checked.is_err() || hides_sessions()) {
             let problem = "no worker has told this node its namespaces yet; try again";
             return Err(CallError::new(ErrorCode::Overloaded, problem));
         }

@@ -46,7 +46,7 @@ impl Push {
                 now.or_else(|| user_in(&before, id))
             };
             let (receipt, future) = adapter.emit_with_ack(target, event, EmitFlags::default());
-            receipt.result().await?;
+            receipt.await?;
             future.skip_lapsed_peers_within(timeout);
             let collected = collect(future, user_of, &mut answers);
             is_complete = tokio::time::timeout(timeout, collected).await.unwrap_or(false);

@@ -4,8 +4,7 @@ use super::Push;
 use super::call_error::CallError;
 use super::calls::{Recipients, Write};
 use crate::metrics::push_metrics::ErrorCode;
-use crate::state::open::Change;
-use crate::state::{FeatureLevel, LoginHash, MAX_REVOCATIONS, State, UserHash, user_hash};
+use crate::state::{Change, FeatureLevel, LoginHash, MAX_REVOCATIONS, State, UserHash, user_hash};
 
 /// The rows that a call writes.
 #[derive(Default)]

@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
 use crate::auth::MayJoin;
-use crate::compatibility::Behaviour;
 use crate::server::{Ack, Data, EmitError, EventFailure, ExtractError, RetryWindow, Socket};
 use crate::state::{RoomAction, SocketId};
 
@@ -120,7 +119,7 @@ fn propose(
     let change = match (check(socket, may_join, room), action) {
         (Ok(()), RoomAction::Join) => socket.join(room),
         (Ok(()), RoomAction::Leave) => socket.leave(room),
-        (Err(refusal), RoomAction::Join) if socket.cluster().has(Behaviour::GrantedRoomsJoin) => {
+        (Err(refusal), RoomAction::Join) => {
             return finish(confirm(socket, room, refusal));
         }
         (Err(refusal), _) => return finish(Err(refusal)),

@@ -8,13 +8,12 @@ use super::calls::{Recipients, Write};
 use super::{Answer, Push};
 use crate::adapter::{EmitFlags, EmitOutcome, FinishEmit};
 use crate::apps::services::presence;
-use crate::compatibility::Behaviour;
 use crate::metrics::CLIENT_LIMITS;
 use crate::metrics::push_metrics::{ErrorCode, REPEATS};
 use crate::server::{room_names, without_duplicates};
-use crate::state::open::{CallKey, Change, Outcome};
 use crate::state::{
-    FeatureLevel, NO_AUDIENCE, Namespace, Once, Packet, ReconnectMode, Rooms, SessionEdit, Target,
+    CallKey, Change, FeatureLevel, NO_AUDIENCE, Namespace, Once, Outcome, Packet, ReconnectMode,
+    Rooms, SessionEdit, Target,
 };
 
 /// A backend that gives up and retries without a key must not queue work without a limit.
@@ -46,10 +45,7 @@ impl Push {
         }
         // The adapter has a shortcut for a single node.
         if let Some(target) = to.target {
-            adapter
-                .emit(target, event, EmitFlags { volatile, ..EmitFlags::default() })
-                .result()
-                .await?;
+            adapter.emit(target, event, EmitFlags { volatile, ..EmitFlags::default() }).await?;
         }
         Ok(Answer { is_direct, ..Answer::default() })
     }
@@ -88,7 +84,7 @@ impl Push {
                 FeatureLevel::SIXTH if changes.iter().any(is_logout) => {
                     "calls of revoke with login"
                 }
-                FeatureLevel::SIXTH => "calls of reconnect with this node's compatibility",
+                FeatureLevel::SIXTH => "calls of reconnect",
                 _ => "revoke and reconnect",
             };
             let problem = format!(
@@ -102,7 +98,7 @@ impl Push {
         if let Some(once) = once
             && let Some(first) = receipts.next()
         {
-            match first.result().await? {
+            match first.await? {
                 Outcome::KnownKey { digest } if digest == once.digest => {
                     REPEATS.add(1);
                     let why = "not sent again, because its Idempotency-Key is known";
@@ -128,7 +124,7 @@ impl Push {
         }
         let mut answer = Answer::default();
         for receipt in receipts {
-            if let Outcome::SessionTooLarge | Outcome::SessionsFull = receipt.result().await? {
+            if let Outcome::SessionTooLarge | Outcome::SessionsFull = receipt.await? {
                 CLIENT_LIMITS.large_sessions.add(1);
                 answer = answer.with(
                     "hint",
@@ -240,26 +236,12 @@ impl Push {
             Write::Reconnect => Change::ReconnectMatching {
                 namespace,
                 target: target.into(),
-                mode: self.reconnect_mode(),
+                mode: ReconnectMode::NewSocket,
             },
             Write::Revoke { .. } => unreachable!("it has no target, and is handled above"),
             Write::SetSession(edit) => return self.merge(namespace, target, edit).map(Some),
         };
         Ok(Some(change))
-    }
-
-    /// Below feature level 6, a lost replay is an acceptable fallback. A kept permission is not.
-    fn reconnect_mode(&self) -> ReconnectMode {
-        let cluster = self.io.cluster();
-        if cluster.has(Behaviour::ReconnectGivesNewSocket) {
-            ReconnectMode::NewSocket
-        } else if cluster.has(Behaviour::ReconnectUndoesCalls)
-            || cluster.raft().feature_level() < FeatureLevel::SIXTH
-        {
-            ReconnectMode::RequireGiven
-        } else {
-            ReconnectMode::LeaveGivenRooms
-        }
     }
 
     fn merge(

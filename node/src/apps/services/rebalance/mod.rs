@@ -35,7 +35,7 @@ use crate::state::NodeId;
 use crate::ticks::every;
 use crate::transport::{Pace, Transport};
 use coordinator::Coordinator;
-use run::{CloseOrder, Run, Step, Survey, SurveyError};
+use run::{CloseOrder, Run, Step, Survey};
 use shares::{Load, Loads};
 
 pub(crate) use coordinator::{Progress, Stage};
@@ -47,7 +47,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the health checks of a load balancer may take to find a node that has become ready.
 const WARM_UP: Duration = Duration::from_secs(5);
 
-const REBALANCE: NodeCall<Call, Value> = NodeCall::new(",rebalance", "rebalance", "0.1.4");
+const REBALANCE: NodeCall<Call, Value> = NodeCall::new(",rebalance", "rebalance");
 
 /// The body of `POST /rebalance`. A misspelt `dry_run` must not start a rebalance.
 #[derive(Serialize, Deserialize)]
@@ -111,9 +111,7 @@ impl Rebalancer {
         let RebalanceRequest { dry_run, run } = serde_json::from_slice(body).map_err(|error| {
             format!("invalid request; use the program flotilla of this node's version: {error}")
         })?;
-        let progress = if let Err(reason) = self.check_versions() {
-            Progress::new(&Step::Stop(reason), None)
-        } else if dry_run {
+        let progress = if dry_run {
             self.dry_run().await
         } else {
             let wait = Step::Wait("no leader responds; see flotilla status".to_owned());
@@ -160,21 +158,10 @@ impl Rebalancer {
         raft.leader() == Some(raft.node_id())
     }
 
-    /// An older node closes nothing, so it would collect the clients of the others.
-    fn check_versions(&self) -> Result<(), String> {
-        let cluster = self.io.cluster();
-        for GroupMember { node, name, .. } in cluster.raft().members() {
-            let checked = cluster.check_version(&REBALANCE, node);
-            checked.map_err(|failure| format!("{name} {failure}; upgrade all nodes first"))?;
-        }
-        Ok(())
-    }
-
     async fn survey(&self) -> Survey {
-        self.check_versions().map_err(SurveyError::Permanent)?;
         let mut members = self.io.cluster().raft().members();
         if members.is_empty() {
-            return Err(SurveyError::Temporary("this node is not in a cluster yet".to_owned()));
+            return Err("this node is not in a cluster yet".to_owned());
         }
         members.sort_by_key(|member| member.node);
         let loads = members.into_iter().map(|GroupMember { node, name, .. }| async move {
@@ -182,8 +169,8 @@ impl Rebalancer {
                 format!("{name} does not respond. If it is gone for good, run flotilla remove")
             })
         });
-        let loads: Result<_, _> = join_all(loads).await.into_iter().collect();
-        loads.map(Loads).map_err(SurveyError::Temporary)
+        let loads: Result<_, String> = join_all(loads).await.into_iter().collect();
+        loads.map(Loads)
     }
 
     async fn call<T: DeserializeOwned>(&self, node: NodeId, call: Call) -> Option<T> {

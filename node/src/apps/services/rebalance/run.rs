@@ -29,14 +29,8 @@ const GROWTH: usize = 4;
 
 const STORM: &str = "many clients are connecting or leaving";
 
-/// Why there are no loads of all members. Each has a sentence for operators.
-#[derive(Clone, Debug)]
-pub(super) enum SurveyError {
-    Temporary(String),
-    Permanent(String),
-}
-
-pub(super) type Survey = Result<Loads, SurveyError>;
+/// The loads of all members, or a sentence that tells operators why some are missing.
+pub(super) type Survey = Result<Loads, String>;
 
 /// Tells a node to close connections during the next second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,8 +75,7 @@ impl Run {
         let previous = std::mem::replace(&mut self.previous, survey.as_ref().ok().cloned());
         let loads = match survey {
             Ok(loads) => loads,
-            Err(SurveyError::Temporary(reason)) => return self.interrupt(reason.clone(), now),
-            Err(SurveyError::Permanent(reason)) => return Step::Stop(reason.clone()),
+            Err(reason) => return self.interrupt(reason.clone(), now),
         };
         if let Some(reason) = loads.obstacle() {
             return self.interrupt(reason, now);

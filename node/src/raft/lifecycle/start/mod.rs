@@ -5,7 +5,7 @@ pub(super) mod start_openraft;
 pub(in crate::raft) mod start_options;
 
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, Once, OnceLock};
 
 use tokio::runtime::Handle;
@@ -170,7 +170,6 @@ async fn build(
         has_withdrawn: CancellationToken::new(),
         too_old_logged: Once::new(),
         resigned_term: AtomicU64::new(0),
-        warns_less: AtomicBool::new(false),
         cluster: options.cluster,
         settings: options.raft,
         stall_grace,
@@ -205,7 +204,7 @@ fn spawn_tasks(
             known_leader,
             single_node.clone(),
             shared.client_pool.clone(),
-            move |leader| of_watch.warns_less() && of_watch.has_resigned(leader),
+            move |leader| of_watch.has_resigned(leader),
         ),
     );
     tasks.spawn(async move {

@@ -31,9 +31,6 @@ pub(crate) struct LinkState {
 /// The links for direct messages.
 pub(crate) trait PeerLinks: Debug + Send + Sync {
     fn states(&self) -> Vec<LinkState>;
-
-    /// The peers that clients have needed since the last call.
-    fn take_needed(&self) -> Vec<NodeId>;
 }
 
 /// When each member last did something.
@@ -109,10 +106,6 @@ impl Contacts {
 
     pub(in crate::raft) fn last_heard_leader(&self) -> Option<Instant> {
         *self.heard_leader.lock().expect("no code panics under this lock")
-    }
-
-    pub(in crate::raft) fn take_needed(&self) -> Vec<NodeId> {
-        self.links.get().map_or_else(Vec::new, |links| links.take_needed())
     }
 
     fn peers(&self, wanted: impl Fn(&LinkState) -> bool) -> Vec<NodeId> {

@@ -2,8 +2,8 @@
 //! argument.
 //!
 //! Both ends of such a link hold their leases, but their clients and workers cannot work together.
-//! Nodes report their links with each renewal. If clients need a link that stays broken, the leader
-//! takes one end out, so that the clients and workers of that node move.
+//! Nodes report their links with each renewal. If a link stays broken, the leader takes one end
+//! out, so that the clients and workers of that node move.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,20 +17,13 @@ use crate::state::NodeId;
 /// What a node that serves has told the leader, and what it would cost to take it out.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Renewal {
-    /// None for a version that cannot be taken out.
-    pub(super) links: Option<LinkReport>,
+    pub(super) links: LinkReport,
     pub(super) has_workers: bool,
     pub(super) sockets: usize,
 }
 
 /// The two ends, the smaller id first. A link is broken if one direction is.
 type Link = [NodeId; 2];
-
-#[derive(Clone, Copy, Debug)]
-struct Outage {
-    since: Instant,
-    is_needed: bool,
-}
 
 #[derive(Debug)]
 struct TakenOut {
@@ -44,7 +37,8 @@ pub(crate) struct BrokenLinks {
     lease: Duration,
     /// The nodes that have renewed within one lease. Other nodes are declared dead instead.
     nodes: BTreeMap<NodeId, (Renewal, Instant)>,
-    outages: BTreeMap<Link, Outage>,
+    /// Since when each link is broken.
+    outages: BTreeMap<Link, Instant>,
     taken_out: BTreeMap<NodeId, TakenOut>,
 }
 
@@ -58,12 +52,12 @@ impl BrokenLinks {
         // After a pause of all nodes, each link has to show again that it is broken.
         self.outages.retain(|link, _| link.iter().all(|end| self.nodes.contains_key(end)));
         self.taken_out.retain(|node, _| self.nodes.contains_key(node));
-        let report = renewal.links.clone().unwrap_or_default();
+        let report = renewal.links.clone();
         if self.nodes.insert(node, (renewal, now)).is_none() && !report.taken_out_for.is_empty() {
             // An earlier leader has decided this.
             self.taken_out.insert(node, TakenOut { peers: report.taken_out_for, last_broken: now });
         }
-        self.update_outages(node, &report.needed, now);
+        self.update_outages(now);
         self.return_to_service(now);
         while let Some(end) = self.next_to_take_out(leader, now) {
             self.taken_out
@@ -82,18 +76,14 @@ impl BrokenLinks {
         rows.map(|(peer, _)| *peer).collect()
     }
 
-    fn update_outages(&mut self, reporter: NodeId, needed: &[NodeId], now: Instant) {
+    fn update_outages(&mut self, now: Instant) {
         let mut outages = BTreeMap::new();
         for (node, (renewal, _)) in &self.nodes {
-            let broken = renewal.links.iter().flat_map(|report| &report.broken);
+            let broken = renewal.links.broken.iter();
             for peer in broken.filter(|peer| self.nodes.contains_key(peer)) {
                 let link = link(*node, *peer);
-                let new = Outage { since: now, is_needed: false };
-                outages.insert(link, self.outages.get(&link).copied().unwrap_or(new));
+                outages.insert(link, self.outages.get(&link).copied().unwrap_or(now));
             }
-        }
-        for peer in needed {
-            outages.entry(link(reporter, *peer)).and_modify(|outage| outage.is_needed = true);
         }
         self.outages = outages;
     }
@@ -116,14 +106,12 @@ impl BrokenLinks {
         }
         // A node that has died stops renewing well before this.
         let patience = self.lease * 5 / 3;
-        let is_due = |(link, outage): &(&Link, &Outage)| {
-            outage.is_needed
-                && now >= outage.since + patience
-                && link.iter().all(|end| !self.taken_out.contains_key(end))
+        let is_due = |(link, since): &(&Link, &Instant)| {
+            now >= **since + patience && link.iter().all(|end| !self.taken_out.contains_key(end))
         };
         let ends = self.outages.iter().filter(is_due).flat_map(|(link, _)| *link);
         let renewal = |node: &NodeId| &self.nodes[node].0;
-        ends.filter(|end| *end != leader && renewal(end).links.is_some()).min_by_key(|end| {
+        ends.filter(|end| *end != leader).min_by_key(|end| {
             let Renewal { has_workers, sockets, .. } = renewal(end);
             (Reverse(self.cut_off_from(*end).len()), *has_workers, *sockets)
         })
@@ -155,7 +143,7 @@ mod tests {
 
     impl Cluster {
         fn of(count: NodeId) -> Self {
-            let links = Some(LinkReport::default());
+            let links = LinkReport::default();
             let renewal =
                 |node| Renewal { links: links.clone(), has_workers: false, sockets: node as usize };
             let nodes = (1..=count).map(|node| (node, renewal(node))).collect();
@@ -167,12 +155,11 @@ mod tests {
         }
 
         fn report(&mut self, node: NodeId) -> &mut LinkReport {
-            self.renewal(node).links.as_mut().unwrap()
+            &mut self.renewal(node).links
         }
 
         fn cut(&mut self, from: NodeId, to: NodeId) {
             self.report(from).broken.push(to);
-            self.report(from).needed.push(to);
         }
 
         /// The nodes that are out of service after this time.
@@ -181,9 +168,7 @@ mod tests {
                 self.now += SECOND;
                 for (node, renewal) in &mut self.nodes {
                     self.links.note(*node, renewal.clone(), 1, self.now);
-                    if let Some(report) = &mut renewal.links {
-                        report.taken_out_for = self.links.taken_out_for(*node);
-                    }
+                    renewal.links.taken_out_for = self.links.taken_out_for(*node);
                 }
             }
             self.links.taken_out.keys().copied().collect()
@@ -198,23 +183,13 @@ mod tests {
         assert_eq!(cluster.after(1), [2]);
         assert_eq!(cluster.links.taken_out_for(2), [3]);
         assert_eq!(cluster.links.peers_taken_out(3), [2]);
-        cluster.report(3).needed.clear();
         assert_eq!(cluster.after(60), [2]);
         cluster.report(3).broken.clear();
         assert_eq!(cluster.after(4), [0; 0]);
     }
 
     #[test]
-    fn link_counts_only_once_either_end_has_needed_it() {
-        let mut cluster = Cluster::of(3);
-        cluster.report(3).broken.push(2);
-        assert_eq!(cluster.after(60), [0; 0]);
-        cluster.report(2).needed.push(3);
-        assert_eq!(cluster.after(1), [2]);
-    }
-
-    #[test]
-    fn leader_old_versions_and_nodes_with_workers_are_spared() {
+    fn leader_and_nodes_with_workers_are_spared() {
         let out = |from, prepare: fn(&mut Renewal)| {
             let mut cluster = Cluster::of(3);
             prepare(cluster.renewal(2));
@@ -222,7 +197,6 @@ mod tests {
             cluster.after(10)
         };
         assert_eq!(out(1, |_| {}), [3]);
-        assert_eq!(out(3, |node| node.links = None), [3]);
         assert_eq!(out(3, |node| node.has_workers = true), [3]);
     }
 

@@ -8,8 +8,7 @@
 use std::time::Duration;
 
 use crate::raft::membership::raft_shared::RaftShared;
-use crate::state::State;
-use crate::state::open::Change;
+use crate::state::{Change, State};
 use crate::ticks::every;
 
 /// How often the leader checks whether there are such sockets.
@@ -26,7 +25,7 @@ pub(in crate::raft::membership) async fn drop_ended_sockets(shared: &RaftShared)
     loop {
         ticks.tick().await;
         while shared.leads() && shared.view.read_state(State::has_ended_sockets) {
-            if shared.proposals.enqueue(DROP_BATCH).result().await.is_err() {
+            if shared.proposals.enqueue(DROP_BATCH).await.is_err() {
                 // The next tick tries again.
                 break;
             }

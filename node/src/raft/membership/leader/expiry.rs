@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use super::drop_ended::PAUSE;
 use crate::raft::membership::raft_shared::RaftShared;
-use crate::state::State;
-use crate::state::open::Change;
+use crate::state::{Change, State};
 use crate::ticks::every;
 
 /// How often the leader looks for expired data. Until then sessions use memory, and clients may
@@ -75,7 +74,7 @@ async fn in_steps(shared: &RaftShared, step: impl Fn(&State) -> Vec<Change>) {
                 return;
             }
         }
-        if shared.proposals.enqueue(last).result().await.is_err() {
+        if shared.proposals.enqueue(last).await.is_err() {
             return;
         }
         tokio::time::sleep(PAUSE).await;

@@ -91,11 +91,6 @@ async fn set_member(shared: &RaftShared, node: NodeId, member: &MemberInfo) -> b
             shared.consensus.add_learner(node, member.clone(), false).await
         }
     };
-    shared.leader_state.note_change(
-        node,
-        &member.name,
-        changed.as_ref().err(),
-        shared.warns_less(),
-    );
+    shared.leader_state.note_change(node, &member.name, changed.as_ref().err());
     changed.is_ok()
 }

@@ -31,7 +31,6 @@ pub(crate) struct LeaderState {
     /// `session.max_total_bytes`.
     max_sessions_bytes: AtomicU64,
     ends_empty_sessions: AtomicBool,
-    pub(in crate::raft) has_small_session_slices: AtomicBool,
     /// Makes the leader check at once whether the membership should change.
     pub(super) membership_review: Notify,
     /// The same for the feature level.
@@ -53,7 +52,6 @@ impl LeaderState {
             grace: Mutex::new(Instant::now()),
             max_sessions_bytes: AtomicU64::new(u64::MAX),
             ends_empty_sessions: AtomicBool::new(false),
-            has_small_session_slices: AtomicBool::new(false),
             membership_review: Notify::new(),
             level_review: Notify::new(),
             membership_change: tokio::sync::Mutex::new(()),
@@ -91,15 +89,9 @@ impl LeaderState {
     }
 
     /// Notes the result of a change of the membership that `node` has asked for.
-    pub(super) fn note_change(
-        &self,
-        node: NodeId,
-        name: &str,
-        error: Option<impl Display>,
-        warns_once: bool,
-    ) {
+    pub(super) fn note_change(&self, node: NodeId, name: &str, error: Option<impl Display>) {
         let Some(error) = error else { return self.failed_changes().clear() };
-        if !warns_once || self.failed_changes().insert(node) {
+        if self.failed_changes().insert(node) {
             warn!(node, name, %error, "could not change the membership");
         } else {
             debug!(node, name, %error, "could not change the membership");

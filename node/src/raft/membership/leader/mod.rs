@@ -27,8 +27,7 @@ use tracing::warn;
 use super::member::status::Status;
 use super::raft_shared::RaftShared;
 use crate::raft::network::transfers::CatchUp;
-use crate::state::open::Change;
-use crate::state::{FeatureLevel, NodeId, NodeStatus, Owner};
+use crate::state::{Change, FeatureLevel, NodeId, NodeStatus, Owner};
 use crate::ticks::every;
 use broken_links::Renewal;
 use drop_ended::drop_ended_sockets;
@@ -92,7 +91,7 @@ fn note_links(shared: &RaftShared, request: &proto::RenewRequest) {
     let renewal = shared.view.read_state(|state| {
         let is_alive = state.node(node).is_some_and(|row| row.status == NodeStatus::Alive);
         (is_alive && request.stage() == proto::Stage::Serves).then(|| Renewal {
-            links: request.links.clone(),
+            links: request.links.clone().unwrap_or_default(),
             has_workers: state.has_workers_at(node),
             sockets: state.sockets_of(node),
         })

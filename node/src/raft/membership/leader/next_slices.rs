@@ -1,14 +1,12 @@
 //! Proposes the slices of the calls for many sockets (`state/apply/slices.rs`).
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use crate::fairness::step_size;
 use crate::raft::membership::raft_shared::RaftShared;
-use crate::state::State;
-use crate::state::open::Change;
+use crate::state::{Change, State};
 use crate::ticks::every;
 
 /// How soon a new leader continues, and a failed slice is proposed again.
@@ -38,11 +36,10 @@ async fn propose_slices(shared: &RaftShared) {
         }
         let mut since = Instant::now();
         while shared.leads() && shared.view.read_state(State::running_calls) > 0 {
-            let is_small = shared.leader_state.has_small_session_slices.load(Ordering::Relaxed)
-                && shared.view.read_state(State::next_slice_writes_sessions);
+            let is_small = shared.view.read_state(State::next_slice_writes_sessions);
             let budget = if is_small { SESSION_BUDGET } else { BUDGET };
             let slice = Change::NextSlice { budget: step_size(budget) as u32 };
-            if shared.proposals.enqueue(slice).result().await.is_err() {
+            if shared.proposals.enqueue(slice).await.is_err() {
                 break;
             }
             if since.elapsed() >= WORK {

@@ -13,8 +13,7 @@ use tracing::info;
 use super::known_levels::ProposedRaise;
 use crate::errors::ErrorKind;
 use crate::raft::membership::raft_shared::RaftShared;
-use crate::state::open::Change;
-use crate::state::{FeatureLevel, NodeId, Owner, State};
+use crate::state::{Change, FeatureLevel, NodeId, Owner, State};
 use crate::ticks::every;
 
 /// How often the leader checks whether all members know a higher level.
@@ -96,7 +95,7 @@ async fn try_raise(shared: &RaftShared) -> Result<(), Vec<NodeId>> {
     };
     info!(%level, "all members know a higher feature level");
     // If this fails, the next tick proposes it again.
-    let outcome = shared.proposals.enqueue(Change::RaiseFeatureLevel { level }).result().await;
+    let outcome = shared.proposals.enqueue(Change::RaiseFeatureLevel { level }).await;
     if outcome.is_err_and(ErrorKind::is_final) {
         shared.leader_state.known_levels().proposed = earlier_raise;
     }

@@ -17,8 +17,7 @@ use super::voters::{MemberHealth, MembershipChange, VoterPlanner};
 use crate::raft::base::types::{MemberInfo, TypeConfig};
 use crate::raft::membership::discovery::peer_discovery::query_member;
 use crate::raft::membership::raft_shared::RaftShared;
-use crate::state::open::Change;
-use crate::state::{NodeId, NodeStatus, Owner, State};
+use crate::state::{Change, NodeId, NodeStatus, Owner, State};
 use crate::ticks::every;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -134,7 +133,7 @@ pub(in crate::raft::membership) async fn maintain_membership(shared: &RaftShared
         }
         let changed = shared.consensus.change_membership(change, retain).await;
         let error = changed.as_ref().err();
-        shared.leader_state.note_change(shared.me, &shared.member.name, error, shared.warns_less());
+        shared.leader_state.note_change(shared.me, &shared.member.name, error);
         if changed.is_ok() {
             // Another change may be necessary.
             shared.leader_state.membership_review.notify_one();

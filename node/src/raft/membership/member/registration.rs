@@ -35,8 +35,7 @@ use crate::raft::network::wire::encode_proposal;
 use crate::raft::proposals::leader_client::{LeaderClient, Propose};
 use crate::raft::storage::identity::Identity;
 use crate::random;
-use crate::state::open::{Change, Proposal};
-use crate::state::{Incarnation, NodeUp};
+use crate::state::{Change, Incarnation, NodeUp, Proposal};
 
 /// How long an attempt to register may take before it is repeated. The state recognizes a repeated
 /// registration by its boot number.
@@ -281,7 +280,8 @@ pub(super) async fn request_lease(
         has_slow_fetch,
         links: Some(proto::LinkReport {
             broken: shared.contacts.broken(),
-            needed: shared.contacts.take_needed(),
+            // A leader of 0.1.11 ignores a broken link that is not also listed here.
+            needed: shared.contacts.broken(),
             taken_out_for: shared.health.taken_out_for(),
         }),
     };

@@ -9,12 +9,11 @@ use proto::worker_change::Step;
 use super::WireError;
 use super::presence::{step_from_wire, step_to_wire};
 use crate::socketio::Payload;
-use crate::state::open::{CallKey, Change};
 use crate::state::{
-    AddressedNotice, CopyData, EmptySpan, FeatureLevel, LogPosition, Login, NewData, NodeUp, Once,
-    Packet, PatchPiece, Pid, ReconnectMode, RecoveryTerms, Revoke, RevokedLogin, SessionEdit,
-    SessionFilter, SessionId, SessionMerge, SocketClaim, SocketId, SocketUp, Target, TextPatch,
-    Ticket, TokenLogin, WorkerStep,
+    AddressedNotice, CallKey, Change, CopyData, EmptySpan, FeatureLevel, LogPosition, Login,
+    NewData, NodeUp, Once, Packet, PatchPiece, Pid, ReconnectMode, RecoveryTerms, Revoke,
+    RevokedLogin, SessionEdit, SessionFilter, SessionId, SessionMerge, SocketClaim, SocketId,
+    SocketUp, Target, TextPatch, Ticket, TokenLogin, WorkerStep,
 };
 
 pub(super) fn change_to_wire(change: &Change) -> proto::Change {

@@ -3,8 +3,7 @@
 use bytestring::ByteString;
 use prost::Message as _;
 
-use crate::state::open::Change;
-use crate::state::{FIELD_HEADER_BYTES, NewData, WorkerStep};
+use crate::state::{Change, FIELD_HEADER_BYTES, NewData, WorkerStep};
 
 /// The maximum size of a change without its [`variable_bytes`].
 const CHANGE_BYTES: usize = 96;
@@ -114,7 +113,7 @@ mod tests {
     use super::*;
     use crate::raft::network::wire::change::tests::every_change;
     use crate::raft::network::wire::encode_proposal;
-    use crate::state::open::Proposal;
+    use crate::state::Proposal;
     use crate::state::{LogPosition, PatchPiece, RecoveryTerms, SessionFilter, Target};
 
     fn a_text() -> impl Strategy<Value = ByteString> {

@@ -15,8 +15,7 @@ use smallvec::SmallVec;
 use super::WireError;
 use super::change::{change_from_wire, change_to_wire, socket_id, text};
 use crate::raft::base::markers::Marker;
-use crate::state::open::{Change, Proposal};
-use crate::state::{RawPacket, Rooms, RunBuilder, SocketId};
+use crate::state::{Change, Proposal, RawPacket, Rooms, RunBuilder, SocketId};
 
 /// The numbers of the fields that this file writes and reads without their messages
 /// (`raft.proto`).

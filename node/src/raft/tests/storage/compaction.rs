@@ -20,7 +20,7 @@ async fn large_entries_do_not_make_the_log_longer_than_small_ones() {
     let node = machines.start_all().await.remove(0);
     let text = "x".repeat(MIB as usize);
     for _ in 0..500 {
-        assert_eq!(node.raft.proposals().propose(packet(&text)).await, Ok(Outcome::Applied));
+        assert_eq!(node.raft.proposals().enqueue(packet(&text)).await, Ok(Outcome::Applied));
     }
     let log = machines.data_dir(0).join("log");
     eventually("older entries are removed", || bytes_in(&log) <= 300 * MIB).await;

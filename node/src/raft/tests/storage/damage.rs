@@ -13,7 +13,7 @@ use crate::state::{Change, SessionId};
 async fn add_sessions(node: &TestNode, count: usize) {
     for _ in 0..count {
         let touch = Change::SessionTouch { session: SessionId::random(), keep_ms: 3_600_000 };
-        node.raft.proposals().propose(touch).await.unwrap();
+        node.raft.proposals().enqueue(touch).await.unwrap();
     }
 }
 

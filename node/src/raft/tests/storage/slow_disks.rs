@@ -17,7 +17,7 @@ async fn leader_stays_while_all_disks_are_slow() {
     let term = nodes[at].raft.stats().term;
     for round in 0..5 {
         let text = round.to_string();
-        let sent = nodes.iter().map(|node| node.raft.proposals().propose(packet(&text)));
+        let sent = nodes.iter().map(|node| node.raft.proposals().enqueue(packet(&text)));
         assert_eq!(join_all(sent).await, [const { Ok(Outcome::Applied) }; 3]);
     }
     assert!(nodes[at].raft.stats().is_leader);

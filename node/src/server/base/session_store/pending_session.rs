@@ -19,11 +19,9 @@ use tokio::sync::oneshot;
 use super::session_results::Reading;
 use super::sessions::SessionRef;
 use crate::errors::ErrorKind;
-use crate::raft::Receipt;
-use crate::raft::open::ChangeResult;
+use crate::raft::{ChangeResult, Receipt};
 use crate::server::base::error::{Cause, Error};
-use crate::state::open::{Change, Outcome};
-use crate::state::{NodeId, SessionId, next_revision};
+use crate::state::{Change, NodeId, Outcome, SessionId, next_revision};
 
 /// How often a write is tried before it fails with [`ErrorKind::SessionContended`].
 pub(super) const MAX_TRIES: usize = 1000;

@@ -145,7 +145,7 @@ impl PendingWrites {
     /// pending.
     pub(in crate::server) async fn settle(&self, cluster: &Cluster, id: SessionId) {
         while let Some(receipt) = self.first_receipt(id) {
-            let answer = receipt.result().await;
+            let answer = receipt.await;
             let mut finished = FinishedEdits::new();
             let must_retry = match self.lock().get_mut(&id) {
                 Some(pending) => {

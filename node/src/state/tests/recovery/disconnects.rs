@@ -92,8 +92,8 @@ fn disconnect_expires_with_the_window() {
     log.propose(1, up(1, LARGE_WINDOW, &[]));
     log.propose(1, detached(1, 0));
     log.propose_at(2, 500, disconnect(1));
-    assert_eq!(log.state.windows_to_expire(1_499).count(), 0);
-    let due = log.state.windows_to_expire(1_500).next().unwrap();
+    assert_eq!(log.state.next_window_expiries(1_499).len(), 0);
+    let due = log.state.next_window_expiries(1_500).remove(0);
     log.propose_at(2, 1_500, due);
     assert!(log.state.windows.is_empty());
 }

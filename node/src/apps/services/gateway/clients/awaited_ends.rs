@@ -10,6 +10,8 @@ use tokio::time::{sleep, timeout, timeout_at};
 use tracing::warn;
 
 use super::remote_workers::RemoteWorker;
+#[cfg(feature = "planted-bugs")]
+use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::{ChannelId, Ends, Notice, NoticeContent};
 use crate::apps::services::gateway::{Gateway, lock};
 use crate::limits::WarningLimit;
@@ -27,7 +29,11 @@ static WARNINGS: WarningLimit = WarningLimit::new();
 
 impl Gateway {
     pub(super) fn orders_ends(&self) -> bool {
-        !self.legacy.connects_overtake_ends && self.level() >= FeatureLevel::EIGHTH
+        #[cfg(feature = "planted-bugs")]
+        if GatewayBug::ConnectsOvertakeEnds.is_planted() {
+            return false;
+        }
+        self.level() >= FeatureLevel::EIGHTH
     }
 
     /// Called for a new socket, whose client may have had a socket at a silent node.
@@ -61,7 +67,6 @@ impl Gateway {
     /// Returns whether no socket waits.
     fn poll_ends(&self) -> bool {
         let (channels, has_dead_node) = self.agents_with_sockets();
-        let has_dead_node = has_dead_node && !self.legacy.skips_workers_of_dead_nodes;
         let agents: Vec<_> = channels.iter().map(|channel| channel.agent).collect();
         let (steps, is_idle) = self.route(|router, facts| {
             let now = facts.now();
@@ -127,7 +132,6 @@ impl Gateway {
         }
     }
 
-    /// A node replies with each `compatibility`, because that of other nodes may be newer.
     pub(crate) fn handle_about_ends(&self, from: NodeId, notice: Notice) {
         match notice.content {
             NoticeContent::EndsQuery(Ends::OfSockets(mut sockets)) => {

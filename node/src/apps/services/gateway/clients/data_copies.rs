@@ -19,8 +19,7 @@ use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::protocol::SocketNumber;
 use crate::raft::Raft;
 use crate::server::{Agreed, Socket};
-use crate::state::open::Change;
-use crate::state::{CopyData, FeatureLevel, NewData, State, TextPatch};
+use crate::state::{Change, CopyData, FeatureLevel, NewData, State, TextPatch};
 
 const TICK: Duration = Duration::from_millis(100);
 
@@ -216,12 +215,8 @@ impl DataCopies {
 }
 
 impl Gateway {
-    /// With any `compatibility`, a copy that another node has begun must stay current.
     pub(super) fn copies_data_of(&self, socket: &Socket) -> bool {
-        let has_copy = |state: &State| state.data_copy(socket.id()).is_some();
         socket.adapter().recovery().is_some()
-            && (!self.legacy.loses_data_at_crash
-                || (socket.recovered() && self.io.cluster().raft().read_state(has_copy)))
     }
 
     pub(crate) async fn copy_data(self: Arc<Self>) {

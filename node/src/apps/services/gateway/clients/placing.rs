@@ -12,9 +12,7 @@ use super::routing::{BucketUses, KeyStep, UseReport};
 use crate::apps::services::gateway::placement::SINGLE_KEY;
 use crate::apps::services::gateway::{Gateway, Placement};
 use crate::limits::WarningLimit;
-use crate::metrics::{Table, TableUsage};
-use crate::state::open::Change;
-use crate::state::{BUCKETS, FeatureLevel, State, bucket_of};
+use crate::state::{Change, FeatureLevel, State, bucket_of};
 use crate::ticks::every;
 
 /// How often waiting connections are checked. Nothing announces that a worker is no longer full,
@@ -41,7 +39,7 @@ impl Gateway {
             for bucket in wanted.into_iter().filter(|bucket| uses.asked.insert(*bucket)) {
                 let receipt = raft.proposals().enqueue(Change::PlaceBucket(bucket));
                 // After a failure, the bucket is asked for again.
-                commits.push(receipt.result().map(move |outcome| (bucket, outcome.is_ok())));
+                commits.push(receipt.map(move |outcome| (bucket, outcome.is_ok())));
             }
             let mut commit = None;
             tokio::select! {
@@ -77,12 +75,6 @@ impl Gateway {
         self.has_many_keys() && state.feature_level() >= FeatureLevel::SIXTH
     }
 
-    /// `None` if unused keys cannot fill the buckets.
-    pub(crate) fn bucket_usage(&self, state: &State) -> Option<TableUsage> {
-        (self.has_many_keys() && self.legacy.keeps_unused_keys)
-            .then(|| Table::PLACEMENT_GROUPS.usage(state.held_buckets(), BUCKETS as u64))
-    }
-
     /// Releases the buckets without connections. Returns the buckets to ask for.
     fn report_uses(&self, uses: &mut BucketUses) -> Vec<u16> {
         let raft = self.io.cluster().raft();
@@ -92,7 +84,7 @@ impl Gateway {
         }
         let changes = self.route(|router, _| router.bucket_counts.take_changes());
         let UseReport { unlisted, unused } = uses.report(&state, changes);
-        let frees_unused = !self.legacy.keeps_unused_keys && raft.allows_expiry();
+        let frees_unused = raft.allows_expiry();
         if !unused.is_empty() || state.needs_bucket_cleanup(raft.cluster_time_ms(), frees_unused) {
             let release = Change::ReleaseBuckets { buckets: unused.into(), frees_unused };
             // If this is refused, the next report proposes it again.

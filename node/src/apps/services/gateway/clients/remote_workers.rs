@@ -318,9 +318,6 @@ impl Gateway {
         let is_taken_out = cluster.raft().is_peer_taken_out(channel.node);
         let takes_clients = is_reachable && !is_taken_out;
         self.route(|router, facts| router.set_reachable(worker.id, takes_clients, facts));
-        if self.router().workers.get(worker.id).is_some_and(|it| !it.queue.connections.is_empty()) {
-            cluster.note_needed(channel.node);
-        }
         self.notify(channel.node, channel, worker.replies.received(), NoticeContent::Heartbeat);
         let is_late =
             cluster.may_have_backlog_from(channel.node) && worker.liveness.excuse_silence();

@@ -231,7 +231,6 @@ impl Gateway {
         let has_waited = self.has_waited_in_vain.fetch_and(is_missing, Ordering::Relaxed);
         let must_pass = || {
             (self.io.tokens().is_some() && !has_waited)
-                || self.legacy.refuses_without_worker
                 || !self.io.has_only_children_of(&self.parent)
         };
         let is_late = match worker {
@@ -271,16 +270,13 @@ impl Gateway {
     /// takes no packets.
     fn turn_away(&self, socket: &Socket) -> ConnectError {
         CLIENTS_TURNED_AWAY.add(1);
-        if self.legacy.refuses_without_worker {
-            return NoWorker::refusal();
-        }
         socket.conn().close_because(ServerCause::NoWorker);
         ConnectError::new(NO_BACKEND)
     }
 
     /// Whether a client waits for a worker without a limit. A close would also end its other sockets.
     fn must_stay(&self, socket: &Socket) -> bool {
-        !self.legacy.refuses_without_worker && socket.conn().has_connected_socket()
+        socket.conn().has_connected_socket()
     }
 
     fn checks_requests(&self, worker: WorkerId) -> bool {
@@ -369,9 +365,7 @@ impl Gateway {
                 }
                 Ok((Verdict::Refused(message), _)) => {
                     // The next handshake of the client gets this refusal, which does not stop it.
-                    if !self.legacy.refuses_without_worker {
-                        socket.conn().close_because(ServerCause::WorkerClosed);
-                    }
+                    socket.conn().close_because(ServerCause::WorkerClosed);
                     return Err(Some(ConnectError::new(message)));
                 }
                 Err(NoWorker) if self.must_stay(socket) || socket.recipient().is_held() => {

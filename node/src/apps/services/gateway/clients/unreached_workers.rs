@@ -1,7 +1,7 @@
 //! Disconnects the clients that wait for a worker which only other nodes can reach.
 //!
 //! While the cluster has no worker, clients wait, because no node could serve them. Usually the
-//! leader takes one end of a broken link out of service before that, if clients need the link.
+//! leader takes one end of a broken link out of service before that.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::routing::AdmissionKind;
 use crate::apps::services::gateway::Gateway;
 #[cfg(feature = "planted-bugs")]
 use crate::apps::services::gateway::planted::GatewayBug;
@@ -32,7 +31,6 @@ impl Gateway {
         let limit = CHECKS_UNTIL_CLOSE + self.stall_grace().div_duration_f64(CHECK).ceil() as u32;
         loop {
             checks.tick().await;
-            self.note_needed_links();
             let unserved = self.clients_of_unreached_workers().into_iter();
             #[cfg(feature = "planted-bugs")]
             let unserved = unserved.map(|(connection, agent)| {
@@ -49,21 +47,6 @@ impl Gateway {
             if let connections @ 1.. = late.len() {
                 SOCKETS_UNSERVED.add(connections as u64);
                 warn!(connections, "disconnecting clients whose worker this node cannot reach");
-            }
-        }
-    }
-
-    /// Names the nodes whose workers new clients need. Each channel names its own node while it
-    /// has clients.
-    fn note_needed_links(&self) {
-        let next_worker = self.router().workers.choose(AdmissionKind::Socket, Instant::now());
-        if self.node.placement.is_none() && next_worker.is_some() {
-            return;
-        }
-        let cluster = self.io.cluster();
-        for node in cluster.other_nodes() {
-            if cluster.raft().read_state(|state| state.has_workers_at(node)) {
-                cluster.note_needed(node);
             }
         }
     }

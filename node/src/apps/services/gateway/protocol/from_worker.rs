@@ -84,7 +84,7 @@ pub(crate) struct Hello {
     #[serde(default)]
     pub(crate) replaces: Option<String>,
     /// Whether the other end has ended that link without a close frame, as a crashed node does.
-    /// `None` for a worker of 0.1.10 or older.
+    /// `None` if the worker does not say.
     #[serde(default)]
     pub(crate) reset: Option<bool>,
 }
@@ -122,7 +122,7 @@ impl Hello {
     }
 
     /// Whether the worker is known to handle the events of a connection after it has sent `close`.
-    /// Of the packages before 0.1.5, those for Node.js do, and only those send `allow_request`.
+    /// `workers/PROTOCOL.md` lets a worker omit both fields.
     pub(crate) fn reads_after_close(&self) -> bool {
         self.package.is_some() || self.allow_request.is_some()
     }

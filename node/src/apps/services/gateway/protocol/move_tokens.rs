@@ -14,8 +14,7 @@ pub(crate) struct MoveTicket {
 }
 
 impl MoveTicket {
-    /// The limit for a return to the preferred node. Nodes before 0.1.10 refuse it, which is right,
-    /// because they would send the worker away again.
+    /// The limit for a return to the preferred node.
     pub(crate) const ONLY_PREFERRED: usize = 0;
     const ANY_NODE: usize = u32::MAX as usize;
 

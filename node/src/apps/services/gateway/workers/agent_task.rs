@@ -152,7 +152,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
 
 impl Gateway {
     /// The content of `welcome` for the worker of this agent.
-    pub(super) fn welcome(&self, agent: u64, namespaces: &[String]) -> Value {
+    pub(super) fn welcome(&self, agent: u64) -> Value {
         let Self { config, node, .. } = self;
         let mut features = vec![
             "sessions",
@@ -170,13 +170,11 @@ impl Gateway {
         if self.level() >= FeatureLevel::SIXTH {
             features.push("kept_adapter");
         }
-        if !self.legacy.loses_data_at_crash {
-            features.push("data_copies");
-        }
+        features.push("data_copies");
         if !self.stall_grace().is_zero() {
             features.push("fetch_timeout");
         }
-        let mut welcome = json!({
+        json!({
             "version": VERSION,
             "node": node.name,
             "link": agent.to_string(),
@@ -190,17 +188,14 @@ impl Gateway {
             "max_message_bytes": config.max_message_bytes,
             "max_data_bytes": config.max_data_bytes,
             "features": features,
-            "compatibility": node.compatibility,
+            // Without this, a worker of 0.1.11 behaves like 0.1.4.
+            "compatibility": "0.1.9",
             "presence": node.notifies_workers,
             "placement": node.placement.as_ref().map(Placement::kind),
-            "settings": node.settings_for(namespaces),
-        });
-        if !self.legacy.stays_at_silent_node {
-            let silence = node.lease + self.stall_grace() + SILENCE_MARGIN;
-            welcome["silence_ms"] = (silence.as_millis() as u64).into();
-            welcome["incarnation"] = incarnation_token(self.io.cluster().raft()).into();
-        }
-        welcome
+            "settings": node.settings,
+            "silence_ms": (node.lease + self.stall_grace() + SILENCE_MARGIN).as_millis() as u64,
+            "incarnation": incarnation_token(self.io.cluster().raft()),
+        })
     }
 }
 
@@ -221,7 +216,7 @@ impl WorkerAgent {
         let Link { gateway, hello, worker, outgoing, .. } = &mut self.link;
         let names = hello.namespaces.clone();
         if !has_moved {
-            let welcome = gateway.welcome(channel.agent, &names);
+            let welcome = gateway.welcome(channel.agent);
             outgoing.queue_frame("welcome", format_args!("{welcome}"));
         }
         let mut remote = lock(&gateway.remote_workers);

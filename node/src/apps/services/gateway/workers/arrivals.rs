@@ -56,7 +56,7 @@ impl Gateway {
         }
         let listed = ListedArrival { gateway: self, id };
         self.wait_for_workers_until(Instant::now() + TICK * ANSWER_TICKS);
-        let mut welcome = self.welcome(ticket.agent, &hello.namespaces);
+        let mut welcome = self.welcome(ticket.agent);
         let token = ArrivalToken { node: self.io.cluster().raft().node_id(), id };
         welcome["arrival"] = token.to_string().into();
         let welcome = Frames::one("welcome", format_args!("{welcome}"));

@@ -60,9 +60,6 @@ pub(super) fn notify(channel: &RouterChannel, gateway: &Gateway, content: Notice
 /// Returns a loss if the router's node refuses connections. That node may still live, so it gets
 /// `Closed` through the log. It then closes the clients, and skips the frames that the worker has.
 pub(super) fn report_refusal(channel: &RouterChannel, link: &Link) -> Option<ChannelLoss> {
-    if link.gateway.legacy.ignores_refusals {
-        return None;
-    }
     let is_lost = link.cluster.is_refused_by(channel.node())
         && channel.has_connections()
         && link.phase.is(LinkStep::Serving)
@@ -163,8 +160,7 @@ impl Channels {
 
     /// In a wave of connects, the next heartbeat would tell the routers too late.
     pub(super) fn report_changed_connections(&mut self, link: &Link) {
-        if !link.gateway.legacy.reports_load_late
-            && let Some(total) = self.count_connections(link)
+        if let Some(total) = self.count_connections(link)
             && self.routers.is_report_due(total)
         {
             self.send_heartbeats(link, Some(total));

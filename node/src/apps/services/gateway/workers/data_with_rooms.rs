@@ -17,8 +17,7 @@ use crate::apps::services::gateway::FastMap;
 use crate::apps::services::gateway::protocol::{
     SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply,
 };
-use crate::state::open::Change;
-use crate::state::{CopyData, FeatureLevel, SocketId, State};
+use crate::state::{Change, CopyData, FeatureLevel, SocketId, State};
 
 /// After this time, the client's node has written the data.
 const KEEP: Duration = Duration::from_secs(2);

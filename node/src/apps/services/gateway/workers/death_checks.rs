@@ -16,10 +16,7 @@ pub(super) fn incarnation_token(raft: &Raft) -> Option<String> {
 
 /// Called with each tick. The link of a cut-off node is not silent, so the worker needs this frame.
 pub(super) fn report_fence(link: &mut Link) {
-    if link.cluster.raft().lease_left().is_zero()
-        && !link.gateway.legacy.stays_at_silent_node
-        && link.may_write()
-    {
+    if link.cluster.raft().lease_left().is_zero() && link.may_write() {
         link.outgoing.write(None, Frames::one("fenced", format_args!("")));
     }
 }

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use bytestring::ByteString;
 
 use super::cores::action_order::Mark;
-use super::legacy::must_list_sockets;
 use super::link::Link;
 use super::previous_link::PreviousLink;
+use super::quiet_timer::must_list_sockets;
 use super::used_namespace::UsedNamespace;
 use crate::adapter::{Adapter, EmitFlags};
 use crate::apps::services::gateway::protocol::{
@@ -85,9 +85,7 @@ impl Incoming {
 
     /// Before a call for a selection, a Node.js worker sends one frame for each of its own sockets.
     fn must_pace_message(&self, link: &Link) -> bool {
-        self.frames.len() > LONG_MESSAGE
-            && link.pending.len() >= CHANGES_AT_ONCE
-            && !link.gateway.legacy.has_unsliced_calls
+        self.frames.len() > LONG_MESSAGE && link.pending.len() >= CHANGES_AT_ONCE
     }
 }
 
@@ -108,7 +106,6 @@ fn waits_as_direct(
 pub(super) fn may_log_volatile(link: &Link, adapter: &Adapter, flags: EmitFlags) -> bool {
     flags.volatile
         && !adapter.is_direct(EmitFlags { volatile: false, ..flags })
-        && !link.gateway.legacy.volatile_overtakes
         && link.gateway.level() >= FeatureLevel::EIGHTH
 }
 

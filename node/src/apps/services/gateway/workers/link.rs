@@ -80,7 +80,6 @@ impl Link {
         self.sockets.uses_recovery
             && self.outgoing.message().count > 0
             && self.hello.abilities().is_replaced_by_reconnect()
-            && !self.gateway.legacy.keeps_clients_of_lost_workers
             && self.outage.is_resuming(Instant::now())
     }
 

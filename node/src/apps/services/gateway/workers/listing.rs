@@ -12,8 +12,7 @@ use super::worker_stream::StreamEnd;
 use crate::apps::services::gateway::placement::{Placement, SINGLE_KEY, hash_of};
 use crate::apps::services::gateway::protocol::Frames;
 use crate::raft::Receipt;
-use crate::state::open::{Change, Outcome};
-use crate::state::{FeatureLevel, WorkerStep, bucket_of};
+use crate::state::{Change, FeatureLevel, Outcome, WorkerStep, bucket_of};
 
 /// How long a new worker waits for the cluster. Then it tries another node.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,7 +33,7 @@ impl WorkerListing {
         let application = link.hello.application.as_str().into();
         let receipt = propose_step(link, WorkerStep::Up { name, application });
         self.keys.handle_listed();
-        match tokio::time::timeout(LISTING_TIMEOUT, receipt.result()).await {
+        match tokio::time::timeout(LISTING_TIMEOUT, receipt).await {
             Ok(Ok(Outcome::OtherApplication(other))) => Err(StreamEnd::OtherApplication(other)),
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(StreamEnd::Unlisted),

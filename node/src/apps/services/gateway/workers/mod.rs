@@ -19,7 +19,6 @@ mod fetch;
 mod ignored_acks;
 mod incoming;
 mod last_changes;
-mod legacy;
 mod link;
 mod link_moves;
 mod listing;
@@ -27,6 +26,7 @@ mod metered_stream;
 mod move_requests;
 mod pending_changes;
 mod previous_link;
+mod quiet_timer;
 mod replacement;
 mod replies;
 mod requests;
@@ -60,10 +60,10 @@ use cores::link_phase::LinkStep;
 use cores::open_requests::TaskResponse;
 use data_with_rooms::DataWithRooms;
 use incoming::Incoming;
-use legacy::QuietTimer;
 use link::Link;
 use listing::WorkerListing;
 use move_requests::MoveRequests;
+use quiet_timer::QuietTimer;
 use replacement::Replacement;
 use requests::Requests;
 use server_events::ServerEvents;
@@ -216,8 +216,7 @@ impl WorkerAgent {
                 let queued = link.outgoing.message().count;
                 link.sockets.handle_room(socket, &room, is_member, &mut link.outgoing);
                 // The reports of a sliced call precede the worker's later joins and leaves.
-                if link.outgoing.message().count > queued && !link.gateway.legacy.has_unsliced_calls
-                {
+                if link.outgoing.message().count > queued {
                     link.sockets.note_report(socket, &link.outgoing);
                 }
             }

@@ -11,9 +11,7 @@ use tracing::warn;
 
 use super::link::Link;
 use crate::apps::services::gateway::protocol::{ChannelId, Notice, NoticeContent};
-use crate::compatibility::Compatibility;
-use crate::state::open::CallKey;
-use crate::state::{FeatureLevel, NodeId};
+use crate::state::{CallKey, FeatureLevel, NodeId};
 
 /// How often a waiting agent reads the state.
 pub(super) const POLL: Duration = Duration::from_millis(5);
@@ -21,23 +19,16 @@ pub(super) const POLL: Duration = Duration::from_millis(5);
 /// This many leases cover an election, and the death of the old node after it.
 const LONGEST_WAIT_LEASES: u32 = 3;
 
-/// The default lease. An older worker does not say whether its node has crashed, so a longer lease
-/// must not prolong its wait for a silent node.
-const OLDER_WORKERS_WAIT: Duration = Duration::from_secs(3);
-
 pub(super) struct PreviousLink {
     agent: u64,
     /// The end of the wait for the agent's queued changes. `None` if only its sliced call is left.
     deadline: Option<Instant>,
-    /// When this node last heard the old node, or could not tell.
-    heard_at: Instant,
 }
 
 impl PreviousLink {
     /// The new link must be listed, so that the state of this node has the old one too.
     pub(super) fn follow(link: &Link, agent: u64) -> Option<Self> {
-        let previous =
-            Self { agent, deadline: Some(deadline(link)), heard_at: Instant::now() }.check(link)?;
+        let previous = Self { agent, deadline: Some(deadline(link)) }.check(link)?;
         if let Some(node) = previous.node_with_changes(link) {
             report_replacement(link, node, agent);
         }
@@ -50,13 +41,8 @@ impl PreviousLink {
         match self.deadline.zip(self.node_with_changes(link)) {
             None => self.deadline = None,
             // Without a quorum, nobody can declare the old node dead.
-            Some(_) if raft.lease_left().is_zero() => {
-                self.deadline = Some(deadline(link));
-                self.heard_at = Instant::now();
-            }
-            Some((deadline, peer))
-                if Instant::now() >= deadline || self.gives_up_on(link, peer) =>
-            {
+            Some(_) if raft.lease_left().is_zero() => self.deadline = Some(deadline(link)),
+            Some((deadline, peer)) if Instant::now() >= deadline => {
                 warn!(
                     worker = link.hello.name,
                     peer,
@@ -65,7 +51,6 @@ impl PreviousLink {
                 );
                 self.deadline = None;
             }
-            Some((_, peer)) if is_heard(link, peer) => self.heard_at = Instant::now(),
             Some(_) => {}
         }
         let key = CallKey::of_agent(self.agent);
@@ -78,26 +63,12 @@ impl PreviousLink {
         self.deadline.is_some()
     }
 
-    fn gives_up_on(&self, link: &Link, node: NodeId) -> bool {
-        link.hello.reset.is_none()
-            && !is_heard(link, node)
-            && self.heard_at.elapsed() >= OLDER_WORKERS_WAIT + link.gateway.stall_grace()
-    }
-
     fn node_with_changes(&self, link: &Link) -> Option<NodeId> {
         let listed = link.cluster.raft().read_state(|state| state.live_agent(self.agent))?;
         // With placement, the agent stays listed for the worker's lease: see `note_replaced`.
-        let is_settled = link.gateway.node.placement.is_some()
-            && (listed.is_draining || !notes_replacements(link, listed.node));
+        let is_settled = link.gateway.node.placement.is_some() && listed.is_draining;
         (!is_settled && !has_crashed(link, listed.node)).then_some(listed.node)
     }
-}
-
-/// An older node never says that an agent is settled, so each new link would wait for a lease.
-fn notes_replacements(link: &Link, node: NodeId) -> bool {
-    let raft = link.cluster.raft();
-    let version = raft.read_state(|state| Compatibility::parse(&state.node(node)?.up.version));
-    version.is_none_or(|version| Some(version) >= Compatibility::parse("0.1.11"))
 }
 
 fn deadline(link: &Link) -> Instant {

@@ -97,15 +97,14 @@ impl Channels {
 
     /// Passes `close` on, with its delay.
     fn pass_close(&mut self, link: &mut Link, number: u64, is_marked: bool, frame: WorkerFrame) {
-        // Packages before 0.1.5 mark no close as planned.
+        // A worker without `package` need not mark a close as planned.
         let is_planned = is_marked || (link.phase.paces_closes() && link.hello.package.is_none());
         if !is_planned {
             return self.pass_on(link, number, frame);
         }
         let now = Instant::now();
         // The next process starts only after this one, so all clients would wait for a sleeping one.
-        let awaits_client =
-            !link.gateway.legacy.abandons_slow_closes && !link.gateway.node.has_one_process;
+        let awaits_client = !link.gateway.node.has_one_process;
         let delay = link.phase.plan_close(awaits_client, now);
         if link.phase.paces_closes() {
             link.gateway.wait_for_workers_until(now + delay + TIME_AFTER_CLOSE);

@@ -37,9 +37,7 @@ impl ServerEvents {
             || link.pending.order.awaits(Mark::ServerEvent)
             || self.changed_direct_rooms.is_some()
             || !self.waiting.is_empty();
-        is_behind
-            && !link.gateway.legacy.server_events_overtake
-            && !PROBES.iter().any(|probe| args.starts_with(probe))
+        is_behind && !PROBES.iter().any(|probe| args.starts_with(probe))
     }
 
     /// The earlier changes have ended. A direct emit sees them only once its own node has them.

@@ -12,9 +12,9 @@ use super::cores::action_order::Mark;
 use super::cores::volatile_order::VolatileOrder;
 use super::incoming::{has_logged_packet_for, has_logged_packet_in, may_log_volatile};
 use super::last_changes::{changeable, is_detached_here};
-use super::legacy::{list_own_sockets, must_list_sockets};
 use super::link::Link;
 use super::pending_changes::{AckRequest, ActionTarget, PendingStep, RoomChange};
+use super::quiet_timer::{list_own_sockets, must_list_sockets};
 use super::used_namespace::UsedNamespace;
 use super::warnings::{Refused, code};
 use crate::adapter::{Adapter, EmitFlags};
@@ -23,9 +23,8 @@ use crate::apps::services::gateway::protocol::{
 };
 use crate::metrics::DROPS_VOLATILE;
 use crate::server::{Agreed, ErrorKind, IntoRooms as _, Operator, without_duplicates};
-use crate::state::open::CallKey;
 use crate::state::{
-    FeatureLevel, GUESTS_PREFIX, Namespace, SessionEdit, SessionFilter, SocketId, Target,
+    CallKey, FeatureLevel, GUESTS_PREFIX, Namespace, SessionEdit, SessionFilter, SocketId, Target,
 };
 
 /// The time between two warnings about the type of a session filter.
@@ -125,8 +124,7 @@ impl Actions {
                 if number.slot() == channels.routers.own_slot()
                     && !is_detached_here(link, number) =>
             {
-                let is_visible = !link.gateway.legacy.acks_after_direct_joins
-                    && is_visible_before_commit(adapter, &rooms);
+                let is_visible = is_visible_before_commit(adapter, &rooms);
                 let mut change =
                     RoomChange::new(request, namespace.clone(), ActionTarget::Socket(number));
                 let receipt = if joins {

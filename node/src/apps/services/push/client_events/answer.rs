@@ -28,15 +28,9 @@ pub(super) struct BackendAnswer {
 }
 
 impl BackendAnswer {
-    /// `ignores_words` says whether a body such as `success` counts as empty.
-    pub(super) fn read(
-        head: &Parts,
-        body: &[u8],
-        namespace: &str,
-        ignores_words: bool,
-    ) -> Result<Self, CallError> {
+    pub(super) fn read(head: &Parts, body: &[u8], namespace: &str) -> Result<Self, CallError> {
         let idempotency_key = idempotency_key(&head.headers)?.cloned();
-        let content = content(body, head.status, ignores_words);
+        let content = content(body, head.status);
         Ok(Self { idempotency_key, ..read_answer(content, namespace)? })
     }
 
@@ -53,13 +47,13 @@ impl BackendAnswer {
 }
 
 /// Replaces a body that only confirms the status, as `Created` of Express and `[]` of PHP do.
-fn content(body: &[u8], status: StatusCode, ignores_words: bool) -> &[u8] {
+fn content(body: &[u8], status: StatusCode) -> &[u8] {
     let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body).trim_ascii();
     let confirmations = ["", "OK", "null", "[]", status.canonical_reason().unwrap_or_default()];
     if confirmations.iter().any(|it| body.eq_ignore_ascii_case(it.as_bytes())) {
         return b"{}";
     }
-    if !ignores_words || !is_single_value(body) {
+    if !is_single_value(body) {
         return body;
     }
     if WARNINGS.admit("body") {
@@ -127,16 +121,7 @@ mod tests {
     use super::*;
 
     fn read_answer(body: &[u8], namespace: &str) -> Result<BackendAnswer, CallError> {
-        super::read_answer(content(body, StatusCode::OK, true), namespace)
-    }
-
-    #[test]
-    fn strict_reading_accepts_only_bodies_that_confirm_the_status() {
-        let is_accepted = |body: &str| {
-            super::read_answer(content(body.as_bytes(), StatusCode::CREATED, false), "/").is_ok()
-        };
-        assert_eq!(["", "OK", "null", "[]", "Created", "{}"].map(is_accepted), [true; 6]);
-        assert_eq!(["0", "Unauthorized", r#""database is locked""#].map(is_accepted), [false; 3]);
+        super::read_answer(content(body, StatusCode::OK), namespace)
     }
 
     #[test]

@@ -33,7 +33,6 @@ use super::{Push, WARNINGS};
 use crate::adapter::{Activity, EventProblem};
 use crate::apps::services::webhook::failure_log::{Failure, FailureLog};
 use crate::apps::services::webhook::{Webhook, read_body, wrong_status};
-use crate::compatibility::Behaviour;
 use crate::metrics::presence_metrics::WEBHOOK_EVENTS;
 use crate::metrics::push_metrics::ErrorCode;
 use crate::random;
@@ -57,8 +56,6 @@ pub(crate) struct ClientEvents {
     pub(super) names: Vec<String>,
     timeout: Duration,
     requests: Semaphore,
-    /// How long the last successful request took.
-    last_duration_ms: AtomicU64,
     successful_requests: AtomicU64,
     queues: Arc<Queues>,
     closing_acks: Arc<ClosingAcks>,
@@ -95,7 +92,6 @@ impl ClientEvents {
             names,
             timeout,
             requests: Semaphore::new(max_requests),
-            last_duration_ms: AtomicU64::new(0),
             successful_requests: AtomicU64::new(0),
             queues: Arc::new(Queues::new(timeout)),
             closing_acks: Arc::default(),
@@ -172,8 +168,7 @@ impl ClientEvents {
         if waiting.is_cancelled() {
             return Ok(Handled::Cancelled);
         }
-        let began = Instant::now();
-        let waited = began - arrived;
+        let waited = arrived.elapsed();
         waiting.note_sent();
         if waited > LONG_WAIT && WARNINGS.admit("long wait") {
             warn!(
@@ -183,11 +178,9 @@ impl ClientEvents {
                 "events of clients wait long for the webhook; the backend is too slow for them"
             );
         }
-        let time_left = self.time_for_request(waited)?;
         // Boxed, so that the task of a waiting event stays small.
         let request = Box::pin(self.ask(socket, data(socket, &waiting.session(), event)));
-        let answer = timeout(time_left, request).await.map_err(|_| Failure::timeout())??;
-        self.last_duration_ms.store(began.elapsed().as_millis() as u64, Ordering::Relaxed);
+        let answer = timeout(self.timeout, request).await.map_err(|_| Failure::timeout())??;
         self.successful_requests.fetch_add(1, Ordering::Relaxed);
         drop(permit);
         let handled = if answer.is_refusal { Handled::Refused } else { Handled::Answered };
@@ -213,9 +206,7 @@ impl ClientEvents {
             if let Ok(permit) = timeout(self.timeout, &mut acquiring).await {
                 return Ok(permit.expect("nothing closes the semaphore"));
             }
-            if successes == self.successful_requests.load(Ordering::Relaxed)
-                || !self.push.io.cluster().has(Behaviour::WebhookBacklog)
-            {
+            if successes == self.successful_requests.load(Ordering::Relaxed) {
                 let problem = "an event has waited too long for webhook.max_requests";
                 return Err(Failure::new("backlog", problem));
             }
@@ -224,33 +215,15 @@ impl ClientEvents {
         }
     }
 
-    /// The timeout of the request for an event that has `waited` this long.
-    fn time_for_request(&self, waited: Duration) -> Result<Duration, Failure> {
-        if self.push.io.cluster().has(Behaviour::WebhookBacklog) {
-            return Ok(self.timeout);
-        }
-        // Under overload, each request would begin just before its deadline, and none would end.
-        let needed = Duration::from_millis(self.last_duration_ms.load(Ordering::Relaxed));
-        let time_left = self.timeout.saturating_sub(waited);
-        if time_left <= needed.min(self.timeout / 2) {
-            let problem = "an event has waited too long for earlier ones of its socket, or for \
-                           webhook.max_requests";
-            return Err(Failure::new("backlog", problem));
-        }
-        Ok(time_left)
-    }
-
     async fn ask(&self, socket: &Socket, data: String) -> Result<BackendAnswer, Failure> {
         let id = format!("event_{}", SocketId::random());
         let (head, body) = self.webhook.send(&id, "event", &data).await?.into_parts();
         let status = head.status;
         if status.is_success() {
             let body = read_body(body, MAX_ANSWER_BYTES).await?;
-            let ignores_words = socket.cluster().has(Behaviour::WebhookIgnoresWords);
-            return BackendAnswer::read(&head, &body, socket.namespace_name(), ignores_words)
-                .map_err(|error| {
-                    Failure::new("answer", format!("its answer is invalid: {error}"))
-                });
+            return BackendAnswer::read(&head, &body, socket.namespace_name()).map_err(|error| {
+                Failure::new("answer", format!("its answer is invalid: {error}"))
+            });
         }
         let is_temporary =
             matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);

@@ -24,8 +24,7 @@ use crate::socketio::Payload;
 use crate::state::{Incarnation, SocketId, USER_KEY, UserHash, user_hash};
 
 /// Asks a node whether it has events of a socket from before a [`Queue::claimed_at`].
-const HAS_EARLIER: NodeCall<(String, u64), bool> =
-    NodeCall::new("/", "flotilla:earlier_events", "0.1.4");
+const HAS_EARLIER: NodeCall<(String, u64), bool> = NodeCall::new("/", "flotilla:earlier_events");
 const QUESTION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An event fails after waiting this many times `webhook.timeout` without a response for its
@@ -199,7 +198,7 @@ impl WaitingEvent<'_> {
         Ok(())
     }
 
-    /// A node that is unreachable, silent or of an older version counts as having no events.
+    /// A node that is unreachable or silent counts as having no events.
     async fn follows_other_connection(&self) -> bool {
         let (id, claimed_at) = (self.socket.id(), self.queue.claimed_at);
         if claimed_at == 0 {

@@ -158,7 +158,7 @@ impl BucketUses {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::open::{Change, Proposal};
+    use crate::state::{Change, Proposal};
     use crate::state::{FeatureLevel, NodeUp, WorkerStep};
 
     const NODE: NodeId = 1;
@@ -172,7 +172,7 @@ mod tests {
             stamp_ms: 1,
             changes: vec![change],
         };
-        state.apply_logged(state.index() + 1, proposal, &mut Vec::new());
+        state.apply(state.index() + 1, proposal, &mut Vec::new());
     }
 
     /// Bucket 1 is from before feature level 6. This node uses the buckets 2 and 3.

@@ -6,6 +6,8 @@ use tokio::time::Instant;
 
 use super::admissions::Admissions;
 use super::worker_queue::{WorkerId, WorkerQueue};
+#[cfg(feature = "planted-bugs")]
+use crate::apps::services::gateway::planted::GatewayBug;
 
 /// Which worker gets a new connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +19,17 @@ pub(crate) enum WorkerChoice {
     /// The emptiest worker of this node, unless it has over 10 % plus [`OWN_MARGIN`] connections
     /// more than another one. The connections of all nodes count. Without reports, this is `Even`.
     OwnWhileEven,
+}
+
+impl WorkerChoice {
+    /// Takes the setting `gateway.prefer_own_workers`.
+    pub(crate) fn of(prefers_own_workers: Option<bool>) -> Self {
+        match prefers_own_workers {
+            None => Self::OwnWhileEven,
+            Some(false) => Self::Even,
+            Some(true) => Self::Own,
+        }
+    }
 }
 
 const OWN_MARGIN: usize = 8;
@@ -53,9 +66,6 @@ pub(crate) struct Candidate<'a> {
 
 pub(crate) struct Chooser {
     choice: WorkerChoice,
-    /// Otherwise a worker that lets nobody in stays the emptiest, and gets every client. This also
-    /// selects [`BURST_MARGIN`].
-    avoids_failing: bool,
     /// How many choices were made, for each [`AdmissionKind`].
     choices: [u64; 2],
     excess: Option<Excess>,
@@ -68,8 +78,8 @@ struct Excess {
 }
 
 impl Chooser {
-    pub(crate) fn new(choice: WorkerChoice, avoids_failing: bool) -> Self {
-        Self { choice, avoids_failing, choices: [0; 2], excess: None }
+    pub(crate) fn new(choice: WorkerChoice) -> Self {
+        Self { choice, choices: [0; 2], excess: None }
     }
 
     pub(crate) fn choose<'a>(
@@ -78,7 +88,7 @@ impl Chooser {
         kind: AdmissionKind,
         now: Instant,
     ) -> Option<WorkerId> {
-        let is_burst = self.avoids_failing && now < self.excess_began(now) + BURST_TIME;
+        let is_burst = now < self.excess_began(now) + BURST_TIME;
         let margin = if is_burst { OWN_MARGIN + BURST_MARGIN } else { OWN_MARGIN };
         self.best(workers, kind, margin).map(|it| it.id)
     }
@@ -88,8 +98,7 @@ impl Chooser {
         &self,
         workers: impl Iterator<Item = Candidate<'a>> + Clone,
     ) -> bool {
-        self.avoids_failing
-            && workers.clone().any(|it| !it.queue.is_remote)
+        workers.clone().any(|it| !it.queue.is_remote)
             && self
                 .best(workers, AdmissionKind::Socket, OWN_MARGIN)
                 .is_some_and(|it| it.queue.is_remote)
@@ -123,10 +132,11 @@ impl Chooser {
         };
         let any_accepts = workers.clone().any(|it| it.admissions.has_accepted());
         let pause = ROUNDS_PER_RETRY * workers.clone().count() as u64;
-        // If all workers fail, they take turns.
+        // A worker that lets nobody in stays the emptiest. If all workers fail, they take turns.
         let choices_to_skip = |&Candidate { admissions, fails_later, .. }: &Candidate<'_>| {
-            let is_avoided =
-                self.avoids_failing && (fails_later || admissions.is_failing(any_accepts));
+            let is_avoided = fails_later || admissions.is_failing(any_accepts);
+            #[cfg(feature = "planted-bugs")]
+            let is_avoided = is_avoided && !GatewayBug::FailingWorkerIsChosen.is_planted();
             let next_choice = if is_avoided { admissions.last_choice + pause } else { 0 };
             next_choice.saturating_sub(self.choices[kind as usize] + 1)
         };
@@ -151,8 +161,11 @@ impl Chooser {
         id: WorkerId,
         mut workers: impl Iterator<Item = Candidate<'a>> + Clone,
     ) -> bool {
-        self.avoids_failing
-            && workers.clone().any(|it| it.id == id && it.admissions.awaits_first_verdict())
+        #[cfg(feature = "planted-bugs")]
+        if GatewayBug::FailingWorkerIsChosen.is_planted() {
+            return false;
+        }
+        workers.clone().any(|it| it.id == id && it.admissions.awaits_first_verdict())
             && workers.any(|it| it.admissions.has_accepted() && !it.queue.is_leaving)
     }
 }
@@ -208,11 +221,8 @@ mod tests {
 
     fn choose(queues: &[WorkerQueue], choice: WorkerChoice) -> Option<WorkerId> {
         let admissions = Default::default();
-        Chooser::new(choice, false).choose(
-            candidates(queues, &admissions),
-            AdmissionKind::Socket,
-            Instant::now(),
-        )
+        let workers = candidates(queues, &admissions);
+        Chooser::new(choice).best(workers, AdmissionKind::Socket, OWN_MARGIN).map(|it| it.id)
     }
 
     fn chosen(queues: &[WorkerQueue]) -> Option<u64> {
@@ -220,8 +230,8 @@ mod tests {
     }
 
     /// How many of 60 admissions each worker gets. The first worker is by far the emptiest.
-    fn shares(avoids_failing: bool, fails: [bool; 3]) -> [u32; 3] {
-        let mut chooser = Chooser::new(WorkerChoice::Even, avoids_failing);
+    fn shares(fails: [bool; 3]) -> [u32; 3] {
+        let mut chooser = Chooser::new(WorkerChoice::Even);
         let mut queues = [FIRST_SLOT; 3].map(WorkerQueue::new);
         for queue in &mut queues[1..] {
             queue.connections.extend((100..200).map(ConnectionNumber));
@@ -250,15 +260,14 @@ mod tests {
 
     #[test]
     fn worker_whose_logins_fail_gets_at_most_its_share() {
-        assert_eq!(shares(true, [false; 3]), [60, 0, 0]);
-        assert_eq!(shares(true, [true, false, false]), [10, 25, 25]);
-        assert_eq!(shares(true, [true; 3]), [20; 3]);
-        assert_eq!(shares(false, [true, false, false]), [60, 0, 0]);
+        assert_eq!(shares([false; 3]), [60, 0, 0]);
+        assert_eq!(shares([true, false, false]), [10, 25, 25]);
+        assert_eq!(shares([true; 3]), [20; 3]);
     }
 
     #[test]
     fn burst_waits_for_a_first_verdict_only_beside_a_worker_that_accepts() {
-        let chooser = Chooser::new(WorkerChoice::Even, true);
+        let chooser = Chooser::new(WorkerChoice::Even);
         let queues = [FIRST_SLOT; 2].map(WorkerQueue::new);
         let mut admissions: [[Admissions; 2]; 3] = Default::default();
         admissions.iter_mut().for_each(|[it, _]| it.begin(1));
@@ -310,7 +319,7 @@ mod tests {
 
     /// How many clients stay with the worker of their node, if they come `gap_ms` apart.
     fn staying(count: u64, gap_ms: u64) -> usize {
-        let mut chooser = Chooser::new(WorkerChoice::OwnWhileEven, true);
+        let mut chooser = Chooser::new(WorkerChoice::OwnWhileEven);
         let mut queues = [FIRST_SLOT, 1].map(WorkerQueue::new);
         queues[0].other_connections = Some(0);
         let admissions = Default::default();

@@ -8,9 +8,8 @@ use tokio::time::Instant;
 use super::outgoing::Outgoing;
 use crate::apps::services::gateway::protocol::{LONGEST_CLOSE_DELAY, RouterSlot};
 
-/// With `gateway.one_process`, or without `Behaviour::HandoverAwaitsClients`, `drain` waits only
-/// until no connection has ended for this long. A sleeping client must not use up the 1.6 s that
-/// pm2 gives a process.
+/// With `gateway.one_process`, `drain` waits only until no connection has ended for this long. A
+/// sleeping client must not use up the 1.6 s that pm2 gives a process.
 const QUIET: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

@@ -30,6 +30,8 @@ use super::super::{
     Action, Facts, HandoverCause, Item, LOG_TARGET, LastEvents, SocketStep, Suspension, WorkerId,
 };
 use super::Router;
+#[cfg(feature = "planted-bugs")]
+use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::{
     AgentCommand, AgentUpdate, ConnectionNumber, SocketNumber,
 };
@@ -53,7 +55,6 @@ impl Router {
         self.reassign(&connections, HandoverCause::Released, facts);
         let Some(worker) = self.workers.get_mut(id) else { return };
         worker.is_released = true;
-        self.has_lost_worker = false;
         // The handover has dropped the queued reports, and a running handler may await one.
         for socket in worker.outbox_watches.queue_all() {
             self.push_to(id, Item::Outbox(socket));
@@ -69,7 +70,6 @@ impl Router {
         facts: &dyn Facts,
     ) {
         if let Some(worker) = self.workers.get(id).filter(|worker| !worker.is_released) {
-            self.has_lost_worker = !worker.has_announced_stop;
             MOVES_LOST.add(worker.queue.connections.len() as u64);
             self.close_served_connections(id, facts);
         }
@@ -99,11 +99,9 @@ impl Router {
         self.set_reachable(id, false, facts);
         let Some(worker) = self.workers.get_mut(id) else { return false };
         worker.loss.is_refused = is_refused;
-        let is_lost = !self.legacy.ignores_refusals && (worker.loss.has_survived || is_refused);
+        let is_lost = worker.loss.has_survived || is_refused;
         let is_serving = !worker.queue.is_draining() && worker.suspension == Suspension::None;
-        if self.legacy.keeps_clients_of_lost_workers
-            || !(is_lost && is_serving && worker.abilities.is_replaced_by_reconnect())
-        {
+        if !(is_lost && is_serving && worker.abilities.is_replaced_by_reconnect()) {
             return false;
         }
         // The log may still bring the effects of these events, so they must not run again.
@@ -134,7 +132,9 @@ impl Router {
     /// events that have come until then. A client that knows of the close buffers its events.
     fn close_served_connections(&mut self, id: WorkerId, facts: &dyn Facts) {
         let lost = self.workers.get(id).filter(|it| it.abilities.is_replaced_by_reconnect());
-        let Some(lost) = lost.filter(|_| !self.legacy.keeps_clients_of_lost_workers) else {
+        #[cfg(feature = "planted-bugs")]
+        let lost = lost.filter(|_| !GatewayBug::LostWorkerKeepsClients.is_planted());
+        let Some(lost) = lost else {
             return;
         };
         let sockets = self.table.sockets_in(&lost.queue.connections).map(|(number, _)| number);

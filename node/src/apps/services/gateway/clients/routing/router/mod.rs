@@ -22,12 +22,12 @@ use super::worker_pool::{Worker, WorkerPool};
 use super::worker_queue::QueuedItem;
 use super::{
     Action, AdmissionKind, Chooser, EndOrder, Facts, Item, LOG_TARGET, SocketStep, SocketTable,
-    Stage, Suspension, WorkerId,
+    Stage, Suspension, WorkerChoice, WorkerId,
 };
+use crate::apps::services::gateway::GatewayConfig;
 use crate::apps::services::gateway::protocol::{
     AgentUpdate, ConnectionNumber, FrameBatch, SLOTS, SocketNumber,
 };
-use crate::apps::services::gateway::{GatewayConfig, Legacy};
 use crate::engineio::ServerCause;
 use crate::state::KeyPlace;
 
@@ -37,7 +37,6 @@ const BATCH_UPDATES: usize = 1024;
 
 pub(crate) struct Router {
     config: Arc<GatewayConfig>,
-    legacy: Legacy,
     last_number: u64,
     pub(crate) table: SocketTable,
     pub(crate) workers: WorkerPool,
@@ -47,8 +46,6 @@ pub(crate) struct Router {
     crashes: UnconfirmedCrashes,
     /// Whether actions of any worker have ever failed. Otherwise an ack needs no check.
     has_failures: bool,
-    /// Whether the worker that was removed last had not announced its stop.
-    pub(crate) has_lost_worker: bool,
     /// The time of the last `handle_second`, which serves as a coarse clock.
     checked_at: Instant,
     /// The output. The caller must take and perform these after each call, in their order.
@@ -58,15 +55,13 @@ pub(crate) struct Router {
 impl Router {
     pub(crate) fn new(
         config: Arc<GatewayConfig>,
-        legacy: Legacy,
+        choice: WorkerChoice,
         ends: EndOrder,
         now: Instant,
     ) -> Self {
-        let chooser = Chooser::new(legacy.worker_choice, !legacy.uses_failing_workers);
         Self {
-            workers: WorkerPool::new(config.clone(), chooser),
+            workers: WorkerPool::new(config.clone(), Chooser::new(choice)),
             config,
-            legacy,
             last_number: 0,
             table: SocketTable::default(),
             waiting: WaitingConnections::default(),
@@ -74,7 +69,6 @@ impl Router {
             ends,
             crashes: UnconfirmedCrashes::default(),
             has_failures: false,
-            has_lost_worker: false,
             checked_at: now,
             actions: Vec::new(),
         }
@@ -170,7 +164,7 @@ impl Router {
         if !self.workers.is_half_open(id) || is_handed_over() {
             return Some(id);
         }
-        self.workers.choose_proven(now).filter(|_| !self.legacy.waits_for_first_verdict)
+        self.workers.choose_proven(now)
     }
 
     fn is_admitted(&self, socket: SocketNumber, facts: &dyn Facts) -> bool {
@@ -313,7 +307,7 @@ impl Router {
                 self.act(socket, SocketStep::SetWorker(agent));
                 if stage == Stage::Admitting {
                     self.act(socket, SocketStep::SetRecoverable(!abilities.kept_adapter));
-                    if abilities.separate_sessions && !self.legacy.shares_sessions {
+                    if abilities.separate_sessions {
                         self.act(socket, SocketStep::SeparateSession);
                     }
                 } else if abilities.kept_adapter {

@@ -1,4 +1,4 @@
-//! Tests the router without a node, with three values of `compatibility`.
+//! Tests the router without a node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,39 +10,10 @@ use super::*;
 use crate::apps::services::gateway::protocol::{
     Abilities, AgentCommand, FIRST_SLOT, RecoveredSocket, UNWANTED_ACK, WorkerCommand, WorkerReply,
 };
-use crate::compatibility::{Behaviour, Compatibility};
 use crate::socketio::Payload;
 use crate::state::SocketId;
 
 const NOTHING: [&str; 0] = [];
-const NEWEST: &str = "0.1.9";
-
-fn of(version: &str) -> Compatibility {
-    Compatibility::parse(version).unwrap()
-}
-
-/// Makes three tests of each function. Only 0.1.7 closes the clients of a lost worker, but ignores
-/// refusals.
-macro_rules! test_each_compatibility {
-    ($($name:ident),* $(,)?) => {$(
-        mod $name {
-            #[test]
-            fn default() {
-                super::$name(super::Compatibility::default());
-            }
-
-            #[test]
-            fn v0_1_7() {
-                super::$name(super::of("0.1.7"));
-            }
-
-            #[test]
-            fn newest() {
-                super::$name(super::of(super::NEWEST));
-            }
-        }
-    )*};
-}
 
 struct TestFacts {
     now: Instant,
@@ -81,11 +52,10 @@ struct Test {
 }
 
 impl Test {
-    fn new(release: Compatibility) -> Self {
+    fn new() -> Self {
         let now = Instant::now();
         let ends = EndOrder::new(Duration::from_secs(3));
-        let legacy = Legacy::new(|behaviour| release.has(behaviour), None);
-        let router = Router::new(Arc::default(), legacy, ends, now);
+        let router = Router::new(Arc::default(), WorkerChoice::OwnWhileEven, ends, now);
         Self {
             router,
             preferred_worker: None,
@@ -99,8 +69,8 @@ impl Test {
     }
 
     /// A router with one worker, which serves one socket.
-    fn serving(release: Compatibility, abilities: Abilities) -> (Self, WorkerId, SocketNumber) {
-        let mut test = Self::new(release);
+    fn serving(abilities: Abilities) -> (Self, WorkerId, SocketNumber) {
+        let mut test = Self::new();
         let worker = test.router.add_worker(1, FIRST_SLOT, abilities, &test.facts);
         let socket = test.socket(1, 1, SocketStart::InMiddleware);
         test.reply(worker, socket, WorkerReply::Accept);
@@ -206,7 +176,7 @@ impl Test {
 
 #[test]
 fn worker_that_keeps_the_request_gets_the_connection_until_it_hangs() {
-    let (mut test, healthy, _) = Test::serving(of(NEWEST), Abilities::default());
+    let (mut test, healthy, _) = Test::serving(Abilities::default());
     let keeper = test.worker(2);
     test.preferred_worker = Some(keeper);
     for (sid, expected) in (2..).zip([keeper, keeper, keeper, healthy]) {
@@ -218,7 +188,7 @@ fn worker_that_keeps_the_request_gets_the_connection_until_it_hangs() {
 
 #[test]
 fn worker_whose_closes_lack_a_request_still_counts_as_healthy() {
-    let (mut test, healthy, _) = Test::serving(of(NEWEST), Abilities::default());
+    let (mut test, healthy, _) = Test::serving(Abilities::default());
     let keeper = test.worker(2);
     test.preferred_worker = Some(keeper);
     for (sid, expected) in (2..).zip([keeper, keeper, keeper, healthy, healthy]) {
@@ -232,8 +202,9 @@ fn worker_whose_closes_lack_a_request_still_counts_as_healthy() {
     }
 }
 
-fn new_socket_waits_for_a_worker_and_its_verdict(release: Compatibility) {
-    let mut test = Test::new(release);
+#[test]
+fn new_socket_waits_for_a_worker_and_its_verdict() {
+    let mut test = Test::new();
     let socket = test.socket(1, 1, SocketStart::InMiddleware);
     let [worker, other] = [1, 2].map(|agent| test.worker(agent));
     assert_eq!(test.handle(worker), ["connect Admitting"]);
@@ -248,8 +219,9 @@ fn new_socket_waits_for_a_worker_and_its_verdict(release: Compatibility) {
     assert_eq!(test.router.table.leftovers(), 0);
 }
 
-fn client_counts_as_waiting_until_its_last_ack_is_queued(release: Compatibility) {
-    let (mut test, _, socket) = Test::serving(release, Abilities::default());
+#[test]
+fn client_counts_as_waiting_until_its_last_ack_is_queued() {
+    let (mut test, _, socket) = Test::serving(Abilities::default());
     ["a", "b"].iter().for_each(|name| test.event(socket, name));
     (0..2).for_each(|_| test.router.send_ack(socket, 1, Payload::default()));
     let steps = test.router.actions.iter().filter_map(|action| match action {
@@ -260,8 +232,9 @@ fn client_counts_as_waiting_until_its_last_ack_is_queued(release: Compatibility)
     assert_eq!(steps.collect::<Vec<_>>(), [Some(true), None, None, Some(false)]);
 }
 
-fn recovered_socket_inherits_the_events_that_no_worker_has_got(release: Compatibility) {
-    let (mut test, worker, old) = Test::serving(release, Abilities::default());
+#[test]
+fn recovered_socket_inherits_the_events_that_no_worker_has_got() {
+    let (mut test, worker, old) = Test::serving(Abilities::default());
     test.crash(worker);
     test.event(old, "a");
     test.close(old);
@@ -271,9 +244,10 @@ fn recovered_socket_inherits_the_events_that_no_worker_has_got(release: Compatib
     assert_eq!(test.adopt(next, new), ["a without ack", "b"]);
 }
 
-fn superseded_socket_reaches_the_next_worker_only_with_events(release: Compatibility) {
+#[test]
+fn superseded_socket_reaches_the_next_worker_only_with_events() {
     for (is_superseded, has_event) in [(false, false), (true, true), (true, false)] {
-        let (mut test, worker, socket) = Test::serving(release, Abilities::default());
+        let (mut test, worker, socket) = Test::serving(Abilities::default());
         test.crash(worker);
         if has_event {
             test.event(socket, "a");
@@ -287,8 +261,9 @@ fn superseded_socket_reaches_the_next_worker_only_with_events(release: Compatibi
     }
 }
 
-fn recovery_waits_until_the_older_worker_has_handled_the_end(release: Compatibility) {
-    let (mut test, older, old) = Test::serving(release, Abilities::default());
+#[test]
+fn recovery_waits_until_the_older_worker_has_handled_the_end() {
+    let (mut test, older, old) = Test::serving(Abilities::default());
     let other = test.worker(2);
     let new = test.socket(2, 1, SocketStart::AfterOlderEnds);
     let recovered = RecoveredSocket { id: [1; 15], claimed_at: new.0 };
@@ -301,10 +276,10 @@ fn recovery_waits_until_the_older_worker_has_handled_the_end(release: Compatibil
     assert_eq!([test.send(older), test.send(other)].concat(), ["connect ServedBefore"]);
 }
 
-fn held_socket_skips_its_check_only_at_a_worker_of_an_older_release(release: Compatibility) {
+#[test]
+fn held_socket_skips_its_check_only_at_a_worker_without_admits() {
     for admits in [false, true] {
-        let (mut test, worker, _) =
-            Test::serving(release, Abilities { admits, ..Abilities::default() });
+        let (mut test, worker, _) = Test::serving(Abilities { admits, ..Abilities::default() });
         let socket = test.socket(2, 2, SocketStart::Connected);
         test.facts.held.insert(socket);
         test.send(worker);
@@ -312,26 +287,27 @@ fn held_socket_skips_its_check_only_at_a_worker_of_an_older_release(release: Com
     }
 }
 
-fn next_worker_gets_the_events_that_a_lost_one_has_not_handled(release: Compatibility) {
+#[test]
+fn next_worker_gets_the_events_that_a_lost_one_has_not_handled() {
     for reconnects in [false, true] {
         let (mut test, worker, socket) =
-            Test::serving(release, Abilities { reconnects, ..Abilities::default() });
+            Test::serving(Abilities { reconnects, ..Abilities::default() });
         ["handled", "sent"].iter().for_each(|name| test.event(socket, name));
         test.send(worker);
         test.command(worker, WorkerCommand::Done(1));
         test.event(socket, "queued");
         let next = test.worker(2);
         test.crash(worker);
-        let closes = reconnects && release.has(Behaviour::LostWorkerCloses);
-        assert_eq!(test.actions() == ["close WorkerLost"], closes);
+        assert_eq!(test.actions() == ["close WorkerLost"], reconnects);
         assert_eq!(test.adopt(next, socket), ["sent!", "queued"]);
     }
 }
 
-fn dead_node_drops_and_counts_the_events_of_a_lost_reconnect_worker(release: Compatibility) {
+#[test]
+fn dead_node_drops_and_counts_the_events_of_a_lost_reconnect_worker() {
     for [reconnects, was_dead] in (0..4).map(|bits| [1, 2].map(|it| bits & it > 0)) {
         let (mut test, worker, old) =
-            Test::serving(release, Abilities { reconnects, ..Abilities::default() });
+            Test::serving(Abilities { reconnects, ..Abilities::default() });
         test.event(old, "sent");
         test.send(worker);
         test.event(old, "queued");
@@ -344,19 +320,18 @@ fn dead_node_drops_and_counts_the_events_of_a_lost_reconnect_worker(release: Com
         let next = test.worker(2);
         let is_drop = |it: &&Action| matches!(it, Action::Socket(_, SocketStep::CountDrop(..)));
         let dropped = test.router.actions.iter().filter(is_drop).count();
-        let drops = reconnects && was_dead && release.has(Behaviour::LostWorkerCloses);
+        let drops = reconnects && was_dead;
         assert_eq!([dropped, test.adopt(next, new).len()], if drops { [3, 1] } else { [0, 4] });
     }
 }
 
-fn refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_event(
-    release: Compatibility,
-) {
+#[test]
+fn refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_event() {
     for [reconnects, is_refused, has_survived] in
         (0..8).map(|bits| [1, 2, 4].map(|it| bits & it > 0))
     {
         let (mut test, worker, socket) =
-            Test::serving(release, Abilities { reconnects, ..Abilities::default() });
+            Test::serving(Abilities { reconnects, ..Abilities::default() });
         test.event(socket, "sent");
         test.socket(2, 2, SocketStart::InMiddleware);
         test.send(worker);
@@ -365,8 +340,7 @@ fn refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_e
             test.command(next, WorkerCommand::OfAgent(AgentCommand::Survived(1)));
         }
         let is_lost = test.router.handle_broken_channel(worker, is_refused, &test.facts);
-        let ends_early = reconnects && release.has(Behaviour::RefusalEndsChannels);
-        assert_eq!(is_lost, ends_early && (is_refused || has_survived));
+        assert_eq!(is_lost, reconnects && (is_refused || has_survived));
         assert_eq!(test.actions() == ["close WorkerLost"], is_lost);
         assert_eq!(test.handle(next) == ["connect ServedBefore", "connect Admitting"], is_lost);
         test.reply(next, socket, WorkerReply::Accept);
@@ -374,11 +348,10 @@ fn refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_e
     }
 }
 
-fn socket_whose_handlers_may_not_have_run_cannot_recover_after_a_broken_channel(
-    release: Compatibility,
-) {
+#[test]
+fn socket_whose_handlers_may_not_have_run_cannot_recover_after_a_broken_channel() {
     let (mut test, worker, _) =
-        Test::serving(release, Abilities { reconnects: true, ..Abilities::default() });
+        Test::serving(Abilities { reconnects: true, ..Abilities::default() });
     let new = test.socket(2, 2, SocketStart::InMiddleware);
     test.handle(worker);
     test.reply(worker, new, WorkerReply::Accept);
@@ -389,31 +362,24 @@ fn socket_whose_handlers_may_not_have_run_cannot_recover_after_a_broken_channel(
         Action::Socket(socket, SocketStep::SetRecoverable(false)) => Some(socket),
         _ => None,
     });
-    let expected = release.has(Behaviour::RefusalEndsChannels).then_some(new);
-    assert_eq!(barred.collect::<Vec<_>>(), expected.as_slice());
+    assert_eq!(barred.collect::<Vec<_>>(), [new]);
 }
 
-fn proven_worker_takes_new_clients_until_the_first_verdict_of_a_new_one(release: Compatibility) {
-    let (mut test, proven, _) = Test::serving(release, Abilities::default());
+#[test]
+fn proven_worker_takes_new_clients_until_the_first_verdict_of_a_new_one() {
+    let (mut test, proven, _) = Test::serving(Abilities::default());
     let new = test.worker(2);
     let [first, ..] = [2, 3, 4, 5].map(|id| test.socket(id, id, SocketStart::InMiddleware));
-    let (before_verdict, after_verdict) = if release.has(Behaviour::ProvenWorkersFirst) {
-        ([3, 1], 2)
-    } else if release.has(Behaviour::FailingWorkersAvoided) {
-        // Two clients wait for the verdict.
-        ([1, 1], 2)
-    } else {
-        ([2, 2], 1)
-    };
-    assert_eq!([proven, new].map(|worker| test.send(worker).len()), before_verdict);
+    assert_eq!([proven, new].map(|worker| test.send(worker).len()), [3, 1]);
     test.reply(new, first, WorkerReply::Accept);
     (6..8).for_each(|id| _ = test.socket(id, id, SocketStart::InMiddleware));
-    assert_eq!(test.send(new).len(), after_verdict);
+    assert_eq!(test.send(new).len(), 2);
 }
 
-fn poison_message_is_dropped_unless_its_worker_links_again(release: Compatibility) {
+#[test]
+fn poison_message_is_dropped_unless_its_worker_links_again() {
     for has_survived in [false, true] {
-        let (mut test, first, socket) = Test::serving(release, Abilities::default());
+        let (mut test, first, socket) = Test::serving(Abilities::default());
         test.event(socket, "poison");
         test.send(first);
         let second = test.worker(2);
@@ -433,8 +399,9 @@ fn poison_message_is_dropped_unless_its_worker_links_again(release: Compatibilit
     }
 }
 
-fn handover_keeps_the_connection_its_events_and_the_last_acks(release: Compatibility) {
-    let (mut test, worker, socket) = Test::serving(release, Abilities::default());
+#[test]
+fn handover_keeps_the_connection_its_events_and_the_last_acks() {
+    let (mut test, worker, socket) = Test::serving(Abilities::default());
     let next = test.worker(2);
     test.event(socket, "before");
     test.command(worker, WorkerCommand::Drain);
@@ -447,8 +414,9 @@ fn handover_keeps_the_connection_its_events_and_the_last_acks(release: Compatibi
     assert_eq!(test.actions(), ["ack 0"]);
 }
 
-fn moved_worker_takes_no_connection_whose_close_it_has_got(release: Compatibility) {
-    let (mut test, worker, socket) = Test::serving(release, Abilities::default());
+#[test]
+fn moved_worker_takes_no_connection_whose_close_it_has_got() {
+    let (mut test, worker, socket) = Test::serving(Abilities::default());
     let exported =
         |test: &Test| test.router.workers.get(worker).unwrap().queue.export_connections();
     test.close(socket);
@@ -457,30 +425,12 @@ fn moved_worker_takes_no_connection_whose_close_it_has_got(release: Compatibilit
     assert_eq!(exported(&test).len(), 0);
 }
 
-test_each_compatibility!(
-    new_socket_waits_for_a_worker_and_its_verdict,
-    client_counts_as_waiting_until_its_last_ack_is_queued,
-    recovered_socket_inherits_the_events_that_no_worker_has_got,
-    superseded_socket_reaches_the_next_worker_only_with_events,
-    recovery_waits_until_the_older_worker_has_handled_the_end,
-    held_socket_skips_its_check_only_at_a_worker_of_an_older_release,
-    next_worker_gets_the_events_that_a_lost_one_has_not_handled,
-    dead_node_drops_and_counts_the_events_of_a_lost_reconnect_worker,
-    refusal_or_new_link_closes_the_clients_of_a_reconnect_worker_and_repeats_no_event,
-    socket_whose_handlers_may_not_have_run_cannot_recover_after_a_broken_channel,
-    proven_worker_takes_new_clients_until_the_first_verdict_of_a_new_one,
-    poison_message_is_dropped_unless_its_worker_links_again,
-    handover_keeps_the_connection_its_events_and_the_last_acks,
-    moved_worker_takes_no_connection_whose_close_it_has_got,
-);
-
 proptest! {
     #[test]
     fn maps_of_the_table_agree_and_end_empty(
         steps in prop::collection::vec((0..12u8, 0..4u8, 0..3u8), 0..120),
-        release in prop::sample::select(vec![Compatibility::default(), of("0.1.7"), of(NEWEST)]),
     ) {
-        let (mut test, worker, socket) = Test::serving(release, Abilities::default());
+        let (mut test, worker, socket) = Test::serving(Abilities::default());
         let mut workers = vec![worker];
         let mut sockets = vec![socket];
         for (step, first, second) in steps {

@@ -1,12 +1,10 @@
-//! The agent's paths for an older `compatibility` or feature level.
+//! With `gateway.one_process`, ends a worker's drain when its closes have stopped making progress.
 
 use std::pin::Pin;
-use std::sync::Once;
 use std::task::Context;
 
 use futures_util::FutureExt as _;
 use tokio::time::Sleep;
-use tracing::warn;
 
 use super::channels::Channels;
 use super::link::Link;
@@ -14,7 +12,6 @@ use crate::adapter::Adapter;
 use crate::apps::services::gateway::protocol::{WorkerCommand, WorkerFrame};
 use crate::state::{FeatureLevel, Target};
 
-/// Runs only with `Legacy::abandons_slow_closes` or `gateway.one_process`.
 pub(super) struct QuietTimer(pub(super) Pin<Box<Sleep>>);
 
 impl QuietTimer {
@@ -45,7 +42,7 @@ impl QuietTimer {
 /// The list comes from this node's state. So the emit must wait for earlier joins and leaves.
 pub(super) fn must_list_sockets(link: &Link, adapter: &Adapter) -> bool {
     let level = link.gateway.level();
-    if level >= FeatureLevel::EIGHTH && !link.gateway.legacy.replays_local_emits {
+    if level >= FeatureLevel::EIGHTH {
         return false;
     }
     level < FeatureLevel::SIXTH
@@ -59,26 +56,8 @@ pub(super) fn list_own_sockets(link: &mut Link, adapter: &Adapter, own: Target) 
     if members.is_empty() {
         return None;
     }
-    // The clients of a kept adapter do not recover.
-    if members.len() > 1 && !link.hello.kept_adapter && link.gateway.legacy.replays_local_emits {
-        warn_of_listed_sockets(adapter);
-    }
     let mut listed = Target::by_id(members.iter().map(|id| id.as_str().into()).collect());
     listed.exclude(own.except);
     listed.filter = own.filter;
     Some(listed)
-}
-
-fn warn_of_listed_sockets(adapter: &Adapter) {
-    static WARNING: Once = Once::new();
-    if adapter.recovery().is_some() {
-        WARNING.call_once(|| {
-            warn!(
-                target: "flotilla::apps::services::gateway::workers::worker_actions",
-                namespace = ?adapter.name(),
-                "a worker's local emit (io.local, ignore_queue) stores the id of each recipient in \
-                 the recovery window, so other clients may fail to recover; set compatibility to 0.1.7"
-            );
-        });
-    }
 }
