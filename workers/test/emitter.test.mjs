@@ -185,7 +185,6 @@ test("a batch keeps its key through 429, 503, 504 and a lost connection", async 
   );
 });
 
-
 test("after its timeout, a call says whether it may have happened", async (t) => {
   const { url } = await standIn(t, [[503, "NoQuorum"], [0]]);
   const emitter = new Emitter({ url, key, timeout: 0 });

@@ -5,7 +5,7 @@ import { WebSocketServer } from "ws";
 import { until } from "./cluster.mjs";
 
 /** What a node offers by default. With `cluster.stall_grace`, it adds `fetch_timeout`. */
-export const FEATURES = [
+const FEATURES = [
   "sessions",
   "presence",
   "namespaces",
