@@ -64,12 +64,12 @@ class ClientPort(NamedTuple):
     is_secure: bool
     path: str
     # With this proof, the node gives handlers the forwarding headers as they have arrived here.
-    secret: str | None
+    secret: str
 
     @classmethod
     def of(cls, link_url: str, welcome: dict[str, Any]) -> "ClientPort":
         path = welcome["path"].rstrip("/")
-        secret = welcome.get("proxy_secret")
+        secret = welcome["proxy_secret"]
         if address := client_url():
             return cls(*address, path, secret)
         return cls(urlsplit(link_url).hostname or "", welcome["port"], welcome["tls"], path, secret)
@@ -119,15 +119,14 @@ def as_sent(text: str, environ: Environ) -> str:
     return as_latin1(text) if environ.get("wsgi.async") and "tornado.handler" not in environ else text
 
 
-def forwarded_headers(environ: Environ, address: str, secret: str | None) -> Headers:
+def forwarded_headers(environ: Environ, address: str, secret: str) -> Headers:
     headers = {key[5:].lower().replace("_", "-"): value for key, value in environ.items() if key.startswith("HTTP_")}
     headers |= environ.get(UNDERSCORE_HEADERS, {})
     if environ.get("CONTENT_TYPE"):
         headers["content-type"] = environ["CONTENT_TYPE"]
-    if secret:
-        headers = {name: value for name, value in headers.items() if not name.startswith(ORIGINAL_PREFIX)}
-        headers |= {ORIGINAL_PREFIX + name: headers[name] for name in FORWARDING_HEADERS if name in headers}
-        headers["flotilla-proxy"] = secret
+    headers = {name: value for name, value in headers.items() if not name.startswith(ORIGINAL_PREFIX)}
+    headers |= {ORIGINAL_PREFIX + name: headers[name] for name in FORWARDING_HEADERS if name in headers}
+    headers["flotilla-proxy"] = secret
     headers.setdefault("x-forwarded-proto", environ["wsgi.url_scheme"])
     headers["x-forwarded-for"] = ", ".join(filter(None, [headers.get("x-forwarded-for"), address]))
     return [
@@ -139,7 +138,7 @@ def forwarded_headers(environ: Environ, address: str, secret: str | None) -> Hea
     ]
 
 
-def websocket_headers(environ: Environ, address: str, secret: str | None) -> Headers:
+def websocket_headers(environ: Environ, address: str, secret: str) -> Headers:
     headers = forwarded_headers(environ, address, secret)
     raw = [(name, value.encode("latin-1", "replace")) for name, value in headers if name != "host"]
     return [(name, value.decode(HEADER_ENCODING, "replace")) for name, value in raw]

@@ -7,15 +7,14 @@ from websockets.exceptions import ConnectionClosed
 
 # The reasons in the close frame of a node that may not commit what it has read.
 STALLED_NODE = re.compile("declared dead|out of service")
-STALL_NOTE = ". If that node has stalled for more than %s, the broadcasts that it got meanwhile can be lost"
+STALL_NOTE = ". If that node has stalled for more than about %g s, the broadcasts that it got meanwhile can be lost"
 
 
 class LostLink:
     def __init__(self, welcome: dict[str, Any]) -> None:
         # Fields of the next hello.
         self.hello: dict[str, object] = {"replaces": welcome["link"]} if "link" in welcome else {}
-        # Nodes up to 0.1.10 do not tell it.
-        self._dead_after_ms: int | None = welcome.get("dead_after_ms")
+        self._dead_after_ms: int = welcome["dead_after_ms"]
 
     def note_failure(self, error: BaseException) -> str:
         """Takes the error that has ended the link. Returns the end of the warning, if the node has stalled."""
@@ -25,4 +24,4 @@ class LostLink:
         self.hello["reset"] = is_reset or (is_closed and not close_frame)
         if not isinstance(error, TimeoutError) and not (close_frame and STALLED_NODE.search(close_frame.reason)):
             return ""
-        return STALL_NOTE % (f"about {self._dead_after_ms / 1000:g} s" if self._dead_after_ms else "cluster.lease")
+        return STALL_NOTE % (self._dead_after_ms / 1000)
