@@ -7,12 +7,12 @@ import { connectFrame } from "./lib/scripted-server.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 
 /** Resolves to a function that sends `emits` and `stop` together, and returns the result of `emits`. */
-async function start(t, compatibility) {
+async function start(t) {
   const cluster = new Cluster();
   const node = await scriptedNode(t);
   t.after(() => cluster.stop());
   cluster.spawn(path("test/apps/paused_emits.py"), [node]);
-  const link = await node.link({ compatibility, max_message_bytes: 1_000_000 }, connectFrame(1));
+  const link = await node.link({ max_message_bytes: 1_000_000 }, connectFrame(1));
   await link.take("accept");
   return async (count, causes) => {
     link.send(["event", 1, ["emits", count, causes], 0, 1], ["event", 1, ["stop"], 0, 2]);
@@ -21,8 +21,8 @@ async function start(t, compatibility) {
   };
 }
 
-test("with 0.1.7", async (t) => {
-  const emitsBeforeStop = await start(t, "0.1.7");
+test("the emits of an asyncio handler pause", async (t) => {
+  const emitsBeforeStop = await start(t);
   for (const causes of [["late"], ["full"], ["late", "full"], ["late", "join"]]) {
     await t.test(`no event overtakes a handler with four emits: ${causes}`, async () => {
       assert.equal(await emitsBeforeStop(4, causes), 4);
@@ -31,10 +31,4 @@ test("with 0.1.7", async (t) => {
       assert.ok((await emitsBeforeStop(10, causes)) < 10);
     });
   }
-});
-
-test("with 0.1.6, a later event stops a slow stream at its second pause, and at a full outbox", async (t) => {
-  const emitsBeforeStop = await start(t, "0.1.6");
-  assert.equal(await emitsBeforeStop(10, ["late"]), 2);
-  assert.equal(await emitsBeforeStop(10, ["full"]), 0);
 });

@@ -261,8 +261,7 @@ test("a refusal after an attempt with an unknown outcome says that the outcome i
 });
 
 test("a call that the cluster takes only without a key is not repeated if it may have happened", async (t) => {
-  for (const noKeys of [refusal(400, "NotReplicated"), refusal(503, "Upgrading")]) {
-    const [output, requests] = await emitAgainst(t, [noKeys, refusal(503, "Draining"), hangUp]);
-    assert.deepEqual([output, ...requests.map(({ key }) => Boolean(key))], ["Unreachable unknown", true, false, false]);
-  }
+  const noKeys = refusal(400, "NotReplicated");
+  const [output, requests] = await emitAgainst(t, [noKeys, refusal(503, "Draining"), hangUp]);
+  assert.deepEqual([output, ...requests.map(({ key }) => Boolean(key))], ["Unreachable unknown", true, false, false]);
 });

@@ -20,14 +20,14 @@ describe("after SIGTERM", { concurrency: 2 }, () => {
     [SCRIPT, "threading"],
     [SCRIPT, "gevent"],
     [SCRIPT, "worker"],
-    [UVICORN, "asgi", { compatibility: "0.1.5" }],
+    [UVICORN, "asgi", { placement: "query" }],
     [SCRIPT, "threading", { placement: "query" }],
   ]) {
     const outcome = obstacle ? `warns once with ${JSON.stringify(obstacle)}` : "is heard, and spares its clients";
     test(`${command} (${KIND}) ${outcome}`, async (t) => {
       const node = await scriptedNode(t);
       const app = launch(t, command, { KIND, FLOTILLA_URL: node.workersUrl });
-      const link = await node.link({ features: ["confirmed_rooms"], ...obstacle }, connectFrame(1));
+      const link = await node.link(obstacle, connectFrame(1));
       link.ws.on("message", (message) => {
         for (const [kind, , , , , ask] of JSON.parse(message).slice(1))
           if (kind.startsWith("sockets_") && ask) link.send(["answered", ask, true]);
@@ -41,6 +41,7 @@ describe("after SIGTERM", { concurrency: 2 }, () => {
       const calls = link.frames.filter((frame) => CALLS.includes(frame[0]) && !isToken(frame)).map(([kind]) => kind);
       assert.deepEqual(calls, obstacle ? [] : ["sockets_leave", "sockets_disconnect", "emit"], app.output);
       assert.equal(app.output.split("is lost, because this worker has stopped").length - 1, obstacle ? 1 : 0);
+      assert.equal(app.output.split("ends only the sockets").length - 1, KIND === "worker" ? 1 : 0);
       assert.match(app.output, /1 background tasks still emit/);
       assert.doesNotMatch(app.output, /Traceback|may not have taken effect/);
     });

@@ -1,4 +1,4 @@
-// A Python server starts again for each test of a suite, and `compatibility` restores the workers and standbys of 0.1.3.
+// A Python server starts again for each test of a suite, runs beside tracers, and passes requests on.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -46,17 +46,16 @@ except ImportError:
     sys.modules["sitecustomize"] = own`,
 };
 
-/** Starts a standby whose active worker responds with `response`. Without one, the active worker is out of reach. */
-async function startStandby(t, kind, compatibility, response) {
+/** Starts a standby whose active worker responds with `response`. */
+async function startStandby(t, kind, response) {
   const active = net.createServer((socket) => socket.once("data", () => socket.end(response)).on("error", () => {}));
   t.after(() => active.close());
   await once(active.listen(0, "127.0.0.1"), "listening");
   const [cluster, node] = [new Cluster(), await scriptedNode(t)];
   t.after(() => cluster.stop());
   const worker = await startKeyed(cluster, kind, [node]);
-  const link = await node.link({ placement: "single", compatibility }, ["lease", 600_000, false, null]);
-  // A standby cannot reach the loopback address of another machine.
-  const address = { url: `http://127.0.0.1:${active.address().port}`, machine: response ? hostname() : "elsewhere" };
+  const link = await node.link({ placement: "single" }, ["lease", 600_000, false, null]);
+  const address = { url: `http://127.0.0.1:${active.address().port}`, machine: hostname() };
   link.ws.on("message", (message) => {
     for (const [kind, , , ask] of [JSON.parse(message)].flat().slice(1))
       if (kind === "server_emit") link.send(["answer", ask, [address], 0], ["answered", ask, true]);
@@ -107,23 +106,14 @@ describe("a Python process", { concurrency: 4 }, () => {
   }
 
   for (const [name, code] of Object.entries(WITHOUT_PATH)) {
-    for (const [FLOTILLA_COMPATIBILITY, message] of [
-      ["", /accepts no connections for Socket.IO/],
-      ["0.1.3", /becomes a worker/],
-    ]) {
-      test(`${name} without Socket.IO's path, with "${FLOTILLA_COMPATIBILITY}": ${message.source}`, async (t) => {
-        const env = { FLOTILLA_URL: (await scriptedNode(t)).workersUrl, FLOTILLA_COMPATIBILITY };
-        await launch(t, ["python", "-c", `import flotilla_socketio as socketio${code}`], env).says(message);
-      });
-    }
+    test(`${name} without Socket.IO's path takes no clients`, async (t) => {
+      const env = { FLOTILLA_URL: (await scriptedNode(t)).workersUrl };
+      const app = launch(t, ["python", "-c", `import flotilla_socketio as socketio${code}`], env);
+      await app.says(/accepts no connections for Socket.IO/);
+    });
   }
 
   for (const kind of ["fastapi", "threads"]) {
-    test(`${kind}: with 0.1.3, a standby responds with 503 if it cannot reach the active worker`, async (t) => {
-      const post = await startStandby(t, kind, "0.1.3");
-      assert.equal((await post()).status, 503);
-    });
-
     test(`${kind}: a worker says why it cannot pass clients on to its node`, async (t) => {
       const [cluster, node] = [new Cluster(), await scriptedNode(t)];
       t.after(() => cluster.stop());
@@ -141,7 +131,7 @@ describe("a Python process", { concurrency: 4 }, () => {
 
     test(`${kind}: a standby passes on a response with a repeated Transfer-Encoding`, async (t) => {
       const head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\ntransfer-encoding: chunked\r\n\r\n";
-      const post = await startStandby(t, kind, null, `HTTP/1.1 100 Continue\r\n\r\n${head}4\r\nahoy\r\n0\r\n\r\n`);
+      const post = await startStandby(t, kind, `HTTP/1.1 100 Continue\r\n\r\n${head}4\r\nahoy\r\n0\r\n\r\n`);
       const response = await post();
       assert.deepEqual([response.status, await response.text()], [200, "ahoy"]);
     });

@@ -9,7 +9,7 @@ import { describe, test } from "node:test";
 import { Cluster, path, until, within } from "./lib/cluster.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 
-const CURRENT = { features: ["reports"], max_message_bytes: 2 ** 24 };
+const WELCOME = { max_message_bytes: 2 ** 24 };
 const EPOCH = 7;
 const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", secure: false, protocol: 4, epoch: EPOCH };
 const [, VERSION] = /^version = "(.*)"$/m.exec(readFileSync(path("python/pyproject.toml"), "utf8"));
@@ -47,7 +47,7 @@ async function start(t, env) {
       () => worker.output.split("\n"),
     );
   async function link(welcome, ...connects) {
-    const link = await node.link({ ...CURRENT, ...welcome }, ...connects);
+    const link = await node.link({ ...WELCOME, ...welcome }, ...connects);
     for (const frame of connects) if (frame[0] === "connect") await link.take("accept");
     return link;
   }
@@ -64,24 +64,19 @@ function askToMove(link) {
 
 describe("a Python worker", { concurrency: 4 }, () => {
   for (const MODE of ["worker", "asgi", "threading", "gevent"]) {
-    test(`${MODE}: the backlog of a lost node's own client runs, or 0.1.6 reports it`, async (t) => {
+    test(`${MODE}: reports the events of a lost node's own client that have not run`, async (t) => {
       const { worker, says, link: nextLink } = await start(t, { MODE });
-      for (const [s, compatibility] of [
-        [1, "0.1.5"],
-        [2, "0.1.6"],
-      ]) {
-        const link = await nextLink({ compatibility }, connect(s, { remote: false }));
-        link.send(...Array(1000).fill(event(s, 0, "note", `ran-${s}`)));
-        link.ws.close();
-        await says(new RegExp(`disconnect s${s}`));
-        const left = () => (s === 2 ? Number(/before (\d+) events/.exec(worker.output)?.[1] ?? 0) : 0);
-        await until("all events", () => worker.output.split(`ran-${s}`).length - 1 + left() === 1000);
-      }
+      const link = await nextLink({}, connect(1, { remote: false }));
+      link.send(...Array(1000).fill(event(1, 0, "note", "ran-1")));
+      link.ws.close();
+      await says(/disconnect s1/);
+      const left = () => Number(/before (\d+) events/.exec(worker.output)?.[1] ?? 0);
+      await until("all events", () => worker.output.split("ran-1").length - 1 + left() === 1000);
     });
 
     test(MODE, { concurrency: 1 }, async (t) => {
       const { worker, dials, says, link: nextLink } = await start(t, { MODE, FLOTILLA_WORKER_DRAIN_TIMEOUT: "100" });
-      const placement = { placement: "query", compatibility: "0.1.2" };
+      const placement = { placement: "query" };
       let link = await nextLink({ ...placement, link: "first" }, connect(1), connect(2, { remote: false }));
 
       await t.test("names its package, and offers to move", () => {
@@ -169,8 +164,9 @@ describe("a Python worker", { concurrency: 4 }, () => {
         link = await nextLink({ link: "third", silence_ms: 200 });
         assert.equal(link.hello.replaces, "second");
         await says(/^disconnect s1 transport close$/m);
-        const runs = worker.output.match(/^(dis)?connect .*/gm);
-        assert.deepEqual(runs.sort(), ["connect s1", "connect s2", "disconnect s1 transport close"]);
+        await says(/^disconnect s2 handover$/m);
+        const runs = worker.output.match(/^(dis)?connect .*/gm).sort();
+        assert.deepEqual(runs, ["connect s1", "connect s2", "disconnect s1 transport close", "disconnect s2 handover"]);
       });
 
       await t.test("leaves a silent node when another responds, and says when it was blocked itself", async (t) => {
@@ -184,17 +180,17 @@ describe("a Python worker", { concurrency: 4 }, () => {
         ws.terminate();
       });
 
-      await t.test("warns of a cut handler, and closes its connection only with cut_handler_closes", async () => {
-        for (const compatibility of [null, "0.1.5"]) {
-          link = await nextLink({ compatibility }, connect(5), connect(6));
+      await t.test("warns of a cut handler, and closes its connection", async () => {
+        for (const hasSignal of [false, true]) {
+          link = await nextLink({}, connect(5), connect(6));
           link.send(event(5, 1, "ask"));
           await link.take("send");
           const closed = once(link.ws, "close");
-          if (compatibility) worker.child.kill("SIGTERM");
+          if (hasSignal) worker.child.kill("SIGTERM");
           else link.send(["stopping"]);
           await within("the end of the link", closed);
           assert.deepEqual(framesOf(link, "dropped"), [["dropped", 5, "cut", "ask", null]]);
-          assert.deepEqual(framesOf(link, "close"), compatibility ? [["close", 5, true]] : []);
+          assert.deepEqual(framesOf(link, "close"), [["close", 5, true]]);
         }
         await within("the end of the worker", worker.ended);
         const warnings = worker.output.match(/running handlers.*FLOTILLA_WORKER_DRAIN_TIMEOUT, which is 100 ms/g);

@@ -7,7 +7,6 @@ import { connectFrame } from "./lib/scripted-server.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 
 const RECOVERY = { pid: "m0VCZLIMCaTJ2Eknq_N3".repeat(2), offset: "9f3a61c07be2-1a-0" };
-const WELCOME = { features: ["sessions"] };
 let lastNumber = 0;
 
 async function start(t, [app, ...args], variables) {
@@ -19,13 +18,12 @@ async function start(t, [app, ...args], variables) {
 }
 
 /** Resolves to the worker's frames for a new socket, when one of them has a kind of `last`. */
-async function enter(link, { headers = {}, session = {}, tag, holdsEmits, ...options }, last = ["accept", "refuse"]) {
+async function enter(link, { headers = {}, session = {}, tag, ...options }, last = ["accept", "refuse"]) {
   const s = ++lastNumber;
   const frame = connectFrame(s, { stage: 0, ...options });
   frame[7].headers = headers;
   frame[10] = session;
   if (tag) frame[11] = { session: tag };
-  if (holdsEmits) frame[11].holds_emits = true;
   link.send(frame);
   const own = () => link.frames.filter(([kind, number]) => kind !== "done" && number === s);
   await until("a verdict", () => own().some(([kind]) => last.includes(kind)), own);
@@ -33,19 +31,15 @@ async function enter(link, { headers = {}, session = {}, tag, holdsEmits, ...opt
 }
 
 async function checksRecoveries(t, link) {
-  // A node of 0.1.6 would let the greeting pass the missed packets, so the worker keeps it until the verdict.
-  for (const [does, holdsEmits, expected] of [
-    ["admit", true, "send 32, admit, accept"],
-    ["wait", true, "send 32"],
-    ["admit", false, "admit, send 0, accept"],
-    ["dawdle", false, "admit, send 0, accept"],
-    ["refuse", false, "send 32, refuse"],
-    ["disconnect", false, "send 32, refuse"],
-    ["fail", false, "send 32, close, accept"],
+  for (const [does, expected] of [
+    ["admit", "send 32, admit, accept"],
+    ["wait", "send 32"],
+    ["refuse", "send 32, refuse"],
+    ["disconnect", "send 32, refuse"],
+    ["fail", "send 32, dropped, close, accept"],
   ]) {
-    const node = holdsEmits ? "current" : "released";
-    await t.test(`a check of a recovery that does "${does}" sends ${expected} to a ${node} node`, async () => {
-      const options = { stage: 2, check: "optional", holdsEmits, auth: { ...RECOVERY, does } };
+    await t.test(`a check of a recovery that does "${does}" sends ${expected}`, async () => {
+      const options = { stage: 2, check: "optional", auth: { ...RECOVERY, does } };
       const { own } = await enter(link, options, does === "wait" ? ["send"] : undefined);
       const kinds = own().flatMap(
         ([kind, , , , flags]) => ({ send: `send ${flags}`, data: [], join: [] })[kind] ?? kind,
@@ -59,31 +53,30 @@ async function savesDataFirst(t, link) {
   await t.test("the data of a check precedes its admit", async () => {
     const { own } = await enter(link, { stage: 2, check: "required", auth: { ...RECOVERY, does: "note" } });
     const kinds = own().map(([kind]) => kind);
-    assert.deepEqual(kinds.slice(0, 2), ["data", "admit"]);
+    assert.deepEqual(kinds.slice(0, 3), ["send", "data", "admit"]);
   });
 }
 
-async function showsRecovered(t, link, isShown) {
-  await t.test(`a required check sees recovered as ${isShown}, and other handlers as true`, async () => {
+async function showsRecovered(t, link) {
+  await t.test("a check and the later handlers see recovered as true", async () => {
     for (const check of ["required", "optional"]) {
       const { s } = await enter(link, { stage: 2, check, data: { clicks: 3 }, auth: { ...RECOVERY, does: "note" } });
       link.send(["event", s, ["recovered"], 0, 1]);
-      // The handler replaces `data`. If it has taken the socket for a new one, the restored keys stay.
-      const data = isShown || check === "optional" ? { was_recovered: true } : { was_recovered: false, clicks: 3 };
-      assert.deepEqual((await link.take("ack"))[2], [data, true]);
+      // The handler replaces `data`.
+      assert.deepEqual((await link.take("ack"))[2], [{ was_recovered: true }, true]);
     }
   });
 }
 
-async function hidesAuthKeys(t, link, isHidden) {
-  await t.test(`connect ${isHidden ? "does not see" : "sees"} the keys that Flotilla adds to auth`, async () => {
+async function hidesAuthKeys(t, link) {
+  await t.test("connect does not see the keys that Flotilla adds to auth", async () => {
     const own = { pid: "a1".repeat(20), offset: "20", flotilla: "yes" };
     const added = { ...RECOVERY, flotilla: 1, user: "ann" };
     for (const auth of [own, added]) {
       const socket = await enter(link, { auth });
       link.send(["connected", socket.s]);
       const greeting = await until("a greeting", () => socket.own().find(([kind]) => kind === "send"));
-      assert.deepEqual(greeting[2][1], isHidden && auth === added ? { user: "ann" } : auth);
+      assert.deepEqual(greeting[2][1], auth === added ? { user: "ann" } : auth);
     }
   });
 }
@@ -93,35 +86,33 @@ async function keepsTokensApart(t, link, isFlask) {
     link.send(["event", s, ["session", values], 0, 1]);
     return (await link.take("ack"))[2][0];
   };
-  for (const hasTags of [true, false]) {
-    await t.test(`each token has its own session, at a ${hasTags ? "current" : "released"} node`, async () => {
-      const common = { c: ++lastNumber, stage: 1, auth: { token: "token" } };
-      const open = (namespace, tag, session) => enter(link, { ...common, namespace, session, tag: hasTags && tag });
-      const red = await open("/red", "a", { role: "admin", budget: 7 });
-      const blue = await open("/blue", "b", { role: "viewer" });
-      const green = await open("/green", "b", { role: "viewer" });
-      const theme = isFlask && { theme: "dark" };
-      await update(red, { theme: "dark" });
-      link.send(["session", red.s, { role: "owner", budget: 7 }]);
-      assert.deepEqual(await update(blue), { role: "viewer", ...theme });
-      await update(blue, { role: "guest" });
-      assert.deepEqual(await update(green), { role: "guest", ...theme });
-      assert.deepEqual(await update(red), { role: "owner", budget: 7, theme: "dark" });
-    });
-  }
+  await t.test("each token has its own session", async () => {
+    const common = { c: ++lastNumber, stage: 1, auth: { token: "token" } };
+    const open = (namespace, tag, session) => enter(link, { ...common, namespace, session, tag });
+    const red = await open("/red", "a", { role: "admin", budget: 7 });
+    const blue = await open("/blue", "b", { role: "viewer" });
+    const green = await open("/green", "b", { role: "viewer" });
+    const theme = isFlask && { theme: "dark" };
+    await update(red, { theme: "dark" });
+    link.send(["session", red.s, { role: "owner", budget: 7 }]);
+    assert.deepEqual(await update(blue), { role: "viewer", ...theme });
+    await update(blue, { role: "guest" });
+    assert.deepEqual(await update(green), { role: "guest", ...theme });
+    assert.deepEqual(await update(red), { role: "owner", budget: 7, theme: "dark" });
+  });
 }
 
 for (const MODE of ["worker", "threading", "flask"]) {
   test(MODE, async (t) => {
     const { node, says } = await start(t, ["logins.py"], { MODE, FLOTILLA_SESSION_KEYS: "role" });
-    let link = await node.link(WELCOME);
+    const link = await node.link();
     assert.deepEqual([link.hello.admits, Boolean(link.hello.separate_sessions)], [true, MODE === "threading"]);
     if (MODE !== "worker") await keepsTokensApart(t, link, MODE === "flask");
     if (MODE === "flask") return;
     await checksRecoveries(t, link);
     if (MODE === "worker") await savesDataFirst(t, link);
-    if (MODE === "worker") await showsRecovered(t, link, true);
-    await hidesAuthKeys(t, link, true);
+    if (MODE === "worker") await showsRecovered(t, link);
+    await hidesAuthKeys(t, link);
 
     await t.test("warns of an unnamed worker with other handlers", async () => {
       link.send(["workers", 2]);
@@ -130,10 +121,7 @@ for (const MODE of ["worker", "threading", "flask"]) {
       await says(/'shop' has other handlers.*FLOTILLA_APPLICATION/);
     });
 
-    link.ws.terminate();
-    link = await node.link({ ...WELCOME, compatibility: null });
-    await hidesAuthKeys(t, link, false);
-    if (MODE === "worker") return showsRecovered(t, link, false);
+    if (MODE === "worker") return;
 
     await t.test("connect(sid, environ) admits a recovery and the client package", async () => {
       for (const auth of [RECOVERY, { flotilla: 1 }, { flotilla: 1, token: "token" }])
@@ -158,7 +146,7 @@ test("the outer login and the origin decide before always_connect, however Socke
   const ways = ["aiohttp prefixes", "aiohttp domain", "nested mounts", "opaque middleware", "unknown path"];
   const { node, worker, says } = await start(t, ["mounts.py", ...ways]);
   for (const way of ways) {
-    const link = await node.link({ path: "/live/socket.io/", compatibility: "0.1.6" });
+    const link = await node.link({ path: "/live/socket.io/" });
     await t.test(way, async () => {
       assert.doesNotMatch(worker.output, /middleware does not run/);
       for (const [login, expected] of [
@@ -178,11 +166,4 @@ test("the outer login and the origin decide before always_connect, however Socke
   }
   await says(/refused a handshake at \/live\/socket.io\/ with status 401.*engine.path/);
   await says(/middleware does not run.*engine.path/);
-});
-
-test("with 0.1.5, middleware refuses nobody at a path that the worker could only guess", async (t) => {
-  const { node, says } = await start(t, ["mounts.py", "opaque middleware"]);
-  const link = await node.link({ path: "/live/socket.io/", compatibility: "0.1.5" });
-  assert.equal((await enter(link, { headers: { host: "node.example" } })).verdict, "accept");
-  await says(/middleware does not run.*0\.1\.6/);
 });

@@ -249,7 +249,7 @@ for (const MODE of ["asgi", "flask"]) {
     const node = await scriptedNode(t);
     const worker = cluster.spawn(path("test/python/members.py"), [node], { MODE });
     const failure = worker.ended.then(() => assert.fail(worker.output));
-    const link = await Promise.race([node.link({ compatibility: "0.1.6" }, connectFrame(1)), failure]);
+    const link = await Promise.race([node.link({}, connectFrame(1)), failure]);
     await link.take("accept");
     for (const [name, { frame, result = null, warns = false }] of Object.entries(MEMBERS)) {
       link.send(["event", 1, ["use", name], 0, 1]);
@@ -262,10 +262,5 @@ for (const MODE of ["asgi", "flask"]) {
       const [sent] = link.frames.splice(0).find(([kind]) => !["ack", "data", "done"].includes(kind)) ?? [];
       assert.deepEqual([sent, ...seen], [frame, result, warns], name);
     }
-    link.ws.terminate();
-    const older = await node.link({ compatibility: "0.1.5" }, connectFrame(1));
-    await older.take("accept");
-    older.send(["event", 1, ["use", "disconnect with ignore_queue"], 0, 0]);
-    await older.take("sockets_disconnect");
   });
 }

@@ -12,7 +12,7 @@ async function endsBeforeNextLink(t, env) {
   const node = await scriptedNode(t);
   t.after(() => cluster.stop());
   cluster.spawn(path("test/apps/queued_ends.py"), [node], env);
-  const first = await node.link({ compatibility: "0.1.7", link: "first" });
+  const first = await node.link({ link: "first" });
   for (const [index, namespace] of ["/", "/other"].entries()) {
     first.send(connectFrame(index + 1, { c: 1, namespace, remote: false }));
     await first.take("accept");

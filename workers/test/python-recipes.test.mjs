@@ -95,7 +95,7 @@ time.sleep(600)`;
 
 for (const mode of ["threading", "gevent"]) {
   test(`with ${mode}, the events of a burst start in order, each with empty thread-local state`, async (t) => {
-    const cluster = await startCluster(t, 1, { compatibility: "0.1.7" });
+    const cluster = await startCluster(t, 1);
     await launch(t, ["python", "-c", THREAD_LOCAL, mode], {}, cluster).says(/becomes a worker/);
     const client = await connect(t, cluster.nodes[0].url);
     const numbers = [...Array(300).keys()];

@@ -12,6 +12,7 @@ import { PUSH_KEY, runJob, startPushCluster } from "./python/push.mjs";
 const APP = path("test/apps/rooms.py");
 const run = (client, ...steps) => ask(client, "run", ...steps);
 const say = (text, options) => ["emit", ["said", text], options];
+const CONFIRM = ["confirm_rooms", []];
 
 /** Starts two workers. Resolves to a host, and to a guest of the other worker who is in the room of the host's sid. */
 async function hostAndGuest(t, cluster, env) {
@@ -27,7 +28,7 @@ async function hostAndGuest(t, cluster, env) {
     client.heard = [];
     clients.push(client.on("said", (text) => client.heard.push(text)));
   }
-  await run(clients[1], ["enter_room", [clients[1].id, clients[0].id]]);
+  await run(clients[1], ["enter_room", [clients[1].id, clients[0].id]], CONFIRM);
   return clients;
 }
 
@@ -38,21 +39,20 @@ async function heard(clients) {
 }
 
 describe("recipients", { concurrency: 2 }, () => {
-  for (const [MODE, FLOTILLA_COMPATIBILITY] of [
-    ["asgi", ""],
-    ["threading", "0.1.5"],
-  ]) {
-    test(`guests in the room of a sid, with ${MODE} and "${FLOTILLA_COMPATIBILITY}"`, { concurrency: 1 }, async (t) => {
-      const cluster = await startPushCluster(t, 1, { compatibility: undefined });
-      const clients = await hostAndGuest(t, cluster, { MODE, FLOTILLA_COMPATIBILITY });
+  for (const MODE of ["asgi", "threading"]) {
+    test(`guests in the room of a sid, with ${MODE}`, { concurrency: 1 }, async (t) => {
+      const cluster = await startPushCluster(t, 1);
+      const clients = await hostAndGuest(t, cluster, { MODE });
       const [host, guest] = clients;
-      const isRoom = FLOTILLA_COMPATIBILITY === "0.1.5";
 
-      await t.test("an emit to an own sid reaches them only with sid_is_a_room", async () => {
+      await t.test("an emit to an own sid reaches them", async () => {
         const to = host.id;
         await run(host, say("plain", { to }), say("ack", { to, callback: true }), say("skip", { to, skip_sid: to }));
         await run(host, say("local", { ignore_queue: true }));
-        assert.deepEqual(await heard(clients), [["plain", "ack", "local"], isRoom ? ["plain", "ack", "skip"] : []]);
+        assert.deepEqual(await heard(clients), [
+          ["plain", "ack", "local"],
+          ["plain", "ack", "skip"],
+        ]);
       });
 
       await t.test("a room whose name is false is not everybody", async () => {
@@ -78,39 +78,36 @@ describe("recipients", { concurrency: 2 }, () => {
         assert.deepEqual(await heard(clients), [[], ["game", "all"]]);
       });
 
-      await t.test(
-        "they do not follow their host into a room, and with removal_spares_guests not out of the server",
-        async () => {
-          await run(host, ["enter_room", [host.id, host.id]]);
-          await run(guest, ["enter_room", [host.id, "a"]], say("a", { to: "a" }));
-          const code = `from flotilla_worker import Emitter
+      await t.test("they do not follow their host into a room, or out of the server", async () => {
+        await run(host, ["enter_room", [host.id, host.id]]);
+        await run(guest, ["enter_room", [host.id, "a"]], say("a", { to: "a" }));
+        const code = `from flotilla_worker import Emitter
 emitter = Emitter()
 emitter.enter_room("${host.id}", "/", "b")
 emitter.emit("said", "b", to="b")
 emitter.enter_room("${host.id}", "/", "${host.id}")
 emitter.emit("said", "guests", to="${host.id}", skip_sid="${host.id}")
 emitter.enter_room("a", "/", "${host.id}")`;
-          const env = { FLOTILLA_PUSH_URL: cluster.nodes[0].pushUrl, FLOTILLA_PUSH_KEY: PUSH_KEY };
-          assert.deepEqual(await runJob(t, code, env), [0, ""]);
-          assert.deepEqual(await heard(clients), [["a", "b"], ["guests"]]);
-          // The last call has made the host its own guest, until its worker has undone that.
-          await until("a host that others can select", async () => {
-            await run(guest, ["enter_room", [host.id, "c"]]);
-            return (await run(host, ["rooms", [host.id]]))[0].includes("c");
-          });
-          const ends = (isRoom ? [host] : clients).map((client) => next(client, "disconnect"));
-          guest.emit("run", ["disconnect", [host.id]]);
-          await Promise.all(ends);
-          if (isRoom) assert.deepEqual(await heard([guest]), [[]]);
-        },
-      );
+        const env = { FLOTILLA_PUSH_URL: cluster.nodes[0].pushUrl, FLOTILLA_PUSH_KEY: PUSH_KEY };
+        assert.deepEqual(await runJob(t, code, env), [0, ""]);
+        assert.deepEqual(await heard(clients), [["a", "b"], ["guests"]]);
+        // The last call has made the host its own guest, until its worker has undone that.
+        await until("a host that others can select", async () => {
+          await run(guest, ["enter_room", [host.id, "c"]]);
+          return (await run(host, ["rooms", [host.id]]))[0].includes("c");
+        });
+        const end = next(host, "disconnect");
+        guest.emit("run", ["disconnect", [host.id]]);
+        await end;
+        assert.deepEqual(await heard([guest]), [[]]);
+      });
     });
   }
 
-  test("with connect_keeps_order, the calls of a connect handler keep their order", async (t) => {
+  test("the calls of a connect handler keep their order", async (t) => {
     const cluster = await startCluster(t, 1);
-    const clients = await hostAndGuest(t, cluster, { MODE: "asgi", FLOTILLA_COMPATIBILITY: "0.1.5" });
-    for (const client of clients) await run(client, ["enter_room", [client.id, "a"]]);
+    const clients = await hostAndGuest(t, cluster, { MODE: "asgi" });
+    for (const client of clients) await run(client, ["enter_room", [client.id, "a"]], CONFIRM);
     const steps = [
       ["enter_room", ["$sid", "a"]],
       say("before", { to: "a" }),
@@ -144,21 +141,17 @@ emitter.enter_room("a", "/", "${host.id}")`;
       remote: false,
       protocol: 4,
     };
-    for (const [compatibility, change, before, after] of [
-      [null, ["enter_room", ["far", "lobby"]], [], ["emit"]],
-      ["0.1.5", ["leave_room", ["s1", "waiting"]], [], ["emit"]],
-      ["0.1.5", ["leave_room", ["s1", "lobby"]], [], ["emit", "send"]],
-      ["0.1.5", ["enter_room", ["far", "other"]], [], ["emit"]],
-      ["0.1.5", ["enter_room", ["far", "lobby"]], ["emit"], ["send"]],
+    for (const [change, before, after] of [
+      [["leave_room", ["s1", "waiting"]], [], ["emit"]],
+      [["leave_room", ["s1", "lobby"]], [], ["emit", "send"]],
+      [["enter_room", ["far", "other"]], [], ["emit"]],
+      [["enter_room", ["far", "lobby"]], ["emit"], ["send"]],
     ]) {
       const steps = [["enter_room", ["s1", "lobby"]], say("joined", { to: "lobby" }), change];
-      const link = await node.link({ compatibility }, ["connect", 1, 1, "s1", "/", 0, { steps }, connection, [], {}]);
+      const link = await node.link({}, ["connect", 1, 1, "s1", "/", 0, { steps }, connection, [], {}]);
       const packetsBefore = async (last) => {
-        const kinds = await until(last, () => {
-          const fetch = link.frames.find(([kind]) => kind === "fetch");
-          if (fetch) link.send(["sockets", fetch[4], [], true]);
-          return link.frames.some(([kind]) => kind === last) && link.frames.splice(0).map(([kind]) => kind);
-        });
+        await until(last, () => link.frames.some(([kind]) => kind === last));
+        const kinds = link.frames.splice(0).map(([kind]) => kind);
         return kinds.filter((kind) => kind === "emit" || kind === "send");
       };
       assert.deepEqual(await packetsBefore("accept"), before, String(change));
@@ -171,7 +164,7 @@ emitter.enter_room("a", "/", "${host.id}")`;
   for (const MODE of ["asgi", "threading"]) {
     test(`a kept manager, with ${MODE}`, { concurrency: 1 }, async (t) => {
       const [cluster, redis] = await Promise.all([startCluster(t, 1), startRedis(t)]);
-      const env = { MODE, REDIS: redis.url, FLOTILLA_ADAPTER: "keep", FLOTILLA_COMPATIBILITY: "0.1.5" };
+      const env = { MODE, REDIS: redis.url, FLOTILLA_ADAPTER: "keep" };
       const clients = await hostAndGuest(t, cluster, env);
       const [host, guest] = clients;
       const [publisher, subscriber] = [0, 1].map(() => new Redis(redis.url).on("error", () => {}));
@@ -190,11 +183,11 @@ emitter.enter_room("a", "/", "${host.id}")`;
         assert.deepEqual(await heardFromOld(), [["user:1", "direct", host.id], [host.id]]);
       });
 
-      await t.test("an old emitter's emit does not overtake an awaited join or leave", async () => {
+      await t.test("an old emitter's emit does not overtake a confirmed join or leave", async () => {
         const rooms = Array.from({ length: 20 }, (_, index) => `chat:${index}`);
         for (const call of ["enter_room", "leave_room"]) {
           for (const room of rooms) {
-            await run(guest, [call, [host.id, room]]);
+            await run(guest, [call, [host.id, room]], CONFIRM);
             await oldEmit("said", room, room);
           }
         }
@@ -224,7 +217,7 @@ emitter.enter_room("a", "/", "${host.id}")`;
     });
   }
 
-  test("an old server's broadcast is one frame with its rooms, or a send for each socket at a released node", async (t) => {
+  test("an old server's broadcast is one frame with its rooms", async (t) => {
     const [cluster, node, redis] = [new Cluster(), await scriptedNode(t), await startRedis(t)];
     t.after(() => cluster.stop());
     const worker = cluster.spawn(APP, [node], { MODE: "asgi", REDIS: redis.url, FLOTILLA_ADAPTER: "keep" });
@@ -232,36 +225,30 @@ emitter.enter_room("a", "/", "${host.id}")`;
     t.after(() => publisher.disconnect());
     const message = { method: "emit", event: "said", data: [1], namespace: "/", room: "hall", skip_sid: "s3" };
 
-    for (const features of [["own_sockets", "except_sockets"], []]) {
-      const link = await node.link({ features });
-      assert.equal((await until("the hello", () => link.hello)).kept_adapter, true);
-      for (const s of [1, 2, 3, 4]) {
-        const connection = {
-          id: `c${s}`,
-          url: "/",
-          headers: {},
-          address: "127.0.0.1",
-          secure: false,
-          remote: false,
-          protocol: 4,
-        };
-        link.send(["connect", s, s, `s${s}`, "/", 0, {}, connection, ["hall"], {}]);
-        await link.take("accept");
-      }
-      link.send(["connected", 1], ["connected", 2], ["connected", 3], ["event", 1, ["run"], 0, 1]);
-      await link.take("ack");
-      await until("a listener", () => publisher.publish("socketio", JSON.stringify(message)));
-      const packets = () => link.frames.filter(([kind]) => kind === "emit" || kind === "send");
-      await until("the packets", () => packets().length > 0);
-      link.send(["connected", 4]);
-      await until("the packet of the new socket", () => packets().some(([, s]) => s === 4));
-      const targets = packets().map((frame) =>
-        frame[0] === "send" ? frame[1] : [frame[2], frame[3].sort(), frame[6]],
-      );
-      if (features.length > 0) assert.deepEqual(targets, [[["hall"], ["s3", "s4"], 4 + 8], 4]);
-      else assert.deepEqual(targets.sort(), [1, 2, 4]);
-      link.ws.terminate();
+    const link = await node.link();
+    assert.equal((await until("the hello", () => link.hello)).kept_adapter, true);
+    for (const s of [1, 2, 3, 4]) {
+      const connection = {
+        id: `c${s}`,
+        url: "/",
+        headers: {},
+        address: "127.0.0.1",
+        secure: false,
+        remote: false,
+        protocol: 4,
+      };
+      link.send(["connect", s, s, `s${s}`, "/", 0, {}, connection, ["hall"], {}]);
+      await link.take("accept");
     }
+    link.send(["connected", 1], ["connected", 2], ["connected", 3], ["event", 1, ["run"], 0, 1]);
+    await link.take("ack");
+    await until("a listener", () => publisher.publish("socketio", JSON.stringify(message)));
+    const packets = () => link.frames.filter(([kind]) => kind === "emit" || kind === "send");
+    await until("the packets", () => packets().length > 0);
+    link.send(["connected", 4]);
+    await until("the packet of the new socket", () => packets().some(([, s]) => s === 4));
+    const targets = packets().map((frame) => (frame[0] === "send" ? frame[1] : [frame[2], frame[3].sort(), frame[6]]));
+    assert.deepEqual(targets, [[["hall"], ["s3", "s4"], 4 + 8], 4]);
     await worker.until("a warning", () => /still sends.*: emit with event 'said', room 'hall'/.test(worker.output));
   });
 });

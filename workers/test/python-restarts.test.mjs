@@ -20,8 +20,8 @@ async function restart(t, cluster, webServer) {
     t.after(() => worker.stop("SIGKILL"));
     return worker;
   };
-  // The second worker is killed. From 0.1.5 on, a join counts as a wait, so the rest of a handler could be lost.
-  const workers = await Promise.all([start(first), start(second, { FLOTILLA_COMPATIBILITY: "0.1.4" })]);
+  // The second worker is killed. A join counts as a wait, so the rest of a handler could be lost.
+  const workers = await Promise.all([start(first), start(second, { WITHOUT_JOINS: "1" })]);
   const load = await startLoad(t, cluster.nodes);
   const [member, neighbour] = load.senders.map(({ client }) => client);
 

@@ -1,12 +1,10 @@
 // Sessions and their filters in both Python packages.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 import { ask, connect, next } from "./lib/clients.mjs";
-import { Cluster, path, until } from "./lib/cluster.mjs";
+import { Cluster, until } from "./lib/cluster.mjs";
 import { launch } from "./lib/launch.mjs";
-import { releasedProgram } from "./lib/releases.mjs";
 import { PUSH_KEY, startPushCluster } from "./python/push.mjs";
 import { OWN_PATH, call, record, startServer } from "./python/servers.mjs";
 
@@ -123,33 +121,6 @@ test("a refused call raises an error with the code", async (t) => {
   assert.equal(await next(client.emit("ask too much", 2 ** 20), "refused"), "ChangeTooLarge");
 });
 
-test("a warning without a code, from a released node, undoes the writes of all sockets", () => {
-  const script = `
-from flotilla_worker.refusals import NodeWarning
-for rest in (["a session was not set: x"], ["other"], ["a session was not set", "QueueFull", 0, 2, "later"]):
-    print(NodeWarning.read(["warning", *rest]).unset_sessions({1: "a", 2: "b"}))`;
-  const output = execFileSync(path(".venv/bin/python"), ["-c", script], { cwd: path("python"), encoding: "utf8" });
-  assert.equal(output, "['a', 'b']\n[]\n['b']\n");
-});
-
-test("at a node of the release 0.1.1, applications run and a filter raises", async (t) => {
-  const released = releasedProgram(t, "0.1.1");
-  if (!released) return;
-  const cluster = new Cluster([released]);
-  t.after(() => cluster.stop());
-  await cluster.start(1);
-  for (const app of ["counter.py", "threads"]) {
-    const worker = await start(cluster, app);
-    const client = await connect(t, cluster.nodes[0].url);
-    const counts = await watch([client])(async () => {
-      assert.match(await call(client, "emit", ["selected"], { session: { team: 7 } }), /Upgrade all nodes/);
-    });
-    assert.deepEqual(counts, [0]);
-    client.close();
-    assert.equal(await worker.stop("SIGTERM"), 0);
-  }
-});
-
 for (const webServer of ["aiohttp", "threads"]) {
   test(`${webServer}: without FLOTILLA_URL, python-socketio serves the clients, and filters work`, async (t) => {
     const cluster = new Cluster();
@@ -181,14 +152,4 @@ time.sleep(600)`;
   assert.equal(await next(client.connect(), "hello"), false);
   assert.ok(client.recovered);
   assert.deepEqual(await ask(client, "session"), { level: "new", name: "old" });
-});
-
-test("an application's test can build a socket and its session from a plain frame", () => {
-  const program = `
-from unittest.mock import Mock
-from flotilla_worker import Socket
-socket = Socket(Mock(), Mock(), frame=["connect", 1, 1, "sid", "/", 0, {}, {}, [], {}, {"team": 7}], has_sessions=True)
-print(socket.id, socket.session["team"])`;
-  const output = execFileSync(path(".venv/bin/python"), ["-c", program], { cwd: path("python"), encoding: "utf8" });
-  assert.equal(output, "sid 7\n");
 });

@@ -9,7 +9,6 @@ import { runJob } from "./python/push.mjs";
 import { record } from "./python/servers.mjs";
 
 const APP = path("test/apps/streams.py");
-const CURRENT = { compatibility: "0.1.5", features: ["direct", "outbox"] };
 const DIRECT = 16;
 const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", secure: false, protocol: 4, remote: true };
 
@@ -33,11 +32,11 @@ async function start(t, MODE) {
   let link;
   let sockets = 0;
   /** Ends the last link. Resolves to the next one, with the numbers of two new sockets. */
-  async function relink(welcome) {
+  async function relink() {
     link?.ws.terminate();
     const numbers = [sockets + 1, sockets + 2];
     sockets += 2;
-    link = await node.link(welcome, ...numbers.map((number) => connect(number)));
+    link = await node.link({}, ...numbers.map((number) => connect(number)));
     await until("two verdicts", () => link.frames.filter(([kind]) => kind === "accept").length === 2);
     return [link, ...numbers];
   }
@@ -52,7 +51,7 @@ describe("with a scripted node", { concurrency: 3 }, () => {
       const isSocketio = MODE !== "worker";
 
       await check("a synchronous iterator streams, and all clients are served meanwhile", isSocketio, async () => {
-        const [link, reader, other] = await relink(CURRENT);
+        const [link, reader, other] = await relink();
         link.send(event(reader, 1, "tokens", null));
         await until("a token", () => emitsOf(link).length > 0);
         link.send(event(other, 2, "stop"));
@@ -66,40 +65,33 @@ describe("with a scripted node", { concurrency: 3 }, () => {
       });
 
       await check("one overdue emit does not reorder a client's events", MODE === "asgi", async () => {
-        const [link, reader] = await relink(CURRENT);
+        const [link, reader] = await relink();
         link.send(event(reader, 1, "tokens", 2), event(reader, 2, "stop"));
         assert.deepEqual([(await link.take("ack"))[4], (await link.take("ack"))[4]], [1, 2]);
       });
 
-      const blocks = !["threading", "flask"].includes(MODE);
-      await check("an emit that may not suspend warns once, and its event stays one message", blocks, async () => {
-        const [link, reader] = await relink({ ...CURRENT, compatibility: null });
+      await check("an emit that cannot suspend warns once, and its event stays one message", !isSocketio, async () => {
+        const [link, reader] = await relink();
         const messages = [];
         link.ws.on("message", (text) => messages.push(JSON.parse(text).slice(1)));
-        const tokens = ["worker", "asgi"].includes(MODE) ? 20 : 55;
+        const tokens = 20;
         link.send(event(reader, 1, "tokens", tokens));
         await ackOf(link, 1);
         assert.equal(messages.find((frames) => frames.some(isEmit)).filter(isEmit).length, tokens);
-        await says(`without a suspension.*${isSocketio ? "FLOTILLA_COMPATIBILITY=0.1.5" : "await socket.drain"}`);
+        await says("without a suspension.*await socket.drain");
         assert.equal(count("without a suspension"), 1);
       });
 
-      await t.test("direct marks only its own emit, and only at a node with the feature", async () => {
-        for (const [welcome, flag] of [
-          [CURRENT, DIRECT],
-          [{ ...CURRENT, compatibility: null }, DIRECT],
-          [{}, 0],
-        ]) {
-          const [link, reader] = await relink(welcome);
-          link.send(event(reader, 1, "answer"));
-          await ackOf(link, 1);
-          const flags = emitsOf(link).map(([, flags]) => flags);
-          assert.deepEqual(flags, [flag, flag, 0]);
-        }
+      await t.test("direct marks only its own emit", async () => {
+        const [link, reader] = await relink();
+        link.send(event(reader, 1, "answer"));
+        await ackOf(link, 1);
+        const flags = emitsOf(link).map(([, flags]) => flags);
+        assert.deepEqual(flags, [DIRECT, DIRECT, 0]);
       });
 
       await t.test("drain waits for an empty outbox after its own emits, and then ends the watch", async () => {
-        const [link, reader] = await relink(CURRENT);
+        const [link, reader] = await relink();
         link.send(event(reader, 1, "download", 1, 10));
         const [, , mark] = await link.take("watch_outbox");
         const early = [
@@ -115,8 +107,7 @@ describe("with a scripted node", { concurrency: 3 }, () => {
       });
 
       await t.test("drain ends with the connection, the socket or its timeout", async () => {
-        // With 0.1.5, the `disconnect` handler would wait for the node to confirm its join.
-        const [link, reader, other] = await relink({ ...CURRENT, compatibility: null });
+        const [link, reader, other] = await relink();
         link.send(event(reader, 1, "download", 2, 10));
         link.send(["outbox", reader, (await link.take("watch_outbox"))[2], 0, 0, false]);
         assert.equal(await ackOf(link, 1), false);
@@ -131,23 +122,15 @@ describe("with a scripted node", { concurrency: 3 }, () => {
         assert.equal(await ackOf(link, 3), "timeout");
       });
 
-      await t.test("drain warns at an old node, and does not wait", async () => {
-        const [link, reader] = await relink({});
-        link.send(event(reader, 1, "download", 3, 10));
-        assert.equal(await ackOf(link, 1), true);
-        await says("does not wait for slow clients");
-        assert.equal(count("does not wait for slow clients"), 1);
-      });
-
       await check("a look at the sockets of python-engineio warns", isSocketio, async () => {
-        const [link, reader] = await relink(CURRENT);
+        const [link, reader] = await relink();
         assert.equal(count("sio.eio has no sockets"), 0);
         link.send(event(reader, 1, "queue"));
         await says("sio.eio has no sockets.*sio.drain");
       });
 
       await check("no callback stays for an ack that was given up, or never asked for", isSocketio, async () => {
-        const [link, reader] = await relink({ ...CURRENT, compatibility: null });
+        const [link, reader] = await relink();
         link.send(event(reader, 1, "ask", 1), event(reader, 2, "ask", 200_000));
         await Promise.all([ackOf(link, 1), ackOf(link, 2)]);
         link.send(event(reader, 3, "callbacks"));
@@ -158,44 +141,42 @@ describe("with a scripted node", { concurrency: 3 }, () => {
         assert.equal(count("called back"), 0);
       });
 
-      for (const [compatibility, reason] of [
-        ["0.1.5", "handover"],
-        [null, "hook"],
-      ]) {
-        for (const end of ["broken", "released"]) {
-          await t.test(`with ${compatibility}, a ${end} link runs the ${reason} handler without effects`, async () => {
-            const [link, ...numbers] = await relink({ ...CURRENT, compatibility });
-            if (isSocketio && end === "broken") {
-              numbers.push(1000 + numbers[0]);
-              // The handler waits for the end of the link, or for the first socket of the next one.
-              link.send(connect(numbers[2], { waits: `s${numbers[1] + 1}` }).with(5, 0));
-              await says(`^connect s${numbers[2]}$`);
-            }
-            if (end === "released") {
-              link.send(["stopping"]);
-              await until("the end of the link", () => link.ws.readyState === link.ws.CLOSED);
-            }
-            const [later, other] = await relink(CURRENT);
-            for (const number of numbers) await says(`^disconnect s${number} ${reason}$`);
-            later.send(event(other, 1, "stop"));
-            await ackOf(later, 1);
-            for (const number of numbers) assert.equal(count(`^disconnect s${number} `), 1);
-            const effects = [...link.frames, ...later.frames].filter(([kind]) => /^(emit|send|sockets_)/.test(kind));
-            assert.deepEqual(effects, []);
-          });
-        }
+      for (const end of ["broken", "released"]) {
+        await t.test(`a ${end} link runs the disconnect handler without effects`, async () => {
+          const [link, ...numbers] = await relink();
+          if (isSocketio && end === "broken") {
+            numbers.push(1000 + numbers[0]);
+            // The handler waits for the end of the link, or for the first socket of the next one.
+            link.send(connect(numbers[2], { waits: `s${numbers[1] + 1}` }).with(5, 0));
+            await says(`^connect s${numbers[2]}$`);
+          }
+          if (end === "released") {
+            link.send(["stopping"]);
+            await until("the end of the link", () => link.ws.readyState === link.ws.CLOSED);
+          }
+          const [later, other] = await relink();
+          for (const number of numbers) await says(`^disconnect s${number} handover$`);
+          later.send(event(other, 1, "stop"));
+          await ackOf(later, 1);
+          for (const number of numbers) assert.equal(count(`^disconnect s${number} `), 1);
+          const effects = [...link.frames, ...later.frames].filter(([kind]) => /^(emit|send|sockets_)/.test(kind));
+          assert.deepEqual(effects, []);
+        });
       }
 
-      await t.test("a worker that stops runs neither handler, and exits also in the middle of a stream", async () => {
-        assert.equal(count("^Traceback"), 0, worker.output);
-        const [link, ...numbers] = await relink(CURRENT);
-        if (MODE === "asgi") {
-          link.send(event(numbers[0], 1, "tokens", null));
-          await until("a token", () => emitsOf(link).length > 0);
-        }
-        await worker.stop("SIGTERM");
-        assert.equal(count(`^disconnect s(${numbers.join("|")}) `), 0);
-      });
+      await t.test(
+        "a worker that stops runs no disconnect handler, and exits also in the middle of a stream",
+        async () => {
+          assert.equal(count("^Traceback"), 0, worker.output);
+          const [link, ...numbers] = await relink();
+          if (MODE === "asgi") {
+            link.send(event(numbers[0], 1, "tokens", null));
+            await until("a token", () => emitsOf(link).length > 0);
+          }
+          await worker.stop("SIGTERM");
+          assert.equal(count(`^disconnect s(${numbers.join("|")}) `), 0);
+        },
+      );
     });
   }
 });
@@ -269,7 +250,6 @@ assert not task.run(drops_effects)`;
 
 test("on three nodes", async (t) => {
   const cluster = await startCluster(t, 3, {
-    compatibility: "0.1.5",
     "push.address": "127.0.0.1:0",
     "outbox.max_bytes": "1MiB",
     "namespaces./.recovery.max_age": "2m",

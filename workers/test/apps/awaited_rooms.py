@@ -16,5 +16,4 @@ async def wait(socket, name):
     return "done"
 
 
-worker.on("plain")(lambda socket: socket.join("a") is None)
 asyncio.run(worker.run())

@@ -23,11 +23,6 @@ if MODE == "worker":
                 socket.disconnect()
             case "wait":
                 await asyncio.Event().wait()
-            case "dawdle":
-                await asyncio.sleep(0.4)
-                socket.data["woken"] = True
-                socket.save_data()
-                await asyncio.sleep(0.1)
             case "note":
                 socket.data = {"was_recovered": socket.recovered}
 
@@ -62,10 +57,6 @@ else:
                 sio.disconnect(sid)
             case "wait":
                 threading.Event().wait()
-            case "dawdle":
-                sio.sleep(0.4)
-                sio.enter_room(sid, "woken")
-                sio.sleep(0.1)
 
     @sio.on("session", namespace="*")
     def update(namespace, sid, values):

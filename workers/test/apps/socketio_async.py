@@ -50,10 +50,13 @@ async def count(sid, number):
     async with sio.session(sid) as session:
         session["count"] += 1
     await sio.emit("own", number, to=sid)
-    await sio.enter_room(sid, room)
-    await sio.emit("room", number, to=room)
-    await sio.leave_room(sid, room)
-    await sio.emit("stray", number, to=room)
+    if os.environ.get("WITHOUT_JOINS"):
+        await sio.emit("room", number, to=sid)
+    else:
+        await sio.enter_room(sid, room)
+        await sio.emit("room", number, to=room)
+        await sio.leave_room(sid, room)
+        await sio.emit("stray", number, to=room)
     await sio.emit("all", (sid, number), to="all")
     return session["count"], os.getpid()
 

@@ -53,10 +53,13 @@ def count(number):
     room = f"{request.sid}/{number}"
     session["count"] += 1
     emit("own", number)
-    join_room(room)
-    emit("room", number, to=room)
-    leave_room(room)
-    emit("stray", number, to=room)
+    if os.environ.get("WITHOUT_JOINS"):
+        emit("room", number)
+    else:
+        join_room(room)
+        emit("room", number, to=room)
+        leave_room(room)
+        emit("stray", number, to=room)
     emit("all", (request.sid, number), to="all")
     return session["count"], os.getpid()
 
