@@ -472,7 +472,7 @@ describe("rooms", () => {
 
   test("a join is retried within 5 s, however long it has failed", async (t) => {
     const { client, node, advance } = scripted(t);
-    node.handlers.join = (ack) => ack({ error: "NoQuorum", message: "no quorum" });
+    node.handlers.join = (ack) => ack(temporary("NoQuorum"));
     const room = client.join("doc:1");
     await advance(600_000);
     assert.equal(room.status, "joining");
