@@ -19,11 +19,6 @@ class MissingReleaseError(Exception):
     """FLOTILLA_REQUIRE_RELEASES=1 forbids a skip."""
 
 
-def is_selected(version: str) -> bool:
-    """Filters the releases of a test that takes each in turn. FLOTILLA_RELEASES=last leaves only the newest."""
-    return os.environ.get("FLOTILLA_RELEASES") != "last" or version == list(RELEASES)[-1]
-
-
 def allowed_skip(reason: str) -> str:
     if os.environ.get("FLOTILLA_REQUIRE_RELEASES") == "1":
         raise MissingReleaseError(f"a test {reason}")

@@ -56,7 +56,7 @@ const NO_SNAPSHOTS = "raft.snapshot_interval=1000000";
 /** The last client of a placement key leaves, so the node proposes `ReleaseBuckets`. */
 async function releaseKey(/** @type {any} */ server, /** @type {{listen: string}} */ at) {
   // Field 39 of `Change`, its length, and the tag of `buckets`.
-  const releases = () => logBytes().toString("latin1").split(/\xba\x02.\n/s).length;
+  const releases = () => logBytes().toString("latin1").split("\xba\x02").filter((rest) => rest[1] === "\n").length;
   const visited = server.of("/visited");
   const socket = io(`http://${at.listen}/visited`, { forceNew: true, reconnection: false });
   await until("a socket at the worker", () => visited.sockets.size === 1 && socket.connected);

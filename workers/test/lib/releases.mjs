@@ -16,9 +16,6 @@ export const NEWEST_RELEASE = Object.keys(RELEASES).at(-1);
 /** The `compatibility` with which a node of the last release behaves like today's. */
 export const RELEASED_COMPATIBILITY = "0.1.9";
 
-/** Filters the releases of a test that takes each in turn. `FLOTILLA_RELEASES=last` leaves only the newest. */
-export const isSelected = (release) => process.env.FLOTILLA_RELEASES !== "last" || release === NEWEST_RELEASE;
-
 function commitOf(release) {
   const commit = RELEASES[release] ?? release;
   if (!Object.values(RELEASES).includes(commit)) throw new Error(`${release} is not a release`);
