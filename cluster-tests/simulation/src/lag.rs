@@ -81,7 +81,6 @@ pub fn slow_down(lag: Lag, seed: u64) -> Result<Lagged, String> {
             Lag::NarrowSender => narrow.only_of(sim.lookup(name(SLOW))),
             _ => Uplinks::default(),
         };
-        machine.skip_released_version();
         let trial = trial.clone();
         sim.host(name(number), move || trial.clone().run(machine.clone()));
     }

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
@@ -68,8 +67,6 @@ pub(super) struct Machine {
     pub(super) firewall: OnceLock<Firewall>,
     /// The raft instance of the running process, if there is one.
     pub(super) raft: Mutex<Weak<Raft>>,
-    /// How many processes have started on this machine.
-    pub(super) processes: AtomicUsize,
 }
 
 pub(super) fn name(machine: usize) -> String {
@@ -96,7 +93,6 @@ impl Machine {
             uplinks: Uplinks::default(),
             firewall: OnceLock::new(),
             raft: Mutex::default(),
-            processes: AtomicUsize::default(),
         })
     }
 
@@ -174,18 +170,6 @@ impl Machine {
         }
     }
 
-    /// The first process of the first machine acts as the released version. So the cluster is
-    /// upgraded after that machine has crashed.
-    fn max_feature_level(&self) -> Option<u32> {
-        let is_first = self.processes.fetch_add(1, Ordering::Relaxed) == 0;
-        (self.number == 0 && is_first).then_some(1)
-    }
-
-    /// Makes the first process act as the current version, too.
-    pub(super) fn skip_released_version(&self) {
-        self.processes.fetch_add(1, Ordering::Relaxed);
-    }
-
     fn options(&self) -> Options {
         let (skew_ms, uplinks) = (self.skew_ms, self.uplinks.clone());
         let firewall = self.firewall.get().cloned();
@@ -204,7 +188,6 @@ impl Machine {
             cluster: ClusterConfig {
                 seeds: (0..self.count).map(address).collect(),
                 bootstrap_expect: self.expected,
-                max_feature_level: self.max_feature_level(),
                 ..ClusterConfig::default()
             },
             name: name(self.number),

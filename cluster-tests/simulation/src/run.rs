@@ -1,7 +1,6 @@
 //! One run of the simulation, from a seed.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -204,14 +203,9 @@ impl World {
                     uplinks: uplinks.clone(),
                     firewall: Default::default(),
                     raft: Mutex::new(Weak::new()),
-                    processes: AtomicUsize::default(),
                 })
             })
             .collect();
-        // A released version would hold parcels back until its machine crashes.
-        if count > 3 && !seed.is_multiple_of(4) {
-            machines[0].skip_released_version();
-        }
         for machine in &machines {
             let machine = machine.clone();
             sim.host(name(machine.number), move || machine.clone().run());

@@ -59,7 +59,6 @@ pub fn sicken(ailment: Ailment, seed: u64) -> Result<(), String> {
     let machines: Vec<_> = (0..count).map(machine).collect();
     let pause = if ailment == Ailment::SlowDisk { TICK } else { 100 * TICK };
     for machine in machines.iter().cloned() {
-        machine.skip_released_version();
         if has_firewall {
             machine.firewall.get_or_init(Firewall::default);
         }

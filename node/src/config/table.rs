@@ -115,7 +115,7 @@ settings! {
         is_valid = |config| config.relay_timeout.is_none_or(|it| (2000..=8000).contains(&it.as_millis()));
     /// Highest [feature level](upgrading.md#feature-levels) that the node agrees to
     "cluster.max_feature_level" => base.cluster.max_feature_level,
-        bounds = "from 1",
+        bounds = "from 10",
         default = "newest";
     /// Random secret for [encryption between nodes](encryption.md#between-nodes), the same on every
     /// node. Use `flotilla secret`: a passphrase can be guessed. A list of two while it is replaced
@@ -334,7 +334,7 @@ settings! {
     "gateway.one_process" => one_process: bool = false;
     /// Give new clients to the [workers of this node](workers.md), if it has any
     "gateway.prefer_own_workers" => prefer_own_workers: Option<bool> = None,
-        default = "`true` with direct delivery; otherwise as long as the workers stay about even";
+        default = "`true` with direct delivery; otherwise as long as [the workers stay about even](workers.md)";
 
     /// Address of the [HTTP API for backends](push.md)
     "push.address" => push.address,

@@ -159,7 +159,6 @@ fn simulate<'a>(
     let machines = std::array::from_fn(|number| Machine::idle(number, MACHINES, MACHINES, disk()));
     for machine in machines.clone() {
         let setup = setup.clone();
-        machine.skip_released_version();
         sim.host(name(machine.number), move || process::run(setup.clone(), machine.clone()));
     }
     let are_apart = draw.below(2) == 1 && !setup.postpones_move.load(Ordering::Relaxed);

@@ -25,9 +25,3 @@ impl AgreedLevel {
         info!(%level, "the cluster has raised its feature level");
     }
 }
-
-impl Default for AgreedLevel {
-    fn default() -> Self {
-        Self::new(FeatureLevel::FIRST)
-    }
-}

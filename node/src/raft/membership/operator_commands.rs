@@ -127,7 +127,8 @@ impl Raft {
         // A slow disk does not explain why a node has not started, or drains.
         let is_out = matches!(self.current_status(), Status::Fenced | Status::Down)
             || self.is_out_of_service();
-        decisive.chain(mistakes).chain(findings.own(|it| is_out && it.is_health())).next()
+        let mut all = decisive.chain(mistakes).chain(findings.own(|it| is_out && it.is_health()));
+        all.next().or_else(|| self.shared.old_members_obstacle())
     }
 
     /// Removes a member that is gone for good, so that no majority needs its vote and no upgrade

@@ -156,6 +156,21 @@ impl RaftShared {
         self.members().remove(&node).map(|member| member.name)
     }
 
+    /// Names the live members of other versions, if the feature level is too low for this node.
+    pub(crate) fn old_members_obstacle(&self) -> Option<String> {
+        let (view, floor) = (self.view.load(), FeatureLevel::FLOOR);
+        let level = Some(view.feature_level()).filter(|level| *level < floor)?;
+        let own = &view.node(self.me).filter(|_| self.has_lease())?.up.version;
+        let others = view.nodes().map(|(_, row)| row);
+        let others = others.filter(|row| row.status != NodeStatus::Down && row.up.version != *own);
+        let mut names: Vec<&str> = others.map(|row| &*row.up.name).collect();
+        names.sort_unstable();
+        (!names.is_empty()).then(|| {
+            let names = names.join(", ");
+            format!("the cluster has feature level {level}, below {floor}; upgrade these members: {names}")
+        })
+    }
+
     /// Logs once that this version does not know the feature level of its cluster.
     pub(crate) fn log_too_old(&self, level: FeatureLevel) {
         let known = FeatureLevel::LATEST;

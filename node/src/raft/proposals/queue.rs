@@ -16,7 +16,7 @@ use crate::raft::base::agreed_level::AgreedLevel;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::receipt::{Receipt, Waiter};
 use crate::raft::network::wire::max_change_wire_bytes;
-use crate::state::{Change, SocketId};
+use crate::state::{Change, FeatureLevel, SocketId};
 
 thread_local! {
     /// Applies to all changes that this thread proposes. Those of a worker pass through the server
@@ -171,6 +171,10 @@ impl ChangeQueue {
 
     fn check_level(&self, change: &Change) -> Result<(), ErrorKind> {
         let (needed, level) = (change.since(), self.agreed_level.get());
+        // A program can call before its node is ready, and a lower level would misread the target.
+        if level < FeatureLevel::FLOOR && change.has_target() {
+            return Err(FailureCause::Starting.report_change(change));
+        }
         if needed > level {
             return Err(FailureCause::LevelTooLow { needed, level }.report_change(change));
         }

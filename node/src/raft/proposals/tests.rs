@@ -185,7 +185,7 @@ fn bench_with(plan: &[Leader], otherwise: Leader, limits: QueueLimits) -> Fixtur
         destination: Destination::SingleLog,
     };
     let fake = FakeLeader { world: Arc::new(Mutex::new(world)), outputs: outputs.clone() };
-    let proposals = ProposalQueue::new(limits, AgreedLevel::default());
+    let proposals = ProposalQueue::new(limits, AgreedLevel::new(crate::state::FeatureLevel::FLOOR));
     outputs.registration.begin(INCARNATION);
     proposals.open();
     let stop = CancellationToken::new();

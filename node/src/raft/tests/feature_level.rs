@@ -1,5 +1,5 @@
 //! Clusters of nodes with different versions. A node that agrees only to level 1 stands for one of
-//! the first release.
+//! the first release. The settings refuse that value, but raft's options take it.
 
 use bytes::Bytes;
 use flotilla_proto::raft as proto;
@@ -11,11 +11,12 @@ use proto::raft_client::RaftClient;
 use tonic::Code;
 
 use super::harness::{Machines, eventually, packet, start_raft};
+use crate::errors::ErrorKind;
 use crate::raft::base::types::{EncodedProposal, Entry, LogId, TypeConfig};
 use crate::raft::config::Durability;
-use crate::raft::membership;
 use crate::raft::network::client_pool::FEATURE_LEVEL_KEY;
 use crate::raft::storage::log::LogStore;
+use crate::raft::{Status, membership};
 use crate::state::{Change, FeatureLevel, Outcome};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,23 +36,36 @@ async fn node_of_a_new_cluster_has_all_features_when_it_is_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn level_is_raised_once_every_member_agrees() {
+async fn no_node_is_ready_until_the_live_members_agree_to_the_floor() {
     let mut machines = Machines::new(3, 3).await;
     machines.tune = |options| {
-        options.cluster.max_feature_level = (options.name == "n2").then_some(1);
+        if options.name == "n2" {
+            options.cluster.max_feature_level = Some(1);
+            options.version = "0.1.0".to_owned();
+        }
     };
-    let mut nodes = machines.start_all().await;
+    let mut nodes = Vec::new();
+    for machine in 0..3 {
+        nodes.push(machines.start(machine).await);
+    }
     let levels = |node: &super::harness::TestNode| {
         let stats = node.raft.stats();
         (stats.feature_level, stats.known_feature_level)
     };
-    assert_eq!(levels(&nodes[2]), (1, 1));
+    let expected = "the cluster has feature level 1, below 10; upgrade these members: n2";
+    eventually("the old member is named", || {
+        nodes[..2].iter().all(|node| node.raft.obstacle().as_deref() == Some(expected))
+    })
+    .await;
     assert_eq!(levels(&nodes[0]), (1, FeatureLevel::LATEST.number()));
+    assert_eq!(nodes[0].raft.current_status(), Status::Starting);
+    assert_eq!(nodes[0].raft.proposals().enqueue(packet("early")).await, Err(ErrorKind::NoQuorum));
 
-    // While the node is down, it may come back with its old version.
+    // A member that is down does not keep the others below the floor.
     nodes.pop().unwrap().kill().await;
+    nodes[0].ready().await;
+    assert_eq!(nodes[0].raft.feature_level(), FeatureLevel::FLOOR);
     assert_eq!(nodes[0].raft.proposals().enqueue(packet("goes on")).await, Ok(Outcome::Applied));
-    assert_eq!(levels(&nodes[0]).0, 1);
 
     machines.tune = |_| {};
     nodes.push(machines.start(2).await);
@@ -107,8 +121,9 @@ async fn old_node_is_refused_if_the_level_rises_while_its_join_waits() {
     let mut machines = Machines::new(2, 1).await;
     // The test raises the level itself.
     machines.tune = |options| options.cluster.max_feature_level = Some(1);
-    let nodes = machines.start_all().await;
+    let nodes = [machines.start(0).await];
     let shared = &nodes[0].raft.shared;
+    eventually("the queue is open", || shared.has_lease() && !shared.proposals.is_fenced()).await;
     let address = machines.seeds[1].to_string();
     let member = Some(proto::Member { node: 7, name: "old".to_owned(), address });
     let request = proto::JoinRequest { member, feature_level: 0 };

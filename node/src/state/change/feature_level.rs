@@ -74,6 +74,10 @@ impl FeatureLevel {
     /// detached socket.
     pub(crate) const TENTH: Self = Self(10);
 
+    /// No node serves below this level, so only the replay of stored logs knows the lower ones.
+    /// Each new cluster starts at level 1 too, and rises before its first node is ready.
+    pub(crate) const FLOOR: Self = Self::TENTH;
+
     /// The highest level that this version supports.
     pub const LATEST: Self = Self::TENTH;
 

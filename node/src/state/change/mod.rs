@@ -256,6 +256,10 @@ impl Change {
         }
     }
 
+    pub(crate) fn has_target(&self) -> bool {
+        matches!(self, Self::Packet(_) | Self::Packets(_)) || self.selection().is_some()
+    }
+
     /// A change without a [`selection`](Self::selection) stays whole.
     pub(crate) fn in_slices(self, key: Option<CallKey>) -> Self {
         let change = match self {

@@ -77,14 +77,17 @@ impl KnownLevels {
     /// Otherwise returns the members that prevent this. `members` has the incarnation of each
     /// member that is alive.
     ///
-    /// A member that is not alive may come back with an old version, so it counts as level 1.
+    /// A member that is not alive may come back with the last release, so it counts as the floor. A
+    /// live member counts as level 1 until it has reported.
     pub(super) fn next(
         &self,
         agreed: FeatureLevel,
         members: &BTreeMap<NodeId, Option<Owner>>,
     ) -> Result<FeatureLevel, Vec<NodeId>> {
         let level_of = |owner: &Option<Owner>| {
-            owner.and_then(|owner| self.reported_by(owner)).unwrap_or(FeatureLevel::FIRST)
+            owner.map_or(FeatureLevel::FLOOR, |it| {
+                self.reported_by(it).unwrap_or(FeatureLevel::FIRST)
+            })
         };
         let lowest = members.values().map(level_of).min().unwrap_or(FeatureLevel::FIRST);
         if lowest > agreed {
@@ -99,8 +102,8 @@ impl KnownLevels {
 mod tests {
     use super::*;
 
-    const NEW: FeatureLevel = FeatureLevel::from_number(3);
-    const OLD: FeatureLevel = FeatureLevel::from_number(2);
+    const NEW: FeatureLevel = FeatureLevel::from_number(OLD.number() + 1);
+    const OLD: FeatureLevel = FeatureLevel::FLOOR;
 
     fn owner(node: NodeId, incarnation: u64) -> Owner {
         Owner { node, incarnation }
@@ -160,7 +163,9 @@ mod tests {
         known.note(owner(1, 10), NEW);
         known.note(owner(2, 11), NEW);
         assert_eq!(known.next(OLD, &members(&[owner(1, 10), owner(2, 11)], &[])), Ok(NEW));
-        assert_eq!(known.next(OLD, &members(&[owner(1, 10)], &[2])), Err(vec![2]));
+        let away = members(&[owner(1, 10)], &[2]);
+        assert_eq!(known.next(OLD, &away), Err(vec![2]));
+        assert_eq!(known.next(FeatureLevel::FIRST, &away), Ok(FeatureLevel::FLOOR));
         // The node is back, but has not reported its level yet.
         let back = members(&[owner(1, 10), owner(2, 20)], &[]);
         assert_eq!(known.next(OLD, &back), Err(vec![2]));

@@ -22,8 +22,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a starting node waits for a raise. A member may have died before its first report.
 const START_PATIENCE: Duration = Duration::from_secs(5);
 
-/// The level that a starting node must have before it is ready. Otherwise the first calls to a new
-/// cluster would fail with `Upgrading`.
+/// The level that a starting node must have before it is ready. So a new cluster has all
+/// features at its first call.
 pub(super) fn awaited_by(shared: &RaftShared, starting: Owner) -> FeatureLevel {
     let view = shared.view.load();
     let agreed = view.feature_level();
@@ -32,13 +32,13 @@ pub(super) fn awaited_by(shared: &RaftShared, starting: Owner) -> FeatureLevel {
         return agreed;
     }
     let members = members(shared, &view);
-    let is_away = |node: &NodeId| view.node(*node).is_some() && view.alive(*node).is_none();
-    if members.keys().any(is_away) {
-        return agreed;
-    }
     let known = shared.leader_state.known_levels();
     if known.next(agreed, &members).is_ok() {
         shared.leader_state.level_review.notify_one();
+    }
+    let is_away = |node: &NodeId| view.node(*node).is_some() && view.alive(*node).is_none();
+    if members.keys().any(is_away) {
+        return agreed;
     }
     let reported = members.values().filter_map(|owner| known.reported_by((*owner)?));
     reported.min().unwrap_or(agreed).max(agreed)

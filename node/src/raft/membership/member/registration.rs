@@ -6,7 +6,8 @@
 //!
 //! A renewal also reports the stage of the node. A starting node becomes ready when the reply no
 //! longer tells it to wait, which `leader/voters/` decides, and when it has the feature level that
-//! the reply names. From then on it stays ready, even if another node is missing.
+//! the reply names, and at least the floor. From then on it stays ready, even if another node is
+//! missing.
 
 use std::io;
 use std::time::Duration;
@@ -35,7 +36,7 @@ use crate::raft::network::wire::encode_proposal;
 use crate::raft::proposals::leader_client::{LeaderClient, Propose};
 use crate::raft::storage::identity::Identity;
 use crate::random;
-use crate::state::{Change, Incarnation, NodeUp, Proposal};
+use crate::state::{Change, FeatureLevel, Incarnation, NodeUp, Proposal};
 
 /// How long an attempt to register may take before it is repeated. The state recognizes a repeated
 /// registration by its boot number.
@@ -44,6 +45,9 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before the next renewal, if the last one brought no lease, or if this node waits to
 /// become ready.
 const RENEW_PAUSE: Duration = Duration::from_millis(50);
+
+/// A node that waits this long for the lowest feature level warns of it.
+const LEVEL_PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run_member_tasks(shared: &RaftShared, stop: CancellationToken) {
     let tasks = async {
@@ -156,6 +160,7 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
     let lease = shared.member_state.lease();
     let mut next = Instant::now();
     let mut progress = LogProgress::default();
+    let mut warn_at = Some(next + LEVEL_PATIENCE);
     loop {
         tokio::select! {
             biased;
@@ -169,7 +174,14 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
         let may_hand_over = reply.as_ref().is_ok_and(|reply| reply.may_hand_over);
         if let Ok(reply) = &mut reply {
             let level = shared.view.agreed_level().get();
-            reply.must_wait |= level.number() < reply.awaited_feature_level;
+            let awaited = FeatureLevel::from_number(reply.awaited_feature_level);
+            reply.must_wait |= level < awaited.max(FeatureLevel::FLOOR);
+            if warn_at.is_some_and(|at| requested_at >= at)
+                && let Some(cause) = shared.old_members_obstacle()
+            {
+                warn!(cause, "this node cannot become ready");
+                warn_at = None;
+            }
             note_taken_out(shared, reply);
         }
         let now = Instant::now();
