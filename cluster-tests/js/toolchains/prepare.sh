@@ -9,7 +9,7 @@ set -euo pipefail
 root=$(cd "$(dirname "$0")/../../.." && pwd)
 mkdir -p "${1:?name a directory}"
 cd "$1"
-rm -rf conda tools workers docs node
+rm -rf conda tools workers docs node cluster-tests
 command -v micromamba > /dev/null || exit 0
 
 micromamba create --quiet --yes --prefix "$PWD/conda" --channel conda-forge nodejs python uv
@@ -22,7 +22,7 @@ add tools pm2 pnpm bun yarn@1 @yarnpkg/cli-dist
 
 mkdir workers
 cp -R "$root"/workers/{node,python,test} workers/
-ln -s "$root"/{docs,node} .
+ln -s "$root"/{docs,node,cluster-tests} .
 echo '{ "workspaces": ["node"] }' > workers/package.json
 add workers socket.io socket.io-client express express-session koa signal-exit tsx ws
 
