@@ -1,4 +1,4 @@
-"""Shows what `compatibility` changes. PACKAGE is "flotilla_worker" or "flotilla_socketio"."""
+"""Shows the behaviour that no value of `compatibility` changes. PACKAGE is "flotilla_worker" or "flotilla_socketio"."""
 
 import asyncio
 import json
