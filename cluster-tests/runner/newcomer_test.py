@@ -294,6 +294,7 @@ class Tiers(Machine):
 class Releases(Machine):
     def test_suite_starts_without_history_and_says_which_release_it_lacks(self) -> None:
         self.empty_the_builds("programs", "npm-packages")
+        (self.tree / "cluster-tests/js").mkdir()
         self.assertEqual(self.make("parcels-test"), 0, self.output)
         self.assertRegex(self.output, rf"(?m)^skipped 'the release {RELEASES[-1]} .*Git history")
         self.assertIn("ran node --test", self.output)
