@@ -41,7 +41,7 @@ sim_test() {
 
 # Without optimisation, these tests compute for many seconds.
 slow_library_tests=(raft::tests::restarts:: raft::tests::storage::compaction:: config::values_tests:: net::tls::certificate_tests::)
-slow_node_tests=(protocols::fuzz_short:: project::import_circles:: project::public_items:: project::architecture::only_released
+slow_node_tests=(protocols::fuzz_short:: project::import_circles:: project::public_items::
   project::manual_code:: server::compiler_messages::)
 
 draw_seed() {
