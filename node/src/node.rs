@@ -160,7 +160,6 @@ impl Node {
     }
 
     fn serve_admin(&self, port: Port, has_client_port: bool) {
-        warn_of_open_admin_port(&self.config.base, port.address);
         let admin = self.admin(has_client_port);
         let (tasks, stop) = (self.tasks.clone(), self.stop_tasks.clone());
         self.tasks.spawn(admin.serve_with_readiness_thread(port.listener, tasks, stop));

@@ -38,7 +38,7 @@ use crate::metrics::waits::HandlerWaits;
 use crate::peers::{Broadcast, Inbound, Message, Peers, SendError, ack_with_socket, split_ack};
 use crate::raft::{Raft, UnhandledBatches};
 use crate::socketio::Payload;
-use crate::state::{FeatureLevel, Namespace, NodeId, PresenceRooms, SessionFilter, State, Target};
+use crate::state::{Namespace, NodeId, PresenceRooms, SessionFilter, State, Target};
 
 /// All adapters of this node, and what they share.
 pub struct Cluster {
@@ -237,20 +237,18 @@ impl Cluster {
     pub(crate) fn needs_slices(&self, namespace: &str, target: &Target) -> bool {
         let most = step_size(MAX_WHOLE_CALL);
         // The exact count takes too long for the lock of `read_state`.
-        self.raft.feature_level() >= FeatureLevel::EIGHTH
-            && self.raft.read_state(|state| state.may_visit_more_than(most, namespace, target))
+        self.raft.read_state(|state| state.may_visit_more_than(most, namespace, target))
             && self.view().visits_more_than(most, namespace, target)
     }
 
-    /// Decides how all nodes compare the large numbers in a caller's filter, and warns of these.
+    /// Lets all nodes compare the large numbers in a caller's filter exactly, and warns of these.
     pub(crate) fn prepare_filter(&self, filter: SessionFilter) -> SessionFilter {
         static WARNINGS: WarningLimit = WarningLimit::new();
         let Some(hint) = filter.rounding_hint() else { return filter };
-        let is_exact = self.raft.feature_level() >= FeatureLevel::SEVENTH;
         if WARNINGS.admit("filter") {
-            warn!(%hint, is_exact, "a session filter has a large number");
+            warn!(%hint, "a session filter has a large number");
         }
-        filter.exact(is_exact)
+        filter.exact(true)
     }
 
     /// Whether the sockets in `room` see the members of a room with presence.

@@ -43,13 +43,16 @@ fn node_that_failed_is_not_healthy() {
 }
 
 #[test]
-fn drain_needs_a_post() {
+fn drain_needs_a_post_from_this_machine() {
     let admin = admin(|| Ok(()));
     let refused = ask(&admin, Method::GET, "/drain");
     assert_eq!(refused.status(), StatusCode::METHOD_NOT_ALLOWED);
     assert_eq!(refused.headers()[ALLOW], "POST");
+    assert_eq!(ask(&admin, Method::POST, "/drain").status(), StatusCode::FORBIDDEN);
     assert!(!admin.drain.is_cancelled());
-    assert_eq!(ask(&admin, Method::POST, "/drain").status(), StatusCode::ACCEPTED);
+    let head = Request::post("/drain").body(()).unwrap().into_parts().0;
+    let local = Source::Direct(Ipv4Addr::LOCALHOST.into());
+    assert_eq!(admin.answer(&head, local).status(), StatusCode::ACCEPTED);
     assert!(admin.drain.is_cancelled());
 }
 

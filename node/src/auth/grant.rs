@@ -286,8 +286,7 @@ impl Rights {
         self.rooms.iter().filter(|room| seen.insert(room)).cloned().collect()
     }
 
-    /// A hash of all rights, in any order. Below feature level 4 the state knows no rights, so a
-    /// client must show exactly the same ones to recover its socket.
+    /// A hash of all rights, in any order.
     pub(crate) fn binding(&self) -> PidBinding {
         let sorted = |names: &[ByteString]| {
             let mut names = names.to_vec();

@@ -161,11 +161,6 @@ fn open_ports(config: &Config) -> impl Iterator<Item = (&'static str, &'static s
         cluster.address.parse().is_ok_and(is_local) || cluster.address.starts_with("localhost:");
     let warnings = [
         (
-            !is_local(config.admin.address) && config.admin_options.token.is_none(),
-            "admin.address",
-            "everyone who reaches this port can stop the node; set admin.token",
-        ),
-        (
             !has_local_peers && cluster.secret.is_empty() && cluster.tls.is_none(),
             "cluster.address",
             "everyone who reaches this port can read and change all data; set cluster.secret on \

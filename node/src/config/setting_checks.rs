@@ -8,6 +8,7 @@ use super::{AdminToken, App, Config, NamespaceConfig, RecoveryConfig};
 use crate::adapter::DeliveryMode;
 use crate::limits::RateLimits;
 use crate::net::{ClientTls, FileError, NodeTls};
+use crate::state::FeatureLevel;
 use crate::state::KEPT_PACKET_BYTES;
 
 /// A setting that can be parsed, but cannot work.
@@ -88,6 +89,11 @@ impl Config {
     pub(super) fn find_invalid_setting(&self) -> Result<(), SettingProblem> {
         let invalid = |key: String, problem: String| SettingProblem { key, problem };
         self.cluster.check().map_err(|e| invalid(e.key.to_owned(), e.problem))?;
+        require(
+            self.cluster.highest_feature_level() >= FeatureLevel::FLOOR,
+            "cluster.max_feature_level",
+            "must be at least 10, because no node serves below that level; remove it",
+        )?;
         self.raft.check().map_err(|e| invalid(e.key.to_owned(), e.problem))?;
         self.read_encryption()?;
         self.check_lease()?;

@@ -268,7 +268,7 @@ settings! {
 
     /// [Connection state recovery](recovery.md) for all namespaces with replicated delivery: a
     /// table, or `true` for its defaults
-    "recovery" => recovery: Option<RecoveryConfig> = None, bounds = "needs feature level 8";
+    "recovery" => recovery: Option<RecoveryConfig> = None;
     /// A table for each namespace, such as `[namespaces."/chat"]`. Its `delivery` is the [order of
     /// delivery](guarantees.md): `replicated` by default, or `direct`. Its `recovery` is for
     /// [this namespace alone](recovery.md#single-namespaces)

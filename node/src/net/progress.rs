@@ -9,8 +9,7 @@ use tokio::time::Instant;
 /// When bytes of a large message last moved on a connection, in either direction, or on any of
 /// several connections. Clones share the time.
 ///
-/// A slow transfer is noted about four times a second. Uploads to nodes before version 0.1.3 are
-/// not noted, because these nodes send no receipts.
+/// A slow transfer is noted about four times a second.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Progress(Arc<Shared>);
 

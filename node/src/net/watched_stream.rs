@@ -5,7 +5,7 @@
 //! due, or while the peer accepts no bytes.
 //!
 //! A sender cannot see its bytes arrive, because systems and proxies buffer them. So the receiver
-//! inserts a *receipt* four times a second: an empty frame, which nodes before version 0.1.3 ignore.
+//! inserts a *receipt* four times a second: an empty frame.
 //!
 //! Both ends tell their [`Progress`], by which calls judge a large transfer.
 //!

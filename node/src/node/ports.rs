@@ -122,10 +122,3 @@ pub(super) fn warn_of_plain_links(config: &Config, address: SocketAddr, is_encry
         );
     }
 }
-
-/// Logs a warning if other machines can stop the node.
-pub(super) fn warn_of_open_admin_port(config: &Config, address: SocketAddr) {
-    if config.admin_options.token.is_none() && !address.ip().to_canonical().is_loopback() {
-        warn!(%address, "everyone who reaches the admin port can stop this node; set admin.token");
-    }
-}

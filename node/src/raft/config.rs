@@ -188,9 +188,6 @@ impl ClusterConfig {
             "cluster.seeds",
             "must name the nodes to form a cluster with",
         )?;
-        let is_level = self.highest_feature_level() >= FeatureLevel::FLOOR;
-        let problem = "must be at least 10, because no node serves below that level; remove it";
-        require(is_level, "cluster.max_feature_level", problem)?;
         let is_lease = (Duration::from_secs(1)..=HOUR).contains(&self.lease);
         require(is_lease, "cluster.lease", "must be from 1s to 1h")?;
         self.check_encryption()

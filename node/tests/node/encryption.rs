@@ -61,7 +61,7 @@ async fn nodes_with_the_same_secret_form_a_cluster() {
     form_cluster(|config, _| config.cluster.secret = vec![secret.as_str().into()]).await;
 }
 
-/// One node has no secret yet, and knows nothing of TLS, like those of version 0.1.0.
+/// One node has no secret yet.
 #[tokio::test]
 async fn encryption_is_switched_on_node_by_node() {
     let encrypt = |config: &mut Config, n: usize| {

@@ -30,6 +30,18 @@ fn refusal(args: &[&str], variables: &[(&str, &str)]) -> String {
 }
 
 #[test]
+fn settings_of_the_past_are_refused_and_later_values_cause_no_warning() {
+    let error = refusal(&["--check-config"], &[("FLOTILLA_COMPATIBILITY", "0.1.8")]);
+    assert!(error.contains("0.1.8 is not supported") && error.contains("upgrade steps"), "{error}");
+    let error = refusal(&["--check-config", "--set", "cluster.max_feature_level=9"], &[]);
+    assert!(error.contains("max_feature_level") && error.contains("at least 10"), "{error}");
+    for value in ["", "0.1.9", "99.0.0"] {
+        let output = flotilla(&["--check-config"], &[("FLOTILLA_COMPATIBILITY", value)]);
+        assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+    }
+}
+
+#[test]
 fn start_fails_with_name_and_place_of_a_wrong_setting() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.toml");

@@ -70,7 +70,6 @@ fn links_between_pages_lead_somewhere() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
-/// An address may also lead to an `<a id>`, which stands where its section was.
 #[test]
 fn addresses_that_releases_print_lead_somewhere() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
@@ -78,13 +77,10 @@ fn addresses_that_releases_print_lead_somewhere() {
     let leads = |address: &str| {
         let (file, heading) = address.split_once('#').unwrap_or((address, ""));
         let page = root.join(file);
-        let Ok(text) = fs::read_to_string(&page) else { return false };
-        let is_empty_stub = text.starts_with("# Moved\n") && links(&text).next().is_none();
-        let has_anchor = text.contains(&format!("<a id=\"{heading}\">"));
-        !is_empty_stub && (heading.is_empty() || has_anchor || has_heading(&page, heading))
+        page.exists() && (heading.is_empty() || has_heading(&page, heading))
     };
     let addresses: Vec<_> = list.lines().filter(|line| line.starts_with("docs/")).collect();
     assert!(addresses.len() > 50, "only {} addresses were found", addresses.len());
     let broken: Vec<_> = addresses.into_iter().filter(|address| !leads(address)).collect();
-    assert!(broken.is_empty(), "leave a stub or an <a id> for {broken:#?}");
+    assert!(broken.is_empty(), "the last release prints these addresses: {broken:#?}");
 }

@@ -251,8 +251,7 @@ async fn calls_for_one_socket_spare_other_members_of_the_room_of_its_id() {
         intruder.join(target.id()).await.unwrap();
         // A socket cannot escape its own calls by the name that marks them.
         target.join("flotilla:by-id").await.unwrap();
-        let is_alone = || target.itself().all_sockets() == [target.id()];
-        until("feature level 2, which selects by id", async || is_alone().then_some(())).await;
+        assert_eq!(target.itself().all_sockets(), [target.id()]);
         let remote = target.itself().fetch_sockets().pop().unwrap();
 
         target.emit("msg", &"own").await.unwrap();

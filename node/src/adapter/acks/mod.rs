@@ -98,7 +98,7 @@ pub struct Answers {
     pub is_complete: bool,
 }
 
-/// An answer with its socket. That is unknown for a node before 0.1.3, and for a question.
+/// An answer with its socket. That is unknown for a question.
 pub(crate) type SocketAnswer = (Option<SocketId>, Payload);
 
 /// Like [`Answers`], with their sockets.

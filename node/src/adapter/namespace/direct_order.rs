@@ -6,7 +6,7 @@
 //! after volatile packets, cost no round trip.
 //!
 //! The node has one proposal at a time, so all its changes share this wait. That is right only if
-//! this node is the slow one. So from feature level 7 on, a peer that lags (`lag_checks.rs`) waits
+//! this node is the slow one. So a peer that lags (`lag_checks.rs`) waits
 //! itself: a marker follows the packets, the proposal names it, and the peer's delivery task holds
 //! the changes until it arrives. If every receiver did so, a slow sender would delay them all.
 //!

@@ -11,7 +11,7 @@ use super::Adapter;
 use crate::adapter::cluster::Cluster;
 use crate::adapter::packets::emit_flags::{DeliveryMode, EmitFlags};
 use crate::peers::Broadcast;
-use crate::state::{FeatureLevel, GUESTS_PREFIX, NodeId, SocketId, State, Target};
+use crate::state::{GUESTS_PREFIX, NodeId, SocketId, State, Target};
 
 /// In a larger cluster, a packet goes only to the nodes that are known to have recipients.
 const MAX_SMALL_CLUSTER: usize = 5;
@@ -36,7 +36,7 @@ impl Adapter {
             return Route { peers: self.interested_peers(target), optional: Vec::new() };
         }
         let mut others = self.cluster.other_nodes();
-        let is_small = self.is_small(others.len());
+        let is_small = others.len() < MAX_SMALL_CLUSTER;
         // A client may have the ack of its join already, so each node counts.
         if is_small && is_direct_namespace {
             return Route { peers: others, optional: Vec::new() };
@@ -48,12 +48,7 @@ impl Adapter {
 
     /// Whether each node sends its direct packets for rooms to all others.
     pub(crate) fn sends_rooms_to_all(&self) -> bool {
-        self.is_small(self.cluster.live_peers().len())
-    }
-
-    /// An older node queues few packets, and would drop needed ones for those without recipients.
-    fn is_small(&self, other_nodes: usize) -> bool {
-        other_nodes < MAX_SMALL_CLUSTER && self.cluster.raft.feature_level() >= FeatureLevel::SIXTH
+        self.cluster.live_peers().len() < MAX_SMALL_CLUSTER
     }
 
     /// The other nodes on which the replicated state has a matching socket. Returns all other live

@@ -17,7 +17,7 @@ use crate::adapter::cluster::Cluster;
 use crate::adapter::node_messages::notices::NO_NAMESPACE;
 use crate::adapter::peer_lags::Finding;
 use crate::adapter::unconfirmed_packets::{MAX_TRAVEL_TIME, SLOW_WAIT};
-use crate::state::{FeatureLevel, Namespace, NodeId};
+use crate::state::{Namespace, NodeId};
 
 /// An answer within this time is not worth a comparison.
 pub(super) const PROMPT: Duration = Duration::from_millis(10);
@@ -31,9 +31,7 @@ const MAX_PADDING_BYTES: usize = 64 << 10;
 impl Cluster {
     /// Starts a check of `node`, if one is due.
     pub(super) fn check_lag(self: &Arc<Self>, namespace: &Namespace, node: NodeId) {
-        if self.raft.feature_level() < FeatureLevel::SEVENTH
-            || !self.lags().of(node).begin_check(Instant::now())
-        {
+        if !self.lags().of(node).begin_check(Instant::now()) {
             return;
         }
         let cluster = self.clone();

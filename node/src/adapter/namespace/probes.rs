@@ -3,9 +3,9 @@
 //! A node selects the recipients of a direct packet from its own state. So a join counts for the
 //! direct packets of all nodes only when all of them have applied it.
 //!
-//! A *probe* is a direct packet with an ack that matches no socket. A node of any version holds it
-//! until it has caught up with the sender, and then reports that it has no recipients. If a node
-//! gives up waiting, it does not report, unless it runs 0.1.4 or older.
+//! A *probe* is a direct packet with an ack that matches no socket. A node holds it until it has
+//! caught up with the sender, and then reports that it has no recipients. If a node gives up
+//! waiting, it does not report.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::adapter::cluster::Cluster;
 use crate::adapter::packets::emit_flags::DeliveryMode;
 use crate::peers::{Broadcast, Message};
 use crate::socketio::Payload;
-use crate::state::{FeatureLevel, Namespace, NodeId, Target};
+use crate::state::{Namespace, NodeId, Target};
 
 const ROOM: &str = "flotilla:probe";
 
@@ -51,17 +51,9 @@ impl Adapter {
             let mut peers = cluster.other_nodes();
             peers
                 .retain(|peer| self.mode == DeliveryMode::Direct || cluster.is_connected_to(*peer));
-            let mut probes = vec![cluster.send_probe(self.name.clone(), &peers, applied)];
-            // An older node answers at once if it lacks the namespace.
-            if self.name != "/" && cluster.raft.feature_level() < FeatureLevel::SIXTH {
-                probes.push(cluster.send_probe(Namespace::from_static("/"), &peers, applied));
-            }
+            let probe = cluster.send_probe(self.name.clone(), &peers, applied);
             let sent = Instant::now();
-            let mut is_complete = true;
-            for probe in probes {
-                is_complete &= probe.answers(limit).await.is_complete;
-            }
-            if is_complete {
+            if probe.answers(limit).await.is_complete {
                 *confirmed = applied;
             } else {
                 if sent.elapsed() >= limit {

@@ -67,8 +67,8 @@ use crate::raft::{Receipt, Waiter};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::{
-    CallKey, Change, CloseMotive, FeatureLevel, Login, NO_CLAIM, Outcome, RoomAction, Rooms,
-    SessionId, SessionValue, SocketId, SocketUp, State, Target,
+    CallKey, Change, CloseMotive, Login, NO_CLAIM, Outcome, RoomAction, Rooms, SessionId,
+    SessionValue, SocketId, SocketUp, State, Target,
 };
 
 /// The session of a new socket.
@@ -120,12 +120,6 @@ impl Adapter {
                 || self.cluster.raft.read_state(|state| state.session_row(session.id).is_some())
         };
         let accept = accept_time(self.accepts_early(), !rooms.is_empty(), has_session);
-        if self.window_limit() == Some(WindowLimit::Shared)
-            && self.cluster.raft.feature_level() < FeatureLevel::EIGHTH
-        {
-            // Older nodes cannot bound the windows of dynamic namespaces.
-            recipient.set_recoverable(false);
-        }
         self.propose_window_keys();
         let connecting = Connecting::new(recipient, session.id);
         let up = self.socket_up(&connecting, session.id, session.keep, rooms, binding);

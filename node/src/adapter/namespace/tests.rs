@@ -155,7 +155,7 @@ async fn connection_that_ends_while_its_socket_connects_leaves_no_socket_behind(
         node.adapter.leave_namespace(&socket);
         receipt.await.unwrap();
         let receipt = node.adapter.connect(socket.clone(), SessionId::random(), Rooms::new());
-        assert_eq!(receipt.await, Err(ErrorKind::NoQuorum), "the socket has ended");
+        assert_eq!(receipt.await, Err(ErrorKind::Gone), "the socket has ended");
         until("the socket to be gone", || node.adapter.view().socket(socket.id).is_none()).await;
         assert_eq!(take(&socket), Vec::<String>::new());
         assert!(node.adapter.local.get(&socket.id).is_none());

@@ -1,7 +1,7 @@
 //! Sends and receives *notices*: messages for the gateway of one node, such as the acks of a
 //! worker. A notice can keep its order among the packets of a namespace.
 //!
-//! `state/change/notice.rs` describes the two forms of its payload.
+//! `state/change/notice.rs` describes its payload.
 
 use bytestring::ByteString;
 
@@ -9,7 +9,7 @@ use crate::adapter::cluster::Cluster;
 use crate::peers::{Broadcast, Message};
 use crate::raft::Receipt;
 use crate::socketio::Payload;
-use crate::state::{AddressedNotice, Change, Namespace, NodeId, Owner, Packet, Target};
+use crate::state::{AddressedNotice, Change, Namespace, NodeId, Owner, Target};
 
 /// No namespace has a comma in its name. So a notice with this name waits for no delivery task.
 pub(in crate::adapter) const NO_NAMESPACE: &str = ",";
@@ -65,15 +65,10 @@ impl Cluster {
         namespace: Namespace,
         payload: Payload,
     ) -> Receipt {
-        let change = match AddressedNotice::message_of(&payload).cloned() {
-            Some(message) => Change::Notice(Box::new(AddressedNotice { to, namespace, message })),
-            None => {
-                let target = Target::of_notice(to);
-                let packet = Packet { namespace, target, payload, ack: None, uncompressed: false };
-                Change::Packet(Box::new(packet))
-            }
-        };
-        self.raft.proposals().enqueue(change)
+        let message =
+            AddressedNotice::message_of(&payload).expect("a notice has a message").clone();
+        let notice = AddressedNotice { to, namespace, message };
+        self.raft.proposals().enqueue(Change::Notice(Box::new(notice)))
     }
 
     pub(in crate::adapter) fn handle_notice(&self, from: NodeId, to: NodeId, payload: &Payload) {

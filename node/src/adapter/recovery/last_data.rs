@@ -9,13 +9,11 @@ use crate::adapter::local::recipient::Recipient;
 use crate::adapter::namespace::Adapter;
 use crate::adapter::socket_end::SocketEnd;
 use crate::adapter::socket_ends::EndUrgency;
-use crate::state::{Change, CopyData, FeatureLevel};
+use crate::state::{Change, CopyData};
 
 impl Adapter {
     pub(crate) fn copies_data_of(&self, recipient: &Recipient) -> bool {
-        recipient.copies_data.load(Ordering::Acquire)
-            && self.recovery_of(recipient).is_some()
-            && self.cluster.raft.feature_level() >= FeatureLevel::NINTH
+        recipient.copies_data.load(Ordering::Acquire) && self.recovery_of(recipient).is_some()
     }
 
     /// Whether the socket must not live on, because its worker has newer data than this node.
@@ -66,9 +64,7 @@ impl Adapter {
     /// `detach` sets `is_detached` before it reads `has_new_data`, and `note_new_data` does the
     /// reverse. So one of them proposes data that changes meanwhile, behind the `SocketDetached`.
     fn propose_late_data(&self, recipient: &Recipient) {
-        if !recipient.has_new_data.swap(false, Ordering::SeqCst)
-            || !self.copies_data_of(recipient)
-            || self.cluster.raft.feature_level() < FeatureLevel::TENTH
+        if !recipient.has_new_data.swap(false, Ordering::SeqCst) || !self.copies_data_of(recipient)
         {
             return;
         }

@@ -118,7 +118,7 @@ impl Adapter {
             let payload = Payload { json: json.to_string().into(), attachments: Vec::new() };
             self.encode(kind, None, &payload)
         };
-        // The key announces the notice, so that a client needs no timeout to detect an older node.
+        // The key announces the notice, so that a client needs no timeout to detect another server.
         let mut connect = json!({"sid": recipient.id.as_str(), NAME: true});
         let connect_without_pid = recipient.is_held().then(|| encode(Kind::Connect, &connect));
         let pid = recipient.is_recoverable().then(|| pid_text(recipient.id, socket.pid));

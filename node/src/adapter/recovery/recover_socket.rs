@@ -47,9 +47,8 @@ use crate::raft::{ChangeResult, Receipt};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::{
-    Backlog, Change, ClaimKey, EmptySpan, FeatureLevel, LogPosition, Login, MissedDisconnect,
-    NodeId, Outcome, Pid, Recovered, SharedPacket, SocketClaim, SocketId, State, Target,
-    WindowPacket,
+    Backlog, Change, ClaimKey, EmptySpan, LogPosition, Login, MissedDisconnect, NodeId, Outcome,
+    Pid, Recovered, SharedPacket, SocketClaim, SocketId, State, Target, WindowPacket,
 };
 
 impl Adapter {
@@ -162,7 +161,7 @@ impl Adapter {
             self.restore_data_early(recipient);
         }
         let spans = self.empty_spans(recipient);
-        if !spans.is_empty() && self.cluster.raft.feature_level() >= FeatureLevel::FOURTH {
+        if !spans.is_empty() {
             // Like the end itself, this is proposed again if the queue refuses it.
             self.cluster.ends.propose(SocketEnd::EmptySpans { socket, spans }, EndUrgency::Urgent);
         }

@@ -674,8 +674,6 @@ async function fetchStatus() {
     if (!response.ok) return `The request for the status got HTTP ${response.status}`;
     const status = await response.json();
     const lists = ["members", "problems", "warnings", "workers", "workers_unknown"];
-    // After a rollback, an older node may respond. It has only the first two lists.
-    for (const list of lists.slice(2)) status[list] ??= [];
     return lists.every((list) => Array.isArray(status[list])) ? status : "The response is not a status";
   } catch (error) {
     if (signal.aborted) return `The request for the status got no response within ${TIMEOUT_MS / 1000} s`;

@@ -23,7 +23,7 @@ pub(crate) enum FailureCause {
     NoLeader,
     /// The caller took a `SocketUp` back, because its socket has ended.
     Withdrawn,
-    /// A bug in the caller: nodes of older versions would stop at this change.
+    /// Nodes of the last release would stop at this change.
     LevelTooLow { needed: FeatureLevel, level: FeatureLevel },
     /// This node is stopping.
     Draining,
@@ -80,8 +80,8 @@ impl FailureCause {
             | Self::Fenced
             | Self::DeclaredDead
             | Self::ExpiredInQueue
-            | Self::NoLeader
-            | Self::LevelTooLow { .. } => ErrorKind::NoQuorum,
+            | Self::NoLeader => ErrorKind::NoQuorum,
+            Self::LevelTooLow { .. } => ErrorKind::Upgrading,
             Self::Withdrawn => ErrorKind::Gone,
             Self::Draining => ErrorKind::Draining,
             Self::QueueFull => ErrorKind::QueueFull,

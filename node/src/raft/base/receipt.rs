@@ -67,7 +67,7 @@ impl ProposeError {
     /// The variant that tells a caller the right thing to do. Each limit is `Overloaded`.
     pub(crate) fn of_kind(kind: ErrorKind) -> Self {
         match kind {
-            ErrorKind::NoQuorum | ErrorKind::Gone => Self::NoQuorum,
+            ErrorKind::NoQuorum | ErrorKind::Gone | ErrorKind::Upgrading => Self::NoQuorum,
             ErrorKind::Timeout | ErrorKind::Panicked => Self::Timeout,
             ErrorKind::Draining => Self::Draining,
             _ => Self::Overloaded,

@@ -25,8 +25,7 @@ use crate::state::{Change, NodeId, NodeStatus};
 /// How long a draining node waits for each step that needs other nodes.
 const DRAIN_STEP: Duration = Duration::from_secs(2);
 
-/// How long a draining voter waits for a learner to take its vote. A leader of a released version
-/// never arranges that.
+/// How long a draining voter waits for a learner to take its vote.
 const VOTE_HANDOVER: Duration = Duration::from_secs(4);
 
 /// How long a node that leaves for good waits until it is no member any more.

@@ -6,7 +6,6 @@ use std::time::Duration;
 use flotilla_proto::raft as proto;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, timeout_at};
-use tonic::Code;
 
 use super::discovery::findings::Finding;
 use super::raft_shared::RaftShared;
@@ -36,8 +35,6 @@ pub enum RemoveError {
     Alive,
     #[error("the cluster has no leader that answers; nothing can be removed without a quorum")]
     NoLeader,
-    #[error("the leader has version 0.1.0, which cannot do this; upgrade it first")]
-    OldLeader,
     #[error("the cluster has not agreed to it in time, but may do so later; look at its status")]
     Timeout,
 }
@@ -145,7 +142,6 @@ impl Raft {
             reason = match timeout_at(until, ask_leader(&self.shared, node)).await {
                 Ok(Ok(reply)) if reply.is_alive => return Err(RemoveError::Alive),
                 Ok(Ok(reply)) if reply.accepted => RemoveError::Timeout,
-                Ok(Err(RemoveError::OldLeader)) => return Err(RemoveError::OldLeader),
                 Ok(_) | Err(_) => RemoveError::NoLeader,
             };
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -172,9 +168,6 @@ async fn ask_leader(
     }
     let client = shared.client_pool.client(leader, &member.address, ConnectionKind::Requests);
     let mut client = client.map_err(|_invalid_address| RemoveError::NoLeader)?;
-    match client.remove_member(proto::RemoveMemberRequest { node }).await {
-        Ok(reply) => Ok(reply.into_inner()),
-        Err(status) if status.code() == Code::Unimplemented => Err(RemoveError::OldLeader),
-        Err(_status) => Err(RemoveError::NoLeader),
-    }
+    let reply = client.remove_member(proto::RemoveMemberRequest { node }).await;
+    reply.map(tonic::Response::into_inner).map_err(|_status| RemoveError::NoLeader)
 }

@@ -6,7 +6,7 @@ use crate::adapter::Cluster;
 use crate::errors::ErrorKind;
 use crate::raft::Status;
 use crate::server::base::presence::RoomMember;
-use crate::state::{FeatureLevel, Member, RoomKey, Roster};
+use crate::state::{Member, RoomKey, Roster};
 
 /// Some rooms, with this node's copy of the roster.
 pub(crate) struct MemberLists {
@@ -29,9 +29,6 @@ impl MemberLists {
         // Without a lease, the copy may be old.
         if !matches!(raft.current_status(), Status::Ready | Status::Draining) {
             return Err(ErrorKind::NoQuorum);
-        }
-        if raft.feature_level() < FeatureLevel::FOURTH {
-            return Err(ErrorKind::Upgrading);
         }
         let mut rooms: Vec<_> = rooms.iter().map(|room| RoomKey::new(namespace, room)).collect();
         rooms.sort_unstable();

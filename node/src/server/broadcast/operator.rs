@@ -18,7 +18,7 @@ use crate::raft::Receipt;
 use crate::server::base::error::Error;
 use crate::server::base::presence::RoomMember;
 use crate::socketio::{Payload, to_payload};
-use crate::state::{FeatureLevel, Rooms, SessionFilter, SocketId, SocketView, Target};
+use crate::state::{Rooms, SessionFilter, SocketId, SocketView, Target};
 
 /// Names that cannot be used for events (`RESERVED_EVENTS` in Socket.IO). Clients emit events with
 /// these names to their own listeners.
@@ -244,7 +244,6 @@ impl Operator {
     /// The setting `presence.rooms` must have the rooms. Members are users and not sockets, so an
     /// operator with an exclusion, a filter or [`local`](Self::local) fails with `BadTarget`. Reads
     /// this node's copy of the state, so this call does not wait. A change shows after about 250 ms.
-    /// Needs feature level 4.
     pub fn members(&self) -> Result<Vec<RoomMember>, Error> {
         let Target { rooms, except, filter } = &self.target;
         let is_narrowed = !except.is_empty() || filter.is_some() || self.invalid.is_some();
@@ -299,7 +298,7 @@ impl Operator {
         if let Some(error) = &self.invalid {
             return Agreed::refused(Error::filter(error.clone()));
         }
-        let mut target = if self.flags.local {
+        let target = if self.flags.local {
             // A target cannot name a node. So it names each socket of this node.
             let sockets = self.adapter.current_or_retired().local_sockets(&self.target);
             let ids: Rooms = sockets.iter().map(|id| ByteString::from(id.as_str())).collect();
@@ -310,9 +309,6 @@ impl Operator {
         } else {
             self.target.clone()
         };
-        if self.adapter.cluster().raft().feature_level() < FeatureLevel::SECOND {
-            target.include_members();
-        }
         propose(target).into()
     }
 }

@@ -298,7 +298,7 @@ fn propose_socket(
 ) -> Receipt {
     let adapter = socket.adapter();
     let recipient = socket.recipient().clone();
-    let record = login.and_then(|login| login.record(socket));
+    let record = login.map(|login| login.record(socket));
     let receipt = match claim {
         Some(claim) => adapter.claim_with(recipient, claim, record),
         None => {

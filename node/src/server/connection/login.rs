@@ -24,7 +24,7 @@ use crate::server::base::token_refusals;
 use crate::server::broadcast::room_names;
 use crate::server::objects::socket_object::{ConnectionUser, HeldToken, Socket};
 use crate::server::session::SessionUpdate;
-use crate::state::{self, Change, FeatureLevel, Outcome, SessionEdit, Target, TokenLogin};
+use crate::state::{self, Change, Outcome, SessionEdit, Target, TokenLogin};
 
 /// A client whose token was accepted, until its socket is committed.
 pub(super) struct Login {
@@ -117,16 +117,6 @@ pub(super) fn as_stored(socket: &Socket, rights: &Rights) -> Rights {
     rights
 }
 
-/// Whether the state keeps users and rights.
-pub(super) fn has_logins(socket: &Socket) -> bool {
-    socket.cluster().raft().feature_level() >= FeatureLevel::FOURTH
-}
-
-/// Whether the state keeps the login of each socket.
-pub(super) fn stores_login(socket: &Socket) -> bool {
-    socket.cluster().raft().feature_level() >= FeatureLevel::SIXTH
-}
-
 /// What the state learns of a token that gives `rights` and `login` to the socket.
 pub(super) fn record(
     socket: &Socket,
@@ -139,7 +129,7 @@ pub(super) fn record(
         socket: socket.id(),
         claim: socket.recipient().claim,
         user: grant.user,
-        login: login.filter(|_| stores_login(socket)),
+        login,
         issued_ms: grant.issued_ms,
         rights: if is_recoverable { rights.hashes() } else { Box::default() },
         changes: Vec::new(),
@@ -194,11 +184,10 @@ impl Login {
     /// recovery.
     pub(super) fn binding(&self, socket: &Socket) -> Option<PidBinding> {
         socket.adapter().recovery()?;
-        let of_user = PidBinding(u128::from(self.grant.user).to_be_bytes());
-        Some(if has_logins(socket) { of_user } else { self.grant.rights.binding() })
+        Some(PidBinding(u128::from(self.grant.user).to_be_bytes()))
     }
 
-    /// Prepares a claim. A socket that connected before feature level 4 stays bound to all its
+    /// Prepares a claim. A socket in stored data from below feature level 4 is bound to all its
     /// rights.
     pub(super) fn bind(&mut self, socket: &Socket, claim: &mut Claim) {
         let rights = as_stored(socket, &self.grant.rights).hashes();
@@ -214,9 +203,9 @@ impl Login {
         }
     }
 
-    /// What the state learns together with the socket or its claim. `None` below feature level 4.
-    pub(super) fn record(&self, socket: &Socket) -> Option<state::Login> {
-        let rights = has_logins(socket).then(|| as_stored(socket, &self.grant.rights))?;
+    /// What the state learns together with the socket or its claim.
+    pub(super) fn record(&self, socket: &Socket) -> state::Login {
+        let rights = as_stored(socket, &self.grant.rights);
         let mut login = record(socket, &self.grant, &rights, self.grant.login);
         if socket.recovered() && !self.is_short_claim {
             let edit = SessionEdit { set: Map::clone(&rights.session), remove: Vec::new() };
@@ -226,7 +215,7 @@ impl Login {
                 login.changes = vec![merge, join];
             }
         }
-        Some(login)
+        login
     }
 
     /// Returns true if a refused claim must be proposed again, now with the token's rooms and

@@ -14,7 +14,7 @@ use tracing::debug;
 
 use super::ConnectionSockets;
 use super::event_failure::{EventFailure, RetryWindow};
-use super::login::{as_stored, has_logins, merge, record, start_over, stores_login};
+use super::login::{as_stored, merge, record, start_over};
 use crate::auth::{Credentials, Grant, HeldLogin, MayJoin, Rights, TokenRefusal, Tokens, USER_KEY};
 use crate::engineio::ServerCause;
 use crate::errors::ErrorKind;
@@ -45,8 +45,6 @@ const CLOSE_AHEAD: Duration = Duration::from_millis(500);
 enum Failure {
     #[error(transparent)]
     Refused(#[from] TokenRefusal),
-    #[error("a token with other rights needs feature level 4; upgrade all nodes")]
-    Upgrading,
     #[error("{0}; try again")]
     Unavailable(#[from] ErrorKind),
     #[error("an earlier CONNECT or token of this connection still waits; try again")]
@@ -57,7 +55,6 @@ impl Failure {
     fn code(&self) -> &'static str {
         match self {
             Self::Refused(refusal) => refusal.outcome().as_str(),
-            Self::Upgrading => "Upgrading",
             Self::Unavailable(_) | Self::Busy => "Unavailable",
         }
     }
@@ -67,7 +64,7 @@ impl Failure {
         use TokenRefusal::{NoKeys, TooEarly, UnknownKey};
         match self {
             Self::Refused(refusal) => matches!(refusal, NoKeys | UnknownKey | TooEarly),
-            Self::Upgrading | Self::Unavailable(_) | Self::Busy => true,
+            Self::Unavailable(_) | Self::Busy => true,
         }
     }
 }
@@ -216,13 +213,10 @@ impl Renewal {
             let keeps_login = |(socket, token): &(&Socket, HeldToken)| {
                 socket.token().is_none_or(|held| held.has_login_of(token))
             };
-            if planned.iter().all(keeps_login) || !stores_login(socket) {
+            if planned.iter().all(keeps_login) {
                 planned.into_iter().for_each(|(socket, token)| self.hold(socket, token));
                 return Ok(expires_at);
             }
-        }
-        if !has_logins(socket) {
-            return Err(Failure::Upgrading);
         }
         new.rights.check_session_size(socket.io().max_session_bytes())?;
         let sockets: Vec<&Socket> = planned.iter().map(|(socket, _)| *socket).collect();

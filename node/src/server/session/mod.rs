@@ -392,7 +392,7 @@ impl Io {
         self.pending_writes().total_limit.check(self.cluster(), Some(id), 0)
     }
 
-    /// The change that edits the sessions of a target. It needs feature level 3.
+    /// The change that edits the sessions of a target.
     pub(crate) fn session_merge(
         &self,
         namespace: Namespace,

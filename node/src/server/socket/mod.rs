@@ -44,7 +44,7 @@ use crate::metrics::{self, RecoveryRefusal};
 use crate::raft::Receipt;
 use crate::socketio::codec::Kind;
 use crate::socketio::{Payload, to_payload};
-use crate::state::{FeatureLevel, MAX_ROOMS, NodeId, Rooms, Target};
+use crate::state::{MAX_ROOMS, NodeId, Rooms, Target};
 use conn::Conn;
 
 /// The longest data, as JSON text, that is kept while a client is away. Each node keeps a copy,
@@ -342,9 +342,7 @@ impl Socket {
     pub(in crate::server) fn data_to_keep(&self) -> Option<String> {
         let raft = self.cluster().raft();
         let is_copied = self.adapter().copies_data_of(self.recipient());
-        // Older nodes would take a text that they cannot parse for empty data.
-        let exact = self.exact_data().filter(|_| raft.feature_level() >= FeatureLevel::TENTH);
-        if let Some(text) = exact.filter(|text| &**text != "{}") {
+        if let Some(text) = self.exact_data().filter(|text| &**text != "{}") {
             let copy = || raft.read_state(|state| state.data_copy(self.id())?.text.clone());
             if text.len() <= MAX_DATA_BYTES {
                 return Some(text.to_string());

@@ -1,11 +1,8 @@
 //! *Notices*: messages for the gateway of one node, which keep their order among packets.
 //!
-//! From feature level 3 on, a notice in the log is an [`AddressedNotice`]. Below that level, it is a
-//! packet whose target names one room and also excludes it, so it reaches no socket. A direct notice
-//! has such a target, too, because it waits in one queue with the direct packets.
-//!
-//! The gateway gets the payload. From level 3 on, that has no text, and the message as its only
-//! attachment. Below, its first element is an object, while an event begins with its name.
+//! A notice in the log is an [`AddressedNotice`]. A direct notice waits in one queue with the direct
+//! packets. So it is a packet whose target names one room and also excludes it, and reaches no
+//! socket. The gateway gets the payload, which has no text, and the message as its only attachment.
 
 use bytes::Bytes;
 use bytestring::ByteString;
@@ -48,6 +45,8 @@ impl Target {
 
     /// The node that a notice is for. `None` for any other packet.
     pub(crate) fn notice_receiver(&self, payload: &Payload) -> Option<NodeId> {
+        // Stored logs from below feature level 3 have notices as packets that begin with an object.
+        // Their replay must not keep them for recovery.
         let is_notice = payload.json.is_empty() || payload.json.starts_with("[{");
         match &self.except[..] {
             [room, node] if is_notice && *room == ROOM => node.parse().ok(),

@@ -56,8 +56,7 @@ impl Target {
         }
     }
 
-    /// Restricts a packet to the sockets that the worker of `agent` serves. Needs feature level 6,
-    /// because older nodes would deliver the packet to all sockets of the target.
+    /// Restricts a packet to the sockets that the worker of `agent` serves.
     pub(crate) fn restrict_to_worker(&mut self, agent: u64) {
         self.except.insert(0, format!("{OF_WORKER}{agent:x}").into());
     }
@@ -68,8 +67,7 @@ impl Target {
         u64::from_str_radix(self.except.first()?.strip_prefix(OF_WORKER)?, 16).ok()
     }
 
-    /// Must be the last change of the target. Needs feature level 8, because older nodes would keep
-    /// the packet for recovery.
+    /// Must be the last change of the target.
     pub(crate) fn mark_volatile(&mut self) {
         self.except.push(ByteString::from_static(VOLATILE));
     }
@@ -188,7 +186,6 @@ impl SessionFilter {
         self.is_exact
     }
 
-    /// An exact filter needs feature level 7 to leave this node.
     pub(crate) fn exact(self, is_exact: bool) -> Self {
         Self { is_exact, ..self }
     }

@@ -77,7 +77,7 @@ async fn packet_that_is_too_large_for_the_log_is_refused() {
     settled(&node).await;
     let large = Payload::event("x", &format!("\"{}\"", "y".repeat(17 << 20)), Vec::new());
     let refused = node.adapter.emit(Target::default(), large, EmitFlags::default());
-    assert_eq!(refused.await, Err(ErrorKind::QueueFull));
+    assert_eq!(refused.await, Err(ErrorKind::ChangeTooLarge));
     assert!(take(&socket).is_empty());
 }
 

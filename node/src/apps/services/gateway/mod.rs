@@ -73,7 +73,7 @@ use crate::net::ClientTls;
 use crate::raft::Receipt;
 use crate::server::{Io, ParentNamespace};
 use crate::socketio::Payload;
-use crate::state::{FeatureLevel, Incarnation, NodeId};
+use crate::state::{Incarnation, NodeId};
 use crate::ticks::every;
 use crate::transport::Pace;
 use clients::{EndOrder, Facts, RemoteWorkers, Router, RouterShell, Signals, WorkerChoice};
@@ -355,9 +355,7 @@ impl Gateway {
         if let Some(queue) = self.agent_queue(agent) {
             let channel = ChannelId { node: self.io.cluster().raft().node_id(), agent, slot: 0 };
             drop(queue.try_send((channel.node, Notice::new(channel, 0, NoticeContent::Replaced))));
-        } else if self.level() >= FeatureLevel::SIXTH
-            && let Some(channel) = self.channel_of(agent)
-        {
+        } else if let Some(channel) = self.channel_of(agent) {
             self.notify(channel.node, channel, 0, NoticeContent::Replaced);
         }
     }
@@ -374,18 +372,14 @@ impl Gateway {
         let cluster = self.io.cluster();
         if cluster.is_connected_to(to) {
             let notice = Notice::new(channel, received, content);
-            cluster.send_notice(to, None, notice.encode(self.level()));
+            cluster.send_notice(to, None, notice.encode());
         }
     }
 
     /// Closes a channel through the log.
     fn propose_closed(&self, to: NodeId, channel: ChannelId, received: u64) -> Receipt {
-        let notice = Notice::new(channel, received, NoticeContent::Closed).encode(self.level());
+        let notice = Notice::new(channel, received, NoticeContent::Closed).encode();
         self.io.cluster().propose_notice(to, "/".into(), notice)
-    }
-
-    fn level(&self) -> FeatureLevel {
-        self.io.cluster().raft().feature_level()
     }
 
     /// The name of another node, for log lines.

@@ -23,8 +23,7 @@ use crate::raft::{Raft, Status};
 use crate::random;
 use crate::server::{Io, room_names};
 use crate::state::{
-    Audience, Change, FeatureLevel, NO_AUDIENCE, PresenceRooms, PresenceRules, PresenceStep,
-    Tracker, TrackerTime,
+    Audience, Change, NO_AUDIENCE, PresenceRooms, PresenceRules, PresenceStep, Tracker, TrackerTime,
 };
 use crate::ticks::every;
 
@@ -108,7 +107,6 @@ impl PresenceTasks {
         let raft = self.raft();
         raft.leader() == Some(raft.node_id())
             && matches!(raft.current_status(), Status::Ready | Status::Draining)
-            && raft.feature_level() >= FeatureLevel::FOURTH
     }
 
     /// `flotilla recover` gives the cluster a new id. Its backend may know events that it has lost.

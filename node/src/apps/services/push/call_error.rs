@@ -76,6 +76,9 @@ impl From<ErrorKind> for CallError {
                 "this node reaches no majority of the cluster; try another node, or try again",
             ),
             ErrorKind::Draining => (ErrorCode::Draining, "this node is stopping; try another node"),
+            ErrorKind::Upgrading => {
+                (ErrorCode::Upgrading, "this call needs a higher feature level; upgrade all nodes")
+            }
             ErrorKind::QueueFull => {
                 (ErrorCode::Overloaded, "too many changes wait on this node; try again")
             }

@@ -75,10 +75,6 @@ impl Push {
                         format!("{room:?} has no presence; see the setting presence.rooms");
                     CallError::new(ErrorCode::BadTarget, problem).within("to.rooms")
                 }
-                ErrorKind::Upgrading => {
-                    let problem = "members needs feature level 4; upgrade all nodes";
-                    CallError::new(ErrorCode::Upgrading, problem)
-                }
                 error => error.into(),
             })?;
         let mut rest = lists.after(after.map(|LastMember(room, user)| (&**room, &**user)));

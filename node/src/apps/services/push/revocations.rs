@@ -4,7 +4,7 @@ use super::Push;
 use super::call_error::CallError;
 use super::calls::{Recipients, Write};
 use crate::metrics::push_metrics::ErrorCode;
-use crate::state::{Change, FeatureLevel, LoginHash, MAX_REVOCATIONS, State, UserHash, user_hash};
+use crate::state::{Change, LoginHash, MAX_REVOCATIONS, State, UserHash, user_hash};
 
 /// The rows that a call writes.
 #[derive(Default)]
@@ -61,10 +61,7 @@ impl Push {
         let mut can_shrink = true;
         while let Some(entries) = cluster.raft().read_state(|state| rows.full_table(state)) {
             if !can_shrink {
-                let is_upgraded = cluster.raft().feature_level() >= FeatureLevel::SIXTH;
-                let first = if !is_upgraded {
-                    "upgrade all nodes, and "
-                } else if cluster.raft().allows_expiry() {
+                let first = if cluster.raft().allows_expiry() {
                     ""
                 } else {
                     "wait five minutes, because a clock has jumped, and "

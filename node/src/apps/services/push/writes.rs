@@ -12,8 +12,8 @@ use crate::metrics::CLIENT_LIMITS;
 use crate::metrics::push_metrics::{ErrorCode, REPEATS};
 use crate::server::{room_names, without_duplicates};
 use crate::state::{
-    CallKey, Change, FeatureLevel, NO_AUDIENCE, Namespace, Once, Outcome, Packet, ReconnectMode,
-    Rooms, SessionEdit, Target,
+    CallKey, Change, NO_AUDIENCE, Namespace, Once, Outcome, Packet, ReconnectMode, Rooms,
+    SessionEdit, Target,
 };
 
 /// A backend that gives up and retries without a key must not queue work without a limit.
@@ -68,29 +68,14 @@ impl Push {
             changes.push(self.in_slices_if_large(change, once.map(|(key, _)| key))?);
         }
         let raft = self.io.cluster().raft();
-        let once = once.map(|(key, digest)| {
-            let max_keys = (raft.feature_level() >= FeatureLevel::FOURTH).then_some(self.max_keys);
-            Once { key, digest, count: changes.len() as u32, max_keys }
+        let once = once.map(|(key, digest)| Once {
+            key,
+            digest,
+            count: changes.len() as u32,
+            max_keys: Some(self.max_keys),
         });
         if let Some(once) = once {
             changes.insert(0, Change::Once(once));
-        }
-        let (level, needed) = (raft.feature_level(), changes.iter().map(Change::since).max());
-        if let Some(needed) = needed.filter(|needed| *needed > level) {
-            self.require_member(true)?;
-            let is_logout = |it: &Change| matches!(it, Change::Revoke(it) if it.login.is_some());
-            let calls = match needed {
-                FeatureLevel::THIRD => "set_session and Idempotency-Key",
-                FeatureLevel::SIXTH if changes.iter().any(is_logout) => {
-                    "calls of revoke with login"
-                }
-                FeatureLevel::SIXTH => "calls of reconnect",
-                _ => "revoke and reconnect",
-            };
-            let problem = format!(
-                "{calls} need feature level {needed}, and the cluster has {level}; upgrade all nodes"
-            );
-            return Err(CallError::new(ErrorCode::Upgrading, problem));
         }
         self.make_room_for_revocations(&changes).await?;
         let observed = self.begin_emits(&changes);
@@ -160,10 +145,6 @@ impl Push {
     pub(super) async fn reset_presence(&self) -> Result<Answer, CallError> {
         self.require_member(true)?;
         let raft = self.io.cluster().raft();
-        if raft.feature_level() < FeatureLevel::FOURTH {
-            let problem = "reset_presence needs feature level 4; upgrade all nodes";
-            return Err(CallError::new(ErrorCode::Upgrading, problem));
-        }
         // A new cluster has no audience either, until its leader's first step causes a reset.
         if raft.read_state(|state| state.presence().audience == NO_AUDIENCE) {
             let hint = "no backend has received events of presence yet; see presence.notify";

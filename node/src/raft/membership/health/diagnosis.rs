@@ -44,7 +44,7 @@ pub(super) struct Symptoms {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PeerHealth {
     pub(super) has_lease: bool,
-    /// The greater of its lag and the age of its open sync. Versions before 0.1.4 do not tell it.
+    /// The greater of its lag and the age of its open sync. `None` if it has applied nothing.
     pub(super) delay: Option<Duration>,
 }
 

@@ -66,7 +66,7 @@ fn shared_by(count: usize, mut offsets: Vec<i64>) -> i64 {
     offsets[others].max(0) + offsets[count - 1].min(0)
 }
 
-/// Notes the clock of a node. Version 0.1.0 reports 0, and counts as agreeing.
+/// Notes the clock of a node. A node that reports 0 counts as agreeing.
 pub(super) fn note_clock(shared: &RaftShared, node: NodeId, clock_ms: u64) {
     let mut notes = shared.leader_state.notes();
     let ahead_ms = clock_ms.wrapping_sub(shared.clock.now_ms()).cast_signed();

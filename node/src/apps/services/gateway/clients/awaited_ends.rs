@@ -15,7 +15,7 @@ use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::{ChannelId, Ends, Notice, NoticeContent};
 use crate::apps::services::gateway::{Gateway, lock};
 use crate::limits::WarningLimit;
-use crate::state::{FeatureLevel, NodeId};
+use crate::state::NodeId;
 
 /// The pause between two rounds of queries. In a storm, one query has many sockets.
 const POLL: Duration = Duration::from_millis(20);
@@ -28,17 +28,10 @@ const SOCKETS_PER_QUERY: usize = 1024;
 static WARNINGS: WarningLimit = WarningLimit::new();
 
 impl Gateway {
-    pub(super) fn orders_ends(&self) -> bool {
-        #[cfg(feature = "planted-bugs")]
-        if GatewayBug::ConnectsOvertakeEnds.is_planted() {
-            return false;
-        }
-        self.level() >= FeatureLevel::EIGHTH
-    }
-
     /// Called for a new socket, whose client may have had a socket at a silent node.
     pub(super) async fn wait_for_silent_nodes(&self) {
-        if !self.orders_ends() {
+        #[cfg(feature = "planted-bugs")]
+        if GatewayBug::ConnectsOvertakeEnds.is_planted() {
             return;
         }
         let settled = self.signals.outage_settled.notified();

@@ -18,8 +18,8 @@ use crate::adapter::Phase;
 use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::protocol::SocketNumber;
 use crate::raft::Raft;
-use crate::server::{Agreed, Socket};
-use crate::state::{Change, CopyData, FeatureLevel, NewData, State, TextPatch};
+use crate::server::Agreed;
+use crate::state::{Change, CopyData, NewData, State, TextPatch};
 
 const TICK: Duration = Duration::from_millis(100);
 
@@ -106,8 +106,7 @@ impl TrackedSocket {
     /// Returns the smallest write that gives the copy this text, and its share of the budget.
     fn write_of(&self, raft: &Raft, text: &str) -> (NewData, usize) {
         let copy = raft.read_state(|state| state.data_copy(self.data.socket.id()).cloned());
-        let base = copy.filter(|_| raft.feature_level() >= FeatureLevel::TENTH);
-        let patch = base.and_then(|it| Some((it.version, TextPatch::between(&it.text?, text)?)));
+        let patch = copy.and_then(|it| Some((it.version, TextPatch::between(&it.text?, text)?)));
         match patch {
             Some((base, patch)) => {
                 let bytes = patch.max_bytes() + text.len() / PATCHED_SHARE;
@@ -156,8 +155,7 @@ impl DataCopies {
     }
 
     fn reconcile(&mut self, raft: &Raft, now: Instant) {
-        let may_write =
-            raft.feature_level() >= FeatureLevel::NINTH && !raft.proposals().is_fenced();
+        let may_write = !raft.proposals().is_fenced();
         let mut writes = Vec::new();
         let mut drops = Vec::new();
         self.sockets.retain(|number, tracked| {
@@ -215,10 +213,6 @@ impl DataCopies {
 }
 
 impl Gateway {
-    pub(super) fn copies_data_of(&self, socket: &Socket) -> bool {
-        socket.adapter().recovery().is_some()
-    }
-
     pub(crate) async fn copy_data(self: Arc<Self>) {
         let mut copies = DataCopies::default();
         loop {

@@ -2,7 +2,6 @@
 
 use tracing::warn;
 
-use super::routing::{Action, Facts, Item, Router, SocketStep};
 use crate::adapter::{Activity, EventProblem};
 use crate::apps::services::gateway::protocol::{DropCause, DroppedEvent};
 use crate::engineio::ServerCause;
@@ -49,18 +48,6 @@ pub(super) fn report_unhandled(socket: &Socket, event: &DroppedEvent) {
         DropCause::Other => EventProblem::Dropped("its worker has dropped it"),
     };
     socket.report(Activity::EventProblem(&event.name, problem));
-}
-
-/// Refuses an item that does not fit into a message for a node below feature level 6.
-pub(super) fn refuse_large(router: &mut Router, item: Item, facts: &dyn Facts) {
-    const CAUSE: &str = "it exceeds 31 MiB, and not all nodes are upgraded";
-    match item {
-        Item::Event { socket, payload, .. } => {
-            router.actions.push(Action::Socket(socket, SocketStep::RefuseEvent(payload, CAUSE)))
-        }
-        Item::Connect(socket, ..) => router.discard(socket, CAUSE, facts),
-        _ => warn!(cause = CAUSE, "dropped a question for a worker"),
-    }
 }
 
 pub(super) fn discard(socket: &Socket, cause: &'static str) {

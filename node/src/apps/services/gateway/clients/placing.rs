@@ -6,13 +6,11 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use tracing::warn;
 
 use super::routing::{BucketUses, KeyStep, UseReport};
 use crate::apps::services::gateway::placement::SINGLE_KEY;
 use crate::apps::services::gateway::{Gateway, Placement};
-use crate::limits::WarningLimit;
-use crate::state::{Change, FeatureLevel, State, bucket_of};
+use crate::state::{Change, bucket_of};
 use crate::ticks::every;
 
 /// How often waiting connections are checked. Nothing announces that a worker is no longer full,
@@ -21,8 +19,6 @@ const RETRY: Duration = Duration::from_millis(50);
 
 /// A key counts as load of its worker for up to this long after its last connection.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-
-static WARNINGS: WarningLimit = WarningLimit::new();
 
 impl Gateway {
     pub(crate) async fn place_connections(self: Arc<Self>) {
@@ -71,15 +67,11 @@ impl Gateway {
         self.node.placement.as_ref().is_some_and(|placement| *placement != Placement::Single)
     }
 
-    fn reports_uses(&self, state: &State) -> bool {
-        self.has_many_keys() && state.feature_level() >= FeatureLevel::SIXTH
-    }
-
     /// Releases the buckets without connections. Returns the buckets to ask for.
     fn report_uses(&self, uses: &mut BucketUses) -> Vec<u16> {
         let raft = self.io.cluster().raft();
         let state = raft.view();
-        if !self.reports_uses(&state) || raft.lease_left().is_zero() {
+        if !self.has_many_keys() || raft.lease_left().is_zero() {
             return Vec::new();
         }
         let changes = self.route(|router, _| router.bucket_counts.take_changes());
@@ -119,12 +111,8 @@ impl Gateway {
         if has_waiting_checks && keys.is_empty() {
             keys.push(SINGLE_KEY);
         }
-        if !keys.is_empty() && self.level() < FeatureLevel::THIRD && WARNINGS.admit("level") {
-            warn!("clients wait, because gateway.placement needs feature level 3 on all nodes");
-        }
         let steps: Vec<_> = self.io.cluster().raft().read_state(|state| {
-            let reports_uses = self.reports_uses(state);
-            keys.iter().map(|key| uses.step_for(state, *key, reports_uses)).collect()
+            keys.iter().map(|key| uses.step_for(state, *key, self.has_many_keys())).collect()
         });
         let mut shell = self.router();
         let mut wanted = Vec::new();

@@ -17,11 +17,8 @@ use crate::apps::services::gateway::{FastMap, Gateway, lock};
 use crate::fairness::yield_to_ready;
 use crate::raft::{OutOfService, Receipt};
 use crate::socketio::Payload;
-use crate::state::{FeatureLevel, Incarnation, NodeId};
+use crate::state::{Incarnation, NodeId};
 use crate::ticks::every;
-
-/// Nodes below feature level 6 take no parts. So an item and its batch must fit into one message.
-const MAX_UNSPLIT_BYTES: usize = 31 << 20;
 
 /// A further part of a large notice is sent only while fewer notices than this are unconfirmed.
 const PARTS_UNDER_WAY: usize = 8;
@@ -271,18 +268,15 @@ impl Gateway {
         if !worker.parts.is_empty() {
             return self.send_parts(channel, worker);
         }
-        let level = self.level();
-        let has_parts = level >= FeatureLevel::SIXTH;
-        let max_bytes = if has_parts { usize::MAX } else { MAX_UNSPLIT_BYTES };
-        let FrameBatch { frames, updates, losses } = self.router().next_batch(worker.id, max_bytes);
+        let FrameBatch { frames, updates, losses } = self.router().next_batch(worker.id);
         if frames.count == 0 && updates.is_empty() {
             return;
         }
         let number = worker.frames.next_number();
         let content = NoticeContent::Frames { number, count: frames.count, updates, losses };
         let notice = Notice::new(channel, worker.replies.received(), content);
-        let payload = notice.with(frames.text, frames.attachments).encode(level);
-        if has_parts && let Some(parts) = UnsentParts::of(&payload, frames.count) {
+        let payload = notice.with(frames.text, frames.attachments).encode();
+        if let Some(parts) = UnsentParts::of(&payload, frames.count) {
             worker.parts = parts;
             return self.send_parts(channel, worker);
         }
@@ -296,7 +290,7 @@ impl Gateway {
             let is_last = worker.parts.is_empty();
             let content = NoticeContent::Part { number: worker.frames.next_number(), is_last };
             let notice = Notice::new(channel, worker.replies.received(), content);
-            let payload = notice.with("", vec![part]).encode(self.level());
+            let payload = notice.with("", vec![part]).encode();
             worker.frames.push((frames, payload.clone()));
             self.io.cluster().send_notice(channel.node, None, payload);
             if is_last {

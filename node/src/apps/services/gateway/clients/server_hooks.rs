@@ -18,6 +18,8 @@ use super::routing::{
 };
 use super::socket_handle::VerdictSender;
 use crate::adapter::Activity;
+#[cfg(feature = "planted-bugs")]
+use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::{
     Abilities, ConnectionNumber, Json, OLDEST_CLAIM, SocketNumber, Verdict,
 };
@@ -467,16 +469,18 @@ impl Gateway {
         };
         let placement = self.node.placement.as_ref();
         let key = placement.and_then(|it| it.key_of(socket.namespace_name(), socket.handshake()));
+        let awaits_ends = socket.recovered() && placement != Some(&Placement::Single);
+        #[cfg(feature = "planted-bugs")]
+        let awaits_ends = awaits_ends && !GatewayBug::ConnectsOvertakeEnds.is_planted();
         let start = if middleware.is_some() {
             SocketStart::InMiddleware
-        } else if socket.recovered() && self.orders_ends() && placement != Some(&Placement::Single)
-        {
+        } else if awaits_ends {
             self.route(|it, facts| it.ends.observe(&self.io.cluster().heard_peers(), facts.now()));
             SocketStart::AfterOlderEnds
         } else {
             SocketStart::Connected
         };
-        let copies_data = self.copies_data_of(socket);
+        let copies_data = socket.adapter().recovery().is_some();
         let (number, new_connection) =
             self.router().add_socket(socket, claimed_at, key, start, middleware, copies_data);
         if let Some(connection) = new_connection {

@@ -8,7 +8,6 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::{Notify, oneshot, watch};
 
-use super::dropped_events::refuse_large;
 use super::ended_addresses::EndedAddresses;
 use super::handshake_check::kept_request;
 use super::item_writer::ItemWriter;
@@ -301,17 +300,12 @@ impl RouterShell {
         self.run(|router, _| router.suspend_worker(id));
     }
 
-    /// Writes the items that the worker may get now. An item above `max_bytes` is refused.
-    pub(crate) fn next_batch(&mut self, id: WorkerId, max_bytes: usize) -> FrameBatch {
+    /// Writes the items that the worker may get now.
+    pub(crate) fn next_batch(&mut self, id: WorkerId) -> FrameBatch {
         let mut batch = FrameBatch::default();
         let Some(slot) = self.workers.get(id).map(|it| it.queue.slot) else { return batch };
-        let mut too_large = Vec::new();
         while let Some(next) = self.router.next_item(id, &mut batch) {
             let (connection, item) = &next;
-            if item.bytes() > max_bytes {
-                too_large.push(next.1);
-                continue;
-            }
             self.run(|router, facts| router.prepare(id, item, facts));
             let before = batch.frames.count;
             let Self { router, sockets, .. } = self;
@@ -321,7 +315,6 @@ impl RouterShell {
             }
         }
         self.run(|router, facts| {
-            too_large.into_iter().for_each(|item| refuse_large(router, item, facts));
             // Items without a frame have left the queue, and no `done` will come for them.
             if !router.workers.is_suspended(id) {
                 router.resume_clients(id, facts);

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use bytestring::ByteString;
-use serde::{Deserialize, Serialize};
 
 use super::{Abilities, AgentUpdate, RouterSlot, SocketNumber};
 use crate::state::{Incarnation, NodeId, Owner};
@@ -12,56 +11,48 @@ use crate::state::{Incarnation, NodeId, Owner};
 /// How often each end of a channel sends a heartbeat.
 pub(crate) const TICK: Duration = Duration::from_millis(500);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ChannelId {
     /// The node of the agent.
     pub(crate) node: NodeId,
-    #[serde(rename = "link")]
     pub(crate) agent: u64,
     pub(crate) slot: RouterSlot,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Notice {
     pub(crate) channel: ChannelId,
     /// How many numbered notices the sender has taken from this channel.
     pub(crate) received: u64,
     pub(crate) content: NoticeContent,
-    #[serde(skip)]
     pub(crate) text: ByteString,
-    #[serde(skip)]
     pub(crate) attachments: Vec<Bytes>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum NoticeContent {
     /// From an agent: its worker takes clients. Repeated until the router answers.
     Offer {
         incarnation: Incarnation,
-        #[serde(flatten)]
         abilities: Abilities,
-        #[serde(default)]
         namespaces: Vec<String>,
         /// The worker has moved to the agent's node, and the router holds it.
-        #[serde(default)]
         resumes: bool,
     },
     /// From a router: the text has `count` frames for the worker.
     Frames {
         number: u64,
         count: usize,
-        #[serde(rename = "notes")]
         updates: Vec<AgentUpdate>,
         /// See [`FrameBatch`](super::FrameBatch).
-        #[serde(default)]
         losses: u32,
     },
-    /// From a router, from feature level 6 on: the attachment is a part of an encoded `Frames`.
+    /// From a router: the attachment is a part of an encoded `Frames`.
     Part {
         number: u64,
         is_last: bool,
     },
-    /// From any node, from feature level 6 on: the worker has given this link up for a new one.
+    /// From any node: the worker has given this link up for a new one.
     Replaced,
     /// From an agent: the text is a message with replies of the worker.
     Replies {
@@ -71,7 +62,6 @@ pub(crate) enum NoticeContent {
         needs_confirmation: bool,
         /// Actions of the worker have failed, or may have. So no ack may reach a client for the
         /// events that the worker has handled so far.
-        #[serde(default)]
         has_failed: bool,
     },
     /// From an agent to its own router, through the log: the text has the arguments of an ack.
@@ -80,18 +70,16 @@ pub(crate) enum NoticeContent {
         ack: u64,
     },
     Heartbeat,
-    /// From an agent, from feature level 7 on: a heartbeat with the number of connections that its
+    /// From an agent: a heartbeat with the number of connections that its
     /// worker has from all other routers.
     OtherConnections(usize),
     /// The sender does not have this channel any more. If an agent has given the router up and
     /// still serves its worker, `received` says which frames the worker has got. Otherwise it is 0.
     Closed,
-    /// From any router, from feature level 8 on: have the workers handled these ends? It needs no
+    /// From any router: have the workers handled these ends? It needs no
     /// open channel.
-    #[serde(skip)]
     EndsQuery(Ends),
     /// The part of an `EndsQuery` that the workers have handled.
-    #[serde(skip)]
     EndsReply(Ends),
 }
 
@@ -101,8 +89,7 @@ pub(crate) enum Ends {
     OfSockets(Vec<RecoveredSocket>),
     /// For an agent: the ends of all sockets of this node.
     OfNode(Owner),
-    /// For an agent: the ends of the older connections of these sockets at this node. Up to 0.1.7,
-    /// agents read this as `OfNode`, and reply to that.
+    /// For an agent: the ends of the older connections of these sockets at this node.
     Claimed(Owner, Vec<RecoveredSocket>),
 }
 

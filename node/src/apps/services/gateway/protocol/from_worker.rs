@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use bytestring::ByteString;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -90,8 +90,7 @@ pub(crate) struct Hello {
 }
 
 /// What each router must know of a worker's [`Hello`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Abilities {
     pub(crate) checks_requests: bool,
     pub(crate) takes_presence: bool,

@@ -63,7 +63,6 @@ impl ReceivedParts {
 mod tests {
     use super::super::{ChannelId, NoticeContent};
     use super::*;
-    use crate::state::FeatureLevel;
 
     fn notice(bytes: usize) -> Notice {
         let channel = ChannelId { node: 1, agent: 2, slot: 3 };
@@ -73,9 +72,9 @@ mod tests {
 
     #[test]
     fn only_a_large_notice_is_split_and_its_last_part_completes_the_frames() {
-        assert!(UnsentParts::of(&notice(100).encode(FeatureLevel::LATEST), 7).is_none());
+        assert!(UnsentParts::of(&notice(100).encode(), 7).is_none());
         let large = notice(2 * PART_BYTES);
-        let mut unsent = UnsentParts::of(&large.encode(FeatureLevel::LATEST), 7).unwrap();
+        let mut unsent = UnsentParts::of(&large.encode(), 7).unwrap();
         let mut received = ReceivedParts::default();
         let mut completed = Vec::new();
         while !unsent.is_empty() {

@@ -1,4 +1,4 @@
-//! Encodes and decodes notices: as messages of `gateway.proto`, and below feature level 3 as JSON.
+//! Encodes and decodes notices as messages of `gateway.proto`.
 
 use bytestring::ByteString;
 use flotilla_proto::gateway as proto;
@@ -11,16 +11,11 @@ use super::from_worker::Abilities;
 use super::router_numbers::{ConnectionNumber, SocketNumber};
 use super::to_worker::AgentUpdate;
 use crate::socketio::Payload;
-use crate::state::{AddressedNotice, FeatureLevel, Owner};
+use crate::state::{AddressedNotice, Owner};
 
 impl Notice {
-    pub(crate) fn encode(&self, level: FeatureLevel) -> Payload {
+    pub(crate) fn encode(&self) -> Payload {
         let text = self.text.as_bytes().clone();
-        if level < FeatureLevel::THIRD {
-            let json = serde_json::to_string(&[self]).expect("a notice has only plain values");
-            let attachments = [text].into_iter().chain(self.attachments.iter().cloned()).collect();
-            return Payload { json: json.into(), attachments };
-        }
         let ChannelId { node, agent, slot } = self.channel;
         let message = proto::Notice {
             node,
@@ -35,13 +30,7 @@ impl Notice {
     }
 
     pub(crate) fn decode(payload: &Payload) -> Option<Self> {
-        let Some(message) = AddressedNotice::message_of(payload) else {
-            let [notice]: [Self; 1] = serde_json::from_str(&payload.json).ok()?;
-            let (text, attachments) = payload.attachments.split_first()?;
-            return Some(
-                notice.with(ByteString::try_from(text.clone()).ok()?, attachments.to_vec()),
-            );
-        };
+        let message = AddressedNotice::message_of(payload)?;
         let proto::Notice { node, agent, slot, received, text, attachments, content } =
             proto::Notice::decode(message.clone()).ok()?;
         let notice =
@@ -229,12 +218,12 @@ mod tests {
             NoticeContent::EndsReply(Ends::OfNode(Owner { node: 2, incarnation: 3 })),
         ] {
             let notice = Notice::new(ChannelId { node: 1, agent: 0, slot: 0 }, 0, content);
-            assert_eq!(Notice::decode(&notice.encode(FeatureLevel::EIGHTH)), Some(notice));
+            assert_eq!(Notice::decode(&notice.encode()), Some(notice));
         }
     }
 
     #[test]
-    fn every_notice_survives_both_forms() {
+    fn every_notice_survives_its_form() {
         let (socket, connection) = (SocketNumber(1025), ConnectionNumber(2049));
         let (id, namespace, rooms) = ("id".to_owned(), "/ü".to_owned(), vec!["a".into()]);
         let updates = vec![
@@ -285,11 +274,7 @@ mod tests {
         ] {
             let channel = ChannelId { node: 1 << 47, agent: u64::MAX, slot: 1 };
             let notice = Notice::new(channel, 5, content).with("[0]", vec!["bytes".into()]);
-            for level in [FeatureLevel::SECOND, FeatureLevel::THIRD] {
-                let payload = notice.encode(level);
-                assert_eq!(payload.json.is_empty(), level == FeatureLevel::THIRD);
-                assert_eq!(Notice::decode(&payload).as_ref(), Some(&notice));
-            }
+            assert_eq!(Notice::decode(&notice.encode()), Some(notice));
         }
     }
 }

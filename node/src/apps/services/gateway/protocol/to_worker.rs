@@ -4,7 +4,7 @@ use std::fmt::{self, Write as _};
 
 use bytes::Bytes;
 use bytestring::ByteString;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::{ConnectionNumber, SocketNumber};
 use crate::adapter::OutboxSize;
@@ -116,7 +116,7 @@ pub(crate) struct FrameBatch {
 
 /// A change that a router reports to an agent, which does not parse the router's frames. For
 /// rooms, `drained` and `released`, the router writes no frame: the agent does.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum AgentUpdate {
     Socket {
         socket: SocketNumber,
@@ -125,12 +125,10 @@ pub(crate) enum AgentUpdate {
         namespace: String,
         rooms: Vec<ByteString>,
         /// A log index at which this connection had the socket. So a newer claim has a higher
-        /// value. Nodes before 0.1.4 send 0.
-        #[serde(default)]
+        /// value.
         claimed_at: u64,
         /// The claim key of the connection, if its node copies `socket.data` to the replicated
-        /// state. Only such a node gets the reply `data_unsaved`.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        /// state.
         copy_claim: Option<u64>,
     },
     Connected(SocketNumber),

@@ -33,7 +33,7 @@ use crate::apps::services::gateway::protocol::{
 use crate::apps::services::gateway::{AgentEntry, Gateway, lock};
 use crate::fairness::yield_to_ready;
 use crate::metrics::worker_metrics::LINKS_REFUSED;
-use crate::state::{FeatureLevel, NodeId};
+use crate::state::NodeId;
 use crate::ticks::{Ticks, every};
 
 /// How many notices may wait for an agent. Further ones are dropped, and their routers repeat
@@ -165,12 +165,9 @@ impl Gateway {
             "direct",
             "outbox",
             "connect_reports",
+            "kept_adapter",
+            "data_copies",
         ];
-        // The node of each client must act on this one.
-        if self.level() >= FeatureLevel::SIXTH {
-            features.push("kept_adapter");
-        }
-        features.push("data_copies");
         if !self.stall_grace().is_zero() {
             features.push("fetch_timeout");
         }

@@ -14,7 +14,7 @@ use super::requests::Requests;
 use crate::adapter::Cluster;
 use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::protocol::{ChannelId, ChannelLoss, NoticeContent, RouterSlot};
-use crate::state::{FeatureLevel, NodeId};
+use crate::state::NodeId;
 
 /// Sends the replies, behind the pending changes.
 pub(super) fn flush(channel: &mut RouterChannel, cluster: &Cluster, pending: &mut PendingChanges) {
@@ -34,7 +34,7 @@ pub(super) fn flush(channel: &mut RouterChannel, cluster: &Cluster, pending: &mu
 fn flush_to_log(channel: &mut RouterChannel, cluster: &Cluster, pending: &mut PendingChanges) {
     let numbers = channel.flush_to_log();
     for (number, (namespace, notice)) in channel.unconfirmed(numbers) {
-        let payload = notice.encode(cluster.raft().feature_level());
+        let payload = notice.encode();
         let receipt = cluster.propose_notice(channel.node(), namespace.clone(), payload);
         let step = PendingStep::Replies { slot: channel.id().slot, number, is_logged: true };
         pending.push(Some(receipt.into()), step);
@@ -48,7 +48,7 @@ pub(super) fn send_now(channel: &mut RouterChannel, cluster: &Cluster, number: u
 
 fn send(channel: &RouterChannel, cluster: &Cluster, numbers: Range<u64>) {
     for (_, (namespace, notice)) in channel.unconfirmed(numbers) {
-        let payload = notice.encode(cluster.raft().feature_level());
+        let payload = notice.encode();
         cluster.send_notice(channel.node(), Some(namespace.clone()), payload);
     }
 }
@@ -160,32 +160,21 @@ impl Channels {
 
     /// In a wave of connects, the next heartbeat would tell the routers too late.
     pub(super) fn report_changed_connections(&mut self, link: &Link) {
-        if let Some(total) = self.count_connections(link)
-            && self.routers.is_report_due(total)
-        {
-            self.send_heartbeats(link, Some(total));
+        let total = self.count_connections(link);
+        if self.routers.is_report_due(total) {
+            self.send_heartbeats(link, total);
         }
     }
 
-    /// Tells this node's router of the worker's other connections, and returns the total. `None`
-    /// while some agents may not report.
-    fn count_connections(&self, link: &Link) -> Option<usize> {
+    /// Tells this node's router of the worker's other connections, and returns the total.
+    fn count_connections(&self, link: &Link) -> usize {
         let others = self.routers.connections();
-        (link.gateway.level() >= FeatureLevel::SEVENTH).then(|| {
-            others
-                + link.gateway.route(|it, _| it.workers.set_other_connections(link.worker, others))
-        })
+        others + link.gateway.route(|it, _| it.workers.set_other_connections(link.worker, others))
     }
 
-    fn send_heartbeats(&mut self, link: &Link, connections: Option<usize>) {
-        if let Some(total) = connections {
-            for (channel, others) in self.routers.report(total) {
-                notify(channel, &link.gateway, NoticeContent::OtherConnections(others));
-            }
-        } else {
-            for channel in self.routers.iter().filter(|channel| channel.is_open()) {
-                notify(channel, &link.gateway, NoticeContent::Heartbeat);
-            }
+    fn send_heartbeats(&mut self, link: &Link, connections: usize) {
+        for (channel, others) in self.routers.report(connections) {
+            notify(channel, &link.gateway, NoticeContent::OtherConnections(others));
         }
     }
 

@@ -17,7 +17,7 @@ use crate::apps::services::gateway::FastMap;
 use crate::apps::services::gateway::protocol::{
     SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply,
 };
-use crate::state::{Change, CopyData, FeatureLevel, SocketId, State};
+use crate::state::{Change, CopyData, SocketId, State};
 
 /// After this time, the client's node has written the data.
 const KEEP: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ impl DataWithRooms {
             // Python sends a join at once, before its handler has stored the room. A join without
             // rooms completes it, so later acks follow this write as they follow the join.
             Some(WorkerCommand::Socket(number, SocketAction::Rooms { rooms, .. }))
-                if rooms.is_empty() && link.gateway.level() >= FeatureLevel::NINTH =>
+                if rooms.is_empty() =>
             {
                 let Some(write) = self.take_write(link, *number) else { return };
                 let change = Change::CopyData(Box::new(write));
@@ -77,7 +77,7 @@ impl DataWithRooms {
     /// waits for these writes, and the client's node repairs one that fails.
     pub(super) fn finish_entry(&mut self, link: &Link, waiting: &VecDeque<WorkerFrame>) {
         let sockets = take(&mut self.changed_rooms);
-        if !sockets.is_empty() && link.gateway.level() >= FeatureLevel::NINTH {
+        if !sockets.is_empty() {
             for frame in waiting {
                 if data_of(frame).is_some_and(|(number, _)| sockets.contains(&number)) {
                     self.note_frame(link, frame);

@@ -7,13 +7,12 @@ use bytestring::ByteString;
 use super::cores::action_order::Mark;
 use super::link::Link;
 use super::previous_link::PreviousLink;
-use super::quiet_timer::must_list_sockets;
 use super::used_namespace::UsedNamespace;
 use crate::adapter::{Adapter, EmitFlags};
 use crate::apps::services::gateway::protocol::{
     RouterSlot, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply, slot_of,
 };
-use crate::state::{FeatureLevel, MANY_SOCKETS, SocketId, State, Target};
+use crate::state::{MANY_SOCKETS, SocketId, State, Target};
 
 /// The changes of a message with more frames do not fit into one log entry anyway.
 const LONG_MESSAGE: usize = 4096;
@@ -30,8 +29,8 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    /// Whether a frame would overtake pending changes, because it does not go through the log, or
-    /// because the agent selects its recipients. Also paces a long message.
+    /// Whether a frame would overtake pending changes, because it does not go through the log.
+    /// Also paces a long message.
     pub(super) fn must_wait(
         &self,
         link: &Link,
@@ -53,17 +52,12 @@ impl Incoming {
             &WorkerCommand::Socket(number, SocketAction::Emit { flags, .. }) => {
                 let socket = order.awaits(Mark::BeforeDirect).then(|| link.sockets.get(number));
                 (flags.direct && has_logged_packet_for(link, number))
-                    || socket
-                        .flatten()
-                        .is_some_and(|it| waits_as_direct(link, &it.namespace, flags))
+                    || socket.flatten().is_some_and(|it| waits_as_direct(&it.namespace, flags))
             }
-            &WorkerCommand::Selected(ref to, SocketAction::Emit { flags, own_sockets, .. }) => {
+            &WorkerCommand::Selected(ref to, SocketAction::Emit { flags, .. }) => {
                 let namespace = || link.gateway.use_namespace(&to.namespace);
-                let may_list = own_sockets && order.awaits(Mark::RoomChange);
-                (may_list && must_list_sockets(link, &namespace().adapter))
-                    || (flags.direct && has_logged_packet_in(link, &to.namespace, &to.rooms))
-                    || (order.awaits(Mark::BeforeDirect)
-                        && waits_as_direct(link, &namespace(), flags))
+                (flags.direct && has_logged_packet_in(link, &to.namespace, &to.rooms))
+                    || (order.awaits(Mark::BeforeDirect) && waits_as_direct(&namespace(), flags))
             }
             _ => false,
         }
@@ -94,19 +88,13 @@ fn can_overtake(link: &Link) -> bool {
     link.outage.waits_for_quorum() || !link.cluster.raft().proposals().is_fenced()
 }
 
-fn waits_as_direct(
-    link: &Link,
-    UsedNamespace { adapter, .. }: &UsedNamespace,
-    flags: EmitFlags,
-) -> bool {
-    adapter.is_direct(flags) && !may_log_volatile(link, adapter, flags)
+fn waits_as_direct(UsedNamespace { adapter, .. }: &UsedNamespace, flags: EmitFlags) -> bool {
+    adapter.is_direct(flags) && !may_log_volatile(adapter, flags)
 }
 
 /// Whether this is a volatile emit that never waits: see `cores/volatile_order.rs`.
-pub(super) fn may_log_volatile(link: &Link, adapter: &Adapter, flags: EmitFlags) -> bool {
-    flags.volatile
-        && !adapter.is_direct(EmitFlags { volatile: false, ..flags })
-        && link.gateway.level() >= FeatureLevel::EIGHTH
+pub(super) fn may_log_volatile(adapter: &Adapter, flags: EmitFlags) -> bool {
+    flags.volatile && !adapter.is_direct(EmitFlags { volatile: false, ..flags })
 }
 
 pub(super) fn has_logged_packet_for(link: &Link, number: SocketNumber) -> bool {

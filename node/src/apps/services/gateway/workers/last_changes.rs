@@ -10,7 +10,7 @@ use super::cores::sockets::EndedSocket;
 use super::link::Link;
 use super::used_namespace::UsedNamespace;
 use crate::apps::services::gateway::protocol::SocketNumber;
-use crate::state::{FeatureLevel, SocketId};
+use crate::state::SocketId;
 
 /// An ended socket whose worker still handles earlier events, and whose client has not returned.
 pub(super) fn changeable(link: &Link, number: SocketNumber) -> Option<&EndedSocket<UsedNamespace>> {
@@ -20,11 +20,8 @@ pub(super) fn changeable(link: &Link, number: SocketNumber) -> Option<&EndedSock
 }
 
 /// Whether the socket has ended and ignores joins, so that its recovery must ignore new data too.
-/// Below feature level 10, no recovery has late data anyway.
 pub(super) fn ignores_data(link: &Link, number: SocketNumber) -> bool {
-    !link.hello.last_changes
-        && link.sockets.ended(number, &link.outgoing).is_some()
-        && link.gateway.level() >= FeatureLevel::TENTH
+    !link.hello.last_changes && link.sockets.ended(number, &link.outgoing).is_some()
 }
 
 /// Whether this node has detached a socket of its own, which its router has not reported yet.
@@ -33,7 +30,6 @@ pub(super) fn is_detached_here(link: &Link, number: SocketNumber) -> bool {
     socket.copy_claim.is_some_and(|claim| {
         let recipient = socket.namespace.adapter.local_recipient(&socket.id);
         recipient.is_none_or(|recipient| recipient.phase().is_ending())
-            && link.gateway.level() >= FeatureLevel::TENTH
             && has_claim(link, &socket.namespace, socket.id, claim)
     })
 }

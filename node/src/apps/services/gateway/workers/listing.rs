@@ -1,5 +1,5 @@
-//! Lists a worker in the replicated state, from feature level 3 on. The state checks its
-//! application, and gives it placement keys.
+//! Lists a worker in the replicated state. The state checks its application, and gives it placement
+//! keys.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::worker_stream::StreamEnd;
 use crate::apps::services::gateway::placement::{Placement, SINGLE_KEY, hash_of};
 use crate::apps::services::gateway::protocol::Frames;
 use crate::raft::Receipt;
-use crate::state::{Change, FeatureLevel, Outcome, WorkerStep, bucket_of};
+use crate::state::{Change, Outcome, WorkerStep, bucket_of};
 
 /// How long a new worker waits for the cluster. Then it tries another node.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,9 +24,9 @@ pub(super) struct WorkerListing {
 }
 
 impl WorkerListing {
-    /// Lists the worker, unless it is listed or the cluster has no level 3 yet.
+    /// Lists the worker, unless it is listed.
     pub(super) async fn list(&mut self, link: &Link) -> Result<(), StreamEnd> {
-        if self.keys.listing() != Listing::Unlisted || link.gateway.level() < FeatureLevel::THIRD {
+        if self.keys.listing() != Listing::Unlisted {
             return Ok(());
         }
         let name = if link.hello.name.is_empty() { link.id } else { hash_of(&link.hello.name) };

@@ -53,7 +53,7 @@ use super::protocol::{
     AgentUpdate, FrameBatch, Hello, Notice, NoticeContent, RouterSlot, SocketNumber,
 };
 use super::{Gateway, WorkerReport, lock};
-use crate::state::{FeatureLevel, NodeId};
+use crate::state::NodeId;
 use agent_claims::settle_claims;
 use channels::{Channels, notify};
 use cores::link_phase::LinkStep;
@@ -109,7 +109,7 @@ impl WorkerAgent {
 
     fn take_from_own_router(&mut self) {
         let mut router = self.link.gateway.router();
-        let batch = router.next_batch(self.link.worker, usize::MAX);
+        let batch = router.next_batch(self.link.worker);
         let count = router.workers.active().count();
         drop(router);
         self.link.outgoing.report_workers(count);
@@ -206,9 +206,7 @@ impl WorkerAgent {
                 if GatewayBug::RefusedSocketStays.is_planted()
                     && link.sockets.get(number).is_some_and(|it| !it.phase().is_accepted()) => {}
             AgentUpdate::Disconnected(number) => {
-                if link.gateway.level() >= FeatureLevel::TENTH {
-                    link.sockets.note_end(number, &link.outgoing);
-                }
+                link.sockets.note_end(number, &link.outgoing);
                 link.sockets.remove(number, &mut link.outgoing)
             }
             AgentUpdate::Closed(_) => link.phase.handle_closed(Instant::now),

@@ -15,7 +15,6 @@ use super::worker_stream::WorkerStream;
 use crate::apps::services::gateway::protocol::{
     ArrivalToken, LONGEST_CLOSE_DELAY, MoveTicket, TICK,
 };
-use crate::state::FeatureLevel;
 
 #[derive(Default)]
 pub(super) struct MoveRequests {
@@ -112,7 +111,7 @@ impl MoveRequests {
 }
 
 fn can_move(link: &Link) -> bool {
-    link.hello.moves && link.phase.stays() && link.gateway.level() >= FeatureLevel::SIXTH
+    link.hello.moves && link.phase.stays()
 }
 
 /// `None` while a node is out of reach, because a move would make all clients wait for it.

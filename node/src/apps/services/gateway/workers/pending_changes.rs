@@ -46,9 +46,6 @@ pub(super) enum PendingStep {
     Ack { socket: SocketNumber, ack: u64, answer: Payload },
     /// A `data`, `done` or `watch_outbox` for the router of this node.
     OwnReply(Box<WorkerCommand>),
-    /// A `watch_outbox` with its mark, for a router that may not know this frame. The agent reports
-    /// an empty outbox, so that the worker does not wait for ever.
-    UnwatchedOutbox(SocketNumber, u64),
     /// Tells the router of this node that actions before this step have failed.
     Failure,
     /// A `server_emit` or a `server_answer` that waits for earlier joins and leaves.

@@ -11,7 +11,7 @@ use tracing::warn;
 
 use super::link::Link;
 use crate::apps::services::gateway::protocol::{ChannelId, Notice, NoticeContent};
-use crate::state::{CallKey, FeatureLevel, NodeId};
+use crate::state::{CallKey, NodeId};
 
 /// How often a waiting agent reads the state.
 pub(super) const POLL: Duration = Duration::from_millis(5);
@@ -87,10 +87,9 @@ fn is_heard(link: &Link, node: NodeId) -> bool {
 
 /// Tells the old agent through the log, because the direct notice may have been lost.
 fn report_replacement(link: &Link, node: NodeId, agent: u64) {
-    let level = link.gateway.level();
-    if node != link.cluster.raft().node_id() && level >= FeatureLevel::SIXTH {
+    if node != link.cluster.raft().node_id() {
         let notice = Notice::new(ChannelId { node, agent, slot: 0 }, 0, NoticeContent::Replaced);
-        let payload = notice.encode(level);
+        let payload = notice.encode();
         link.one_entry().run(|| link.cluster.propose_notice(node, "/".into(), payload));
     }
 }

@@ -20,7 +20,7 @@ use crate::apps::services::gateway::protocol::{
 };
 use crate::server::Agreed;
 use crate::socketio::Payload;
-use crate::state::{FeatureLevel, Namespace, TextPatch};
+use crate::state::{Namespace, TextPatch};
 
 /// After its last close, a worker gets this long to see the connection end, and to hand over.
 const TIME_AFTER_CLOSE: Duration = Duration::from_secs(5);
@@ -82,11 +82,6 @@ impl Channels {
 
     /// Tells the router that its `socket.data` is outdated, so that no socket lives on with it.
     fn pass_unsaved(&mut self, link: &mut Link, socket: SocketNumber) {
-        if link.gateway.level() < FeatureLevel::NINTH
-            && link.sockets.get(socket).is_none_or(|it| it.copy_claim.is_none())
-        {
-            return;
-        }
         if socket.slot() == self.routers.own_slot() {
             return pass_local_data(link, socket, WorkerReply::DataUnsaved);
         }
@@ -125,10 +120,8 @@ impl Channels {
         if socket.slot() == self.routers.own_slot() {
             let watch = WorkerReply::WatchOutbox(mark);
             reply_behind_actions(link, WorkerCommand::Reply(socket.0, watch))
-        } else if link.gateway.level() >= FeatureLevel::SIXTH {
+        } else {
             self.pass_on(link, socket.0, frame)
-        } else if mark != 0 {
-            link.pending.push(None, PendingStep::UnwatchedOutbox(socket, mark));
         }
     }
 
@@ -219,7 +212,7 @@ impl Channels {
         }
         let notice = Notice::new(channel, 0, NoticeContent::Ack { socket, ack });
         let notice = notice.with(answer.json.clone(), answer.attachments.clone());
-        let payload = notice.encode(link.gateway.level());
+        let payload = notice.encode();
         let receipt =
             adapter.cluster().propose_notice(channel.node, adapter.name().clone(), payload);
         link.pending.push(Some(receipt.into()), PendingStep::Ack { socket, ack, answer });
@@ -246,7 +239,7 @@ impl Channels {
 /// Returns the difference to the socket's previous `data`, if that is much smaller than `text`.
 /// Replies go through the log whenever their handler emits, so every node would store the text.
 fn patch_for_router(link: &mut Link, socket: SocketNumber, text: &str) -> Option<WorkerFrame> {
-    let is_patched = text.len() >= MIN_PATCHED_BYTES && link.gateway.level() >= FeatureLevel::TENTH;
+    let is_patched = text.len() >= MIN_PATCHED_BYTES;
     let known = link.sockets.get_mut(socket)?;
     let old = replace(&mut known.passed_data, is_patched.then(|| text.into()))?;
     let patch = Box::new(TextPatch::between(&old, text)?);

@@ -16,7 +16,6 @@ pub(super) mod code {
     pub(in super::super) const ACKS_GIVEN_UP: &str = "AcksGivenUp";
     pub(in super::super) const WORKER_BUSY: &str = "WorkerBusy";
     pub(in super::super) const FILTER_TYPE: &str = "FilterType";
-    pub(in super::super) const UPGRADING: &str = "Upgrading";
 }
 
 /// What the worker must end or undo after a warning.
@@ -62,7 +61,6 @@ impl Link {
         self.warn(refused, error.as_str(), &problem);
     }
 
-    /// Python workers of 0.1.2 recognize this warning by its first words.
     pub(super) fn warn_of_session(&mut self, socket: SocketNumber, error: ErrorKind) {
         let problem = format!("a session was not set: {error}");
         self.warn(Refused::Session(socket), error.as_str(), &problem);

@@ -14,7 +14,6 @@ use super::incoming::{has_logged_packet_for, has_logged_packet_in, may_log_volat
 use super::last_changes::{changeable, is_detached_here};
 use super::link::Link;
 use super::pending_changes::{AckRequest, ActionTarget, PendingStep, RoomChange};
-use super::quiet_timer::{list_own_sockets, must_list_sockets};
 use super::used_namespace::UsedNamespace;
 use super::warnings::{Refused, code};
 use crate::adapter::{Adapter, EmitFlags};
@@ -24,7 +23,7 @@ use crate::apps::services::gateway::protocol::{
 use crate::metrics::DROPS_VOLATILE;
 use crate::server::{Agreed, ErrorKind, IntoRooms as _, Operator, without_duplicates};
 use crate::state::{
-    CallKey, FeatureLevel, GUESTS_PREFIX, Namespace, SessionEdit, SessionFilter, SocketId, Target,
+    CallKey, GUESTS_PREFIX, Namespace, SessionEdit, SessionFilter, SocketId, Target,
 };
 
 /// The time between two warnings about the type of a session filter.
@@ -182,15 +181,9 @@ impl Actions {
         action: SocketAction,
     ) {
         let (mut operator, namespace) = self.select(link, selection);
-        if let SocketAction::Emit { own_sockets: true, request, .. } = action {
+        if let SocketAction::Emit { own_sockets: true, .. } = action {
             let mut target = operator.target().clone();
-            if !must_list_sockets(link, &namespace.adapter) {
-                target.restrict_to_worker(link.id);
-            } else if let Some(listed) = list_own_sockets(link, &namespace.adapter, target) {
-                target = listed;
-            } else {
-                return link.outgoing.end_request(request, true);
-            }
+            target.restrict_to_worker(link.id);
             operator = operator.with_target(target);
         }
         self.act(link, channels, operator, namespace, action, ActionTarget::Selection);
@@ -231,7 +224,7 @@ impl Actions {
         let key = CallKey::of_agent(link.id);
         match action {
             SocketAction::Emit { event, mut flags, request, timeout, .. } => {
-                let may_log_volatile = may_log_volatile(link, &namespace.adapter, flags);
+                let may_log_volatile = may_log_volatile(&namespace.adapter, flags);
                 if flags.direct || may_log_volatile {
                     link.pending.order.start_recording();
                 }
@@ -339,10 +332,6 @@ fn set_session(
     edit: SessionEdit,
 ) {
     let io = &link.gateway.io;
-    if link.gateway.level() < FeatureLevel::THIRD {
-        let problem = "a session cannot be set before all nodes of the cluster are upgraded";
-        return link.warn(Refused::Session(number), code::UPGRADING, problem);
-    }
     let change = match io.session_merge(namespace.clone(), Target::by_id(id.into_rooms()), edit) {
         Ok(change) => change,
         Err(limit) => return link.warn_of_session(number, limit),

@@ -8,12 +8,10 @@ use super::cores::link_phase::LinkStep;
 use super::pending_changes::{PendingStep, StepOutcome};
 use super::room_changes::{confirm_earlier_changes, finish_barrier, finish_rooms};
 use super::warnings::{Refused, code};
-use crate::adapter::OutboxSize;
 #[cfg(feature = "planted-bugs")]
 use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::{
-    Frames, SocketAction, SocketNumber, UNWANTED_ACK, WorkerCommand, WorkerFrame, WorkerReply,
-    push_outbox_report, slot_of,
+    SocketAction, SocketNumber, UNWANTED_ACK, WorkerCommand, WorkerFrame, WorkerReply, slot_of,
 };
 use crate::metrics::{CLIENT_LIMITS, DROPS_VOLATILE};
 use crate::server::ErrorKind;
@@ -195,11 +193,6 @@ impl WorkerAgent {
                         send_now(channel, &link.cluster, number);
                     }
                 }
-            }
-            (PendingStep::UnwatchedOutbox(socket, mark), _) => {
-                let mut frames = Frames::default();
-                push_outbox_report(&mut frames, socket, mark, Some(OutboxSize::default()));
-                link.outgoing.queue(None, frames);
             }
             (PendingStep::Rooms(change), result) => {
                 if result.is_ok() {

@@ -38,7 +38,7 @@ use crate::metrics::push_metrics::ErrorCode;
 use crate::random;
 use crate::server::{Ack, Args, EventFailure, EventName, Io, Socket};
 use crate::socketio::{Payload, to_well_formed};
-use crate::state::{FeatureLevel, SocketId};
+use crate::state::SocketId;
 use answer::BackendAnswer;
 use closing_acks::{ClosingAck, ClosingAcks};
 use queues::{Queues, Turn, WaitingEvent};
@@ -250,9 +250,7 @@ impl ClientEvents {
         let closes = |(_, write): &(Recipients, Write)| {
             matches!(write, Write::Disconnect { .. } | Write::Reconnect | Write::Revoke { .. })
         };
-        let has_keys = socket.cluster().raft().feature_level() >= FeatureLevel::THIRD;
-        let must_hold_ack =
-            ack.as_ref().is_some_and(Ack::is_wanted) && has_keys && calls.iter().any(closes);
+        let must_hold_ack = ack.as_ref().is_some_and(Ack::is_wanted) && calls.iter().any(closes);
         let has_own_key = idempotency_key.is_none() && must_hold_ack;
         let key = idempotency_key.or_else(|| must_hold_ack.then(|| random::number().into()));
         let key_of = |step: usize| {

@@ -68,7 +68,7 @@ pub(crate) struct BucketUses {
 /// The differences between the connections of a node and its uses in the state.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct UseReport {
-    /// These buckets have connections from before feature level 6, or from an earlier incarnation.
+    /// These buckets have connections from an earlier incarnation.
     pub(crate) unlisted: Vec<u16>,
     pub(crate) unused: Vec<u16>,
 }
@@ -175,7 +175,7 @@ mod tests {
         state.apply(state.index() + 1, proposal, &mut Vec::new());
     }
 
-    /// Bucket 1 is from before feature level 6. This node uses the buckets 2 and 3.
+    /// Bucket 1 is from stored data below feature level 6. This node uses the buckets 2 and 3.
     fn state() -> State {
         let up = NodeUp { boot: 1, name: "n1".into(), address: "".into(), version: "".into() };
         let step = WorkerStep::Up { name: WORKER_NAME, application: "chat".into() };

@@ -167,7 +167,6 @@ impl WorkerPool {
         worker.queue.connections.len()
     }
 
-    /// A move repeats this call, because an older node passes on fewer abilities.
     pub(crate) fn set_details(&mut self, id: WorkerId, abilities: Abilities, names: Vec<String>) {
         let Some(worker) = self.get_mut(id) else { return };
         worker.abilities = abilities;
@@ -176,8 +175,7 @@ impl WorkerPool {
 
     pub(super) fn set_namespaces(&mut self, id: WorkerId, mut names: Vec<String>) {
         let Some(worker) = self.get_mut(id) else { return };
-        // Packages up to 0.1.3 name no namespaces. Users of 0.1.3, which knows presence, rely on
-        // push refusing restricted keys. Users of older packages rely on push accepting them.
+        // A worker may omit its namespaces. If it takes presence, push then refuses restricted keys.
         if names.is_empty() && worker.abilities.takes_presence {
             names.push("*".to_owned());
         }

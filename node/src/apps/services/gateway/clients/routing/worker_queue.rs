@@ -49,7 +49,7 @@ pub(crate) struct WorkerQueue {
     pub(crate) is_leaving: bool,
     availability: Availability,
     pub(crate) connections: BTreeSet<ConnectionNumber>,
-    /// How many the worker has from other nodes. Agents report it from feature level 7 on.
+    /// How many the worker has from other nodes, once its agent has reported that.
     pub(crate) other_connections: Option<usize>,
     /// The connections to resume when the queue is no longer full.
     pub(crate) paused: BTreeSet<ConnectionNumber>,

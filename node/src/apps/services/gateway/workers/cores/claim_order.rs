@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::agent_socket::Phase;
 use crate::apps::services::gateway::FastMap;
-use crate::apps::services::gateway::protocol::{ConnectionNumber, OLDEST_CLAIM, SocketNumber};
+use crate::apps::services::gateway::protocol::{ConnectionNumber, SocketNumber};
 use crate::state::SocketId;
 
-/// A `connect` waits this many ticks for the middleware of the worker's present socket. In released
+/// A `connect` waits this many ticks for the middleware of the worker's present socket. In the worker
 /// packages, a socket that is replaced there makes its successor leave all rooms.
 const VERDICT_TICKS: u32 = 20;
 
@@ -34,9 +34,7 @@ pub(crate) struct Claim {
 
 impl Claim {
     fn is_older_than(&self, other: &Self) -> bool {
-        // A released node tells no index, but no claim is older than the first.
-        let other_at = if other.claimed_at == 0 { OLDEST_CLAIM + 1 } else { other.claimed_at };
-        (OLDEST_CLAIM..other_at).contains(&self.claimed_at)
+        self.claimed_at < other.claimed_at
     }
 }
 
@@ -297,15 +295,8 @@ mod tests {
     }
 
     #[test]
-    fn first_connection_is_older_than_one_at_a_released_node() {
-        let mut order = arrivals(0, OLDEST_CLAIM);
-        order.handle_adoption(FIRST);
-        assert_eq!(order.next_steps(OPEN), [Accept(SECOND)]);
-    }
-
-    #[test]
-    fn socket_that_a_released_node_has_displaced_is_reported() {
-        let mut order = arrivals(20, 0);
+    fn socket_that_an_equal_claim_has_displaced_is_reported() {
+        let mut order = arrivals(20, 20);
         order.handle_adoption(FIRST);
         assert_eq!(order.next_steps(OPEN), []);
         after_ticks(&mut order, END_TICKS);

@@ -16,17 +16,13 @@ use crate::apps::services::gateway::protocol::{
     name_for_worker, names_for_worker,
 };
 use crate::socketio::Elements;
-use crate::state::{MANY_SOCKETS, Rooms, SocketId, State, Target};
+use crate::state::SocketId;
 
 type ByNumber<N> = FastMap<SocketNumber, AgentSocket<N>>;
 type MovedSockets = (Vec<MovedSocket>, MovedClaims, BTreeSet<SocketNumber>);
 
 pub(crate) struct Sockets<N> {
     sockets: ByNumber<N>,
-    /// How many sockets past [`Phase::Admitting`] have each id: several only during a recovery.
-    served_ids: FastMap<SocketId, u32>,
-    /// Includes all of these sockets that this node's state does not have yet.
-    newest: BTreeSet<SocketNumber>,
     claims: ClaimOrder,
     /// Whether the worker has ever had a socket in a namespace with recovery.
     pub(crate) uses_recovery: bool,
@@ -50,18 +46,13 @@ fn phases<N>(sockets: &ByNumber<N>) -> impl Fn(SocketNumber) -> Phase {
 
 impl<N: AsRef<str>> Sockets<N> {
     pub(crate) fn new() -> Self {
-        let (sockets, served_ids, newest, claims, stale_rooms, ended) = Default::default();
-        Self { sockets, served_ids, newest, claims, uses_recovery: false, stale_rooms, ended }
+        let (sockets, claims, stale_rooms, ended) = Default::default();
+        Self { sockets, claims, uses_recovery: false, stale_rooms, ended }
     }
 
     #[cfg(feature = "planted-bugs")]
     pub(crate) fn leftovers(&self) -> usize {
-        self.sockets.len()
-            + self.served_ids.len()
-            + self.newest.len()
-            + self.stale_rooms.len()
-            + self.ended.len()
-            + self.claims.leftovers()
+        self.sockets.len() + self.stale_rooms.len() + self.ended.len() + self.claims.leftovers()
     }
 
     pub(crate) fn get(&self, number: SocketNumber) -> Option<&AgentSocket<N>> {
@@ -144,10 +135,7 @@ impl<N: AsRef<str>> Sockets<N> {
     fn advance(&mut self, number: SocketNumber, step: impl Fn(Phase) -> Phase) -> Option<Phase> {
         let socket = self.sockets.get_mut(&number)?;
         let next = step(socket.phase);
-        if replace(&mut socket.phase, next) == Phase::Admitting && next != Phase::Admitting {
-            *self.served_ids.entry(socket.id).or_default() += 1;
-            self.newest.insert(number);
-        }
+        socket.phase = next;
         Some(next)
     }
 
@@ -159,12 +147,6 @@ impl<N: AsRef<str>> Sockets<N> {
             .take_deferred()
             .iter()
             .for_each(|action| outgoing.end_request(action.request(), false));
-        self.newest.remove(&number);
-        if socket.phase != Phase::Admitting
-            && let Some(count @ 2..) = self.served_ids.remove(&socket.id)
-        {
-            self.served_ids.insert(socket.id, count - 1);
-        }
     }
 
     /// Remembers a socket with copied data until the worker has handled the frames so far.
@@ -323,38 +305,6 @@ impl<N: AsRef<str>> Sockets<N> {
         }
     }
 
-    /// The worker's sockets in any of `rooms`, or in the namespace if there are no rooms.
-    pub(crate) fn own_members(
-        &mut self,
-        state: &State,
-        namespace: &str,
-        rooms: Rooms,
-    ) -> Vec<SocketId> {
-        let target = Target { rooms, ..Target::default() };
-        let mut rooms: Vec<&str> = target.rooms.iter().map(|room| &**room).collect();
-        rooms.sort_unstable();
-        let is_named = |room: &str| rooms.binary_search(&room).is_ok();
-        let is_member = |socket: &&AgentSocket<N>| {
-            let has_room = || match state.socket(socket.id) {
-                Some(row) => row.rooms().any(is_named),
-                None => target.rooms.iter().any(|room| socket.rooms.contains(room)),
-            };
-            socket.phase != Phase::Admitting
-                && N::as_ref(&socket.namespace) == namespace
-                && (rooms.is_empty() || is_named(socket.id.as_str()) || has_room())
-        };
-        if rooms.is_empty() || state.selection_cost(namespace, &target) >= MANY_SOCKETS {
-            return self.sockets.values().filter(is_member).map(|socket| socket.id).collect();
-        }
-        // A small room must not cost a visit of all sockets of the worker.
-        let Self { served_ids: ids, newest, .. } = self;
-        let is_unknown = |socket: &AgentSocket<N>| state.socket(socket.id).is_none();
-        newest.retain(|number| self.sockets.get(number).is_some_and(is_unknown));
-        let unknown = newest.iter().filter_map(|number| self.sockets.get(number)).filter(is_member);
-        let known = state.selected(namespace, &target).into_iter().map(|socket| socket.id());
-        known.filter(|id| ids.contains_key(id)).chain(unknown.map(|socket| socket.id)).collect()
-    }
-
     /// Takes all sockets, for the worker's next agent.
     pub(crate) fn export(&mut self) -> MovedSockets {
         let Self { sockets, claims, stale_rooms, .. } = replace(self, Self::new());
@@ -440,11 +390,9 @@ mod tests {
             }
             move_link(&mut sockets);
             assert_eq!(sockets.get(FIRST).unwrap().phase, phase);
-            assert_eq!(sockets.served_ids.is_empty(), phase == Phase::Admitting);
             let mut outgoing = Outgoing::default();
             (0..2).for_each(|_| sockets.remove(FIRST, &mut outgoing));
             assert_eq!(outgoing.message().split(), [r#"["answered",7,false]"#]);
-            assert!(sockets.served_ids.is_empty() && sockets.newest.is_empty());
             assert!(!serde_json::to_string(&sockets.export()).unwrap().contains("1025"));
         }
     }
