@@ -44,7 +44,6 @@ use admin_view::AdminView;
 use disk_space::DiskWatch;
 use health::Health;
 use operations::NodeOperations;
-use ports::warn_of_open_admin_port;
 use reload::Reloadable;
 
 pub use crate::transport::EngineLayer;
