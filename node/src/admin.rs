@@ -38,13 +38,13 @@ use access::{AccessDenied, Source};
 
 pub use crate::config::AdminToken;
 pub(crate) use cluster_report::StatusReport;
-pub use cluster_report::{ClusterReport, MemberReport};
+pub(crate) use cluster_report::{ClusterReport, MemberReport};
 
 /// Returns the reason if the check fails.
 type Check = dyn Fn() -> Result<(), String> + Send + Sync;
 
 /// What operators can see of the cluster, and change in it.
-pub trait Operations: Send + Sync + 'static {
+pub(crate) trait Operations: Send + Sync + 'static {
     /// Called for each request for `/status`, and must be quick.
     fn report(&self) -> ClusterReport;
 
@@ -112,7 +112,7 @@ impl Admin {
     }
 
     /// Also serves `/status`, `/leave` and `/remove`, and the status page at `/`.
-    pub fn with_operations(mut self, operations: impl Operations) -> Self {
+    pub(crate) fn with_operations(mut self, operations: impl Operations) -> Self {
         self.operations = Some(Box::new(operations));
         self
     }
@@ -143,7 +143,7 @@ impl Admin {
 
     /// `healthy` returns the reason if the node must be restarted. Like `ready`, it is called for
     /// each request.
-    pub fn with_health(
+    pub(crate) fn with_health(
         mut self,
         healthy: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {

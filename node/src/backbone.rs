@@ -19,9 +19,9 @@ use crate::state::NodeStatus;
 #[derive(Clone)]
 pub struct Backbone {
     pub raft: Arc<Raft>,
-    pub peers: Peers,
+    pub(crate) peers: Peers,
     pub cluster: Arc<Cluster>,
-    pub tunnels: Tunnels,
+    pub(crate) tunnels: Tunnels,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
@@ -117,7 +117,7 @@ impl Backbone {
             {
                 self.peers.register(cluster_id, incarnation);
                 // Links start only now, because their hello names the cluster and the incarnation.
-                self.peers.set_named_members(&alive, name_of);
+                self.peers.set_members(&alive, name_of);
             }
             for lost in known.iter().filter(|member| !alive.contains(member)) {
                 self.cluster.handle_node_down(lost.node);

@@ -52,8 +52,6 @@ pub mod engineio;
 #[doc(hidden)]
 pub mod metrics;
 #[doc(hidden)]
-pub mod peers;
-#[doc(hidden)]
 pub mod raft;
 #[doc(hidden)]
 pub mod random;
@@ -66,6 +64,7 @@ mod auth;
 mod errors;
 mod fairness;
 mod interim_log;
+mod peers;
 mod program;
 mod system;
 mod ticks;

@@ -16,8 +16,10 @@ use declare::Metric;
 
 pub use declare::Sample;
 pub(crate) use gauges::NodeGauges;
-pub use gauges::RAFT_ROLES;
-pub use instruments::{Counter, Delays};
+#[cfg(test)]
+pub(crate) use gauges::RAFT_ROLES;
+pub use instruments::Counter;
+pub(crate) use instruments::Delays;
 pub use node_metrics::*;
 pub(crate) use process::{open_file_count, set_certificate_expiry};
 pub(crate) use tables::{Table, TableUsage};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use flotilla::peers::Question;
+use flotilla::adapter::Question;
 use flotilla::raft::{MemoryDisk, Raft, Status};
 use flotilla::random::{self, Sequence};
 use flotilla::state::{Change, SessionId};

@@ -81,7 +81,7 @@ pub struct Cluster {
 const MAX_WHOLE_CALL: usize = 20_000;
 
 impl Cluster {
-    pub fn new(
+    pub(crate) fn new(
         raft: Arc<Raft>,
         peers: Peers,
         encoder: Encoder,
@@ -191,7 +191,7 @@ impl Cluster {
     /// Removes the adapter of a namespace that has no sockets on this node. Its delivery task
     /// ends. Code that still holds the adapter gets the new one from
     /// [`Adapter::current_or_create`].
-    pub fn retire(&self, adapter: &Arc<Adapter>) {
+    pub(crate) fn retire(&self, adapter: &Arc<Adapter>) {
         let mut adapters =
             self.adapters.write().expect("nothing panics while it holds the adapters");
         if adapters.get(&adapter.name).is_some_and(|used| Arc::ptr_eq(used, adapter)) {
@@ -267,7 +267,7 @@ impl Cluster {
     }
 
     /// Handles messages of other nodes until their queue closes.
-    pub async fn run_inbound(self: Arc<Self>, mut inbound: mpsc::Receiver<Vec<Inbound>>) {
+    pub(crate) async fn run_inbound(self: Arc<Self>, mut inbound: mpsc::Receiver<Vec<Inbound>>) {
         while let Some(batch) = inbound.recv().await {
             for Inbound { from, message } in batch {
                 match message {
@@ -314,7 +314,7 @@ impl Cluster {
     }
 
     /// Stops waiting for acks of a node that was declared dead.
-    pub fn handle_node_down(&self, node: NodeId) {
+    pub(crate) fn handle_node_down(&self, node: NodeId) {
         self.ack_collectors.handle_node_down(node);
     }
 
@@ -332,11 +332,6 @@ impl Cluster {
     pub(super) fn spawn_anywhere(&self, work: impl Future<Output = ()> + Send + 'static) {
         let work = self.shutdown.clone().run_until_cancelled_owned(work);
         self.tasks.spawn_on(work, self.raft.handle());
-    }
-
-    /// Proposes the ends that were refused. An end that is refused again gets another retry.
-    pub fn propose_postponed_ends(self: &Arc<Self>) {
-        self.ends.propose_postponed();
     }
 
     pub(super) fn unconfirmed(&self) -> MutexGuard<'_, UnconfirmedPackets> {

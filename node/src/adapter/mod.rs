@@ -38,6 +38,7 @@ mod socket_ends;
 mod tickets;
 mod unconfirmed_packets;
 
+pub use crate::peers::Question;
 pub use acks::Answers;
 pub use acks::ack_collectors::AnswersFuture;
 pub(crate) use acks::moved_acks::AckDiversion;
@@ -51,10 +52,11 @@ pub use local::recipient::{Recipient, SocketHandler};
 pub use local::room_events::RoomEvent;
 pub use local::room_membership::Plane;
 pub use namespace::Adapter;
-pub use namespace::sockets::ConnectSession;
+pub(crate) use namespace::sockets::ConnectSession;
 pub(crate) use namespace::sockets::MAX_ROOM_NAME_BYTES;
 pub(crate) use node_messages::calls::{CallFailure, NodeCall};
-pub use node_messages::questions::{InboundQuestion, Reply};
+pub(crate) use node_messages::questions::InboundQuestion;
+pub use node_messages::questions::Reply;
 pub(crate) use observer::{
     Activity, DirectEmit, EmitOutcome, EventProblem, FinishEmit, Observer, RefusedConnect,
     SocketChange,

@@ -138,7 +138,7 @@ impl SocketEnds {
         }
     }
 
-    pub(super) fn propose_postponed(self: &Arc<Self>) {
+    fn propose_postponed(self: &Arc<Self>) {
         let ended = self.postponed().take();
         for end in ended {
             // If this node was declared dead meanwhile, its sockets are detached, and no node asks

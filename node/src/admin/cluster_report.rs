@@ -22,39 +22,39 @@ pub(crate) struct StatusReport {
 /// The cluster as one node sees it. A node without a quorum may see old members and states.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ClusterReport {
+pub(crate) struct ClusterReport {
     /// The name of the node that was asked.
-    pub node: String,
+    pub(crate) node: String,
     /// Whether this node accepts clients, as `/readyz` tells.
-    pub ready: bool,
+    pub(crate) ready: bool,
     /// The connections of this node.
-    pub clients: usize,
+    pub(crate) clients: usize,
     /// The feature level that the cluster has agreed on.
-    pub feature_level: u32,
+    pub(crate) feature_level: u32,
     /// The name of the leader, if this node knows one.
-    pub leader: Option<String>,
-    pub members: Vec<MemberReport>,
+    pub(crate) leader: Option<String>,
+    pub(crate) members: Vec<MemberReport>,
     /// What is wrong, in sentences for operators. Empty if all is well.
-    pub problems: Vec<String>,
+    pub(crate) problems: Vec<String>,
 }
 
 /// A member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct MemberReport {
-    pub name: String,
-    pub id: u64,
+pub(crate) struct MemberReport {
+    pub(crate) name: String,
+    pub(crate) id: u64,
     /// `host:port` for other nodes.
-    pub address: String,
-    pub version: String,
+    pub(crate) address: String,
+    pub(crate) version: String,
     /// `leader`, `voter` or `learner`.
-    pub role: String,
+    pub(crate) role: String,
     /// `alive`, `draining`, `unreachable` from the node that was asked, or `down`: declared dead
     /// by the cluster.
-    pub state: String,
+    pub(crate) state: String,
     /// The Socket.IO sockets of the member, in all namespaces.
-    pub sockets: usize,
+    pub(crate) sockets: usize,
     /// How many log entries the member lacks. The leader knows this of all members, any other node
     /// only of itself.
-    pub lag: Option<u64>,
+    pub(crate) lag: Option<u64>,
 }

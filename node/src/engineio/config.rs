@@ -139,7 +139,7 @@ impl EngineConfig {
     }
 
     /// The CORS options from `cors`, or else from `cors_origins`.
-    pub fn cross_origin(&self) -> Option<CorsConfig> {
+    pub(crate) fn cross_origin(&self) -> Option<CorsConfig> {
         let origin = match self.cors_origins.as_slice() {
             [] => return self.cors.clone(),
             origins if origins.iter().any(|origin| origin == "*") => Origins::Any,
@@ -149,7 +149,7 @@ impl EngineConfig {
         Some(self.cors.clone().unwrap_or_else(short))
     }
 
-    pub fn allows(&self, transport: TransportKind) -> bool {
+    pub(crate) fn allows(&self, transport: TransportKind) -> bool {
         self.transports.contains(&transport)
     }
 

@@ -96,13 +96,13 @@ pub enum Output {
 /// connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a request of this kind is already open")]
-pub struct Overlap;
+pub(crate) struct Overlap;
 
 /// The connection does not accept a WebSocket, because it uses one already or another upgrade is
 /// in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the connection is upgraded, or about to be")]
-pub struct UpgradeRefused;
+pub(crate) struct UpgradeRefused;
 
 impl Connection {
     pub fn new(
@@ -238,12 +238,12 @@ impl Connection {
     }
 
     /// Handles data from the current transport that is not a valid packet.
-    pub fn handle_parse_error(&mut self, error: ParseError) {
+    pub(crate) fn handle_parse_error(&mut self, error: ParseError) {
         self.close_because(CloseCause::InvalidPacket(error));
     }
 
     /// Handles the start of a GET request.
-    pub fn handle_poll(&mut self) -> Result<(), Overlap> {
+    pub(crate) fn handle_poll(&mut self) -> Result<(), Overlap> {
         let TransportState::Polling(polling) = &mut self.transport else { return Err(Overlap) };
         if std::mem::replace(&mut polling.has_poll, true) {
             self.close_because(CloseCause::OverlappingPolls);
@@ -259,7 +259,7 @@ impl Connection {
     }
 
     /// Call this when the GET request has been answered.
-    pub fn handle_poll_answered(&mut self) {
+    pub(crate) fn handle_poll_answered(&mut self) {
         if let TransportState::Polling(polling) = &mut self.transport {
             polling.has_poll = false;
             if let Some(upgrade) = &mut polling.upgrade {
@@ -270,7 +270,7 @@ impl Connection {
 
     /// Handles the start of a POST request. Pass its packets to
     /// [`handle_packet`](Self::handle_packet) afterwards.
-    pub fn handle_post(&mut self) -> Result<(), Overlap> {
+    pub(crate) fn handle_post(&mut self) -> Result<(), Overlap> {
         let TransportState::Polling(polling) = &mut self.transport else { return Err(Overlap) };
         if std::mem::replace(&mut polling.has_post, true) {
             self.close_because(CloseCause::OverlappingPosts);
@@ -280,7 +280,7 @@ impl Connection {
     }
 
     /// Call this when the POST request has been answered.
-    pub fn handle_post_answered(&mut self) {
+    pub(crate) fn handle_post_answered(&mut self) {
         if let TransportState::Polling(polling) = &mut self.transport {
             polling.has_post = false;
         }
@@ -288,7 +288,7 @@ impl Connection {
 
     /// Starts an upgrade. Call this before the server accepts the WebSocket. Every poll that
     /// arrives later is then known to be newer than the WebSocket.
-    pub fn handle_probe_opened(&mut self, now: Instant) -> Result<(), UpgradeRefused> {
+    pub(crate) fn handle_probe_opened(&mut self, now: Instant) -> Result<(), UpgradeRefused> {
         match &mut self.transport {
             TransportState::Polling(polling) if polling.upgrade.is_none() => {
                 let finish_by = now + self.config.upgrade_timeout;
@@ -300,7 +300,7 @@ impl Connection {
     }
 
     /// Handles a packet from the WebSocket that is being probed.
-    pub fn handle_probe_packet(&mut self, packet: &Packet, now: Instant) {
+    pub(crate) fn handle_probe_packet(&mut self, packet: &Packet, now: Instant) {
         let TransportState::Polling(polling) = &mut self.transport else { return };
         let Some(upgrade) = &mut polling.upgrade else { return };
         match packet {
@@ -328,7 +328,7 @@ impl Connection {
 
     /// The probed WebSocket has closed, or the client has sent an invalid packet on it. The
     /// connection continues with polling.
-    pub fn handle_probe_lost(&mut self) {
+    pub(crate) fn handle_probe_lost(&mut self) {
         if let TransportState::Polling(polling) = &mut self.transport
             && polling.upgrade.take().is_some()
         {

@@ -44,7 +44,7 @@ impl Encoding {
     }
 
     /// Parses the packet in a text frame.
-    pub fn parse_text(self, text: &str) -> Result<Packet, ParseError> {
+    pub(crate) fn parse_text(self, text: &str) -> Result<Packet, ParseError> {
         match self.revision() {
             Revision::V4 => Packet::parse(text),
             Revision::V3 => v3::parse_text(text),

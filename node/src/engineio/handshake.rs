@@ -164,7 +164,7 @@ pub(crate) fn decode(text: &str) -> Cow<'_, str> {
 
 /// The first packet to a client, with its type digit (Engine.IO v4, "Handshake"). It is the same
 /// for both revisions, as in the official server.
-pub fn open_packet(sid: Sid, transport: TransportKind, config: &EngineConfig) -> String {
+pub(crate) fn open_packet(sid: Sid, transport: TransportKind, config: &EngineConfig) -> String {
     let upgrades = UpgradeList(config.upgrades(transport));
     format!(
         r#"0{{"sid":"{sid}","upgrades":{upgrades},"pingInterval":{},"pingTimeout":{},"maxPayload":{}}}"#,

@@ -20,9 +20,10 @@ pub mod v3;
 pub use close_reason::CloseReason;
 pub(crate) use close_reason::{CloseCause, DISCONNECTS_TARGET, ServerCause};
 pub use config::{EngineConfig, InvalidSetting};
-pub use connection::{Connection, Output, Overlap, UpgradeRefused};
+pub use connection::{Connection, Output};
 pub use encoding::{Encoding, Revision};
-pub use handshake::{Request, RequestError, TransportKind, open_packet};
+pub(crate) use handshake::open_packet;
+pub use handshake::{Request, RequestError, TransportKind};
 pub(crate) use handshake::{decode, query_parameter};
 pub use http_config::{
     CompressionConfig, CookieConfig, CookiePriority, CorsConfig, Origins, SameSite,

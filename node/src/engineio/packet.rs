@@ -72,7 +72,7 @@ impl Packet {
     }
 
     /// Parses a binary frame. It is a message without a type byte (Engine.IO v4, "Encoding").
-    pub fn from_binary(bytes: &[u8]) -> Self {
+    pub(crate) fn from_binary(bytes: &[u8]) -> Self {
         Self::Message(Message::Binary(Bytes::copy_from_slice(bytes)))
     }
 

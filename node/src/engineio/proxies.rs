@@ -68,7 +68,7 @@ fn network(text: &str) -> Result<IpNet, InvalidNetwork> {
 }
 
 impl TrustProxy {
-    pub fn trusts(&self, peer: IpAddr) -> bool {
+    pub(crate) fn trusts(&self, peer: IpAddr) -> bool {
         match self {
             Self::Nobody => false,
             Self::Everybody => true,

@@ -15,10 +15,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 pub struct Sid([u8; Self::LEN]);
 
 impl Sid {
-    pub const LEN: usize = 20;
+    pub(crate) const LEN: usize = 20;
     /// In base64, 3 bytes become 4 characters. The node's 6 bytes become 8 characters, and these 9
     /// become 12.
-    pub const RANDOM_BYTES: usize = 9;
+    pub(crate) const RANDOM_BYTES: usize = 9;
     const OWNER_CHARS: usize = 8;
 
     /// `node` is a 48-bit id. `random` must come from the operating system's generator.

@@ -16,11 +16,11 @@ use crate::engineio::{Message, Packet, ParseError};
 use base64::Engine as _;
 
 /// The type byte before the content of a binary message.
-pub const MESSAGE: u8 = 4;
+pub(crate) const MESSAGE: u8 = 4;
 
 /// Parses a text frame, or one packet of a payload. Base64 has a type digit before it, unlike in
 /// revision 4: `b4AQID`.
-pub fn parse_text(text: &str) -> Result<Packet, ParseError> {
+pub(crate) fn parse_text(text: &str) -> Result<Packet, ParseError> {
     let Some(content) = text.strip_prefix('b') else { return Packet::parse(text) };
     let mut chars = content.chars();
     match chars.next().ok_or(ParseError::Empty)? {
@@ -186,7 +186,7 @@ pub fn append(piece: Piece<'_>, form: Form, body: &mut Vec<u8>) {
 }
 
 /// Encodes a binary message as text.
-pub fn base64_text(bytes: &[u8]) -> String {
+pub(crate) fn base64_text(bytes: &[u8]) -> String {
     let mut text = "b4".to_owned();
     BASE64.encode_string(bytes, &mut text);
     text

@@ -4,7 +4,7 @@ use super::declare::{GaugeValue, Rows, declare_gauges};
 use super::tables::TableUsage;
 
 /// The roles that a node can have in raft.
-pub const RAFT_ROLES: [&str; 4] = ["leader", "follower", "candidate", "learner"];
+pub(crate) const RAFT_ROLES: [&str; 4] = ["leader", "follower", "candidate", "learner"];
 
 declare_gauges! {
     #[derive(Debug, Default)]

@@ -72,14 +72,14 @@ impl Tally {
 }
 
 /// A histogram of durations for the hot path.
-pub struct Delays {
+pub(crate) struct Delays {
     buckets: [Counter; Self::BOUNDS_SECONDS.len() + 1],
     sum_micros: Counter,
 }
 
 impl Delays {
     /// The upper bounds of the buckets. The last bucket has none.
-    pub const BOUNDS_SECONDS: [f64; 12] =
+    pub(crate) const BOUNDS_SECONDS: [f64; 12] =
         [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 1.0, 10.0];
     const BOUNDS: [Duration; Self::BOUNDS_SECONDS.len()] = [
         Duration::from_micros(100),
@@ -96,7 +96,7 @@ impl Delays {
         Duration::from_secs(10),
     ];
 
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             buckets: [const { Counter::new() }; Self::BOUNDS_SECONDS.len() + 1],
             sum_micros: Counter::new(),
@@ -104,7 +104,7 @@ impl Delays {
     }
 
     /// Records all delays of one write, with one addition for each bucket.
-    pub fn record_all(&self, delays: impl Iterator<Item = Duration>) {
+    pub(crate) fn record_all(&self, delays: impl Iterator<Item = Duration>) {
         let mut counts = [0; Self::BOUNDS_SECONDS.len() + 1];
         let mut sum_micros = 0;
         for delay in delays {
@@ -120,11 +120,11 @@ impl Delays {
     }
 
     /// The number of delays in each bucket, without those of lower buckets.
-    pub fn totals(&self) -> [u64; Self::BOUNDS_SECONDS.len() + 1] {
+    pub(crate) fn totals(&self) -> [u64; Self::BOUNDS_SECONDS.len() + 1] {
         std::array::from_fn(|bucket| self.buckets[bucket].total())
     }
 
-    pub fn sum_seconds(&self) -> f64 {
+    pub(crate) fn sum_seconds(&self) -> f64 {
         self.sum_micros.total() as f64 / 1e6
     }
 }

@@ -7,17 +7,17 @@ declare_counters! {
     // Packets.
 
     /// Engine.IO packets from clients.
-    "flotilla_packets_received_total" { pub static PACKETS_RECEIVED; }
+    "flotilla_packets_received_total" { pub(crate) static PACKETS_RECEIVED; }
     /// Packets written to clients.
-    "flotilla_packets_sent_total" { pub static PACKETS_SENT; }
+    "flotilla_packets_sent_total" { pub(crate) static PACKETS_SENT; }
     /// Bytes from clients: WebSocket frames and bodies of POST requests.
-    "flotilla_received_bytes_total" { pub static RECEIVED_BYTES; }
+    "flotilla_received_bytes_total" { pub(crate) static RECEIVED_BYTES; }
     /// Bytes written to clients: WebSocket frames and answers to polls.
-    "flotilla_sent_bytes_total" { pub static SENT_BYTES; }
+    "flotilla_sent_bytes_total" { pub(crate) static SENT_BYTES; }
     /// Packets that this node encoded. A packet is encoded once for all its recipients.
     "flotilla_encodes_total" { pub static ENCODES; }
     /// Packets added to the outbox of a client.
-    "flotilla_deliveries_total" { pub static DELIVERIES; }
+    "flotilla_deliveries_total" { pub(crate) static DELIVERIES; }
     /// Packets that were not delivered: `volatile` (the client could not take it at that moment, or
     /// its node was not reachable), `outbox_full` (a volatile packet did not fit), `slow_consumer`
     /// (its client was disconnected because it read too slowly), `peer_refused` (another node could
@@ -28,15 +28,15 @@ declare_counters! {
     "flotilla_drops_total" by reason {
         /// Volatile packets that the client could not take at once, whose peer was unreachable, or
         /// that could not keep their order.
-        pub static DROPS_VOLATILE = "volatile";
+        pub(crate) static DROPS_VOLATILE = "volatile";
         /// Volatile packets that did not fit into the client's outbox.
-        pub static DROPS_OUTBOX_FULL = "outbox_full";
+        pub(crate) static DROPS_OUTBOX_FULL = "outbox_full";
         /// Packets that were dropped with the outbox of a client that read too slowly.
-        pub static DROPS_SLOW_CONSUMER = "slow_consumer";
+        pub(crate) static DROPS_SLOW_CONSUMER = "slow_consumer";
         /// Messages to peers: the queue was full, or the message was too large.
-        pub static PEER_MESSAGES_REFUSED = "peer_refused";
+        pub(crate) static PEER_MESSAGES_REFUSED = "peer_refused";
         /// Messages from peers: their queue or their budget was full.
-        pub static DROPS_INBOUND_FULL = "inbound_full";
+        pub(crate) static DROPS_INBOUND_FULL = "inbound_full";
         pub(crate) static DROPS_EVENT_ENDED = "event_ended";
         pub(crate) static DROPS_EVENT_REFUSED = "event_refused";
         pub(crate) static DROPS_EVENT_UNHANDLED = "event_unhandled";
@@ -80,7 +80,7 @@ declare_counters! {
     /// Engine.IO, or frame of WebSocket); `slow_request`; and errors of Socket.IO, such as
     /// `connect_timeout` or `too_many_namespaces`.
     "flotilla_protocol_errors_total" by kind {
-        pub static PROTOCOL_ERRORS: ProtocolErrors {
+        pub(crate) static PROTOCOL_ERRORS: ProtocolErrors {
             /// Bytes that are not an HTTP request.
             http,
             /// The request names no transport that the node serves (code 0).
@@ -111,12 +111,12 @@ declare_counters! {
     /// Handshakes answered with 503, so that a load balancer tries another node: `draining`,
     /// `no_quorum`.
     "flotilla_handshakes_refused_total" by reason {
-        pub static HANDSHAKES_REFUSED: HandshakesRefused { draining, no_quorum }
+        pub(crate) static HANDSHAKES_REFUSED: HandshakesRefused { draining, no_quorum }
     }
     /// Clients refused by a namespace: `invalid_namespace` (it does not exist), `middleware`,
     /// `session` (missing or invalid), `unavailable` (no agreement in time).
     "flotilla_connects_refused_total" by reason {
-        pub static CONNECTS_REFUSED: ConnectsRefused {
+        pub(crate) static CONNECTS_REFUSED: ConnectsRefused {
             /// The namespace does not exist.
             invalid_namespace,
             /// A middleware rejected the client, or panicked.
@@ -129,11 +129,11 @@ declare_counters! {
         }
     }
     /// Client streams closed because the node has too many open files.
-    "flotilla_client_streams_refused_total" { pub static STREAMS_REFUSED; }
+    "flotilla_client_streams_refused_total" { pub(crate) static STREAMS_REFUSED; }
     /// Connections and events refused by a setting of `limits`: `connection_rate`, `address_rate`,
     /// `event_rate`.
     "flotilla_rate_limited_total" by limit {
-        pub static RATE_LIMITED: RateLimited {
+        pub(crate) static RATE_LIMITED: RateLimited {
             connections = "connection_rate",
             addresses = "address_rate",
             events = "event_rate",
@@ -156,9 +156,9 @@ declare_counters! {
 
     /// Events that did not fit their handler or route. In the API dialect, also failed calls and
     /// refused subscriptions.
-    "flotilla_events_refused_total" { pub static EVENTS_REFUSED; }
+    "flotilla_events_refused_total" { pub(crate) static EVENTS_REFUSED; }
     /// Queries of API subscribers that took too long for an emit, and counted as not met.
-    "flotilla_api_queries_given_up_total" { pub static QUERIES_GIVEN_UP; }
+    "flotilla_api_queries_given_up_total" { pub(crate) static QUERIES_GIVEN_UP; }
     /// Failed connects of controllers, handler errors that no ack reported, and events refused
     /// because too many waited for the connect handlers.
     "flotilla_controller_errors_total" { pub static CONTROLLER_ERRORS; }
@@ -167,11 +167,11 @@ declare_counters! {
 
     /// Changes that will never be committed: no quorum, or too many were waiting. `Draining`, a
     /// change that is too large, and changes before the first lease of a node do not count.
-    "flotilla_raft_changes_refused_total" { pub static PROPOSALS_REFUSED; }
+    "flotilla_raft_changes_refused_total" { pub(crate) static PROPOSALS_REFUSED; }
     /// Proposals sent again after an attempt with an unknown result. Each is applied once.
-    "flotilla_raft_proposals_repeated_total" { pub static PROPOSALS_REPEATED; }
+    "flotilla_raft_proposals_repeated_total" { pub(crate) static PROPOSALS_REPEATED; }
     /// Leader changes that this node has seen.
-    "flotilla_raft_leader_changes_total" { pub static LEADER_CHANGES; }
+    "flotilla_raft_leader_changes_total" { pub(crate) static LEADER_CHANGES; }
     /// Snapshot files that this node could not read, and has replaced.
     "flotilla_raft_snapshots_damaged_total" { pub(crate) static SNAPSHOTS_DAMAGED; }
     /// 1 if this node has dropped a half-written record of its log at the start.
@@ -185,16 +185,16 @@ declare_counters! {
     // Links between nodes.
 
     /// Messages to other nodes.
-    "flotilla_peer_messages_sent_total" { pub static PEER_MESSAGES_SENT; }
+    "flotilla_peer_messages_sent_total" { pub(crate) static PEER_MESSAGES_SENT; }
     /// Messages from other nodes.
-    "flotilla_peer_messages_received_total" { pub static PEER_MESSAGES_RECEIVED; }
+    "flotilla_peer_messages_received_total" { pub(crate) static PEER_MESSAGES_RECEIVED; }
     /// Bytes of the messages to other nodes.
-    "flotilla_peer_sent_bytes_total" { pub static PEER_SENT_BYTES; }
+    "flotilla_peer_sent_bytes_total" { pub(crate) static PEER_SENT_BYTES; }
     /// Connections to the port for nodes that did not come from a node: `garbage` (no HTTP/2),
     /// `silent` (nothing sent for 5 s), `unauthenticated` (no encryption, or another secret or
     /// certificate).
     "flotilla_node_connections_refused_total" by reason {
-        pub static NODE_CONNECTIONS_REFUSED: NodeConnectionsRefused {
+        pub(crate) static NODE_CONNECTIONS_REFUSED: NodeConnectionsRefused {
             /// The connection sent something other than HTTP/2.
             garbage,
             /// The connection sent nothing in time, or was closed because too many others were
@@ -209,7 +209,7 @@ declare_counters! {
 
     /// Requests that this node relayed and the owner answered: `poll`, `post`, `upgrade`.
     "flotilla_relayed_requests_total" by kind {
-        pub static RELAYED_REQUESTS: RelayedRequests {
+        pub(crate) static RELAYED_REQUESTS: RelayedRequests {
             poll,
             post,
             /// A WebSocket. It counts once, when it opens.
@@ -230,8 +230,8 @@ declare_counters! {
     }
     /// Relayed bytes: `to_owner`, `to_client`.
     "flotilla_relayed_bytes_total" by direction {
-        pub static RELAYED_TO_OWNER_BYTES = "to_owner";
-        pub static RELAYED_TO_CLIENT_BYTES = "to_client";
+        pub(crate) static RELAYED_TO_OWNER_BYTES = "to_owner";
+        pub(crate) static RELAYED_TO_CLIENT_BYTES = "to_client";
     }
 
     // Recovery. The struct `Recoveries` holds the counters of three metrics.
@@ -271,21 +271,21 @@ declare_counters! {
 }
 
 declare_histograms! {
-    pub fn histograms;
+    pub(crate) fn histograms;
 
     /// Time from the encoding of a packet on this node until it is written to a client.
-    "flotilla_delivery_delay_seconds" { pub static DELIVERY_DELAY; }
+    "flotilla_delivery_delay_seconds" { pub(crate) static DELIVERY_DELAY; }
     /// Time from the proposal of a batch to its commit. A single node proposes no packets, except
     /// in namespaces with recovery.
-    "flotilla_raft_proposal_duration_seconds" { pub static PROPOSAL_DURATION; }
+    "flotilla_raft_proposal_duration_seconds" { pub(crate) static PROPOSAL_DURATION; }
     /// Time of each sync of the log.
     "flotilla_raft_sync_duration_seconds" { pub(crate) static SYNC_DURATION; }
 }
 
 /// Bytes of all packets that were ever encoded. The difference to [`FREED_PACKET_BYTES`] is in
 /// memory now. A scrape shows neither.
-pub static MADE_PACKET_BYTES: Counter = Counter::new();
-pub static FREED_PACKET_BYTES: Counter = Counter::new();
+pub(crate) static MADE_PACKET_BYTES: Counter = Counter::new();
+pub(crate) static FREED_PACKET_BYTES: Counter = Counter::new();
 
 /// The texts are those of `engineio::CloseReason`, which is closed.
 static CONNECTIONS_CLOSED: Tally = Tally::new(&[
@@ -300,7 +300,7 @@ static CONNECTIONS_CLOSED: Tally = Tally::new(&[
 ]);
 
 /// Counts a closed connection. `reason` must be one of a fixed set.
-pub fn connection_closed(reason: &'static str) {
+pub(crate) fn connection_closed(reason: &'static str) {
     CONNECTIONS_CLOSED.count(reason);
 }
 
@@ -327,18 +327,13 @@ static SOCKETIO_ERRORS: Tally = Tally::new(&[
 ]);
 
 /// Counts an error of a client in Socket.IO. `kind` must be one of a fixed set.
-pub fn protocol_error(kind: &'static str) {
+pub(crate) fn protocol_error(kind: &'static str) {
     SOCKETIO_ERRORS.count(kind);
 }
 
 impl ProtocolErrors {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self::zero()
-    }
-
-    /// All counters with the value of the label `kind`.
-    pub fn by_kind(&self) -> [(&'static str, &Counter); 12] {
-        self.labelled()
     }
 }
 

@@ -28,12 +28,15 @@ use tokio_util::task::TaskTracker;
 use tracing::{Instrument, info_span};
 
 use self::link::PeerLink;
+pub(crate) use self::peer_message::Message;
 use self::peer_message::OVERHEAD_BYTES;
-pub use self::peer_message::{Broadcast, Inbound, Message, Question};
+pub use self::peer_message::Question;
+pub(crate) use self::peer_message::{Broadcast, Inbound};
 pub(crate) use self::peer_message::{ack_with_socket, split_ack};
-pub use self::receiver::Service;
-pub use self::tunnel::{StopNotifier, Tunnel};
-pub use self::tunnels::{Accepted, OpenError, RelayService, Tunnels};
+pub(crate) use self::receiver::Service;
+pub(crate) use self::tunnel::{StopNotifier, Tunnel};
+pub(crate) use self::tunnels::Accepted;
+pub(crate) use self::tunnels::{OpenError, Tunnels};
 use crate::metrics;
 use crate::net::{Dialer, Progress};
 use crate::state::{Incarnation, NodeId};
@@ -60,9 +63,9 @@ const BUSY_FOR: Duration = Duration::from_millis(1500);
 
 /// How much may wait for one peer. Beyond that, messages are refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeersConfig {
-    pub max_queue_bytes: usize,
-    pub max_queue_messages: usize,
+pub(crate) struct PeersConfig {
+    pub(crate) max_queue_bytes: usize,
+    pub(crate) max_queue_messages: usize,
 }
 
 impl Default for PeersConfig {
@@ -75,7 +78,7 @@ impl Default for PeersConfig {
 
 /// Why a message was refused. It will not arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SendError {
+pub(crate) enum SendError {
     #[error("the node is not a known peer")]
     Unknown,
     #[error("the queue for the peer is full")]
@@ -89,16 +92,16 @@ pub enum SendError {
 
 /// A live node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    pub node: NodeId,
-    pub incarnation: Incarnation,
+pub(crate) struct Member {
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: Incarnation,
     /// `host:port` of its gRPC services.
-    pub address: ByteString,
+    pub(crate) address: ByteString,
 }
 
 /// This node's links to all other nodes. Clones share them.
 #[derive(Clone)]
-pub struct Peers(Arc<PeersShared>);
+pub(crate) struct Peers(Arc<PeersShared>);
 
 type PacketTest = Box<dyn Fn(&Broadcast) -> bool + Send + Sync>;
 
@@ -113,7 +116,7 @@ struct PeersShared {
     links: ArcSwap<BTreeMap<NodeId, Arc<PeerLink>>>,
     /// Held while the links are replaced.
     changing: Mutex<()>,
-    /// Set by the first call of [`Peers::set_named_members`].
+    /// Set by the first call of [`Peers::set_members`].
     peers_known: SetOnce<()>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
@@ -161,7 +164,7 @@ impl Peers {
     /// Creates the peers without any links. This node refuses calls of other nodes until
     /// [`register`](Self::register) is called. The receiver gets the messages of all peers. The
     /// messages of one peer keep their order.
-    pub fn new(
+    pub(crate) fn new(
         config: PeersConfig,
         node: NodeId,
         dialer: Dialer,
@@ -197,7 +200,7 @@ impl Peers {
     }
 
     /// Sets this node's cluster and incarnation. Call it again after each new registration.
-    pub fn register(&self, cluster: u64, incarnation: Incarnation) {
+    pub(crate) fn register(&self, cluster: u64, incarnation: Incarnation) {
         self.0.me.incarnation.store(incarnation, Ordering::Release);
         self.0.me.cluster.store(cluster, Ordering::Release);
     }
@@ -207,12 +210,9 @@ impl Peers {
     /// A member with a new incarnation or address gets a new link. Messages that waited for the
     /// old incarnation are dropped, because the new one does not know the sockets and requests
     /// that they refer to.
-    pub fn set_members(&self, members: &[Member]) {
-        self.set_named_members(members, |_node| None);
-    }
-
-    /// Like [`set_members`](Self::set_members). `name_of` gives the names for log messages.
-    pub(crate) fn set_named_members<'a>(
+    ///
+    /// `name_of` gives the names for log messages.
+    pub(crate) fn set_members<'a>(
         &self,
         members: &[Member],
         name_of: impl Fn(NodeId) -> Option<&'a str>,
@@ -249,7 +249,7 @@ impl Peers {
 
     /// Queues a message for a peer, without waiting. `Ok` does not guarantee that the message
     /// arrives.
-    pub fn send(&self, to: NodeId, message: Message) -> Result<(), SendError> {
+    pub(crate) fn send(&self, to: NodeId, message: Message) -> Result<(), SendError> {
         let sent = if message.bytes() > MAX_MESSAGE_BYTES {
             Err(SendError::TooLarge)
         } else {
@@ -290,12 +290,12 @@ impl Peers {
     }
 
     /// How many peers accept messages from this node now.
-    pub fn up(&self) -> usize {
+    pub(crate) fn up(&self) -> usize {
         self.0.links.load().values().filter(|link| link.is_up()).count()
     }
 
     /// Whether the peer accepts messages from this node now.
-    pub fn is_up(&self, node: NodeId) -> bool {
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.0.links.load().get(&node).is_some_and(|link| link.is_up())
     }
 
@@ -323,12 +323,12 @@ impl Peers {
     }
 
     /// The size of all messages that wait for peers.
-    pub fn queue_bytes(&self) -> usize {
+    pub(crate) fn queue_bytes(&self) -> usize {
         self.0.links.load().values().map(|link| link.queue_bytes()).sum()
     }
 
     /// The gRPC service that the links of other nodes call.
-    pub fn service(&self) -> PeersServer<Service> {
+    pub(crate) fn service(&self) -> PeersServer<Service> {
         let service = Service::new(self.0.clone());
         PeersServer::new(service).max_decoding_message_size(MAX_DECODED_BYTES)
     }

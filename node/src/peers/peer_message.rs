@@ -5,7 +5,7 @@ use crate::state::{FIELD_HEADER_BYTES, Namespace, NodeId, SocketId, Target};
 
 /// A message between two nodes.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Message {
+pub(crate) enum Message {
     /// A direct packet for the receiver's sockets that match its target.
     Broadcast(Broadcast),
     /// How many sockets of the sender got the packet that has this request key, and are expected
@@ -33,26 +33,26 @@ pub enum Question {
 
 /// A direct or volatile emit. Inside a process, notices (`state/change/notice.rs`) have this form.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Broadcast {
-    pub namespace: Namespace,
+pub(crate) struct Broadcast {
+    pub(crate) namespace: Namespace,
     /// The sender's applied log index. The receiver first applies the log up to this index, and
     /// then delivers the packet. It stops waiting after a timeout, or when it has no lease
     /// (`CatchUp` in `adapter/delivery.rs`).
-    pub applied: u64,
-    pub target: Target,
-    pub payload: Payload,
-    pub volatile: bool,
+    pub(crate) applied: u64,
+    pub(crate) target: Target,
+    pub(crate) payload: Payload,
+    pub(crate) volatile: bool,
     /// The sender's key for the acks. `None` if it expects none.
-    pub ack: Option<u64>,
+    pub(crate) ack: Option<u64>,
     /// This packet alone is no reason to compress the HTTP response that contains it.
-    pub uncompressed: bool,
+    pub(crate) uncompressed: bool,
 }
 
 /// A message with the node that sent it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Inbound {
-    pub from: NodeId,
-    pub message: Message,
+pub(crate) struct Inbound {
+    pub(crate) from: NodeId,
+    pub(crate) message: Message,
 }
 
 /// No JSON begins with this.

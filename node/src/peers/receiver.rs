@@ -25,7 +25,7 @@ use crate::state::{Incarnation, NodeId};
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The gRPC service that the links of other nodes call.
-pub struct Service {
+pub(crate) struct Service {
     peers: Arc<PeersShared>,
     streams: Arc<IncomingStreams>,
 }

@@ -123,7 +123,7 @@ async fn pair() -> (Network, Node, Node) {
     let ann = Node::start(&network, 1, 10).await;
     let bob = Node::start(&network, 2, 11).await;
     for node in [&ann, &bob] {
-        node.peers.set_members(&[member(1, 10), member(2, 11)]);
+        node.peers.set_members(&[member(1, 10), member(2, 11)], |_| None);
     }
     wait_until("both links are up", || ann.peers.up() == 1 && bob.peers.up() == 1).await;
     (network, ann, bob)
@@ -180,7 +180,7 @@ async fn slow_peer_fills_its_queue_and_senders_do_not_wait() {
     let config = PeersConfig { max_queue_messages: 10, ..PeersConfig::default() };
     let ann = Node::start_with(&network, 1, 10, CLUSTER, config).await;
     let mut bob = Node::start(&network, 2, 11).await;
-    ann.peers.set_members(&[member(2, 11)]);
+    ann.peers.set_members(&[member(2, 11)], |_| None);
     wait_until("the link is up", || ann.peers.up() == 1).await;
 
     // Bob reads nothing from his queue. It fills first, then the window of the stream, then Ann's
@@ -216,7 +216,7 @@ async fn node_that_is_no_member_is_unknown() {
     let (_network, ann, bob) = pair().await;
     assert_eq!(ann.peers.send(3, numbered(0)), Err(SendError::Unknown));
     assert_eq!(ann.peers.send(1, numbered(0)), Err(SendError::Unknown));
-    ann.peers.set_members(&[]);
+    ann.peers.set_members(&[], |_| None);
     assert_eq!(ann.peers.send(2, numbered(0)), Err(SendError::Unknown));
     wait_until("the link is down", || ann.peers.up() == 0).await;
     ann.stop().await;
@@ -242,7 +242,7 @@ async fn link_comes_back_when_the_peer_restarts() {
     ann.peers.send(2, numbered(0)).unwrap();
 
     let mut bob = Node::start(&network, 2, 20).await;
-    ann.peers.set_members(&[member(1, 10), member(2, 20)]);
+    ann.peers.set_members(&[member(1, 10), member(2, 20)], |_| None);
     wait_until("the link is up", || ann.peers.up() == 1).await;
     ann.peers.send(2, numbered(1)).unwrap();
     // The message for the old incarnation was dropped.
@@ -257,7 +257,7 @@ async fn queued_messages_survive_a_broken_stream() {
     let ann = Node::start(&network, 1, 10).await;
     let broken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     network.0.lock().unwrap().insert(2, broken.local_addr().unwrap());
-    ann.peers.set_members(&[member(2, 11)]);
+    ann.peers.set_members(&[member(2, 11)], |_| None);
     ann.peers.send(2, numbered(0)).unwrap();
     // The first streams are cut as soon as they are opened.
     for _ in 0..2 {
@@ -333,7 +333,7 @@ async fn node_without_a_cluster_refuses_until_it_has_one() {
     let mut bob = Node::start_with(&network, 2, 0, 0, PeersConfig::default()).await;
     let refused = call(&network, vec![opening(hello())]).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable);
-    ann.peers.set_members(&[member(2, 11)]);
+    ann.peers.set_members(&[member(2, 11)], |_| None);
     ann.peers.send(2, numbered(0)).unwrap();
     bob.peers.register(CLUSTER, 11);
     assert_eq!(bob.requests(1).await, [0]);
@@ -363,7 +363,7 @@ async fn invalid_message_ends_the_stream_and_the_next_one_works() {
     assert_eq!(ended.unwrap_err().code(), Code::InvalidArgument);
 
     let ann = Node::start(&network, 1, 10).await;
-    ann.peers.set_members(&[member(2, 11)]);
+    ann.peers.set_members(&[member(2, 11)], |_| None);
     ann.peers.send(2, numbered(7)).unwrap();
     assert_eq!(bob.requests(1).await, [7]);
     ann.stop().await;

@@ -27,7 +27,7 @@ const MAX_QUEUED_CHUNKS: usize = 4;
 ///
 /// It reads nothing in advance. If its reader is slow, HTTP/2's flow control for this call makes
 /// the other end wait.
-pub struct Tunnel {
+pub(crate) struct Tunnel {
     inbound: Option<Streaming<proto::Chunk>>,
     unread: Bytes,
     outbound: PollSender<proto::Chunk>,
@@ -61,7 +61,7 @@ impl Drop for OpenGuard {
 }
 
 /// Tells the other end of a tunnel that this node is stopping.
-pub struct StopNotifier(mpsc::WeakSender<proto::Chunk>);
+pub(crate) struct StopNotifier(mpsc::WeakSender<proto::Chunk>);
 
 impl StopNotifier {
     /// Whether this end of the tunnel can still send.
@@ -70,7 +70,7 @@ impl StopNotifier {
     }
 
     /// Sends the announcement. Waits while the tunnel is full.
-    pub async fn announce_stop(&self) {
+    pub(crate) async fn announce_stop(&self) {
         let Some(outbound) = self.0.upgrade() else { return };
         // This fails only if the tunnel is closed.
         let _ = outbound.send(proto::Chunk { leaving: true, ..Default::default() }).await;
@@ -108,23 +108,23 @@ impl Tunnel {
 
     /// Sets what to do when the other end announces that its node is stopping. This is noticed
     /// only while the tunnel is read.
-    pub fn on_stopping(&mut self, call: impl FnOnce() + Send + 'static) {
+    pub(crate) fn on_stopping(&mut self, call: impl FnOnce() + Send + 'static) {
         self.on_stopping = Some(Box::new(call));
     }
 
     /// A handle with which this end can announce that its node is stopping.
-    pub fn stop_notifier(&self) -> StopNotifier {
+    pub(crate) fn stop_notifier(&self) -> StopNotifier {
         let outbound = self.outbound.get_ref().expect("the tunnel is not finished yet");
         StopNotifier(outbound.downgrade())
     }
 
     /// Waits until the tunnel accepts bytes.
-    pub fn poll_send_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_send_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.outbound.poll_reserve(context).map_err(|_closed| io::ErrorKind::BrokenPipe.into())
     }
 
     /// Sends bytes. Call this only after [`poll_send_ready`](Self::poll_send_ready) was ready.
-    pub fn send(&mut self, bytes: Bytes) -> io::Result<()> {
+    pub(crate) fn send(&mut self, bytes: Bytes) -> io::Result<()> {
         if let Some(sent) = self.counts.sent {
             sent.add(bytes.len() as u64);
         }
@@ -133,13 +133,13 @@ impl Tunnel {
     }
 
     /// Ends the outgoing direction. Bytes that were sent before still arrive.
-    pub fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         self.outbound.abort_send();
         self.outbound.close();
     }
 
     /// Receives bytes from the other end. Empty at the end of the stream.
-    pub fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
+    pub(crate) fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
         while self.unread.is_empty() {
             let Some(inbound) = &mut self.inbound else { return Poll::Ready(Ok(Bytes::new())) };
             match ready!(Pin::new(inbound).poll_next(context)) {

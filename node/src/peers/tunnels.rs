@@ -48,7 +48,7 @@ const MAX_WAITING_TUNNELS: usize = 256;
 
 /// All tunnels of this node. Clones share them.
 #[derive(Clone)]
-pub struct Tunnels(Arc<TunnelsShared>);
+pub(crate) struct Tunnels(Arc<TunnelsShared>);
 
 struct TunnelsShared {
     peers: Peers,
@@ -64,17 +64,17 @@ struct TunnelsShared {
 }
 
 /// A tunnel that another node opened to this one.
-pub struct Accepted {
-    pub tunnel: Tunnel,
+pub(crate) struct Accepted {
+    pub(crate) tunnel: Tunnel,
     /// The connection that the client's request belongs to.
-    pub sid: Sid,
+    pub(crate) sid: Sid,
     /// The client's address.
-    pub client: SocketAddr,
+    pub(crate) client: SocketAddr,
 }
 
 /// Why no tunnel could be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OpenError {
+pub(crate) enum OpenError {
     /// The sid names a node that is not a live member of the cluster.
     #[error("the connection's owner is not a member of the cluster")]
     UnknownOwner,
@@ -84,7 +84,7 @@ pub enum OpenError {
 
 impl Tunnels {
     /// Creates tunnels between the nodes that `peers` knows.
-    pub fn new(peers: Peers) -> Self {
+    pub(crate) fn new(peers: Peers) -> Self {
         let (accepting, accepted) = mpsc::channel(MAX_WAITING_TUNNELS);
         Self(Arc::new(TunnelsShared {
             peers,
@@ -98,7 +98,7 @@ impl Tunnels {
     }
 
     /// Resolves when this node knows the other nodes. A node that has just started does not.
-    pub async fn peers_known(&self) {
+    pub(crate) async fn peers_known(&self) {
         self.0.peers.0.peers_known.wait().await;
     }
 
@@ -108,7 +108,7 @@ impl Tunnels {
     }
 
     /// Opens a tunnel to the node that owns `sid`, for the client with the address `client`.
-    pub async fn open(&self, sid: Sid, client: SocketAddr) -> Result<Tunnel, OpenError> {
+    pub(crate) async fn open(&self, sid: Sid, client: SocketAddr) -> Result<Tunnel, OpenError> {
         let link = self.0.peers.0.links.load().get(&sid.owner()).cloned();
         let link = link.ok_or(OpenError::UnknownOwner)?;
         let owner = link.to();
@@ -164,36 +164,36 @@ impl Tunnels {
     }
 
     /// The next tunnel from another node. `None` after [`close`](Self::close).
-    pub async fn accept(&self) -> Option<Accepted> {
+    pub(crate) async fn accept(&self) -> Option<Accepted> {
         self.0.accepted.lock().await.recv().await
     }
 
     /// Refuses new tunnels from other nodes, and drops the tunnels that wait for
     /// [`accept`](Self::accept). Drop a pending `accept` first, because this call waits for it.
-    pub async fn close(&self) {
+    pub(crate) async fn close(&self) {
         let mut accepted = self.0.accepted.lock().await;
         accepted.close();
         while accepted.recv().await.is_some() {}
     }
 
     /// How many tunnels this node has open to others.
-    pub fn opened(&self) -> usize {
+    pub(crate) fn opened(&self) -> usize {
         self.0.opened_count.load(Ordering::Relaxed)
     }
 
     /// How many tunnels other nodes have open to this one.
-    pub fn accepted(&self) -> usize {
+    pub(crate) fn accepted(&self) -> usize {
         self.0.accepted_count.load(Ordering::Relaxed)
     }
 
     /// The gRPC service for the tunnels of other nodes.
-    pub fn service(&self) -> RelayServer<RelayService> {
+    pub(crate) fn service(&self) -> RelayServer<RelayService> {
         RelayServer::new(RelayService(self.clone()))
     }
 }
 
 /// The gRPC service with which other nodes open tunnels.
-pub struct RelayService(Tunnels);
+pub(crate) struct RelayService(Tunnels);
 
 #[tonic::async_trait]
 impl Relay for RelayService {

@@ -154,7 +154,7 @@ const MAX_SNAPSHOT_INTERVAL: u64 = 1_000_000_000;
 
 impl ClusterConfig {
     /// Whether the node at `address` knows no other node, and forms a cluster by itself.
-    pub fn is_single_node(&self, address: &str) -> bool {
+    pub(crate) fn is_single_node(&self, address: &str) -> bool {
         self.bootstrap_expect == 1 && self.seeds.iter().all(|seed| seed == address)
     }
 
@@ -219,7 +219,7 @@ impl ClusterConfig {
 impl RaftConfig {
     /// The number of threads that only consensus uses; zero if it shares the caller's threads.
     /// `address` is the one by which other nodes know this node.
-    pub fn own_threads(&self, cluster: &ClusterConfig, address: &str) -> usize {
+    pub(crate) fn own_threads(&self, cluster: &ClusterConfig, address: &str) -> usize {
         // A single node has no heartbeats that a busy thread could delay, and it would cost as
         // much to switch between threads as to commit a change.
         self.threads.unwrap_or_else(|| usize::from(!cluster.is_single_node(address)))

@@ -55,7 +55,7 @@ use parcels::Parcels;
 use storage::Storage;
 
 pub use apply::apply_outputs::Peer;
-pub use apply::delivery_batch::{BatchGuard, UnhandledBatches};
+pub(crate) use apply::delivery_batch::UnhandledBatches;
 pub(crate) use apply::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent};
 pub(crate) use apply::packet_states::PacketState;
 pub(crate) use apply::recent_reconnects::{NewSocket, RecentReconnects, ShownToken};
@@ -64,16 +64,19 @@ pub(crate) use base::cluster_clock::system_clock;
 pub(crate) use base::markers::{AwaitedMarker, AwaitedMarkers, Marker};
 pub use base::planted::{ParcelBug, PlantedBug};
 pub use base::receipt::{ChangeResult, ProposeError, Receipt, Waiter};
-pub use lifecycle::inspect::{inspect, last_entry};
+pub use lifecycle::inspect::inspect;
+pub(crate) use lifecycle::inspect::last_entry;
 pub(crate) use lifecycle::recover::recover_and_report;
 pub use lifecycle::recover::{RecoveredCluster, recover};
 pub use lifecycle::start::start_options::{Options, RaftStartError, Threads};
 pub use lifecycle::stats::RaftStats;
 pub(crate) use membership::health::{LinkState, OutOfService, PeerLinks, Sickness};
-pub use membership::leader_watch::LeaderWatch;
+pub(crate) use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;
 pub use membership::member::status::Status;
-pub use membership::operator_commands::{GroupMember, RemoveError};
+pub use membership::operator_commands::GroupMember;
+#[cfg(test)]
+pub(crate) use membership::operator_commands::RemoveError;
 pub(crate) use network::transfers::{CatchUp, MAX_EXTENSION};
 pub(crate) use parcels::{DEFAULT_PARCEL_BYTES, WantedPackets};
 pub use parcels::{ParcelSettings, ParcelStats};
@@ -221,7 +224,7 @@ impl Raft {
 
     /// Changes when there are more [departed sockets](State::departed) that an application must be
     /// told of.
-    pub fn departures(&self) -> watch::Receiver<u64> {
+    pub(crate) fn departures(&self) -> watch::Receiver<u64> {
         self.shared.outputs.watch_departures()
     }
 
@@ -294,14 +297,14 @@ impl Raft {
     ///
     /// True while the node holds its lease, and has applied everything that the leader's log had
     /// when the lease was renewed. The view may still lack changes that were committed since.
-    pub fn is_fresh(&self) -> bool {
+    pub(crate) fn is_fresh(&self) -> bool {
         let lease = self.shared.member_state.lease();
         lease.is_held(Instant::now()) && self.shared.view.index() >= lease.log_end()
     }
 
     /// Resolves once the effects of all entries up to `index` are in the queues of the namespaces,
     /// or were skipped by a snapshot.
-    pub async fn handed_over(&self, index: u64) {
+    pub(crate) async fn handed_over(&self, index: u64) {
         self.shared.outputs.wait_handed_over(index).await;
     }
 
@@ -326,7 +329,7 @@ impl Raft {
     }
 
     /// A watch that resolves when the [`leader`](Self::leader) changes.
-    pub fn leader_watch(&self) -> LeaderWatch {
+    pub(crate) fn leader_watch(&self) -> LeaderWatch {
         LeaderWatch(self.shared.known_leader.clone())
     }
 
@@ -421,7 +424,7 @@ impl Drop for Raft {
 impl Raft {
     /// Whether no other node is a member of the cluster, and only this process can admit one. The
     /// check is cheap if the answer is no.
-    pub fn is_single_node(&self) -> bool {
+    pub(crate) fn is_single_node(&self) -> bool {
         self.shared.single_node.is_only_member() && !self.shared.outputs.has_live_peer()
     }
 

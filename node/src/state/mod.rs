@@ -30,7 +30,7 @@ mod sockets;
 mod tests;
 mod workers;
 
-pub use apply::effect::Recovered;
+pub(crate) use apply::effect::Recovered;
 pub(crate) use apply::effect::{CloseMotive, MissedDisconnect, ReconnectCall};
 pub(crate) use apply::effect::{Effect, Effects};
 pub(crate) use apply::socket_changes::RoomAction;
@@ -41,7 +41,7 @@ pub use change::feature_level::FeatureLevel;
 pub use change::id::{InvalidId, Pid, SessionId, SocketId};
 pub(crate) use change::level_three::{Once, SessionEdit, SessionMerge, WorkerStep};
 pub(crate) use change::log_position::EmptySpan;
-pub use change::log_position::LogPosition;
+pub(crate) use change::log_position::LogPosition;
 pub(crate) use change::login::{
     LoginHash, MAX_USER_BYTES, ReconnectMode, Revoke, RevokedLogin, RightHash, TokenLogin,
     USER_KEY, USER_ROOM, UserHash, right_to_join, right_to_room, rights_to_values, user_hash,
@@ -61,29 +61,32 @@ pub use change::target::{FilterError, SessionFilter, Target};
 pub(crate) use change::text_patch::{PatchPiece, TextPatch};
 pub(crate) use change::ticket::{Keepers, TargetHash, Ticket, node_hash, room_hash};
 pub use change::{
-    Change, ClaimKey, Incarnation, NO_CLAIM, Namespace, NodeId, NodeUp, Owner, Packet, Proposal,
-    RecoveryTerms, Rooms, SocketClaim, SocketUp,
+    Change, Namespace, NodeId, NodeUp, Owner, Packet, Proposal, RecoveryTerms, Rooms, SocketUp,
 };
+pub(crate) use change::{ClaimKey, Incarnation, NO_CLAIM, SocketClaim};
 pub use lookup::SocketView;
 pub(crate) use lookup::room_sizes::RoomSize;
 pub(crate) use lookup::select::MANY_SOCKETS;
-pub use lookup::select::NodeIds;
+pub(crate) use lookup::select::NodeIds;
 pub use nodes::{Node, NodeStatus};
 pub(crate) use presence::queue::{EventQueue, MAX_BATCH_EVENTS, MemberChange, QueuedEvent};
 pub(crate) use presence::roster::{Member, Roster, iso_time};
 pub(crate) use presence::tracker::{PresenceRules, Tracker, TrackerTime};
 pub(crate) use recovery::ShortWindow;
-pub use recovery::WindowStats;
-pub use recovery::claim_backlog::Backlog;
+#[cfg(test)]
+pub(crate) use recovery::WindowStats;
+pub(crate) use recovery::claim_backlog::Backlog;
 pub(crate) use recovery::data_copy::DataCopy;
-pub use recovery::departures::{Departed, Departure};
-pub use recovery::window_packet::{KEPT_PACKET_BYTES, KeptPacket};
+pub(crate) use recovery::departures::{Departed, Departure};
+pub use recovery::window_packet::KEPT_PACKET_BYTES;
 pub(crate) use recovery::window_packet::{SharedPacket, WindowPacket};
 pub(crate) use revocations::MAX_REVOCATIONS;
 pub use sessions::key_index::{IndexEntry, SessionKeys};
+pub use sessions::next_revision;
 pub use sessions::row::Session;
 pub(crate) use sessions::row::SessionRow;
-pub use sessions::{SESSION_TTL_MS, SOCKETLESS_SESSION_TTL_MS, next_revision};
+#[cfg(test)]
+pub(crate) use sessions::{SESSION_TTL_MS, SOCKETLESS_SESSION_TTL_MS};
 pub use snapshot::DecodeError;
 pub use sockets::MAX_ROOMS;
 pub(crate) use workers::{KeyPlace, bucket_of};

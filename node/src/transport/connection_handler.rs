@@ -124,16 +124,16 @@ pub trait Accept: Send + Sync + 'static {
 
 /// What [`Accept::admit`] adds to an accepted handshake.
 #[derive(Clone, Debug, Default)]
-pub struct Admitted {
+pub(crate) struct Admitted {
     /// Extensions for the [`Handshake`].
-    pub extensions: Extensions,
+    pub(crate) extensions: Extensions,
     /// Headers for the response.
-    pub headers: HeaderMap,
+    pub(crate) headers: HeaderMap,
 }
 
 /// Why [`Accept::admit`] refuses a handshake.
 #[derive(Debug)]
-pub enum Denied {
+pub(crate) enum Denied {
     /// The response has these headers.
     Forbidden(Forbidden, HeaderMap),
     ForNow(Refusal),

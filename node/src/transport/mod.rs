@@ -44,8 +44,10 @@ use http::stream_pacer::StreamPacer;
 use shutdown::{ACK_WAIT, STEP, ShutdownPhases};
 
 pub(crate) use connection_handler::NodeOnly;
-pub use connection_handler::{Accept, Admitted, ConnectionHandler, Denied, Handshake, Refusal};
-pub use embedding::either_response::{EitherBody, EitherFuture};
+pub use connection_handler::{Accept, ConnectionHandler, Handshake, Refusal};
+pub(crate) use connection_handler::{Admitted, Denied};
+pub(crate) use embedding::either_response::EitherBody;
+pub use embedding::either_response::EitherFuture;
 pub(crate) use embedding::engine_hooks::HandshakeRefusal;
 pub use embedding::engine_hooks::{
     ConnectionError, Engine, ErrorContext, Exchange, Forbidden, Halt,
@@ -53,10 +55,10 @@ pub use embedding::engine_hooks::{
 pub use embedding::layer::{EngineLayer, EngineService, NotFound};
 pub use embedding::pages::Pages;
 pub(crate) use http::cookie::{cookie_pairs, decode_cookie, write_cookie};
-pub use http::listener::KEEP_ALIVE;
+pub(crate) use http::listener::KEEP_ALIVE;
 pub(crate) use http::proxy_protocol::skip_proxy_header;
 pub(crate) use late_input::DropCounter;
-pub use shutdown::Pace;
+pub(crate) use shutdown::Pace;
 
 /// How often the node checks the memory of all packets.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -158,7 +160,7 @@ impl Transport {
 
     /// Limits how many connections clients may open in a second. Only the first call with a limit
     /// has an effect.
-    pub fn limit_connections(&self, limits: &RateLimits) {
+    pub(crate) fn limit_connections(&self, limits: &RateLimits) {
         if let Some(rates) = ConnectionRates::new(limits) {
             let _ = self.connection_rates.set(Mutex::new(rates));
         }
@@ -171,7 +173,7 @@ impl Transport {
     /// removed when its last recipient has it. A task checks the counter, and disconnects the clients
     /// with the fullest outboxes while it is too high. This includes clients whose connection has
     /// ended, and who have not fetched their last packets yet.
-    pub async fn bound_outboxes(self: Arc<Self>, max_bytes: usize) {
+    pub(crate) async fn bound_outboxes(self: Arc<Self>, max_bytes: usize) {
         let mut ticks = every(MEMORY_CHECK_INTERVAL);
         let mut charge = TotalCharge::default();
         while self.stop_accepting.run_until_cancelled(ticks.tick()).await.is_some() {
@@ -198,7 +200,7 @@ impl Transport {
     }
 
     /// The size of all outboxes together, and the number of bytes in the fullest one.
-    pub fn outbox_sizes(&self) -> (OutboxSize, usize) {
+    pub(crate) fn outbox_sizes(&self) -> (OutboxSize, usize) {
         self.connections.outbox_sizes()
     }
 
@@ -209,7 +211,7 @@ impl Transport {
     }
 
     /// Whether any client uses polling, and so needs the listener.
-    pub fn has_polling(&self) -> bool {
+    pub(crate) fn has_polling(&self) -> bool {
         self.connections.has_polling()
     }
 
@@ -242,7 +244,7 @@ impl Transport {
 
     /// The number of clients that have to move if this node stops: its own connections, plus the
     /// WebSockets and the open requests that it relays.
-    pub fn clients_to_move(&self) -> usize {
+    pub(crate) fn clients_to_move(&self) -> usize {
         self.connection_count() + self.relayed_clients()
     }
 
@@ -254,7 +256,7 @@ impl Transport {
     ///
     /// Each connection is asked to end directly after its next ack. `ACK_WAIT` later, it is
     /// asked to end as soon as no ack is due. Relayed WebSockets end by themselves in this time.
-    pub async fn leave_within(&self, window: Duration) {
+    pub(crate) async fn leave_within(&self, window: Duration) {
         self.connections.phases.start_draining_over(window);
         let outboxes = self.connections.outboxes();
         let (begun, count) = (Instant::now(), outboxes.len());

@@ -109,11 +109,11 @@ impl ShutdownPhases {
 
 /// How fast clients leave a node that stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pace {
+pub(crate) struct Pace {
     /// How many clients leave in a second. Without a rate, they leave evenly over `limit`.
-    pub rate: Option<NonZeroUsize>,
+    pub(crate) rate: Option<NonZeroUsize>,
     /// The longest time in which clients leave.
-    pub limit: Duration,
+    pub(crate) limit: Duration,
 }
 
 /// The minimum number of clients that leave in a second if no rate is set. A node with few clients
@@ -122,12 +122,12 @@ const SLOWEST_RATE: u32 = 10;
 
 impl Pace {
     /// The time over which this number of clients leaves.
-    pub fn window(&self, clients: usize) -> Duration {
+    pub(crate) fn window(&self, clients: usize) -> Duration {
         self.needed(clients).min(self.limit)
     }
 
     /// Whether the limit is long enough for the rate.
-    pub fn fits_limit(&self, clients: usize) -> bool {
+    pub(crate) fn fits_limit(&self, clients: usize) -> bool {
         self.rate.is_none() || self.needed(clients) <= self.limit
     }
 

@@ -111,7 +111,7 @@ impl Local {
 
     /// The same as [`remove`](Self::remove), but does nothing if another connection has the socket
     /// now.
-    pub fn remove_recipient(&self, recipient: &Recipient) {
+    pub(crate) fn remove_recipient(&self, recipient: &Recipient) {
         self.take_recipient(recipient);
     }
 

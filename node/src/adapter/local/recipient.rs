@@ -121,7 +121,7 @@ impl Recipient {
     }
 
     /// Sets the `SocketInner` of `server/`. Only the first call has an effect.
-    pub fn set_handler(&self, handler: Weak<dyn SocketHandler>) {
+    pub(crate) fn set_handler(&self, handler: Weak<dyn SocketHandler>) {
         let _ = self.handler.set(handler);
     }
 
@@ -262,12 +262,12 @@ impl Recipient {
     }
 
     /// Whether the socket may still connect, and its connect handlers have not run yet.
-    pub fn is_connecting(&self) -> bool {
+    pub(crate) fn is_connecting(&self) -> bool {
         self.phase() <= Phase::Provisional
     }
 
     /// Moves the socket to `phase`. Returns false if it is there already, or further.
-    pub fn advance(&self, phase: Phase) -> bool {
+    pub(crate) fn advance(&self, phase: Phase) -> bool {
         let is_new = self.phase.advance(phase);
         if is_new {
             self.outbox.count_phase_change();

@@ -327,7 +327,7 @@ impl Adapter {
 
     /// Sends the ack of a handler, after the packets for the same socket that this node emitted
     /// before. `acks/ack_order.rs` limits this wait. `guard` is dropped once the ack is queued.
-    pub fn push_ack(
+    pub(crate) fn push_ack(
         self: &Arc<Self>,
         recipient: &Arc<Recipient>,
         packet: Arc<Encoded>,

@@ -163,7 +163,7 @@ impl Adapter {
 
     /// This adapter, or the one that replaced it after it was [retired](Cluster::retire).
     /// Creates the replacement if there is none, for calls that need a delivery task.
-    pub fn current_or_create(self: &Arc<Self>) -> Arc<Self> {
+    pub(crate) fn current_or_create(self: &Arc<Self>) -> Arc<Self> {
         if self.is_retired.load(Ordering::Acquire) {
             let recovery = self.recovery.as_ref().map(|it| (it.config, it.limit));
             self.cluster.adapter_with_window(&self.name, self.mode, recovery)
@@ -186,7 +186,7 @@ impl Adapter {
 
     /// Sets whether the socket's [handler](super::SocketHandler) is called for each event that is
     /// queued for the socket.
-    pub fn set_outgoing_listeners(&self, recipient: &Recipient, has_listeners: bool) {
+    pub(crate) fn set_outgoing_listeners(&self, recipient: &Recipient, has_listeners: bool) {
         // A socket that has ended must not be counted, because nothing would subtract it again.
         let has_listeners = has_listeners && recipient.phase() != Phase::Gone;
         match (recipient.set_has_outgoing_listeners(has_listeners), has_listeners) {
@@ -215,12 +215,12 @@ impl Adapter {
     }
 
     /// This node's sockets that match `target` for direct packets.
-    pub fn local_sockets(&self, target: &Target) -> Vec<SocketId> {
+    pub(crate) fn local_sockets(&self, target: &Target) -> Vec<SocketId> {
         self.local.matching(target, Plane::Direct)
     }
 
     /// The same as [`local_sockets`](Self::local_sockets), as recipients.
-    pub fn local_recipients(&self, target: &Target) -> Vec<Arc<Recipient>> {
+    pub(crate) fn local_recipients(&self, target: &Target) -> Vec<Arc<Recipient>> {
         let mut recipients = Vec::new();
         self.local.visit(target, Plane::Direct, |recipient| recipients.push(recipient.clone()));
         recipients
@@ -230,7 +230,7 @@ impl Adapter {
         self.local.count()
     }
 
-    pub fn local_recipient(&self, id: &SocketId) -> Option<Arc<Recipient>> {
+    pub(crate) fn local_recipient(&self, id: &SocketId) -> Option<Arc<Recipient>> {
         self.local.get(id)
     }
 

@@ -73,13 +73,13 @@ use crate::state::{
 
 /// The session of a new socket.
 #[derive(Clone, Copy, Debug)]
-pub struct ConnectSession {
-    pub id: SessionId,
+pub(crate) struct ConnectSession {
+    pub(crate) id: SessionId,
     /// If set, the cluster creates the session if it does not exist, and keeps it for this long
     /// after its last socket has left.
-    pub keep: Option<Duration>,
+    pub(crate) keep: Option<Duration>,
     /// This node has a pending write to the session.
-    pub is_written: bool,
+    pub(crate) is_written: bool,
 }
 
 impl Adapter {
@@ -96,7 +96,7 @@ impl Adapter {
 
     /// The same as [`connect`](Self::connect), for a session that is to be created or that has a
     /// pending write.
-    pub fn connect_with_session(
+    pub(crate) fn connect_with_session(
         &self,
         recipient: Arc<Recipient>,
         session: ConnectSession,
@@ -211,7 +211,7 @@ impl Adapter {
     /// `SocketUp` now or the caller cannot wait. The socket then behaves like a socket that was
     /// committed before the quorum was lost. Returns false if the namespace accepts no sockets
     /// early, if the CONNECT is not answered yet, or if the socket is ending.
-    pub fn accept_without_commit(&self, recipient: &Recipient) -> bool {
+    pub(crate) fn accept_without_commit(&self, recipient: &Recipient) -> bool {
         let phase = recipient.phase();
         if !self.accepts_early() {
             return false;
@@ -383,7 +383,7 @@ impl Adapter {
         receipt
     }
 
-    pub fn join_matching(self: &Arc<Self>, target: Target, rooms: Rooms) -> Receipt {
+    pub(crate) fn join_matching(self: &Arc<Self>, target: Target, rooms: Rooms) -> Receipt {
         if !self.admits_room_names(&rooms) {
             return Receipt::resolved(Ok(Outcome::RoomNameTooLong));
         }
@@ -457,14 +457,14 @@ impl Adapter {
         rooms
     }
 
-    pub fn leave_matching(&self, target: Target, mut rooms: Rooms) -> Receipt {
+    pub(crate) fn leave_matching(&self, target: Target, mut rooms: Rooms) -> Receipt {
         rooms.retain(|room| self.may_have_members(room));
         self.propose(Change::leave_matching(self.name.clone(), target, rooms))
     }
 
     /// Calls `listener` for each change in this node's rooms from now on, in order, in a task of
     /// its own.
-    pub fn watch_rooms(&self, listener: impl Fn(RoomEvent) + Send + Sync + 'static) {
+    pub(crate) fn watch_rooms(&self, listener: impl Fn(RoomEvent) + Send + Sync + 'static) {
         self.add_room_listener(None, listener, || {});
     }
 
@@ -539,7 +539,7 @@ impl Adapter {
 
     /// Disconnects all sockets that match `target`, in order with the packets. If the change is
     /// refused or times out, this node still disconnects its own sockets.
-    pub fn disconnect_matching(self: &Arc<Self>, target: Target, close: bool) -> Receipt {
+    pub(crate) fn disconnect_matching(self: &Arc<Self>, target: Target, close: bool) -> Receipt {
         let (waiter, receipt) = self.disconnect_waiter(&target, close);
         let change = Change::DisconnectMatching {
             namespace: self.name.clone(),
@@ -595,7 +595,7 @@ impl Adapter {
     }
 
     /// Disconnects a socket of this node, whichever connection has it.
-    pub fn disconnect_local(&self, id: &SocketId, close: bool) {
+    pub(crate) fn disconnect_local(&self, id: &SocketId, close: bool) {
         if let Some(recipient) = self.local.remove(id) {
             self.send_disconnect(
                 &recipient,
@@ -616,7 +616,7 @@ impl Adapter {
 
     /// Disconnects a socket of one connection. Does nothing if another connection has recovered
     /// it.
-    pub fn disconnect_recipient(&self, recipient: &Recipient) {
+    pub(crate) fn disconnect_recipient(&self, recipient: &Recipient) {
         if let Some(recipient) = self.local.take_recipient(recipient) {
             self.send_disconnect(&recipient, Phase::Disconnected);
         }

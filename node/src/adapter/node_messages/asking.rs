@@ -14,7 +14,7 @@ use crate::state::{Namespace, NodeId};
 impl Cluster {
     /// The questions of other nodes, for the server part to answer. Returns `None` after the first
     /// call.
-    pub fn questions(&self) -> Option<mpsc::Receiver<InboundQuestion>> {
+    pub(crate) fn questions(&self) -> Option<mpsc::Receiver<InboundQuestion>> {
         self.questions.receiver.lock().expect("nothing panics while it holds the receiver").take()
     }
 
@@ -57,7 +57,7 @@ impl Cluster {
     }
 
     /// Whether there is a connection to the node now.
-    pub fn is_connected_to(&self, node: NodeId) -> bool {
+    pub(crate) fn is_connected_to(&self, node: NodeId) -> bool {
         self.peers.is_up(node)
     }
 
@@ -81,7 +81,7 @@ impl Cluster {
 
     /// Sends questions to other nodes, and collects one answer to each. Must not be used for this
     /// node.
-    pub fn ask_nodes(
+    pub(crate) fn ask_nodes(
         self: &Arc<Self>,
         namespace: &Namespace,
         asked: Vec<(NodeId, Question)>,

@@ -15,11 +15,11 @@ use crate::state::{Namespace, NodeId};
 
 /// A question of another node.
 #[derive(Debug)]
-pub struct InboundQuestion {
-    pub from: NodeId,
-    pub namespace: Namespace,
-    pub question: Question,
-    pub reply: Reply,
+pub(crate) struct InboundQuestion {
+    pub(crate) from: NodeId,
+    pub(crate) namespace: Namespace,
+    pub(crate) question: Question,
+    pub(crate) reply: Reply,
 }
 
 /// Sends the answer to a question. If it is dropped unused, the asking node is told that there is

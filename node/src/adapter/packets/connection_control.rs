@@ -93,12 +93,12 @@ impl ConnectionControl {
 
 impl Outbox {
     /// The client waits for one more ack, until [`finish_ack`](Self::finish_ack) is called.
-    pub fn expect_ack(&self) {
+    pub(crate) fn expect_ack(&self) {
         self.control.acks_due.fetch_add(1, Ordering::SeqCst);
     }
 
     /// The client waits for one ack less: it has been queued, or will not come.
-    pub fn finish_ack(&self) {
+    pub(crate) fn finish_ack(&self) {
         let was_last = self.control.acks_due.fetch_sub(1, Ordering::SeqCst) <= 1;
         if was_last && self.control.has_reached(DrainStage::AfterNextAck) {
             self.end_when_answered();
@@ -134,13 +134,13 @@ impl Outbox {
     /// Asks the connection to end after the next ack that leaves no event unanswered. This is the
     /// best moment for a client that sends events at intervals, because it has probably not sent
     /// the next event yet.
-    pub fn end_after_ack(&self) {
+    pub(crate) fn end_after_ack(&self) {
         self.control.advance(DrainStage::AfterNextAck);
     }
 
     /// Asks the connection to end as soon as its client waits for no ack. Unlike after
     /// [`close`](Self::close), packets are still queued until then.
-    pub fn end_when_answered(&self) {
+    pub(crate) fn end_when_answered(&self) {
         self.control.advance(DrainStage::WhenAnswered);
         self.nudge();
     }
@@ -151,7 +151,7 @@ impl Outbox {
         self.nudge();
     }
 
-    pub fn is_asked_to_end(&self) -> bool {
+    pub(crate) fn is_asked_to_end(&self) -> bool {
         self.control.has_reached(DrainStage::WhenAnswered)
     }
 
@@ -159,7 +159,7 @@ impl Outbox {
         self.control.has_reached(DrainStage::Overdue)
     }
 
-    pub fn is_all_answered(&self) -> bool {
+    pub(crate) fn is_all_answered(&self) -> bool {
         self.control.acks_due.load(Ordering::SeqCst) == 0
     }
 
@@ -240,7 +240,7 @@ impl Outbox {
     }
 
     /// Sets the transport, at the start and after an upgrade.
-    pub fn mark_transport(&self, transport: TransportKind) {
+    pub(crate) fn mark_transport(&self, transport: TransportKind) {
         let is_websocket = transport == TransportKind::WebSocket;
         self.control.is_websocket.store(is_websocket, Ordering::Relaxed);
     }

@@ -112,7 +112,7 @@ impl Encoded {
 
     /// How many bytes the frames of all packets in this process occupy. A packet counts once, for
     /// any number of recipients.
-    pub fn bytes_in_memory() -> usize {
+    pub(crate) fn bytes_in_memory() -> usize {
         // Freed packets are read first. A packet counts as made before it counts as freed, so the
         // difference cannot be negative.
         let freed = metrics::FREED_PACKET_BYTES.total();
@@ -133,7 +133,7 @@ impl Encoded {
     }
 
     /// Marks a packet as volatile. Has no effect if the packet is shared already.
-    pub fn into_volatile(mut self: Arc<Self>) -> Arc<Self> {
+    pub(crate) fn into_volatile(mut self: Arc<Self>) -> Arc<Self> {
         if let Some(packet) = Arc::get_mut(&mut self) {
             packet.is_volatile = true;
         }
@@ -141,7 +141,7 @@ impl Encoded {
     }
 
     /// Marks a packet with `compress(false)`. Has no effect if the packet is shared already.
-    pub fn into_uncompressed(mut self: Arc<Self>) -> Arc<Self> {
+    pub(crate) fn into_uncompressed(mut self: Arc<Self>) -> Arc<Self> {
         if let Some(packet) = Arc::get_mut(&mut self) {
             packet.is_uncompressed = true;
         }
@@ -151,7 +151,7 @@ impl Encoded {
     /// Marks a packet as a replay of one that its recipients missed. Has no effect if the packet
     /// is shared already. The delay of a replay is not measured, because the last recipient may
     /// get it long after it was encoded.
-    pub fn into_replay(mut self: Arc<Self>) -> Arc<Self> {
+    pub(crate) fn into_replay(mut self: Arc<Self>) -> Arc<Self> {
         if let Some(packet) = Arc::get_mut(&mut self) {
             packet.encoded_at = None;
         }
@@ -170,7 +170,7 @@ impl Encoded {
     }
 
     /// Whether this packet is a reason to compress the response that contains it.
-    pub fn is_compressible(&self) -> bool {
+    pub(crate) fn is_compressible(&self) -> bool {
         !self.is_uncompressed
     }
 
@@ -181,7 +181,7 @@ impl Encoded {
 
     /// The WebSocket frames for a transport with this encoding. Engine.IO 3 and 4 share text
     /// frames.
-    pub fn frames_in(&self, encoding: Encoding) -> &[u8] {
+    pub(crate) fn frames_in(&self, encoding: Encoding) -> &[u8] {
         match encoding {
             Encoding::V4 => &self.frames,
             _ if !self.has_bytes() => &self.frames,
@@ -202,12 +202,12 @@ impl Encoded {
     }
 
     /// Whether the packet contains binary data, such as an attachment.
-    pub fn has_bytes(&self) -> bool {
+    pub(crate) fn has_bytes(&self) -> bool {
         pieces(&self.frames).any(|piece| matches!(piece, Piece::Bytes(_)))
     }
 
     /// The packets for a long-polling body of Engine.IO 3, in this form.
-    pub fn polling_v3(&self, form: Form) -> &[u8] {
+    pub(crate) fn polling_v3(&self, form: Form) -> &[u8] {
         self.engineio3.polling(&self.frames, form)
     }
 

@@ -212,12 +212,12 @@ impl Outbox {
 
     /// Queues a packet for this client alone, such as an ack. The connection's task writes it at
     /// once, without yielding to tasks that may push more.
-    pub fn push_own(&self, packet: Arc<Encoded>) -> Pushed {
+    pub(crate) fn push_own(&self, packet: Arc<Encoded>) -> Pushed {
         self.queue(self.lock(), packet)
     }
 
     /// Queues a packet for this client alone, and [wakes](Self::nudge) the connection's task.
-    pub fn push_and_nudge(&self, packet: Arc<Encoded>) -> Pushed {
+    pub(crate) fn push_and_nudge(&self, packet: Arc<Encoded>) -> Pushed {
         let pushed = self.push_own(packet);
         self.nudge();
         pushed
@@ -289,7 +289,7 @@ impl Outbox {
     /// Closes the connection and drops its queued packets, because all outboxes together are too
     /// large. A connection that is closing already keeps its reason, but gives up its last
     /// packets.
-    pub fn close_slow_consumer(&self) {
+    pub(crate) fn close_slow_consumer(&self) {
         close_slow_consumer(self.lock(), ServerCause::TotalOutboxBytes);
         self.signal_drain();
     }
@@ -337,7 +337,7 @@ impl Outbox {
     /// Ready when there is a nudge or a reason to close. Queued packets do not make it ready. The
     /// connection's task uses this while its transport accepts no bytes. Otherwise the same as
     /// [`poll_pending`](Self::poll_pending).
-    pub fn poll_nudge(&self, context: &Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_nudge(&self, context: &Context<'_>) -> Poll<()> {
         let mut inner = self.lock();
         if inner.closing.is_some() || inner.nudged {
             inner.nudged = false;
@@ -360,7 +360,7 @@ impl Outbox {
     /// Removes the waker until the next poll. The connection's task calls this while it is awake,
     /// so that an ack from its own handlers does not schedule it again. No packet is missed,
     /// because the task polls the outbox before it sleeps.
-    pub fn unwatch(&self) {
+    pub(crate) fn unwatch(&self) {
         self.lock().waker = None;
     }
 
@@ -393,7 +393,7 @@ impl Outbox {
     }
 
     /// Sets whether the client accepts bytes now. Packets that were taken count as written.
-    pub fn mark_writable(&self, writable: bool) {
+    pub(crate) fn mark_writable(&self, writable: bool) {
         let mut inner = self.lock();
         inner.writable = writable;
         self.set_taken(&mut inner, OutboxSize::default());
@@ -401,7 +401,7 @@ impl Outbox {
 
     /// The stream accepts no more bytes for now. `left` is the part of the taken packets that is
     /// not written yet.
-    pub fn mark_stalled(&self, left: OutboxSize) {
+    pub(crate) fn mark_stalled(&self, left: OutboxSize) {
         let mut inner = self.lock();
         inner.writable = false;
         self.set_taken(&mut inner, left);

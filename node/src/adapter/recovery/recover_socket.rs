@@ -60,13 +60,13 @@ impl Adapter {
 
     /// Adds an offset to an event that middleware sends before the CONNECT, if the event needs
     /// one.
-    pub fn stamped_early(&self, payload: Payload, auth: Option<&str>) -> Payload {
+    pub(crate) fn stamped_early(&self, payload: Payload, auth: Option<&str>) -> Payload {
         self.stamper().stamp_early(payload, auth)
     }
 
     /// The node that has the claimed socket, according to this node's view. `None` if the socket
     /// is detached or does not belong to the client.
-    pub fn owner_of(&self, claim: &Claim) -> Option<NodeId> {
+    pub(crate) fn owner_of(&self, claim: &Claim) -> Option<NodeId> {
         let view = self.view();
         let socket = view.socket(claim.socket)?;
         let is_owned_by_client =

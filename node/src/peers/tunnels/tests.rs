@@ -45,7 +45,7 @@ impl Node {
     /// Tells this node that the owner has this incarnation and address.
     fn knows(&self, incarnation: u64, address: SocketAddr) {
         let address = address.to_string().into();
-        self.peers.set_members(&[Member { node: OWNER, incarnation, address }]);
+        self.peers.set_members(&[Member { node: OWNER, incarnation, address }], |_| None);
     }
 
     async fn accept(&self) -> Accepted {

@@ -53,10 +53,10 @@ pub(crate) enum DeliveryEvent {
 
 /// Counts the batches that the delivery task of a namespace was given and is not done with.
 #[derive(Clone, Debug, Default)]
-pub struct UnhandledBatches(Arc<AtomicUsize>);
+pub(crate) struct UnhandledBatches(Arc<AtomicUsize>);
 
 impl UnhandledBatches {
-    pub fn is_none(&self) -> bool {
+    pub(crate) fn is_none(&self) -> bool {
         self.0.load(Ordering::Acquire) == 0
     }
 
@@ -68,7 +68,7 @@ impl UnhandledBatches {
 
 /// Counts one batch until this is dropped.
 #[derive(Debug)]
-pub struct BatchGuard(Arc<AtomicUsize>);
+pub(crate) struct BatchGuard(Arc<AtomicUsize>);
 
 impl Drop for BatchGuard {
     fn drop(&mut self) {

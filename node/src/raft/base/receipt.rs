@@ -100,7 +100,7 @@ impl Receipt {
     /// For an operation that needed no consensus, and queued packets for clients. Awaiting it
     /// uses tokio's cooperative budget. So a task that awaits many of these yields now and then,
     /// and the tasks that write to the clients can run.
-    pub fn done_yielding() -> Self {
+    pub(crate) fn done_yielding() -> Self {
         Self(ReceiptState::DoneYielding)
     }
 

@@ -23,7 +23,7 @@ pub async fn inspect(data_dir: &Path) -> Result<State, RaftStartError> {
 /// Term and index of the last entry in `data_dir`, whether this node knew it to be committed or
 /// not. Of several nodes, the one with the highest term has the newest data, and among these the
 /// one with the highest index.
-pub async fn last_entry(data_dir: &Path) -> Result<Option<(u64, u64)>, RaftStartError> {
+pub(crate) async fn last_entry(data_dir: &Path) -> Result<Option<(u64, u64)>, RaftStartError> {
     let last = read(data_dir, Entries::All).await?.last;
     Ok(last.map(|id| (id.leader_id.term, id.index)))
 }

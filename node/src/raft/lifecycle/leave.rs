@@ -57,7 +57,7 @@ impl Raft {
     }
 
     /// Refuses new changes of this node with `Draining`.
-    pub fn refuse_changes(&self) {
+    pub(crate) fn refuse_changes(&self) {
         self.shared.proposals.close();
     }
 

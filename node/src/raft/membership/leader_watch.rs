@@ -16,16 +16,16 @@ use crate::raft::proposals::single_node::SingleNode;
 
 /// Resolves when the leader changes.
 #[derive(Debug)]
-pub struct LeaderWatch(pub(in crate::raft) watch::Receiver<KnownLeader>);
+pub(crate) struct LeaderWatch(pub(in crate::raft) watch::Receiver<KnownLeader>);
 
 impl LeaderWatch {
-    pub fn mark_unchanged(&mut self) {
+    pub(crate) fn mark_unchanged(&mut self) {
         self.0.mark_unchanged();
     }
 
     /// Resolves once there is another leader, or none, as far as this node knows. It also resolves
     /// if only the term, the leader's name or address, or `KnownLeader::is_only_voter` changes.
-    pub async fn changed(&mut self) -> Result<(), watch::error::RecvError> {
+    pub(crate) async fn changed(&mut self) -> Result<(), watch::error::RecvError> {
         self.0.changed().await
     }
 }

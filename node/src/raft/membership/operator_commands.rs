@@ -30,7 +30,7 @@ pub struct GroupMember {
 
 /// Why a member was not removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RemoveError {
+pub(crate) enum RemoveError {
     #[error("it is alive, or was until a few seconds ago; stop it first")]
     Alive,
     #[error("the cluster has no leader that answers; nothing can be removed without a quorum")]
@@ -132,7 +132,7 @@ impl Raft {
     /// waits for it. Returns when this node knows that it is no member any more.
     ///
     /// If the member comes back after all, it joins again.
-    pub async fn remove_member(&self, node: NodeId) -> Result<(), RemoveError> {
+    pub(crate) async fn remove_member(&self, node: NodeId) -> Result<(), RemoveError> {
         let until = Instant::now() + REMOVE_TIMEOUT;
         let mut reason = RemoveError::Timeout;
         while self.shared.members().contains_key(&node) {

@@ -109,7 +109,7 @@ impl ProposalQueue {
 
     /// Removes the `SocketUp` of `socket` from the queue, if it is still deferred and among the
     /// newest changes. Returns whether it was removed. Its receipt then fails with `Gone`.
-    pub fn withdraw(&self, socket: SocketId) -> bool {
+    pub(crate) fn withdraw(&self, socket: SocketId) -> bool {
         self.queue.withdraw(socket)
     }
 

@@ -160,16 +160,16 @@ pub(crate) struct ReconnectCall {
 
 /// A recovered socket, with its state at the claim's position in the log.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Recovered {
-    pub socket: SocketId,
+pub(crate) struct Recovered {
+    pub(crate) socket: SocketId,
     /// The [key](crate::state::SocketClaim::key) of its claim.
-    pub claim: ClaimKey,
-    pub rooms: Rooms,
-    pub session: SessionId,
-    pub value: Option<Arc<SessionValue>>,
+    pub(crate) claim: ClaimKey,
+    pub(crate) rooms: Rooms,
+    pub(crate) session: SessionId,
+    pub(crate) value: Option<Arc<SessionValue>>,
     /// `socket.data` as a JSON object, if the socket was detached and its data was kept.
-    pub data: Option<Arc<str>>,
-    pub backlog: Backlog,
+    pub(crate) data: Option<Arc<str>>,
+    pub(crate) backlog: Backlog,
 }
 
 /// A disconnect of which the client of a claim may not know.

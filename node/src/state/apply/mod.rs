@@ -138,7 +138,7 @@ impl State {
     }
 
     /// Records a log entry that contains no proposal.
-    pub fn advance_to(&mut self, index: u64) {
+    pub(crate) fn advance_to(&mut self, index: u64) {
         self.index = index;
     }
 

@@ -13,7 +13,7 @@ pub struct FeatureLevel(u32);
 
 impl FeatureLevel {
     /// Version 0.1.0, which does not know feature levels.
-    pub const FIRST: Self = Self(1);
+    pub(crate) const FIRST: Self = Self(1);
 
     /// Adds [`Change::RaiseFeatureLevel`](crate::state::Change::RaiseFeatureLevel) and snapshots
     /// of format 5. The end of an incarnation only marks it, and
@@ -26,11 +26,11 @@ impl FeatureLevel {
     /// gap.
     ///
     /// Joins, leaves and disconnects can select sockets by id (`Target::by_id`).
-    pub const SECOND: Self = Self(2);
+    pub(crate) const SECOND: Self = Self(2);
 
     /// Adds the changes from `Notice` to `Ticket`, and snapshots of format 6. The gateway's notices
     /// are protobuf messages. Nodes answer the calls of `parcels.proto`.
-    pub const THIRD: Self = Self(3);
+    pub(crate) const THIRD: Self = Self(3);
 
     /// Adds the changes from `WindowKeys` to `PresenceTold`, and snapshots of format 7. A recovery
     /// window keeps the disconnects that clients may have missed. Placement keys have epochs. The
@@ -82,7 +82,7 @@ impl FeatureLevel {
     pub const LATEST: Self = Self::TENTH;
 
     /// The level with this number. A version without feature levels sends 0, which means level 1.
-    pub const fn from_number(number: u32) -> Self {
+    pub(crate) const fn from_number(number: u32) -> Self {
         if number == 0 { Self::FIRST } else { Self(number) }
     }
 

@@ -78,13 +78,13 @@ macro_rules! id {
             }
 
             /// Encodes 120 bits as 20 characters.
-            pub fn from_bits(bits: [u8; 15]) -> Self {
+            pub(crate) fn from_bits(bits: [u8; 15]) -> Self {
                 Self(encode(&bits))
             }
 
             /// Decodes the text to its 120 bits. Tables with many ids store the bits, which take
             /// three quarters of the memory.
-            pub fn to_bits(self) -> [u8; 15] {
+            pub(crate) fn to_bits(self) -> [u8; 15] {
                 decode(&self.0)
             }
 

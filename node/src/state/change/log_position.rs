@@ -2,17 +2,17 @@
 
 /// A position in the log: the index of an entry, and the number of a change within this entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogPosition {
-    pub index: u64,
-    pub position: u32,
+pub(crate) struct LogPosition {
+    pub(crate) index: u64,
+    pub(crate) position: u32,
 }
 
 impl LogPosition {
     /// A position after all others.
-    pub const END: Self = Self { index: u64::MAX, position: u32::MAX };
+    pub(crate) const END: Self = Self { index: u64::MAX, position: u32::MAX };
 
     /// The previous position. There may be no change at it.
-    pub fn before(self) -> Self {
+    pub(crate) fn before(self) -> Self {
         match self.position.checked_sub(1) {
             Some(position) => Self { position, ..self },
             None if self.index == 0 => self,
@@ -22,7 +22,7 @@ impl LogPosition {
 
     /// The position of the change `seq` in the entry `index`. `first_seq` is the sequence number
     /// of the entry's first change.
-    pub fn of(index: u64, first_seq: u64, seq: u64) -> Self {
+    pub(crate) fn of(index: u64, first_seq: u64, seq: u64) -> Self {
         let position = seq.saturating_sub(first_seq).try_into().unwrap_or(u32::MAX);
         Self { index, position }
     }

@@ -42,7 +42,7 @@ pub type NodeId = u64;
 /// Identifies one run of a node. It is the log index of the node's registration, so every process
 /// start gets a new one. A node also gets a new one if it registers again after it was declared
 /// dead.
-pub type Incarnation = u64;
+pub(crate) type Incarnation = u64;
 
 /// Changes that one node proposes as one log entry.
 ///
@@ -350,27 +350,27 @@ pub struct RecoveryTerms {
 
 /// Identifies a connection that has recovered a socket. A late change of an earlier connection has
 /// another key, and so cannot end the socket.
-pub type ClaimKey = u64;
+pub(crate) type ClaimKey = u64;
 
 /// The key of the connection that created a socket.
-pub const NO_CLAIM: ClaimKey = 0;
+pub(crate) const NO_CLAIM: ClaimKey = 0;
 
 /// A request to recover or reclaim a socket.
 #[derive(Clone, Debug, PartialEq)]
-pub struct SocketClaim {
-    pub socket: SocketId,
-    pub pid: Pid,
-    pub namespace: Namespace,
+pub(crate) struct SocketClaim {
+    pub(crate) socket: SocketId,
+    pub(crate) pid: Pid,
+    pub(crate) namespace: Namespace,
     /// The position of the last packet that the client received. The default position if it
     /// received none.
-    pub offset: LogPosition,
+    pub(crate) offset: LogPosition,
     /// Identifies the connection that makes the claim. It is random and never [`NO_CLAIM`]. If
     /// [`renews`](Self::renews) is set, it is the key of the socket's last connection instead.
-    pub key: ClaimKey,
+    pub(crate) key: ClaimKey,
     /// The node reclaims the socket: the connection `key` had the socket when the node's
     /// incarnation ended, and it is still open. The state refuses the claim if another connection
     /// has claimed the socket since then.
-    pub renews: bool,
+    pub(crate) renews: bool,
 }
 
 /// A client shows a token for a socket. Nothing happens if the token is revoked.
@@ -426,7 +426,7 @@ pub struct Owner {
 
 impl Owner {
     /// The owner of all detached sockets.
-    pub const NOBODY: Self = Self { node: 0, incarnation: 0 };
+    pub(crate) const NOBODY: Self = Self { node: 0, incarnation: 0 };
 }
 
 /// The context of a change: who proposed it, when, and its position in the log.

@@ -136,10 +136,6 @@ impl State {
     }
 
     /// The session if a client can come back to it: it outlives its sockets and has not expired.
-    pub fn kept_session(&self, id: SessionId, now_ms: u64) -> Option<&Session> {
-        self.kept_session_row(id, now_ms).map(SessionRow::whole)
-    }
-
     pub(crate) fn kept_session_row(&self, id: SessionId, now_ms: u64) -> Option<&SessionRow> {
         let bits = id.to_bits();
         let is_live = |row: &&SessionRow| row.expires_ms > now_ms || self.sessions.in_use(&bits);
@@ -184,7 +180,7 @@ impl State {
 
     /// The rooms of a namespace, each with its name and number of members. A socket does not count
     /// as a member of the room named after its own id.
-    pub fn rooms_of(&self, namespace: &str) -> impl Iterator<Item = (&str, usize)> {
+    pub(crate) fn rooms_of(&self, namespace: &str) -> impl Iterator<Item = (&str, usize)> {
         let rooms = self.sockets.rooms(namespace);
         rooms.map(|(name, room)| (name, self.members_len(room))).filter(|(_, len)| *len > 0)
     }
@@ -222,11 +218,11 @@ impl State {
     }
 
     /// The number of rooms. A room counts until the rows of its last members are removed.
-    pub fn rooms_len(&self) -> usize {
+    pub(crate) fn rooms_len(&self) -> usize {
         self.sockets.rooms_len()
     }
 
-    pub fn sessions_len(&self) -> usize {
+    pub(crate) fn sessions_len(&self) -> usize {
         self.sessions.len()
     }
 

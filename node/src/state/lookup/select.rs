@@ -16,7 +16,7 @@ use crate::state::sockets::rooms::RoomMembers;
 use crate::state::sockets::{SocketRow, is_own_room};
 
 /// The nodes of a target, sorted and without duplicates. In most cases there are few.
-pub type NodeIds = SmallVec<[NodeId; 4]>;
+pub(crate) type NodeIds = SmallVec<[NodeId; 4]>;
 
 /// To visit more sockets than this takes milliseconds. Such work must not run on a thread that
 /// serves clients or sends heartbeats.
@@ -77,7 +77,7 @@ impl State {
 
     /// The nodes that have members of a room. After a restart, a node without members can be in
     /// the list until its old rows are removed.
-    pub fn nodes_of_room(&self, namespace: &str, room: &str) -> NodeIds {
+    pub(crate) fn nodes_of_room(&self, namespace: &str, room: &str) -> NodeIds {
         let mut nodes = NodeIds::new();
         self.add_nodes_of_room(namespace, room, &mut nodes);
         sorted(nodes)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::data_copy::DataCopy;
 use super::packets::RecoveryWindow;
 use super::socket_history::SocketHistory;
-use super::window_packet::{KeptPacket, SharedPacket};
+use super::window_packet::SharedPacket;
 use crate::state::change::id::SocketBits;
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::session_value::SessionValue;
@@ -13,7 +13,7 @@ use crate::state::change::session_value::SessionValue;
 /// The packets that a socket missed, as its claim found them. It computes the list only when
 /// [`packets`](Self::packets) is called.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Backlog {
+pub(crate) struct Backlog {
     pub(in crate::state) window: Arc<RecoveryWindow>,
     pub(in crate::state) history: Arc<SocketHistory>,
     pub(in crate::state) socket: SocketBits,
@@ -24,12 +24,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Returns copies of the missed packets, in order.
-    pub fn packets(&self) -> Vec<Arc<KeptPacket>> {
-        self.window_packets().iter().map(|packet| Arc::new(packet.to_kept())).collect()
-    }
-
-    /// The same without copies: all clients that missed a packet share it with the window.
+    /// The missed packets, in order. All clients that missed a packet share it with the window.
     pub(crate) fn window_packets(&self) -> Vec<SharedPacket> {
         let mut missed =
             self.window.missed(&self.socket, &self.history, self.from, self.session.as_ref());
@@ -54,7 +49,7 @@ impl Backlog {
 
     /// The rooms that the socket was in at a position after the start of the backlog, without the
     /// room named after its own id.
-    pub fn rooms_at(&self, position: LogPosition) -> Vec<&str> {
+    pub(crate) fn rooms_at(&self, position: LogPosition) -> Vec<&str> {
         self.history.rooms_at(position).collect()
     }
 }

@@ -11,25 +11,25 @@ use crate::state::sockets::SocketRow;
 
 impl State {
     /// The number that the next socket in the list will get. It grows with every socket.
-    pub fn departures_end(&self) -> u64 {
+    pub(crate) fn departures_end(&self) -> u64 {
         self.departures.end()
     }
 
     /// The first sockets in the list, `limit` at most, and the number after the last of them.
-    pub fn departed(&self, limit: usize) -> (Vec<Arc<Departed>>, u64) {
+    pub(crate) fn departed(&self, limit: usize) -> (Vec<Arc<Departed>>, u64) {
         let first: Vec<_> = self.departures.waiting.iter().take(limit).cloned().collect();
         let end = self.departures.first + first.len() as u64;
         (first, end)
     }
 
     /// Whether the application of this incarnation has a hook.
-    pub fn has_departure_listener(&self, owner: Owner) -> bool {
+    pub(crate) fn has_departure_listener(&self, owner: Owner) -> bool {
         self.departures.listeners.contains(&owner)
     }
 
     /// The node that must run the hook: the leader if its application has a hook, otherwise the
     /// listener with the lowest id. None while there is no leader or no listener.
-    pub fn hook_node(&self, leader: Option<NodeId>) -> Option<NodeId> {
+    pub(crate) fn hook_node(&self, leader: Option<NodeId>) -> Option<NodeId> {
         let nodes = || self.departures.listeners.iter().map(|owner| owner.node);
         let leader = leader?;
         if nodes().any(|node| node == leader) { Some(leader) } else { nodes().min() }

@@ -23,7 +23,7 @@ const MAX_DEPARTED: usize = 100_000;
 
 /// Why a socket ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Departure {
+pub(crate) enum Departure {
     /// Its node died or restarted, and the client could not recover it.
     NodeDown,
     /// Its client did not come back in time, or a packet that it missed was no longer kept.
@@ -34,20 +34,20 @@ pub enum Departure {
 
 /// A socket that ended without its owner, as it was at its end.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Departed {
-    pub socket: SocketId,
-    pub namespace: Namespace,
-    pub session: SessionId,
+pub(crate) struct Departed {
+    pub(crate) socket: SocketId,
+    pub(crate) namespace: Namespace,
+    pub(crate) session: SessionId,
     /// The last node that had the socket.
-    pub node: NodeId,
-    pub departure: Departure,
+    pub(crate) node: NodeId,
+    pub(crate) departure: Departure,
     pub(in crate::state) rooms: SmallVec<[Arc<str>; 1]>,
     pub(in crate::state) stamp_ms: u64,
 }
 
 impl Departed {
     /// The socket's rooms, without the one named after its own id.
-    pub fn rooms(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn rooms(&self) -> impl Iterator<Item = &str> {
         self.rooms.iter().map(|room| &**room)
     }
 }

@@ -59,12 +59,12 @@ use window_packet::WindowPacket;
 
 /// The size of the recovery windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WindowStats {
-    pub packets: usize,
-    pub bytes: u64,
-    pub detached: usize,
+pub(crate) struct WindowStats {
+    pub(crate) packets: usize,
+    pub(crate) bytes: u64,
+    pub(crate) detached: usize,
     /// The size of `socket.data` of all detached sockets.
-    pub data_bytes: u64,
+    pub(crate) data_bytes: u64,
 }
 
 /// A window that covers too little time, and the `max_bytes` that it needs at its present load.
@@ -85,7 +85,7 @@ struct FullWindow<'a> {
 
 impl State {
     /// The total size of all windows.
-    pub fn window_stats(&self) -> WindowStats {
+    pub(crate) fn window_stats(&self) -> WindowStats {
         let mut stats = WindowStats::default();
         for window in self.windows.values() {
             stats.packets += window.packets_len();
@@ -278,7 +278,7 @@ impl State {
     }
 
     /// Whether the state keeps the packets of a namespace for recovery.
-    pub fn keeps_packets_of(&self, namespace: &Namespace) -> bool {
+    pub(crate) fn keeps_packets_of(&self, namespace: &Namespace) -> bool {
         !self.windows.is_empty() && self.windows.contains_key(namespace)
     }
 

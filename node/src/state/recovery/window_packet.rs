@@ -1,7 +1,6 @@
 //! One packet in a recovery window.
 
 use bytes::Bytes;
-use bytestring::ByteString;
 
 use super::channel::Links;
 use crate::socketio::Payload;
@@ -14,16 +13,6 @@ use crate::state::change::target::{BY_ID, SessionFilter, TEXT_BYTES, Target};
 /// The size that each packet counts in addition to its texts and attachments. It also limits the
 /// number of small packets.
 pub const KEPT_PACKET_BYTES: u64 = 320;
-
-/// A copy of a packet in a window, as programs get it.
-#[derive(Clone, Debug, PartialEq)]
-pub struct KeptPacket {
-    /// The packet's position in the log.
-    pub place: LogPosition,
-    pub target: Target,
-    pub payload: Payload,
-    stamp_ms: u64,
-}
 
 /// A packet as the window stores it, with all texts in one buffer. It is a copy, so that it does
 /// not keep its log entry in memory.
@@ -167,15 +156,5 @@ impl WindowPacket {
     /// Copies the JSON.
     pub(crate) fn to_payload(&self) -> Payload {
         Payload { json: self.texts().json().into(), attachments: self.attachments().to_vec() }
-    }
-
-    pub(super) fn to_kept(&self) -> KeptPacket {
-        let target = Target {
-            rooms: self.texts().rooms().map(ByteString::from).collect(),
-            except: self.texts().except().map(ByteString::from).collect(),
-            filter: self.filter().cloned(),
-        };
-        let Self { position: place, stamp_ms, .. } = *self;
-        KeptPacket { place, target, payload: self.to_payload(), stamp_ms }
     }
 }

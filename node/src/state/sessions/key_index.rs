@@ -116,7 +116,7 @@ impl SessionKeys {
 
     /// The entry that contains all sessions that the filter may match. None if the filter uses no
     /// indexed key.
-    pub fn entry_of(&self, filter: &SessionFilter) -> Option<IndexEntry> {
+    pub(crate) fn entry_of(&self, filter: &SessionFilter) -> Option<IndexEntry> {
         (0..).zip(&*self.0).find_map(|(key, name)| {
             let (_, wanted) = filter.pairs().iter().find(|(wanted, _)| **wanted == **name)?;
             Scalar::of(wanted).map(|value| IndexEntry { key, value })

@@ -28,14 +28,14 @@ use key_index::{SessionIndex, SessionKeys};
 use row::SessionRow;
 
 /// How long the session of a connection is kept after its node died: one day, in milliseconds.
-pub const SESSION_TTL_MS: u64 = 24 * 60 * 60 * 1000;
+pub(crate) const SESSION_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// How long the session of a connection is kept if it was written while it had no socket: one
 /// minute, in milliseconds. This happens in middleware, or after the last socket has left.
 ///
 /// An accepted client connects its socket sooner than that. A client that is refused again and
 /// again must not leave a row for each attempt.
-pub const SOCKETLESS_SESSION_TTL_MS: u64 = 60 * 1000;
+pub(crate) const SOCKETLESS_SESSION_TTL_MS: u64 = 60 * 1000;
 
 /// An empty session can end early after this time without use. A page needs a moment to connect.
 pub(super) const SPARE_AFTER_MS: u64 = 10_000;

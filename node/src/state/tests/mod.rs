@@ -557,10 +557,10 @@ fn kept_session_is_created_with_its_first_socket_and_outlives_the_last() {
     assert_eq!(log.state.sessions_to_expire(u64::MAX).count(), 0, "the other socket uses it");
     log.propose_at(2, 3000, gone(2));
     assert_eq!(log.state.session(session(1)).unwrap().expires_ms, 3500);
-    assert!(log.state.kept_session(session(1), 3499).is_some());
-    assert!(log.state.kept_session(session(1), 3500).is_none());
+    assert!(log.state.kept_session_row(session(1), 3499).is_some());
+    assert!(log.state.kept_session_row(session(1), 3500).is_none());
     log.propose_at(3, 4000, with_kept_session(3, 1, 0));
-    assert!(log.state.kept_session(session(1), u64::MAX).is_some(), "a socket uses it again");
+    assert!(log.state.kept_session_row(session(1), u64::MAX).is_some(), "a socket uses it again");
     log.declare_down(2, 3, 5000);
     let expired: Vec<Change> = log.state.sessions_to_expire(5500).collect();
     log.propose_at(2, 5500, expired[0].clone());
@@ -573,7 +573,7 @@ fn clients_cannot_come_back_to_the_session_of_a_connection() {
     log.propose(1, socket_up(1, "/", &[]));
     log.propose(1, put(1, 0, "{}"));
     assert!(log.state.session(session(1)).is_some());
-    assert!(log.state.kept_session(session(1), 0).is_none());
+    assert!(log.state.kept_session_row(session(1), 0).is_none());
 }
 
 #[test]

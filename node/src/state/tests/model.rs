@@ -484,7 +484,7 @@ impl Model {
             assert!(expired.eq(wanted), "at {now_ms}");
             for (id, row) in &self.sessions {
                 let is_kept = row.keep_ms > 0 && (row.expires_ms > now_ms || self.is_used(id));
-                let kept = state.kept_session(SessionId::from_bits(*id), now_ms);
+                let kept = state.kept_session_row(SessionId::from_bits(*id), now_ms);
                 assert_eq!(kept.is_some(), is_kept, "at {now_ms}: {row:?}");
             }
         }

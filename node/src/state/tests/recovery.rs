@@ -72,7 +72,7 @@ pub(super) fn disconnect(n: u8) -> Change {
 pub(super) fn missed(applied: &Applied) -> Option<Vec<LogPosition>> {
     applied.effects.iter().find_map(|effect| match effect {
         Effect::SocketRecovered { recovered, .. } => {
-            Some(recovered.backlog.packets().iter().map(|packet| packet.place).collect())
+            Some(recovered.backlog.window_packets().iter().map(|packet| packet.position).collect())
         }
         _ => None,
     })

@@ -7,7 +7,7 @@ use http::Response;
 use http_body_util::{Either, Full};
 
 /// The body of a response from the layer, or from the service behind it.
-pub type EitherBody<R> = Either<Full<Bytes>, R>;
+pub(crate) type EitherBody<R> = Either<Full<Bytes>, R>;
 
 type LayerResponse<R, E> = BoxFuture<'static, Result<Response<EitherBody<R>>, E>>;
 type ServiceResponse<F, R> = MapOk<F, fn(Response<R>) -> Response<EitherBody<R>>>;

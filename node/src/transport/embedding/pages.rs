@@ -96,18 +96,18 @@ impl Pages {
 
     /// Serves the bundles in `client_dir` below `path`, which is Engine.IO's path. `client_dir` is
     /// the directory `dist` of the npm package `socket.io-client`.
-    pub fn with_client_bundle(self, path: &str, client_dir: &Path) -> io::Result<Self> {
+    pub(crate) fn with_client_bundle(self, path: &str, client_dir: &Path) -> io::Result<Self> {
         self.with_bundle(path, |name| std::fs::read(client_dir.join(name)).map(Bytes::from))
     }
 
     /// Whether the build has put a client bundle into the program.
-    pub fn has_built_in_client() -> bool {
+    pub(crate) fn has_built_in_client() -> bool {
         !BUILT_IN.is_empty()
     }
 
     /// Serves the bundles of the program itself below `path`. If it has none, browsers that ask
     /// for one get 404, and the reason.
-    pub fn with_built_in_client(self, path: &str) -> io::Result<Self> {
+    pub(crate) fn with_built_in_client(self, path: &str) -> io::Result<Self> {
         if !Self::has_built_in_client() {
             return Ok(self.without_client(path));
         }

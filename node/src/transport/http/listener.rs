@@ -32,7 +32,7 @@ use crate::{limits, metrics, system};
 /// How long an HTTP connection may be idle by default. This is longer than common load balancers
 /// keep idle connections (60 s). Otherwise the node could close a connection while the balancer
 /// sends a request on it.
-pub const KEEP_ALIVE: Duration = Duration::from_secs(75);
+pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(75);
 
 /// The number of header fields in a request, as for Node.js. By default hyper refuses more than
 /// 100, and some proxies add many.

@@ -261,7 +261,7 @@ impl Transport {
 impl Transport {
     /// Begins to relay requests to the owners of their connections, and to serve the requests that
     /// other nodes relay.
-    pub fn relay_through(self: &Arc<Self>, tunnels: Tunnels) {
+    pub(crate) fn relay_through(self: &Arc<Self>, tunnels: Tunnels) {
         if self.tunnels.set(tunnels.clone()).is_ok() {
             self.tasks.spawn(Arc::clone(self).serve_tunnels(tunnels));
         }

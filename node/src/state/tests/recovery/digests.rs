@@ -136,11 +136,17 @@ fn digest_of(level: FeatureLevel, rooms: usize, restarts: bool, has_runs: bool) 
         let (_, applied) = log.apply(log.next(1, step * 10, changes));
         for effect in applied.iter().flat_map(|change| &change.effects) {
             let Effect::SocketRecovered { recovered, .. } = effect else { continue };
-            for packet in recovered.backlog.packets() {
-                add(crc32fast::hash(format!("{:?}", packet.place).as_bytes()).into());
-                add(packet.target.bytes() as u64);
-                add(crc32fast::hash(packet.payload.json.as_bytes()).into());
-                add(crc32fast::hash(&packet.payload.attachments.concat()).into());
+            for packet in recovered.backlog.window_packets() {
+                add(crc32fast::hash(format!("{:?}", packet.position).as_bytes()).into());
+                let target = Target {
+                    rooms: packet.texts().rooms().map(Into::into).collect(),
+                    except: packet.texts().except().map(Into::into).collect(),
+                    filter: packet.filter().cloned(),
+                };
+                let payload = packet.to_payload();
+                add(target.bytes() as u64);
+                add(crc32fast::hash(payload.json.as_bytes()).into());
+                add(crc32fast::hash(&payload.attachments.concat()).into());
                 replayed += 1;
             }
         }

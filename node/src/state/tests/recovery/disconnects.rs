@@ -5,7 +5,7 @@ use super::*;
 /// The packets and the disconnect that a claim returns.
 pub(super) fn told(applied: &Applied) -> Option<(Vec<LogPosition>, &MissedDisconnect)> {
     let [Effect::DisconnectMissed { missed, .. }] = &applied.effects[..] else { return None };
-    Some((missed.backlog.packets().iter().map(|packet| packet.place).collect(), missed))
+    Some((missed.backlog.window_packets().iter().map(|packet| packet.position).collect(), missed))
 }
 
 fn first_claim(n: u8) -> Change {
