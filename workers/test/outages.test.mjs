@@ -101,7 +101,16 @@ test("serverSideEmitWithAck rejects only if a worker within reach gives no answe
   assert.deepEqual([args, await later], [["e"], [5]]);
 });
 
-const CONNECTION = { id: "c", url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
+const CONNECTION = {
+  id: "c",
+  url: "/",
+  headers: {},
+  address: "127.0.0.1",
+  port: 0,
+  secure: false,
+  remote: false,
+  protocol: 4,
+};
 const connectFrame = (stage) => ["connect", 1, 1, "ann", "/", stage, {}, CONNECTION, [], {}, {}];
 
 test("an event for a socket whose engine middleware hangs closes the connection, not the process", async (t) => {

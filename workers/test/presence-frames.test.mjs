@@ -11,7 +11,15 @@ import { runJob } from "./python/push.mjs";
 
 const WELCOME = { presence: true };
 const NO_EVENTS = /no events until all nodes have presence.notify/g;
-const HANDSHAKE = { url: "/socket.io/", headers: {}, query: {}, address: "127.0.0.1", secure: false, issued: 0 };
+const HANDSHAKE = {
+  url: "/socket.io/",
+  headers: {},
+  query: {},
+  address: "127.0.0.1",
+  port: 0,
+  secure: false,
+  issued: 0,
+};
 const CONNECTION = { ...HANDSHAKE, id: "c", protocol: 4, transport: "websocket", remote: false };
 const MEMBER = { room: "doc:7", user: "ann", info: {}, since: "2026-01-01T00:00:00.000Z" };
 

@@ -13,6 +13,7 @@ const connection = (id) => ({
   url: "/",
   headers: {},
   address: "127.0.0.1",
+  port: 0,
   secure: false,
   remote: false,
   protocol: 4,

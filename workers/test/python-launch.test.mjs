@@ -12,7 +12,16 @@ import { startKeyed } from "./lib/keyed.mjs";
 import { launch } from "./lib/launch.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 
-const CONNECTION = { id: "c", url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
+const CONNECTION = {
+  id: "c",
+  url: "/",
+  headers: {},
+  address: "127.0.0.1",
+  port: 0,
+  secure: false,
+  remote: false,
+  protocol: 4,
+};
 
 const WITHOUT_PATH = {
   aiohttp: `

@@ -11,7 +11,7 @@ import { scriptedNode } from "./lib/scripted.mjs";
 
 const WELCOME = { max_message_bytes: 2 ** 24 };
 const EPOCH = 7;
-const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", secure: false, protocol: 4, epoch: EPOCH };
+const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", port: 0, secure: false, protocol: 4, epoch: EPOCH };
 const [, VERSION] = /^version = "(.*)"$/m.exec(readFileSync(path("python/pyproject.toml"), "utf8"));
 
 function connect(number, { remote = true, namespace = "/" } = {}) {

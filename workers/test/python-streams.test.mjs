@@ -10,7 +10,7 @@ import { record } from "./python/servers.mjs";
 
 const APP = path("test/apps/streams.py");
 const DIRECT = 16;
-const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", secure: false, protocol: 4, remote: true };
+const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", port: 0, secure: false, protocol: 4, remote: true };
 
 const connect = (s, auth = {}) => ["connect", s, s, `s${s}`, "/", 1, auth, { ...CONNECTION, id: `c${s}` }, [], {}];
 const event = (socket, ack, ...args) => ["event", socket, args, 0, ack];

@@ -1,4 +1,4 @@
-// What a Node.js process can still do between its handover and its exit.
+// What a process can still do between its handover and its exit.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -68,6 +68,43 @@ test("shutdown code that disconnects all sockets spares the clients of the next 
   assert.equal(await stopping.stop("SIGTERM"), 0, stopping.output);
   assert.deepEqual(await within("the last emit", Promise.all(outcomes)), ["last", "last"]);
   assert.equal(stopping.output.match(LOCAL_WARNING).length, 1, stopping.output);
+});
+
+test("io.local spares released sockets, but a running handler can still ban its client", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const [node] = cluster.nodes;
+  const env = { ...MOVED, FLOTILLA_WORKER_DRAIN_TIMEOUT: "600000" };
+  const stopping = cluster.spawn(path("test/apps/disconnects-local.js"), [node], env);
+  await untilWorkers([node], 1);
+  const honest = await connect(t, node.url);
+  const cheater = await connect(t, node.url);
+  const next = cluster.spawn(path("test/apps/disconnects-local.js"), [node], env);
+  await untilWorkers([node], 2);
+  await within("the start of the handler", cheater.emitWithAck("cheat"));
+  stopping.child.kill("SIGTERM");
+  await until("the handover", async () => (await honest.emitWithAck("pid")) === next.child.pid);
+  const outcomes = [
+    new Promise((resolve) => honest.once("news", resolve).once("disconnect", resolve)),
+    new Promise((resolve) => cheater.once("disconnect", resolve)),
+  ];
+  stopping.child.kill("SIGUSR2");
+  assert.deepEqual(await within("the last calls", Promise.all(outcomes)), ["last", "io server disconnect"]);
+});
+
+test("Python's disconnect spares released sockets, but a running handler can still ban its client", async (t) => {
+  const env = { FLOTILLA_WORKER_DRAIN_TIMEOUT: "600000" };
+  const { worker, link, kinds } = await start(t, "disconnects_local.py", {}, env);
+  link.send(connectFrame(2), ["event", 2, ["cheat"], 0, 0]);
+  await link.take("emit");
+  worker.child.kill("SIGTERM");
+  await worker.until("the release", () => link.isReleased);
+  worker.child.kill("SIGUSR2");
+  await worker.until("the last emit", () => kinds().includes("emit"));
+  assert.deepEqual(
+    link.frames.filter(([kind]) => kind.includes("disconnect")),
+    [["disconnect", 2, false]],
+  );
+  await worker.until("the warning", () => worker.output.includes("has handed over"));
 });
 
 test("between the signal and the handover, such a disconnect ends the worker's own sockets", async (t) => {

@@ -11,7 +11,16 @@ import { scriptedNode } from "./lib/scripted.mjs";
 
 const WARNING = /takes over from another worker\. It loaded its data \d+ s ago.*flotilla init --app-on ADDRESS/g;
 const STRICT = { NODE_OPTIONS: "--throw-deprecation", PYTHONWARNINGS: "error::UserWarning" };
-const CONNECTION = { id: "c", url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
+const CONNECTION = {
+  id: "c",
+  url: "/",
+  headers: {},
+  address: "127.0.0.1",
+  port: 0,
+  secure: false,
+  remote: false,
+  protocol: 4,
+};
 
 const warningsOf = ({ output }) => output.match(WARNING)?.length ?? 0;
 const lease = (isActive) => ["lease", 600_000, isActive, isActive ? 1 : null];

@@ -302,9 +302,15 @@ class ClusterAdapter extends Adapter {
     this.#emit(decision, this.#target("emit", options), packet, options, own, { answer, end });
   }
 
+  /** The namespace lists released sockets until the last handler has ended, but other workers already serve them. */
+  get #hasReleasedAtStop() {
+    const { dispatcher, isExiting, isStopped } = this.#worker;
+    return (isExiting || isStopped) && Boolean(dispatcher?.hasReleased);
+  }
+
   /** @type {Adapter["fetchSockets"]} */
   async fetchSockets(options) {
-    if (options.flags?.local) return super.fetchSockets(options);
+    if (options.flags?.local) return this.#hasReleasedAtStop ? [] : super.fetchSockets(options);
     const { fetches, isStopped, link } = this.#worker;
     // An application may ask in its own shutdown code, when no node will answer any more.
     const rows =
@@ -369,13 +375,12 @@ class ClusterAdapter extends Adapter {
    * @type {(options: BroadcastOptions, close: boolean) => void}
    */
   disconnectSockets(options, close) {
-    const { dispatcher, isExiting, isStopped } = this.#worker;
+    const { isExiting, isStopped } = this.#worker;
     const { rooms, flags } = options;
     const isShutdownCall = (isExiting || isStopped) && rooms.size === 0 && !flags?.session;
-    if (!isShutdownCall) return this.disconnectTarget(options, close);
+    if (!isShutdownCall && !flags?.local) return this.disconnectTarget(options, close);
     if (!flags?.local) warnNow("shutdown disconnect", SHUTDOWN_DISCONNECT);
-    // The namespace lists released sockets until the last handler has ended, but other workers already serve them.
-    if (!dispatcher?.hasReleased) this.disconnectTarget({ ...options, flags: { ...flags, local: true } }, close);
+    if (!this.#hasReleasedAtStop) this.disconnectTarget({ ...options, flags: { ...flags, local: true } }, close);
   }
 
   /** @type {Adapter["disconnectSockets"]} */

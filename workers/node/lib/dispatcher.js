@@ -661,7 +661,7 @@ class Dispatcher {
       return open.size === 0;
     }, drainTimeout);
     open.forEach(close);
-    // A released node sends the events that it has read, and then `closed`. After `drain`, it would keep them.
+    // The node sends the events that it has read, and then `closed`. After `drain`, it would keep them.
     await this.#until(() => this.#connections.size === 0, RELEASE_WAIT_MS);
   }
 

@@ -34,7 +34,7 @@ from flotilla_worker.streams import Streams
 
 from .contexts import inherit, running_context
 from .dispatcher import Dispatcher, Job
-from .kept_manager import NO_QUEUE, KeptManager, object_to_recovery
+from .kept_manager import NO_QUEUE, KeptManager
 from .middleware import Replay
 from .options import node_settings, worker_timeout
 from .proxy import ClientPort
@@ -139,7 +139,6 @@ class Bridge:
     def join_queue(self) -> None:
         """Called before the first link. Raises `ConfigurationError`."""
         if self.kept:
-            self.nodes.objection = object_to_recovery
             self.nodes.extras["kept_adapter"] = True
             self.kept.listen()
         elif keeps_adapter():
@@ -189,7 +188,7 @@ class Bridge:
     def note_node(self, node: Node) -> None:
         """Called for a new link, and when the link moves."""
         welcome = node.welcome
-        settings = node_settings(self._options, welcome.get("settings", {})) + worker_timeout(self._options, welcome)
+        settings = node_settings(self._options, welcome["settings"]) + worker_timeout(self._options, welcome)
         if lines := "\n".join(settings):
             self.warn_once("settings", f"options of this server need these settings on the nodes:\n{lines}")
         if "generate_id" in vars(self.server.eio):
@@ -543,7 +542,7 @@ class Bridge:
             if self._drops(Effect.DISCONNECT, socket):
                 return
             # Shutdown code often disconnects the clients that it remembers.
-            if dispatcher and isinstance(sid, str) and sid in dispatcher.former_sids:
+            if dispatcher and dispatcher.spares(sid, socket, current.get()):
                 return self.warn_once("spared", SPARED)
             if not socket or socket is not current.get():
                 self._keep_order(lambda held: held.is_broadcast or session is not None or sid in held.names)

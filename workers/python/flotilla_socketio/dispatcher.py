@@ -84,6 +84,7 @@ class Dispatcher:
         # By the last frame `lease`.
         self._is_chosen = False
         self._has_let_go = False
+        self._is_released_at_stop = False
         # The node counts an event as done while it still waits behind a join. So it must run after the link has ended.
         self._unstarted_events: set[int] = set()
         # With the handover `reconnect`: the number of the last event before it, and the connections that it has closed.
@@ -533,8 +534,16 @@ class Dispatcher:
             for socket in sockets:
                 self._end_in_order(socket, Cause.HANDED_OVER, HANDOVER)
 
-    def note_release(self) -> None:
+    def note_release(self, is_stopping: bool) -> None:
+        self._is_released_at_stop = is_stopping
         self._bridge.emits.note_release()
+
+    def spares(self, sid: object, socket: Socket | None, caller: Socket | None) -> bool:
+        """Whether `disconnect` must leave a handed-over client alone. A handler that still runs can ban it."""
+        if isinstance(sid, str) and sid in self.former_sids:
+            return True
+        is_in_handler = caller is not None and (bool(caller.running_handlers) or caller.phase in CONNECTING)
+        return self._is_released_at_stop and socket is not None and not is_in_handler
 
     def has_queued_ends(self) -> bool:
         return any(socket.cause is Cause.LINK_LOST and socket.phase in SERVED for socket in [*self._sockets.values()])

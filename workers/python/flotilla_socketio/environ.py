@@ -22,7 +22,7 @@ def environ_of(connection: dict[str, Any], is_asyncio: bool) -> Environ:
     headers = {name: v if isinstance(v, str) else ", ".join(v) for name, v in connection["headers"].items()}
     scheme = "https" if connection["secure"] else "http"
     is_websocket = "upgrade" in headers
-    port = connection.get("port", 0)
+    port = connection["port"]
     scope = {
         "type": "websocket" if is_websocket else "http",
         "asgi": {"version": "3.0"},

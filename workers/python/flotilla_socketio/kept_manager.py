@@ -55,19 +55,6 @@ def is_running(listener: Any) -> bool:
     return not getattr(getattr(listener, "g", listener), "dead", True)
 
 
-def object_to_recovery(welcome: dict[str, Any]) -> str | None:
-    """A node of 0.1.11 offers `kept_adapter` only from the feature level 6 on."""
-    if "kept_adapter" in welcome.get("features", ()):
-        return None  # The nodes recover no socket of such a worker.
-    for key, value in welcome.get("settings", {}).items():
-        if key.endswith(".recovery") and value:
-            return (
-                f"FLOTILLA_ADAPTER=keep does not work with {key} of the node {welcome['node']}: a client would recover "
-                "without the packets of old servers. Remove that setting until the move is complete"
-            )
-    return None
-
-
 def describe(message: Message) -> str:
     """Clients can choose the names, so they are quoted and cut."""
     fields = [

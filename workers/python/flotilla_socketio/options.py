@@ -2,7 +2,6 @@
 
 import inspect
 import json
-import math
 import re
 from types import SimpleNamespace
 from typing import Any
@@ -136,7 +135,7 @@ def worker_timeout(options: Options, welcome: dict[str, Any]) -> list[str]:
     interval = options.get("ping_interval") or PING_INTERVAL
     seconds = min(timeout + (interval[0] if isinstance(interval, tuple) else interval), MAX_SECONDS)
     # A node for development names the value that its settings would have in production.
-    actual = welcome.get("settings", {}).get("gateway.worker_timeout", welcome.get("timeout_ms", math.inf))
+    actual = welcome["settings"].get("gateway.worker_timeout", welcome["timeout_ms"])
     if timeout > PING_TIMEOUT and 1000 * min(timeout, seconds) > actual:
         return [f'gateway.worker_timeout = "{round(1000 * seconds)}ms"']
     return []

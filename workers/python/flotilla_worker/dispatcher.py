@@ -291,7 +291,7 @@ class Dispatcher:
             for socket in list(self._sockets.values()):
                 self._end_socket(socket, Cause.HANDED_OVER)
 
-    def note_release(self) -> None:
+    def note_release(self, is_stopping: bool) -> None:
         self._is_released = True
         self._emits.note_release()
 

@@ -82,7 +82,7 @@ class Receiver(Protocol):
     def prepare_release(self) -> None:
         """Called before the last message whose `data` reaches the next worker. With placement, lets the sockets go."""
 
-    def note_release(self) -> None:
+    def note_release(self, is_stopping: bool) -> None:
         """Called before the frame `release`, after which other workers can have the placement keys."""
 
     def has_queued_ends(self) -> bool:
@@ -363,7 +363,7 @@ class LinkCore:
         yield self._for_handlers(next(waits))
         receiver.prepare_release()
         yield self._for_handlers(next(waits))
-        receiver.note_release()
+        receiver.note_release(self._host.is_stopping)
         yield from self._ask("release", "released")
         yield self._for_handlers(next(waits))
         yield Wait(lambda: not (self._host.is_stopping and receiver.is_passing_on()), PASS_ON_WAIT)

@@ -13,7 +13,7 @@ STALL_NOTE = ". If that node has stalled for more than about %g s, the broadcast
 class LostLink:
     def __init__(self, welcome: dict[str, Any]) -> None:
         # Fields of the next hello.
-        self.hello: dict[str, object] = {"replaces": welcome["link"]} if "link" in welcome else {}
+        self.hello: dict[str, object] = {"replaces": welcome["link"]}
         self._dead_after_ms: int = welcome["dead_after_ms"]
 
     def note_failure(self, error: BaseException) -> str:

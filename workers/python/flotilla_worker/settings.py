@@ -8,7 +8,7 @@ import random
 import re
 import signal
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -50,7 +50,7 @@ class ConfigurationError(Exception):
 
 
 class UnfitNodeError(ConnectionError):
-    """The worker refuses a node because of its settings."""
+    """The worker cannot move its link to this node."""
 
 
 def worker_name() -> str:
@@ -112,8 +112,6 @@ class Nodes:
     def __init__(self, namespaces: Namespaces, url: str | None = None, key: str | None = None) -> None:
         check_compatibility()
         self.namespaces = namespaces
-        # Gets a `welcome`, and returns why the worker cannot use that node.
-        self.objection: Callable[[dict[str, Any]], str | None] = lambda _welcome: None
         # Further fields of the hello.
         self.extras: dict[str, object] = {}
         urls = [link_url(part) for part in (url or os.environ.get("FLOTILLA_URL", "")).split(",")]
@@ -195,8 +193,6 @@ class Nodes:
         # Who is active, and who has which key, holds only for one placement. Another one needs a new link.
         if ticket is not None and welcome.get("placement") != self.placement:
             raise UnfitNodeError("the node has another gateway.placement")
-        if objection := self.objection(welcome):
-            raise UnfitNodeError(objection)
 
     def linked(self) -> None:
         self._failures = self._timeouts = 0
@@ -215,7 +211,7 @@ class Nodes:
         fault = misconfiguration(node, error)
         (self._refusing.add if fault else self._refusing.discard)(url)
         is_lasting = len(self._refusing) == self._count or close_code(error) == OTHER_APPLICATION
-        if (is_lasting or isinstance(error, UnfitNodeError)) and not self._was_linked:
+        if is_lasting and not self._was_linked:
             raise ConfigurationError(fault) from None
         note = self.lost_link.note_failure(error) if self.lost_link and self._failures == 0 else ""
         self._failures += 1

@@ -66,7 +66,7 @@ def test_stopping_worker_disconnects_only_its_own_sockets(stopping, options, fra
 
 
 def test_released_sockets_are_spared_while_handlers_still_run(stopping):
-    stopping.dispatcher.note_release()
+    stopping.dispatcher.note_release(is_stopping=True)
     assert stopping.disconnect() == []
 
 

@@ -9,6 +9,7 @@ const CONNECTION = {
   headers: {},
   secure: false,
   address: "127.0.0.1",
+  port: 0,
   protocol: 4,
   transport: "websocket",
   issued: 0,

@@ -22,6 +22,7 @@ const FEATURES = [
 
 export const WELCOME = {
   node: "scripted",
+  link: "scripted",
   compatibility: "0.1.9",
   features: FEATURES,
   port: 1,
