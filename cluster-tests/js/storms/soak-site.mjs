@@ -38,7 +38,7 @@ const GAUGES = new RegExp(
     "table_usage_ratio)$",
 );
 /** The first two tables are never empty. A group of placement keys stays for an hour after its last client. */
-const BUSY_TABLES = /table="(open_files|snapshot|placement_groups)"/;
+const BUSY_TABLES = /table="(open_files|snapshot)"/;
 
 const isRunning = ({ child }) => child.exitCode === null && child.signalCode === null;
 const nameOf = ({ id, language }) => (language ? `${language} worker ${id}` : `node ${id}`);
