@@ -77,8 +77,7 @@ pub(crate) use report::log_warnings;
 pub(crate) use sources::Reader;
 pub use table::FullConfig;
 
-/// The basic settings. They are the field `base` of a [`FullConfig`], which has
-/// all settings.
+/// The basic settings. They are the field `base` of a [`FullConfig`], which has all settings.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {

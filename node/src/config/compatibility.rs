@@ -6,16 +6,20 @@ use super::setting_checks::{SettingProblem, require};
 /// How this version behaves, in the terms of 0.1.11.
 pub(super) const DEFAULT: &str = "0.1.9";
 
+/// Never empty, because the `install` of a folder takes an empty value for that of 0.1.4.
+pub(super) fn listed(config: &FullConfig) -> &str {
+    config.compatibility.as_deref().filter(|it| !it.is_empty()).unwrap_or(DEFAULT)
+}
+
 /// An older value asks for behaviour that this version lacks.
 pub(super) fn check(config: &FullConfig) -> Result<(), SettingProblem> {
-    let Some(value) = config.compatibility.as_deref().filter(|it| !it.is_empty()) else {
-        return Ok(());
-    };
+    let value = listed(config);
     let version = parse(value);
     require(version.is_some(), "compatibility", "must be a version such as 0.1.9; or remove it")?;
     let problem = format!(
         "compatibility {value} is not supported: this version always behaves like {DEFAULT}. Set \
-         \"{DEFAULT}\" on Flotilla 0.1.11 first, and follow the upgrade steps of 0.2.0 in CHANGELOG.md"
+         \"{DEFAULT}\" on Flotilla 0.1.11 first, and follow the upgrade steps of 0.2.0 in \
+         CHANGELOG.md"
     );
     require(version >= parse(DEFAULT), "compatibility", &problem)
 }

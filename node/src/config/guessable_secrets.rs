@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::FullConfig;
-use super::setting_checks::{SettingProblem, require};
+use super::setting_checks::SettingProblem;
 use crate::server::Secret;
 
 const KEY_FILE_ENDINGS: [&str; 7] = [".pem", ".key", ".pub", ".crt", ".json", ".jwks", ".txt"];
@@ -76,7 +76,9 @@ impl FullConfig {
 }
 
 pub(super) fn check(config: &FullConfig) -> Result<(), SettingProblem> {
-    config.guessable_secrets().try_for_each(|(key, problem)| require(false, key, problem))
+    config.guessable_secrets().next().map_or(Ok(()), |(key, problem)| {
+        Err(SettingProblem { key: key.to_owned(), problem: problem.to_owned() })
+    })
 }
 
 fn is_sample(secret: &[u8]) -> bool {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::compatibility;
 use super::full_config::Reread;
 use super::setting::{Setting, settings};
 use super::values::{ReadResult, SettingValue, assign, assign_texts, listed_texts};
@@ -30,9 +31,9 @@ settings! {
     /// A shutdown waits for [Rust handlers and your HTTP server](server-api/axum.md#shutdown)
     "drain_handlers" => drain_handlers: bool = false;
     /// Has no effect. [A rollback to 0.1.11](upgrading.md#compatibility) needs it
-    // The `install` of a folder of 0.1.11 copies the listed value into the workers' environment.
-    "compatibility" => compatibility: Option<String> = Some(super::compatibility::DEFAULT.to_owned()),
-        bounds = "a version from `0.1.9` on";
+    "compatibility" => compatibility: Option<String> = Some(compatibility::DEFAULT.to_owned()),
+        bounds = "a version from `0.1.9` on",
+        listed = |config| compatibility::listed(config).into();
 
     /// Name of the node in logs. Give each node another name
     "node.name" => base.node.name, bounds = "1 to 64 printable ASCII characters, no spaces";
@@ -334,7 +335,7 @@ settings! {
     "gateway.one_process" => one_process: bool = false;
     /// Give new clients to the [workers of this node](workers.md), if it has any
     "gateway.prefer_own_workers" => prefer_own_workers: Option<bool> = None,
-        default = "`true` with direct delivery; otherwise as long as [the workers stay about even](workers.md)";
+        default = "`true` with direct delivery; otherwise [while the load is even](workers.md)";
 
     /// Address of the [HTTP API for backends](push.md)
     "push.address" => push.address,

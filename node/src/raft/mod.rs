@@ -243,18 +243,19 @@ impl Raft {
         self.shared.clock.allows_expiry()
     }
 
+    /// Whether the cluster has a feature level at which nodes serve.
+    pub(crate) fn has_floor_level(&self) -> bool {
+        self.feature_level() >= FeatureLevel::FLOOR
+    }
+
     /// The clock for times that other systems write or read, such as those in tokens.
     ///
-    /// The cluster's time overrules this machine's clock only if most clocks stand behind it. A
-    /// leader below level 5 may never correct the time, and of two clocks either may be wrong.
+    /// The cluster's time overrules this machine's clock only if most clocks stand behind it. Of
+    /// two clocks, either may be wrong.
     pub(crate) fn calendar(&self) -> Clock {
         let (clock, shared) = (self.shared.clock.clone(), Arc::downgrade(&self.shared));
-        let has_majority = move || {
-            shared.upgrade().is_some_and(|shared| {
-                shared.view.agreed_level().get() >= FeatureLevel::FIFTH
-                    && shared.members().len() > 2
-            })
-        };
+        let has_majority =
+            move || shared.upgrade().is_some_and(|shared| shared.members().len() > 2);
         Arc::new(move || clock.calendar_ms(&has_majority))
     }
 

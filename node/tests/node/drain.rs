@@ -230,6 +230,39 @@ pub(crate) fn answer_late(io: &Io) {
         .on("finish", move || answer(last.lock().unwrap().take()));
 }
 
+pub(crate) const REFUSED: &str =
+    r#"[{"error":{"code":"Draining","message":"Draining","retry":true}}]"#;
+
+#[tokio::test]
+async fn client_with_error_acks_whose_events_always_overlap_gets_an_answer_to_each() {
+    let settings = |config: &mut FullConfig| {
+        config.base.drain_timeout = DRAIN_TIMEOUT * 2;
+    };
+    let node = start_full("n1", Vec::new(), settings, answer_late).await;
+    let mut client = node.open().await;
+    client.connect("/", r#"{"flotilla":1}"#).await;
+    client.send(r#"20["overlap"]"#).await;
+    client.send(r#"21["overlap"]"#).await;
+    client.expect(r#"30["done"]"#).await;
+    let drained = spawn(node.node.drain());
+    let mut due = 1;
+    until("an event to be refused", async || {
+        client.send(&format!(r#"2{}["overlap"]"#, due + 1)).await;
+        let answer = client.text().await;
+        if answer == format!("3{}{REFUSED}", due + 1) {
+            return Some(());
+        }
+        assert_eq!(answer, format!(r#"3{due}["done"]"#));
+        due += 1;
+        None
+    })
+    .await;
+    client.send(r#"2["finish"]"#).await;
+    client.expect(&format!(r#"3{due}["done"]"#)).await;
+    client.expect_closed().await;
+    drained.await.unwrap().unwrap();
+}
+
 #[tokio::test]
 async fn event_that_the_drain_refuses_gets_no_ack() {
     let settings = |config: &mut FullConfig| {

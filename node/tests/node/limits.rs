@@ -227,6 +227,26 @@ async fn client_with_many_waiting_handlers_is_not_read_and_loses_nothing() {
 }
 
 #[tokio::test]
+async fn surplus_event_gets_an_error_ack_on_request() {
+    const ADMITTED: usize = 8 * 2048;
+    let (node, gate) = start_with_gate().await;
+    let mut client = node.open().await;
+    client.connect("/", r#"{"flotilla":1}"#).await;
+    let socket = until("the socket", async || node.io().of("/").sockets().pop()).await;
+    let asked = socket.timeout(Duration::MAX).emit_with_ack("there?", ());
+    let question = client.text().await;
+    for id in 0..=ADMITTED {
+        client.send(&format!(r#"2{id}["wait"]"#)).await;
+    }
+    let refusal = client.text().await;
+    let end = r#""message":"too many events wait for their handlers","retry":true}}]"#;
+    assert!(refusal.starts_with(&format!("3{ADMITTED}[")) && refusal.ends_with(end), "{refusal}");
+    client.send(&question.replacen('2', "3", 1)).await;
+    assert_eq!(asked.answer::<String>().await.unwrap(), "there?");
+    assert_eq!(gate.started.load(Ordering::SeqCst), ADMITTED);
+}
+
+#[tokio::test]
 async fn client_that_owes_an_ack_is_read_and_its_surplus_events_get_no_ack() {
     const ADMITTED: usize = 8 * 2048;
     let (node, gate) = start_with_gate().await;

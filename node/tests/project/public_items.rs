@@ -1,5 +1,5 @@
 //! Checks the items that rustdoc shows, and that the last release lacks: an enum can grow, and a
-//! hook for tests is behind its feature. Items that a macro writes are not seen.
+//! hook for tests is behind its feature. Fields, variants and what a macro writes are not seen.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -70,6 +70,10 @@ impl Check {
                         self.closed_enums.push(it.ident.to_string());
                     }
                 }
+                Item::Const(it) => _ = self.is_new(&it.attrs, &it.vis, &it.ident),
+                Item::Static(it) => _ = self.is_new(&it.attrs, &it.vis, &it.ident),
+                Item::Trait(it) => _ = self.is_new(&it.attrs, &it.vis, &it.ident),
+                Item::Type(it) => _ = self.is_new(&it.attrs, &it.vis, &it.ident),
                 Item::Fn(it) => _ = self.is_new(&it.attrs, &it.vis, &it.sig.ident),
                 Item::Struct(it) => _ = self.is_new(&it.attrs, &it.vis, &it.ident),
                 _ => {}

@@ -19,7 +19,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::common::roaming::{Answer, Roamer, receive, send};
 use crate::common::{PATIENCE, TestNode, spawn, start_full, until};
-use crate::node::drain::{ENDLESS_DRAIN, answer_late, flood, without_pings};
+use crate::node::drain::{ENDLESS_DRAIN, REFUSED, answer_late, flood, without_pings};
 
 /// The reasons of all disconnects, on all nodes.
 type Ends = Arc<Mutex<Vec<String>>>;
@@ -560,7 +560,6 @@ async fn websocket_that_probes_while_its_relay_stops_is_closed_by_its_owner() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relayed_client_whose_events_always_overlap_gets_an_answer_to_each() {
     let Cluster { nodes: [owner, relay, _third], at: [a, b, c], .. } = Cluster::with(|_| {}).await;
-    const REFUSED: &str = r#"[{"error":{"code":"Draining","message":"Draining","retry":true}}]"#;
     answer_late(owner.io());
     let client = Roamer::open(a).await;
     // Only a client that asks for error acks gets one for a temporary failure.

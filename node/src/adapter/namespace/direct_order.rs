@@ -6,9 +6,9 @@
 //! after volatile packets, cost no round trip.
 //!
 //! The node has one proposal at a time, so all its changes share this wait. That is right only if
-//! this node is the slow one. So a peer that lags (`lag_checks.rs`) waits
-//! itself: a marker follows the packets, the proposal names it, and the peer's delivery task holds
-//! the changes until it arrives. If every receiver did so, a slow sender would delay them all.
+//! this node is the slow one. So a peer that lags (`lag_checks.rs`) waits itself: a marker
+//! follows the packets, the proposal names it, and the peer's delivery task holds the changes
+//! until it arrives. If every receiver did so, a slow sender would delay them all.
 //!
 //! If this node's own waits time out, or are slow again and again, it gives the order up until the
 //! peer answers in time.

@@ -125,7 +125,8 @@ impl Raft {
         let is_out = matches!(self.current_status(), Status::Fenced | Status::Down)
             || self.is_out_of_service();
         let mut all = decisive.chain(mistakes).chain(findings.own(|it| is_out && it.is_health()));
-        all.next().or_else(|| self.shared.old_members_obstacle())
+        let has_waited = self.shared.old_members_logged.is_completed();
+        all.next().or_else(|| has_waited.then(|| self.shared.old_members_obstacle())?)
     }
 
     /// Removes a member that is gone for good, so that no majority needs its vote and no upgrade

@@ -101,6 +101,8 @@ pub(crate) struct RaftShared {
     pub(crate) has_withdrawn: CancellationToken,
     /// Completed once this node has logged that its version is too old for the cluster.
     pub(crate) too_old_logged: Once,
+    /// Completed once this node has logged that older members keep it from becoming ready.
+    pub(crate) old_members_logged: Once,
     /// The last term whose leader has told this node that it hands over.
     pub(crate) resigned_term: AtomicU64,
 }
@@ -166,8 +168,8 @@ impl RaftShared {
         let mut names: Vec<&str> = others.map(|row| &*row.up.name).collect();
         names.sort_unstable();
         (!names.is_empty()).then(|| {
-            let names = names.join(", ");
-            format!("the cluster has feature level {level}, below {floor}; upgrade these members: {names}")
+            let cause = format!("the cluster has feature level {level}, below {floor}");
+            format!("{cause}; upgrade these members: {}", names.join(", "))
         })
     }
 

@@ -20,7 +20,7 @@ use crate::state::{Change, FeatureLevel, SocketId};
 
 thread_local! {
     /// Applies to all changes that this thread proposes. Those of a worker pass through the server
-    /// and the adapter, whose released functions cannot take it as an argument.
+    /// and the adapter, whose public functions cannot take it as an argument.
     static PERSISTENCE: Cell<Option<Persistence>> = const { Cell::new(None) };
 }
 
@@ -171,8 +171,8 @@ impl ChangeQueue {
 
     fn check_level(&self, change: &Change) -> Result<(), ErrorKind> {
         let (needed, level) = (change.since(), self.agreed_level.get());
-        // A program can call before its node is ready, and a lower level would misread the target.
-        if level < FeatureLevel::FLOOR && change.has_target() {
+        // Calls can come before the node is ready, and a lower level would misread a target.
+        if level < FeatureLevel::FLOOR && (change.has_target() || needed > level) {
             return Err(FailureCause::Starting.report_change(change));
         }
         if needed > level {

@@ -59,7 +59,9 @@ async fn no_node_is_ready_until_the_live_members_agree_to_the_floor() {
     .await;
     assert_eq!(levels(&nodes[0]), (1, FeatureLevel::LATEST.number()));
     assert_eq!(nodes[0].raft.current_status(), Status::Starting);
-    assert_eq!(nodes[0].raft.proposals().enqueue(packet("early")).await, Err(ErrorKind::NoQuorum));
+    for change in [packet("early"), Change::NextSlice { budget: 1 }] {
+        assert_eq!(nodes[0].raft.proposals().enqueue(change).await, Err(ErrorKind::NoQuorum));
+    }
 
     // A member that is down does not keep the others below the floor.
     nodes.pop().unwrap().kill().await;

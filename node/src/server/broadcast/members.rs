@@ -27,7 +27,9 @@ impl MemberLists {
         }
         let raft = cluster.raft();
         // Without a lease, the copy may be old.
-        if !matches!(raft.current_status(), Status::Ready | Status::Draining) {
+        if !matches!(raft.current_status(), Status::Ready | Status::Draining)
+            || !raft.has_floor_level()
+        {
             return Err(ErrorKind::NoQuorum);
         }
         let mut rooms: Vec<_> = rooms.iter().map(|room| RoomKey::new(namespace, room)).collect();

@@ -229,8 +229,8 @@ struct ExactData {
 }
 
 /// Answers another node's question for details. If it asks for one socket, a client may want to
-/// recover it there. So the answer then includes a held socket, and has further arguments,
-/// which older versions ignore: the socket's empty spans, whether it is held, and [`ExactData`].
+/// recover it there. So the answer then includes a held socket, and has further arguments: the
+/// socket's empty spans, whether it is held, and [`ExactData`].
 pub(in crate::server) fn answer(
     adapter: Option<&Adapter>,
     sockets: &[SocketId],

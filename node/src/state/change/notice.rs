@@ -1,8 +1,8 @@
 //! *Notices*: messages for the gateway of one node, which keep their order among packets.
 //!
-//! A notice in the log is an [`AddressedNotice`]. A direct notice waits in one queue with the direct
-//! packets. So it is a packet whose target names one room and also excludes it, and reaches no
-//! socket. The gateway gets the payload, which has no text, and the message as its only attachment.
+//! A notice in the log is an [`AddressedNotice`]. A direct notice waits in one queue with the
+//! direct packets. So it is a packet whose target names one room and also excludes it, and reaches
+//! no socket. The gateway gets the payload: no text, and the message as its only attachment.
 
 use bytes::Bytes;
 use bytestring::ByteString;

@@ -249,7 +249,10 @@ impl Push {
 
     /// Fails unless this node knows the cluster. Without a lease, its knowledge may be old.
     fn require_member(&self, needs_lease: bool) -> Result<(), CallError> {
-        match self.io.cluster().raft().current_status() {
+        let raft = self.io.cluster().raft();
+        match raft.current_status() {
+            // A node can drain, or be declared dead, before it was ever ready.
+            _ if !raft.has_floor_level() => Err(ErrorKind::NoQuorum.into()),
             Status::Ready | Status::Draining => Ok(()),
             Status::Fenced | Status::Down if !needs_lease => Ok(()),
             Status::Starting | Status::Fenced | Status::Down => Err(ErrorKind::NoQuorum.into()),

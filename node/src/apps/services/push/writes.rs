@@ -8,6 +8,7 @@ use super::calls::{Recipients, Write};
 use super::{Answer, Push};
 use crate::adapter::{EmitFlags, EmitOutcome, FinishEmit};
 use crate::apps::services::presence;
+use crate::errors::ErrorKind;
 use crate::metrics::CLIENT_LIMITS;
 use crate::metrics::push_metrics::{ErrorCode, REPEATS};
 use crate::server::{room_names, without_duplicates};
@@ -56,6 +57,9 @@ impl Push {
         once: Option<([u8; 16], u64)>,
         is_batch: bool,
     ) -> Result<Answer, CallError> {
+        if !self.io.cluster().raft().has_floor_level() {
+            return Err(ErrorKind::NoQuorum.into());
+        }
         let revoked_before_ms = self.revocation_time(&writes).await;
         let mut changes = Vec::with_capacity(writes.len() + 1);
         for (number, (to, write)) in writes.into_iter().enumerate() {

@@ -169,6 +169,7 @@ async fn build(
         withdrawal: OnceLock::new(),
         has_withdrawn: CancellationToken::new(),
         too_old_logged: Once::new(),
+        old_members_logged: Once::new(),
         resigned_term: AtomicU64::new(0),
         cluster: options.cluster,
         settings: options.raft,

@@ -46,7 +46,8 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// become ready.
 const RENEW_PAUSE: Duration = Duration::from_millis(50);
 
-/// A node that waits this long for the lowest feature level warns of it.
+/// After this wait for the lowest feature level, a node names the members of other versions. After
+/// a restart of all nodes, their old registrations have expired by then.
 const LEVEL_PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run_member_tasks(shared: &RaftShared, stop: CancellationToken) {
@@ -160,7 +161,7 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
     let lease = shared.member_state.lease();
     let mut next = Instant::now();
     let mut progress = LogProgress::default();
-    let mut warn_at = Some(next + LEVEL_PATIENCE);
+    let warn_at = next + LEVEL_PATIENCE;
     loop {
         tokio::select! {
             biased;
@@ -176,11 +177,13 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
             let level = shared.view.agreed_level().get();
             let awaited = FeatureLevel::from_number(reply.awaited_feature_level);
             reply.must_wait |= level < awaited.max(FeatureLevel::FLOOR);
-            if warn_at.is_some_and(|at| requested_at >= at)
+            if level < FeatureLevel::FLOOR
+                && requested_at >= warn_at
                 && let Some(cause) = shared.old_members_obstacle()
             {
-                warn!(cause, "this node cannot become ready");
-                warn_at = None;
+                shared
+                    .old_members_logged
+                    .call_once(|| warn!(cause, "this node cannot become ready"));
             }
             note_taken_out(shared, reply);
         }

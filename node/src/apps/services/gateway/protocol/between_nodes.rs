@@ -70,14 +70,12 @@ pub(crate) enum NoticeContent {
         ack: u64,
     },
     Heartbeat,
-    /// From an agent: a heartbeat with the number of connections that its
-    /// worker has from all other routers.
+    /// From an agent: a heartbeat with the number of its worker's connections from other routers.
     OtherConnections(usize),
     /// The sender does not have this channel any more. If an agent has given the router up and
     /// still serves its worker, `received` says which frames the worker has got. Otherwise it is 0.
     Closed,
-    /// From any router: have the workers handled these ends? It needs no
-    /// open channel.
+    /// From any router: have the workers handled these ends? It needs no open channel.
     EndsQuery(Ends),
     /// The part of an `EndsQuery` that the workers have handled.
     EndsReply(Ends),

@@ -39,8 +39,6 @@ pub(crate) struct Worker {
     pub(crate) closing: BTreeSet<ConnectionNumber>,
     /// The worker has sent `drain`, which waits for these connections.
     pub(super) awaits_closes: bool,
-    /// Whether it has sent `drain`. The queue of a lost worker drains too.
-    pub(super) has_announced_stop: bool,
     /// The worker has sent `release`. Its link may stay open until its process exits.
     pub(crate) is_released: bool,
     pub(super) suspension: Suspension,
@@ -175,7 +173,7 @@ impl WorkerPool {
 
     pub(super) fn set_namespaces(&mut self, id: WorkerId, mut names: Vec<String>) {
         let Some(worker) = self.get_mut(id) else { return };
-        // A worker may omit its namespaces. If it takes presence, push then refuses restricted keys.
+        // A worker may omit its namespaces. With presence, push then refuses restricted keys.
         if names.is_empty() && worker.abilities.takes_presence {
             names.push("*".to_owned());
         }

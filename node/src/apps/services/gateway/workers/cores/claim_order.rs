@@ -13,8 +13,8 @@ use crate::apps::services::gateway::FastMap;
 use crate::apps::services::gateway::protocol::{ConnectionNumber, SocketNumber};
 use crate::state::SocketId;
 
-/// A `connect` waits this many ticks for the middleware of the worker's present socket. In the worker
-/// packages, a socket that is replaced there makes its successor leave all rooms.
+/// A `connect` waits this many ticks for the middleware of the worker's present socket. In the
+/// worker packages, a socket that is replaced there makes its successor leave all rooms.
 const VERDICT_TICKS: u32 = 20;
 
 /// In this many ticks, a router passes on the last events of an old connection, and its end.

@@ -399,7 +399,6 @@ impl Router {
     /// A second `drain` ends that wait.
     fn drain_after_closes(&mut self, id: WorkerId) {
         let Some(worker) = self.workers.get_mut(id) else { return };
-        worker.has_announced_stop = true;
         worker.awaits_closes = !worker.awaits_closes && !worker.closing.is_empty();
         if !worker.awaits_closes {
             self.drain_worker(id);
