@@ -280,7 +280,7 @@ test("on three nodes", async (t) => {
     ]);
   });
 
-  await t.test("in a direct namespace, an emit of another node sees an awaited join", async (t) => {
+  await t.test("in a direct namespace, an emit of another node sees a confirmed join", async (t) => {
     const client = await connectClient(t, `${second.url}/direct`);
     for (let number = 0; number < 10; number += 1) {
       client.emit("join", `room ${number}`, `http://${third.addresses.push}`);

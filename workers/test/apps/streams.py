@@ -126,6 +126,7 @@ async def run_with_asyncio():
     @sio.on("join", namespace="/direct")
     async def join(sid, room, push_url):
         await sio.enter_room(sid, room, "/direct")
+        await sio.confirm_rooms()
         emitter = AsyncEmitter(push_url)
         await emitter.emit("joined", room, "/direct", room)
         await emitter.close()

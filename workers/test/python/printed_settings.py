@@ -43,7 +43,8 @@ for _ in range(40):
     choices = CHOICES | {"cors_allowed_origins": origins}
     options = {name: random.choice(values) for name, values in choices.items() if random.random() < 0.7}
     official = socketio.Server(async_mode="threading", **options).eio
-    text = "\n".join(node_settings(options, {}) + worker_timeout(options, {"timeout_ms": 20_000}))
+    welcome = {"timeout_ms": 20_000, "settings": {}}
+    text = "\n".join(node_settings(options, {}) + worker_timeout(options, welcome))
     with tempfile.NamedTemporaryFile("w", suffix=".toml") as file:
         print(text, file=file, flush=True)
         check = subprocess.run([node, "--config", file.name, "--check-config"], capture_output=True, check=False)
