@@ -103,7 +103,7 @@ describe("packets of msgpack", () => {
     "data that is no array": notepack.encode({ ...header, data: { 0: "echo" } }),
     "an id that is no integer": notepack.encode({ ...header, id: 1.5, data: ["echo"] }),
     "an id that is text": notepack.encode({ ...header, id: "1", data: ["echo"] }),
-    "a disconnect with data": notepack.encode({ type: 1, nsp: "/", data: null }),
+    "a disconnect with data": notepack.encode({ type: 1, nsp: "/", data: [] }),
     "a connect whose auth is no object": notepack.encode({ type: 0, nsp: "/more", data: [] }),
   };
 

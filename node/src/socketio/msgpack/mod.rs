@@ -93,7 +93,8 @@ impl PacketFields {
         if is_duplicate { Err(ProtocolError::InvalidPayload) } else { Ok(()) }
     }
 
-    /// Checks the fields by the rules of `checkPacket` in the official parser.
+    /// Checks the fields by the rules of `checkPacket` in the official parser. But `nil` in `data`
+    /// or `id` counts as a missing key, because python-socketio always writes `data`.
     fn into_packet(self) -> Result<(Packet, Vec<Bytes>), ProtocolError> {
         let namespace = self.namespace.ok_or(ProtocolError::IllegalNamespace)?;
         let id = self.id.map_or(Ok(None), packet_id)?;
@@ -106,11 +107,13 @@ impl PacketFields {
             check_namespace(&namespace)?;
         }
         let packet = match (kind, value) {
-            (Some(0), ValueKind::Undefined) => Packet::Connect { namespace, auth: None },
+            (Some(0), ValueKind::Undefined | ValueKind::Null) => {
+                Packet::Connect { namespace, auth: None }
+            }
             (Some(0), ValueKind::Object) => {
                 Packet::Connect { namespace, auth: Some(data.into_json_only()?) }
             }
-            (Some(1), ValueKind::Undefined) => Packet::Disconnect { namespace },
+            (Some(1), ValueKind::Undefined | ValueKind::Null) => Packet::Disconnect { namespace },
             (Some(2), ValueKind::Array) => {
                 let (json, parts) = data.into_json()?;
                 let body = Body::checked(namespace, id, json, parts.len());
@@ -142,7 +145,7 @@ const MAX_SAFE_INTEGER: f64 = 9_007_199_254_740_991.0;
 
 fn packet_id(value: ValueKind) -> Result<Option<u64>, ProtocolError> {
     let id = match value {
-        ValueKind::Undefined => return Ok(None),
+        ValueKind::Undefined | ValueKind::Null => return Ok(None),
         ValueKind::Number(id) => as_integer(id).and_then(|id| u64::try_from(id).ok()),
         _ => None,
     };

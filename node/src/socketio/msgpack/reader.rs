@@ -22,6 +22,7 @@ pub(super) enum ValueKind {
     /// for it; the caller handles it according to the container.
     #[default]
     Undefined,
+    Null,
     Object,
     Array,
     String,
@@ -163,7 +164,7 @@ impl<'a> MsgpackReader<'a> {
             Marker::FixExt4 => self.fixed_extension(4, text, depth),
             Marker::FixExt8 => self.fixed_extension(8, text, depth),
             Marker::FixExt16 => self.fixed_extension(16, text, depth),
-            Marker::Null => Ok(text.literal("null", ValueKind::Other)),
+            Marker::Null => Ok(text.literal("null", ValueKind::Null)),
             Marker::False => Ok(text.literal("false", ValueKind::Other)),
             Marker::True => Ok(text.literal("true", ValueKind::True)),
             _ => self.number(marker, text).map(ValueKind::Number),

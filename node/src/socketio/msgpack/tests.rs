@@ -76,6 +76,19 @@ fn clients_ack_and_disconnect_are_read() {
 }
 
 #[test]
+fn nil_in_data_or_id_counts_as_a_missing_key() {
+    // python-socketio writes its CONNECT and its DISCONNECT like this.
+    let (packet, _) = decode(bytes("83a47479706500a464617461c0a36e7370a12f")).unwrap();
+    assert_eq!(packet, Packet::Connect { namespace: "/".into(), auth: None });
+    let (packet, _) = decode(bytes("83a47479706501a464617461c0a36e7370a12f")).unwrap();
+    assert_eq!(packet, Packet::Disconnect { namespace: "/".into() });
+    let (packet, _) = decode(bytes("84a47479706502a36e7370a12fa46461746191a161a26964c0")).unwrap();
+    assert!(matches!(packet, Packet::Event(Body { id: None, .. })), "{packet:?}");
+    let twice = bytes("84a47479706502a36e7370a12fa464617461c0a46461746191a161");
+    assert_eq!(decode(twice).map(|_| ()), Err(ProtocolError::InvalidPayload));
+}
+
+#[test]
 fn packets_are_written_as_the_official_server_writes_them() {
     let placeholder = r#"["hello",1,{"_placeholder":true,"num":0}]"#;
     assert_eq!(
@@ -188,8 +201,8 @@ fn data_must_match_the_packet_type() {
     // undefined, nil, a number, a string, an array, a map.
     let shapes = ["d40000", "c0", "01", "a161", "91a161", "80"];
     let accepted = |kind| shapes.map(|data| packet(kind, data).is_ok());
-    assert_eq!(accepted(0), [true, false, false, false, false, true]);
-    assert_eq!(accepted(1), [true, false, false, false, false, false]);
+    assert_eq!(accepted(0), [true, true, false, false, false, true]);
+    assert_eq!(accepted(1), [true, true, false, false, false, false]);
     assert_eq!(accepted(2), [false, false, false, false, true, false]);
     assert_eq!(accepted(3), [false, false, false, false, true, false]);
     assert_eq!(accepted(4), [false, false, false, true, false, true]);
@@ -210,7 +223,7 @@ fn invalid_envelopes_are_refused_with_the_matching_error() {
         ("84a47479706502a36e7370a12fa2696481a46461746190", ProtocolError::InvalidPayload),
         ("84a47479706502a36e7370a12fa26964a131a46461746190", ProtocolError::IllegalId),
         ("84a47479706502a36e7370a12fa26964ffa46461746190", ProtocolError::IllegalId),
-        ("84a47479706502a36e7370a12fa26964c0a46461746190", ProtocolError::IllegalId),
+        ("84a47479706502a36e7370a12fa26964c2a46461746190", ProtocolError::IllegalId),
         (
             "84a47479706502a36e7370a12fa26964cfffffffffffffffffa46461746190",
             ProtocolError::IllegalId,
