@@ -36,7 +36,8 @@ emitter, ann, bob = Emitter("redis://queue", write_only=True), os.environ["ANN"]
 emitter.emit("one", (1, {"file": b"ab"}), room=ann)
 emitter.emit("others", "é", skip_sid=ann)
 emitter.emit("team", session={"team": 7})
-emitter.emit("nobody", to=[])
+for empty in [], frozenset(), {}.keys():
+    emitter.emit("nobody", to=empty)
 emitter.enter_room(ann, "/", 5)
 emitter.enter_room(None, "/", 5, session={"team": 8})
 emitter.leave_room(ann, "/", 5)

@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { until } from "../lib/until.mjs";
-import { SETTINGS, call, connect, heardBy, note, ok, open, tokenFor } from "./push.mjs";
+import { KEY, SETTINGS, call, connect, heardBy, note, ok, open, tokenFor } from "./push.mjs";
 
 /** Neighbouring ids, which are equal as JavaScript numbers. */
 const account = (number) => ({ account: `132380287303680000${number}` });
@@ -65,11 +65,25 @@ test("large ids are exact, with and without an index", async (t) => {
     assert.deepEqual(await heardBy(indexed, [clients[0], clients[2]]), [[], []]);
   });
 
-  await t.test("a null that widens a target causes a hint", async () => {
-    const hintFor = async (target) => (await ok(indexed, "emit", note(target, 0))).hint;
-    assert.match(await hintFor({ rooms: null, session: { user: "7" } }), /^to\.rooms is null/);
-    assert.match(await hintFor({ rooms: ["a"], session: null }), /^to\.session is null/);
-    assert.equal(await hintFor({ rooms: ["a"], namespace: null, except: null }), undefined);
+  await t.test("a null that would widen a target is refused, also by the commands", async () => {
+    const target = { namespace: "/kept", rooms: null, session: { user: "0" } };
+    const { status, error } = await call(indexed, "emit", note(target, 0));
+    assert.deepEqual([status, error.code], [400, "BadTarget"]);
+    assert.match(error.message, /^to\.rooms: must not be null; send \[\].*leave the key out/);
+    const calls = [{ emit: note(to(0), 0) }, { emit: note({ rooms: ["user:0"], session: null }, 0) }];
+    const batch = await call(indexed, "batch", withNumbers({ calls }));
+    assert.match(batch.error.message, /^calls\[1\]\.emit\.to\.session: must not be null/);
+    for (const command of [
+      ["push", "--url", indexed.addresses.push, "emit", JSON.stringify(note(target, 0))],
+      ["explain", "--admin", indexed.addresses.admin, "--user", "0", JSON.stringify(target)],
+    ]) {
+      const options = { encoding: "utf8", env: { FLOTILLA_PUSH_KEY: KEY } };
+      const result = spawnSync(indexed.child.spawnfile, command, options);
+      assert.notEqual(result.status, 0);
+      assert.match(result.stderr, /to\.rooms: must not be null/);
+    }
+    assert.deepEqual(await heardBy(indexed, [clients[0], clients[2]]), [[], []]);
+    assert.deepEqual(await ok(indexed, "emit", note({ rooms: ["a"], namespace: null, except: null }, 0)), {});
   });
 });
 

@@ -133,7 +133,7 @@ def room_names(*rooms: object) -> list[str]:
 
 
 def target_rooms(to: object, room: object) -> object:
-    """The rooms of python-socketio's `to` and `room`, or `None` for all. But an empty list reaches nobody."""
+    """The rooms of python-socketio's `to` and `room`, or `None` for all. But an empty collection reaches nobody."""
     if to or room is not None:
         return to or room
-    return to if isinstance(to, list | tuple | set) else None
+    return to if isinstance(to, Iterable) and not isinstance(to, ONE_ROOM) else None

@@ -89,17 +89,6 @@ pub(super) struct Recipients {
     pub(super) is_for_everyone: bool,
     /// Otherwise `namespace` is the default.
     pub(super) names_namespace: bool,
-    /// A field that would narrow the target, but is `null`.
-    pub(super) null_field: Option<&'static str>,
-}
-
-impl Recipients {
-    pub(super) fn null_hint(&self) -> Option<String> {
-        let field = self.null_field.filter(|_| self.target.is_some())?;
-        Some(format!(
-            "to.{field} is null, so it does not narrow the target; if you mean that, leave it out"
-        ))
-    }
 }
 
 #[derive(Debug)]
@@ -217,13 +206,8 @@ fn reconnect(json: &str) -> Result<(Recipients, Write), CallError> {
 fn revoke(json: &str) -> Result<(Recipients, Write), CallError> {
     let [sub, login] = fields(json, ["sub", "login"])?;
     let namespace = Namespace::from_static("/");
-    let nobody = Recipients {
-        namespace,
-        target: None,
-        is_for_everyone: false,
-        names_namespace: false,
-        null_field: None,
-    };
+    let nobody =
+        Recipients { namespace, target: None, is_for_everyone: false, names_namespace: false };
     Ok((nobody, Write::Revoke { user: sub.required(user)?.into(), login: login.optional(user)? }))
 }
 
@@ -279,7 +263,6 @@ fn room_page(json: &str) -> Result<Call, CallError> {
         names_namespace: name.is_some(),
         namespace: name.unwrap_or(Namespace::from_static("/")),
         target: None,
-        null_field: None,
         is_for_everyone: false,
     };
     let first = |json| {
@@ -305,7 +288,6 @@ fn members(json: &str) -> Result<Call, CallError> {
             names_namespace: name.is_some(),
             namespace: name.unwrap_or(Namespace::from_static("/")),
             target: Some(Target { rooms, ..Target::default() }),
-            null_field: None,
             is_for_everyone: false,
         })
     };
@@ -380,8 +362,9 @@ pub(super) fn recipients(to: Field<'_>) -> Result<Recipients, CallError> {
         let name = name.optional(namespace)?;
         let (names_namespace, namespace) =
             (name.is_some(), name.unwrap_or(Namespace::from_static("/")));
-        let null_field =
-            if within.is_null() { Some("rooms") } else { session.is_null().then_some("session") };
+        // Go writes an empty list or map as `null`. As a missing field, it would widen the target.
+        within.refuse_null("send [] to select nobody, or leave the key out")?;
+        session.refuse_null("send the values to match, or leave the key out")?;
         let (within, filter) = (within.optional(target_rooms)?, session.optional(filter)?);
         let (except, is_for_everyone) = (except.optional(target_rooms)?, everyone.flag()?);
         if within.is_none() && filter.is_none() && !is_for_everyone {
@@ -392,7 +375,7 @@ pub(super) fn recipients(to: Field<'_>) -> Result<Recipients, CallError> {
             Target { rooms: within.unwrap_or_default().into(), filter, ..Target::default() };
         target.exclude(except.unwrap_or_default());
         let target = (!is_for_nobody).then_some(target);
-        Ok(Recipients { namespace, target, is_for_everyone, names_namespace, null_field })
+        Ok(Recipients { namespace, target, is_for_everyone, names_namespace })
     };
     to.optional(read)?.ok_or_else(|| unclear().within("to"))
 }

@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 
 use super::call_error::CallError;
 use crate::limits::shorten;
+use crate::metrics::push_metrics::ErrorCode;
 use crate::socketio::to_well_formed;
 
 /// One field of an object. `null` counts as missing, as Go and PHP write it for unset values.
@@ -95,8 +96,17 @@ impl<'a> Field<'a> {
         Self { name, json }
     }
 
-    pub(super) fn is_null(self) -> bool {
+    fn is_null(self) -> bool {
         self.json == Some("null")
+    }
+
+    /// For a field of a target in which `null` must not count as missing.
+    pub(super) fn refuse_null(self, fix: &str) -> Result<(), CallError> {
+        if self.is_null() {
+            let problem = format!("must not be null; {fix}");
+            return Err(CallError::new(ErrorCode::BadTarget, problem).within(self.name));
+        }
+        Ok(())
     }
 
     pub(super) fn error(self, problem: impl Into<String>) -> CallError {

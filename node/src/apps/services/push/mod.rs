@@ -164,7 +164,6 @@ impl Push {
                 if is_batch { error.within(format_args!("calls[{number}]")) } else { error }
             })?;
         }
-        let hint = hint.or_else(|| call.targets().into_iter().find_map(|(_, to)| to?.null_hint()));
         caller.check_reach(&call, self.served())?;
         let answer = match call {
             Call::Write(to, write) => self.write(to, write, once).await,

@@ -122,6 +122,30 @@ fn forgotten_or_empty_target_reaches_nobody() {
 }
 
 #[test]
+fn null_widens_the_target_of_no_call() {
+    let all = description();
+    for &name in CallName::ALL {
+        let call = &all["paths"][format!("/v1/{}", name.as_str())]["post"];
+        let schema = resolve(&all, &call["requestBody"]["content"]["application/json"]["schema"]);
+        if schema["properties"]["to"]["$ref"] != "#/components/schemas/Target" {
+            continue;
+        }
+        for (field, property) in
+            all["components"]["schemas"]["Target"]["properties"].as_object().unwrap()
+        {
+            let mut body = schema["examples"][0].clone();
+            body["to"] = json!({"rooms": ["a"], "session": {"user": "7"}});
+            body["to"][field] = Value::Null;
+            let message = parse(name, &body);
+            let is_refused = message.starts_with(&format!("to.{field}: must not be null"));
+            assert_eq!(is_refused, field == "rooms" || field == "session", "{name:?}: {message}");
+            let allows_null = resolve(&all, property)["type"][1] == "null";
+            assert_eq!(message == "ok", allows_null, "{name:?} {field}: {message}");
+        }
+    }
+}
+
+#[test]
 fn errors_name_the_field_and_the_fix() {
     let to = json!({"everyone": true});
     let emit = |more: Value| {
@@ -133,6 +157,7 @@ fn errors_name_the_field_and_the_fix() {
     for (more, message) in [
         (json!({"to": {"room": "a"}}), "to.room: unknown field; there are namespace, rooms,"),
         (json!({"to": {"rooms": "a"}}), "to.rooms: must be a list"),
+        (json!({"to": {"rooms": null, "everyone": true}}), "to.rooms: must not be null; send []"),
         (json!({"to": {"rooms": ["a", 7]}}), "to.rooms[1]: must be a string"),
         (json!({"to": {"rooms": ["a".repeat(4097)]}}), "to.rooms[0]: may have at most 4096 bytes"),
         (json!({"to": {"session": {"team": [1]}}}), "to.session: its values must be strings"),

@@ -159,6 +159,10 @@ mod tests {
             (r#""{\"ack\":[1]}""#, "invalid type: string"),
             (r#"{"ack":"ok"}"#, "ack: must be the list of arguments"),
             (r#"{"calls":[{"token":{}}]}"#, "calls[0].token: unknown field"),
+            (
+                r#"{"calls":[{"disconnect":{"to":{"rooms":null,"everyone":true}}}]}"#,
+                "calls[0].disconnect.to.rooms: must not be null",
+            ),
         ] {
             let error = read_answer(body.as_bytes(), "/").unwrap_err().to_string();
             assert!(error.contains(cause), "{error}");
