@@ -25,6 +25,18 @@ async function verdict(t, url, token) {
   return refusal ? `${refusal.data?.code}: ${refusal.message}` : "connected";
 }
 
+test("an iat in a string or in milliseconds locks no user out after a revocation", async (t) => {
+  const [node] = await start(t, 1);
+  const issue = () => [String(Math.floor(inSeconds(0))), Date.now()].map((iat) => sign({ iat }));
+  const verdicts = (tokens) => Promise.all(tokens.map((token) => verdict(t, node.url, token)));
+  const old = issue();
+  assert.deepEqual(await verdicts(old), ["connected", "connected"]);
+  assert.match(await verdict(t, node.url, sign({ iat: new Date().toISOString() })), /^BadToken.*iat must be/);
+  await ok(node, "revoke", { sub: "7" });
+  for (const refusal of await verdicts(old)) assert.match(refusal, /^TokenRevoked/);
+  assert.deepEqual(await verdicts(issue()), ["connected", "connected"]);
+});
+
 test("only a right token lets a client in, and a refusal says why", async (t) => {
   const old = "the-secret-before-the-present-one";
   const [node] = await start(t, 1, { "auth.secrets": `${SECRET},${old}` });

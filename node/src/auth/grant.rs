@@ -18,7 +18,7 @@ use crate::state::{
 };
 
 /// The year 5138 in seconds, and 1973 in milliseconds.
-const LATEST_EXP: f64 = 1e11;
+const LATEST_SECONDS: f64 = 1e11;
 
 /// How far the clock of a token's signer may be ahead, for `nbf` and `auth.iat_offset`.
 const CLOCK_SKEW_SECONDS: f64 = 30.0;
@@ -73,7 +73,7 @@ impl Grant {
         check_purpose(claims, config)?;
         let now = now.as_secs_f64();
         let exp = match claims.get("exp").and_then(Value::as_f64) {
-            Some(exp) if exp < LATEST_EXP => exp,
+            Some(exp) if exp < LATEST_SECONDS => exp,
             Some(_) => {
                 return Err(TokenRefusal::bad("exp must be in seconds, not in milliseconds"));
             }
@@ -83,7 +83,8 @@ impl Grant {
         if expires_in.is_zero() {
             return Err(TokenRefusal::Expired);
         }
-        let issued = issued_at(claims, config, now);
+        let iat = iat(claims, now)?;
+        let issued = iat.map(|iat| with_offset(iat, config, now));
         check_lifetime(issued, exp, config)?;
         let user = user(claims, &config.claims.user)?;
         let rights = Rights::of(claims, config, &user)?;
@@ -94,7 +95,7 @@ impl Grant {
             user: user_hash(&user),
             login,
             issued_ms: (issued.unwrap_or(0.0) * 1000.0) as u64,
-            lacks_offset: !config.iat_offset.is_zero() && issued.is_some() && issued == iat(claims),
+            lacks_offset: !config.iat_offset.is_zero() && issued.is_some() && issued == iat,
             expires_in: expires_in.min(LONGEST_LIFETIME),
             rights,
         })
@@ -105,17 +106,34 @@ impl Grant {
     }
 }
 
-fn iat(claims: &Claims) -> Option<f64> {
-    claims.get("iat").and_then(Value::as_f64)
+/// The claim `iat` in seconds. Backends also write it as a string of digits, or in milliseconds.
+/// Any other value is refused, because no revocation could be compared with it.
+fn iat(claims: &Claims, now: f64) -> Result<Option<f64>, TokenRefusal> {
+    let Some(claim) = present(claims, "iat") else { return Ok(None) };
+    let number = match claim {
+        Value::String(text) if text.bytes().all(|byte| byte.is_ascii_digit()) => text.parse().ok(),
+        claim => claim.as_f64().filter(|number| *number >= 0.0),
+    };
+    let number: f64 =
+        number.ok_or_else(|| TokenRefusal::bad("iat must be a number of seconds since 1970"))?;
+    let seconds = if number > LATEST_SECONDS { number / 1000.0 } else { number };
+    if seconds > now + MAX_EARLY_SECONDS {
+        return Err(TokenRefusal::bad(
+            "its iat is in the future; write it in seconds since 1970, and check the clocks",
+        ));
+    }
+    Ok(Some(seconds))
 }
 
-/// When the token was issued, in seconds. The offset does not apply if the result would be in the
-/// future: such a token was not backdated.
-pub(super) fn issued_at(claims: &Claims, config: &AuthConfig, now: f64) -> Option<f64> {
-    // With an `iat` far in the future, as one in milliseconds, no revocation would apply.
-    let iat = iat(claims).filter(|iat| *iat <= now + MAX_EARLY_SECONDS)?;
+/// The offset does not apply if the result would be in the future: such a token was not backdated.
+fn with_offset(iat: f64, config: &AuthConfig, now: f64) -> f64 {
     let corrected = iat + config.iat_offset.as_secs_f64();
-    Some(if corrected <= now + CLOCK_SKEW_SECONDS { corrected } else { iat })
+    if corrected <= now + CLOCK_SKEW_SECONDS { corrected } else { iat }
+}
+
+/// When the token was issued, in seconds. `None` without a valid `iat`.
+pub(super) fn issued_at(claims: &Claims, config: &AuthConfig, now: f64) -> Option<f64> {
+    iat(claims, now).ok()?.map(|iat| with_offset(iat, config, now))
 }
 
 /// Checks who has issued the token, and for what.

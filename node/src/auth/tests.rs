@@ -47,6 +47,13 @@ fn refusal_names_the_claim() {
         ("exp", json!("1060")),
         ("exp", json!(1_800_000_000_000_u64)),
         ("nbf", json!("soon")),
+        ("iat", json!("1970-01-01T00:16:00Z")),
+        ("iat", json!("")),
+        ("iat", json!("1e2")),
+        ("iat", json!("9".repeat(400))),
+        ("iat", json!([990])),
+        ("iat", json!(-1)),
+        ("iat", json!(1301)),
         ("aud", json!(7)),
         ("sub", json!("")),
         ("sub", json!(1.5)),
@@ -146,11 +153,28 @@ fn token_needs_one_value_of_each_required_claim() {
 #[test]
 fn no_token_outlives_a_revocation() {
     let issued_ms = |iat: Value| grant(json!({"iat": iat})).unwrap().issued_ms;
-    assert_eq!([json!(999.5), json!(1_000_000), json!(null)].map(issued_ms), [999_500, 0, 0]);
+    assert_eq!([json!(999.5), json!(1300), json!(null)].map(issued_ms), [999_500, 1_300_000, 0]);
     let is_valid = |claims| grant_by(&json!({"max_lifetime": "100s"}), claims).is_ok();
     assert!(
         is_valid(json!({"iat": 960})) && !is_valid(json!({"iat": 958})) && !is_valid(json!({}))
     );
+}
+
+#[test]
+fn iat_may_be_digits_or_milliseconds_but_no_microseconds() {
+    const SECONDS: u64 = 1_800_000_000;
+    let issued_ms = |iat: Value| {
+        let claims = json!({"sub": "ann", "iat": iat, "exp": SECONDS + 60});
+        let config = config(json!({"max_lifetime": "1m"}));
+        Grant::of(claims.as_object().unwrap(), &config, Duration::from_secs(SECONDS))
+            .map(|grant| grant.issued_ms)
+    };
+    for number in [SECONDS, SECONDS * 1000] {
+        assert_eq!(issued_ms(json!(number)), Ok(SECONDS * 1000));
+        assert_eq!(issued_ms(json!(number.to_string())), Ok(SECONDS * 1000));
+    }
+    let refusal = issued_ms(json!(SECONDS * 1_000_000)).unwrap_err();
+    assert!(refusal.to_string().contains("its iat is in the future"), "{refusal}");
 }
 
 #[test]

@@ -75,7 +75,7 @@ fn print_grant(grant: &Grant, missing_claims: &[&str]) -> Result<(), Failure> {
         writeln!(out, "lacks:    a backdated iat; remove auth.iat_offset, or revoke can miss it")?;
     }
     if grant.issued_ms == 0 {
-        writeln!(out, "lacks:    an iat in seconds, so any revocation of its user applies to it")?;
+        writeln!(out, "lacks:    an iat, so any revocation of its user applies to it")?;
     }
     Ok(())
 }
