@@ -121,10 +121,11 @@ pub(crate) enum CloseCause {
 }
 
 impl CloseCause {
-    /// Whether operators must see this close without the debug log: a size limit of theirs has
-    /// caused it, or a panic.
+    /// Whether operators must see this close without the debug log: a size limit has caused it, or a
+    /// panic.
     pub(crate) fn concerns_operator(self) -> bool {
         matches!(self, Self::MessageTooLong | Self::PostTooLong | Self::HandlerPanicked)
+            || matches!(self, Self::Server(ServerCause::TooManyAttachments | ServerCause::TooDeep))
             || self.reason() == CloseReason::SlowConsumer
     }
 
@@ -137,9 +138,12 @@ impl CloseCause {
     /// Whether the cause passes, so that the client must come back. The others are decisions of the
     /// application or the client, or mistakes of the client.
     pub(crate) fn expects_return(self) -> bool {
-        use ServerCause::{ConnClosed, Disconnected, ProtocolError, Unspecified};
+        use ServerCause::{
+            ConnClosed, Disconnected, ProtocolError, TooDeep, TooManyAttachments, Unspecified,
+        };
         match self {
-            Self::Server(ConnClosed | Disconnected | ProtocolError(_)) => false,
+            Self::Server(ConnClosed | Disconnected) => false,
+            Self::Server(ProtocolError(_) | TooManyAttachments | TooDeep) => false,
             Self::Server(Unspecified(reason)) => {
                 matches!(reason, CloseReason::ServerShutdown | CloseReason::SlowConsumer)
             }
@@ -251,6 +255,10 @@ pub(crate) enum ServerCause {
     TokenKeysUnavailable,
     #[error("the client's token is not valid yet")]
     TokenTooEarly,
+    #[error("a packet exceeded the limit of 10 attachments or placeholders (1000 with msgpack)")]
+    TooManyAttachments,
+    #[error("a packet exceeded the limit of 127 levels of nesting")]
+    TooDeep,
     /// The reason depends on the error, which the server logs in a line of its own.
     #[error("the client broke a rule or a limit of Socket.IO")]
     ProtocolError(CloseReason),
@@ -295,6 +303,8 @@ impl ServerCause {
             | Self::WorkerHandover
             | Self::WorkerLost
             | Self::DataUnsaved
+            | Self::TooManyAttachments
+            | Self::TooDeep
             | Self::KeptAdapter => CloseReason::ForcedClose,
             Self::Disconnected
             | Self::SocketRecovered

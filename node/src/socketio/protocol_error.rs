@@ -1,6 +1,6 @@
 //! The protocol errors of clients, and the close reasons that they lead to.
 
-use crate::engineio::CloseReason;
+use crate::engineio::{CloseReason, ServerCause};
 
 /// A violation of the Socket.IO protocol. The server closes the connection, unless the variant
 /// says otherwise.
@@ -79,6 +79,15 @@ impl ProtocolError {
             Self::ConnectTimeout => "connect timeout",
         }
     }
+
+    /// A correct client can exceed a limit of its packets, so these errors have causes that name it.
+    pub(crate) fn close_cause(self) -> ServerCause {
+        match self {
+            Self::TooManyAttachments => ServerCause::TooManyAttachments,
+            Self::PayloadTooDeep => ServerCause::TooDeep,
+            error => ServerCause::ProtocolError(error.into()),
+        }
+    }
 }
 
 impl From<ProtocolError> for CloseReason {
@@ -106,5 +115,27 @@ impl From<ProtocolError> for CloseReason {
             | ProtocolError::TooManyEarlyEvents
             | ProtocolError::ConnectTimeout => Self::ForcedServerClose,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engineio::CloseCause;
+    use crate::socketio::MAX_DEPTH;
+    use crate::socketio::packet::DEFAULT_MAX_ATTACHMENTS;
+
+    #[test]
+    fn cause_of_a_limit_names_it_and_ends_the_connection_like_an_invalid_packet() {
+        for (error, limit) in [
+            (ProtocolError::TooManyAttachments, format!(" {DEFAULT_MAX_ATTACHMENTS} attachments")),
+            (ProtocolError::PayloadTooDeep, format!(" {MAX_DEPTH} levels")),
+        ] {
+            let cause = CloseCause::from(error.close_cause());
+            assert!(cause.to_string().contains(&limit), "{cause}");
+            assert!(cause.concerns_operator() && !cause.expects_return(), "{cause}");
+            assert_eq!(cause.reason(), error.into());
+        }
+        assert!(!CloseCause::from(ProtocolError::InvalidPayload.close_cause()).concerns_operator());
     }
 }

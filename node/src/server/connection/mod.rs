@@ -52,9 +52,7 @@ use super::namespace::namespace_table::NamespaceGuard;
 use super::objects::server_object::Io;
 use super::objects::socket_object::{SharedConnection, Socket};
 use crate::adapter::{Activity, Adapter, Ending, Outbox, Phase};
-use crate::engineio::{
-    CloseReason, DISCONNECTS_TARGET, Message, ServerCause, TransportKind, query_parameter,
-};
+use crate::engineio::{CloseReason, DISCONNECTS_TARGET, Message, TransportKind, query_parameter};
 use crate::limits::RateUsage;
 use crate::socketio::{InNamespace, NamespaceMap, Output};
 use crate::state::{SessionId, SocketId};
@@ -217,11 +215,10 @@ impl ConnectionSockets {
                     metrics::protocol_error(error.as_str());
                     let sid = &self.shared.handshake.sid;
                     debug!(target: DISCONNECTS_TARGET, %sid, %error, "client broke the protocol");
-                    let reason = CloseReason::from(error);
-                    if reason == CloseReason::ForcedClose {
+                    if CloseReason::from(error) == CloseReason::ForcedClose {
                         self.report_error(&EventError::new(error.to_string()));
                     }
-                    self.outbox.close_because(ServerCause::ProtocolError(reason));
+                    self.outbox.close_because(error.close_cause());
                 }
             }
         }

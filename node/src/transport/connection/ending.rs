@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::{Instant, timeout_at};
-use tracing::{Level, debug, event};
+use tracing::{Level, debug, enabled, event};
 
 use super::connection_registry::RegistryGuard;
 use super::end_rules::{ConnectionStage, EndMode, closing};
@@ -50,6 +50,45 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection can have thousands of sockets. The line names this many.
 const MAX_SOCKETS: usize = 8;
 
+/// The log line `connection closed`, which `docs/troubleshooting.md#why-was-a-client-disconnected`
+/// explains.
+struct CloseLine {
+    is_info: bool,
+    sid: String,
+    cause: CloseCause,
+    sockets: String,
+    address: Option<String>,
+    transport: &'static str,
+    age: Option<Duration>,
+}
+
+impl CloseLine {
+    fn write(&self) {
+        // The level of an event must be a constant.
+        macro_rules! log_at {
+            ($level:expr) => {
+                event!(
+                    target: DISCONNECTS_TARGET,
+                    $level,
+                    sid = %self.sid,
+                    reason = %self.cause.reason(),
+                    cause = %self.cause,
+                    sockets = %self.sockets,
+                    address = self.address.as_ref().map(display),
+                    transport = %self.transport,
+                    age = self.age.map(debug),
+                    "connection closed"
+                )
+            };
+        }
+        if self.is_info {
+            log_at!(Level::INFO);
+        } else {
+            log_at!(Level::DEBUG);
+        }
+    }
+}
+
 impl ConnectionTask {
     /// Stops the input, and makes the task end the connection. Only the first cause counts.
     pub(super) fn end_because(&mut self, cause: impl Into<CloseCause>) {
@@ -72,12 +111,16 @@ impl ConnectionTask {
             Box::pin(self.await_admission(cause)).await;
         }
         let reason = cause.reason();
-        if cause.concerns_operator() {
-            // The log may show the sid at level `info`, so requests must not be able to use it any
-            // more. These causes abort the connection, which therefore needs no further poll.
+        let mut line = self.close_line(cause);
+        // The log may show the sid at level `info`, so requests must not be able to use it any
+        // more. An aborted connection needs no further poll. Otherwise, the line waits for the end.
+        let last_line = line.take_if(|_| cause.concerns_operator() && mode != EndMode::Abort);
+        if cause.concerns_operator() && mode == EndMode::Abort {
             self.registration.unregister();
         }
-        self.log_close(cause);
+        if let Some(line) = line {
+            line.write();
+        }
         metrics::connection_closed(reason.as_str());
         if cause == ServerCause::Rebalanced.into() {
             metrics::REBALANCED_CONNECTIONS.add(1);
@@ -129,6 +172,9 @@ impl ConnectionTask {
                 phases.until_cut_off(ended).await;
             }
         }
+        if let Some(line) = last_line {
+            line.write();
+        }
     }
 
     fn awaits_admission(&mut self) -> bool {
@@ -161,30 +207,22 @@ impl ConnectionTask {
         }
     }
 
-    /// Writes the log line `connection closed`, which `docs/troubleshooting.md#why-was-a-client-disconnected` explains.
-    fn log_close(&self, cause: CloseCause) {
-        // The level of an event must be a constant.
-        macro_rules! log_at {
-            ($level:expr) => {
-                event!(
-                    target: DISCONNECTS_TARGET,
-                    $level,
-                    sid = %self.registration.sid(),
-                    reason = %cause.reason(),
-                    %cause,
-                    sockets = %self.logged_sockets(),
-                    address = self.handler.handshake().map(|handshake| display(handshake.address)),
-                    transport = %self.transport.kind().as_str(),
-                    age = self.handler.handshake().map(|handshake| debug(age(handshake))),
-                    "connection closed"
-                )
-            };
+    /// `None` if the log would not show the line. The box keeps the future of `end` small.
+    fn close_line(&self, cause: CloseCause) -> Option<Box<CloseLine>> {
+        let is_info =
+            cause.concerns_operator() && self.registration.may_report_close(Instant::now());
+        if !is_info && !enabled!(target: DISCONNECTS_TARGET, Level::DEBUG) {
+            return None;
         }
-        if cause.concerns_operator() && self.registration.may_report_close(Instant::now()) {
-            log_at!(Level::INFO);
-        } else {
-            log_at!(Level::DEBUG);
-        }
+        Some(Box::new(CloseLine {
+            is_info,
+            sid: self.registration.sid().to_string(),
+            cause,
+            sockets: self.logged_sockets(),
+            address: self.handler.handshake().map(|handshake| handshake.address.to_string()),
+            transport: self.transport.kind().as_str(),
+            age: self.handler.handshake().map(age),
+        }))
     }
 
     fn logged_sockets(&self) -> String {
