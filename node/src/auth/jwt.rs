@@ -22,6 +22,23 @@ pub(super) fn algorithm_named(name: &str) -> Option<Algorithm> {
     if name == "Ed25519" { Some(Algorithm::EdDSA) } else { name.parse().ok() }
 }
 
+/// Names the fix for the URIs of RFC 6931, which .NET writes for `HmacSha256Signature` and the like.
+fn unknown_algorithm(name: Option<&str>) -> String {
+    let uri = name.and_then(|it| it.strip_prefix("http://www.w3.org/2001/04/xmldsig-more#"));
+    let (algorithm, constant) = match uri {
+        Some("hmac-sha256") => ("HS256", "HmacSha256"),
+        Some("hmac-sha384") => ("HS384", "HmacSha384"),
+        Some("hmac-sha512") => ("HS512", "HmacSha512"),
+        Some("rsa-sha256") => ("RS256", "RsaSha256"),
+        Some("rsa-sha384") => ("RS384", "RsaSha384"),
+        Some("rsa-sha512") => ("RS512", "RsaSha512"),
+        Some("ecdsa-sha256") => ("ES256", "EcdsaSha256"),
+        Some("ecdsa-sha384") => ("ES384", "EcdsaSha384"),
+        _ => return "its alg is none or unknown".to_owned(),
+    };
+    format!("its alg is a URI; write {algorithm}, which in .NET is SecurityAlgorithms.{constant}")
+}
+
 /// Removes what people copy together with a token.
 pub(super) fn bare(token: &str) -> &str {
     let token = token.trim_start_matches('\u{feff}').trim();
@@ -53,9 +70,7 @@ impl<'a> Jwt<'a> {
             Some(name @ ("ES512" | "ES256K" | "Ed448")) => Err(format!(
                 "its alg {name} is not supported; let the provider sign with ES256, ES384 or RS256"
             )),
-            name => {
-                name.and_then(algorithm_named).ok_or_else(|| "its alg is none or unknown".into())
-            }
+            name => name.and_then(algorithm_named).ok_or_else(|| unknown_algorithm(name)),
         };
         if present(&header, "crit").is_some() {
             return Err(TokenRefusal::bad("its header has crit, and no extension is supported"));

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD, URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use serde_json::Value;
 
@@ -18,6 +18,13 @@ const MAX_TRIED_KEYS: usize = 8;
 
 /// A JWKS can have thousands of keys. Messages name only this many that were skipped.
 const MAX_SKIPPED_KEYS: usize = 16;
+
+/// Backends decode a secret whose last digit has bits to spare.
+const SECRET_BASE64: GeneralPurpose =
+    GeneralPurpose::new(&base64::alphabet::URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
+
+const FIREBASE_JWKS: &str =
+    "https://www.googleapis.com/service_accounts/v1/jwk/securetoken@system.gserviceaccount.com";
 
 const NOT_FOR_SIGNATURES: &str = "its use, key_ops or alg is not for signatures";
 
@@ -38,6 +45,8 @@ pub(super) struct SkippedKey {
 #[derive(Default)]
 pub(super) struct KeySet {
     keys: Vec<Key>,
+    /// The secrets, decoded from base64. They only explain a refusal, and admit no token.
+    decoded_secrets: Vec<DecodingKey>,
     pub(super) skipped: Vec<SkippedKey>,
 }
 
@@ -46,6 +55,20 @@ fn number(jwk: &Value, name: &str) -> Result<Vec<u8>, &'static str> {
     let text = jwk[name].as_str().ok_or("it lacks n and e, or x and y; x5c alone is not read")?;
     let text = text.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
     URL_SAFE_NO_PAD.decode(text).map_err(|_| "one of its numbers is not base64url")
+}
+
+/// Decodes both alphabets of base64. It skips no other character, because the rest of a secret
+/// could be short enough to guess.
+fn decoded_secret(secret: &[u8]) -> Option<Vec<u8>> {
+    let text = str::from_utf8(secret).ok()?.trim_end_matches('=');
+    SECRET_BASE64.decode(text.replace('+', "-").replace('/', "_")).ok()
+}
+
+/// Whether this is an object with a certificate in PEM for each `kid`, as Google publishes it.
+fn is_map_of_certificates(document: &Value) -> bool {
+    let is_certificate =
+        |value: &Value| value.as_str().is_some_and(|it| it.starts_with("-----BEGIN CERTIFICATE"));
+    document.as_object().is_some_and(|map| !map.is_empty() && map.values().all(is_certificate))
 }
 
 /// Providers add sign bytes, and leave out leading zeros.
@@ -137,7 +160,12 @@ impl KeySet {
         let secrets = config.secrets.iter();
         let keys = secrets.filter_map(|secret| DecodingKey::from_secret(secret.as_bytes()).ok());
         let keys = keys.map(|key| Key { id: None, key, algorithm: None }).collect();
-        Self { keys, skipped: Vec::new() }
+        // A secret that is not base64 is tried twice, so that a refusal's duration tells nothing.
+        let decoded_secrets = config.secrets.iter().filter_map(|secret| {
+            let decoded = decoded_secret(secret.as_bytes());
+            DecodingKey::from_secret(decoded.as_deref().unwrap_or(secret.as_bytes())).ok()
+        });
+        Self { keys, decoded_secrets: decoded_secrets.collect(), skipped: Vec::new() }
     }
 
     /// Reads a JWKS (RFC 7517, section 5), or keys in PEM. Fails if no key can verify tokens.
@@ -148,6 +176,12 @@ impl KeySet {
         }
         let json = json.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(json);
         let document: Value = serde_json::from_slice(json).unwrap_or_default();
+        if is_map_of_certificates(&document) {
+            return Err(format!(
+                "this is a map of certificates; set the provider's jwks_uri, which for Firebase is \
+                 {FIREBASE_JWKS}"
+            ));
+        }
         let Some(listed) = document["keys"].as_array() else {
             let url = document["jwks_uri"].as_str().map(|url| format!(", {url:?}"));
             return Err(format!(
@@ -215,6 +249,13 @@ impl KeySet {
             return Ok(());
         }
         let is_secret = jwt.algorithm.family() == AlgorithmFamily::Hmac;
+        // Only a signer that has the whole secret gets this message.
+        if is_secret && self.decoded_secrets.iter().any(|key| jwt.is_signed_by(key)) {
+            return Err(TokenRefusal::bad(
+                "its signer has decoded the secret from base64; sign with the secret as it is \
+                 written, in UTF-8",
+            ));
+        }
         let (setting, algorithm) =
             (if is_secret { "auth.secrets" } else { "auth.jwks" }, jwt.algorithm);
         let skipped = self.skipped.iter().find(|key| key.id.is_some() && key.id == jwt.kid);

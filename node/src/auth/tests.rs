@@ -3,6 +3,8 @@
 
 use std::time::UNIX_EPOCH;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use futures_util::FutureExt as _;
 use proptest::prelude::*;
 use serde_json::json;
@@ -212,6 +214,48 @@ fn mistake_in_copying_a_token_is_named() {
     ] {
         assert!(verify(text).unwrap_err().to_string().contains(cause), "{cause}");
     }
+}
+
+#[test]
+fn refusal_names_base64_only_to_a_signer_that_has_decoded_the_secret() {
+    let refusal = |secret: &str, key: &[u8]| {
+        let secrets = vec!["s".repeat(32).into(), secret.into()];
+        let tokens = Tokens::new(AuthConfig { secrets, ..config(json!({})) }, false);
+        let key = EncodingKey::from_secret(key).unwrap();
+        let token = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &json!({}), &key).unwrap();
+        tokens.verify(&token).now_or_never().unwrap().unwrap_err().to_string()
+    };
+    let key = [0xfb; 32];
+    let padded = STANDARD.encode(key);
+    for secret in [&padded, &URL_SAFE_NO_PAD.encode(key), &padded.replace("s=", "t")] {
+        assert!(refusal(secret, &key).contains("decoded the secret from base64"), "{secret}");
+    }
+    let usual = "the token is not valid: its signature fits no key of auth.secrets";
+    assert_eq!(refusal(&padded, &[0xfa; 32]), usual);
+    assert_eq!(refusal(&padded, &key[..31]), usual);
+    assert_eq!(refusal(&format!("{padded}!"), &key), usual);
+}
+
+#[test]
+fn uri_as_alg_is_refused_with_the_name_to_write() {
+    let refusal = |name: &str| {
+        let alg = format!("http://www.w3.org/2001/04/xmldsig-more#{name}");
+        let token = format!("{}.e30.", URL_SAFE_NO_PAD.encode(json!({"alg": alg}).to_string()));
+        Jwt::parse(&token).err().unwrap().to_string()
+    };
+    assert!(refusal("hmac-sha256").contains("write HS256"));
+    assert!(refusal("rsa-sha512").contains("write RS512"));
+    assert!(refusal("hmac-md5").ends_with("its alg is none or unknown"));
+}
+
+#[test]
+fn map_of_certificates_is_refused_with_the_url_of_the_manual() {
+    let map = json!({"k1": "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"});
+    let error = KeySet::of_jwks(map.to_string().as_bytes()).err().unwrap();
+    let (_, url) = error.split_once("for Firebase is ").unwrap();
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/providers.md");
+    assert!(std::fs::read_to_string(manual).unwrap().contains(&format!("jwks = \"{url}\"")));
+    assert!(!KeySet::of_jwks(b"{}").err().unwrap().contains("Firebase"));
 }
 
 #[test]
