@@ -54,6 +54,19 @@ test("the answer is the ack, its calls come first, and it decides who enters a r
   await until("both warnings", () => /WARN.*unnamed[^]*WARN.*403.*CSRF/.test(site.nodes[0].output), () => site.nodes[0].output);
 });
 
+test("the log names the call of a response whose join has failed", async (t) => {
+  const site = await startSite(t, 1, EVENTS);
+  const [node] = site.nodes;
+  site.backend.onEvent = ({ socket }, response) => {
+    const to = { rooms: [socket] };
+    const calls = [{ emit: { ...note(to, "first"), volatile: true } }, { emit: note(to, "second") }];
+    answer(response, { calls: [...calls, { join: { to, rooms: range(4096).map(String) } }], ack: ["done"] });
+  };
+  const client = await site.connect(node, "7");
+  assert.equal(await client.emitWithAck("say"), "done");
+  await node.until("the warning", () => /WARN.*too many rooms.*calls=\[2\] sockets=1 max_rooms=4096/.test(node.output));
+});
+
 test("a socket has one request at a time, in order, and a hanging one holds up no other socket", async (t) => {
   const site = await startSite(t, 1, { ...EVENTS, "webhook.timeout": "2m" });
   const [slow, other] = await Promise.all(["slow", "other"].map((user) => site.connect(site.nodes[0], user)));

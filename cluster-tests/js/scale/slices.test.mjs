@@ -120,6 +120,18 @@ test("beside a Node.js worker", async (t) => {
     assert.equal(await sizeOf(nodes[2], "stage"), 0);
   });
 
+  await t.test("the response has the failed joins of all slices", async () => {
+    const to = { rooms: clients.slice(0, 3).map(({ id }) => id) };
+    // These sockets are in the room of their user and in `fullRoom`, and perhaps in those of earlier attempts.
+    const [{ rooms: present }] = (await ok(nodes[0], "sockets", { to })).sockets;
+    const rooms = range(4096 - present.filter((room) => !to.rooms.includes(room)).length).map(String);
+    assert.deepEqual(await ok(nodes[0], "join", { to, rooms }), {});
+    const response = await ok(nodes[1], "join", { to: EVERYONE, rooms: ["last"] });
+    assert.deepEqual(response.failed_joins, [{ call: 0, sockets: 3 }]);
+    assert.equal(await sizeOf(nodes[1], "last"), PREPARED + CLIENTS - 3);
+    await ok(nodes[0], "leave", { to, rooms });
+  });
+
   await t.test("a batch stays whole", async () => {
     const batch = site.push("batch", { calls: [{ join: { to: EVERYONE, rooms: ["whole"] } }] });
     assert.deepEqual(await partialEmitsDuring(batch, "whole", clients), []);

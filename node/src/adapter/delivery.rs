@@ -396,6 +396,7 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
         | Effect::Packets(..)
         | Effect::Ticket(..)
         | Effect::CallRuns { .. }
+        | Effect::CallJoinsFailed { .. }
         | Effect::CallAdvanced
         | Effect::Reconnect(_) => {}
     }

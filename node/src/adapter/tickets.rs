@@ -87,6 +87,7 @@ impl<'a> LookAhead<'a> {
             | Effect::NodeUp { .. }
             | Effect::DisconnectMissed { .. }
             | Effect::CallRuns { .. }
+            | Effect::CallJoinsFailed { .. }
             | Effect::CallAdvanced
             | Effect::CallEnded { .. }
             | Effect::NodeDown { .. } => {}

@@ -22,7 +22,8 @@ pub(crate) struct CallWaiters {
 struct CallWaiter {
     began: LogPosition,
     waiter: Waiter,
-    /// The outcome of the waiter's own change. That of a retry is `KnownKey`.
+    /// The outcome of the waiter's own change, or its failed joins so far. That of a retry is
+    /// `KnownKey`.
     outcome: Outcome,
     last_progress: Instant,
 }
@@ -35,6 +36,17 @@ impl CallWaiters {
     /// A slice is progress for all calls, because they run one after the other.
     pub(super) fn note_progress(&self, now: Instant) {
         self.lock().iter_mut().for_each(|it| it.last_progress = now);
+    }
+
+    /// Adds the failed joins of one slice to the outcome of its call.
+    pub(super) fn add_failed_joins(&self, began: LogPosition, failed: usize) {
+        for it in self.lock().iter_mut().filter(|it| it.began == began) {
+            match &mut it.outcome {
+                Outcome::Applied => it.outcome = Outcome::JoinsFailed { sockets: failed },
+                Outcome::JoinsFailed { sockets } => *sockets += failed,
+                _ => {}
+            }
+        }
     }
 
     /// Takes the waiters of a call that has ended with `result`, each with its answer.
@@ -92,6 +104,25 @@ mod tests {
         }
         let answers = waiters.take(FIRST, &Outcome::SessionsFull).into_iter().map(|it| it.1);
         assert_eq!(answers.collect::<Vec<_>>(), [Outcome::SessionsFull, retry]);
+    }
+
+    #[test]
+    fn caller_gets_the_failed_joins_of_all_slices_of_its_call() {
+        let waiters = CallWaiters::default();
+        let retry = Outcome::KnownKey { digest: 7 };
+        let second = LogPosition { index: 2, position: 0 };
+        for (began, outcome) in
+            [(FIRST, Outcome::Applied), (second, Outcome::Applied), (FIRST, retry.clone())]
+        {
+            waiters.add(began, Receipt::pending().0, outcome, Instant::now());
+        }
+        waiters.add_failed_joins(FIRST, 2);
+        waiters.add_failed_joins(FIRST, 3);
+        let answers = |began| {
+            waiters.take(began, &Outcome::Applied).into_iter().map(|it| it.1).collect::<Vec<_>>()
+        };
+        assert_eq!(answers(FIRST), [Outcome::JoinsFailed { sockets: 5 }, retry]);
+        assert_eq!(answers(second), [Outcome::Applied]);
     }
 
     #[test]

@@ -86,6 +86,9 @@ impl EffectBatch {
                         outputs.call_waiters.add(*began, waiter, outcome, Instant::now());
                     }
                 }
+                Effect::CallJoinsFailed { began, sockets } => {
+                    outputs.call_waiters.add_failed_joins(*began, *sockets);
+                }
                 Effect::CallAdvanced => outputs.call_waiters.note_progress(Instant::now()),
                 Effect::CallEnded { began, namespace, outcome } => {
                     outputs.call_waiters.note_progress(Instant::now());
@@ -146,7 +149,10 @@ impl EffectBatch {
             Effect::Packets(run, _) => return if_live(&run.namespace),
             Effect::Ticket(ticket, _) => return if_live(&ticket.namespace),
             Effect::Notice { namespace, .. } => return if_live(namespace),
-            Effect::CallRuns { .. } | Effect::CallAdvanced | Effect::CallEnded { .. } => {
+            Effect::CallRuns { .. }
+            | Effect::CallJoinsFailed { .. }
+            | Effect::CallAdvanced
+            | Effect::CallEnded { .. } => {
                 return None;
             }
             // This node may not have the namespace yet.

@@ -205,6 +205,8 @@ fn result(answer: ChangeResult) -> Result<(), Error> {
         Outcome::SessionTooLarge => ErrorKind::SessionTooLarge,
         Outcome::SessionsFull => ErrorKind::SessionsFull,
         Outcome::Applied | Outcome::Skipped => return Ok(()),
+        // An error would say that nothing has happened, but the other sockets have joined.
+        Outcome::JoinsFailed { .. } => return Ok(()),
         // The changes with these outcomes have callers of their own.
         Outcome::Registered { .. }
         | Outcome::Written { .. }

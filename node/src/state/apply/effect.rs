@@ -109,6 +109,12 @@ pub(crate) enum Effect {
     CallRuns {
         began: LogPosition,
     },
+    /// A slice has left out this many sockets, which would be in too many rooms. The proposer adds
+    /// these numbers up, because a snapshot has no field for their sum.
+    CallJoinsFailed {
+        began: LogPosition,
+        sockets: usize,
+    },
     /// A slice was applied, and was not the last of its call.
     CallAdvanced,
     CallEnded {

@@ -73,8 +73,12 @@ impl State {
                 self.merge_into(context, sessions, merge, effects)
             }
         };
-        if outcome != Outcome::Applied {
-            running.outcome = outcome;
+        match outcome {
+            Outcome::Applied => {}
+            Outcome::JoinsFailed { sockets } => {
+                effects.push(Effect::CallJoinsFailed { began: running.began, sockets });
+            }
+            outcome => running.outcome = outcome,
         }
         if is_last {
             let RunningCall { began, outcome, .. } = running;

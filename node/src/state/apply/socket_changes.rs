@@ -125,6 +125,7 @@ impl State {
     ) -> Outcome {
         let is_given_by_call = action == RoomAction::Join && !target.is_by_id();
         let mut hashes = None::<Vec<_>>;
+        let mut failed = 0;
         for id in ids {
             let socket = SocketId::from_bits(id);
             let outcome = self.apply_room_action(
@@ -135,13 +136,14 @@ impl State {
                 action,
                 effects,
             );
+            failed += usize::from(outcome == Outcome::TooManyRooms);
             if is_given_by_call && outcome == Outcome::Applied && self.records_calls_for(&id) {
                 let given = hashes
                     .get_or_insert_with(|| rooms.iter().map(|it| right_to_room(it)).collect());
                 self.note_rights(&id, RightsEvent::Call(given));
             }
         }
-        Outcome::Applied
+        if failed == 0 { Outcome::Applied } else { Outcome::JoinsFailed { sockets: failed } }
     }
 
     /// Lets one socket join or leave rooms. If `owner` is given, the socket must belong to it. All

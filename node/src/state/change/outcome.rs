@@ -47,6 +47,11 @@ pub enum Outcome {
     /// [`Change::Join`](super::Change::Join): the socket would be in more than
     /// [`MAX_ROOMS`](crate::state::MAX_ROOMS) rooms. It has joined none of them.
     TooManyRooms,
+    /// `JoinMatching`: this many sockets would be in too many rooms, and have joined none. The
+    /// other sockets have joined.
+    JoinsFailed {
+        sockets: usize,
+    },
     /// The adapter has not proposed a join, because the name of a room is too long.
     RoomNameTooLong,
     /// [`Change::SessionTouch`](super::Change::SessionTouch) or

@@ -716,7 +716,7 @@ fn socket_cannot_exceed_the_room_limit() {
         target: to(&[]).into(),
         rooms: rooms(&["more"]),
     };
-    log.propose(1, everyone);
+    assert_eq!(log.propose(1, everyone).outcome, Outcome::JoinsFailed { sockets: 1 });
     assert_eq!(log.rooms_of_socket(1).len(), MAX_ROOMS);
     assert_eq!(log.rooms_of_socket(2), ["more"]);
     log.propose(1, leave(1, &["r7"]));

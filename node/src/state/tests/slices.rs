@@ -86,6 +86,27 @@ fn snapshot_keeps_each_kind_of_call_and_another_node_finishes_it() {
 }
 
 #[test]
+fn each_slice_reports_its_failed_joins_and_the_state_keeps_none_of_them() {
+    let mut log = Log::with_sockets(3);
+    let names: Vec<String> = (1..MAX_ROOMS).map(|number| number.to_string()).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    for n in [1, 3] {
+        log.propose(1, join(n, &names));
+    }
+    let [join_all, ..] = changes(&to(&[]));
+    let effects = log.propose(2, join_all.in_slices(None)).effects;
+    let [Effect::CallRuns { began }] = effects[..] else { panic!("{effects:?}") };
+    let failures = [(); 3].map(|()| {
+        let effects = log.slice();
+        let restored = State::decode(log.state.encode()).unwrap();
+        assert_eq!(restored.sliced_calls, log.state.sliced_calls);
+        effects.contains(&Effect::CallJoinsFailed { began, sockets: 1 })
+    });
+    assert_eq!(failures, [true, false, true]);
+    assert_eq!(log.rooms_of_socket(2), ["half0", "ten4"]);
+}
+
+#[test]
 fn later_call_wins_for_every_socket() {
     let mut log = Log::with_sockets(3);
     let [join, ..] = changes(&to(&[]));

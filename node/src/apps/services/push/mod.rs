@@ -32,6 +32,7 @@ mod writes;
 
 use std::sync::Arc;
 
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 use tracing::warn;
 
@@ -42,7 +43,7 @@ use crate::limits::WarningLimit;
 use crate::metrics::push_metrics::{CallName, ErrorCode, FILTER_HINTS};
 use crate::raft::Status;
 use crate::server::{Io, room_names};
-use crate::state::{Namespace, Target};
+use crate::state::{MAX_ROOMS, Namespace, Target};
 use call_error::CallError;
 use calls::{Call, Recipients};
 use permissions::{Permissions, Served};
@@ -73,6 +74,16 @@ struct Answer {
     /// Members of the JSON object that are encoded already, each with a comma behind it.
     encoded: String,
     fields: Map<String, Value>,
+    failed_joins: Vec<FailedJoin>,
+}
+
+/// A `join` that has left out sockets, because they would be in too many rooms.
+#[derive(Serialize)]
+struct FailedJoin {
+    /// The index in the batch, or 0 for a single call.
+    call: usize,
+    /// Only their number, because a key that may join may not be allowed to list sockets.
+    sockets: usize,
 }
 
 impl Answer {
@@ -81,7 +92,22 @@ impl Answer {
         self
     }
 
-    fn into_json(self) -> String {
+    /// Adds a sentence to the field `hint`.
+    fn with_hint(self, hint: &str) -> Self {
+        let hints = match self.fields.get("hint").and_then(Value::as_str) {
+            Some(earlier) => format!("{earlier}; {hint}"),
+            None => hint.to_owned(),
+        };
+        self.with("hint", hints)
+    }
+
+    fn into_json(mut self) -> String {
+        if !self.failed_joins.is_empty() {
+            self.fields.insert("failed_joins".to_owned(), json!(self.failed_joins));
+            self = self.with_hint(&format!(
+                "a join has left out sockets that would be in more than {MAX_ROOMS} rooms"
+            ));
+        }
         let fields = Value::Object(self.fields).to_string();
         if self.encoded.is_empty() { fields } else { ["{", &self.encoded, &fields[1..]].concat() }
     }
@@ -182,7 +208,7 @@ impl Push {
             Call::ResetPresence => self.reset_presence().await,
             Call::Token { claims, lifetime } => self.token(caller, claims, lifetime),
         }?;
-        Ok(hint.into_iter().fold(answer, |answer, hint| answer.with("hint", hint)))
+        Ok(hint.into_iter().fold(answer, |answer, hint| answer.with_hint(&hint)))
     }
 
     /// Checks a target against this node's namespaces and indexes, and translates its rooms.

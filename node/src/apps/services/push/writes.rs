@@ -5,7 +5,7 @@
 
 use super::call_error::CallError;
 use super::calls::{Recipients, Write};
-use super::{Answer, Push};
+use super::{Answer, FailedJoin, Push};
 use crate::adapter::{EmitFlags, EmitOutcome, FinishEmit};
 use crate::apps::services::presence;
 use crate::errors::ErrorKind;
@@ -62,11 +62,14 @@ impl Push {
         }
         let revoked_before_ms = self.revocation_time(&writes).await;
         let mut changes = Vec::with_capacity(writes.len() + 1);
+        // The call of each change. A call for nobody has no change.
+        let mut calls = Vec::with_capacity(writes.len());
         for (number, (to, write)) in writes.into_iter().enumerate() {
             let change = self.change(to, write, revoked_before_ms);
             changes.extend(change.map_err(|error| {
                 if is_batch { error.within(format_args!("calls[{number}]")) } else { error }
             })?);
+            calls.resize(changes.len(), number);
         }
         if !is_batch && let Some(change) = changes.pop() {
             changes.push(self.in_slices_if_large(change, once.map(|(key, _)| key))?);
@@ -112,13 +115,19 @@ impl Push {
             }
         }
         let mut answer = Answer::default();
-        for receipt in receipts {
-            if let Outcome::SessionTooLarge | Outcome::SessionsFull = receipt.await? {
-                CLIENT_LIMITS.large_sessions.add(1);
-                answer = answer.with(
-                    "hint",
-                    "a session was not set, because it would exceed session.max_bytes or max_total_bytes",
-                );
+        for (call, receipt) in calls.into_iter().zip(receipts) {
+            match receipt.await? {
+                Outcome::SessionTooLarge | Outcome::SessionsFull => {
+                    CLIENT_LIMITS.large_sessions.add(1);
+                    answer = answer.with(
+                        "hint",
+                        "a session was not set, because it would exceed session.max_bytes or max_total_bytes",
+                    );
+                }
+                Outcome::JoinsFailed { sockets } => {
+                    answer.failed_joins.push(FailedJoin { call, sockets });
+                }
+                _ => {}
             }
         }
         observed.into_iter().for_each(|finish| finish(EmitOutcome::Committed));

@@ -38,7 +38,7 @@ use crate::metrics::push_metrics::ErrorCode;
 use crate::random;
 use crate::server::{Ack, Args, EventFailure, EventName, Io, Socket};
 use crate::socketio::{Payload, to_well_formed};
-use crate::state::SocketId;
+use crate::state::{MAX_ROOMS, SocketId};
 use answer::BackendAnswer;
 use closing_acks::{ClosingAck, ClosingAcks};
 use queues::{Queues, Turn, WaitingEvent};
@@ -260,19 +260,22 @@ impl ClientEvents {
         let steps = self.steps(calls, socket.namespace_name());
         let last_batch = steps.iter().rposition(|step| matches!(step, Call::Batch(_)));
         let run = async {
+            let mut first_call = 0;
             for (number, step) in steps.into_iter().enumerate() {
+                let calls = if let Call::Batch(batch) = &step { batch.len() } else { 1 };
                 let copy = match &step {
                     Call::Batch(batch) if has_own_key => Some(batch.clone()),
                     _ => None,
                 };
                 let key = key_of(number).filter(|_| !has_own_key || copy.is_some());
-                match (self.run(step, key).await, copy) {
+                match (self.run(step, first_call, key).await, copy) {
                     // This key only puts the ack before the close. The calls matter more.
                     (Err(error), Some(batch)) if error.code == ErrorCode::TooManyKeys => {
-                        self.run(Call::Batch(batch), None).await?;
+                        self.run(Call::Batch(batch), first_call, None).await?;
                     }
                     (result, _) => result?,
                 }
+                first_call += calls;
             }
             Ok(())
         };
@@ -306,7 +309,13 @@ impl ClientEvents {
         steps
     }
 
-    async fn run(&self, step: Call, key: Option<[u8; 16]>) -> Result<(), CallError> {
+    /// `first_call` is the index of the step's first call in the backend's response.
+    async fn run(
+        &self,
+        step: Call,
+        first_call: usize,
+        key: Option<[u8; 16]>,
+    ) -> Result<(), CallError> {
         // The response to a retry may differ, as in a time or a socket id. So it has no digest.
         let mut once = key.map(|key| (key, 0));
         // Of a direct emit, only the key goes through the log.
@@ -321,6 +330,16 @@ impl ClientEvents {
             && WARNINGS.admit("hint")
         {
             warn!(backend = self.webhook.host(), hint, "a call of the backend has a problem");
+        }
+        if !answer.failed_joins.is_empty() && WARNINGS.admit("join") {
+            let failed = answer.failed_joins.iter();
+            warn!(
+                backend = self.webhook.host(),
+                calls = ?failed.clone().map(|it| first_call + it.call).collect::<Vec<_>>(),
+                sockets = failed.map(|it| it.sockets).sum::<usize>(),
+                max_rooms = MAX_ROOMS,
+                "a join of the backend has left out sockets that would be in too many rooms"
+            );
         }
         Ok(())
     }
