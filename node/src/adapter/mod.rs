@@ -3,7 +3,7 @@
 //!
 //! A packet travels in one of two ways. A *replicated* packet goes through the raft log, and every
 //! node delivers it at its position in the log. A *direct* packet goes to this node's sockets at
-//! once, and to the other nodes through [`peers`](crate::peers).
+//! once, and to the other nodes through `peers`.
 //!
 //! - `packets`: encodes packets for clients, and queues them for each connection.
 //! - `local`: the sockets and rooms of one namespace on this node.

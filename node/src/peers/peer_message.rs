@@ -23,6 +23,7 @@ pub(crate) enum Message {
 
 /// A question from one node to another.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub enum Question {
     /// An event that the sender's application emits to the receiver's application.
     ServerEvent(Payload),

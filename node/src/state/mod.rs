@@ -114,7 +114,7 @@ use workers::WorkerTable;
 /// clone. The writer pays for it: a row that changes while a clone exists is copied first, with
 /// the tree nodes above it. `Raft::view` also takes a lock, and waits while an entry is applied.
 ///
-/// Only `apply` and [`advance_to`](Self::advance_to) change the state. The result
+/// Only `apply` and `advance_to` change the state. The result
 /// must be the same on every node, so the code iterates in the order of keys, never in the order
 /// of hashes.
 #[derive(Clone, Debug, Default, PartialEq)]

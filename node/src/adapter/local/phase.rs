@@ -26,7 +26,7 @@ pub enum Phase {
     Provisional = 1,
     /// The CONNECT has been queued, and handlers may run. This does not prove that the `SocketUp`
     /// is committed: see
-    /// [`accept_without_commit`](crate::adapter::Adapter::accept_without_commit).
+    /// `accept_without_commit`.
     Connected = 2,
     /// The application has disconnected the socket. The DISCONNECT has been queued, and the
     /// connection cleans up.

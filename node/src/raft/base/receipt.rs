@@ -28,7 +28,7 @@ pub enum ProposeError {
     ///
     /// - No leader accepted it within `raft.propose_timeout`.
     /// - This node has no lease: it is starting, is fenced, or was declared dead.
-    /// - The caller [withdrew](crate::raft::ProposalQueue::withdraw) it.
+    /// - The caller withdrew it.
     /// - It needs a higher feature level than the cluster has. The node logs this as an error.
     #[error("no quorum")]
     NoQuorum,

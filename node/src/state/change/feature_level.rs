@@ -6,7 +6,7 @@ use std::fmt;
 ///
 /// The cluster has one common level
 /// ([`State::feature_level`](crate::state::State::feature_level)). It starts at
-/// [`FIRST`](Self::FIRST). The leader raises it when all members support a higher one. Nodes use
+/// `FIRST`. The leader raises it when all members support a higher one. Nodes use
 /// the features of a level only after that. `proto/FORMATS.md` explains how to add a level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FeatureLevel(u32);

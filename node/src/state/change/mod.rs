@@ -83,7 +83,7 @@ pub enum Change {
     SocketUp(Box<SocketUp>),
     /// A socket of the proposer left its namespace. `claim` identifies the connection that the
     /// proposer means: 0 is the socket's first connection, another value is the
-    /// [key](SocketClaim::key) of a later one.
+    /// key of a later one.
     SocketGone {
         socket: SocketId,
         claim: ClaimKey,
@@ -161,7 +161,7 @@ pub enum Change {
         namespace: Namespace,
     },
     /// Adds the proposer as a departure listener: its application has a hook for
-    /// [departed sockets](super::Departed), whose own handlers cannot run.
+    /// departed sockets, whose own handlers cannot run.
     HearDeparted,
     /// Confirms departures: removes the departed sockets with numbers below `end` from the list.
     /// Either the hook has run for them, or the leader has found them expired.

@@ -8,7 +8,7 @@ use super::Incarnation;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
     Applied,
-    /// The change belongs to a call whose [`Once`](super::Once) was refused.
+    /// The change belongs to a call whose `Once` was refused.
     Skipped,
     /// The node is registered. `last_seq` is the last applied change of its previous incarnation,
     /// or 0. Later changes of that incarnation will never be applied.
