@@ -1,5 +1,6 @@
 # Three nodes, two workers with a chat, a balancer, Prometheus and Grafana on one machine, to try a cluster. From the root of
 # the checkout:
+#   for key in FLOTILLA_KEY FLOTILLA_PUSH_KEY; do echo "$key=$(openssl rand -hex 32)"; done > deploy/.env
 #   docker compose --file deploy/compose.yaml up --build
 # docs/kubernetes.md lists the pages. All ports are open to this machine only.
 name: flotilla
@@ -25,9 +26,9 @@ x-settings: &settings
   FLOTILLA_CLUSTER__SEEDS: n1:5001,n2:5001,n3:5001
   FLOTILLA_CLUSTER__BOOTSTRAP_EXPECT: 3
   FLOTILLA_GATEWAY__ADDRESS: 0.0.0.0:6001
-  FLOTILLA_GATEWAY__KEYS: &key ${FLOTILLA_KEY:-only-for-a-try-worker}
+  FLOTILLA_GATEWAY__KEYS: &key ${FLOTILLA_KEY:?write the output of openssl rand -hex 32 into deploy/.env, as docs/kubernetes.md shows}
   FLOTILLA_PUSH__ADDRESS: 0.0.0.0:7001
-  FLOTILLA_PUSH__KEYS: ${FLOTILLA_PUSH_KEY:-only-for-a-try-push}
+  FLOTILLA_PUSH__KEYS: ${FLOTILLA_PUSH_KEY:?write the output of openssl rand -hex 32 into deploy/.env, as docs/kubernetes.md shows}
   # Without a value, Compose takes these two from the shell. If they are not set there, the nodes have none.
   FLOTILLA_CLUSTER__SECRET:
   FLOTILLA_ADMIN__TOKEN:

@@ -23,6 +23,15 @@ def manifests():
     return by_name(each for path in (DEPLOY / "kubernetes").glob("*.yaml") for each in documents(path))
 
 
+def compose_keys():
+    """The variables in the `.env` that the guide's command writes."""
+    (block,) = (each for each in blocks("docs/kubernetes.md", "sh") if "docker compose" in each)
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "deploy").mkdir()
+        subprocess.run(["bash", "-ec", block.splitlines()[0]], cwd=folder, check=True)
+        return dict(line.split("=") for line in Path(folder, "deploy/.env").read_text().splitlines())
+
+
 class Samples(unittest.TestCase):
     def test_no_sample_sets_compatibility(self):
         files = [*DEPLOY.glob("*.toml"), *DEPLOY.glob("compose*.yaml"), *(DEPLOY / "kubernetes").iterdir()]
@@ -41,7 +50,7 @@ class Samples(unittest.TestCase):
             wanted |= {f"FLOTILLA_{section}__{name}".upper(): value if isinstance(value, str) else str(value).lower() for name, value in table.items()}
         (listed,) = (yaml.safe_load(block) for block in blocks("deploy/helm/README.md") if "FLOTILLA_RECOVERY__MAX_AGE" in block)
         for sample, variables in {
-            "Compose": service_environment(documents(DEPLOY / "compose.yaml")[0]["services"]["n1"], {}),
+            "Compose": service_environment(documents(DEPLOY / "compose.yaml")[0]["services"]["n1"], compose_keys()),
             "the printed values": {each["name"]: each.get("value") for each in pod(rendered(printed_values()))["containers"][0]["env"]},
             "the plain manifests": {each["name"]: each["value"] for each in listed},
         }.items():
@@ -52,12 +61,13 @@ class Compose(unittest.TestCase):
     def setUp(self):
         (self.file,) = documents(DEPLOY / "compose.yaml")
         self.nodes = {name: each for name, each in self.file["services"].items() if each.get("image") == "flotilla"}
+        self.keys = compose_keys()
 
     def test_nodes_accept_their_settings(self):
         secret = new_secret()
         for shell in ({}, {"FLOTILLA_CLUSTER__SECRET": secret, "FLOTILLA_ADMIN__TOKEN": secret}):
             for service in self.nodes.values():
-                check_settings(self, service_environment(service, shell))
+                check_settings(self, service_environment(service, self.keys | shell))
 
     def test_nodes_know_each_other(self):
         addresses = [f"{name}:5001" for name in self.nodes]
@@ -80,7 +90,7 @@ class Compose(unittest.TestCase):
         self.assertEqual({service["pull_policy"] for service in self.nodes.values()}, {"never"})
 
     def test_workers_know_the_nodes_and_their_key(self):
-        for shell in ({}, {"FLOTILLA_KEY": new_secret()}):
+        for shell in (self.keys, self.keys | {"FLOTILLA_KEY": new_secret()}):
             worker = service_environment(self.file["services"]["worker"], shell)
             self.assertEqual(worker["FLOTILLA_URL"].split(","), [f"ws://{name}:6001" for name in self.nodes])
             for service in self.nodes.values():
@@ -89,7 +99,7 @@ class Compose(unittest.TestCase):
 
     def test_nodes_have_the_time_to_stop(self):
         for service in self.nodes.values():
-            self.assertGreater(seconds(service["stop_grace_period"]), time_to_stop(service_environment(service, {})))
+            self.assertGreater(seconds(service["stop_grace_period"]), time_to_stop(service_environment(service, self.keys)))
 
     def test_ports_are_open_to_this_machine_only(self):
         for service in self.file["services"].values():

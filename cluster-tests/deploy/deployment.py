@@ -78,7 +78,7 @@ def service_environment(service, shell):
     environment = {}
     for name, value in service["environment"].items():
         if value is not None:
-            environment[name] = re.sub(r"\$\{(\w+):-([^}]*)\}", lambda found: shell.get(found[1]) or found[2], str(value))
+            environment[name] = re.sub(r"\$\{(\w+):\?[^}]*\}", lambda found: shell[found[1]], str(value))
         elif name in shell:
             environment[name] = shell[name]
     return environment

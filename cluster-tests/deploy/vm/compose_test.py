@@ -68,17 +68,19 @@ class Compose(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         stretch_timers(clone() / "deploy/compose.yaml")
+        run_printed("for key in FLOTILLA_KEY")
+        cls.push_key = run(". deploy/.env; echo $FLOTILLA_PUSH_KEY", clone()).strip()
         cls.addClassCleanup(compose, "down --volumes")
         cls.addClassCleanup(compose, f"logs > '{LOGS}/compose.log'")
         run_printed("docker compose", "--detach")
         wait_for_nodes()
 
     def chatting(self, **options):
-        return chatting(self, [BALANCER], f"http://{GUEST}:7001", "only-for-a-try-push", **options)
+        return chatting(self, [BALANCER], f"http://{GUEST}:7001", self.push_key, **options)
 
     def test_page_printed_request_and_health_check_work(self):
         self.assertIn("page.mjs", get(BALANCER).text)
-        in_guest(f"{printed('curl 127.0.0.1:7001')} --fail-with-body --silent")
+        in_guest(f"FLOTILLA_PUSH_KEY={self.push_key}; {printed('curl 127.0.0.1:7001')} --fail-with-body --silent")
         until("healthy nodes", lambda: all(inspect(name)["State"]["Health"]["Status"] == "healthy" for name in NODES))
 
     def test_with_the_file_for_podman_nginx_reaches_the_nodes(self):
