@@ -1,7 +1,8 @@
 //! An axum application with a login. Its pages and its sockets use the same sessions.
 //!
 //! ```sh
-//! cargo run --example sessions -- --data-dir target/sessions --set session.secrets=change-me
+//! export FLOTILLA_SESSION__SECRETS=$(openssl rand -hex 32)
+//! cargo run --example sessions -- --data-dir target/sessions
 //! ```
 //!
 //! Several nodes with the same secrets can form a cluster. A user who logs in at one node is then

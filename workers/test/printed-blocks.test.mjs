@@ -43,7 +43,9 @@ function listing(...texts) {
 
 const values = ({ stdout }) => stdout.replace(/ +# \S.*$/gm, "");
 
-function assertCanBeAdded(block) {
+function assertCanBeAdded(printed) {
+  // The guides tell the reader to replace these samples.
+  const block = printed.replace(/(?<=sha256:|whsec_)\w+/g, () => randomBytes(32).toString("hex"));
   for (const [, name] of block.matchAll(/_file = "([\w-]+)"/g))
     writeFileSync(join(cwd, name), randomBytes(32).toString("hex"));
   const base = listing(WITH_WORKERS, block).status === 0 ? WITH_WORKERS : WITH_TOKENS;

@@ -57,7 +57,9 @@ describe("the guide to push", () => {
 
     assert.match(await run(FLOTILLA, "token", "check", tokens[0]), /user:7/);
     await run("bash", "-c", /`(\(umask .*?)`/.exec(GUIDE)[1]);
-    for (const text of blocks("toml", GUIDE + AUTHENTICATION)) await run(FLOTILLA, "--check-config", "--config", file("more.toml", text));
+    let manual = GUIDE + AUTHENTICATION;
+    for (const sample of manual.match(/sha256:\w{64}/g)) manual = manual.replace(sample, /sha256:\w{64}/.exec(await run(FLOTILLA, "key"))[0]);
+    for (const text of blocks("toml", manual)) await run(FLOTILLA, "--check-config", "--config", file("more.toml", text));
 
     await t.test("the guide to authentication admits a page, and logs the pages out", async () => {
       const { token } = JSON.parse(await run("bash", "-c", block("sh", 0, AUTHENTICATION)));

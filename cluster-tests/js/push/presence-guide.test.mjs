@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { createHmac } from "node:crypto";
+import { createHmac, randomBytes } from "node:crypto";
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
@@ -30,7 +30,9 @@ const BACKEND = example("backend.php");
 const [MAIL] = blocks("webhooks", "php");
 const [ONLINE] = blocks("presence", "php");
 const [PUSH] = /^.*?^}\n/ms.exec(blocks("push", "php")[0]);
-const [SECRET] = /whsec_\w+/.exec(SETTINGS);
+const [SAMPLE_SECRET] = /whsec_\w+/.exec(SETTINGS);
+/** Replaces the sample in production. */
+const SECRET = `whsec_${randomBytes(32).toString("hex")}`;
 const OTHER_SECRET = `whsec_${"A".repeat(32)}`;
 
 /** The long times keep a busy machine from looking like a failure. */
@@ -59,6 +61,7 @@ class Folder {
   #site = servePage(this.cwd);
   /** The addresses of the page, and those that take their places. */
   #addresses = new Map();
+  #secret = SAMPLE_SECRET;
   #test;
 
   constructor(t) {
@@ -95,6 +98,7 @@ class Folder {
 
   async startNodes(settings) {
     await this.#chooseBackendAddress();
+    this.#secret = SECRET;
     this.write("token-secret", "the-secret-that-signs-the-tokens");
     const config = this.write("presence.toml", `apps = ["push"]\n${PRODUCTION}${SETTINGS}`);
     for (const name of ["n1", "n2", "n3"]) {
@@ -113,7 +117,7 @@ class Folder {
   }
 
   #local(text) {
-    return [...this.#addresses].reduce((changed, [from, to]) => changed.replaceAll(from, to), text);
+    return [...this.#addresses].reduce((changed, [from, to]) => changed.replaceAll(from, to), text).replaceAll(SAMPLE_SECRET, this.#secret);
   }
 
   write(name, text) {
@@ -135,7 +139,7 @@ class Folder {
   }
 
   /** Sends events of presence as a node does. Resolves to the status. */
-  async post(data, { secret = SECRET, seconds = Math.floor(Date.now() / 1000) } = {}) {
+  async post(data, { secret = this.#secret, seconds = Math.floor(Date.now() / 1000) } = {}) {
     const body = JSON.stringify({ type: "presence", data });
     const mac = createHmac("sha256", Buffer.from(secret.slice("whsec_".length), "base64")).update(`id.${seconds}.${body}`);
     const headers = { "webhook-id": "id", "webhook-timestamp": seconds, "webhook-signature": `v1,${mac.digest("base64")}` };

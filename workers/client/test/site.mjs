@@ -49,7 +49,7 @@ async function startNodes(t, program, settings) {
     "namespaces./.recovery.max_age": "2m",
     "presence.rooms": "doc:*",
     "presence.grace": "1s",
-    "webhook.secrets": "whsec_OnlyForATry0123456789abcdefghijk",
+    "webhook.secrets": `whsec_${"A".repeat(32)}`,
     "webhook.events": "say",
     "limits.event_rate": 5,
     "cluster.lease": "5s",
