@@ -19,6 +19,8 @@ import { ok, open, start } from "./push.mjs";
 const MANUAL = readFileSync(path("../docs/providers.md"), "utf8");
 const BLOCKS = Object.fromEntries([...MANUAL.matchAll(/^### (.*?)$.*?^```toml\n(.*?)^```/gms)].map(([, name, block]) => [name, block]));
 
+const SIGNING_KEY = randomUUID();
+
 const directory = mkdtempSync(join(tmpdir(), "flotilla-providers-"));
 after(() => rmSync(directory, { recursive: true }));
 
@@ -116,7 +118,7 @@ const PROVIDERS = {
     wrong: [{ aud: undefined, role: "anon" }],
   },
   "Django simplejwt": {
-    signer: [Buffer.from("the-SIGNING_KEY-of-SIMPLE_JWT-0123456789"), { alg: "HS256", kid: undefined }],
+    signer: [Buffer.from(SIGNING_KEY), { alg: "HS256", kid: undefined }],
     valid: [7, "7"].map((id) => ({ token_type: "access", jti: "9c", user_id: id })),
     session: { user: "7" },
     wrong: [{ token_type: "refresh" }],
@@ -128,7 +130,8 @@ test("each block of the manual has a look-alike", () => assert.deepEqual(Object.
 for (const [name, { keys = [RS256], signer = [], valid, wrong, session, rooms = [], mayJoin, backdated }] of Object.entries(PROVIDERS)) {
   test(`a user of ${name} gets in with the settings of the manual`, async (t) => {
     const port = await listen(t, http.createServer(serving(keys)));
-    const config = file(BLOCKS[name].replace(/^jwks = "https:\/\/[^/]*/m, `jwks = "http://127.0.0.1:${port}`));
+    const block = BLOCKS[name].replace("signing-key", file(SIGNING_KEY));
+    const config = file(block.replace(/^jwks = "https:\/\/[^/]*/m, `jwks = "http://127.0.0.1:${port}`));
     const ports = ["listen", "admin", "push"].flatMap((section) => ["--set", `${section}.address=127.0.0.1:0`]);
     const data = join(directory, randomUUID());
     const node = new Process(FLOTILLA, ["--config", config, "--apps", "push", "--data-dir", data, "--durability", "memory", ...ports]);

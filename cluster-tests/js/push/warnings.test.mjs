@@ -1,4 +1,4 @@
-// Settings that a node accepts with a warning: in --check-config, and at its start.
+// Settings that a node refuses, or accepts with a warning: in --check-config, and at its start.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -71,22 +71,27 @@ test("a duration that is never by default accepts never and off", () => {
   }
 });
 
-test("each secret that the manual shows causes a warning", () => {
+test("each secret that the manual shows is refused", () => {
   const pages = readdirSync(path("../docs"), { recursive: true }).filter((name) => name.endsWith(".md"));
   const manual = pages.map((name) => readFileSync(path(`../docs/${name}`), "utf8")).join("");
   const samples = [...manual.matchAll(/\b(?:secrets?|keys|password) = \[?\s*"([^"$]{12,})"/g)];
   assert.ok(samples.length > 0);
-  for (const [, sample] of samples)
-    assert.match(checkConfig({ "session.secrets": sample }).output, /has a sample/, sample);
+  for (const [, sample] of samples) {
+    const { status, output } = checkConfig({ "session.secrets": sample });
+    assert.equal(status, 2, sample);
+    assert.match(output, /has a sample/, sample);
+  }
 });
 
 test("warnings about settings change the verdict of --check-config", () => {
   const { output } = checkConfig({
-    "admin.address": "0.0.0.0:4001",
-    "auth.namespaces": "/team-*",
-    "auth.secrets": "replace-this-by-your-own-secret-0123",
+    apps: "relay",
+    "listen.address": "0.0.0.0:3001",
+    "auth.namespaces": "*",
+    "auth.secrets": "s".repeat(32),
+    "auth.audience": "web,ios",
   });
-  assert.match(output, /a pattern.*a sample.*admin\.token.*see the warnings\n$/s);
+  assert.match(output, /beyond loopback.*has a comma.*see the warnings\n$/s);
 });
 
 test("a variable that resembles a setting changes the verdict of --check-config", () => {
@@ -97,13 +102,13 @@ test("a variable that resembles a setting changes the verdict of --check-config"
   }
 });
 
-test("a node with open doors starts, and names them", async (t) => {
-  const password = "a long password of your own";
+test("a node logs doubtful settings, the logins of admins, and tokens without a login", async (t) => {
+  const password = '"a long password in quotes"';
   const settings = {
     ...SETTINGS,
     apps: "push,admin",
     "admin_ui.password": password,
-    "auth.namespaces": "/,/team-*",
+    "auth.namespaces": "/",
     "auth.claims.login": "sid",
     "auth.max_lifetime": "2h",
   };
@@ -111,10 +116,8 @@ test("a node with open doors starts, and names them", async (t) => {
   const logged = (pattern) => node.until(String(pattern), () => node.output.match(pattern));
   const { status, output } = checkConfig(settings);
   assert.equal(status, 0, output);
-  for (const warning of [/password: has a sample/, /namespaces: has a pattern/]) {
-    assert.match(output, warning);
-    await logged(warning);
-  }
+  assert.match(output, /password: has quotes/);
+  await logged(/password: has quotes/);
 
   await connect(t, node, { sub: "7", login: "a" });
   assert.doesNotMatch(node.output, /lacks the claim/);

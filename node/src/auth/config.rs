@@ -32,6 +32,8 @@ pub struct AuthConfig {
     pub jwks: Option<String>,
     /// The URL of an HTTP proxy through which `jwks` is loaded.
     pub jwks_proxy: Option<String>,
+    /// Whether `jwks` may be loaded from another machine without TLS.
+    pub jwks_allow_plain: bool,
     /// If set, each token must have this `iss`, or one of `more_issuers`.
     pub issuer: Option<String>,
     /// The further items, if the setting `auth.issuer` is a list.
@@ -86,6 +88,7 @@ impl Default for AuthConfig {
             secrets: Vec::new(),
             jwks: None,
             jwks_proxy: None,
+            jwks_allow_plain: false,
             issuer: None,
             more_issuers: Vec::new(),
             audience: None,
@@ -139,6 +142,9 @@ impl AuthConfig {
         let is_name = |name: &String| name == "*" || (name.starts_with('/') && !name.contains(','));
         let problem = "must be names with a slash, such as \"/chat\", or \"*\" for all";
         require(self.namespaces.iter().all(is_name), "namespaces", problem)?;
+        let problem = "has a pattern, but takes only names, so the namespaces that it matches \
+                       would need no token; list each name, or write \"*\" for all";
+        require(!self.namespaces.iter().any(|name| is_pattern(name)), "namespaces", problem)?;
         let problem = "has a public key, with which anybody could sign tokens; save it as a file \
                        in PEM, and name that file in auth.jwks";
         require(!self.secrets.iter().any(|it| is_public_key(it.as_bytes())), "secrets", problem)?;
@@ -172,6 +178,10 @@ impl AuthConfig {
             None => std::path::Path::new(jwks).is_file(),
         };
         require(is_usable, "jwks", "must be a URL that begins with https://, or a file")?;
+        let problem = "is loaded without TLS, so anybody on the way can replace the keys and log \
+                       in as any user; use https://, or set auth.jwks_allow_plain if you trust \
+                       this network";
+        require(self.jwks_allow_plain || !self.is_jwks_exposed(), "jwks", problem)?;
         if self.has_pem_file()? {
             return Ok(());
         }
@@ -181,6 +191,14 @@ impl AuthConfig {
         let problem = "is needed with auth.jwks: a provider signs tokens for others, too. \
                        If its tokens have no aud, name another claim in auth.claims.audience";
         require(self.audience.is_some(), "audience", problem)
+    }
+
+    /// Whether the keys cross a network without TLS.
+    fn is_jwks_exposed(&self) -> bool {
+        let Some(Ok(url)) = self.jwks_url() else { return false };
+        let proxy = self.jwks_proxy.as_ref().and_then(|proxy| proxy.parse::<Uri>().ok());
+        let is_local = is_loopback(&url) && proxy.as_ref().is_none_or(is_loopback);
+        url.scheme_str() == Some("http") && !is_local
     }
 
     /// Such a file has the keys of the operator's own backend, whose tokens often have no `iss`.
@@ -226,37 +244,30 @@ impl AuthConfig {
 
     /// The keys and problems of values that are probably mistakes.
     pub(crate) fn warnings(&self) -> impl Iterator<Item = (&'static str, &'static str)> + use<> {
-        let is_loopback = |host: &str| {
-            let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-            host == "localhost" || address.is_ok_and(|it| it.to_canonical().is_loopback())
-        };
-        let is_exposed =
-            |url: Uri| url.scheme_str() == Some("http") && !url.host().is_some_and(is_loopback);
         let has_comma = |first: &Option<String>, more: &[String]| {
             more.is_empty() && first.as_ref().is_some_and(|text| text.contains(','))
         };
         let one_text = "has a comma, but counts as one text; write a list as [\"a\", \"b\"]";
-        let is_pattern = |name: &String| {
-            name != "*" && name.contains(['*', '?', '+', '^', '$', '|', '(', '[', '{', '\\'])
-        };
         let warnings = [
-            (
-                self.namespaces.iter().any(is_pattern),
-                "auth.namespaces",
-                "has a pattern, which counts as one name, so it requires no token in the \
-                 namespaces that it matches; list each name, or write \"*\" for all",
-            ),
-            (
-                self.jwks_url().is_some_and(|url| url.is_ok_and(is_exposed)),
-                "auth.jwks",
-                "is loaded without TLS, so anybody on the way can replace the keys and log in as \
-                 any user; use https://",
-            ),
             (has_comma(&self.issuer, &self.more_issuers), "auth.issuer", one_text),
             (has_comma(&self.audience, &self.more_audiences), "auth.audience", one_text),
         ];
         warnings.into_iter().filter_map(|(holds, key, problem)| holds.then_some((key, problem)))
     }
+}
+
+/// Finds globs, regular expressions and route templates. `/c++` and `/$system` are names.
+fn is_pattern(name: &str) -> bool {
+    let has_operator = name.contains(['*', '?', '^', '|', '(', '[', '{', '\\']);
+    name != "*"
+        && (has_operator || name.contains(".+") || name.contains("/:") || name.ends_with('$'))
+}
+
+fn is_loopback(url: &Uri) -> bool {
+    let host = url.host().unwrap_or_default();
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host.eq_ignore_ascii_case("localhost")
+        || address.is_ok_and(|it| it.to_canonical().is_loopback())
 }
 
 /// Splits `name=value`.

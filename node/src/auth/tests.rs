@@ -316,9 +316,40 @@ fn wrong_settings_are_named() {
         assert_eq!(config(json!({key: value})).check().unwrap_err().key, key);
     }
     let warned = |settings| config(settings).warnings().map(|(key, _)| key).collect::<Vec<_>>();
-    let doubtful = json!({"jwks": "http://login.example.com/keys", "audience": "web,ios"});
-    assert_eq!(warned(doubtful), ["auth.jwks", "auth.audience"]);
-    assert_eq!(warned(json!({"jwks": "http://[::1]:80/keys"})), [""; 0]);
+    assert_eq!(warned(json!({"audience": "web,ios"})), ["auth.audience"]);
+}
+
+#[test]
+fn pattern_in_the_namespaces_is_refused() {
+    let check = |name: &str| {
+        AuthConfig { namespaces: vec!["/".into(), name.into()], ..config(json!({})) }.check()
+    };
+    for name in ["/team-*", "/*", r"/^\/team-\d+$/", "/team-.+", "/team/:id", "/{team}", "/a|/b"] {
+        assert!(check(name).unwrap_err().reason.starts_with("has a pattern"), "{name}");
+    }
+    for name in ["*", "/c++", "/$system", "/team:7", "/v1.2/chat"] {
+        assert!(check(name).is_ok(), "{name}");
+    }
+}
+
+#[test]
+fn keys_from_another_machine_need_tls_or_a_trusted_network() {
+    for (jwks, proxy, is_exposed) in [
+        ("http://login.example.com/keys", None, true),
+        ("HTTP://10.0.0.1/keys", None, true),
+        ("http://localhost.example.com/keys", None, true),
+        ("http://127.0.0.1/keys", Some("http://proxy:3128"), true),
+        ("https://login.example.com/keys", Some("http://proxy:3128"), false),
+        ("http://localhost:8080/keys", None, false),
+        ("http://[::1]:80/keys", Some("http://127.0.0.1:3128"), false),
+    ] {
+        let mut config =
+            config(json!({"jwks": jwks, "jwks_proxy": proxy, "issuer": "a", "audience": "b"}));
+        let names_fix = config.check().err().map(|it| it.reason.contains("auth.jwks_allow_plain"));
+        assert_eq!(names_fix, is_exposed.then_some(true), "{jwks}");
+        config.jwks_allow_plain = true;
+        assert!(config.check().is_ok(), "{jwks}");
+    }
 }
 
 #[test]

@@ -21,12 +21,13 @@ const SAMPLES: [&str; 9] = [
     "0e3f4a5b6c7d8e9f0a1b2c3d4e5f60718293a4b5",
 ];
 
+const WEBHOOK_SAMPLE: &str = "has a sample from the manual, which everybody can read; replace it \
+                              by whsec_ and the output of `flotilla secret`";
+
 impl FullConfig {
     /// The keys and problems of secrets that are published. The command `dev` may use them, because
     /// it listens only on loopback.
-    pub(super) fn sample_secrets(
-        &self,
-    ) -> impl Iterator<Item = (&'static str, &'static str)> + use<> {
+    fn sample_secrets(&self) -> impl Iterator<Item = (&'static str, &'static str)> + use<> {
         let base = &self.base;
         let has = |secrets: &[Secret]| secrets.iter().any(|it| is_sample(it.as_bytes()));
         let found = [
@@ -45,12 +46,15 @@ impl FullConfig {
             ("session.secrets", has(&base.session.secrets)),
             ("webhook.secrets", has(&self.webhook_secrets)),
         ];
-        let problem = "has a sample from the manual, which everybody can read; `flotilla secret` \
-                       prints a new secret";
+        let problem = "has a sample from the manual, which everybody can read; replace it by \
+                       the output of `flotilla secret`";
         let counts = self.development.is_none();
-        found
-            .into_iter()
-            .filter_map(move |(key, holds)| (holds && counts).then_some((key, problem)))
+        found.into_iter().filter(move |(_, holds)| *holds && counts).map(
+            move |(key, _)| match key {
+                "webhook.secrets" => (key, WEBHOOK_SAMPLE),
+                _ => (key, problem),
+            },
+        )
     }
 
     /// The keys and problems of secrets that others can guess. The problems show no secret.
@@ -76,9 +80,13 @@ impl FullConfig {
 }
 
 pub(super) fn check(config: &FullConfig) -> Result<(), SettingProblem> {
-    config.guessable_secrets().next().map_or(Ok(()), |(key, problem)| {
-        Err(SettingProblem { key: key.to_owned(), problem: problem.to_owned() })
-    })
+    config
+        .guessable_secrets()
+        .chain(config.sample_secrets())
+        .next()
+        .map_or(Ok(()), |(key, problem)| {
+            Err(SettingProblem { key: key.to_owned(), problem: problem.to_owned() })
+        })
 }
 
 fn is_sample(secret: &[u8]) -> bool {

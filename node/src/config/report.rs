@@ -13,6 +13,7 @@ use super::listing::{self, Row};
 use super::places::{Override, Places, Source};
 use super::setting_checks::SettingProblem;
 use super::table::SETTINGS;
+use super::variables::Misspelt;
 use super::{App, Config, ConfigError, FullConfig, setting};
 use crate::net::Certificates;
 
@@ -30,26 +31,49 @@ pub struct SettingsReport {
     pub(super) given: BTreeSet<String>,
     pub(super) source_warnings: Vec<String>,
     pub(super) notices: Vec<String>,
+    pub(super) misspelt: Vec<Misspelt>,
+    pub(super) empty_secrets: Vec<&'static str>,
 }
 
 impl SettingsReport {
-    /// Refuses settings that cannot work, and names their place.
+    /// Refuses settings that cannot work or that leave a protection off, and names their place.
     pub fn check(&self) -> Result<(), ConfigError> {
+        // These come first, because they cause other errors.
+        if let Some(variable) = self.misspelt.iter().find(|it| self.leaves_protection_off(it)) {
+            return Err(variable.error());
+        }
+        if let Some(key) = self.empty_secrets.first() {
+            let problem = "is empty; give it a secret, or remove it. `flotilla secret` prints one";
+            let (key, problem) = ((*key).to_owned(), problem.to_owned());
+            return Err(self.places.error(SettingProblem { key, problem }));
+        }
         self.config.find_invalid_setting().map_err(|invalid| self.places.error(invalid))
+    }
+
+    /// The variable may be the application's own if another source sets its key, or under the
+    /// command `dev`, which protects nothing.
+    fn leaves_protection_off(&self, variable: &Misspelt) -> bool {
+        // No application needs this list, and another source may name fewer namespaces.
+        let is_missing = variable.key == "auth.namespaces" || !self.given.contains(variable.key);
+        is_missing && self.config.development.is_none()
+    }
+
+    fn warnings_of_sources(&self) -> Vec<String> {
+        let harmless = self.misspelt.iter().filter(|it| !self.leaves_protection_off(it));
+        self.source_warnings.iter().cloned().chain(harmless.map(Misspelt::warning)).collect()
     }
 
     /// Describes the settings that a node accepts, but that are probably mistakes.
     pub fn warnings(&self) -> Vec<String> {
         let of_values = value_warnings(&self.config.base).chain(self.config.auth.warnings());
         let of_values = of_values.chain(self.config.presence_warning());
-        let of_values = of_values.chain(self.config.sample_secrets());
         let of_values = of_values.map(|(key, problem)| self.places.warning(key, problem));
         let of_keys = self.config.auth.key_file_warning();
         let of_values = of_values.chain(of_keys.map(|it| self.places.warning("auth.jwks", &it)));
         let (nodes, clients) = self.config.base.encryption().unwrap_or_default();
         let of_files = Certificates { nodes, clients }.warnings(SystemTime::now()).into_iter();
         let of_files = of_files.map(|file| self.places.warning(file.setting, &file.problem));
-        self.source_warnings.iter().cloned().chain(of_values).chain(of_files).collect()
+        self.warnings_of_sources().into_iter().chain(of_values).chain(of_files).collect()
     }
 
     /// Describes the secrets of files that have no effect. That may be deliberate.
@@ -66,7 +90,7 @@ impl SettingsReport {
     /// Returns the settings. The next node that starts logs the warnings.
     pub fn into_config(self) -> FullConfig {
         *UNLOGGED.lock().unwrap_or_else(PoisonError::into_inner) =
-            [self.source_warnings, self.notices].concat();
+            [self.warnings_of_sources(), self.notices].concat();
         self.config
     }
 
@@ -81,6 +105,7 @@ impl SettingsReport {
         for row in listing::rows(&self.config).iter().filter(|row| !before.contains(row)) {
             let (key, place) = (row.path.join("."), "the application".to_owned());
             self.given.insert(key.clone());
+            self.empty_secrets.retain(|empty| *empty != key);
             self.places.add(Override { key, text: String::new(), place, source: Source::Flag });
         }
         self
@@ -179,7 +204,7 @@ fn open_ports(config: &Config) -> impl Iterator<Item = (&'static str, &'static s
 /// Logs the warnings about the settings of a node that starts.
 pub(crate) fn log_warnings(config: &FullConfig) {
     let of_sources = std::mem::take(&mut *UNLOGGED.lock().unwrap_or_else(PoisonError::into_inner));
-    let of_values = value_warnings(&config.base).chain(config.sample_secrets());
+    let of_values = value_warnings(&config.base);
     let of_values = of_values.map(|(key, problem)| format!("{key}: {problem}"));
     let of_keys = config.auth.key_file_warning().map(|problem| format!("auth.jwks: {problem}"));
     for problem in of_sources.into_iter().chain(of_values).chain(of_keys) {

@@ -77,17 +77,60 @@ fn secrets_keep_what_the_releases_keep_and_get_a_warning() {
 }
 
 #[test]
-fn empty_secret_is_named() {
+fn empty_secret_is_refused() {
+    let files = Files::new();
     for key in secrets() {
         for text in ["", "\n"] {
-            let report = report(&[(key, text)]);
-            let error = report.check().err().map(|error| error.to_string());
-            assert_eq!(error.is_some(), key == "admin.token", "{key}: {error:?}");
-            let said = error.unwrap_or_else(|| report.warnings().concat());
-            assert!(said.contains(&format!(": {key}: is empty")), "{key}: {said}");
+            let error = report(&[(key, text)]).check().expect_err(key).to_string();
+            assert!(error.contains(&format!(": {key}: is empty")), "{error}");
         }
+        // For a list, a string is already the wrong type.
+        let in_file = read(&files.args(&format!("{key} = ''")), &[]);
+        assert!(!in_file.is_ok_and(|report| report.check().is_ok()), "{key}");
     }
-    assert_eq!(report(&[("gateway.keys", "[]")]).warnings(), [""; 0]);
+    report(&[("gateway.keys", "[]")]).check().unwrap();
+    let set_secret = |config: &mut FullConfig| config.base.cluster.secret = vec![SECRET.into()];
+    report(&[("cluster.secret", "")]).changed_by(set_secret).check().unwrap();
+}
+
+fn with_variables(names: &[&str], reader: Reader) -> SettingsReport {
+    let variables = names.iter().map(|name| (format!("FLOTILLA_{name}"), SECRET.to_owned()));
+    merge(&Args::default(), variables, reader).unwrap()
+}
+
+#[test]
+fn misspelt_variable_of_a_protection_stops_a_node_but_no_command() {
+    for (wrong, right) in [
+        ("CLUSTER_SECRET", "CLUSTER__SECRET"),
+        ("CLUSTER_SECRETS", "CLUSTER__SECRET"),
+        ("CLUSTER_SECRET_FILE", "CLUSTER__SECRET_FILE"),
+        ("ADMIN_TOKEN", "ADMIN__TOKEN"),
+        ("PUSH_KEYS", "PUSH__KEYS"),
+        ("AUTH_NAMESPACES", "AUTH__NAMESPACES"),
+        ("AUTH_NAMESPACE", "AUTH__NAMESPACES"),
+        ("AUTH_REQUIRED_CLAIMS", "AUTH__REQUIRED_CLAIMS"),
+    ] {
+        let node = with_variables(&[wrong], Reader::Node);
+        let error = node.check().unwrap_err().to_string();
+        assert!(error.starts_with(&format!("environment variable FLOTILLA_{wrong}: ")), "{error}");
+        assert!(error.ends_with(&format!(" FLOTILLA_{right}")), "{error}");
+        assert_eq!(node.warnings(), [""; 0]);
+        let command = with_variables(&[wrong], Reader::Command);
+        command.check().unwrap();
+        assert_eq!(command.warnings().len(), 1, "{wrong}");
+    }
+}
+
+#[test]
+fn variables_of_an_application_stop_no_node() {
+    let own = "KEY SECRET TOKEN PUSH_KEY SESSION_KEYS AUTH_SECRET AUTH_TOKEN AUTH_URL \
+               GATEWAY_KEY SESSION_SECRET WEBHOOK_SECRET";
+    with_variables(&own.split(' ').collect::<Vec<_>>(), Reader::Node).check().unwrap();
+    let both = with_variables(&["ADMIN_TOKEN", "ADMIN__TOKEN"], Reader::Node);
+    both.check().unwrap();
+    assert_eq!(both.warnings().len(), 1);
+    let set_secret = |config: &mut FullConfig| config.base.cluster.secret = vec![SECRET.into()];
+    with_variables(&["CLUSTER_SECRET"], Reader::Node).changed_by(set_secret).check().unwrap();
 }
 
 #[test]
@@ -264,22 +307,24 @@ fn probable_mistakes_get_a_warning() {
 }
 
 #[test]
-fn sample_in_any_secret_gets_a_warning_that_does_not_show_it() {
+fn sample_in_any_secret_is_refused_and_not_shown() {
     for key in secrets() {
-        let warnings = report(&[(key, "replace-this-by-your-own-secret-0123")]).warnings().concat();
-        assert!(warnings.contains(&format!("{key}: has a sample")), "{key}: {warnings}");
-        assert!(!warnings.contains("0123"), "{warnings}");
+        let config = config(key, "replace-this-by-your-own-secret-0123");
+        let found = super::guessable_secrets::check(&config).unwrap_err();
+        assert_eq!(found.key, key);
+        assert!(found.problem.starts_with("has a sample") && !found.problem.contains("0123"));
     }
 }
 
 #[test]
 fn only_unprotected_ports_get_a_warning() {
     let warnings = |keys: &[(&str, &str)]| report(keys).warnings_with_ports().concat();
-    for (port, guard) in [("admin.address", "admin.token"), ("cluster.address", "cluster.secret")] {
-        assert!(warnings(&[(port, "0.0.0.0:1")]).contains(guard));
-        assert_eq!(warnings(&[(port, "0.0.0.0:1"), (guard, SECRET)]), "");
-        assert_eq!(warnings(&[(port, "[::1]:1")]), "");
-    }
+    let open = ("cluster.address", "0.0.0.0:1");
+    assert!(warnings(&[open]).contains("cluster.secret"));
+    assert_eq!(warnings(&[open, ("cluster.secret", SECRET)]), "");
+    assert_eq!(warnings(&[("cluster.address", "[::1]:1")]), "");
+    // Without a token, the admin port takes changes only from its own machine.
+    assert_eq!(warnings(&[("admin.address", "0.0.0.0:1")]), "");
 }
 
 #[test]

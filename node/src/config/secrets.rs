@@ -1,4 +1,4 @@
-//! Reads secrets from their files, and warns of characters that were not meant to be in a secret.
+//! Reads secrets from their files, and finds empty secrets and stray characters.
 //!
 //! Such characters stay if the releases keep them. Running nodes, workers and signed cookies may
 //! have the same text, and would no longer fit.
@@ -124,18 +124,22 @@ pub(super) fn trim_password(settings: &mut Value) {
     }
 }
 
+/// Returns the secrets that are set, but empty. Call this after [`spelling::normalize`].
+pub(super) fn empty(settings: &Value, places: &Places) -> Vec<&'static str> {
+    let is_blank = |key: &&str| {
+        // An empty list with brackets is deliberate.
+        let is_text = places.text_of(key).is_some_and(|text| !text.contains('['));
+        settings.find_ref(key).is_some_and(|it| is_empty(it) && (is_text || it.as_str().is_some()))
+    };
+    // `admin.token` has its own check, which also covers a token that a program sets.
+    setting::secrets().filter(|key| *key != "admin.token").filter(is_blank).collect()
+}
+
 /// Call this after [`spelling::normalize`], which removes the white space that does not count.
 pub(super) fn warnings(settings: &Value, places: &Places) -> Vec<String> {
     let warning = |key: &str| {
-        let value = settings.find_ref(key)?;
-        // An empty list with brackets is deliberate. An empty `admin.token` is an error.
-        let is_blank = places.text_of(key).is_some_and(|text| !text.contains('['));
-        let problem = if is_blank && is_empty(value) && key != "admin.token" {
-            "is empty, so the node has none; give it a value, or remove it"
-        } else {
-            texts(value).into_iter().find_map(stray_characters)?
-        };
-        Some(places.warning(key, problem))
+        let value = settings.find_ref(key).filter(|value| !is_empty(value))?;
+        Some(places.warning(key, texts(value).into_iter().find_map(stray_characters)?))
     };
     setting::secrets().filter_map(warning).collect()
 }

@@ -126,7 +126,11 @@ pub(super) fn merge_with(
     }
     let mut places = Places::new(files);
     let file_secrets = secrets::of_files(&figment, &places);
-    let variables = variables::read(environment, &mut warnings);
+    let mut misspelt = Vec::new();
+    let variables = variables::read(environment, &mut warnings, &mut misspelt);
+    if reader == Reader::Command {
+        warnings.extend(misspelt.drain(..).map(|variable| variable.warning()));
+    }
     for set in variables.into_iter().chain(from_flags(args)?).chain(presets) {
         figment = figment.merge((set.key.as_str(), spelling::value_of(&set.key, &set.text)));
         places.add(set);
@@ -143,6 +147,7 @@ pub(super) fn merge_with(
     secrets::trim_password(&mut settings);
     spelling::normalize(&mut settings);
     warnings.extend(secrets::warnings(&settings, &places));
+    let empty_secrets = secrets::empty(&settings, &places);
     let data_dir = settings.find_ref("data_dir").and_then(Value::as_str);
     if data_dir.is_some_and(|dir| dir.starts_with('\'')) {
         warnings.push(places.warning("data_dir", "has quotes, which count as part of the path"));
@@ -167,7 +172,15 @@ pub(super) fn merge_with(
         let outbox = &mut config.base.outbox;
         outbox.max_packets = OutboxLimits::default_max_packets(outbox.max_bytes);
     }
-    Ok(SettingsReport { config, places, given, source_warnings: warnings, notices })
+    Ok(SettingsReport {
+        config,
+        places,
+        given,
+        source_warnings: warnings,
+        notices,
+        misspelt,
+        empty_secrets,
+    })
 }
 
 /// Gives the recovery of each namespace the keys of `[recovery]` that it omits.

@@ -364,6 +364,9 @@ settings! {
     /// HTTP proxy through which these keys are loaded, such as `http://name:password@proxy:3128`
     "auth.jwks_proxy" => auth.jwks_proxy,
         listed = |config| config.auth.jwks_proxy.as_deref().map(without_credentials).into();
+    /// Allow an `http://` URL beyond loopback in `auth.jwks`. Anybody on that network can then
+    /// replace the keys
+    "auth.jwks_allow_plain" => auth.jwks_allow_plain;
     /// The `iss` that each token must have, or a list of the allowed ones
     "auth.issuer" => auth.issuer,
         read = Some(|it, value| assign_texts(&mut it.auth.issuer, &mut it.auth.more_issuers, value)),

@@ -1,9 +1,11 @@
 //! Finds the settings in the environment, and the variables that were meant as settings.
 //!
-//! A variable without `__` is no error, because other programs use the prefix too. If there is a
-//! Kubernetes service named `flotilla`, every container has variables such as `FLOTILLA_PORT`.
+//! Most variables without `__` are no error, because other programs use the prefix too. If there is
+//! a Kubernetes service named `flotilla`, every container has variables such as `FLOTILLA_PORT`.
+//! [`Misspelt`] is the exception.
 
 use super::places::{Override, Source};
+use super::table::SETTINGS;
 use super::{Args, ConfigError, listing, setting};
 
 const PREFIX: &str = "FLOTILLA_";
@@ -22,6 +24,47 @@ const OF_OTHER_PROGRAMS: [&str; 8] = [
     "TLS_CA",
     "URL",
 ];
+
+/// A variable that has the full name of a secret or of a key of `[auth]`, but does not set it.
+pub(super) struct Misspelt {
+    pub(super) key: &'static str,
+    variable: String,
+    /// `key`, or the key of its file.
+    meant: String,
+}
+
+impl Misspelt {
+    fn find(variable: &str) -> Option<Self> {
+        let upper = variable.to_ascii_uppercase();
+        let name = letters(&upper.strip_prefix(PREFIX)?.to_ascii_lowercase());
+        let of_auth = SETTINGS.iter().map(|it| it.key).filter(|key| key.starts_with("auth."));
+        let (key, meant) = setting::secrets().chain(of_auth).find_map(|key| {
+            let right = letters(key);
+            let is_secret = setting::is_secret(key);
+            if is_secret && name == format!("{right}file") {
+                return Some((key, format!("{key}_file")));
+            }
+            // A backend keeps its one secret in a variable such as `FLOTILLA_WEBHOOK_SECRET`.
+            let is_singular = !is_secret && right.strip_suffix('s') == Some(&name);
+            let is_plural = name.strip_suffix('s') == Some(&right);
+            (name == right || is_singular || is_plural).then(|| (key, key.to_owned()))
+        })?;
+        Some(Self { key, variable: variable.to_owned(), meant })
+    }
+
+    pub(super) fn warning(&self) -> String {
+        warning_of(&self.variable, &spell(&self.meant))
+    }
+
+    pub(super) fn error(&self) -> ConfigError {
+        let right = variable_of(&self.meant);
+        ConfigError::Setting {
+            place: place_of(&self.variable),
+            key: self.meant.clone(),
+            problem: format!("is not set by this variable; rename the variable to {right}"),
+        }
+    }
+}
 
 /// Returns the environment variables of this process. Fails if one sets a key but is not text.
 pub(super) fn of_process() -> Result<Vec<(String, String)>, ConfigError> {
@@ -42,6 +85,7 @@ pub(super) fn of_process() -> Result<Vec<(String, String)>, ConfigError> {
 pub(super) fn read(
     environment: impl IntoIterator<Item = (String, String)>,
     warnings: &mut Vec<String>,
+    misspelt: &mut Vec<Misspelt>,
 ) -> Vec<Override> {
     let mut overrides = Vec::new();
     for (name, text) in environment {
@@ -51,6 +95,8 @@ pub(super) fn read(
         if let Some(key) = key_of(&name) {
             let place = place_of(&name);
             overrides.push(Override { key, text, place, source: Source::Environment });
+        } else if let Some(variable) = Misspelt::find(&name) {
+            misspelt.push(variable);
         } else if let Some(advice) = advice(&name, &text, listing::all_keys) {
             warnings.push(warning_of(&name, &advice));
         }
@@ -80,6 +126,14 @@ fn variable_of(key: &str) -> String {
     format!("{PREFIX}{}", key.to_ascii_uppercase().replace('.', "__"))
 }
 
+fn letters(name: &str) -> String {
+    name.replace(['_', '.', '-'], "")
+}
+
+fn spell(key: &str) -> String {
+    format!("to set {key}, write {}", variable_of(key))
+}
+
 /// Whether Kubernetes has set this variable for a service, such as `flotilla-admin`.
 fn is_service_link(name: &str, value: &str) -> bool {
     let is_of_port = |protocol: &&str| {
@@ -105,9 +159,7 @@ fn advice(variable: &str, value: &str, keys: fn() -> Vec<String>) -> Option<Stri
         return Some("name the settings file with --config".to_owned());
     }
     let keys = keys();
-    let letters = |text: &str| text.replace(['_', '.', '-'], "");
     let is_spelled = |key: &str| letters(key) == letters(&name);
-    let spell = |key: &str| format!("to set {key}, write {}", variable_of(key));
     if let Some(key) = keys.iter().find(|key| is_spelled(key) && *key != "recovery") {
         return Some(spell(key));
     }
@@ -138,7 +190,10 @@ mod tests {
 
     fn warnings(name: &str, value: &str) -> Vec<String> {
         let mut warnings = Vec::new();
-        assert!(read([(name.to_owned(), value.to_owned())], &mut warnings).is_empty(), "{name}");
+        let mut misspelt = Vec::new();
+        let variables = [(name.to_owned(), value.to_owned())];
+        assert!(read(variables, &mut warnings, &mut misspelt).is_empty(), "{name}");
+        warnings.extend(misspelt.iter().map(Misspelt::warning));
         warnings
     }
 

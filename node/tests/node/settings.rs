@@ -116,15 +116,45 @@ fn settings_can_be_checked_without_a_start() {
 
 #[test]
 fn ignored_variable_is_named_by_a_check_and_beside_an_error() {
-    let variables = [("FLOTILLA_GATEWAY_KEYS", "hunter7274"), ("FLOTILLA_PORT", "tcp://n1:80")];
-    let warning = "flotilla: warning: environment variable FLOTILLA_GATEWAY_KEYS is ignored; to set \
-                   gateway.keys, write FLOTILLA_GATEWAY__KEYS\n";
+    let variables = [("FLOTILLA_GATEWAY_KEY", "hunter7274"), ("FLOTILLA_PORT", "tcp://n1:80")];
+    let warning = "flotilla: warning: environment variable FLOTILLA_GATEWAY_KEY is ignored; a key \
+                   of [gateway] follows two underscores, as in FLOTILLA_GATEWAY__ADDRESS\n";
     let output = flotilla(&["--check-config"], &variables);
     assert_eq!(String::from_utf8_lossy(&output.stderr), warning);
     assert_eq!(output.stdout, b"a node would start, but see the warnings\n");
     assert!(output.status.success());
     let message = refusal(&["--set", "gateway.address=0.0.0.0:0"], &variables);
     assert!(message.starts_with(warning) && message.contains("needs gateway.keys"), "{message}");
+}
+
+#[test]
+fn mistake_that_leaves_a_protection_off_stops_the_start_and_the_check() {
+    for (name, value, fix) in [
+        ("FLOTILLA_CLUSTER_SECRET", "hunter7274", "FLOTILLA_CLUSTER__SECRET"),
+        ("FLOTILLA_CLUSTER__SECRET", "", "flotilla secret"),
+        ("FLOTILLA_GATEWAY__KEYS", "only-for-a-try-worker", "flotilla secret"),
+        ("FLOTILLA_AUTH__NAMESPACES", "/team-*", "list each name"),
+        ("FLOTILLA_AUTH__JWKS", "http://login.invalid/keys", "auth.jwks_allow_plain"),
+    ] {
+        for args in [&["--check-config"][..], &[]] {
+            let message = refusal(args, &[(name, value)]);
+            assert!(message.contains(name) && message.contains(fix), "{message}");
+            assert!(!message.contains("warning"), "{message}");
+        }
+    }
+}
+
+#[test]
+fn dev_accepts_a_sample_secret_and_a_misspelt_variable() {
+    let data = tempfile::tempdir().unwrap();
+    let variables = [
+        ("FLOTILLA_DATA_DIR", data.path().to_str().unwrap()),
+        ("FLOTILLA_GATEWAY__KEYS", "only-for-a-try-worker"),
+        ("FLOTILLA_ADMIN_TOKEN", "hunter7274"),
+    ];
+    let output = flotilla(&["dev", "--check-config"], &variables);
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("FLOTILLA_ADMIN_TOKEN is ignored"));
 }
 
 #[test]
@@ -188,9 +218,9 @@ fn node_logs_ignored_variables_and_a_relay_that_can_do_harm() {
         relay,
         ("FLOTILLA_NODE__NAME", "with-handlers"),
         ("FLOTILLA_LISTEN__ADDRESS", "0.0.0.0:0"),
-        ("FLOTILLA_CLUSTER_SECRET", "hunter7274"),
+        ("FLOTILLA_CLUSTER_SEEDS", "n1"),
     ]);
-    for text in ["FLOTILLA_CLUSTER__SECRET", "beyond loopback", "beside other handlers"] {
+    for text in ["FLOTILLA_CLUSTER__SEEDS", "beyond loopback", "beside other handlers"] {
         assert_eq!(count(&warnings, text), 1, "{text} in {warnings:#?}");
     }
 }
