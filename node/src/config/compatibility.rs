@@ -1,19 +1,18 @@
 //! Checks the setting `compatibility`, which has no effect. A rollback to 0.1.11 needs it.
 
-use super::FullConfig;
 use super::setting_checks::{SettingProblem, require};
 
 /// How this version behaves, in the terms of 0.1.11.
 pub(super) const DEFAULT: &str = "0.1.9";
 
 /// Never empty, because the `install` of a folder takes an empty value for that of 0.1.4.
-pub(super) fn listed(config: &FullConfig) -> &str {
-    config.compatibility.as_deref().filter(|it| !it.is_empty()).unwrap_or(DEFAULT)
+pub(super) fn listed(value: Option<&str>) -> &str {
+    value.filter(|it| !it.is_empty()).unwrap_or(DEFAULT)
 }
 
 /// An older value asks for behaviour that this version lacks.
-pub(super) fn check(config: &FullConfig) -> Result<(), SettingProblem> {
-    let value = listed(config);
+pub(super) fn check(value: Option<&str>) -> Result<(), SettingProblem> {
+    let value = listed(value);
     let version = parse(value);
     require(version.is_some(), "compatibility", "must be a version such as 0.1.9; or remove it")?;
     let problem = format!(
@@ -31,8 +30,7 @@ fn parse(version: &str) -> Option<[u32; 3]> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::config::{Args, Config};
+    use crate::config::{Args, Config, FullConfig};
 
     fn load(value: &str) -> Result<FullConfig, String> {
         let variable = ("FLOTILLA_COMPATIBILITY".to_owned(), value.to_owned());

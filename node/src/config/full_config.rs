@@ -83,7 +83,7 @@ impl FullConfig {
 
     pub(super) fn find_invalid_setting(&self) -> Result<(), SettingProblem> {
         let Self { base, push, auth, .. } = self;
-        super::compatibility::check(self)?;
+        super::compatibility::check(self.compatibility.as_deref())?;
         check_development(self)?;
         // First, because namespaces inherit these values.
         self.recovery.iter().try_for_each(|it| check_recovery_limits("recovery", it))?;

@@ -31,7 +31,8 @@ impl Config {
 impl SettingsReport {
     /// Moves `drain_handlers` to the nodes that start with only a `Config`.
     fn set_aside_for_closed_config(&mut self) -> Result<(), ConfigError> {
-        super::compatibility::check(&self.config).map_err(|problem| self.places.error(problem))?;
+        super::compatibility::check(self.config.compatibility.as_deref())
+            .map_err(|problem| self.places.error(problem))?;
         self.config.compatibility = FullConfig::default().compatibility;
         DRAIN_HANDLERS.store(std::mem::take(&mut self.config.drain_handlers), Ordering::Relaxed);
         Ok(())

@@ -8,8 +8,7 @@ use super::{AdminToken, App, Config, NamespaceConfig, RecoveryConfig};
 use crate::adapter::DeliveryMode;
 use crate::limits::RateLimits;
 use crate::net::{ClientTls, FileError, NodeTls};
-use crate::state::FeatureLevel;
-use crate::state::KEPT_PACKET_BYTES;
+use crate::state::{FeatureLevel, KEPT_PACKET_BYTES};
 
 /// A setting that can be parsed, but cannot work.
 pub(super) struct SettingProblem {

@@ -52,7 +52,8 @@ impl FullConfig {
     /// this checks only the section `engine`.
     pub(crate) fn of_file(path: &std::path::Path) -> Result<Self, ConfigError> {
         let read = merge_with(&Args::default(), &[path.into()], [], Vec::new(), Reader::Command)?;
-        super::compatibility::check(&read.config).map_err(|problem| read.places.error(problem))?;
+        super::compatibility::check(read.config.compatibility.as_deref())
+            .map_err(|problem| read.places.error(problem))?;
         read.config.base.engine.check().map_err(|invalid| {
             let key = format!("engine.{}", invalid.key);
             read.places.error(SettingProblem { key, problem: invalid.reason.to_owned() })

@@ -33,7 +33,7 @@ settings! {
     /// Has no effect. [A rollback to 0.1.11](upgrading.md#compatibility) needs it
     "compatibility" => compatibility: Option<String> = Some(compatibility::DEFAULT.to_owned()),
         bounds = "a version from `0.1.9` on",
-        listed = |config| compatibility::listed(config).into();
+        listed = |config| compatibility::listed(config.compatibility.as_deref()).into();
 
     /// Name of the node in logs. Give each node another name
     "node.name" => base.node.name, bounds = "1 to 64 printable ASCII characters, no spaces";
