@@ -52,8 +52,12 @@ impl Facts for SocketHandles {
         self.get(&socket).is_some_and(|handle| handle.socket.recipient().is_held())
     }
 
-    fn is_connected(&self, socket: SocketNumber) -> bool {
-        let Some(SocketHandle { socket, .. }) = self.get(&socket) else { return false };
+    fn is_connected(&self, number: SocketNumber) -> bool {
+        let Some(SocketHandle { socket, .. }) = self.get(&number) else { return false };
+        // The delivery task closes such a socket only when this node has registered again.
+        if socket.adapter().recovery().is_none() && self.has_outlived_node(number) {
+            return false;
+        }
         let phase = socket.recipient().phase();
         phase == Phase::Connected || (phase == Phase::Provisional && socket.recovered())
     }
