@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// After a node has stored a vote, the election needs at most this many further syncs.
-const REMAINING_SYNCS: u32 = 4;
+/// After a node has stored a vote, the election needs at most four further syncs. But if two syncs
+/// take longer than `election_timeout_max`, openraft lets the new leader fall silent until three
+/// such timeouts have passed: see `quorum_loss_probe_interval`. Six of these syncs outlast that.
+const REMAINING_SYNCS: u32 = 6;
 
 /// The pause after the third term in a row. It doubles with each further term. This covers causes
 /// that this node cannot measure, such as the disk of another voter.
@@ -64,13 +66,13 @@ mod tests {
 
     #[test]
     fn pause_follows_the_disk_up_to_a_limit() {
-        assert_eq!(pauses(400, &[0]), [1600]);
+        assert_eq!(pauses(400, &[0]), [2400]);
         assert_eq!(pauses(60_000, &[0]), [4000]);
     }
 
     #[test]
     fn pause_grows_with_each_failed_election_until_one_succeeds() {
         let gaps = [0, 300, 300, 300, 300, 300, 300, 9000];
-        assert_eq!(pauses(1, &gaps), [4, 4, 500, 1000, 2000, 4000, 4000, 4]);
+        assert_eq!(pauses(1, &gaps), [6, 6, 500, 1000, 2000, 4000, 4000, 6]);
     }
 }
