@@ -147,7 +147,7 @@ export class Backend {
     if (!tab.isConnected || tab.isSettled || this.#lookUps.has(tab)) return;
     const [{ socket }, { user }] = [tab, tab.profile];
     this.#lookUps.add(tab);
-    const { sockets } = await this.#request("sockets", { to: this.#to({ rooms: [`user:${user}`], session: hasSessions(this.setup) ? { user } : null }) });
+    const { sockets } = await this.#request("sockets", { to: this.#to({ rooms: [`user:${user}`], session: hasSessions(this.setup) ? { user } : undefined }) });
     this.#lookUps.delete(tab);
     if (sockets?.some(({ id }) => id === socket)) tab.onSettled(socket);
   }
