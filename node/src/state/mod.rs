@@ -1,7 +1,8 @@
 //! The replicated state: nodes, sockets, rooms, sessions and the packets kept for recovery.
 //!
 //! It is a plain value without I/O, locks or clocks. Every node applies the same log entries to
-//! its copy, and gets the same state and the same effects.
+//! its copy, and gets the same state and the same effects. A stored log is replayed at the
+//! feature level at which it was written, so the rules of all earlier levels stay here.
 //!
 //! Read the modules in this order. Each uses only earlier ones, also through methods of [`State`]:
 //!

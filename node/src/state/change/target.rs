@@ -19,8 +19,8 @@ pub struct Target {
 }
 
 /// As the first element of `except`, this name makes a target select [by id](Target::by_id). It is
-/// a name instead of a field, so that packets keep their format. Version 0.1.0 takes it for an
-/// empty room, and selects all members of the rooms.
+/// a name instead of a field, so that packets keep their format. At the first feature level, it
+/// is an empty room, and the target selects all members of the rooms.
 pub(in crate::state) const BY_ID: &str = "flotilla:by-id";
 
 /// In the same place, this prefix and the id of an agent restrict a packet to the sockets of

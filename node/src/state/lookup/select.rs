@@ -147,7 +147,7 @@ impl State {
         selected
     }
 
-    /// Version 0.1.0 does not know such targets, and all nodes must select the same sockets.
+    /// A stored log of the first level must select the same sockets as when it was written.
     fn selects_by_id(&self, target: &Target) -> bool {
         self.feature_level >= FeatureLevel::SECOND && target.is_by_id()
     }

@@ -484,8 +484,8 @@ impl State {
         window.remove(id);
         let sockets = &self.sockets;
         let has_members = |room: &str| sockets.room(&row.scope.namespace, room).is_some();
-        // Other sockets may be in the room that is named after this one. Version 0.1.0 ignores
-        // them, and all nodes must compute the same state.
+        // Other sockets may be in the room that is named after this one. A stored log of the first
+        // level is replayed without them.
         let counts_others = self.feature_level >= FeatureLevel::SECOND;
         let own_room = SocketId::from_bits(*id);
         window.forget_room(own_room.as_str(), |room| counts_others && has_members(room));

@@ -136,7 +136,7 @@ impl RecoveryWindow {
     /// Bounds the record of the rooms that a socket has left.
     pub(super) fn forget_left_rooms(&mut self, socket: &SocketBits, level: FeatureLevel) {
         let oldest = self.oldest();
-        // Version 0.1.0 ignores exclusions here, and all nodes must compute the same state.
+        // A stored log of the first level is replayed without exclusions.
         let exclusions = (level >= FeatureLevel::SECOND).then_some(&self.exclusions);
         if let Some(history) = self.sockets.get_mut(socket) {
             Arc::make_mut(history).forget_past(oldest, exclusions);
