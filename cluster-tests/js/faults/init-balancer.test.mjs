@@ -56,12 +56,13 @@ function flood(node) {
 }
 
 test("clients of one address spread over the nodes, and a dead node takes only its own", async (t) => {
-  const { cluster, clients, counts } = await start(t);
+  const { cluster, clients, counts, haproxy } = await start(t);
   await cluster.nodes[2].stop("SIGKILL");
   const answers = await Promise.allSettled(
     clients.map((it) => (it.connected ? it.emitWithAck("echo", 1) : Promise.reject())),
   );
-  assert.equal(answers.filter(({ status }) => status === "rejected").length, counts[2]);
+  const lost = clients.filter((_, index) => answers[index].status === "rejected").map((it) => it.disconnectReasons);
+  assert.equal(lost.length, counts[2], `the nodes had ${counts} sockets, and these ended: ${lost}\n${haproxy.output}`);
 });
 
 test("HAProxy closes the clients of a silent node, and of no other", async (t) => {
