@@ -91,38 +91,35 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(5);
     const FIRST: LogPosition = LogPosition { index: 1, position: 0 };
+    const SECOND: LogPosition = LogPosition { index: 2, position: 0 };
+    const RETRY: Outcome = Outcome::KnownKey { digest: 7 };
+
+    fn two_calls_and_a_retry() -> CallWaiters {
+        let waiters = CallWaiters::default();
+        let calls = [(FIRST, Outcome::Applied), (SECOND, Outcome::Applied), (FIRST, RETRY)];
+        for (began, outcome) in calls {
+            waiters.add(began, Receipt::pending().0, outcome, Instant::now());
+        }
+        waiters
+    }
 
     #[test]
     fn caller_gets_the_result_and_a_retry_learns_that_it_is_one() {
-        let waiters = CallWaiters::default();
-        let retry = Outcome::KnownKey { digest: 7 };
-        let second = LogPosition { index: 2, position: 0 };
-        for (began, outcome) in
-            [(FIRST, Outcome::Applied), (second, Outcome::Applied), (FIRST, retry.clone())]
-        {
-            waiters.add(began, Receipt::pending().0, outcome, Instant::now());
-        }
+        let waiters = two_calls_and_a_retry();
         let answers = waiters.take(FIRST, &Outcome::SessionsFull).into_iter().map(|it| it.1);
-        assert_eq!(answers.collect::<Vec<_>>(), [Outcome::SessionsFull, retry]);
+        assert_eq!(answers.collect::<Vec<_>>(), [Outcome::SessionsFull, RETRY]);
     }
 
     #[test]
     fn caller_gets_the_failed_joins_of_all_slices_of_its_call() {
-        let waiters = CallWaiters::default();
-        let retry = Outcome::KnownKey { digest: 7 };
-        let second = LogPosition { index: 2, position: 0 };
-        for (began, outcome) in
-            [(FIRST, Outcome::Applied), (second, Outcome::Applied), (FIRST, retry.clone())]
-        {
-            waiters.add(began, Receipt::pending().0, outcome, Instant::now());
-        }
+        let waiters = two_calls_and_a_retry();
         waiters.add_failed_joins(FIRST, 2);
         waiters.add_failed_joins(FIRST, 3);
         let answers = |began| {
             waiters.take(began, &Outcome::Applied).into_iter().map(|it| it.1).collect::<Vec<_>>()
         };
-        assert_eq!(answers(FIRST), [Outcome::JoinsFailed { sockets: 5 }, retry]);
-        assert_eq!(answers(second), [Outcome::Applied]);
+        assert_eq!(answers(FIRST), [Outcome::JoinsFailed { sockets: 5 }, RETRY]);
+        assert_eq!(answers(SECOND), [Outcome::Applied]);
     }
 
     #[test]
