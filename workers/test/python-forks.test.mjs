@@ -1,6 +1,7 @@
 // The forked child of a Python worker neither disturbs the worker's connections, nor keeps them open.
 
 import assert from "node:assert/strict";
+import { Agent } from "node:http";
 import { describe, test } from "node:test";
 import { ask, connect } from "./lib/clients.mjs";
 import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
@@ -14,6 +15,7 @@ const SERVERS = [
   ["python app.py", "aiohttp"],
   ["python app.py", "threading"],
   ["python app.py", "gevent"],
+  ["python app.py", "eventlet"],
 ];
 
 /** Its first dial forks a child, before the worker knows the new socket. */
@@ -38,24 +40,48 @@ flotilla_socketio.Server(async_mode="threading").start()
 time.sleep(600)`,
 };
 
-/** Resolves to an application that has forked after its clients have connected. The first client is at the node. */
+/** Resolves when the polling clients have no request in progress. The result lets them send their next polls. */
+async function holdPolls(clients) {
+  const hold = async (client) => {
+    const { transport } = client.io.engine;
+    let isHeld = false;
+    transport.doPoll = () => (isHeld = true);
+    // The ack ends the current poll.
+    await ask(client, "who");
+    await until("the end of a client's requests", () => isHeld && transport.writable);
+    return transport;
+  };
+  const transports = await Promise.all(clients.map(hold));
+  return () => {
+    for (const transport of transports) {
+      delete transport.doPoll;
+      transport.doPoll();
+    }
+  };
+}
+
+/**
+ * Resolves to an application that has forked after its clients have connected. The first client is at the node.
+ * The clients in `held` were between two polls at the fork. The second of them reuses its connections, like a browser.
+ */
 async function startForked(t, command, KIND) {
   const cluster = await startCluster(t, 1);
   const [node] = cluster.nodes;
   const app = launch(t, `python -m flotilla_socketio ${command}`, { KIND, PORT: "0" }, cluster);
   const url = await app.url();
   await untilWorkers([node], 1);
-  const clients = [await connect(t, node.url)];
-  // The child also inherits the greenlets of gevent's web server, which would accept the next polls.
-  const transports = KIND === "gevent" ? ["websocket"] : ["websocket", "polling"];
-  for (const transport of transports) clients.push(await connect(t, url, { transports: [transport] }));
+  const polling = (agent) => connect(t, url, { transports: ["polling"], agent });
+  const held = [await polling(false), await polling(new Agent({ keepAlive: true }))];
+  const clients = [await connect(t, node.url), await connect(t, url), await polling(false), ...held];
+  const resumePolls = await holdPolls(held);
   await ask(clients[0], "fork");
   await app.says(/the child runs/);
+  resumePolls();
   const [pid] = await ask(clients[0], "who");
   for (const client of clients) assert.equal((await ask(client, "who"))[0], pid);
   assert.equal(await node.metric("flotilla_workers"), 1);
   assert.doesNotMatch(app.output, /a child has run disconnect|no link|Traceback/i);
-  return { node, clients, pid };
+  return { node, app, clients, held, pid };
 }
 
 const untilClosed = (clients) =>
@@ -68,9 +94,13 @@ const untilClosed = (clients) =>
 describe("beside a forked child", { concurrency: 2 }, () => {
   for (const [command, kind] of SERVERS) {
     test(`${command}, ${kind}: clients are served, and notice that their worker is killed`, async (t) => {
-      const { clients, pid } = await startForked(t, command, kind);
+      const { app, clients, held, pid } = await startForked(t, command, kind);
+      const resumePolls = await holdPolls(held);
       process.kill(pid, "SIGKILL");
+      await untilClosed(clients.filter((client) => !held.includes(client)));
+      resumePolls();
       await untilClosed(clients);
+      assert.notDeepEqual(app.group, [], `the child has ended:\n${app.output}`);
     });
   }
 

@@ -1,4 +1,4 @@
-"""Finds the connection of a client at the application's own port, so that a forked child does not keep it open."""
+"""Finds the connection and the port of a client at the application, so that a forked child does not keep them open."""
 
 import contextlib
 import functools
@@ -20,6 +20,8 @@ SOCKET_PATHS = (
     # gevent and eventlet
     ("wsgi.input", "rfile"),
 )
+# Middleware can take the port from a header. This range limits the number of ports that are stored.
+TCP_PORTS = range(1, 65536)
 
 
 def keep_socket(start: object, *attributes: str) -> bool:
@@ -28,7 +30,7 @@ def keep_socket(start: object, *attributes: str) -> bool:
         file = found.get_extra_info("socket") if hasattr(found, "get_extra_info") else found
     except AttributeError:
         return False
-    return forks.keep_from_children(file)
+    return forks.keep_from_children(file, with_port=True)
 
 
 def keep_uvicorn_socket(receive: object) -> None:
@@ -36,13 +38,15 @@ def keep_uvicorn_socket(receive: object) -> None:
     keep_socket(receive, "__self__", "transport")
 
 
+def keep_port(environ: Environ) -> None:
+    """For a web server that does not show its socket."""
+    with contextlib.suppress(KeyError, TypeError, ValueError):
+        _, port = environ.get("asgi.scope", {}).get("server") or (None, environ["SERVER_PORT"])
+        if int(port) in TCP_PORTS:
+            forks.keep_port_from_children(int(port))
+
+
 def kept_from_children(environ: Environ) -> AbstractContextManager[None]:
-    if any(keep_socket(environ.get(key), *attributes) for key, *attributes in SOCKET_PATHS):
-        return contextlib.nullcontext()
-    scope = environ.get("asgi.scope", {})
-    try:
-        host, port = scope.get("client") or (environ["REMOTE_ADDR"], environ["REMOTE_PORT"])
-        _, server_port = scope.get("server") or (None, environ["SERVER_PORT"])
-        return forks.keeping_from_children(forks.Client(host, int(port), int(server_port)))
-    except (KeyError, TypeError, ValueError):
-        return contextlib.nullcontext()
+    if not any(keep_socket(environ.get(key), *attributes) for key, *attributes in SOCKET_PATHS):
+        keep_port(environ)
+    return contextlib.nullcontext()
