@@ -10,7 +10,7 @@ require("./lib/timers");
 // The file of an earlier run must be gone, even if the application hangs before it loads Socket.IO.
 require("./lib/ready-file");
 const { expectServer } = require("./lib/idle-process");
-const { warnOfOldEmitter } = require("./lib/old-senders");
+const { noteReplacedEmitter, warnOfOldEmitter } = require("./lib/old-senders");
 const { defaults } = require("./lib/options");
 const { handOverBeforeListeners } = require("./lib/shutdown");
 
@@ -18,6 +18,7 @@ const { handOverBeforeListeners } = require("./lib/shutdown");
 const MAIN_FILE = /[\\/]node_modules[\\/]socket\.io[\\/](dist|lib)[\\/]index\.js$/;
 /** The main file of Socket.IO 0.9. */
 const OLDEST_MAIN_FILE = /[\\/]node_modules[\\/]socket\.io[\\/]lib[\\/]socket\.io\.js$/;
+const REDIS_EMITTER_FILE = /[\\/]node_modules[\\/]@socket\.io[\\/]redis-emitter[\\/]dist[\\/]index\.js$/;
 const IN_BUNDLE =
   "@flotilla/socket.io/register cannot replace socket.io inside a bundle. Mark socket.io and @flotilla/socket.io as external, " +
   'or remove register and import "@flotilla/socket.io" in place of "socket.io"';
@@ -78,7 +79,7 @@ function replaceOwnCopy(flotilla) {
 if (!packageFile || !ownCopy || require.cache[ownCopy]?.loaded) replaceOwnCopy(require("./index"));
 
 // `require` and `import` both end at the main file.
-/** @type {{ exports: unknown, load(file: string): void }} */
+/** @type {{ exports: any, load(file: string): void }} */
 const prototype = /** @type {any} */ (Module.prototype);
 const { load } = prototype;
 prototype.load = function (file) {
@@ -89,6 +90,12 @@ prototype.load = function (file) {
     if (MAIN_FILE.test(file))
       return void Object.assign(this, { filename: file, exports: replacementFor(folder, flotilla), loaded: true });
     warnOfFirstProtocol(folder);
+  }
+  if (REDIS_EMITTER_FILE.test(file)) {
+    noteReplacedEmitter(file);
+    load.call(this, file);
+    this.exports.Emitter = require("./lib/redis-emitter").replacementOf(this.exports.Emitter);
+    return;
   }
   warnOfOldEmitter(file);
   hasBegunPackage ||= file === packageFile;

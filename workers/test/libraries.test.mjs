@@ -5,8 +5,10 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { build } from "esbuild";
 import { ask, connect, next } from "./lib/clients.mjs";
-import { path, startCluster, untilWorkers, within } from "./lib/cluster.mjs";
+import { path, startCluster, until, untilWorkers, within } from "./lib/cluster.mjs";
 import { launch } from "./lib/launch.mjs";
+import { scriptedNode } from "./lib/scripted.mjs";
+import { pair, serve } from "./lib/servers.mjs";
 
 const [REGISTER, TRACING] = [path("node/register.js"), path("test/apps/traced/tracing.js")];
 
@@ -94,13 +96,41 @@ test("another child process goes on when its parent disconnects", async (t) => {
   assert.equal(await ask(await connect(t, cluster.nodes[0].url), "connected"), false);
 });
 
-test("a job that loads the Redis emitter gets a warning, unless the adapter is kept", async (t) => {
-  const command = ["node", "--require", REGISTER, "--eval", 'require("@socket.io/redis-emitter")'];
-  const { nodes } = await startCluster(t, 1);
-  const run = (FLOTILLA_ADAPTER) =>
-    outputOf(launch(t, command, { FLOTILLA_URL: nodes[0].workersUrl, FLOTILLA_ADAPTER }));
-  assert.match(await run(""), /redis-emitter, whose emits reach no client/);
-  assert.doesNotMatch(await run("keep"), /redis-emitter/);
+const REDIS_JOB = `
+  import { Emitter } from "@socket.io/redis-emitter";
+  const redis = { publish: () => console.log("published") };
+  class Shop extends Emitter {
+    pay = (order) => this.of("shop").emit("paid", order);
+  }
+  for (let order = 0; order < 20; order++) new Shop(redis).pay(order);
+  await new Emitter(redis).flush();
+  process.exit();`;
+
+const runRedisJob = (t, env) =>
+  outputOf(launch(t, ["node", "--require", REGISTER, "--input-type=module", "--eval", REDIS_JOB], env));
+
+test("under register, the calls of all Redis emitters reach the cluster in order", async (t) => {
+  const cluster = await startCluster(t, 1, { "push.address": "127.0.0.1:0" });
+  const [node] = cluster.nodes;
+  const [client] = await pair(t, (await serve(t, cluster)).of("/shop"), `${node.url}/shop`);
+  const orders = [];
+  client.on("paid", (order) => orders.push(order));
+  assert.equal(await runRedisJob(t, { FLOTILLA_PUSH_URL: `http://${node.addresses.push}` }), "");
+  await until("all emits", () => orders.length === 20);
+  assert.deepEqual(orders, [...Array(20).keys()]);
+});
+
+test("the Redis emitter stays on Redis without a cluster and during a migration, and else needs the HTTP API", async (t) => {
+  const { workersUrl: FLOTILLA_URL } = await scriptedNode(t);
+  for (const env of [{}, { FLOTILLA_URL, FLOTILLA_ADAPTER: "keep" }])
+    assert.equal(await runRedisJob(t, env), "published\n".repeat(20));
+  assert.match(await runRedisJob(t, { FLOTILLA_URL }), /^Error: .*redis-emitter.*Set FLOTILLA_PUSH_URL/m);
+});
+
+test("with the changed import, a worker that loads the Redis emitter gets a warning", async (t) => {
+  const { workersUrl: FLOTILLA_URL } = await scriptedNode(t);
+  const program = 'require("@socket.io/redis-emitter"); require("@flotilla/socket.io")().start()';
+  await launch(t, ["node", "--eval", program], { FLOTILLA_URL }).says(/redis-emitter, whose emits reach no client/);
 });
 
 test("a connect handler runs again after a TypeError, as in python-socketio", async (t) => {

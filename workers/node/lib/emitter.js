@@ -202,4 +202,4 @@ class Emitter extends BroadcastOperator {
   }
 }
 
-module.exports = { Emitter };
+module.exports = { Emitter, warnOfRedisOptions };

@@ -12,11 +12,19 @@ const REPORT_INTERVAL_MS = 60_000;
 const MAX_QUOTED_LENGTH = 200;
 
 let reportedAt = -Infinity;
+/** @type {Set<string | undefined>} the packages whose calls `register` sends to the cluster */
+const replacedEmitters = new Set();
+
+/** Whether the clients are on a cluster whose workers no longer read Redis. */
+const hasLeftRedis = () => !keepsAdapter() && Boolean(variable("FLOTILLA_URL") || variable("FLOTILLA_PUSH_URL"));
+
+/** @param {string} file of the package */
+const noteReplacedEmitter = (file) => void replacedEmitters.add(EMITTER_FILE.exec(file)?.[1]);
 
 /** @param {string} file of a module that the process has loaded */
 function warnOfOldEmitter(file) {
   const name = EMITTER_FILE.exec(file)?.[1];
-  if (!name || keepsAdapter() || !(variable("FLOTILLA_URL") || variable("FLOTILLA_PUSH_URL"))) return;
+  if (!name || replacedEmitters.has(name) || !hasLeftRedis()) return;
   warnOnce(
     name,
     `This process loads ${name}, whose emits reach no client of the cluster. Use @flotilla/socket.io/emitter in its place. ` +
@@ -48,4 +56,4 @@ function quoted(value) {
   return text.length > MAX_QUOTED_LENGTH ? `${text.slice(0, MAX_QUOTED_LENGTH)}…` : text;
 }
 
-module.exports = { noteOldCall, warnOfOldEmitter };
+module.exports = { hasLeftRedis, noteOldCall, noteReplacedEmitter, warnOfOldEmitter };
