@@ -1,6 +1,6 @@
 # Three nodes, two workers with a chat, a balancer, Prometheus and Grafana on one machine, to try a cluster. From the root of
 # the checkout:
-#   for key in FLOTILLA_KEY FLOTILLA_PUSH_KEY; do echo "$key=$(openssl rand -hex 32)"; done > deploy/.env
+#   for key in FLOTILLA_KEY FLOTILLA_PUSH_KEY FLOTILLA_CLUSTER__SECRET; do echo "$key=$(openssl rand -hex 32)"; done > deploy/.env
 #   docker compose --file deploy/compose.yaml up --build
 # docs/kubernetes.md lists the pages. All ports are open to this machine only.
 name: flotilla
@@ -14,23 +14,19 @@ x-node: &node
   stop_grace_period: 45s
 
 x-settings: &settings
-  # A client that reconnects misses no emit, and the application's login checks it again.
+  # The chat is written for recovery: a client that reconnects misses no emit.
   FLOTILLA_RECOVERY__MAX_AGE: 2m
   FLOTILLA_RECOVERY__MAX_BYTES: 256 MiB
-  FLOTILLA_RECOVERY__SKIP_MIDDLEWARES: "false"
-  FLOTILLA_CLUSTER__ISOLATION_TIMEOUT: 30s
-  # A node can stall for 4 s without losing a client.
-  FLOTILLA_CLUSTER__STALL_GRACE: 2s
   FLOTILLA_APPS: gateway
   FLOTILLA_CLUSTER__ADDRESS: 0.0.0.0:5001
   FLOTILLA_CLUSTER__SEEDS: n1:5001,n2:5001,n3:5001
   FLOTILLA_CLUSTER__BOOTSTRAP_EXPECT: 3
+  FLOTILLA_CLUSTER__SECRET: ${FLOTILLA_CLUSTER__SECRET:?run echo FLOTILLA_CLUSTER__SECRET=$$(openssl rand -hex 32) >> deploy/.env}
   FLOTILLA_GATEWAY__ADDRESS: 0.0.0.0:6001
-  FLOTILLA_GATEWAY__KEYS: &key ${FLOTILLA_KEY:?write the output of openssl rand -hex 32 into deploy/.env, as docs/kubernetes.md shows}
+  FLOTILLA_GATEWAY__KEYS: &key ${FLOTILLA_KEY:?run echo FLOTILLA_KEY=$$(openssl rand -hex 32) >> deploy/.env}
   FLOTILLA_PUSH__ADDRESS: 0.0.0.0:7001
-  FLOTILLA_PUSH__KEYS: ${FLOTILLA_PUSH_KEY:?write the output of openssl rand -hex 32 into deploy/.env, as docs/kubernetes.md shows}
-  # Without a value, Compose takes these two from the shell. If they are not set there, the nodes have none.
-  FLOTILLA_CLUSTER__SECRET:
+  FLOTILLA_PUSH__KEYS: ${FLOTILLA_PUSH_KEY:?run echo FLOTILLA_PUSH_KEY=$$(openssl rand -hex 32) >> deploy/.env}
+  # Without a value, Compose takes the token from the shell. If it is not set there, the nodes have none.
   FLOTILLA_ADMIN__TOKEN:
 
 services:

@@ -11,7 +11,7 @@ import kubernetes_validate
 import yaml
 
 from deployment import CHART, DEPLOY, FLOTILLA, ROOT, HelmError, check_settings, contents, documents, helm, new_secret, pod
-from deployment import LAST_RELEASE, blocks, parent_chart, pod_environment, printed_values, released_chart, rendered
+from deployment import LAST_RELEASE, blocks, created_secret, parent_chart, pod_environment, printed_values, recovery_values, released_chart, rendered
 
 POD_VALUES = {
     "extraEnv": [{"name": "TZ", "value": "UTC"}],
@@ -40,6 +40,8 @@ EVERYTHING = POD_VALUES | {
     "tls": {"clients": {"secretName": "clients", "privateCa": True}},
 }
 
+# `helm template` generates no secrets.
+EXISTING = "--set=existingSecret=mine"
 OWN_SECRET = {"mine": dict.fromkeys(["cluster-secret", "gateway-key", "push-key", "auth-secret", "webhook-secret"], "m" * 32)}
 
 
@@ -65,7 +67,7 @@ class Chart(unittest.TestCase):
         # The values for presence are an alternative to workers.
         for number, block in enumerate(block for block in blocks("docs/kubernetes.md") if "presence" not in block):
             (folder / str(number)).write_text(block)
-        return rendered(None, "--set=existingSecret=mine", *(f"--values={file}" for file in sorted(folder.iterdir())))
+        return rendered(None, EXISTING, *(f"--values={file}" for file in sorted(folder.iterdir())))
 
     def test_annotations_for_traefik_name_the_objects_of_the_guide(self):
         objects = self.objects_of_the_guide()
@@ -74,7 +76,7 @@ class Chart(unittest.TestCase):
             self.assertIn(f"{kind} {re.fullmatch('default-(.*)@kubernetescrd', reference)[1]}", objects)
 
     def test_printed_values_protect_the_workers(self):
-        objects = rendered(printed_values(), "--set=workers.port=8080")
+        objects = rendered(printed_values(), EXISTING, "--set=workers.port=8080")
         spec, budget = pod(objects, "Deployment flotilla-workers"), objects["PodDisruptionBudget flotilla-workers"]["spec"]
         selector = objects["Deployment flotilla-workers"]["spec"]["selector"]
         self.assertEqual(budget, {"maxUnavailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow", "selector": selector})
@@ -97,7 +99,7 @@ class Chart(unittest.TestCase):
     def test_http_route_leads_to_the_ports_of_the_services(self):
         (block,) = (block for block in blocks("deploy/helm/README.md") if "httpRoute" in block)
         for values in ({"workers": WORKERS | {"port": 8080}}, EVERYTHING):
-            objects = rendered(values | yaml.safe_load(block))
+            objects = rendered(values | yaml.safe_load(block), EXISTING)
             rules = objects["HTTPRoute flotilla"]["spec"]["rules"]
             ports = {name: objects[f"Service {name}"]["spec"]["ports"][0]["port"] for name in ("flotilla", "flotilla-workers")}
             self.assertEqual([rule["backendRefs"] for rule in rules], [[{"name": name, "port": port}] for name, port in ports.items()])
@@ -110,7 +112,7 @@ class Chart(unittest.TestCase):
         route = {"enabled": True, "parentRefs": [{"name": "public"}], "rule": {"retry": {"codes": [503]}}}
         values = {"ingress": {"enabled": True, "host": "shop.example.com"}, "httpRoute": route}
         for paths in ([], ["/"], ["/api", "/login"]):
-            objects = rendered(values | {"program": {"paths": paths}})
+            objects = rendered(values | {"program": {"paths": paths}}, EXISTING)
             kubernetes_validate.validate(objects["Ingress flotilla"], "1.28", strict=True)
             (host,) = objects["Ingress flotilla"]["spec"]["rules"]
             nodes = {"service": {"name": "flotilla", "port": {"name": "clients"}}}
@@ -132,7 +134,7 @@ class Chart(unittest.TestCase):
         chart = shutil.copytree(CHART, Path(self.enterContext(tempfile.TemporaryDirectory())) / "flotilla")
         (chart / "values.yaml").write_text(yaml.safe_dump(defaults))
         for values in (EVERYTHING, printed_values(), {"httpRoute": {"enabled": True, "parentRefs": [{"name": "public"}]}}):
-            self.assertEqual(rendered(values, chart=chart), rendered(values))
+            self.assertEqual(rendered(values, EXISTING, chart=chart), rendered(values, EXISTING))
 
     def test_only_the_service_for_workers_prefers_the_same_machine_and_only_on_request(self):
         for choice, expected in [("", {}), ("PreferSameNode", {"Service flotilla-gateway": "PreferSameNode"})]:
@@ -146,9 +148,13 @@ class Chart(unittest.TestCase):
         self.assertNotIn("FLOTILLA_COMPATIBILITY", yaml.safe_dump(objects))
         check_settings(self, *node(objects, OWN_SECRET))
 
+    def test_values_of_the_guide_have_recovery_only_on_request(self):
+        self.assertNotIn("RECOVERY", yaml.safe_dump(rendered(printed_values(), EXISTING)))
+        self.assertEqual(node(rendered(recovery_values(), EXISTING), OWN_SECRET)[0]["FLOTILLA_RECOVERY__MAX_AGE"], "2m")
+
     def test_values_of_the_guide_switch_presence_and_the_webhook_on(self):
         (block,) = re.findall(r"```yaml\n([^`]*presence[^`]*)```", (ROOT / "docs/kubernetes.md").read_text())
-        environment, arguments = node(rendered(yaml.safe_load(block), "--set=existingSecret=mine"), OWN_SECRET)
+        environment, arguments = node(rendered(yaml.safe_load(block), EXISTING), OWN_SECRET)
         self.assertEqual(environment["FLOTILLA_PRESENCE__ROOMS"], '["user:*"]')
         self.assertEqual(environment["FLOTILLA_WEBHOOK__SECRETS"], OWN_SECRET["mine"]["webhook-secret"])
         check_settings(self, environment, arguments)
@@ -156,7 +162,7 @@ class Chart(unittest.TestCase):
     def test_nodes_sign_with_all_secrets_of_the_webhook_and_the_backend_gets_the_first(self):
         secrets = [f"whsec_{letter * 32}" for letter in "ab"]
         settings = {"presence": {"rooms": ["*"], "notify": "webhook"}, "webhook": {"url": "http://shop", "secrets": secrets}}
-        objects = rendered({"settings": settings})
+        objects = rendered({"settings": settings, "clusterSecret": new_secret()})
         self.assertNotIn("whsec_", yaml.safe_dump([each for each in objects.values() if each["kind"] != "Secret"]))
         self.assertEqual(contents(objects.values())["flotilla-keys"]["webhook-secret"], secrets[0])
         environment, _ = node(objects)
@@ -164,7 +170,7 @@ class Chart(unittest.TestCase):
         check_settings(self, environment)
 
     def test_nodes_run_no_application_unasked(self):
-        self.assertNotIn("FLOTILLA_APPS", node(rendered())[0])
+        self.assertNotIn("FLOTILLA_APPS", node(rendered({}, EXISTING), OWN_SECRET)[0])
 
     def test_nodes_accept_addresses_of_both_families(self):
         objects = rendered({"workers": WORKERS, "push": {"enabled": True}, "existingSecret": "mine"})
@@ -229,7 +235,7 @@ class Chart(unittest.TestCase):
         ]:
             with self.subTest(values), self.assertRaisesRegex(HelmError, re.escape(f"compatibility {error}")):
                 rendered(values | {"existingSecret": "mine"})
-        check_settings(self, *node(rendered({"settings": {"compatibility": ""}})))
+        check_settings(self, *node(rendered({"settings": {"compatibility": ""}}, EXISTING), OWN_SECRET))
 
     def test_workers_get_standby_emits_only_if_it_is_chosen(self):
         for flags, wanted in (([], []), (["--set=workers.standbyEmits=local"], ["local"])):
@@ -248,27 +254,41 @@ class Chart(unittest.TestCase):
             self.assertEqual(environment[f"FLOTILLA_{key.replace('.', '__').upper()}"], secret)
         check_settings(self, environment)
 
-    def test_template_sets_no_isolation_timeout_unasked(self):
-        for flags in ([], ["--set=settings.cluster.isolation_timeout=off"]):
-            self.assertNotIn("FLOTILLA_CLUSTER__ISOLATION_TIMEOUT", node(rendered({}, *flags))[0])
+    def test_nodes_get_timers_only_from_the_values_and_accept_a_bare_off(self):
+        for setting in ("isolation_timeout", "rebalance_after"):
+            # YAML reads a bare `off` as false.
+            for value, wanted in [(None, None), ("1m", "1m"), ("off", "off"), (False, "off"), ("", "off")]:
+                environment, _ = node(rendered({"settings": {"cluster": {setting: value}}}, EXISTING), OWN_SECRET)
+                self.assertEqual(environment.get(f"FLOTILLA_CLUSTER__{setting.upper()}"), wanted)
+                check_settings(self, environment)
 
-    def test_nodes_rebalance_only_if_asked(self):
-        name, flag = "FLOTILLA_CLUSTER__REBALANCE_AFTER", "--set=settings.cluster.rebalance_after="
-        environment, _ = node(rendered({}, f"{flag}1m"))
-        self.assertEqual(environment[name], "1m")
-        check_settings(self, environment)
-        for flags in ([], [f"{flag}off"]):
-            self.assertNotIn(name, node(rendered({}, *flags))[0])
+    def test_template_fails_with_a_command_that_creates_all_missing_secrets(self):
+        backend = {"settings": {"apps": "push,admin", "webhook": {"url": "https://shop", "events": ["say"]}}}
+        trusting = {"workers": WORKERS, "settings": {"cluster.allow_plain": True}}
+        for values in ({}, {"adminToken": new_secret()}, printed_values(), backend, trusting):
+            with self.subTest(values):
+                with self.assertRaises(HelmError) as refusal:
+                    rendered(values)
+                message = str(refusal.exception)
+                name, content = created_secret(re.search("kubectl .*", message)[0])
+                self.assertIn(f"set existingSecret={name}:", message)
+                environment, _ = node(rendered(values | {"existingSecret": name}), {name: content})
+                self.assertEqual(environment["FLOTILLA_CLUSTER__SECRET"], content["cluster-secret"])
+                self.assertIn("FLOTILLA_ADMIN__TOKEN", environment)
+                check_settings(self, environment)
 
-    def test_template_generates_no_secret(self):
-        values = {"settings": {"apps": "push"}}
-        self.assertEqual(contents(rendered(values).values()), {})
-        with self.assertRaises(KeyError, msg="the pod must wait for its Secret"):
-            node(rendered(values))
+    def test_template_needs_no_secret_for_a_trusted_network_or_one_from_elsewhere(self):
+        variable = {"name": "FLOTILLA_CLUSTER__SECRET", "value": new_secret()}
+        for values in ({"settings": {"cluster": {"allow_plain": True}}}, {"extraEnv": [variable]}):
+            objects = rendered(values)
+            self.assertEqual(contents(objects.values()), {})
+            check_settings(self, *node(objects))
+        environment, _ = node(rendered({"settings": {"cluster.secret_file": "/vault/secret"}}))
+        self.assertNotIn("FLOTILLA_CLUSTER__SECRET", environment)
 
     def test_workers_get_a_key_that_the_nodes_accept_and_are_no_nodes(self):
         keys = [f"sha256:{'0' * 64}", "a" * 16, "b" * 16]
-        objects = rendered({"workers": WORKERS, "settings": {"gateway.keys": keys}})
+        objects = rendered({"workers": WORKERS, "clusterSecret": new_secret(), "settings": {"gateway.keys": keys}})
         (container,) = pod(objects, "Deployment flotilla-workers")["containers"]
         expected = {"FLOTILLA_URL": "ws://flotilla-gateway:6001", "FLOTILLA_KEY": keys[1]}
         self.assertEqual(pod_environment(container, contents(objects.values())), expected)
@@ -315,7 +335,7 @@ class Chart(unittest.TestCase):
     def test_rules_are_those_of_the_alerts_file(self):
         same = (CHART / "alerts.yml").read_text() == (DEPLOY / "alerts.yml").read_text()
         self.assertTrue(same, "run: cp deploy/alerts.yml deploy/helm/flotilla/")
-        values = {"prometheusRule": {"enabled": True}, "serviceMonitor": {"labels": {"release": "monitoring"}}}
+        values = {"existingSecret": "mine", "prometheusRule": {"enabled": True}, "serviceMonitor": {"labels": {"release": "monitoring"}}}
         rule = rendered(values)["PrometheusRule flotilla"]
         # Another release with the same job must not hide one whose pods never start.
         own = (DEPLOY / "alerts.yml").read_text().replace('job="flotilla"', 'job="flotilla",namespace="shop"')
@@ -334,8 +354,10 @@ class Chart(unittest.TestCase):
             ({"nameOverride": "n" * 44}, "shorter fullnameOverride"),
             ({"workers": {"enabled": True}}, "workers.image.repository"),
             ({"workers": WORKERS, "settings": {"apps": "relay"}}, "settings.apps"),
-            ({"workers": WORKERS, "settings": {"gateway.keys": "sha256:00"}}, "FLOTILLA_KEY"),
-            ({"workers": WORKERS, "clusterSecret": "c" * 32}, "settings.gateway.keys"),
+            ({"workers": WORKERS, "settings": {"gateway.keys": "sha256:00"}, "existingSecret": "", "clusterSecret": "c" * 32}, "FLOTILLA_KEY"),
+            ({"workers": WORKERS, "existingSecret": "", "clusterSecret": "c" * 32}, "settings.gateway.keys.*openssl"),
+            ({"existingSecret": "", "clusterSecret": "short"}, "32 characters"),
+            ({"existingSecret": "", "settings": {"cluster": {"secret": "", "allow_plain": False}}}, "settings.cluster.secret"),
             ({"settings": {"auth": {"audience": 2**53 + 1}}}, "auth.audience.*quotes"),
             ({"settings": {"auth.audience": ["web", 123456789012.123456789012]}}, "auth.audience.*quotes"),
             ({"settings": {"auth.issuer": 10**21 + 1}}, "auth.issuer.*quotes"),
@@ -343,10 +365,10 @@ class Chart(unittest.TestCase):
             ({"httpRoute": {"enabled": True}}, "httpRoute.parentRefs"),
             ({"extraObjects": [{"kind": "NetworkPolicy"}]}, "apiVersion"),
             ({"workers": WORKERS | {"linkProbe": {"enabled": True}, "extraEnv": [{"name": "FLOTILLA_READY_FILE"}]}}, "workers.extraEnv"),
-            ({"clusterSecret": "c" * 32, "tls": {"nodes": {"secretName": "b"}}}, "clusterSecret"),
+            ({"existingSecret": "", "clusterSecret": "c" * 32, "tls": {"nodes": {"secretName": "b"}}}, "clusterSecret"),
         ]:
             with self.subTest(name), self.assertRaisesRegex(HelmError, name):
-                rendered(values)
+                rendered({"existingSecret": "mine"} | values)
 
     def test_overridden_name_acts_as_the_name_of_the_release(self):
         values = EVERYTHING | {"serviceMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}}
@@ -356,7 +378,8 @@ class Chart(unittest.TestCase):
 
     def test_parent_chart_contains_two_clusters_that_select_only_their_own_pods(self):
         chart = parent_chart(self.enterContext(tempfile.TemporaryDirectory()), "chat", "news")
-        values = {"global": {"region": "north"}, "chat": EVERYTHING | {"nameOverride": "chat"}, "news": {"fullnameOverride": "news"}}
+        news = {"fullnameOverride": "news", "existingSecret": "mine"}
+        values = {"global": {"region": "north"}, "chat": EVERYTHING | {"nameOverride": "chat"}, "news": news}
         objects = rendered(values, chart=chart)
         self.assertEqual(objects.pop("Service flotilla")["metadata"]["annotations"], {"nodes": "flotilla-chat"})
         alone = rendered(values["chat"]) | rendered(values["news"])
@@ -378,7 +401,7 @@ class Chart(unittest.TestCase):
 
     def test_unchanged_values_install_the_pods_of_the_last_release(self):
         chart = released_chart(self.enterContext(tempfile.TemporaryDirectory()))
-        for values in ({}, EVERYTHING, {"existingSecret": "mine", "workers": WORKERS}):
+        for values in ({"clusterSecret": "c" * 32}, EVERYTHING, {"existingSecret": "mine", "workers": WORKERS}):
             values = values | {"image": {"tag": "mine"}}
             old, new = rendered(values, chart=chart), rendered(values)
             self.assertNotIn("FLOTILLA_COMPATIBILITY", yaml.safe_dump(new))
@@ -398,12 +421,12 @@ class Chart(unittest.TestCase):
         presence = {"auth": {"audience": ["1", "2"]}, "presence": {"rooms": ["*"]}, "webhook": {"url": "http://shop"}}
         cluster = {"compatibility": "0.1.9", "cluster": {"isolation_timeout": "1m", "rebalance_after": "1m"}}
         for values in [
-            {},
+            {"existingSecret": "mine"},
             EVERYTHING,
             {"clusterSecret": "c" * 32, "adminToken": "a" * 16, "storage": {"size": "9Gi", "className": "ssd"}},
             {"existingSecret": "mine", "clusterSecret": "c" * 32, "args": ["--set=namespaces./chat.delivery=direct"]},
             {"settings": gateway | {"cluster.secret": "s" * 32, "node.threads": 2}},
-            {"settings": {"auth": {"audience": 123456, "issuer": 2**53 - 1}}},
+            {"existingSecret": "mine", "settings": {"auth": {"audience": 123456, "issuer": 2**53 - 1}}},
             {"nameOverride": "chat", "fullnameOverride": "flotilla", "existingSecret": "mine", "settings": presence},
             {"existingSecret": "mine", "workers": WORKERS, "settings": cluster},
             {"existingSecret": "mine", "replicas": 5, "voters": 5, "workers": WORKERS, "settings": {"raft.parcel_bytes": 0}},

@@ -11,7 +11,10 @@ import kubernetes_validate
 import yaml
 
 from deployment import CHART, DEPLOY, ROOT, by_name, check_settings, documents, new_secret, pod, pod_environment, rendered, seconds
-from deployment import FLOTILLA, blocks, printed_values, service_environment, time_to_stop
+from deployment import blocks, created_secret, recovery_values, service_environment, time_to_stop
+
+# isort: split
+from history import LAST_RELEASE, lacks_sources, unpack
 
 # The oldest release of Kubernetes that the manifests are checked against, and the newest that the package knows.
 RELEASES = ["1.28", kubernetes_validate.latest_version()]
@@ -38,23 +41,35 @@ class Samples(unittest.TestCase):
         for path in (*files, DEPLOY / "flotilla.service", DEPLOY / "Dockerfile", CHART / "values.yaml"):
             self.assertNotIn("compatibility", path.read_text().lower(), path)
 
-    def test_samples_have_the_settings_of_init(self):
-        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        subprocess.run([FLOTILLA, "init"], cwd=folder, capture_output=True, check=True)
-        settings = tomllib.loads((folder / "flotilla/settings.toml").read_text())
-        cluster = (ROOT / "node/src/program/init/templates/cluster.toml").read_text()
-        settings["cluster"] = tomllib.loads(re.search("^isolation_timeout.*", cluster, re.MULTILINE)[0])
-        settings["cluster"] |= tomllib.loads((ROOT / "node/src/program/init/templates/stall-grace.toml").read_text())
-        wanted = {}
-        for section, table in settings.items():
-            wanted |= {f"FLOTILLA_{section}__{name}".upper(): value if isinstance(value, str) else str(value).lower() for name, value in table.items()}
+    def test_samples_leave_the_safe_defaults_to_the_node(self):
+        files = [DEPLOY / "compose.yaml", DEPLOY / "helm/README.md", ROOT / "docs/kubernetes.md", *(DEPLOY / "kubernetes").iterdir()]
+        for path in (*files, CHART / "values.yaml"):
+            self.assertNotRegex(path.read_text().lower(), "isolation_timeout|stall_grace|skip_middlewares", path)
+
+    def test_samples_agree_on_the_settings_of_recovery(self):
         (listed,) = (yaml.safe_load(block) for block in blocks("deploy/helm/README.md") if "FLOTILLA_RECOVERY__MAX_AGE" in block)
-        for sample, variables in {
-            "Compose": service_environment(documents(DEPLOY / "compose.yaml")[0]["services"]["n1"], compose_keys()),
-            "the printed values": {each["name"]: each.get("value") for each in pod(rendered(printed_values()))["containers"][0]["env"]},
-            "the plain manifests": {each["name"]: each["value"] for each in listed},
-        }.items():
-            self.assertEqual({name: variables.get(name) for name in wanted}, wanted, sample)
+        wanted = {f"FLOTILLA_RECOVERY__{name.upper()}": value for name, value in recovery_values()["settings"]["recovery"].items()}
+        self.assertEqual({each["name"]: each["value"] for each in listed}, wanted)
+        self.assertLessEqual(wanted.items(), documents(DEPLOY / "compose.yaml")[0]["x-settings"].items())
+
+    def test_image_starts_without_settings_and_with_those_of_the_guide(self):
+        (block,) = (each for each in blocks("docs/kubernetes.md", "sh") if "docker run" in each)
+        check_settings(self, {})
+        check_settings(self, dict(re.findall(r"--env (\w+)=(\S+)", block)))
+
+    def test_settings_of_the_deb_start_a_node_only_with_a_secret(self):
+        arguments = ["--config", DEPLOY / "node.toml"]
+        with self.assertRaisesRegex(AssertionError, "cluster.secret.*flotilla secret"):
+            check_settings(self, {}, arguments)
+        check_settings(self, {"FLOTILLA_CLUSTER__SECRET": new_secret()}, arguments)
+
+    def test_settings_of_the_deb_are_those_of_the_last_release(self):
+        if reason := lacks_sources(LAST_RELEASE):
+            self.skipTest(reason)
+        released = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        unpack(LAST_RELEASE, released, "deploy/node.toml")
+        problem = "after any change, dpkg stops the upgrade of each node with an edited /etc/flotilla.toml, and asks"
+        self.assertEqual((DEPLOY / "node.toml").read_text(), (released / "deploy/node.toml").read_text(), problem)
 
 
 class Compose(unittest.TestCase):
@@ -64,10 +79,20 @@ class Compose(unittest.TestCase):
         self.keys = compose_keys()
 
     def test_nodes_accept_their_settings(self):
-        secret = new_secret()
-        for shell in ({}, {"FLOTILLA_CLUSTER__SECRET": secret, "FLOTILLA_ADMIN__TOKEN": secret}):
+        for shell in ({}, {"FLOTILLA_ADMIN__TOKEN": new_secret()}):
             for service in self.nodes.values():
-                check_settings(self, service_environment(service, self.keys | shell))
+                environment = service_environment(service, self.keys | shell)
+                self.assertEqual(environment["FLOTILLA_CLUSTER__SECRET"], self.keys["FLOTILLA_CLUSTER__SECRET"])
+                check_settings(self, environment)
+
+    def test_error_for_a_missing_secret_has_a_command_that_adds_it(self):
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (folder / "deploy").mkdir()
+        for command in re.findall(r":\?run ([^}]*)", (DEPLOY / "compose.yaml").read_text()):
+            subprocess.run(["bash", "-ec", command.replace("$$", "$")], cwd=folder, check=True)
+        keys = dict(line.split("=") for line in (folder / "deploy/.env").read_text().splitlines())
+        self.assertEqual(set(keys), set(self.keys))
+        check_settings(self, service_environment(self.nodes["n1"], keys))
 
     def test_nodes_know_each_other(self):
         addresses = [f"{name}:5001" for name in self.nodes]
@@ -136,10 +161,14 @@ class Kubernetes(unittest.TestCase):
         self.assertEqual([chart["version"], chart["appVersion"]], [version, version])
         self.assertEqual(pod(manifests())["containers"][0]["image"], f"flotilla:{version}")
 
-    def test_nodes_accept_their_settings(self):
+    def test_nodes_wait_for_the_secret_of_the_guide_and_accept_their_settings(self):
+        (block,) = (each for each in blocks("deploy/helm/README.md", "sh") if "create secret" in each)
+        name, content = created_secret(block)
         (container,) = pod(manifests())["containers"]
+        with self.assertRaisesRegex(KeyError, "cluster-secret"):
+            pod_environment(container, {name: {key: value for key, value in content.items() if key != "cluster-secret"}})
         for address in ("10.0.0.7", "fd00:10:244::5"):
-            check_settings(self, pod_environment(container, SECRETS, address=address))
+            check_settings(self, pod_environment(container, {name: content}, address=address))
 
     def test_nodes_find_each_other_before_they_are_ready(self):
         objects = manifests()

@@ -54,6 +54,20 @@ def printed_values():
     return yaml.safe_load(blocks("docs/kubernetes.md")[0])
 
 
+def recovery_values():
+    """The values that the guide gives for recovery."""
+    (block,) = (each for each in blocks("docs/kubernetes.md") if "recovery:" in each)
+    return yaml.safe_load(block)
+
+
+def created_secret(command):
+    """The name and the content of the Secret that a printed `kubectl create secret` creates."""
+    script = f'kubectl() {{ printf "%s\\n" "$@"; }}\n{command}'
+    words = subprocess.run(["bash", "-ec", script], capture_output=True, text=True, check=True).stdout.splitlines()
+    content = dict(word.split("=")[1:] for word in words if word.startswith("--from-literal="))
+    return words[words.index("generic") + 1], content
+
+
 def instructions():
     """The instructions of the Dockerfile with their arguments, a list for each stage."""
     text = re.sub(r"^#.*\n", "", (DEPLOY / "Dockerfile").read_text(), flags=re.MULTILINE)

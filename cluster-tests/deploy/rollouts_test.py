@@ -1,6 +1,7 @@
 """Helm installs and upgrades the chart at a real API server, whose controllers roll real nodes out."""
 
 import queue
+import re
 import tempfile
 import unittest
 
@@ -10,7 +11,7 @@ import socketio
 from chart_test import EVERYTHING
 from control_plane import ControlPlane
 from deployment import CHART, HelmError, check_settings, helm, new_secret, parent_chart, pod_environment, printed_values
-from deployment import LAST_RELEASE, documents, released_chart, rendered, until
+from deployment import LAST_RELEASE, created_secret, documents, released_chart, rendered, until
 from kubelet import Kubelet
 
 # isort: split
@@ -18,6 +19,8 @@ from history import lacks_program, program_of
 
 # No balancer needs time here, and no node may be declared dead when the machine stalls.
 QUICK = ["--set=settings.drain_delay=0s", r"--set=settings.cluster\.lease=20s", r"--set=settings.raft\.durability=os"]
+
+VERSION = documents(CHART / "Chart.yaml")[0]["appVersion"]
 
 plane = ControlPlane()
 
@@ -83,13 +86,32 @@ class Rollouts(unittest.TestCase):
     def released_chart(self):
         return released_chart(self.enterContext(tempfile.TemporaryDirectory()))
 
-    def install_without_defaults(self, values):
-        """The chart gives generated secrets and an isolation timeout only to a release that has no headless Service yet."""
-        service = rendered()["Service flotilla-nodes"]
-        service["metadata"]["labels"]["app.kubernetes.io/managed-by"] = "Helm"
-        service["metadata"]["annotations"] = {"meta.helm.sh/release-name": "flotilla", "meta.helm.sh/release-namespace": self.namespace}
-        plane.call("POST", f"{self.kubelet.path}/services", service)
-        return self.upgrade(values)
+    def use_released_program(self):
+        if reason := lacks_program(LAST_RELEASE):
+            self.skipTest(reason)
+        self.kubelet.programs[f"flotilla:{LAST_RELEASE}"] = program_of(LAST_RELEASE)
+
+    def install_last_release(self, values, has_secret=True):
+        """The chart generates no secret for a release that has its headless Service already."""
+        self.use_released_program()
+        chart = self.released_chart()
+        if not has_secret:
+            service = rendered(chart=chart)["Service flotilla-nodes"]
+            service["metadata"]["labels"]["app.kubernetes.io/managed-by"] = "Helm"
+            service["metadata"]["annotations"] = {"meta.helm.sh/release-name": "flotilla", "meta.helm.sh/release-namespace": self.namespace}
+            plane.call("POST", f"{self.kubelet.path}/services", service)
+        self.upgrade(values, chart=chart)
+
+    def wait_for_version(self, version):
+        def versions():
+            members = requests.get(f"{self.url(4001)}/status", timeout=60).json()["members"]
+            return [member["version"] for member in members]
+
+        self.wait()
+        until(f"three nodes of {version}", lambda: versions() == [version] * 3)
+
+    def roll_back(self):
+        helm("rollback", "flotilla", f"--kubeconfig={plane.kubeconfig}", f"--namespace={self.namespace}")
 
     def test_secret_of_the_webhook_is_generated_once(self):
         values = {"settings": {"presence": {"rooms": ["user:*"], "notify": "webhook"}, "webhook": {"url": "http://shop"}}}
@@ -104,7 +126,7 @@ class Rollouts(unittest.TestCase):
     def test_one_command_gives_a_closed_cluster_whose_secret_can_change(self):
         values = {"workers": {"enabled": True, "replicas": 1, "image": {"repository": "chat"}}, "push": {"enabled": True}}
         self.assertNotIn("WARNING", self.roll_out(values))
-        self.assertNotIn("neither encrypted", self.kubelet.logs())
+        self.assertEqual(self.variable("CLUSTER__ALLOW_PLAIN"), None)
         self.assertEqual(requests.post(f"{self.url(4001)}/drain", timeout=60).status_code, 401)
         emit = {"to": {"rooms": ["lobby"]}, "event": "news"}
         self.assertEqual(requests.post(f"{self.url(7001)}/v1/emit", json=emit, timeout=60).status_code, 401)
@@ -217,42 +239,67 @@ class Rollouts(unittest.TestCase):
         self.assertEqual(claim["spec"]["resources"]["requests"]["storage"], "5Gi")
 
     def test_cluster_gets_no_secret_when_its_volumes_are_enlarged(self):
-        self.install_without_defaults({})
+        self.install_last_release({}, has_secret=False)
         plane.call("DELETE", self.stateful_set)
-        self.upgrade({"storage": {"size": "5Gi"}})
-        self.assertEqual([self.variable("CLUSTER__SECRET"), self.variable("ADMIN__TOKEN")], [None, None])
+        with self.assertRaisesRegex(HelmError, "the nodes have no secret"):
+            self.upgrade({"storage": {"size": "5Gi"}})
 
-    def test_cluster_without_a_secret_gets_its_first_one(self):
-        self.install_without_defaults({"settings": {"apps": "relay"}})
+    def test_last_release_without_a_secret_is_refused_until_it_gets_one(self):
+        self.install_last_release({"settings": {"apps": "relay"}}, has_secret=False)
+        self.wait_for_version(LAST_RELEASE)
+        before = plane.call("GET", self.stateful_set).json()["spec"]
+        with self.assertRaisesRegex(HelmError, r"--set clusterSecret=\$\(openssl rand -hex 32\)"):
+            self.upgrade({}, "--reuse-values")
+        self.assertEqual(plane.call("GET", self.stateful_set).json()["spec"], before)
+
+        secret = new_secret()
+        self.assertRegex(self.upgrade({"clusterSecret": secret}, "--reuse-values"), "(?s)ONE STEP IS LEFT.*run the relay")
+        self.wait_for_version(VERSION)
+        self.assertNotIn("ONE STEP IS LEFT", self.roll_out({}))
+        names = ("CLUSTER__SECRET", "CLUSTER__ALLOW_PLAIN", "ADMIN__TOKEN", "APPS")
+        self.assertEqual([self.variable(name) for name in names], [secret, None, None, None])
+
+    def test_trusted_network_without_a_secret_is_upgraded_and_rolled_back(self):
+        self.install_last_release({}, has_secret=False)
+        self.wait_for_version(LAST_RELEASE)
+        self.assertIn("each pod can join", self.upgrade({"settings": {"cluster": {"allow_plain": True}}}))
+        self.wait_for_version(VERSION)
+        self.assertEqual(self.variable("CLUSTER__SECRET"), None)
+        with self.assertRaisesRegex(HelmError, "the nodes have no secret"):
+            self.upgrade({})
+        self.roll_back()
+        self.wait_for_version(LAST_RELEASE)
+
+    def test_template_upgrades_a_cluster_without_a_secret_in_two_rollouts(self):
+        def apply(values, *flags, chart=CHART):
+            stateful_set = rendered(values, *QUICK, *flags, chart=chart)["StatefulSet flotilla"]
+            if not plane.call("PATCH", self.stateful_set, stateful_set).ok:
+                plane.call("POST", self.stateful_set.removesuffix("/flotilla"), stateful_set)
+
+        self.use_released_program()
+        apply({}, chart=self.released_chart())
+        self.wait_for_version(LAST_RELEASE)
+        with self.assertRaisesRegex(HelmError, "settings.cluster.allow_plain=true for the first rollout") as refusal:
+            apply({})
+        name, content = created_secret(re.search("kubectl .*", str(refusal.exception))[0])
+        self.create_secret(name, content)
+        apply({"existingSecret": name}, "--set=settings.cluster.allow_plain=true")
+        self.wait_for_version(VERSION)
+        apply({"existingSecret": name})
         self.wait()
-        self.assertRegex(self.upgrade({}, "--reuse-values"), "(?s)not encrypted.*run the relay")
-        self.assertEqual([self.variable("CLUSTER__SECRET"), self.variable("ADMIN__TOKEN")], [None, None])
-        values = {"clusterSecret": new_secret()}
-        self.assertIn("ONE STEP IS LEFT", self.roll_out(values))
-        self.upgrade(values)
-        self.assertEqual([self.variable("CLUSTER__ALLOW_PLAIN"), self.variable("APPS")], [None, None])
+        self.assertEqual([self.variable("CLUSTER__SECRET"), self.variable("CLUSTER__ALLOW_PLAIN")], [content["cluster-secret"], None])
 
     def test_cluster_of_the_last_release_is_upgraded_and_rolled_back_with_its_secrets(self):
-        if reason := lacks_program(LAST_RELEASE):
-            self.skipTest(reason)
-        self.kubelet.programs[f"flotilla:{LAST_RELEASE}"] = program_of(LAST_RELEASE)
-
-        def versions():
-            members = requests.get(f"{self.url(4001)}/status", timeout=60).json()["members"]
-            return [member["version"] for member in members]
-
-        self.roll_out({"push": {"enabled": True}, "settings": {"compatibility": "0.1.9"}}, chart=self.released_chart())
-        until("the released nodes", lambda: versions() == [LAST_RELEASE] * 3)
+        self.install_last_release({"push": {"enabled": True}, "settings": {"compatibility": "0.1.9"}})
+        self.wait_for_version(LAST_RELEASE)
         secrets = self.kubelet.secrets()
         # This flag keeps the defaults of the released chart, and hides those of the current one.
-        self.roll_out({}, "--reuse-values")
-        (chart,) = documents(CHART / "Chart.yaml")
-        until("the new nodes", lambda: versions() == [chart["appVersion"]] * 3)
+        self.upgrade({}, "--reuse-values")
+        self.wait_for_version(VERSION)
         self.assertEqual([self.variable("COMPATIBILITY"), self.kubelet.secrets()], ["0.1.9", secrets])
 
-        helm("rollback", "flotilla", f"--kubeconfig={plane.kubeconfig}", f"--namespace={self.namespace}")
-        self.wait()
-        until("the released nodes", lambda: versions() == [LAST_RELEASE] * 3)
+        self.roll_back()
+        self.wait_for_version(LAST_RELEASE)
         self.assertEqual([self.variable("COMPATIBILITY"), self.kubelet.secrets()], ["0.1.9", secrets])
 
     def test_upgrade_with_an_older_compatibility_changes_nothing(self):
@@ -291,26 +338,6 @@ class Rollouts(unittest.TestCase):
             with self.subTest(reason), self.assertRaisesRegex(HelmError, reason):
                 self.upgrade(values)
 
-    def check_isolation_timeouts(self, *steps):
-        for values, expected in steps:
-            self.upgrade(values)
-            self.assertEqual(self.variable("CLUSTER__ISOLATION_TIMEOUT"), expected, values)
-
-    def test_new_installation_keeps_its_isolation_timeout(self):
-        self.check_isolation_timeouts(
-            ({}, "30s"),
-            ({"settings": {"cluster": {"isolation_timeout": "1m"}}}, "1m"),
-            ({"settings": {"cluster.isolation_timeout": False}}, None),
-            ({"image": {"tag": "mine"}}, "30s"),
-        )
-
-    def test_release_without_an_isolation_timeout_gets_only_a_note(self):
-        self.assertIn("isolation_timeout=30s", self.install_without_defaults({}))
-        self.check_isolation_timeouts(({}, None), ({"settings": {"cluster.isolation_timeout": "30s"}}, "30s"), ({}, None))
-
-    def test_new_installation_with_its_own_image_tag_gets_the_isolation_timeout(self):
-        self.check_isolation_timeouts(({"image": {"tag": "2.0.0"}}, "30s"))
-
     def test_installed_cluster_is_not_renamed(self):
         self.upgrade({})
         with self.assertRaisesRegex(HelmError, "Set fullnameOverride=flotilla,"):
@@ -325,12 +352,12 @@ class Rollouts(unittest.TestCase):
         self.upgrade({}, "--reuse-values")
         self.assertEqual(self.kubelet.secrets(), secrets)
 
-    def test_last_release_keeps_its_defaults_and_gets_no_compatibility_unasked(self):
+    def test_last_release_keeps_its_secrets_and_gets_no_setting_unasked(self):
         self.upgrade({"push": {"enabled": True}}, chart=self.released_chart())
         secrets = self.kubelet.secrets()
         for values, flags in (({}, ["--reuse-values"]), ({"push": {"enabled": True}}, [])):
             self.upgrade(values, *flags)
-            self.assertEqual([self.variable("COMPATIBILITY"), self.variable("CLUSTER__ISOLATION_TIMEOUT")], [None, "30s"])
+            self.assertEqual([self.variable("COMPATIBILITY"), self.variable("CLUSTER__ISOLATION_TIMEOUT")], [None, None])
             self.assertEqual(self.kubelet.secrets(), secrets)
 
     def test_subchart_of_the_last_release_is_not_renamed(self):

@@ -7,7 +7,7 @@ import unittest
 import yaml
 from chat import chatting
 from cluster import Cluster, get
-from deployment import printed_values
+from deployment import printed_values, recovery_values
 from guest import LOGS, in_guest, run, save_logs, until
 from guide import SLOW_SETTINGS, clone, printed, run_printed, run_printed_block
 
@@ -27,13 +27,14 @@ def setUpModule():
     run_printed("docker build --file workers/example/Dockerfile")
     cluster.start()
     (clone() / "values.yaml").write_text(yaml.safe_dump(printed_values()))
+    (clone() / "recovery.yaml").write_text(yaml.safe_dump(recovery_values()))
     (clone() / "small-guest.yaml").write_text(yaml.safe_dump(SMALL_GUEST))
     upgrade()
     wait_for_rollouts()
 
 
 def upgrade(*options):
-    run_printed("helm upgrade --install", "--values small-guest.yaml", *options)
+    run_printed("helm upgrade --install", "--values recovery.yaml --values small-guest.yaml", *options)
 
 
 def pods():

@@ -28,8 +28,6 @@ voters: 3
 #   apps: gateway   for workers that you deploy yourself
 #   presence: {rooms: ["user:*"], notify: webhook}      for who is online: docs/kubernetes.md#presence
 #   webhook: {url: "http://shop/flotilla"}              the chart generates its secret
-#   cluster: {isolation_timeout: 30s}                   or off. For its default, see docs/kubernetes.md#faulty-nodes
-#   cluster: {stall_grace: 2s}                          a node can stall for 4 s without losing a client
 #   cluster: {rebalance_after: 1m}                      moves clients to new and restarted pods: docs/deploy.md#rebalancing
 settings:
   # Until all load balancers know that the node is stopping.
@@ -46,7 +44,7 @@ terminationGracePeriodSeconds: 45
 # A change of clusterSecret takes two upgrades: docs/kubernetes.md#change-a-secret
 clusterSecret: ""
 adminToken: ""
-# Or name a Secret of your own, with the keys in docs/kubernetes.md#secrets. Argo CD and `helm template` need this.
+# Or name a Secret of your own, with the keys in docs/kubernetes.md#secrets. Argo CD and `helm template` generate none.
 existingSecret: ""
 
 # The HTTP API for backends, beside any application. `apps: push` switches it on, too.

@@ -1,7 +1,7 @@
 {{/*
 A rollout restarts one node and waits until it is ready. So the new node must be able to talk to the old ones. This adds
 the step between two secrets, or between none and one, and refuses other changes that would stop the rollout. The next
-upgrade after the rollout removes the step.
+upgrade after the rollout removes the step. Nodes without a secret or certificates need cluster.allow_plain.
 */}}
 {{- define "flotilla.planEncryption" }}
   {{- $plan := .plan }}
@@ -15,7 +15,11 @@ upgrade after the rollout removes the step.
   {{- else if and $ref $wanted }}{{ $to = "a secret" }}
   {{- else if $ref.optional }}{{ $to = "no encryption" }}
   {{- end }}
-  {{- $_ := set $plan "encryption" $to }}
+  {{- $allowsPlain := $plan.allowsPlain }}
+  {{- $help := "docs/kubernetes.md#change-a-secret" }}
+  {{- range $wanted }}
+    {{- if lt (len .) 32 }}{{ fail "the secret of the cluster needs at least 32 characters. `openssl rand -hex 32` prints one" }}{{ end }}
+  {{- end }}
 
   {{- if and $installed.replicas (gt (max $installed.replicas .Values.replicas) 1) }}
     {{- $variables := $installed.variables }}
@@ -31,17 +35,12 @@ upgrade after the rollout removes the step.
     {{- else if $variable }}{{ $from = "no encryption" }}
     {{- end }}
     {{- $allowedPlain := eq (dig "FLOTILLA_CLUSTER__ALLOW_PLAIN" "value" "" $variables | lower) "true" }}
-    {{- $allowsPlain := eq (get $plan.settings "cluster.allow_plain" | lower) "true" }}
-    {{- $help := "docs/kubernetes.md#change-a-secret" }}
-    {{- range $wanted }}
-      {{- if lt (len .) 32 }}{{ fail "the secret of the cluster needs at least 32 characters. `openssl rand -hex 32` prints one" }}{{ end }}
-    {{- end }}
 
     {{- if has "unknown" (list $from $to) }}
     {{- else if eq $from "no encryption" }}
       {{- $_ := set $plan "needsPlain" (ne $to $from) }}
     {{- else if ne $from $to }}
-      {{- if not (and $allowedPlain $installed.isRolledOut (or $allowsPlain (eq $to "no encryption"))) }}
+      {{- if not (and $allowedPlain $installed.isRolledOut $allowsPlain) }}
         {{- fail (printf "the nodes run with %s, and could not talk to a new one with %s. If you have left out values, add --reuse-values. Otherwise first roll out settings.cluster.allow_plain=true: %s" $from $to $help) }}
       {{- end }}
     {{- else }}
@@ -74,5 +73,9 @@ upgrade after the rollout removes the step.
         {{- $_ := set $plan "step" "also accept the old secret" }}
       {{- end }}
     {{- end }}
+  {{- end }}
+
+  {{- if and (eq $to "no encryption") (not $allowsPlain) }}
+    {{- fail (print "the nodes have no secret, so each pod could join them. Upgrade with --set clusterSecret=$(openssl rand -hex 32). If you trust the network, set settings.cluster.allow_plain=true instead: " $help) }}
   {{- end }}
 {{- end }}

@@ -14,8 +14,7 @@ each upgrade. So a value that was added to the chart may be missing, and a path 
     {{- include "flotilla.checkName" . }}
     {{- include "flotilla.planSettings" . }}
     {{- include "flotilla.checkCompatibility" . }}
-    {{- include "flotilla.planIsolation" . }}
-    {{- include "flotilla.planRebalance" . }}
+    {{- include "flotilla.planOff" . }}
     {{- include "flotilla.planPaths" . }}
     {{- include "flotilla.checkScaling" . }}
     {{- include "flotilla.planSecrets" . }}

@@ -19,12 +19,13 @@ content of the chart's Secrets.
   {{- /* A running cluster gets no secret or token by itself: its image may have one, and its scripts may send none. */}}
   {{- /* The Service shows an installation whose StatefulSet was deleted to resize the volumes. */}}
   {{- $service := lookup "v1" "Service" .Release.Namespace (print (include "flotilla.fullname" .) "-nodes") }}
-  {{- $isNew := and (not $plan.installed) (not $service) (or $plan.secrets.canRead (.Values.workers).enabled (hasKey $plan.ports "push")) }}
+  {{- $isNew := and $plan.secrets.canRead (not $plan.installed) (not $service) }}
+  {{- $_ := set $plan "allowsPlain" (eq (get $settings "cluster.allow_plain" | lower) "true") }}
   {{- $hasTokens := and (regexMatch `[/*]` (get $settings "auth.namespaces")) (not (hasKey $settings "auth.jwks")) }}
   {{- $hasSessions := and (regexMatch `\w` (get $settings "session.sources")) (ne (lower (get $settings "session.require_signed")) "false") }}
   {{- $hasWebhook := or (get $settings "webhook.url") (has "FLOTILLA_WEBHOOK__URL" $plan.extraVariables) }}
   {{- $secrets := list
-    (dict "setting" "admin.token" "key" "admin-token" "isForNodes" true "isNeeded" (and $isNew $plan.secrets.canRead (not $existing)))
+    (dict "setting" "admin.token" "key" "admin-token" "isForNodes" true "isNeeded" (and $isNew (not $existing)))
     (dict "setting" "gateway.keys" "key" "gateway-key" "isForCallers" true "isNeeded" (hasKey $plan.ports "gateway"))
     (dict "setting" "push.keys" "key" "push-key" "isForCallers" true "isNeeded" (hasKey $plan.ports "push"))
     (dict "setting" "auth.secrets" "key" "auth-secret" "isNeeded" $hasTokens)
@@ -32,7 +33,9 @@ content of the chart's Secrets.
     (dict "setting" "session.secrets" "key" "session-secret" "isNeeded" $hasSessions)
     (dict "setting" "admin_ui.password" "key" "admin-ui-password" "isNeeded" (has "admin" $plan.apps)) }}
   {{- if not (hasKey $settings "cluster.tls.key") }}
-    {{- $secrets = prepend $secrets (dict "setting" "cluster.secret" "key" "cluster-secret" "isForNodes" true "isNeeded" (or $isNew $existing)) }}
+    {{- /* With an API server, flotilla.planEncryption refuses a running cluster that has no secret. */}}
+    {{- $isNeeded := or $isNew $existing (not (or $plan.secrets.canRead $plan.allowsPlain)) }}
+    {{- $secrets = prepend $secrets (dict "setting" "cluster.secret" "key" "cluster-secret" "isForNodes" true "isNeeded" $isNeeded) }}
   {{- else if or (get $given "cluster.secret") (get $settings "cluster.secret") }}
     {{- fail "clusterSecret: certificates for the nodes replace the secret. Remove one of the two" }}
   {{- end }}
@@ -47,12 +50,30 @@ content of the chart's Secrets.
       {{- include "flotilla.placeSecret" (set (set . "root" $) "value" $value) }}
     {{- end }}
   {{- end }}
-  {{- range $setting, $ref := $plan.refs }}
-    {{- if and (not $ref.optional) (hasKey $plan.written $ref.name) (not (dig $ref.name $ref.key "" $plan.written)) }}
-      {{- fail (printf "without an API server, the chart generates no %s. Set settings.%s, or use existingSecret" $ref.key $setting) }}
+  {{- if not (or $plan.secrets.canRead $existing) }}{{ include "flotilla.checkGivenSecrets" . }}{{ end }}
+  {{- include "flotilla.planEncryption" . }}
+{{- end }}
+
+{{/* Without an API server and without existingSecret, the values must hold each secret that the nodes need. */}}
+{{- define "flotilla.checkGivenSecrets" }}
+  {{- $missing := list }}
+  {{- $flags := list }}
+  {{- range $setting, $ref := .plan.refs }}
+    {{- if not (dig $ref.name $ref.key "" $.plan.written) }}
+      {{- if not $ref.optional }}{{ $missing = append $missing (print "settings." $setting) }}{{ end }}
+      {{- $prefix := ternary "whsec_" "" (eq $ref.key "webhook-secret") }}
+      {{- $flags = append $flags (printf "--from-literal=%s=%s$(openssl rand -hex 32)" $ref.key $prefix) }}
     {{- end }}
   {{- end }}
-  {{- include "flotilla.planEncryption" . }}
+  {{- $problem := printf "without an API server, the chart cannot generate %s" (join ", " $missing) }}
+  {{- if and $missing .Values.clusterSecret }}
+    {{- fail (print $problem ". `openssl rand -hex 32` prints a value: docs/kubernetes.md#secrets") }}
+  {{- else if $missing }}
+    {{- $name := print (include "flotilla.fullname" .) "-secrets" }}
+    {{- $command := printf "kubectl --namespace %s create secret generic %s %s" .Release.Namespace $name (join " " $flags) }}
+    {{- $running := "If the nodes are running already, keep their secrets. If they have none, also set settings.cluster.allow_plain=true for the first rollout" }}
+    {{- fail (printf "%s. Run this once, and set existingSecret=%s:\n\n  %s\n\n%s: docs/kubernetes.md#secrets" $problem $name $command $running) }}
+  {{- end }}
 {{- end }}
 
 {{/* Sets `.plan.secrets`: the operator's own Secret, and what the chart has written before. */}}

@@ -52,32 +52,12 @@
   {{- $_ := set $plan "ports" (ternary $ports (omit $ports "gateway") (has "gateway" $apps)) }}
 {{- end }}
 
-{{/*
-Gives a new installation a default for cluster.isolation_timeout. The headless Service keeps the default for later upgrades,
-because operators delete the StatefulSet to resize volumes. Without an API server, an upgrade looks like an installation.
-*/}}
-{{- define "flotilla.planIsolation" }}
-  {{- $key := "cluster.isolation_timeout" }}
+{{/* YAML reads a bare `off` as false, which a node does not accept as a duration. */}}
+{{- define "flotilla.planOff" }}
   {{- $settings := .plan.settings }}
-  {{- $service := lookup "v1" "Service" .Release.Namespace (print (include "flotilla.fullname" .) "-nodes") }}
-  {{- $default := dig "metadata" "annotations" "flotilla/default-isolation-timeout" "" $service }}
-  {{- $isNew := and (not $service) (not .plan.installed) (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}
-  {{- if $isNew }}{{ $default = "30s" }}{{ end }}
-  {{- $_ := set .plan "defaultIsolationTimeout" $default }}
-  {{- if hasKey $settings $key }}
-    {{- /* YAML reads a bare `off` as false. */}}
-    {{- if has (get $settings $key) (list "off" "false" "") }}{{ $_ := unset $settings $key }}{{ end }}
-  {{- else if $default }}
-    {{- $_ := set $settings $key $default }}
-  {{- else }}
-    {{- $_ := set .plan "lacksIsolationTimeout" (not (has (include "flotilla.variable" $key) .plan.extraVariables)) }}
+  {{- range $key, $value := pick $settings "cluster.isolation_timeout" "cluster.rebalance_after" }}
+    {{- if has $value (list "false" "") }}{{ $_ := set $settings $key "off" }}{{ end }}
   {{- end }}
-{{- end }}
-
-{{/* Leaves cluster.rebalance_after out if it is `off`. */}}
-{{- define "flotilla.planRebalance" }}
-  {{- $key := "cluster.rebalance_after" }}
-  {{- if has (get .plan.settings $key) (list "off" "false" "") }}{{ $_ := unset .plan.settings $key }}{{ end }}
 {{- end }}
 
 {{/* Nodes and workers do not start with a `compatibility` below 0.1.9. This refuses it before a rollout stops a pod. */}}

@@ -28,10 +28,6 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "flotilla.fullname" . }}-nodes
-  {{- with .plan.defaultIsolationTimeout }}
-  annotations:
-    flotilla/default-isolation-timeout: {{ quote . }}
-  {{- end }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
     app.kubernetes.io/component: nodes
