@@ -84,7 +84,7 @@ test("an application for one process loses no saved data", { skip: obstacle() },
   }
 
   for (const name of ["app.js", "main.py"]) write(name, readFileSync(path(`goals/${name}`)));
-  await paste("npm init --yes; rm flotilla-node-*.tgz; flotilla init --no-recovery; mkdir official");
+  await paste("npm init --yes; rm flotilla-node-*.tgz; flotilla init; mkdir official");
   await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
   await paste(`${INIT}${ADD_NODE_APP}${APP_ON}
     printf '%s\\n' '${CALM}' FLOTILLA_DRAIN_DELAY=0s >> flotilla/secrets.env

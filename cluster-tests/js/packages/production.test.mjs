@@ -102,7 +102,7 @@ describe(
       const shell = openShell(t);
       const { paste, eventually, shows, write } = shell;
       write("app.js", blocks("node", "js")[0]);
-      await paste("npm init --yes; rm flotilla-node-*.tgz; flotilla init");
+      await paste("npm init --yes; rm flotilla-node-*.tgz; flotilla init --recovery");
       await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
       await paste(INIT + ADD_NODE_APP + "touch flotilla/app/old-page.html");
 
@@ -320,7 +320,7 @@ app.other_asgi_app = who
       write("main.py", blocks("python", "python")[0] + who);
       write("requirements.txt", "uvicorn");
       await pipDownload(shell, "uvicorn gunicorn flask-socketio");
-      await paste(INIT + ADD_PYTHON_APP + "touch flotilla/app/old-page.html");
+      await paste(`${INIT}${ADD_PYTHON_APP}${TURN_RECOVERY_ON}\ntouch flotilla/app/old-page.html`);
       await installFirst(shell, true);
       await assertNoGaps(t, shell, `echo '# second-version' >> main.py\n${ADD_PYTHON_APP}`);
 
