@@ -4,8 +4,11 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
+import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { Server } from "@flotilla/socket.io";
+import { build } from "esbuild";
+import * as importedParser from "socket.io-parser";
 import { differingSettings } from "../node/lib/node-settings.js";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { Cluster, Process, path, until, within } from "./lib/cluster.mjs";
@@ -14,7 +17,10 @@ import { admit, scriptedServer } from "./lib/scripted-server.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 import { nextWarning, serve } from "./lib/servers.mjs";
 
-const parser = createRequire(import.meta.url)("socket.io-parser");
+const require = createRequire(import.meta.url);
+const parser = require("socket.io-parser");
+const MSGPACK_FILE = path("../cluster-tests/js/node_modules/socket.io-msgpack-parser/index.js");
+const msgpackParser = require(MSGPACK_FILE);
 const cluster = new Cluster();
 before(() => cluster.start(1));
 after(() => cluster.stop());
@@ -35,7 +41,7 @@ const WARNING_OPTIONS = {
   initialPacket: ["2", "initialPacket has no effect"],
   maxBufferedChunks: [1, "maxBufferedChunks has no effect"],
   maxHttpBufferSize: [1e7, "max_payload_bytes = "],
-  parser: [{ ...parser, Encoder: class extends parser.Encoder {} }, "parser does not run"],
+  parser: [msgpackParser, 'parser = "msgpack"'],
   path: ["/live", 'path = "/live"'],
   perMessageDeflate: [true, "websocket_compression = true"],
   pingInterval: [1000, "ping_interval = "],
@@ -110,23 +116,35 @@ test("each member exists, and those without an effect warn", async (t) => {
   assert.throws(() => io.attachApp({}), /uWebSockets/);
 });
 
-test("only a parser that writes msgpack gets that advice", () => {
-  const printed = (bytes) =>
-    differingSettings(
-      {
-        parser: {
-          Encoder: class {
-            encode = () => [bytes];
-          },
-        },
-      },
-      [],
-      {},
-    );
-  assert.match(printed(Buffer.from("\x83\xa4type\x02\xa3nsp\xa1/\xa4data\x91\xa1a", "latin1")), /parser = "msgpack"/);
-  assert.deepEqual([printed('{"type":2}'), printed(Buffer.from("other"))], ["", ""]);
-  const classes = { Encoder: parser.Encoder, Decoder: parser.Decoder };
-  assert.match(differingSettings({ parser: classes }, [], { "socketio.parser": "msgpack" }), /parser = "default"/);
+test("the parsers that nodes have are recognised in each build", async () => {
+  const outfile = join(cluster.directory, "msgpack.cjs");
+  await build({ entryPoints: [MSGPACK_FILE], bundle: true, minify: true, platform: "node", outfile });
+  assert.match(differingSettings({ parser: require(outfile) }, [], {}), /parser = "msgpack"/);
+  for (const each of [importedParser, { Encoder: parser.Encoder, Decoder: parser.Decoder }])
+    assert.match(differingSettings({ parser: each }, [], { "socketio.parser": "msgpack" }), /parser = "default"/);
+});
+
+test("a server with its own parser throws, unless it runs without a cluster", (t) => {
+  const hide = ({ data, ...packet }) => ({ ...packet, data: data.slice(0, 1) });
+  const create = (own, flotilla = { url: cluster.nodes[0].workersUrl }) => new Server({ parser: own, flotilla });
+  for (const base of [parser, msgpackParser]) {
+    class Hiding {
+      encode(packet) {
+        return new base.Encoder().encode(hide(packet));
+      }
+    }
+    for (const own of [
+      { ...base, Encoder: Hiding },
+      { ...base, Encoder: class extends base.Encoder {} },
+      { ...base, Decoder: class extends base.Decoder {} },
+    ]) {
+      assert.throws(() => create(own), /parser cannot run.*Remove the option/);
+      assert.ok(create(own, false).encoder instanceof own.Encoder);
+    }
+    create(base);
+    t.mock.method(base.Encoder.prototype, "encode");
+    assert.throws(() => create(base), /parser cannot run/);
+  }
 });
 
 test("a Socket.IO without one of the private names causes a warning at load", async () => {

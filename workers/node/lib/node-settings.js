@@ -3,7 +3,8 @@
 
 const { isDeepStrictEqual } = require("node:util");
 const values = require("./option-values");
-const { warnOfIgnored, warnOnce } = require("./warnings");
+const { parserName } = require("./parsers");
+const { warnOfIgnored } = require("./warnings");
 
 /** @typedef {Record<string, any>} Table */
 
@@ -30,7 +31,7 @@ const SETTINGS = {
   upgradeTimeout: ["engine.upgrade_timeout", 10_000, values.timeout],
   cleanupEmptyChildNamespaces: ["socketio.cleanup_empty_child_namespaces", false, Boolean],
   connectTimeout: ["socketio.connect_timeout", 45_000, (ms) => values.timeout(ms || undefined)],
-  parser: ["socketio.parser", "default", values.parserName],
+  parser: ["socketio.parser", "default", parserName],
   serveClient: ["socketio.serve_client", true, unlessFalse],
 };
 
@@ -41,10 +42,6 @@ const IGNORED_OPTIONS = {
   maxBufferedChunks: "They have their own limits",
   wsEngine: "Remove it",
 };
-
-const OWN_PARSER =
-  "The option parser does not run, because the nodes encode and decode all packets. So clients also get the fields that it would hide, " +
-  "and its own types and formats do not work. Convert such values before you emit them";
 
 /** @type {Record<string, Table>} The defaults of the settings that are tables, by the last part of their keys. */
 const TABLES = {
@@ -184,10 +181,6 @@ const hasRecovery = (settings) => Object.keys(settings).some((key) => /(^|\.)rec
 function warnOfIgnoredOptions(options) {
   for (const [option, fix] of Object.entries(IGNORED_OPTIONS))
     if (options[option]) warnOfIgnored(`The option ${option}`, fix);
-  if (!options.parser) return;
-  // A subclass of the encoder for msgpack has the same format, but can also hide fields.
-  const isDerived = Object.getPrototypeOf(options.parser.Encoder ?? Object) !== Function.prototype;
-  if (isDerived || !values.parserName(options.parser)) warnOnce("parser", OWN_PARSER);
 }
 
 module.exports = { differingSettings, hasRecovery, warnOfIgnoredOptions };

@@ -1,8 +1,6 @@
 // Converts the values of Socket.IO's options to values that a node accepts, and that allow no more than the option did.
 "use strict";
 
-const official = require("./official");
-
 /** @typedef {(remark: string) => undefined} Remark says what no setting can express */
 
 const DAY_MS = 24 * 60 * 60 * 1000;
@@ -146,23 +144,4 @@ const recovery = (options) => ({
   skip_middlewares: flag(options, "skipMiddlewares"),
 });
 
-/** `{ type: 2, nsp: "/", data: ["a"] }` in MessagePack. */
-const MSGPACK_PROBE = "83a47479706502a36e7370a12fa46461746191a161";
-
-/**
- * @param {any} parser
- * @returns {"default" | "msgpack" | undefined} the node's parser with the same format
- */
-function parserName({ Encoder, Decoder }) {
-  const standard = new official.Server()._parser;
-  // By their source, because the application can have its own copy of the module.
-  if (String(Encoder) === String(standard.Encoder) && String(Decoder) === String(standard.Decoder)) return "default";
-  try {
-    const [bytes] = new Encoder().encode({ type: 2, nsp: "/", data: ["a"] });
-    return Buffer.from(bytes).toString("hex") === MSGPACK_PROBE ? "msgpack" : undefined;
-  } catch {
-    return undefined;
-  }
-}
-
-module.exports = { compression, cookie, cors, parserName, path, payloadBytes, recovery, timeout, transports };
+module.exports = { compression, cookie, cors, path, payloadBytes, recovery, timeout, transports };

@@ -13,6 +13,7 @@ const { watchNestHandlers } = require("./nestjs");
 const official = require("./official");
 const { warnOfOldEmitter } = require("./old-senders");
 const { isChosenServer, readOptions, role } = require("./options");
+const { checkParser } = require("./parsers");
 const { filteringAdapters } = require("./session-api");
 const { setImmediate } = require("./timers");
 const { warn, warnOfIgnored } = require("./warnings");
@@ -66,6 +67,7 @@ class Server extends official.Server {
       [target, options] = [undefined, target];
     const { flotilla, ...common } = options ?? {};
     const worker = createWorker(flotilla);
+    if (worker) checkParser(common.parser);
     super({ ...common, ...(worker && clusterOptions(worker)) });
     this.#worker = worker;
     noteServer(worker && ((why) => worker.isStopped || this.#startByItself(why)));
