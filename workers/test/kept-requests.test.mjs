@@ -1,5 +1,5 @@
 // Handlers see what `allowRequest` has put on the request, because the worker that ran it gets the connection.
-// Otherwise the client repeats its handshake.
+// Any other worker runs the check again. If that refuses, the client repeats its handshake.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -19,13 +19,13 @@ const REQUEST = { url: "/?user=ann", headers: {}, address: "127.0.0.1" };
 const RECONNECTING = { reconnection: true, reconnectionDelay: 10, reconnectionDelayMax: 50 };
 
 /** `beforeVerdict` can delay the check. */
-async function serveLogins(t, cluster, node, beforeVerdict) {
+async function serveLogins(t, cluster, node, beforeVerdict, flotilla) {
   async function allowRequest(request, decide) {
     await beforeVerdict?.();
     request.user = { name: () => request._query.user };
     decide(null, true);
   }
-  const io = await serve(t, cluster, { node, allowRequest });
+  const io = await serve(t, cluster, { node, allowRequest, flotilla });
   io.on("connection", (socket) => socket.on("who", (ack) => ack(socket.request.user?.name())));
   return io;
 }
@@ -73,7 +73,7 @@ test("a worker whose middleware refuses everybody gets few clients, and the othe
 });
 
 for (const transport of ["websocket", "polling"]) {
-  test(`a client repeats its handshake if the checking worker has left, by ${transport}`, async (t) => {
+  test(`the next worker runs the check again if the checking worker has left, by ${transport}`, async (t) => {
     const cluster = await startCluster(t, 1);
     const first = await serveLogins(t, cluster);
     const { client, proceed } = await slowClient(t, cluster.nodes[0].url, {
@@ -91,6 +91,18 @@ for (const transport of ["websocket", "polling"]) {
   });
 }
 
+test("with placement by key, and after a seamless handover, the serving worker has the values", async (t) => {
+  const cluster = await startCluster(t, 1, { "gateway.placement": "query:doc" });
+  const serveAs = (name) => serveLogins(t, cluster, undefined, undefined, { name, handover: "seamless" });
+  const workers = await Promise.all(["one", "two"].map(serveAs));
+  const users = ["ann", "bob", "eve", "joe"];
+  const clients = await Promise.all(users.map((user) => connect(t, cluster.nodes[0].url, { query: { user, doc: 7 } })));
+  const names = () => Promise.all(clients.map((client) => ask(client, "who")));
+  assert.deepEqual(await names(), users);
+  await workers.find((io) => io.engine.clientsCount > 0).close();
+  assert.deepEqual(await names(), users);
+});
+
 test("another worker serves the connection if the check has set no values", async (t) => {
   const cluster = await startCluster(t, 1);
   const allowRequest = t.mock.fn((_request, decide) => decide(null, true));
@@ -103,23 +115,22 @@ test("another worker serves the connection if the check has set no values", asyn
   assert.equal(allowRequest.mock.callCount(), 1);
 });
 
-test("a worker without the request closes the connection, except with a key or at a seamless handover", async (t) => {
-  printedWarnings(t);
+test("a connection closes before any middleware if the second check refuses", async (t) => {
+  const warnings = printedWarnings(t);
   for (const [expected, handover, socket, placement, details] of [
     ["close", "seamless", { stage: 0 }],
     ["close", "seamless", { stage: 2, check: "optional" }],
-    ["accept", "seamless", { stage: 1 }],
-    ["accept", "seamless", { stage: 2 }],
-    ["close", "reconnect", { stage: 0 }],
+    ["close", "seamless", { stage: 1 }],
+    ["close", "seamless", { stage: 2 }, "query"],
     ["close", "reconnect", { stage: 1 }],
-    ["close", "reconnect", { stage: 2, auth: { pid: "p" } }],
-    ["accept", "reconnect", { stage: 0 }, "query"],
-    ["accept", "reconnect", { stage: 0 }, "namespace"],
-    ["close", "reconnect", { stage: 0 }, "single", { active_worker_checks: true }],
-    // No worker has kept the request.
+    ["close", "reconnect", { stage: 0 }, "single"],
+    // The first check has set no values.
     ["accept", "reconnect", { stage: 0 }, null, { request_id: undefined }],
+    ["close", "reconnect", { stage: 0 }, "query"],
   ]) {
-    const { io, link } = await scriptedServer(t, { placement }, { flotilla: { handover } });
+    assert.deepEqual(warnings, []);
+    const allowRequest = (_request, decide) => decide("the ticket is used up", false);
+    const { io, link } = await scriptedServer(t, { placement }, { allowRequest, flotilla: { handover } });
     const middleware = t.mock.fn((_request, _response, proceed) => proceed());
     io.engine.use(middleware);
     const frame = connectFrame(1, socket);
@@ -131,11 +142,12 @@ test("a worker without the request closes the connection, except with a key or a
     link.send(["closed", 1, "transport close"]);
     await io.close();
   }
+  assert.match(String(warnings), /allowRequest has refused .* second run/);
 });
 
-test("a later namespace closes no connection that has its request, or was handed over seamlessly", async (t) => {
-  printedWarnings(t);
-  const allowRequest = (request, decide) => decide(null, Boolean((request.user = "ann")));
+test("all namespaces of a connection share one check, which the engine's middleware does not see", async (t) => {
+  let checks = 0;
+  const allowRequest = (request, decide) => decide(null, Boolean((request.check = ++checks)));
   const server = await scriptedServer(t, {}, { allowRequest });
   const { io, link } = server;
   const send = (s, options) => {
@@ -143,15 +155,18 @@ test("a later namespace closes no connection that has its request, or was handed
     frame[7].request_id = `r${options.c}`;
     link.send(frame);
   };
-  const users = [];
-  io.of("/later").use((socket, admit) => admit(void users.push(socket.request.user)));
+  const seenByEngine = [];
+  io.engine.use((request, _response, proceed) => proceed(void seenByEngine.push(request.check)));
+  const seen = [];
+  io.of("/later").use((socket, admit) => admit(void seen.push(socket.request.check)));
   await keptSocket(server);
   link.send(["disconnected", 1, "client namespace disconnect"]);
   send(2, { c: 1, stage: 0, namespace: "/later" });
   send(3, { c: 3, stage: 2 });
   send(4, { c: 3, stage: 0, namespace: "/later" });
-  await until("both sockets", () => users.length === 2);
-  assert.deepEqual(users, ["ann", undefined]);
+  await until("both sockets", () => seen.length === 2);
+  assert.deepEqual(seen, [1, 2]);
+  assert.deepEqual(seenByEngine, [undefined, undefined]);
   assert.ok(!(await sync(link)).some(([kind]) => kind === "close"));
 });
 
@@ -180,7 +195,9 @@ test("a socket that is closed before its connection handlers does not recover", 
   const client = open(t, node.url, { ...RECONNECTING, query: { user: "ann" } });
   keeper.send(["verdict", (await keeper.take("request"))[1], { keeps_request: true }]);
   await untilConnected(client);
-  const allowRequest = (request, decide) => decide(null, Boolean((request.user = "ann")));
+  let checks = 0;
+  const allowRequest = (request, decide) =>
+    decide(null, Object.assign(request, { user: "ann", run: ++checks }).run > 1);
   const options = { allowRequest, connectionStateRecovery: { maxDisconnectionDuration: 60_000 } };
   const io = await serve(t, cluster, { ...options, flotilla: { handover: "reconnect" } });
   io.emit("with an offset");
@@ -259,20 +276,6 @@ for (const hasMiddleware of [false, true]) {
   });
 }
 
-test("a connection that arrives after its request has expired stays open", async (t) => {
-  printedWarnings(t);
-  const allowRequest = (request, decide) => decide(null, Boolean((request.user = "ann")));
-  const { io, link } = await scriptedServer(t, {}, { allowRequest });
-  link.send(["request", 1, { ...REQUEST, id: "r1" }]);
-  await link.take("verdict");
-  io.engine.keptRequests.expire(performance.now() + 60_001);
-  const frame = connectFrame(1, { stage: 0 });
-  frame[7].request_id = "r1";
-  link.send(frame);
-  const [kind] = await until("a verdict", () => link.frames.find(([kind]) => ["accept", "close"].includes(kind)));
-  assert.equal(kind, "accept");
-});
-
 test("kept requests are bounded in number and time", () => {
   const requests = new KeptRequests();
   for (let id = 0; id <= 10_000; id += 1) requests.keep(id, {});
@@ -294,17 +297,6 @@ test("a request outlasts a long socketio.connect_timeout", async (t) => {
   keptRequests.keep("r1", {});
   keptRequests.expire(performance.now() + 300_000);
   assert.ok(keptRequests.take("r1"));
-});
-
-test("a burst beyond the limit ends, although each client without its request repeats the handshake", () => {
-  const requests = new KeptRequests();
-  const waiting = [];
-  const handshake = () => requests.keep(waiting.push(waiting.length) - 1, {});
-  for (let count = 0; count < 15_000; count += 1) handshake();
-  for (const id of waiting) {
-    if (!requests.take(id)) handshake();
-    assert.ok(waiting.length < 30_000, "the clients keep dropping each other's requests");
-  }
 });
 
 test("middleware sees the client's input, and handlers see the check's edits of it", async (t) => {

@@ -443,19 +443,6 @@ class Dispatcher {
     return recovered ? origin !== Origin.RECOVERED : keepsAdapter;
   }
 
-  /**
-   * Whether the client repeats its handshake if this worker lacks the values of its `allowRequest`.
-   * @param {Connect} connect of the connection's first socket
-   */
-  #repeatsLostCheck({ connection, origin, check }) {
-    // The next handshake could again be checked by another worker than that of its key, and so on for ever.
-    if (this.placement && !connection.active_worker_checks) return false;
-    // A close would also end the client's sockets in the node's own namespaces.
-    if (this.worker.engine.keptRequests.hasExpired(connection.request_id)) return false;
-    // A seamless handover keeps each client that is connected, and its events.
-    return this.worker.options.handover === "reconnect" || origin === Origin.NEW || Boolean(check);
-  }
-
   /** @param {Connect} connect */
   #connect(connect) {
     const { connectionNumber: c, connection: details, origin, auth } = connect;
@@ -466,9 +453,7 @@ class Dispatcher {
     // Without a verdict, a new connection waits for the release, and then goes to the next worker.
     if (reconnects && this.stoppedAt !== 0 && !this.#connections.has(c)) return;
     const isNew = origin === Origin.NEW || origin === Origin.RECOVERED;
-    const connection =
-      this.#connections.get(c) ??
-      new Connection(engine, this, c, details, { isNew, repeatsLostCheck: this.#repeatsLostCheck(connect) });
+    const connection = this.#connections.get(c) ?? new Connection(engine, this, c, details, isNew);
     this.#connections.set(c, connection);
     this.noteRunning(connection);
     if (!this.#isChosen && this.isActive) {

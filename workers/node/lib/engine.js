@@ -6,30 +6,28 @@ const { EventEmitter } = require("node:events");
 const cors = require("cors");
 const { Backpressure } = require("./backpressure");
 const { HeldFrames } = require("./held-frames");
-const {
-  KeptRequests,
-  completeQuery,
-  inputOf,
-  warnOfLostValues,
-  watchRequest,
-  withoutAddedKeys,
-} = require("./kept-requests");
+const { KeptRequests, beforeCheck, completeQuery, watchRequest, withoutAddedKeys } = require("./kept-requests");
 const { end, unfinishedDisconnect } = require("./life-cycle");
 const { RequestSocket, createRequest } = require("./request");
 const { HandshakeResponse, warnOfFailedEnd } = require("./response");
 const { Transport } = require("./transport");
-const { warnOfIgnored, warnOfSilentEvent, warnOnce } = require("./warnings");
+const { printOnce, warnOfIgnored, warnOfSilentEvent, warnOnce } = require("./warnings");
 
 /** @import { IncomingMessage, ServerResponse } from "node:http" */
 /** @import { SocketHandle } from "./handle" */
+/** @import { KeptRequest } from "./kept-requests" */
 /** @import { RequestDetails } from "./request" */
 /**
- * @typedef {RequestDetails & { id: string, protocol: number, transport: string, issued: number, remote: boolean, epoch?: number | null, request_id?: string, active_worker_checks?: boolean }} ConnectionDetails
+ * @typedef {RequestDetails & { id: string, protocol: number, transport: string, issued: number, remote: boolean, epoch?: number | null, request_id?: string }} ConnectionDetails
  * @typedef {(request: IncomingMessage, response: ServerResponse, next: (error?: unknown) => void) => void} Middleware
  * @typedef {{ type: number, nsp?: string, id?: number, data?: any }} Packet
  */
 
 const PacketType = { CONNECT: 0, DISCONNECT: 1, EVENT: 2, ACK: 3 };
+
+const SECOND_REFUSAL =
+  "allowRequest has refused a new client at its second run, so that client connects again. With placement by key, " +
+  "a check that puts values on the request also runs in the serving worker. If it uses up a ticket, move it into io.use";
 
 /** Beyond this number, the engine forgets the client that has failed first. */
 const MAX_FAILED_CLIENTS = 10_000;
@@ -162,8 +160,7 @@ class Engine extends EventEmitter {
    */
   async checkHandshake(details, local, decide) {
     const request = createRequest(details, local);
-    const ownKeys = Reflect.ownKeys(request);
-    const input = inputOf(request);
+    const checkedRequest = beforeCheck(request);
     const hasFailed = this.#failedClients.size > 0 && this.#failedClients.delete(clientKey(details));
     const outcome = await (hasFailed ? this.admit(request, details) : this.#runMiddlewares(this.#originCheck, request));
     if (outcome !== "admitted") return decide("Bad request");
@@ -172,9 +169,21 @@ class Engine extends EventEmitter {
     this.opts.allowRequest(request, (message, isAllowed) => {
       if (!isAllowed) return decide(String(message ?? "Forbidden"));
       if (!hasChanged()) return decide(null);
-      const addedKeys = Reflect.ownKeys(request).filter((key) => !ownKeys.includes(key));
-      this.keptRequests.keep(details.id, { request, addedKeys, input });
+      this.keptRequests.keep(details.id, checkedRequest());
       decide({ keeps_request: true });
+    });
+  }
+
+  /**
+   * Runs `allowRequest` again, for a connection whose first check has put values on a request that this worker lacks.
+   * @param {IncomingMessage} request
+   * @returns {Promise<KeptRequest | undefined>} nothing after a refusal
+   */
+  repeatCheck(request) {
+    const checkedRequest = beforeCheck(request);
+    return new Promise((resolve) => {
+      if (!this.opts.allowRequest) return resolve(checkedRequest());
+      this.opts.allowRequest(request, (_message, isAllowed) => resolve(isAllowed ? checkedRequest() : undefined));
     });
   }
 
@@ -257,18 +266,15 @@ class Connection extends EventEmitter {
   /** @type {Promise<"admitted" | "refused" | "failed">} after "failed", the client must connect again */
   #admission;
   #isAnnounced = false;
-  #lacksCheckedRequest;
 
   /**
    * @param {Engine} engine
    * @param {import("./dispatcher").Dispatcher} dispatcher
    * @param {number} number
    * @param {ConnectionDetails} details
-   * @param {object} arrival
-   * @param {boolean} arrival.isNew false if another worker has had the connection
-   * @param {boolean} arrival.repeatsLostCheck whether the connection closes if it lacks the values of `allowRequest`
+   * @param {boolean} isNew false if another worker has had the connection
    */
-  constructor(engine, dispatcher, number, details, { isNew, repeatsLostCheck }) {
+  constructor(engine, dispatcher, number, details, isNew) {
     super();
     this.on("newListener", this.#noteListener);
     this.server = engine;
@@ -285,14 +291,33 @@ class Connection extends EventEmitter {
     const close = () => this.close();
     if (kept) RequestSocket.attach(kept.request.socket, close);
     if (kept && details.query) completeQuery(kept, details.query);
-    this.#lacksCheckedRequest = details.request_id !== undefined && !kept;
     this.request = kept?.request ?? createRequest(details, { ...dispatcher.localEnd, close });
     engine.clients[this.id] = this;
     engine.clientsCount += 1;
-    const admit = () => engine.admit(this.request, details, isNew);
-    // The middlewares do not run for a connection that closes, because they may use up a ticket.
-    if (this.#lacksCheckedRequest && repeatsLostCheck) this.#admission = Promise.resolve("failed");
-    else this.#admission = kept && engine.middlewares.length > 0 ? withoutAddedKeys(kept, admit) : admit();
+    const lacksValues = details.request_id !== undefined && !kept;
+    this.#admission = lacksValues ? this.#checkAndAdmit(isNew) : this.#admit(kept, isNew);
+  }
+
+  /**
+   * @param {KeptRequest | undefined} checked
+   * @param {boolean} isNew
+   */
+  #admit(checked, isNew) {
+    const admit = () => this.server.admit(this.request, this.details, isNew);
+    return checked && this.server.middlewares.length > 0 ? withoutAddedKeys(checked, admit) : admit();
+  }
+
+  /**
+   * After a refusal, the client repeats its handshake, with fresh credentials.
+   * @param {boolean} isNew
+   * @returns {Promise<"admitted" | "refused" | "failed">}
+   */
+  async #checkAndAdmit(isNew) {
+    const checked = await this.server.repeatCheck(this.request);
+    if (checked) return this.#admit(checked, isNew);
+    const { placement } = this.#dispatcher;
+    if (isNew && placement && placement !== "single") printOnce("second refusal", SECOND_REFUSAL);
+    return "failed";
   }
 
   /**
@@ -307,7 +332,6 @@ class Connection extends EventEmitter {
     if (outcome === "failed") return handle.reconnect();
     if (outcome === "refused") return handle.refuse({ message: "Bad request" });
     if (handle.hasEnded) return;
-    if (this.#lacksCheckedRequest) warnOfLostValues();
     handlesByAuth.set(auth, handle);
     // For protocol 3, Socket.IO would connect to "/" by itself and look for `auth` in the name. The node has done both.
     this.protocol = 4;

@@ -2,7 +2,6 @@
 "use strict";
 
 const { performance, setTimeout } = require("./timers");
-const { printOnce } = require("./warnings");
 
 /** @import { IncomingMessage } from "node:http" */
 /** @typedef {{ request: IncomingMessage, addedKeys: (string | symbol)[], input: RequestInput }} KeptRequest */
@@ -10,24 +9,10 @@ const { printOnce } = require("./warnings");
 
 /** Beyond this number, the oldest request is dropped. */
 const MAX_REQUESTS = 10_000;
-/**
- * Up to this many of the dropped requests stay nevertheless. The client of a dropped request repeats its handshake, and
- * so drops the next request. If all were dropped, no client of a large burst might ever connect.
- */
-const MAX_SPARED = 5000;
 const DEFAULT_CONNECT_TIMEOUT_MS = 45_000;
 /** A request is kept this much longer than its client has for the first CONNECT. */
 const AGE_MARGIN_MS = 15_000;
 const EXPIRY_INTERVAL_MS = 5000;
-
-function warnOfLostValues() {
-  printOnce(
-    "lost request",
-    "socket.request lacks the values that allowRequest has put on the request, because this worker does not have that request, " +
-      "as with placement, a late first namespace or a seamless handover. " +
-      "Set them in a middleware of io.engine.use, which runs in each worker that serves the connection",
-  );
-}
 
 /**
  * @param {any} object
@@ -54,6 +39,17 @@ function watchRequest(request) {
 
 /** @type {(request: any) => RequestInput} */
 const inputOf = ({ url, headers, _query }) => ({ url, headers: { ...headers }, _query: { ..._query } });
+
+/**
+ * Call it before the check.
+ * @param {IncomingMessage} request
+ * @returns {() => KeptRequest} for after the check
+ */
+function beforeCheck(request) {
+  const ownKeys = Reflect.ownKeys(request);
+  const input = inputOf(request);
+  return () => ({ request, addedKeys: Reflect.ownKeys(request).filter((key) => !ownKeys.includes(key)), input });
+}
 
 /**
  * Repeats the changes from `before` to `after` in those entries of `target` that are still as before.
@@ -101,11 +97,6 @@ async function withoutAddedKeys({ request, addedKeys, input }, runMiddlewares) {
 class KeptRequests {
   /** @type {Map<string, KeptRequest & { keptAt: number }>} the oldest first */
   #requests = new Map();
-  /** @type {Map<string, KeptRequest & { keptAt: number }>} see `MAX_SPARED` */
-  #spared = new Map();
-  /** @type {Set<string>} the ids of the last requests that have expired */
-  #expired = new Set();
-  #dropCount = 0;
   #maxAgeMs = DEFAULT_CONNECT_TIMEOUT_MS + AGE_MARGIN_MS;
   /** @type {NodeJS.Timeout | undefined} */
   #timer;
@@ -121,47 +112,24 @@ class KeptRequests {
    */
   keep(id, kept) {
     this.#requests.set(id, { ...kept, keptAt: performance.now() });
-    if (this.#requests.size > MAX_REQUESTS) this.#dropOldest();
+    const [oldest] = this.#requests.keys();
+    if (this.#requests.size > MAX_REQUESTS) this.#requests.delete(oldest);
     this.#scheduleExpiry();
-  }
-
-  /** Spares every second request, so that abandoned handshakes take longer to fill the reserve. */
-  #dropOldest() {
-    const [[id, kept]] = this.#requests;
-    this.#requests.delete(id);
-    this.#dropCount += 1;
-    if (this.#dropCount % 2 === 0 && this.#spared.size < MAX_SPARED) this.#spared.set(id, kept);
   }
 
   /** @param {string} id */
   take(id) {
-    const kept = this.#requests.get(id) ?? this.#spared.get(id);
+    const kept = this.#requests.get(id);
     this.#requests.delete(id);
-    this.#spared.delete(id);
     return kept;
   }
 
   /** @param {number} now */
   expire(now) {
-    for (const requests of [this.#spared, this.#requests]) {
-      for (const [id, { keptAt }] of requests) {
-        if (now - keptAt < this.#maxAgeMs) break;
-        requests.delete(id);
-        this.#expired.add(id);
-      }
+    for (const [id, { keptAt }] of this.#requests) {
+      if (now - keptAt < this.#maxAgeMs) break;
+      this.#requests.delete(id);
     }
-    for (const id of this.#expired) {
-      if (this.#expired.size <= MAX_REQUESTS) break;
-      this.#expired.delete(id);
-    }
-  }
-
-  /**
-   * If such a connection still arrives, it has been in a namespace that its node serves.
-   * @param {string | undefined} id
-   */
-  hasExpired(id) {
-    return id !== undefined && this.#expired.has(id);
   }
 
   #scheduleExpiry() {
@@ -169,9 +137,9 @@ class KeptRequests {
     this.#timer = setTimeout(() => {
       this.#timer = undefined;
       this.expire(performance.now());
-      if (this.#requests.size + this.#spared.size > 0) this.#scheduleExpiry();
+      if (this.#requests.size > 0) this.#scheduleExpiry();
     }, EXPIRY_INTERVAL_MS).unref();
   }
 }
 
-module.exports = { KeptRequests, completeQuery, inputOf, warnOfLostValues, watchRequest, withoutAddedKeys };
+module.exports = { KeptRequests, beforeCheck, completeQuery, watchRequest, withoutAddedKeys };
