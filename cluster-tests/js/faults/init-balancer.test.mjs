@@ -9,19 +9,30 @@ import { setTimeout as delay } from "node:timers/promises";
 import { ask, connect } from "../../../workers/test/lib/clients.mjs";
 import { Process, startCluster, until } from "../../../workers/test/lib/cluster.mjs";
 import { portReserver } from "../../../workers/test/lib/ports.mjs";
+import { PATIENCE } from "../../../workers/test/lib/until.mjs";
 import { HAPROXY, codeBlocks, haproxyConfig } from "../lib/manual-configs.mjs";
 
 /** Long enough for HAProxy to mark a node as down, if it took the fault for silence. */
 const FAULT_MS = 8000;
 
+/**
+ * Keeps HAProxy from passing over a node that a busy machine has stalled. The other nodes would relay its clients.
+ * A higher `fall` is not enough, because a node that fails its first check is down at once.
+ */
+function withPatientTimeouts(config) {
+  const timeouts = /timeout (check|connect) .*/g;
+  assert.equal(config.match(timeouts).length, 2);
+  return config.replace(timeouts, `timeout $1 ${PATIENCE}ms`);
+}
+
 /** Three nodes with 30 clients behind HAProxy. `counts` has the sockets of each node. */
-async function start(t, settings) {
+async function start(t, settings, adaptConfig = (config) => config) {
   // The first node starts without seeds. Unlike a node of `init`, it would then run consensus on the clients' threads.
   const cluster = await startCluster(t, 3, { apps: "relay", "raft.threads": 1, ...settings });
   const address = `127.0.0.1:${await (await portReserver(t))()}`;
   const nodes = cluster.nodes.map(({ addresses }, index) => ({ id: `n${index}`, addresses }));
   const file = join(cluster.directory, "haproxy.cfg");
-  writeFileSync(file, haproxyConfig("production", nodes, address));
+  writeFileSync(file, adaptConfig(haproxyConfig("production", nodes, address)));
   const haproxy = new Process(HAPROXY, ["-db", "-n", "400", "-f", file]);
   t.after(() => haproxy.stop("SIGKILL"));
   await haproxy.until("a listening HAProxy", () => fetch(`http://${address}`).catch(() => false));
@@ -56,7 +67,7 @@ function flood(node) {
 }
 
 test("clients of one address spread over the nodes, and a dead node takes only its own", async (t) => {
-  const { cluster, clients, counts, haproxy } = await start(t);
+  const { cluster, clients, counts, haproxy } = await start(t, {}, withPatientTimeouts);
   await cluster.nodes[2].stop("SIGKILL");
   const answers = await Promise.allSettled(
     clients.map((it) => (it.connected ? it.emitWithAck("echo", 1) : Promise.reject())),
