@@ -70,7 +70,8 @@ class Server extends official.Server {
     if (worker) checkParser(common.parser);
     super({ ...common, ...(worker && clusterOptions(worker)) });
     this.#worker = worker;
-    noteServer(worker && ((why) => worker.isStopped || this.#startByItself(why)));
+    if (worker) worker.startByItself = (why) => worker.isStopped || this.#startByItself(why);
+    noteServer(worker?.startByItself);
     if (worker) {
       worker.server = this;
       workersByServer.set(this, worker);
@@ -175,7 +176,7 @@ class Server extends official.Server {
 
   /** @param {unknown} engine */
   bind(engine) {
-    if (this.#worker && engine !== this.#worker.engine) warn(OWN_ENGINE);
+    if (this.#worker && engine !== this.#worker.engine && this.#worker.allowsUse("clients")) warn(OWN_ENGINE);
     return super.bind(engine);
   }
 

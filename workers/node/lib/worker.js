@@ -23,10 +23,11 @@ const { Questions } = require("./questions");
 const { clearReadyFile, writeReadyFile } = require("./ready-file");
 const { RoomChanges } = require("./room-changes");
 const { ServerEvents } = require("./server-events");
-const { unwatchProcess, watchProcess, workers } = require("./shutdown");
+const { unwatchProcess, watchProcess } = require("./shutdown");
 const { Standby } = require("./standby");
 const { StandbyEmits } = require("./standby-emits");
 const { delay } = require("./timers");
+const { TWO_SERVERS, forgetUse, hasRival, noteUse } = require("./two-servers");
 const { printWarning, warn, warnNow, warnOnce } = require("./warnings");
 
 const MAX_BACKLOG_BYTES = 16 * 1024 * 1024;
@@ -45,10 +46,6 @@ const JOB_EMITS =
 const UNSENT = "This process exits before its last emits have left. Let it end without process.exit()";
 const NO_LINK =
   "This worker ends without a link to a node, so its queued emits and changes are lost. List several nodes in FLOTILLA_URL";
-const TWO_SERVERS =
-  "This process has two Socket.IO servers for one cluster, and each would get clients of the other. " +
-  "Set FLOTILLA_SERVER to 1 or 2, to choose one for the cluster by the order of creation, or pass { flotilla: false } to the other. " +
-  "If both have the same handlers, pass both the same flotilla.application";
 
 /**
  * @param {URL} url
@@ -64,17 +61,6 @@ function misconfiguration({ host }, { status = 0, reason }, application) {
   }
   if ([200, 400, 404].includes(status)) return `${host} takes no workers (${reason}). ${URL_FIX}`;
   return undefined;
-}
-
-/**
- * Nodes give any client to any worker. So two servers of one process may share a cluster only if the code says that
- * they are the same application.
- * @param {import("./options").Options} one
- * @param {import("./options").Options} other
- */
-function wouldMixClients(one, other) {
-  if (one.isNamedInCode && other.isNamedInCode && one.application === other.application) return false;
-  return one.urls.some((url) => other.urls.some(({ href }) => href === url.href));
 }
 
 /**
@@ -111,6 +97,8 @@ class Worker {
   hasOutgoingListeners = false;
   /** @type {any} the Socket.IO server, whose private methods have no types */
   server;
+  /** @type {(why: string) => unknown} set by the server. A refusal ends the process */
+  startByItself = () => undefined;
   /** @type {Record<string, any>} the options of Socket.IO that the application has passed */
   givenOptions = {};
   /** Whether `stop` was called after the last `start`. */
@@ -167,8 +155,8 @@ class Worker {
   /** Resolves at the first link, or at `stop`. Rejects if the nodes refuse the worker before that. */
   start() {
     if (!this.#run) {
-      if ([...workers].some((other) => !other.isStopped && wouldMixClients(this.options, other.options)))
-        return (this.#refusal ??= Promise.reject(new Error(TWO_SERVERS)));
+      if (hasRival(this)) return (this.#refusal ??= Promise.reject(new Error(TWO_SERVERS)));
+      forgetUse(this);
       if (this.dispatcher?.link.isLingering) {
         this.dispatcher.link.close();
         this.#endCalls();
@@ -194,10 +182,21 @@ class Worker {
 
   async stop() {
     this.isStopped = true;
+    forgetUse(this);
     this.proxy.endClientsOfClosedServers();
     this.#run?.stop.abort();
     await Promise.allSettled([this.#run?.ended, this.dispatcher?.handOver(), this.jobCalls.flush()]);
     this.#endCalls();
+  }
+
+  /**
+   * Whether this server may be used although it has not started. If not, its start fails, which ends the process.
+   * @param {import("./two-servers").Use} use
+   */
+  allowsUse(use) {
+    if (this.isStarted || this.isStopped || !noteUse(this, use)) return true;
+    if (!this.#refusal) this.startByItself("it is used");
+    return false;
   }
 
   #endCalls() {
@@ -373,6 +372,7 @@ class Worker {
 
   /** Resolves to the address at which the linked node serves clients, if there is a link soon. */
   async clientAddress() {
+    if (!this.allowsUse("clients")) return undefined;
     if (!this.link && this.isStarted)
       await Promise.allSettled([once(this.#events, "linked", { signal: AbortSignal.timeout(LINK_WAIT_MS) })]);
     return this.link && this.isStarted ? this.#clientAddress : undefined;
@@ -399,6 +399,8 @@ class Worker {
    * @type {(decision: "send" | "hold", frame: string, attachments?: readonly Buffer[]) => void}
    */
   writeEffect(decision, frame, attachments = NO_ATTACHMENTS) {
+    // A kept adapter has its own channel, which can separate the two servers.
+    if (!this.options.keepsAdapter && !this.allowsUse("calls")) return;
     this.standbyEmits.noteEmit();
     if (decision === "hold") this.#store(frame, attachments);
     else if (this.link) this.write(frame, attachments);
