@@ -34,7 +34,6 @@ from .tasks import Tasks
 Message = dict[str, Any]
 # Seconds for which an emit lets the link and other handlers run. One iteration of the loop would not be enough.
 EMIT_PAUSE = 0.001
-SANIC_MIDDLEWARE = "the middleware of Sanic does not run for clients of the cluster. Check clients in `connect`"
 
 
 class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type: ignore[misc]
@@ -133,11 +132,10 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
 
             path = f"/{socketio_path.strip('/')}/"
             resource = next(resource for resource in app.router.resources() if resource.canonical == path)
-            self.bridge.replay = aiohttp_replay(app, resource, self._warn_once)
+            if not self.bridge.skips_middleware:
+                self.bridge.replay = aiohttp_replay(app, resource, self._warn_once)
             app.middlewares.insert(0, fronts.aiohttp_front(self.bridge.standby, resource))
             app.on_shutdown.insert(0, lambda _app: self.shutdown())
-        elif self.bridge and self.async_mode == "sanic":
-            app.after_server_start(lambda app, *_: log.warning(SANIC_MIDDLEWARE) if app.request_middleware else None)
 
     async def _pass_on(self, *args: Any, **options: Any) -> Any:
         """Replaces `handle_request` of python-engineio, which each web server calls."""
@@ -145,9 +143,9 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         if (arrivals := middleware.arrivals.get()) is not None:
             arrivals.append(args[0])
             contexts.note_middleware()
-            if self.async_mode == "aiohttp":
-                return self.eio._async["make_response"]("200 OK", [], b"", {})
-            return await middleware.answer_asgi_replay(*args)
+            if self.async_mode == "asgi":
+                return await middleware.answer_asgi_replay(*args)
+            return self.eio._async["make_response"]("200 OK", [], b"", {"tornado.handler": args[0]})
         # Requests still arrive while the web server shuts down.
         self._start("it has received a request for Socket.IO", may_restart=False)
         environ = self.eio._async["translate_request"](*args, **options)
@@ -282,7 +280,7 @@ class ASGIApp(asgi.ASGIApp):  # type: ignore[misc]
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         if bridge := getattr(self.engineio_server, "bridge", None):
-            bridge.asgi_path = self.engineio_path or "/"
+            bridge.has_asgi_app = True
 
     async def __call__(self, scope: Message, receive: fronts.Receive, send: fronts.Send) -> None:
         bridge = getattr(self.engineio_server, "bridge", None)

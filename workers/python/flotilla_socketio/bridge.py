@@ -40,7 +40,7 @@ from .options import node_settings, worker_timeout
 from .proxy import ClientPort
 from .registry import Registry
 from .sessions import Session
-from .settings import keeps_adapter, log, reconnects_at_handover, session_keys
+from .settings import keeps_adapter, log, reconnects_at_handover, session_keys, skips_middleware
 from .socket import Held, RunningEvent, Socket, current, current_event
 from .standby import Standby
 
@@ -111,8 +111,8 @@ class Bridge:
         self.client_port: ClientPort | None = None
         self.open_flask_session: Callable[[Socket], object] | None = None
         self.replay: Replay | None = None
-        # The path that the `ASGIApp` of this server expects, without the prefixes of its mounts.
-        self.asgi_path: str | None = None
+        self.skips_middleware = skips_middleware()
+        self.has_asgi_app = False
         self.node_path = "/socket.io/"
         self.is_started = self.has_ended = False
         self.standby = Standby(self)

@@ -33,8 +33,10 @@ from flotilla_worker.settings import drain_seconds
 
 from .contexts import inherit, inherit_from_middleware
 from .environ import is_origin_allowed, keys_with_underscores
+from .middleware import PathReplay
 from .options import max_attachments
 from .outermost import drops_underscores
+from .port_proof import proven_keys
 from .settings import log
 from .socket import RunningEvent, Socket, current, current_event, origin_of
 from .standby import ACTIVE_EVENT
@@ -320,13 +322,24 @@ class Dispatcher:
             self._bridge.warn_once("origin", f"a page of {origin!r} was refused. Add it to cors_allowed_origins")
             return {"message": "Not an accepted origin"}
         if self._bridge.replay and not socket.environ.get("flotilla.replayed"):
-            if status := await self._bridge.replay(socket.environ):
+            status = await self._bridge.replay(socket.environ)
+            if status and is_temporary_status(status):
                 self._bridge.warn_once(f"status {status}", f"HTTP middleware has answered a handshake with {status}")
-                if is_temporary_status(status):
-                    raise UnavailableError
+                raise UnavailableError
+            if status and not self._has_passed_port(socket):
+                log.info("HTTP middleware has refused socket %s with status %d", socket.sid, status)
                 return {"message": "Connection rejected by server", "data": {"status": status}}
             socket.environ["flotilla.replayed"] = True
         return None
+
+    def _has_passed_port(self, socket: Socket) -> bool:
+        """With ASGI and aiohttp, the copy must pass too, because handlers rely on the objects that middleware adds."""
+        port = self._bridge.client_port
+        keys = proven_keys(socket.connection, port.secret) if port else None
+        if keys is None or not isinstance(self._bridge.replay, PathReplay):
+            return False
+        socket.environ |= keys
+        return True
 
     def _begin_connect(self, socket: Socket) -> bool:
         """Returns whether the `connect` handler must run now."""

@@ -5,6 +5,8 @@ import sys
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
+from . import port_proof
+
 Environ = dict[str, Any]
 # In the `environ` of a request at the application's port: the headers with underscores, under their own names.
 UNDERSCORE_HEADERS = "flotilla.underscore_headers"
@@ -20,6 +22,7 @@ def environ_of(connection: dict[str, Any], is_asyncio: bool) -> Environ:
     text = str if is_asyncio else as_latin1
     url = urlsplit(connection["url"])
     headers = {name: v if isinstance(v, str) else ", ".join(v) for name, v in connection["headers"].items()}
+    headers.pop(port_proof.HEADER, None)
     scheme = "https" if connection["secure"] else "http"
     is_websocket = "upgrade" in headers
     port = connection["port"]
@@ -60,6 +63,10 @@ def environ_of(connection: dict[str, Any], is_asyncio: bool) -> Environ:
         "wsgi.run_once": False,
         "asgi.scope": scope,
     }
+
+
+def header_pairs(environ: Environ) -> list[tuple[str, str]]:
+    return [(name.decode(), value.decode()) for name, value in environ["asgi.scope"]["headers"]]
 
 
 def key_of(header: str) -> str:

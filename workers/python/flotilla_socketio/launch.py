@@ -59,6 +59,8 @@ class Launch:
         # Why the process is a worker. Empty until that is known.
         self._reason = ""
         self._listener: Listener | None = None
+        # The applications that the web server shows, if it is one for WSGI.
+        self._apps: list[object] = []
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def expect_server(self) -> None:
@@ -124,7 +126,7 @@ class Launch:
         for listener in listeners.listeners_among(files):
             if self._is_done or listener == self._listener or listener.address in self._others:
                 continue
-            if not is_control_socket(listener) and self._choose(listener, web_servers.of_caller(owner)):
+            if not is_control_socket(listener) and self._choose(listener, web_servers.of_caller(owner), owner):
                 self._start()
             else:
                 self._others.add(listener.address)
@@ -140,12 +142,13 @@ class Launch:
             self._may_restart = False
             process.retire_replaced()
             self._reset(self._is_forked)
-            self._choose(listener, web_server)
+            self._choose(listener, web_server, owner)
             self._start()
             self._start_watching()
 
-    def _choose(self, listener: Listener, web_server: str | None) -> bool:
+    def _choose(self, listener: Listener, web_server: str | None, owner: object = None) -> bool:
         if web_server:
+            self._apps = web_servers.served_apps(owner)
             self._listener, self._reason = listener, f"{web_server} serves its application at {listener.address}"
         return bool(web_server)
 
@@ -202,7 +205,7 @@ class Launch:
         server.bridge.standby.own_listener = self._listener and self._listener.address
         if not server.is_asyncio_based():
             self._is_done = True
-            server._start_beside_web_server(self._reason)
+            server._start_beside_web_server(self._reason, self._apps)
         elif loop := asyncio._get_running_loop():
             self._loop = loop
             loop.call_soon_threadsafe(self._start_in_loop, server)

@@ -3,28 +3,26 @@
 The middleware may refuse the request, and handlers expect what it adds, such as `scope["user"]`.
 """
 
+import abc
 import asyncio
-import contextlib
 import contextvars
 import gc
 import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from . import wrappers
 from .environ import Environ
+from .settings import SKIP_ADVICE
 
 # Changes the `environ`. Returns the HTTP status of a refusal, or `None`.
 Replay = Callable[[Environ], Awaitable[int | None]]
 Message = dict[str, Any]
-# The statuses of a request that no middleware has stopped, and that has not reached Socket.IO.
+# The usual statuses of a request that has gone to another route than that of Socket.IO.
 OTHER_ROUTE = (200, 404, 405)
-NO_MIDDLEWARE = (
-    "the application's HTTP middleware does not run for clients of the cluster, because the path to its ASGIApp is "
-    "unknown. Set engine.path of the nodes to that path, or check clients in `connect`"
-)
 GUESSED_PATH = (
-    "the application has refused a handshake at %s with status %d. If its ASGIApp has another path, set engine.path "
-    "of the nodes to that path"
+    "the application has refused a handshake at %s with status %d. If it serves Socket.IO at another path, set "
+    f"engine.path of the nodes to that path. {SKIP_ADVICE}"
 )
 NO_COOKIES = (
     "the application's HTTP middleware has set a cookie for a handshake. Cookies are not sent, because the nodes "
@@ -43,6 +41,37 @@ async def arrival_of(request: Awaitable[object]) -> Any:
     finally:
         arrivals.reset(token)
     return arrived[0] if arrived else None
+
+
+class PathReplay(abc.ABC):
+    """Tries the path that the application's objects show, and then the nodes' `engine.path`, until one has arrived.
+
+    It never takes the path of the request: a client must not be able to choose one that skips the middleware.
+    """
+
+    def __init__(self, bridge: Any, path: str | None) -> None:
+        self.bridge = bridge
+        self._path = path
+        self._is_confirmed = False
+
+    @abc.abstractmethod
+    async def run(self, environ: Environ, path: str) -> int | None:
+        """Like a `Replay`, at this path."""
+
+    async def __call__(self, environ: Environ) -> int | None:
+        paths = [self._path] if self._is_confirmed else [self._path, self.bridge.node_path]
+        status = None
+        for path in dict.fromkeys(filter(None, paths)):
+            status = await self.run(environ, path)
+            if status is None:
+                self._path = path
+                self._is_confirmed = True
+            if status not in OTHER_ROUTE:
+                return status
+        # Middleware can also refuse with such a status, so the client must not pass.
+        if not self._is_confirmed:
+            self.bridge.warn_once("guessed path", GUESSED_PATH % (path, status))
+        return status
 
 
 def find_path(app: Any, server: object, prefix: str = "", outer: tuple[int, ...] = ()) -> str | None:
@@ -74,23 +103,21 @@ def enclosed_app(app: Any) -> Any:
 
 
 class ASGIReplay:
-    """If `find_path` fails, it tries the nodes' `engine.path`, because that is the path which clients have used."""
+    """If `find_path` fails, a router may expect a further prefix. The nodes' `engine.path` then has it."""
 
     def __init__(self, app: Any, server: Any, state: Message) -> None:
         self._app = app
         self._bridge = server.bridge
         self._state = state
         self._path = find_path(app, server)
+        self._likely_path = self._path or wrappers.path_of(app, server) or "/"
 
     async def __call__(self, environ: Environ) -> int | None:
         scope = environ["asgi.scope"]
         # Never the path of the request: a client must not be able to choose one that skips the middleware.
-        path = self._path or self._bridge.node_path
-        if self._path:
-            result = await self._run(scope, path)
-        elif not path.endswith(self._bridge.asgi_path) or not (result := await self._try(scope, path)):
-            self._bridge.warn_once("middleware", NO_MIDDLEWARE)
-            return None
+        node_path = self._bridge.node_path
+        path = self._path or (node_path if node_path.endswith(self._likely_path) else self._likely_path)
+        result = await self._run(scope, path)
         if isinstance(result, int):
             if not self._path:
                 self._bridge.warn_once("guessed path", GUESSED_PATH % (path, result))
@@ -98,17 +125,6 @@ class ASGIReplay:
         self._path = path
         environ["asgi.scope"] = result
         return None
-
-    async def _try(self, scope: Message, path: str) -> Message | int:
-        """Returns 0 if the path leads somewhere else. For a WebSocket, that looks like a refusal, so HTTP must tell."""
-        if scope["type"] == "http":
-            result = await self._run(scope, path)
-            return 0 if result in OTHER_ROUTE else result
-        with contextlib.suppress(Exception):
-            if not isinstance(result := await self._run(scope, path), int):
-                return result
-        result = await self._try(scope | {"type": "http", "scheme": scope["scheme"].replace("ws", "http")}, path)
-        return result if isinstance(result, int) else await self._run(scope, path)
 
     async def _run(self, scope: Message, path: str) -> Message | int:
         """Returns the scope that has arrived, or else the status of the response."""
@@ -131,10 +147,6 @@ class ASGIReplay:
                 is_answered.set()
 
         return await arrival_of(self._app(scope, receive, send)) or (statuses[0] if statuses else 500)
-
-
-def asgi_replay(app: Any, server: Any, state: Message) -> Replay | None:
-    return ASGIReplay(app, server, state) if server.bridge.asgi_path or find_path(app, server) else None
 
 
 async def answer_asgi_replay(scope: Message, _receive: object, send: Callable[[Message], Awaitable[None]]) -> None:

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator
 from types import FrameType, FunctionType
 from typing import Any, NamedTuple
 
-from . import two_servers
+from . import two_servers, wrappers
 from .fronts import ASGIFront
-from .middleware import NO_MIDDLEWARE, Message, asgi_replay
+from .middleware import ASGIReplay, Message, Replay, find_path
 from .patching import wrap
 
 _uvicorns: list[Any] = []
@@ -88,20 +88,44 @@ def drops_underscores() -> bool:
 
 def connect(server: Any) -> None:
     """Lets handshakes pass the application's middleware, and puts the front before it."""
-    bridge = server.bridge
+    # Each served application, with the state of its lifespan.
+    served: list[tuple[Any, Message]] = []
     for web in _uvicorns:
         two_servers.check_application(server, web.config.loaded_app)
-        bridge.replay = bridge.replay or asgi_replay(web.config.loaded_app, server, getattr(web.lifespan, "state", {}))
         if not isinstance(web.config.loaded_app, ASGIFront):
             web.config.loaded_app = ASGIFront(web.config.loaded_app, server)
+        served.append((web.config.loaded_app.app, getattr(web.lifespan, "state", {})))
     if not _uvicorns and (lifespan := Lifespan.find()):
         two_servers.check_application(server, lifespan.app)
-        bridge.replay = bridge.replay or asgi_replay(lifespan.app, server, lifespan.scope.get("state", {}))
+        served.append((lifespan.app, lifespan.scope.get("state", {})))
         # Starlette calls this attribute for each request.
         if (stack := getattr(lifespan.app, "middleware_stack", None)) and not isinstance(stack, ASGIFront):
             lifespan.app.middleware_stack = ASGIFront(stack, server)
-    if server.async_mode == "asgi" and not bridge.replay and (_uvicorns or lifespan):
-        bridge.warn_once("middleware", NO_MIDDLEWARE)
+    if not server.bridge.skips_middleware:
+        server.bridge.replay = find_replay(server, served) or server.bridge.replay
+
+
+def find_replay(server: Any, served: list[tuple[Any, Message]]) -> Replay | None:
+    if server.async_mode == "sanic":
+        from .sanic_replay import sanic_replay
+
+        return sanic_replay(server)
+    if server.async_mode == "tornado":
+        from .tornado_replay import tornado_replay
+
+        return tornado_replay(server)
+    if server.async_mode != "asgi":
+        return None
+    for app, state in served:
+        if find_path(app, server) or wrappers.serves(app, server):
+            return ASGIReplay(app, server, state)
+    # The application can still reach its `ASGIApp` in a way that no object shows, such as a late import.
+    if served:
+        return ASGIReplay(served[0][0], server, served[0][1]) if server.bridge.has_asgi_app else None
+    if server.bridge.replay:
+        return None
+    app = wrappers.outermost_of(wrappers.global_apps(server, wrappers.ASGI), server)
+    return None if app is None else ASGIReplay(app, server, {})
 
 
 def is_starting_up() -> bool:

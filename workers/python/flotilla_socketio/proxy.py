@@ -16,6 +16,7 @@ from websockets.frames import CloseCode
 from flotilla_worker.forks import keep_from_children
 from flotilla_worker.settings import NODE_WAIT
 
+from . import port_proof
 from .active_port import Address, address_in
 from .blocking_socket import BlockingWebSocket, Stream, open_stream
 from .environ import UNDERSCORE_HEADERS, Environ, as_latin1
@@ -127,6 +128,7 @@ def forwarded_headers(environ: Environ, address: str, secret: str) -> Headers:
     headers = {name: value for name, value in headers.items() if not name.startswith(ORIGINAL_PREFIX)}
     headers |= {ORIGINAL_PREFIX + name: headers[name] for name in FORWARDING_HEADERS if name in headers}
     headers["flotilla-proxy"] = secret
+    headers[port_proof.HEADER] = port_proof.proof_for(environ.get("REMOTE_USER"), secret)
     headers.setdefault("x-forwarded-proto", environ["wsgi.url_scheme"])
     headers["x-forwarded-for"] = ", ".join(filter(None, [headers.get("x-forwarded-for"), address]))
     return [

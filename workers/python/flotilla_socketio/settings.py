@@ -9,6 +9,7 @@ log = logging.getLogger("flotilla_socketio")
 
 # `install` changes it.
 default_handover = "seamless"
+SKIP_ADVICE = "If the middleware checks no login, set FLOTILLA_MIDDLEWARE=skip"
 
 
 def has_cluster() -> bool:
@@ -33,6 +34,14 @@ def keeps_adapter() -> bool:
     if value not in ("", "keep"):
         raise ConfigurationError(f"FLOTILLA_ADAPTER is {value!r}. Set it to keep, or remove it")
     return value == "keep"
+
+
+def skips_middleware() -> bool:
+    """Whether the user has said that the HTTP middleware checks no login."""
+    value = os.environ.get("FLOTILLA_MIDDLEWARE", "").strip()
+    if value not in ("", "skip"):
+        raise ConfigurationError(f"FLOTILLA_MIDDLEWARE is {value!r}. Set it to skip, or remove it")
+    return value == "skip"
 
 
 def reconnects_at_handover() -> bool:

@@ -16,7 +16,7 @@ from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
 from flotilla_worker.settings import NODE_WAIT
 
-from . import fronts, process, two_servers
+from . import fronts, process, two_servers, web_servers
 from .base_server import BaseServer, prepare
 from .blocking_link import BlockingUplink, park_in_child
 from .bridge import Bridge
@@ -30,6 +30,7 @@ from .sessions import Session
 from .settings import has_cluster, role
 from .signals import Service, hold
 from .threads import Threads, run_blocking
+from .wsgi_replay import ARRIVALS, answer_wsgi_replay, wsgi_replay
 
 # Seconds for which an emit lets the other greenlets run.
 EMIT_PAUSE = 0.01
@@ -45,6 +46,8 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         super().__init__(logger=logger, **prepare(options))
         # A signal handler can call `start` while its thread is in there.
         self._starting = threading.RLock()
+        # The applications of the web server, once that is known.
+        self._served_apps: list[object] = []
         if not self._open_emitter(client_manager) and has_cluster():
             threads = Threads(self.eio)
             self._proxy = BlockingProxy(self.eio)
@@ -69,6 +72,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
             # A program that has chosen its server with `start` may never serve another server's application.
             apps = [app for app in list(wsgi_apps.values()) if reason != CALLED_START or app.engineio_app is self]
             two_servers.check_wsgi_apps(self, apps)
+            self._find_middleware()
             self._uplink.is_stopping = self._uplink.is_exiting = False
             self.bridge.note_start()
         atexit.unregister(self.shutdown)
@@ -76,10 +80,16 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         hold(Service(self._exit, lambda: self._is_serving and self.has_run, lambda: self._uplink.submitted_jobs))
         self.eio.start_background_task(self._serve, self.bridge, reason)
 
-    def _start_beside_web_server(self, reason: str) -> None:
+    def _start_beside_web_server(self, reason: str, apps: list[object]) -> None:
+        self._served_apps = apps
         if self._is_serving:
             two_servers.check_wsgi_apps(self, list(wsgi_apps.values()))
+            self._find_middleware()
         self._start(reason, may_restart=True)
+
+    def _find_middleware(self) -> None:
+        if self.bridge and not self.bridge.skips_middleware:
+            self.bridge.replay = wsgi_replay(self, self._served_apps or web_servers.served_apps())
 
     def _exit(self) -> None:
         self._uplink.is_exiting = True
@@ -124,6 +134,8 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     def handle_request(self, environ: Environ, start_response: Callable[..., object]) -> Any:
         if not (bridge := self.bridge):
             return super().handle_request(environ, start_response)
+        if ARRIVALS in environ:
+            return answer_wsgi_replay(environ, start_response)
         self._start()
         pid = os.getpid()
         try:

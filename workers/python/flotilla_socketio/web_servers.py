@@ -32,6 +32,9 @@ WAITING = re.compile(r"flotilla_socketio|asyncio\.selector_events|(.*\.)?(select
 OPAQUE = re.compile(
     r"(_?asyncio(?!\.protocols)|threading|multiprocessing|logging|prometheus_client|(flask_|flotilla_)?socketio)\b"
 )
+# Where web servers keep the WSGI application that they serve: in an attribute of their object, or in a variable.
+APP_ATTRIBUTES = ("wsgi", "application", "wsgi_app", "app")
+APP_VARIABLES = {"waitress": "app", "eventlet": "site", "granian": "callback", "bjoern": "wsgi_app"}
 # Limits the time of a search in a large application.
 MAX_OBJECTS = 100_000
 
@@ -88,6 +91,15 @@ def module_of(frame: FrameType) -> str:
 
 def variables(frames: Iterable[FrameType]) -> list[object]:
     return [value for frame in frames if frame.f_code.co_name != "<module>" for value in [*frame.f_locals.values()]]
+
+
+def served_apps(owner: object = None) -> list[object]:
+    """The applications that running WSGI servers show, with all their middleware. Those of the caller come first."""
+    frames = [frame for frame in (*callers(sys._getframe()), *all_frames()) if HOLDING.match(module_of(frame))]
+    apps = [frame.f_locals.get(APP_VARIABLES.get(module_of(frame).partition(".")[0], "")) for frame in frames]
+    for web_server in (owner, *(frame.f_locals.get("self") for frame in frames)):
+        apps += [inspect.getattr_static(web_server, name, None) for name in APP_ATTRIBUTES]
+    return list({id(app): app for app in apps if callable(app)}.values())
 
 
 def held_wsgi_apps() -> list[object]:
