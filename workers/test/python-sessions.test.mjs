@@ -1,6 +1,8 @@
 // Sessions and their filters in both Python packages.
 
 import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { test } from "node:test";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { Cluster, until } from "./lib/cluster.mjs";
@@ -132,24 +134,66 @@ for (const webServer of ["aiohttp", "threads"]) {
   });
 }
 
-test("at a recovery, connect greets again, and changes only the shared keys of the saved session", async (t) => {
-  const cluster = await startPushCluster(t, 1, { "recovery.skip_middlewares": false });
-  const program = `
-import time, flotilla_socketio
+const LOGIN = `
+import json, os, time, flotilla_socketio
+def log_in(session):
+    with open(os.environ["DATABASE"]) as file:
+        session.update(json.load(file))
+def update(session, values, removed=()):
+    session.update(values)
+    for key in removed:
+        del session[key]
+    return dict(session)`;
+
+const LIBRARIES = {
+  "python-socketio": `
 sio = flotilla_socketio.Server(async_mode="threading")
 @sio.event
 def connect(sid, environ, auth):
-    sio.save_session(sid, {"level": auth["value"], "name": auth["value"]})
+    log_in(sio.get_session(sid))
     sio.emit("hello", environ["flotilla.recovered"], to=sid)
-sio.on("session", sio.get_session)
-sio.start()
-time.sleep(600)`;
-  await launch(t, ["python", "-c", program], KEYS, cluster).says(/linked to the node/);
-  const client = await connect(t, cluster.nodes[0].url, { auth: { value: "old" } });
-  assert.deepEqual(await ask(client, "session"), { level: "old", name: "old" });
-  await Promise.all([next(client, "disconnect"), client.io.engine.close()]);
-  client.auth = { value: "new" };
-  assert.equal(await next(client.connect(), "hello"), false);
-  assert.ok(client.recovered);
-  assert.deepEqual(await ask(client, "session"), { level: "new", name: "old" });
-});
+sio.on("update", lambda sid, *args: update(sio.get_session(sid), *args))`,
+  "Flask-SocketIO": `
+import flask
+from flotilla_socketio.flask import SocketIO, emit
+extension = SocketIO(flask.Flask("app"), async_mode="threading")
+@extension.event
+def connect():
+    log_in(flask.session)
+    emit("hello", flask.request.environ["flotilla.recovered"])
+extension.on_event("update", lambda *args: update(flask.session, *args))
+sio = extension.server`,
+};
+
+for (const [library, code] of Object.entries(LIBRARIES)) {
+  test(`${library}: a changed result of connect replaces the saved value, and other values survive`, async (t) => {
+    const cluster = await startPushCluster(t, 1, { "recovery.skip_middlewares": false });
+    const env = { ...KEYS, DATABASE: join(cluster.directory, "user.json"), FLOTILLA_HANDOVER: "seamless" };
+    const store = (user) => writeFileSync(env.DATABASE, JSON.stringify({ count: 0, draft: "", ...user }));
+    const startWorker = async () => {
+      const worker = launch(t, ["python", "-c", `${LOGIN}${code}\nsio.start()\ntime.sleep(600)`], env, cluster);
+      await worker.says(/linked to the node/);
+      return worker;
+    };
+    store({ role: "admin", level: 9, may_ban: true, may_pay: true });
+    const first = await startWorker();
+    const client = await connect(t, cluster.nodes[0].url);
+    const recover = async () => {
+      await Promise.all([next(client, "disconnect"), client.io.engine.close()]);
+      assert.equal(await next(client.connect(), "hello"), false);
+      assert.ok(client.recovered);
+      return ask(client, "update", {});
+    };
+    const own = { count: 3, theme: "dark" };
+    await ask(client, "update", own, ["draft"]);
+
+    store({ role: "editor", level: 5, may_pay: true });
+    assert.deepEqual(await recover(), { ...own, role: "editor", level: 5, may_pay: true });
+
+    store({ role: "viewer", level: 1 });
+    await startWorker();
+    await first.stop("SIGTERM");
+    assert.deepEqual(await ask(client, "update", {}), { ...own, role: "viewer", level: 1, may_pay: true });
+    assert.deepEqual(await recover(), { ...own, role: "viewer", level: 1 });
+  });
+}

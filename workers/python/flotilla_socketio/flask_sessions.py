@@ -8,8 +8,8 @@ import flask
 import flask_socketio  # type: ignore[import-untyped]
 from flask.sessions import SessionMixin
 
-from .sessions import Session
-from .socket import Socket
+from .sessions import Session, digests_of
+from .socket import FLASK_WRITTEN, Socket
 
 # The key of `environ` for the socket whose session in the cluster has filled the session of the connection.
 FIRST_SOCKET = "flotilla.first_socket"
@@ -19,12 +19,15 @@ def open_session(socket: Socket) -> None:
     """Does what Flask-SocketIO does before the first handler of a connection, and adds the cluster's session."""
     environ = socket.environ
     first = environ.setdefault(FIRST_SOCKET, socket)
+    environ.setdefault(FLASK_WRITTEN, {})
     if "saved_session" not in environ:
         with environ["flask.app"].request_context(environ):
             cookie_session = dict(flask.session)
         environ["saved_session"] = flask_socketio._ManagedSession(cookie_session | copy.deepcopy(socket.shared.values))
-    elif first.shared is not socket.shared:
+        return
+    if first.shared is not socket.shared:
         socket.environ = environ | {"saved_session": FurtherSession(environ["saved_session"], first, socket)}
+    socket.flask_digests = digests_of(socket.environ["saved_session"])
 
 
 class FurtherSession(SessionMixin):

@@ -1,12 +1,18 @@
 """Carries the sessions of python-socketio and Flask from one worker to the next, in `socket.data`."""
 
+import hashlib
+import json
+from collections.abc import Container
 from typing import Any
 
 from flotilla_worker.payload import JSON_ERRORS, to_json
 
 Session = dict[str, Any]
-# Lists the keys that the `connect` handler has set and a later handler has removed.
-REMOVED = "flotilla:removed"
+# A digest of the value for each key that the `connect` handler has written.
+Digests = dict[str, str]
+# Has the keys that `connect` has set and a later handler has removed, and the `Digests` under `WRITTEN`.
+# Workers of 0.1.11 hide only this key from the application, so the digests cannot stand beside it.
+HISTORY, WRITTEN = "flotilla:removed", "flotilla:connect"
 
 
 def json_of(value: object) -> str | None:
@@ -22,22 +28,49 @@ def portable(session: Session) -> Session:
     return {key: value for key, value in items if isinstance(key, str) and json_of(value) is not None}
 
 
-def pack(session: Session, keys_at_connect: frozenset[str]) -> Session:
-    packed = portable(session)
-    if removed := [key for key in keys_at_connect if key not in session]:
-        packed[REMOVED] = sorted(removed)
-    return packed
+def digest_of(value: object) -> str:
+    """Nothing can compare the values that are no JSON, so they share one digest."""
+    text = json_of(value)
+    if text is None:
+        return ""
+    canonical = json.dumps(json.loads(text), sort_keys=True)
+    return hashlib.blake2b(canonical.encode(), digest_size=8).hexdigest()
 
 
-def unpack(packed: Session, session: Session) -> None:
-    """Lays what the last worker has saved over what the `connect` handler has just built."""
-    for key in packed.get(REMOVED, ()):
-        session.pop(key, None)
+def digests_of(session: Session) -> Digests:
+    return {key: digest_of(value) for key, value in list(session.items()) if isinstance(key, str)}
+
+
+def add_history(packed: Session, session: Session, written: Digests) -> None:
+    """Adds what the next worker must know of the values that `connect` has `written`."""
+    written = dict(written)
+    history: Session = {key: None for key in sorted(written) if key not in session}
+    if digests := {key: digest for key, digest in written.items() if key in packed or key in history}:
+        packed[HISTORY] = history | {WRITTEN: digests}
+
+
+def written_before(packed: Session) -> Digests:
+    """Workers of 0.1.11 have saved only a list of the removed keys."""
+    history = packed.get(HISTORY)
+    return history.get(WRITTEN, {}) if isinstance(history, dict) else {}
+
+
+def renewed_keys(before: Digests, now: Digests, is_handover: bool) -> set[str]:
+    """The keys for which the result of this `connect` replaces the saved value."""
+    # Without digests, nothing tells a changed login from a counter that `connect` has set to 0 again.
+    if is_handover and not before:
+        return set()
+    changed = {key for key, digest in now.items() if before.get(key) != digest}
+    # At a seamless handover, `connect` may skip its work.
+    return changed if is_handover else changed | (before.keys() - now.keys())
+
+
+def unpack(packed: Session, session: Session, kept_keys: Container[str]) -> None:
+    """Lays what the last worker has saved over what the `connect` handler has just built, except for `kept_keys`."""
+    for key in packed.get(HISTORY, ()):
+        if key not in kept_keys:
+            session.pop(key, None)
     for key, value in packed.items():
         # An equal value stays, because JSON has no tuples and no numbers as keys.
-        if key != REMOVED and (key not in session or json_of(session[key]) != to_json(value)):
+        if key != HISTORY and key not in kept_keys and (key not in session or json_of(session[key]) != to_json(value)):
             session[key] = value
-
-
-def keys_of(session: Session) -> frozenset[str]:
-    return frozenset(key for key in session if isinstance(key, str))

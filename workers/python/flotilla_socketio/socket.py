@@ -14,10 +14,12 @@ from flotilla_worker.payload import Payload, to_json
 from flotilla_worker.session import ABSENT, SessionCopy, is_same
 
 from .environ import Environ
-from .sessions import Session, json_of, keys_of, pack, unpack
+from .sessions import Digests, Session, add_history, digests_of, json_of, portable, renewed_keys, unpack, written_before
 
 # Keys of `socket.data` beside those of the session.
 FLASK_SESSION, LAST_CONNECTION = "flotilla:flask", "flotilla:connection"
+# The key of `environ` for the `Digests` of what all `connect` handlers of a connection have written to Flask's session.
+FLASK_WRITTEN = "flotilla.written"
 
 
 class Held(NamedTuple):
@@ -65,7 +67,9 @@ class Socket(Life):
         self.session: Session = copy.deepcopy(self.shared.values)
         self._data: Session = connect.data
         self._saved_data = to_json(self._data)
-        self._keys_at_connect = self._flask_keys_at_connect = frozenset[str]()
+        self._written: Digests = {}
+        # Of Flask's session before this socket's `connect`, if another socket of the connection has opened it.
+        self.flask_digests: Digests = {}
         self.can_recover = can_recover(connect)
         self.is_checked = bool(connect.check)
         super().__init__(origin_of(connect), is_placed)
@@ -122,20 +126,25 @@ class Socket(Life):
     def restore_sessions(self) -> None:
         """Called after the `connect` handler."""
         data = {key: value for key, value in self._data.items() if key not in (FLASK_SESSION, LAST_CONNECTION)}
-        self._keys_at_connect = keys_of(self.session)
-        self._restore(data, self.session)
+        self._written = digests_of(self.session)
+        self._restore(data, self.session, self._written)
         if self.flask_session is not None:
-            self._flask_keys_at_connect = keys_of(self.flask_session)
-            self._restore(self._data.get(FLASK_SESSION, {}), self.flask_session)
-        self._data = {}
+            written = self.environ.setdefault(FLASK_WRITTEN, {})
+            now = digests_of(self.flask_session)
+            written.update({key: digest for key, digest in now.items() if self.flask_digests.get(key) != digest})
+            self._restore(self._data.get(FLASK_SESSION, {}), self.flask_session, written)
+        self._data, self.flask_digests = {}, {}
 
-    def _restore(self, packed: Session, session: Session) -> None:
-        shared = self.shared.values
+    def _restore(self, packed: Session, session: Session, written: Digests) -> None:
+        shared, before = self.shared.values, written_before(packed)
+        is_handover = self.origin is Origin.TAKEN_OVER
+        renewed = renewed_keys(before, written, is_handover)
         self._own_keys |= self._shared_keys & packed.keys()
-        if self.origin is Origin.TAKEN_OVER:
-            unpack(copy.deepcopy(shared), session)
+        if is_handover:
+            unpack(copy.deepcopy(shared), session, renewed & before.keys())
+            written.update({key: digest for key, digest in before.items() if key not in written})
         # The cluster's value may have changed while the socket had no worker.
-        unpack({key: value for key, value in packed.items() if key not in self._shared_keys & shared.keys()}, session)
+        unpack(packed, session, renewed | (self._shared_keys & shared.keys()))
 
     def _sessions(self) -> list[Session]:
         return [self.session] if self.flask_session is None else [self.session, self.flask_session]
@@ -182,22 +191,23 @@ class Socket(Life):
                 elif not is_same(value, as_json(key, session)):
                     session[key] = copy.deepcopy(value)
 
-    def _pack(self, session: Session, keys_at_connect: frozenset[str]) -> Session:
+    def _pack(self, session: Session, written: Digests) -> Session:
         """Leaves out what has only come from the cluster's session."""
-        if not session and not keys_at_connect:
+        if not session and not written:
             return {}
-        packed = pack(session, keys_at_connect)
+        packed = portable(session)
         for key, value in self.shared.values.items():
             if key not in self._own_keys and is_same(value, packed.get(key, ABSENT)):
                 del packed[key]
+        add_history(packed, session, written)
         return packed
 
     def save_data(self) -> None:
         if self.phase not in SERVED:
             return
         self.share_session()
-        data = self._pack(self.session, self._keys_at_connect)
-        if self.flask_session is not None and (flask := self._pack(self.flask_session, self._flask_keys_at_connect)):
+        data = self._pack(self.session, self._written)
+        if flask := self._pack(self.flask_session or {}, self.environ.get(FLASK_WRITTEN, {})):
             data[FLASK_SESSION] = flask
         # A node can check a recovery with a socket that never connects, and pass its data on to the real one.
         if self.can_recover and self.phase is Phase.OPEN:
