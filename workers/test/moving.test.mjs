@@ -372,7 +372,7 @@ test("warnings name the limit, and a fix that exists", async (t) => {
   for (const [pattern, act] of [
     [/max_message_bytes is 16777216. Send it in parts/, () => socket.emit("huge", Buffer.alloc(20e6))],
     [/127 levels/, () => socket.emit("deep", JSON.parse("[".repeat(200) + "]".repeat(200)))],
-    [/fetchSockets.*gateway.max_data_bytes is 16384/, () => (socket.data.text = "x".repeat(20_000))],
+    [/a new socket.*gateway.max_data_bytes is 16384/, () => (socket.data.text = "x".repeat(20_000))],
     [/It must be an object/, () => (socket.data = "ann")],
   ]) {
     const warned = warning(t, pattern);

@@ -9,6 +9,7 @@ const { CutHandlers } = require("./cut-handlers");
 const { reportDropped } = require("./dropped-events");
 const { Connection } = require("./engine");
 const { SocketHandle } = require("./handle");
+const { answerDataQuestion } = require("./large-data");
 const { Cause, Origin, Phase, end } = require("./life-cycle");
 const { Link } = require("./link");
 const { findArrival } = require("./move");
@@ -129,6 +130,7 @@ class Dispatcher {
   placement = null;
   /** By the last frame `lease` or `connect`. */
   #isChosen = false;
+  #maxMessageBytes = 0;
   #hasLetGo = false;
   #isNodeStopping = false;
   /** @type {Map<number, Connection>} */
@@ -310,6 +312,7 @@ class Dispatcher {
     this.#incarnation = welcome.incarnation;
     this.hasFetchTimeout = welcome.features.includes("fetch_timeout");
     this.maxDataBytes = welcome.max_data_bytes;
+    this.#maxMessageBytes = welcome.max_message_bytes;
     this.hasRecovery = hasRecovery(welcome.settings);
     this.placement = welcome.placement ?? null;
     this.worker.engine.keptRequests.outlast(welcome.settings["socketio.connect_timeout"]);
@@ -479,7 +482,8 @@ class Dispatcher {
       if (!isAnswered) this.link.send("server_answer", q, [isWrapped ? [value] : value]);
       isAnswered = true;
     };
-    if (args[0] === PROBE_EVENT) return answer(true);
+    if (args[0] === PROBE_EVENT)
+      return answer(args[1]?.sockets ? answerDataQuestion(this.worker, args[1], this.#maxMessageBytes) : true);
     if (args[0] === ACTIVE_EVENT) return answer(this.worker.standby.answer());
     if (namespace) namespace._onServerSideEmit(q === 0 ? args : [...args, answer]);
     // As with Redis, a process without this dynamic namespace does not count.

@@ -2,6 +2,7 @@
 // so applications do not catch a rejection.
 "use strict";
 
+const { Completion, isPartial } = require("./large-data");
 const { ATTEMPT_MS, failure } = require("./questions");
 const { clearInterval, clearTimeout, performance, setInterval, setTimeout } = require("./timers");
 const { warn } = require("./warnings");
@@ -83,7 +84,7 @@ class Fetches {
         answer: (rows) => {
           if (parts.push(rows) > 1) this.#progressAt = performance.now();
         },
-        end: (isComplete) => (isComplete ? this.#resolve(calls, parts.flat()) : this.#defer(target, calls)),
+        end: (isComplete) => (isComplete ? this.#finish(target, calls, parts.flat()) : this.#defer(target, calls)),
       },
       ATTEMPT_MS,
       // The node sends large results one after the other, so the rows of another call are progress too.
@@ -92,6 +93,21 @@ class Fetches {
     if (link.write(`${target},${ask}${this.#timeLeft(calls)}]`)) return;
     this.#reject(calls, failure("fetchSockets: the names of the rooms exceed gateway.max_message_bytes"));
     questions.end(ask, false);
+  }
+
+  /**
+   * @param {string} target
+   * @param {Call[]} calls
+   * @param {any[]} rows
+   */
+  async #finish(target, calls, rows) {
+    if (!rows.some(isPartial)) return this.#resolve(calls, rows);
+    // A target ends with the namespace, the rooms and the exceptions.
+    const namespace = JSON.parse(`${target}]`).at(-3);
+    const noteProgress = () => void (this.#progressAt = performance.now());
+    const complete = await new Completion(this.#worker, namespace, rows, noteProgress).run();
+    if (complete) this.#resolve(calls, complete);
+    else this.#defer(target, calls);
   }
 
   /**
@@ -135,7 +151,7 @@ class Fetches {
     }
     const isStalled = waited >= LONG_WAIT_MS && performance.now() - this.#progressAt >= LONG_WAIT_MS;
     if (isStalled && !this.#hasWarned) {
-      const cause = this.#worker.link ? "a node that does not answer" : "a link to a node";
+      const cause = this.#worker.link ? "a node or a worker that does not answer" : "a link to a node";
       warn(`fetchSockets() has waited ${LONG_WAIT_MS} ms for ${cause}. It goes on waiting`);
     }
     this.#hasWarned = waited >= LONG_WAIT_MS && (isStalled || this.#hasWarned);

@@ -427,6 +427,11 @@ class SocketHandle {
     if (this.#savedData.isOutdated) this.send("data_unsaved");
   }
 
+  /** For the fetch of another worker. */
+  fullData() {
+    return this.#savedData.fullText(this.#data);
+  }
+
   /** @param {boolean} close whether the connection ends, too */
   disconnect(close) {
     this.send("disconnect", close);

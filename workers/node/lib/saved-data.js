@@ -17,6 +17,7 @@ const TYPES_BYTES = `"${NOTES_KEY}":{"types":[]},`.length;
  * @property {object} [handshake] the fields of the handshake that middleware has changed
  * @property {string} [connection] the connection on which a worker has served the socket
  * @property {boolean} [isConnecting] whether the first run of the `connection` handlers is unfinished
+ * @property {boolean} [isPartial] whether only the socket's worker has the whole data and handshake, so that a fetch must ask it
  * @property {unknown} [types] a list of `TypeNote`, for the values that JSON has changed
  */
 
@@ -90,7 +91,28 @@ class SavedData {
     const mustReport = this.#hasNewNotes || this.isOutdated !== wasOutdated;
     if (this.#text === oldText && this.#types === oldTypes && !mustReport) return undefined;
     this.#hasNewNotes = false;
-    return this.#withNotes(this.#text, this.#types);
+    return this.isOutdated ? this.#outdatedText() : this.#withNotes(this.#text, this.#types);
+  }
+
+  /** Workers of 0.1.11 show the last saved value in a fetch. */
+  #outdatedText() {
+    const notes = { connection: this.#notes?.connection, isPartial: true };
+    const text = JSON.stringify({ [NOTES_KEY]: notes, ...JSON.parse(this.#text) });
+    return isWithin(text, this.#rules.maxDataBytes) ? text : JSON.stringify({ [NOTES_KEY]: notes });
+  }
+
+  /**
+   * The data and the changes of the handshake as JSON text, without a limit.
+   * @param {any} data
+   */
+  fullText(data) {
+    const handshake = this.#notes?.handshake;
+    try {
+      return JSON.stringify({ data, handshake });
+    } catch {
+      const fields = typeof data === "object" ? this.#encodeFields(data) : [];
+      return `{"data":${textOf(fields)},"handshake":${JSON.stringify(handshake ?? {})}}`;
+    }
   }
 
   /**
@@ -156,10 +178,8 @@ class SavedData {
    * @param {string} reason
    */
   #keepLast(kind, reason) {
-    warnOnce(
-      kind,
-      `socket.data is not saved, so other workers and fetchSockets() see its last saved value, and a recovery can fail. ${reason}`,
-    );
+    if (this.#needsTypes)
+      warnOnce(kind, `socket.data is not saved, so a recovery or a handover gives the client a new socket. ${reason}`);
     this.isOutdated = true;
   }
 
@@ -178,13 +198,15 @@ class SavedData {
       return `{"${NOTES_KEY}":${json}${text === "{}" ? "" : ","}${text.slice(1)}`;
     };
     // The application's data comes first.
-    for (const notes of [this.#notes, { ...this.#notes, handshake: undefined }]) {
+    const withoutHandshake = { ...this.#notes, handshake: undefined };
+    const partial = { ...withoutHandshake, isPartial: this.#notes?.handshake && true };
+    for (const notes of [this.#notes, partial, withoutHandshake]) {
       const all = join(notes);
       if (isWithin(all, maxDataBytes)) return all;
-      if (!notes?.handshake) continue;
+      if (!this.#notes?.handshake || notes !== partial) continue;
       warnOnce(
         "handshake",
-        `Other workers do not see what middleware wrote into socket.handshake. With socket.data, it exceeds gateway.max_data_bytes (${maxDataBytes})`,
+        `Other workers do not see what middleware wrote into socket.handshake, because socket.data fills gateway.max_data_bytes (${maxDataBytes})`,
       );
     }
     return types ? join(undefined) : text;
