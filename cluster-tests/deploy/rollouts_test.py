@@ -20,6 +20,9 @@ from history import lacks_program, program_of
 # No balancer needs time here, and no node may be declared dead when the machine stalls.
 QUICK = ["--set=settings.drain_delay=0s", r"--set=settings.cluster\.lease=20s", r"--set=settings.raft\.durability=os"]
 
+# The last release cannot read the data of a higher level.
+KEEP_ROLLBACK = "--set=settings.cluster.max_feature_level=10"
+
 VERSION = documents(CHART / "Chart.yaml")[0]["appVersion"]
 
 plane = ControlPlane()
@@ -262,7 +265,7 @@ class Rollouts(unittest.TestCase):
     def test_trusted_network_without_a_secret_is_upgraded_and_rolled_back(self):
         self.install_last_release({}, has_secret=False)
         self.wait_for_version(LAST_RELEASE)
-        self.assertIn("each pod can join", self.upgrade({"settings": {"cluster": {"allow_plain": True}}}))
+        self.assertIn("each pod can join", self.upgrade({"settings": {"cluster": {"allow_plain": True}}}, KEEP_ROLLBACK))
         self.wait_for_version(VERSION)
         self.assertEqual(self.variable("CLUSTER__SECRET"), None)
         with self.assertRaisesRegex(HelmError, "the nodes have no secret"):
@@ -294,7 +297,7 @@ class Rollouts(unittest.TestCase):
         self.wait_for_version(LAST_RELEASE)
         secrets = self.kubelet.secrets()
         # This flag keeps the defaults of the released chart, and hides those of the current one.
-        self.upgrade({}, "--reuse-values")
+        self.upgrade({}, "--reuse-values", KEEP_ROLLBACK)
         self.wait_for_version(VERSION)
         self.assertEqual([self.variable("COMPATIBILITY"), self.kubelet.secrets()], ["0.1.9", secrets])
 
