@@ -10,7 +10,7 @@ import { JavaScriptTab, PythonTab } from "./tabs.mjs";
 /** The user of each busy tab. */
 export const BUSY = ["ann", "ann", "bob", "cem", "dia"];
 /** These get no packet for longer than `max_age`. */
-const QUIET = ["quentin", "quinn", "quirin"];
+const QUIET = ["quentin", "quinn", "1007"];
 const PYTHON = { pia: "busy", pit: "quiet" };
 
 /** With `packageClients`, the tabs at these places use the package: two busy ones and a quiet one. */

@@ -38,7 +38,7 @@ use crate::metrics::waits::HandlerWaits;
 use crate::peers::{Broadcast, Inbound, Message, Peers, SendError, ack_with_socket, split_ack};
 use crate::raft::{Raft, UnhandledBatches};
 use crate::socketio::Payload;
-use crate::state::{Namespace, NodeId, PresenceRooms, SessionFilter, State, Target};
+use crate::state::{FeatureLevel, Namespace, NodeId, PresenceRooms, SessionFilter, State, Target};
 
 /// All adapters of this node, and what they share.
 pub struct Cluster {
@@ -241,9 +241,11 @@ impl Cluster {
             && self.view().visits_more_than(most, namespace, target)
     }
 
-    /// Lets all nodes compare the large numbers in a caller's filter exactly, and warns of these.
+    /// Lets all nodes accept both forms of a numeric user in a caller's filter, and compare its
+    /// large numbers exactly. Warns of the large numbers.
     pub(crate) fn prepare_filter(&self, filter: SessionFilter) -> SessionFilter {
         static WARNINGS: WarningLimit = WarningLimit::new();
+        let filter = filter.with_user_twin(self.raft.feature_level() >= FeatureLevel::ELEVENTH);
         let Some(hint) = filter.rounding_hint() else { return filter };
         if WARNINGS.admit("filter") {
             warn!(%hint, "a session filter has a large number");

@@ -279,7 +279,7 @@ mod tests {
         let (local, socket) = local_with(&[]);
         let keys = SessionKeys::new(["team", "user"]);
         let hash = |user: serde_json::Value| {
-            keys.hash_of(&keys.entry_of(&json!({"user": user}).try_into().unwrap()).unwrap())
+            keys.hash_of(&keys.entries_of(&json!({"user": user}).try_into().unwrap()).unwrap()[0])
         };
         let mut ticket = Ticket {
             hashes: vec![hash(json!(7.0)), hash(json!("7")), hash(json!(8)), node_hash(1)],

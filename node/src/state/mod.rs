@@ -57,7 +57,7 @@ pub(crate) use change::presence::{
 };
 pub use change::session_value::SessionValue;
 pub(crate) use change::sliced_call::{CallKey, SlicedChange};
-pub(crate) use change::target::{FIELD_HEADER_BYTES, GUESTS_PREFIX, large_integer};
+pub(crate) use change::target::{FIELD_HEADER_BYTES, GUESTS_PREFIX, large_integer, user_twin};
 pub use change::target::{FilterError, SessionFilter, Target};
 pub(crate) use change::text_patch::{PatchPiece, TextPatch};
 pub(crate) use change::ticket::{Keepers, TargetHash, Ticket, node_hash, room_hash};

@@ -270,8 +270,8 @@ impl Local {
         if !target.rooms.is_empty() {
             return target.rooms.iter().any(|room| self.has_hash(room_hash(room)));
         }
-        let entry = target.filter.as_ref().and_then(|filter| self.keys.entry_of(filter));
-        entry.is_none_or(|entry| self.has_hash(self.keys.hash_of(&entry)))
+        let entries = target.filter.as_ref().and_then(|filter| self.keys.entries_of(filter));
+        entries.is_none_or(|all| all.iter().any(|entry| self.has_hash(self.keys.hash_of(entry))))
     }
 
     /// The same for a packet without a filter.
@@ -297,9 +297,9 @@ impl Local {
             return;
         }
         let own_ids: SmallVec<[_; 1]> = target.rooms.iter().map(own_id).collect();
-        let entry = target.filter.as_ref().and_then(|filter| self.keys.entry_of(filter));
+        let entries = target.filter.as_ref().and_then(|filter| self.keys.entries_of(filter));
         for shard in &self.shards {
-            lock(shard).visit(target, &own_ids, entry.as_ref(), plane, &mut |socket| {
+            lock(shard).visit(target, &own_ids, entries.as_deref(), plane, &mut |socket| {
                 if let Some(packet) = &kept {
                     socket.sent.note_packet(packet);
                 }

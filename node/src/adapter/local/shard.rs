@@ -235,13 +235,13 @@ impl Shard {
         }
     }
 
-    /// `own_ids` has a socket id for each of the target's rooms whose name is one. `entry` is the
-    /// index entry that contains all sockets which the target's filter may match.
+    /// `own_ids` has a socket id for each of the target's rooms whose name is one. `entries` are the
+    /// index entries that contain all sockets which the target's filter may match.
     pub(super) fn visit(
         &mut self,
         target: &Target,
         own_ids: &[Option<SocketId>],
-        entry: Option<&IndexEntry>,
+        entries: Option<&[IndexEntry]>,
         plane: Plane,
         visitor: &mut impl FnMut(&mut LocalSocket),
     ) {
@@ -259,8 +259,8 @@ impl Shard {
                 visitor(socket);
             }
         };
-        if let (true, Some(entry)) = (target.rooms.is_empty(), entry) {
-            for slot in indexed.get(entry).into_iter().flatten() {
+        if let (true, Some(entries)) = (target.rooms.is_empty(), entries) {
+            for slot in entries.iter().filter_map(|entry| indexed.get(entry)).flatten() {
                 if let Some(socket) = &mut sockets[*slot as usize] {
                     visit_socket(socket, *slot);
                 }

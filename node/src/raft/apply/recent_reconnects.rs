@@ -15,7 +15,7 @@ use hashbrown::HashMap;
 use serde_json::{Map, Value};
 use tokio::time::Instant;
 
-use crate::state::{ReconnectCall, SessionFilter, SocketId, Target, USER_KEY, large_integer};
+use crate::state::{ReconnectCall, SocketId, Target, USER_KEY, large_integer};
 
 /// How long a call is remembered.
 const KEEP: Duration = Duration::from_secs(600);
@@ -137,11 +137,15 @@ fn subjects_of(target: &Target) -> Vec<Subject<'_>> {
     if user.is_none() && !target.rooms.is_empty() {
         return target.rooms.iter().map(|room| Subject::Room(room)).collect();
     }
-    let is_exact = target.filter.as_ref().is_some_and(SessionFilter::is_exact);
-    let value = user.or_else(|| pairs.first()).and_then(|(key, value)| {
+    let Some((filter, (key, _))) = target.filter.as_ref().zip(user.or_else(|| pairs.first()))
+    else {
+        return vec![Subject::Everyone];
+    };
+    let is_exact = filter.is_exact() || filter.accepts_twin_for(key);
+    let subject = |value: &Value| {
         exact_subject(key, value).filter(|_| is_exact).or_else(|| subject_of_value(key, value))
-    });
-    vec![value.unwrap_or(Subject::Everyone)]
+    };
+    filter.values_of(key).into_iter().flatten().filter_map(|value| subject(&value)).collect()
 }
 
 fn exact_subject<'a>(key: &'a str, value: &Value) -> Option<Subject<'a>> {

@@ -177,9 +177,9 @@ fn audience_of<'a>(change: &'a Change, keys: &'a SessionKeys) -> Option<Audience
         let hashes = target.rooms.iter().map(|room| room_hash(room)).collect();
         return Some(Audience { namespace, hashes, session_key: None });
     }
-    let entry = keys.entry_of(target.filter.as_ref()?)?;
-    let (hashes, session_key) = ([keys.hash_of(&entry)].into(), Some(keys.name_of(&entry)));
-    Some(Audience { namespace, hashes, session_key })
+    let entries = keys.entries_of(target.filter.as_ref()?)?;
+    let hashes = entries.iter().map(|entry| keys.hash_of(entry)).collect();
+    Some(Audience { namespace, hashes, session_key: Some(keys.name_of(entries.first()?)) })
 }
 
 #[cfg(test)]

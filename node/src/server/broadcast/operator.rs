@@ -271,8 +271,9 @@ impl Operator {
             .collect()
     }
 
-    /// Makes the selected sockets join the rooms. A socket that would have too many rooms is left
-    /// out, and the result is still `Ok`.
+    /// Makes the selected sockets join the rooms. If a socket would have too many rooms, the
+    /// others still join, and the call fails with
+    /// [`TooManyRooms`](super::receipts::EmitError::TooManyRooms).
     pub fn sockets_join(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = without_duplicates(rooms.into_rooms());
         self.propose(|target| self.adapter.current_or_retired().join_matching(target, rooms))

@@ -74,12 +74,15 @@ impl FeatureLevel {
     /// detached socket.
     pub(crate) const TENTH: Self = Self(10);
 
+    /// Adds snapshots of format 14. A session filter can accept both forms of a numeric user.
+    pub(crate) const ELEVENTH: Self = Self(11);
+
     /// No node serves below this level, so only the replay of stored logs knows the lower ones.
     /// Each new cluster starts at level 1 too, and rises before its first node is ready.
     pub(crate) const FLOOR: Self = Self::TENTH;
 
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::TENTH;
+    pub const LATEST: Self = Self::ELEVENTH;
 
     /// The level with this number. A version without feature levels sends 0, which means level 1.
     pub(crate) const fn from_number(number: u32) -> Self {

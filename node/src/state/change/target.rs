@@ -3,11 +3,14 @@
 //! The state itself evaluates targets. Joins, leaves and disconnects of matching sockets are log
 //! entries, so they concern exactly the sockets that match at this position in the log.
 
+use std::borrow::Cow;
+
 use bytestring::ByteString;
 use serde_json::{Map, Number, Value};
 use smallvec::{SmallVec, smallvec};
 
 use super::id::SocketId;
+use super::login::USER_KEY;
 
 /// Selects sockets of one namespace. A socket matches if it is in at least one of `rooms` (an
 /// empty list means all sockets), in none of `except`, and its session matches `filter`.
@@ -121,7 +124,7 @@ impl Target {
     /// An upper bound of the size on the wire.
     pub(crate) fn max_wire_bytes(&self) -> usize {
         let rooms = self.rooms.iter().chain(&self.except).map(|room| room.len());
-        let filter = self.filter.as_ref().map(|it| it.max_json_bytes() + FLAG_BYTES);
+        let filter = self.filter.as_ref().map(|it| it.max_json_bytes() + 2 * FLAG_BYTES);
         rooms.chain(filter).map(|bytes| bytes + FIELD_HEADER_BYTES).sum()
     }
 
@@ -147,13 +150,16 @@ pub(in crate::state) const TEXT_BYTES: usize = 4;
 
 /// A JSON object of scalars. A session matches if it has every key with a strictly equal value,
 /// like JavaScript's `filter[key] === session[key]`. So 1 equals 1.0. Integers of up to 64
-/// bits compare exactly.
+/// bits compare exactly. Under the key `user`, a whole number also equals its decimal string.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SessionFilter {
     pairs: Vec<(String, Value)>,
     /// Stored logs have filters that round large integers, and must replay with the same result.
     /// Indexes and their hashes always round, and only find candidates.
     is_exact: bool,
+    /// Whether the filter also accepts the [`user_twin`] of its user. Filters from before level 11
+    /// do not, and must replay with the same result.
+    has_user_twin: bool,
 }
 
 /// A filter must be an object whose values are strings, numbers, booleans or null.
@@ -175,7 +181,7 @@ impl SessionFilter {
         &self,
         get: impl Fn(&str) -> Option<V>,
     ) -> bool {
-        self.pairs.iter().all(|(key, wanted)| get(key).is_some_and(|it| self.accepts(wanted, &it)))
+        self.pairs.iter().all(|pair| get(&pair.0).is_some_and(|it| self.accepts(pair, &it)))
     }
 
     pub fn pairs(&self) -> &[(String, Value)] {
@@ -190,11 +196,45 @@ impl SessionFilter {
         Self { is_exact, ..self }
     }
 
-    /// Whether a session's `value` matches the `wanted` one of this filter.
-    pub(crate) fn accepts(&self, wanted: &Value, value: &Value) -> bool {
+    pub(crate) fn has_user_twin(&self) -> bool {
+        self.has_user_twin
+    }
+
+    /// Has no effect unless the filter's user is a whole number, or the decimal string of one.
+    pub(crate) fn with_user_twin(self, is_wanted: bool) -> Self {
+        let has_user_twin = is_wanted && self.value(USER_KEY).and_then(user_twin).is_some();
+        Self { has_user_twin, ..self }
+    }
+
+    fn value(&self, key: &str) -> Option<&Value> {
+        self.pairs.iter().find(|(name, _)| name == key).map(|(_, value)| value)
+    }
+
+    /// The one or two values that a matching session can have for `key`. An index must look up
+    /// each of them. `None` if the filter lacks this key.
+    pub(crate) fn values_of(
+        &self,
+        key: &str,
+    ) -> Option<impl Iterator<Item = Cow<'_, Value>> + use<'_>> {
+        let wanted = self.value(key)?;
+        let twin = self.accepts_twin_for(key).then(|| user_twin(wanted)).flatten();
+        Some([Cow::Borrowed(wanted)].into_iter().chain(twin.map(Cow::Owned)))
+    }
+
+    pub(crate) fn accepts_twin_for(&self, key: &str) -> bool {
+        self.has_user_twin && key == USER_KEY
+    }
+
+    /// Whether a session's `value` matches one pair of this filter.
+    pub(crate) fn accepts(&self, (key, wanted): &(String, Value), value: &Value) -> bool {
         match (wanted, value) {
             (Value::Number(a), Value::Number(b)) => {
                 a.as_f64() == b.as_f64() && (!self.is_exact || large_integer(a) == large_integer(b))
+            }
+            (Value::Number(number), Value::String(text))
+            | (Value::String(text), Value::Number(number)) => {
+                self.accepts_twin_for(key)
+                    && whole_number(number).is_some_and(|it| decimal_number(text) == Some(it))
             }
             _ => wanted == value,
         }
@@ -236,8 +276,31 @@ impl TryFrom<Value> for SessionFilter {
                 return Err(FilterError::NotAScalar { key: key.clone() });
             }
         }
-        Ok(Self { pairs: object.into_iter().collect(), is_exact: false })
+        Ok(Self { pairs: object.into_iter().collect(), is_exact: false, has_user_twin: false })
     }
+}
+
+/// `"7"` for `7`, and `7` for `"7"`. Both name the same user.
+pub(crate) fn user_twin(user: &Value) -> Option<Value> {
+    match user {
+        Value::Number(number) => Some(whole_number(number)?.to_string().into()),
+        Value::String(text) => Number::from_i128(decimal_number(text)?).map(Value::Number),
+        _ => None,
+    }
+}
+
+/// A float counts only below 2^53, where it cannot be a rounded id.
+fn whole_number(number: &Number) -> Option<i128> {
+    let float =
+        || number.as_f64().filter(|it| it.fract() == 0.0 && large_integer(number).is_none());
+    number.as_i128().or_else(|| float().map(|it| it as i128))
+}
+
+/// Only the shortest form counts, so `"007"` and `"+7"` are other users than 7.
+fn decimal_number(text: &str) -> Option<i128> {
+    let is_shortest =
+        text == "0" || text.trim_start_matches('-').starts_with(|c| matches!(c, '1'..='9'));
+    text.parse().ok().filter(|_| is_shortest)
 }
 
 /// An upper bound of the length of `text` as a JSON string.
@@ -322,9 +385,39 @@ mod tests {
             (json!(0), json!(-0.0), true),
         ] {
             let filter = SessionFilter::try_from(json!({"id": a})).unwrap();
-            assert!(filter.accepts(&a, &b));
+            let (of_a, of_b) = (("id".to_owned(), a.clone()), ("id".to_owned(), b.clone()));
+            assert!(filter.accepts(&of_a, &b));
             let exact = filter.exact(true);
-            assert_eq!([exact.accepts(&a, &b), exact.accepts(&b, &a)], [are_equal; 2], "{a}, {b}");
+            let results = [exact.accepts(&of_a, &b), exact.accepts(&of_b, &a)];
+            assert_eq!(results, [are_equal; 2], "{a}, {b}");
+        }
+    }
+
+    #[test]
+    fn whole_number_and_its_decimal_string_are_one_user() {
+        for (number, text, are_equal) in [
+            (json!(7), "7", true),
+            (json!(7.0), "7", true),
+            (json!(0), "0", true),
+            (json!(-7), "-7", true),
+            (json!(u64::MAX), "18446744073709551615", true),
+            (json!(u64::MAX), "18446744073709551614", false),
+            (json!((1_u64 << 53) as f64), "9007199254740992", false),
+            (json!(7), "007", false),
+            (json!(7), "+7", false),
+            (json!(7), "7.0", false),
+            (json!(0), "-0", false),
+            (json!(7.5), "7.5", false),
+        ] {
+            for (wanted, value) in [(number.clone(), json!(text)), (json!(text), number.clone())] {
+                let accepts = |key: &str, has_twin| {
+                    let filter = SessionFilter::try_from(json!({"user": wanted, "team": wanted}));
+                    let filter = filter.unwrap().with_user_twin(has_twin);
+                    filter.accepts(&(key.to_owned(), wanted.clone()), &value)
+                };
+                assert_eq!(accepts("user", true), are_equal, "{wanted}, {value}");
+                assert!(!accepts("user", false) && !accepts("team", true), "{wanted}, {value}");
+            }
         }
     }
 

@@ -27,7 +27,8 @@ impl State {
         filter: &SessionFilter,
         namespace: Option<&str>,
     ) -> Option<String> {
-        let of_types = filter.pairs().iter().find_map(|(key, wanted)| {
+        let mut typed = filter.pairs().iter().filter(|(key, _)| !filter.accepts_twin_for(key));
+        let of_types = typed.find_map(|(key, wanted)| {
             let twin =
                 twin_of(wanted).filter(|twin| self.has_only_twin(key, wanted, twin, namespace))?;
             let (key, kind) = (json!(key), if twin.is_string() { "text" } else { "number" });

@@ -306,8 +306,11 @@ impl RecoveryWindow {
         mut visit: impl FnMut(usize, RoomHash, &mut PacketChannel),
     ) {
         let no_room = RoomHash::default();
-        if let Some(room) = self.values.keys.room_of(packet) {
-            return visit(0, no_room, self.values.channel_mut(room, packet.position));
+        if let Some(rooms) = self.values.keys.rooms_for(packet) {
+            for (slot, room) in rooms.into_iter().enumerate() {
+                visit(slot, no_room, self.values.channel_mut(room, packet.position));
+            }
+            return;
         }
         if !packet.texts().has_rooms() {
             let has_filter = packet.filter().is_some();
@@ -374,13 +377,12 @@ impl RecoveryWindow {
         for room in packet.texts().except() {
             self.exclusions.remove(room, packet.position);
         }
-        let value_room = self.values.keys.room_of(&packet);
-        if has_emptied_channel || value_room.is_some() {
+        if has_emptied_channel {
             for room in packet.texts().rooms() {
                 self.forget_room(room, &has_members);
             }
         }
-        if let Some(room) = value_room {
+        for room in self.values.keys.rooms_for(&packet).into_iter().flatten() {
             self.values.forget(room);
         }
     }

@@ -49,13 +49,12 @@ impl WindowKeys {
         self.0.iter().filter_map(|(key, _)| room(key)).collect()
     }
 
-    /// The room of a packet. A key counts only for packets after it was added, because the sockets
+    /// The rooms of a packet. A key counts only for packets after it was added, because the sockets
     /// joined its rooms then.
-    pub(super) fn room_of(&self, packet: &WindowPacket) -> Option<ValueRoom> {
+    pub(super) fn rooms_for(&self, packet: &WindowPacket) -> Option<SmallVec<[ValueRoom; 2]>> {
         let filter = packet.filter().filter(|_| !packet.texts().has_rooms())?;
         self.0.iter().filter(|(_, since)| *since < packet.position).find_map(|(key, _)| {
-            let (_, wanted) = filter.pairs().iter().find(|(name, _)| **name == **key)?;
-            digest_of(key, wanted)
+            filter.values_of(key)?.map(|wanted| digest_of(key, &wanted)).collect()
         })
     }
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock};
 use imbl::OrdSet;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
+use smallvec::SmallVec;
 
 use super::row::SessionRow;
 use crate::state::change::id::SessionBits;
@@ -114,12 +115,12 @@ impl SessionKeys {
             .filter_map(move |(key, name)| value_of(name).map(|value| IndexEntry { key, value }))
     }
 
-    /// The entry that contains all sessions that the filter may match. None if the filter uses no
-    /// indexed key.
-    pub(crate) fn entry_of(&self, filter: &SessionFilter) -> Option<IndexEntry> {
+    /// The entries that together contain all sessions that the filter may match. They have the same
+    /// key. None if the filter uses no indexed key.
+    pub(crate) fn entries_of(&self, filter: &SessionFilter) -> Option<SmallVec<[IndexEntry; 2]>> {
         (0..).zip(&*self.0).find_map(|(key, name)| {
-            let (_, wanted) = filter.pairs().iter().find(|(wanted, _)| **wanted == **name)?;
-            Scalar::of(wanted).map(|value| IndexEntry { key, value })
+            let values = filter.values_of(name)?;
+            values.map(|it| Scalar::of(&it).map(|value| IndexEntry { key, value })).collect()
         })
     }
 }
@@ -176,14 +177,14 @@ impl SessionIndex {
         }
     }
 
-    /// The sessions that a filter may match, in the order of their ids. None if the filter uses no
-    /// indexed key.
+    /// The sessions that a filter may match. None if the filter uses no indexed key.
     pub(in crate::state) fn candidates(
         &self,
         filter: &SessionFilter,
     ) -> Option<impl Iterator<Item = &SessionBits>> {
-        let hash = HASHER.hash_one(self.keys.entry_of(filter)?);
-        Some(self.sessions.range((hash, [0; 15])..=(hash, [u8::MAX; 15])).map(|(_, id)| id))
+        let hashes = self.keys.entries_of(filter)?.into_iter().map(|it| HASHER.hash_one(it));
+        let rows = hashes.flat_map(|it| self.sessions.range((it, [0; 15])..=(it, [u8::MAX; 15])));
+        Some(rows.map(|(_, id)| id))
     }
 }
 

@@ -119,10 +119,17 @@ pub(super) fn encode_filter(filter: &SessionFilter) -> String {
     Value::Object(object).to_string()
 }
 
-pub(super) fn decode_filter(text: &str, is_exact: bool) -> Result<SessionFilter, DecodeError> {
+pub(super) fn decode_filter(
+    text: &str,
+    is_exact: bool,
+    has_user_twin: bool,
+) -> Result<SessionFilter, DecodeError> {
     let value = serde_json::from_str::<Value>(text).ok();
     let filter = value.and_then(|value| SessionFilter::try_from(value).ok());
-    Ok(filter.ok_or(DecodeError::Invalid("a filter is not valid"))?.exact(is_exact))
+    Ok(filter
+        .ok_or(DecodeError::Invalid("a filter is not valid"))?
+        .exact(is_exact)
+        .with_user_twin(has_user_twin))
 }
 
 pub(super) fn encode_socket(id: &SocketBits, history: &SocketHistory) -> proto::KeptSocket {

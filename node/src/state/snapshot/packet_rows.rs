@@ -24,6 +24,7 @@ const FILTER: u32 = 5;
 const JSON: u32 = 6;
 const ATTACHMENTS: u32 = 7;
 const EXACT_FILTER: u32 = 8;
+const USER_TWIN: u32 = 9;
 
 /// One packet in the list of a window. Like protobuf, it leaves out a single field that has its
 /// default value.
@@ -32,7 +33,6 @@ pub(super) struct PacketRow<'a> {
     place: proto::Place,
     stamp_ms: Option<u64>,
     filter: Option<String>,
-    is_exact: Option<bool>,
 }
 
 impl<'a> PacketRow<'a> {
@@ -42,7 +42,6 @@ impl<'a> PacketRow<'a> {
             place: encode_position(packet.position),
             stamp_ms: Some(packet.stamp_ms).filter(|stamp_ms| *stamp_ms != 0),
             filter: packet.filter().map(encode_filter),
-            is_exact: packet.filter().is_some_and(SessionFilter::is_exact).then_some(true),
         }
     }
 
@@ -59,15 +58,26 @@ impl<'a> PacketRow<'a> {
             begin_field(field, text.len(), out);
             out.extend_from_slice(text);
         });
-        self.is_exact.inspect(|it| encoding::bool::encode(EXACT_FILTER, it, out));
+        self.set_flags().for_each(|field| encoding::bool::encode(field, &true, out));
     }
 
     fn message_len(&self) -> usize {
         let mut len = encoding::message::encoded_len(PLACE, &self.place)
             + self.stamp_ms.map_or(0, |it| encoding::uint64::encoded_len(STAMP_MS, &it))
-            + self.is_exact.map_or(0, |it| encoding::bool::encoded_len(EXACT_FILTER, &it));
+            + self
+                .set_flags()
+                .map(|field| encoding::bool::encoded_len(field, &true))
+                .sum::<usize>();
         self.each_text(|field, text| len += field_len(field, text.len()));
         len
+    }
+
+    /// The boolean fields that are true.
+    fn set_flags(&self) -> impl Iterator<Item = u32> {
+        let flags =
+            |it: &SessionFilter| [(EXACT_FILTER, it.is_exact()), (USER_TWIN, it.has_user_twin())];
+        let flags = self.packet.filter().into_iter().flat_map(flags);
+        flags.filter_map(|(field, is_set)| is_set.then_some(field))
     }
 
     /// Visits the texts and attachments, in the order of their fields.
@@ -99,7 +109,10 @@ pub(super) fn decode_packet(row: Bytes) -> Result<WindowPacket, DecodeError> {
     let target = Target {
         rooms: packet.rooms.into_iter().map(ByteString::from).collect(),
         except: packet.except.into_iter().map(ByteString::from).collect(),
-        filter: packet.filter.map(|text| decode_filter(&text, packet.exact_filter)).transpose()?,
+        filter: packet
+            .filter
+            .map(|text| decode_filter(&text, packet.exact_filter, packet.user_twin))
+            .transpose()?,
     };
     let payload = Payload { json: packet.json.into(), attachments: packet.attachments };
     // This copies the attachments. Otherwise the whole snapshot would stay in memory.

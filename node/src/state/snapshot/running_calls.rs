@@ -44,6 +44,7 @@ pub(super) fn encode(running: &RunningCall) -> proto::RunningCall {
         except: texts(&target.except),
         filter: target.filter.as_ref().map(encode_filter),
         exact_filter: target.filter.as_ref().is_some_and(SessionFilter::is_exact),
+        user_twin: target.filter.as_ref().is_some_and(SessionFilter::has_user_twin),
         action: Some(action),
         key: running.call.key.map(|key| Bytes::copy_from_slice(&key.0)),
         after: running.after.map(|id| Bytes::copy_from_slice(&id)),
@@ -59,7 +60,10 @@ pub(super) fn decode(row: proto::RunningCall) -> Result<RunningCall, DecodeError
     let target = Box::new(Target {
         rooms: names(row.rooms),
         except: names(row.except),
-        filter: row.filter.map(|text| decode_filter(&text, row.exact_filter)).transpose()?,
+        filter: row
+            .filter
+            .map(|text| decode_filter(&text, row.exact_filter, row.user_twin))
+            .transpose()?,
     });
     let change = match row.action.ok_or(INVALID)? {
         Action::Join(join) => SlicedChange::Join { namespace, target, rooms: names(join.rooms) },

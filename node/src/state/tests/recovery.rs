@@ -516,8 +516,14 @@ impl Model {
 
 const SOCKETS: u8 = 5;
 
-const SESSIONS: [&str; 4] =
-    [r#"{"u":"x"}"#, r#"{"u":"y"}"#, r#"{"u":"x","t":1}"#, r#"{"u":["x"]}"#];
+const SESSIONS: [&str; 6] = [
+    r#"{"u":"x"}"#,
+    r#"{"u":"y"}"#,
+    r#"{"u":"x","t":1}"#,
+    r#"{"u":["x"]}"#,
+    r#"{"user":7}"#,
+    r#"{"user":"7"}"#,
+];
 
 fn a_room() -> impl Strategy<Value = &'static str> {
     prop::sample::select(vec!["a", "b", "c"])
@@ -531,9 +537,11 @@ fn a_target() -> impl Strategy<Value = Target> {
             json!({"u": "y"}),
             json!({"t": 1.0}),
             json!({"t": 1, "u": "x"}),
+            json!({"user": 7}),
+            json!({"user": "7"}),
             json!({}),
         ])
-        .prop_map(|filter| SessionFilter::try_from(filter).unwrap()),
+        .prop_map(|filter| SessionFilter::try_from(filter).unwrap().with_user_twin(true)),
     );
     let own = (1..=SOCKETS).prop_map(|n| ByteString::from(socket(n).as_str()));
     let named = || a_room().prop_map(ByteString::from);
@@ -571,7 +579,7 @@ fn a_step() -> impl Strategy<Value = Step> {
         1 => (1..=3_u64).prop_map(Step::NodeDies),
         1 => (1..=3_u32).prop_map(Step::Drop),
         1 => Just(Step::Snapshot),
-        1 => prop::sample::select(vec!["u", "t"]).prop_map(Step::Key),
+        1 => prop::sample::select(vec!["u", "t", "user"]).prop_map(Step::Key),
         2 => n().prop_map(Step::Spans),
         1 => n().prop_map(Step::Disconnect),
     ]
@@ -825,7 +833,7 @@ proptest! {
         let terms = RecoveryTerms { max_age_ms: 400, max_bytes: 2_000 };
         let mut history = History::new(level);
         let has_keys = level == FeatureLevel::FOURTH && !has_spans;
-        for key in ["u", "t"].into_iter().filter(|_| has_keys) {
+        for key in ["u", "t", "user"].into_iter().filter(|_| has_keys) {
             history.take(Step::Key(key), terms);
         }
         for step in steps {

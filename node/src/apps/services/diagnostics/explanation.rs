@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::history::History;
 use super::redaction::{is_hidden_value, name, names, session_value};
@@ -167,7 +167,7 @@ fn mismatch(
     state: &State,
     socket: &SocketView<'_>,
     filter: &SessionFilter,
-    (key, wanted): &(String, Value),
+    pair @ (key, wanted): &(String, Value),
 ) -> Option<String> {
     let session = state.session_row(socket.session()).map(|row| row.object());
     let session = session.as_deref();
@@ -175,7 +175,7 @@ fn mismatch(
         let keys = names(session.into_iter().flat_map(|session| session.keys()));
         return Some(format!("its session lacks the key {}; its keys are {keys}", name(key)));
     };
-    if filter.accepts(wanted, &session[key]) {
+    if filter.accepts(pair, &session[key]) {
         return None;
     }
     if is_hidden_value(key, &session[key]) || is_hidden_value(key, wanted) {
@@ -236,9 +236,8 @@ fn narrowing(state: &State, namespace: &str, target: &Target) -> Option<String> 
         return None;
     }
     let sessions = || candidates.iter().filter_map(|socket| state.session_row(socket.session()));
-    let unmatched = filter.pairs().iter().find_map(|(key, wanted)| {
-        let single = SessionFilter::try_from(json!({key: wanted})).ok()?.exact(filter.is_exact());
-        if sessions().any(|row| row.matches(&single)) {
+    let unmatched = filter.pairs().iter().find_map(|pair @ (key, wanted)| {
+        if sessions().filter_map(|row| row.get(key)).any(|value| filter.accepts(pair, &value)) {
             return None;
         }
         let mut values = sessions().filter_map(|row| row.get(key)).peekable();

@@ -1,7 +1,7 @@
 //! The user, room or socket that an operator asks about.
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Number, Value, json};
+use serde_json::{Value, json};
 
 use crate::server::room_names::{name_for_worker, to_select};
 use crate::state::{
@@ -64,7 +64,7 @@ impl Subject {
 
     /// The subject's sockets in all namespaces, also the detached ones.
     pub(super) fn sockets<'a>(&self, state: &'a State) -> Vec<SocketView<'a>> {
-        let targets: Vec<Target> = match self {
+        let target = match self {
             Self::Socket(id) => {
                 return Vec::from_iter(id.parse().ok().and_then(|id| state.socket(id)));
             }
@@ -75,23 +75,15 @@ impl Subject {
                     .collect();
             }
             Self::User(user) => {
-                let number = user.parse::<Number>().ok().map(Value::Number);
-                let values = [json!(user)].into_iter().chain(number);
-                let filters = values.map(|value| {
-                    SessionFilter::try_from(json!({USER_KEY: value})).ok().map(|it| it.exact(true))
-                });
-                filters.map(|filter| Target { filter, ..Target::default() }).collect()
+                let filter = SessionFilter::try_from(json!({USER_KEY: user})).ok();
+                Target { filter: filter.map(|it| it.with_user_twin(true)), ..Target::default() }
             }
             Self::Room(name) => {
                 let rooms = to_select(vec![name.as_str().into()]).into();
-                vec![Target { rooms, ..Target::default() }]
+                Target { rooms, ..Target::default() }
             }
         };
-        let mut sockets = Vec::new();
-        for namespace in state.namespaces() {
-            sockets.extend(targets.iter().flat_map(|target| state.selected(namespace, target)));
-        }
-        sockets
+        state.namespaces().flat_map(|namespace| state.selected(namespace, &target)).collect()
     }
 }
 

@@ -236,7 +236,7 @@ impl Push {
             let within = caller.is_limited().then_some(name);
             let hint =
                 if gets_hint { state.filter_hint(filter, within) } else { filter.rounding_hint() };
-            (state.session_keys().entry_of(filter).is_some(), hint)
+            (state.session_keys().entries_of(filter).is_some(), hint)
         });
         if rooms.is_empty() && !is_indexed && !to.is_for_everyone {
             let problem = "no key of this filter has an index; add one to the setting session.index, \

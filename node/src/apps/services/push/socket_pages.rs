@@ -14,7 +14,7 @@ use super::{Answer, Push};
 use crate::auth::USER_KEY;
 use crate::errors::ErrorKind;
 use crate::server::room_names::name_for_worker;
-use crate::state::{SessionId, SocketView, State, Target};
+use crate::state::{SessionId, SocketView, State, Target, user_twin};
 
 impl Push {
     pub(super) async fn sockets(
@@ -68,7 +68,8 @@ fn count(state: &State, namespace: &str, target: &Target) -> Counts {
     let users = sessions.iter().filter_map(|id| {
         let session: OnlyUser =
             serde_json::from_str(state.session_text(SessionId::from_bits(*id))).ok()?;
-        Some(session.user?.to_string())
+        let user = session.user?;
+        Some(user_twin(&user).filter(Value::is_string).unwrap_or(user).to_string())
     });
     Counts { total: sessions.len(), users: users.collect::<HashSet<_>>().len() }
 }

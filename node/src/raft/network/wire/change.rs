@@ -473,6 +473,7 @@ pub(crate) fn target_to_wire(target: &Target) -> proto::Target {
         except: texts_to_wire(&target.except),
         filter: target.filter.as_ref().map(filter_to_wire),
         exact_filter: target.filter.as_ref().is_some_and(SessionFilter::is_exact),
+        user_twin: target.filter.as_ref().is_some_and(SessionFilter::has_user_twin),
     }
 }
 
@@ -491,7 +492,7 @@ pub(crate) fn target(target: Option<proto::Target>) -> Result<Target, WireError>
             .as_deref()
             .map(filter)
             .transpose()?
-            .map(|it| it.exact(target.exact_filter)),
+            .map(|it| it.exact(target.exact_filter).with_user_twin(target.user_twin)),
     })
 }
 
@@ -553,7 +554,12 @@ pub(super) mod tests {
         let target = Target {
             rooms: smallvec![ByteString::from("a")],
             except: smallvec![ByteString::from("b")],
-            filter: Some(SessionFilter::try_from(json!({"z": 1, "a": null})).unwrap().exact(true)),
+            filter: Some(
+                SessionFilter::try_from(json!({"user": 1, "a": null}))
+                    .unwrap()
+                    .exact(true)
+                    .with_user_twin(true),
+            ),
         };
         let namespace = ByteString::from("/");
         let set = json!({"z": [1.5], "a": "ü"}).as_object().unwrap().clone();
