@@ -50,7 +50,7 @@ def loads(clients: int, sizes: list[int]) -> list[Load]:
 
 def start_flotilla(running: contextlib.ExitStack, binary: str, count: int) -> Cluster:
     defaults = ["raft.durability=fsync", "node.scheduling=inherit"]
-    settings = ["apps=relay", *defaults, *PATIENT, *flatten(init_settings(binary, []))]
+    settings = ["apps=relay", *defaults, *PATIENT, *flatten(init_settings(binary, ["--recovery"]))]
     nodes = start_nodes(running, binary, count, settings, max_voters=MAX_VOTERS if count >= MAX_VOTERS else 3)
     return Cluster([node.url for node in nodes], [node.pid for node in nodes])
 

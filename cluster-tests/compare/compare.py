@@ -255,7 +255,7 @@ CONTESTANTS = [
     Contestant("3 Flotilla, fsync", 3, settings=(FSYNC,)),
     Contestant("3 Flotilla, fsync, no gathering", 3, settings=(FSYNC, "raft.gather_interval=0s")),
     Streams("3 Node, Redis Streams", 3, official),
-    Init("3 Flotilla, init", 3),
+    Init("3 Flotilla, init", 3, "--recovery"),
     Init("3 Flotilla, init, no recovery", 3, "--no-recovery"),
     Contestant("3 Node, Redis", 3, official),
     Gateway("3 Flotilla, Node workers", 3, official),

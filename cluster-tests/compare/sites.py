@@ -33,7 +33,7 @@ class Nodes:
     has_recovery: bool = True
 
     def settings(self, key: str) -> list[str]:
-        written = flatten(init_settings(self.binary, [] if self.has_recovery else ["--no-recovery"]))
+        written = flatten(init_settings(self.binary, ["--recovery" if self.has_recovery else "--no-recovery"]))
         gateway = ["apps=gateway", "gateway.address=127.0.0.1:0", f"gateway.keys={json.dumps([key])}"]
         return [
             *("raft.durability=fsync", "node.scheduling=inherit", *PATIENT, *written, "engine.ping_interval=25s"),

@@ -93,5 +93,5 @@ async fn serve(config: FullConfig) -> Result<(), Box<dyn Error>> {
 }
 
 fn main() -> ExitCode {
-    Program::new().configure(|config| config.drain_handlers = true).run(serve)
+    Program::new().run(serve)
 }

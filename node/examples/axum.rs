@@ -136,7 +136,6 @@ mod routes {
 }
 
 fn settings(config: &mut FullConfig) {
-    config.drain_handlers = true;
     config.base.session.sources = vec![SessionSource::Cookie];
     config.base.session.index = vec!["user".to_owned()];
     config.base.session.require_signed = !config.base.session.secrets.is_empty();

@@ -135,5 +135,5 @@ async fn serve(config: FullConfig) -> Result<(), Failure> {
 }
 
 fn main() -> ExitCode {
-    Program::new().configure(|config| config.drain_handlers = true).run(serve)
+    Program::new().run(serve)
 }

@@ -11,7 +11,6 @@ use serde_json::Value;
 
 /// The options that the original passes to `new Server`. They could also be in the settings file.
 pub(crate) fn options(config: &mut FullConfig) {
-    config.drain_handlers = true;
     let engine = &mut config.base.engine;
     let origin = Origins::One("https://app.example".to_owned());
     engine.cors = Some(CorsConfig { origin, credentials: true, ..CorsConfig::default() });

@@ -59,6 +59,5 @@ pub(crate) async fn serve(listener: TcpListener, config: FullConfig) -> Result<(
 
 fn main() -> ExitCode {
     Program::new()
-        .configure(|config| config.drain_handlers = true)
         .run(async |config| serve(flotilla::net::listen(config.base.listen.address)?, config).await)
 }

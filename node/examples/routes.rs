@@ -16,7 +16,7 @@ use axum::routing::{any, get};
 use flotilla::Program;
 use flotilla::apps::routes::{Group, InvalidRoute, Request, RouteError, Routes, Table};
 use flotilla::prelude::*;
-use flotilla::server::{Secret, SessionSource};
+use flotilla::server::SessionSource;
 use serde_json::{Value, json};
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -149,14 +149,11 @@ fn pages(app: &Routes, node: &Node) -> Result<Router, Failure> {
 
 /// Sets up sessions as in express.io: a client sends a signed cookie, or a whole cookie header in
 /// the query of the handshake.
-fn with_sessions(FullConfig { base: config, drain_handlers, .. }: &mut FullConfig) {
-    *drain_handlers = true;
+fn with_sessions(FullConfig { base: config, .. }: &mut FullConfig) {
     config.session.sources = vec![SessionSource::Cookie, SessionSource::Query];
     config.session.cookie.name = "connect.sid".to_owned();
     config.session.query_parameter = "cookie".to_owned();
-    if config.session.secrets.is_empty() {
-        config.session.secrets = vec![Secret::from("an example's")];
-    }
+    config.session.require_signed = !config.session.secrets.is_empty();
 }
 
 async fn serve(config: FullConfig) -> Result<(), Failure> {

@@ -97,8 +97,7 @@ fn application(node: &Node) -> Router {
         .layer(node.layer())
 }
 
-pub(crate) fn with_sessions(FullConfig { base: config, drain_handlers, .. }: &mut FullConfig) {
-    *drain_handlers = true;
+pub(crate) fn with_sessions(FullConfig { base: config, .. }: &mut FullConfig) {
     config.session.sources = vec![SessionSource::Cookie];
     config.session.cookie.name = "sid".to_owned();
     config.session.index = vec!["name".to_owned()];

@@ -73,6 +73,8 @@ pub struct Node {
     stop_tasks: CancellationToken,
     /// Cancelled when an operator asks for a drain, or when a drain begins for another reason.
     drain_requested: CancellationToken,
+    /// `drain_handlers`, unless the node serves only built-in applications, such as the gateway.
+    drains_handlers: bool,
     health: Health,
     reloadable: Reloadable,
 }

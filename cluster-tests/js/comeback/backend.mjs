@@ -80,7 +80,9 @@ export class Backend {
 
   /** Reaches the same sockets as the user's room. @param {string} user */
   emitToSession(user) {
-    return this.emit(`user:${user}`, { session: { user } });
+    // Nodes of the last release hold the cluster at a level at which a number is another user.
+    const isNumber = /^\d+$/.test(user) && !this.setup.releasedNodes;
+    return this.emit(`user:${user}`, { session: { user: isNumber ? Number(user) : user } });
   }
 
   /** @param {"join" | "leave" | "reconnect" | "revoke"} name @param {string} user @param {string} [room] */

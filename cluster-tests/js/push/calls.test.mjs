@@ -42,6 +42,9 @@ test("an emit reaches exactly its target, from any node", async (t) => {
   const targets = [
     [{ session: { user: "7" } }, [0, 1]],
     [{ session: { user: "7", team: 1 } }, [0]],
+    [{ session: { user: 7 } }, [0, 1]],
+    [{ rooms: ["deck"], session: { user: 8 } }, [2]],
+    [{ session: { user: "07" } }, []],
     [{ rooms: ["user:8", clients[1].id] }, [1, 2]],
     [{ rooms: ["deck"], except: ["galley"] }, [0]],
     [{ everyone: true, session: { cook: true } }, [1]],
@@ -53,7 +56,7 @@ test("an emit reaches exactly its target, from any node", async (t) => {
     const expected = clients.map((_, index) => (reached.includes(index) ? ["x"] : []));
     assert.deepEqual(await heardBy(nodes[0], clients), expected, JSON.stringify(to));
   }
-  assert.match((await ok(nodes[0], "emit", note({ session: { user: 7 } }, "x"))).hint, /7 does not match "7"/);
+  assert.match((await ok(nodes[0], "emit", note({ session: { team: "1" } }, "x"))).hint, /"1" does not match 1/);
   assert.equal(await nodes[0].metric("flotilla_push_filter_hints_total"), 1);
   assert.deepEqual(await heardBy(nodes[0], clients), [[], [], []]);
   assert.equal((await call(nodes[0], "emit", { ...note({ rooms: ["galley"] }, "v"), volatile: true })).status, 202);

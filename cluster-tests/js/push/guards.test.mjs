@@ -71,7 +71,7 @@ test("a key for some namespaces changes and sees nothing in the others", async (
   const [node] = await start(t, 1, settings);
   const auth = { token: await tokenFor(node, { sub: "7", session: { role: "guest" } }) };
   const [main, kept] = await enter(t, node, ["/", "/kept"], auth);
-  await connect(t, node, { sub: "8" });
+  await connect(t, node, { sub: "8.5" });
   const to = { namespace: "/kept", session: { user: "7" } };
   const byRole = { namespace: "/kept", session: { role: "guest" } };
   const promote = { to, set: { role: "admin" } };
@@ -99,9 +99,11 @@ test("a key for some namespaces changes and sees nothing in the others", async (
   assert.deepEqual(await heardBy(node, [kept]), [["for guests"]]);
   const sessions = async (key) => (await ok(node, "sockets", { to }, key)).sockets.map(({ session }) => session);
   assert.deepEqual(await sessions(as("/kept")), [{ user: "7" }]);
+  // Only a whole number is the same user as its string.
+  await connect(t, node, { sub: "7.5" }, "/kept");
   const hintFor = async (user) => (await ok(node, "emit", note({ ...to, session: { user } }), as("/kept"))).hint;
-  assert.match(await hintFor(7), /does not match/);
-  assert.equal(await hintFor(8), undefined, "the user 8 is only in /");
+  assert.match(await hintFor(7.5), /does not match/);
+  assert.equal(await hintFor(8.5), undefined, "the user 8.5 is only in /");
   await ok(node, "disconnect", { to }, as("/kept"));
   await until("the end of one socket", () => !kept.connected);
   assert.deepEqual(await heardBy(node, [main]), [[]]);

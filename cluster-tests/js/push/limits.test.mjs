@@ -68,7 +68,7 @@ test("the response names each join that has left out sockets", async (t) => {
     { join: join({ rooms: [] }, "for nobody") },
     { join: join({ session: { user: "0" } }, "other") },
     { join: join(everyone, ALL_ROOMS[0]) },
-    { emit: note({ session: { user: 2 } }, "to a number") },
+    { emit: note({ session: { user: 2 ** 53 } }, "to a large number") },
     { join: join(everyone, "other") },
   ];
   const batch = await ok(node, "batch", { calls }, { "idempotency-key": "joins" });
@@ -76,7 +76,7 @@ test("the response names each join that has left out sockets", async (t) => {
     { call: 1, sockets: 1 },
     { call: 4, sockets: 2 },
   ]);
-  assert.match(batch.hint, /does not match.*more than 4096 rooms/);
+  assert.match(batch.hint, /2\^53.*more than 4096 rooms/);
 });
 
 test("a failed join is reported beside nodes of the last release, and all have the same state", async (t) => {

@@ -86,11 +86,11 @@ test("after the death of its node, only a client that missed an evicted packet i
   const [quiet, unlucky] = [await linked(t, nodes[0], { sub: "7" }), await linked(t, nodes[0], { sub: "8" })];
   await nodes[0].stop("SIGKILL");
   await until("the loss", () => !quiet.connected && !unlucky.connected);
-  await until("a leader", () => ok(nodes[1], "emit", note(kept({ session: { user: "8" } }), "evicted")).then(() => true, () => false));
+  await until("a leader", () => ok(nodes[1], "emit", note(kept({ session: { user: 8 } }), "evicted")).then(() => true, () => false));
   await evict(nodes[1]);
-  await ok(nodes[1], "emit", note(kept({ session: { user: "7" } }), "kept"));
+  for (const user of ["7", 7]) await ok(nodes[1], "emit", note(kept({ session: { user } }), user));
   for (const client of [quiet, unlucky]) await client.comeBack(nodes[1]);
-  assert.deepEqual([quiet.recovered, quiet.heard, unlucky.recovered, unlucky.heard], [true, ["kept"], false, []]);
+  assert.deepEqual([quiet.recovered, quiet.heard, unlucky.recovered, unlucky.heard], [true, ["7", 7], false, []]);
   const metrics = await (await fetch(`http://${nodes[1].addresses.admin}/metrics`)).text();
   assert.match(metrics, /^flotilla_recoveries_refused_total\{reason="evicted"\} 1$/m);
 });

@@ -30,19 +30,16 @@ test("--check-config names the cause why a key file admits nobody", (t) => {
 
   writeFileSync(file, pem(key));
   assert.deepEqual(checkConfig(settings), { status: 0, output: "the settings are right\n" });
-  for (const [content, cause, statusWithoutIssuer] of [
-    [pem(publicKey("rsa", { modulusLength: 1024 })), /admits nobody.*2048 to 8192 bits/, 0],
-    [pem(key).repeat(3000), /admits nobody.*exceed 256 KiB/, 0],
+  for (const [content, cause, expected] of [
+    [pem(publicKey("rsa", { modulusLength: 1024 })), /admits nobody.*2048 to 8192 bits/, 2],
+    [pem(key).repeat(3000), /admits nobody.*exceed 256 KiB/, 2],
     [Array.from({ length: 9 }, () => pem(publicKey("ed25519"))).join(""), /9 keys.*only the first 8/, 0],
     [der.toString("base64"), /admits nobody.*BEGIN PUBLIC KEY/, 2],
     [der, /admits nobody.*in DER/, 2],
     ["\n", /admits nobody.*empty/, 2],
   ]) {
     writeFileSync(file, content);
-    for (const [given, expected] of [
-      [withIssuer, 0],
-      [settings, statusWithoutIssuer],
-    ]) {
+    for (const given of [withIssuer, settings]) {
       const { status, output } = checkConfig(given);
       assert.equal(status, expected, output);
       assert.match(output, cause);
@@ -63,7 +60,7 @@ test("a URL or a path as a secret is an error", () => {
   }
 });
 
-test("a duration that is never by default accepts never and off", () => {
+test("a duration that can be never accepts never and off", () => {
   for (const word of ["never", "off"]) {
     const settings = { "cluster.isolation_timeout": word, "cluster.rebalance_after": word };
     assert.deepEqual(checkConfig(settings), { status: 0, output: "the settings are right\n" });

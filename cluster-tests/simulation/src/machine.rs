@@ -39,7 +39,7 @@ const FIRST_SEED_WITH_GRACE: u64 = 1_000_000;
 
 static STALL_GRACE: OnceLock<Duration> = OnceLock::new();
 
-/// Gives all machines of this process the recommended `cluster.stall_grace`, for five in eleven large
+/// Gives all machines of this process the default `cluster.stall_grace`, for five in eleven large
 /// seeds. No other choice divides the seed by eleven.
 pub fn choose_stall_grace(seed: u64) {
     if seed >= FIRST_SEED_WITH_GRACE && seed % 11 < 5 {

@@ -11,17 +11,20 @@ use crate::net::{is_public_key, public_keys_in};
 const SEQUENCE: u8 = 0x30;
 
 impl AuthConfig {
-    /// Says why the file admits nobody, or which of its keys has no effect.
+    /// Says why the file admits nobody.
+    pub(crate) fn key_file_error(&self) -> Option<String> {
+        self.keys_of_file()?.err().map(|cause| format!("admits nobody: {cause}"))
+    }
+
+    /// Says which key of the file has no effect.
     pub(crate) fn key_file_warning(&self) -> Option<String> {
+        self.keys_of_file()?.ok()?.unused_key()
+    }
+
+    fn keys_of_file(&self) -> Option<Result<KeySet, String>> {
         let path = self.jwks.as_ref().filter(|_| self.jwks_url().is_none())?;
         // `check` refuses a file that is missing.
-        if !std::path::Path::new(path).is_file() {
-            return None;
-        }
-        match load(path) {
-            Ok(keys) => keys.unused_key(),
-            Err(cause) => Some(format!("admits nobody: {cause}")),
-        }
+        std::path::Path::new(path).is_file().then(|| load(path))
     }
 }
 

@@ -93,6 +93,7 @@ impl FullConfig {
                 require(false, &format!("{section}.{}", error.key), error.reason)
             })?;
         }
+        auth.key_file_error().map_or(Ok(()), |problem| require(false, "auth.jwks", &problem))?;
         let problem =
             "cannot be combined with session.sources, because a token says what the session is";
         require(!auth.is_on() || !base.session.is_on(), "auth.namespaces", problem)?;

@@ -32,7 +32,8 @@ pub struct SettingsReport {
     pub(super) source_warnings: Vec<String>,
     pub(super) notices: Vec<String>,
     pub(super) misspelt: Vec<Misspelt>,
-    pub(super) empty_secrets: Vec<&'static str>,
+    /// Keys, and their problems.
+    pub(super) unusable_secrets: Vec<(&'static str, &'static str)>,
 }
 
 impl SettingsReport {
@@ -42,9 +43,8 @@ impl SettingsReport {
         if let Some(variable) = self.misspelt.iter().find(|it| self.leaves_protection_off(it)) {
             return Err(variable.error());
         }
-        if let Some(key) = self.empty_secrets.first() {
-            let problem = "is empty; give it a secret, or remove it. `flotilla secret` prints one";
-            let (key, problem) = ((*key).to_owned(), problem.to_owned());
+        if let Some(&(key, problem)) = self.unusable_secrets.first() {
+            let (key, problem) = (key.to_owned(), problem.to_owned());
             return Err(self.places.error(SettingProblem { key, problem }));
         }
         self.config.find_invalid_setting().map_err(|invalid| self.places.error(invalid))
@@ -81,12 +81,6 @@ impl SettingsReport {
         &self.notices
     }
 
-    /// Also describes the unprotected ports, of which a node warns when it has bound them.
-    pub(crate) fn warnings_with_ports(&self) -> Vec<String> {
-        let of_ports = open_ports(&self.config.base).map(|(key, it)| self.places.warning(key, it));
-        self.warnings().into_iter().chain(of_ports).collect()
-    }
-
     /// Returns the settings. The next node that starts logs the warnings.
     pub fn into_config(self) -> FullConfig {
         *UNLOGGED.lock().unwrap_or_else(PoisonError::into_inner) =
@@ -105,7 +99,7 @@ impl SettingsReport {
         for row in listing::rows(&self.config).iter().filter(|row| !before.contains(row)) {
             let (key, place) = (row.path.join("."), "the application".to_owned());
             self.given.insert(key.clone());
-            self.empty_secrets.retain(|empty| *empty != key);
+            self.unusable_secrets.retain(|(unusable, _)| *unusable != key);
             self.places.add(Override { key, text: String::new(), place, source: Source::Flag });
         }
         self
@@ -175,24 +169,8 @@ fn value_warnings(config: &Config) -> impl Iterator<Item = (&'static str, &'stat
             "cluster.address",
             "is for IPv4 only, but cluster.advertise is an IPv6 address; listen on [::]",
         ),
-    ];
-    warnings.into_iter().filter_map(|(holds, key, problem)| holds.then_some((key, problem)))
-}
-
-fn open_ports(config: &Config) -> impl Iterator<Item = (&'static str, &'static str)> {
-    let is_local = |address: SocketAddr| address.ip().to_canonical().is_loopback();
-    let cluster = &config.cluster;
-    let has_local_peers =
-        cluster.address.parse().is_ok_and(is_local) || cluster.address.starts_with("localhost:");
-    let warnings = [
         (
-            !has_local_peers && cluster.secret.is_empty() && cluster.tls.is_none(),
-            "cluster.address",
-            "everyone who reaches this port can read and change all data; set cluster.secret on \
-             all nodes, `flotilla secret` prints one",
-        ),
-        (
-            cluster.allow_plain,
+            cluster.allow_plain && cluster.has_encryption(),
             "cluster.allow_plain",
             "lets nodes connect without encryption; remove it when all nodes have cluster.secret \
              or cluster.tls",

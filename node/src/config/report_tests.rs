@@ -174,9 +174,9 @@ fn comment_among_keys_is_no_key() {
     }
     assert_eq!(config("gateway.keys", "#one-line\n").base.gateway.keys, ["#one-line".into()]);
     for key in ["auth.secrets", "cluster.secret", "session.secrets"] {
-        let warnings =
-            report(&[(key, &format!("# for billing, of May\n{SECRET}"))]).warnings().concat();
-        assert!(warnings.contains(&format!(": {key}: has a comment")), "{warnings}");
+        let report = report(&[(key, &format!("# for billing, of May\n{SECRET}"))]);
+        let error = report.check().unwrap_err().to_string();
+        assert!(error.contains(&format!(": {key}: has a comment")), "{error}");
     }
 }
 
@@ -298,7 +298,6 @@ fn probable_mistakes_get_a_warning() {
     assert!(warnings(&[("apps", "relay"), ("listen.address", "::")]).contains("beyond loopback"));
     let families = [("cluster.address", "0.0.0.0"), ("cluster.advertise", "fd00::1")];
     assert!(warnings(&families).contains("cluster.address: is for IPv4 only"));
-    assert!(warnings(&[("data_dir", "'/data'")]).contains("data_dir: has quotes"));
     let files = Files::new();
     for text in ["", "# apps = []\n"] {
         let warnings = read(&files.args(text), &[]).unwrap().warnings().concat();
@@ -317,14 +316,30 @@ fn sample_in_any_secret_is_refused_and_not_shown() {
 }
 
 #[test]
-fn only_unprotected_ports_get_a_warning() {
-    let warnings = |keys: &[(&str, &str)]| report(keys).warnings_with_ports().concat();
-    let open = ("cluster.address", "0.0.0.0:1");
-    assert!(warnings(&[open]).contains("cluster.secret"));
-    assert_eq!(warnings(&[open, ("cluster.secret", SECRET)]), "");
-    assert_eq!(warnings(&[("cluster.address", "[::1]:1")]), "");
-    // Without a token, the admin port takes changes only from its own machine.
-    assert_eq!(warnings(&[("admin.address", "0.0.0.0:1")]), "");
+fn cluster_port_beyond_loopback_needs_a_secret_or_trust_in_the_network() {
+    let (secret, trust) = (("cluster.secret", SECRET), ("cluster.allow_plain", "true"));
+    let advertise = ("cluster.advertise", "n1:1");
+    for address in ["0.0.0.0:1", "10.0.0.1:1", "[::ffff:10.0.0.1]:1", "n1:1", "localhost.example:1"]
+    {
+        let with = |keys: &[(&str, &str)]| {
+            report(&[&[("cluster.address", address), advertise], keys].concat())
+        };
+        let error = with(&[]).check().unwrap_err().to_string();
+        assert!(error.contains("cluster.address: is beyond loopback"), "{error}");
+        for (keys, warnings) in [(&[secret][..], 0), (&[trust], 0), (&[secret, trust], 1)] {
+            with(keys).check().unwrap();
+            assert_eq!(with(keys).warnings().len(), warnings, "{address}");
+        }
+    }
+    for address in ["[::1]:1", "127.0.0.2:1", "localhost:1"] {
+        report(&[("cluster.address", address)]).check().unwrap();
+    }
+}
+
+#[test]
+fn quotes_around_the_data_directory_are_an_error() {
+    let error = report(&[("data_dir", "'/data'")]).check().unwrap_err().to_string();
+    assert!(error.contains("data_dir: has quotes"), "{error}");
 }
 
 #[test]

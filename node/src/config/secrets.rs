@@ -124,15 +124,30 @@ pub(super) fn trim_password(settings: &mut Value) {
     }
 }
 
-/// Returns the secrets that are set, but empty. Call this after [`spelling::normalize`].
-pub(super) fn empty(settings: &Value, places: &Places) -> Vec<&'static str> {
-    let is_blank = |key: &&str| {
+/// Finds a secret that protects nothing, because it is empty or has a comment. Call this after
+/// [`spelling::normalize`].
+pub(super) fn unusable(settings: &Value, places: &Places) -> Vec<(&'static str, &'static str)> {
+    let problem = |key: &'static str| {
+        let value = settings.find_ref(key)?;
         // An empty list with brackets is deliberate.
         let is_text = places.text_of(key).is_some_and(|text| !text.contains('['));
-        settings.find_ref(key).is_some_and(|it| is_empty(it) && (is_text || it.as_str().is_some()))
+        if is_empty(value) && (is_text || value.as_str().is_some()) {
+            return Some((
+                key,
+                "is empty; give it a secret, or remove it. `flotilla secret` prints one",
+            ));
+        }
+        let problem = "has a comment, which counts as a secret or as part of one; remove it";
+        texts(value).into_iter().any(has_comment).then_some((key, problem))
     };
     // `admin.token` has its own check, which also covers a token that a program sets.
-    setting::secrets().filter(|key| *key != "admin.token").filter(is_blank).collect()
+    setting::secrets().filter(|key| *key != "admin.token").filter_map(problem).collect()
+}
+
+fn has_comment(secret: &str) -> bool {
+    secret.starts_with("# ")
+        || secret.contains("\n#")
+        || (secret.starts_with('#') && secret.contains('\n'))
 }
 
 /// Call this after [`spelling::normalize`], which removes the white space that does not count.
@@ -153,11 +168,6 @@ fn stray_characters(secret: &str) -> Option<&'static str> {
         Some("begins with a byte order mark, which counts as part of the secret")
     } else if secret.trim() != secret {
         Some("begins or ends with a space or a line break, which counts as part of the secret")
-    } else if secret.starts_with("# ")
-        || secret.contains("\n#")
-        || (secret.starts_with('#') && secret.contains('\n'))
-    {
-        Some("has a comment, which counts as a secret or as part of one; remove it")
     } else if secret.contains(['\r', '\n']) {
         Some("has several lines, which count as one secret")
     } else {

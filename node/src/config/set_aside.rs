@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::{Args, Config, ConfigError, FullConfig, SettingsReport};
 
 /// The value that [`Config::load`] has read last.
-static DRAIN_HANDLERS: AtomicBool = AtomicBool::new(false);
+static DRAIN_HANDLERS: AtomicBool = AtomicBool::new(true);
 
 impl Config {
     /// Like [`FullConfig::load`]. Fails if a key is set that only a [`FullConfig`] has, except
@@ -34,7 +34,8 @@ impl SettingsReport {
         super::compatibility::check(self.config.compatibility.as_deref())
             .map_err(|problem| self.places.error(problem))?;
         self.config.compatibility = FullConfig::default().compatibility;
-        DRAIN_HANDLERS.store(std::mem::take(&mut self.config.drain_handlers), Ordering::Relaxed);
+        let drain_handlers = std::mem::replace(&mut self.config.drain_handlers, true);
+        DRAIN_HANDLERS.store(drain_handlers, Ordering::Relaxed);
         Ok(())
     }
 }

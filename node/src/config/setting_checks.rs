@@ -89,6 +89,15 @@ impl Config {
         let invalid = |key: String, problem: String| SettingProblem { key, problem };
         self.cluster.check().map_err(|e| invalid(e.key.to_owned(), e.problem))?;
         require(
+            self.cluster.has_encryption()
+                || self.cluster.allow_plain
+                || self.cluster.is_on_loopback(),
+            "cluster.address",
+            "is beyond loopback, so everyone who reaches it could read and change all data; set the \
+             same cluster.secret on all nodes, `flotilla secret` prints one. On a trusted network, \
+             or to upgrade a running cluster without a secret, set cluster.allow_plain = true",
+        )?;
+        require(
             self.cluster.highest_feature_level() >= FeatureLevel::FLOOR,
             "cluster.max_feature_level",
             "must be at least 10, because no node serves below that level; remove it",
@@ -184,6 +193,9 @@ impl Config {
             self.listen.address.port() == 0 || self.listen.address != self.admin.address;
         require(is_distinct, "admin.address", "must differ from listen.address")?;
         require(!self.data_dir.as_os_str().is_empty(), "data_dir", "must not be empty")?;
+        let problem = "has quotes, which count as part of the path; remove them. If a node has \
+                       run with this value, first move its data to the new path";
+        require(!self.data_dir.to_string_lossy().starts_with('\''), "data_dir", problem)?;
         require_wait(self.socketio.connect_timeout, "socketio.connect_timeout")?;
         if let Some(dir) = &self.socketio.client_dir {
             let problem = "is not a directory; set `dist` of the npm package `socket.io-client`";

@@ -148,11 +148,7 @@ pub(super) fn merge_with(
     secrets::trim_password(&mut settings);
     spelling::normalize(&mut settings);
     warnings.extend(secrets::warnings(&settings, &places));
-    let empty_secrets = secrets::empty(&settings, &places);
-    let data_dir = settings.find_ref("data_dir").and_then(Value::as_str);
-    if data_dir.is_some_and(|dir| dir.starts_with('\'')) {
-        warnings.push(places.warning("data_dir", "has quotes, which count as part of the path"));
-    }
+    let unusable_secrets = secrets::unusable(&settings, &places);
     addresses::complete(&mut settings).map_err(|problem| places.error(problem))?;
 
     // Alone first, so that an error names the key in `[recovery]`, and not an inherited one.
@@ -180,7 +176,7 @@ pub(super) fn merge_with(
         source_warnings: warnings,
         notices,
         misspelt,
-        empty_secrets,
+        unusable_secrets,
     })
 }
 

@@ -29,7 +29,7 @@ settings! {
     /// `drain_timeout`
     "drain_rate" => base.drain_rate, bounds = "1 to 1000000";
     /// A shutdown waits for [Rust handlers and your HTTP server](server-api/axum.md#shutdown)
-    "drain_handlers" => drain_handlers: bool = false;
+    "drain_handlers" => drain_handlers: bool = true;
     /// Has no effect. [A rollback to 0.1.11](upgrading.md#compatibility) needs it
     "compatibility" => compatibility: Option<String> = Some(compatibility::DEFAULT.to_owned()),
         bounds = "a version from `0.1.9` on",
@@ -78,6 +78,7 @@ settings! {
 
     /// Address for other nodes. Keep it private
     "cluster.address" => base.cluster.address,
+        bounds = "loopback, unless `cluster.secret`, `cluster.tls` or `cluster.allow_plain` is set",
         port = Some(5001),
         default = "free port of `127.0.0.1`";
     /// Address that other nodes connect to. Necessary if `cluster.address` is `0.0.0.0` or `[::]`
@@ -93,14 +94,13 @@ settings! {
         bounds = "`1s` to `1h`; at least twice `raft.election_timeout_max`";
     /// A silent node is declared dead this much later, so that a short stall costs no client. Relays
     /// last as long. The same on every node
-    "cluster.stall_grace" => stall_grace: Duration = Duration::ZERO,
+    "cluster.stall_grace" => stall_grace: Duration = Duration::from_secs(2),
         bounds = "up to `1h`",
         is_valid = |config| config.stall_grace <= Duration::from_secs(3600);
     /// A node that [reaches no majority](guarantees.md#a-node-is-unhealthy) of the voters for this long
     /// closes its connections
-    "cluster.isolation_timeout" => isolation_timeout: Option<Duration> = None,
-        bounds = "`1s` to 1 day",
-        default = "never",
+    "cluster.isolation_timeout" => isolation_timeout: Option<Duration> = Some(Duration::from_secs(30)),
+        bounds = "`1s` to 1 day, or `never`",
         is_valid = |config| config.isolation_timeout.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
     /// The cluster [moves clients](deploy.md#rebalancing) when its nodes have had uneven numbers of
     /// connections for this long. The same on every node
@@ -108,8 +108,8 @@ settings! {
         bounds = "`1s` to 1 day",
         default = "never",
         is_valid = |config| config.rebalance_after.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
-    /// A [relayed connection](balancer.md#relayed-requests) outlasts this silence of its owner, but at
-    /// most `cluster.lease`. A `cluster.stall_grace` replaces it
+    /// Only if `cluster.stall_grace` is `0s`: a relayed connection outlasts this silence of its owner,
+    /// but at most `cluster.lease`
     "cluster.relay_timeout" => relay_timeout: Option<Duration> = None,
         bounds = "`2s` to `8s`",
         default = "1 to 1.5 s",
@@ -123,10 +123,9 @@ settings! {
     "cluster.secret" => base.cluster.secret, bounds = "from 32 characters";
     /// Files in PEM for encryption between nodes, in place of `cluster.secret`
     "cluster.tls" => base.cluster.tls, bounds = "all or none";
-    /// Also allow links without encryption, [while you switch encryption
-    /// on](encryption.md#switch-it-on-in-a-running-cluster)
-    "cluster.allow_plain" => base.cluster.allow_plain,
-        bounds = "needs `cluster.secret` or `cluster.tls`";
+    /// Allow links [without encryption](encryption.md#without-encryption) beyond loopback. Everyone
+    /// who reaches `cluster.address` can then read and change all data
+    "cluster.allow_plain" => base.cluster.allow_plain;
 
     /// Bytes that may wait for one client: [outboxes](#slow-clients-and-backpressure)
     "outbox.max_bytes" => base.outbox.max_bytes,

@@ -352,7 +352,6 @@ const UNUSABLE: &[(&str, &str, &str)] = &[
     ("cluster.bootstrap_expect", "100000", "from 1 to 64"),
     ("cluster.lease", "\"0s\"", "from 1s to 1h"),
     ("cluster.secret", "\"0123456789\"", "`flotilla secret` prints a new one"),
-    ("cluster.allow_plain", "true", "needs cluster.secret or cluster.tls"),
     ("cluster.tls.ca", "\"/dev/null\"", "no certificate in PEM"),
     ("listen.tls.certificate", "\"/nowhere.pem\"", "/nowhere.pem cannot be read"),
     ("cluster.lease", "\"9999999years\"", "from 1s to 1h"),

@@ -18,8 +18,8 @@
 //!    Finally it cuts the clients off. `drain_schedule.rs` has a table of these deadlines.
 //! 5. The events that wait for the webhook are still sent. The calls in the responses need the log,
 //!    so a node with `webhook.events` refuses no changes in step 4.
-//! 6. With `drain_handlers`, the application's HTTP server is asked to end, and the node waits for
-//!    it and for the handlers. Their calls need the log too.
+//! 6. The HTTP server of a Rust application is asked to end, and the node waits for it and for the
+//!    handlers, unless `drain_handlers` is off. Their calls need the log too.
 
 use std::fmt;
 use std::pin::pin;
@@ -99,8 +99,8 @@ impl Node {
     /// that are still connected. After nine tenths, it no longer waits for changes that the
     /// cluster has not agreed on.
     ///
-    /// Handlers that still run after the clients have left are dropped. With `drain_handlers`, they
-    /// have until three quarters of `drain_timeout` to finish.
+    /// Handlers have until three quarters of `drain_timeout` to finish. With
+    /// `drain_handlers = false`, they are dropped as soon as the clients have left.
     ///
     /// If the future is dropped during the drain, the node stops at once, as in a crash.
     pub async fn drain(self) -> Result<(), DrainError> {
@@ -151,7 +151,7 @@ impl Node {
             self.stop_accepting.cancel();
             self.transport.cut_off();
         }
-        if self.config.drain_handlers {
+        if self.drains_handlers {
             self.finish_application(server, schedule.abandon_workers).await;
         }
         self.finish_client_events(schedule.abandon_workers).await;
@@ -198,17 +198,7 @@ impl Node {
 
     fn warn_of_running_handlers(&self) {
         let handlers @ 1.. = self.backbone.cluster.handlers.len() else { return };
-        if self.config.drain_handlers {
-            warn!(
-                handlers,
-                "drain cancels running handlers, because the wait of drain_handlers is over"
-            );
-        } else {
-            warn!(
-                handlers,
-                "drain cancels running handlers; set drain_handlers = true to wait for them"
-            );
-        }
+        warn!(handlers, "drain cancels running handlers");
     }
 
     async fn finish_client_events(&self, deadline: Instant) {
@@ -255,7 +245,7 @@ impl Node {
         if timeout_at(schedule.refuse_changes, &mut all_left).await.is_ok() {
             return;
         }
-        if self.client_events.is_none() && !self.config.drain_handlers {
+        if self.client_events.is_none() && !self.drains_handlers {
             self.backbone.raft.refuse_changes();
         }
         if timeout_at(schedule.mark_overdue, &mut all_left).await.is_err() {

@@ -1,11 +1,10 @@
-//! Binds the ports of a node, publishes their addresses, and warns of unprotected ones.
+//! Binds the ports of a node, and publishes their addresses.
 
 use std::net::SocketAddr;
 use std::path::Path;
 
 use serde::Serialize;
 use tokio::net::TcpListener;
-use tracing::warn;
 
 use super::start_error::StartError;
 use crate::config::{App, Config};
@@ -104,21 +103,5 @@ impl Addresses {
             .and_then(|()| std::fs::write(&partial, json))
             .and_then(|()| std::fs::rename(&partial, &path))
             .map_err(|source| StartError::Write { path, source })
-    }
-}
-
-/// Logs a warning if others could read or forge what the nodes send to each other.
-pub(super) fn warn_of_plain_links(config: &Config, address: SocketAddr, is_encrypted: bool) {
-    if config.cluster.allow_plain {
-        warn!(
-            "nodes may connect without encryption; remove cluster.allow_plain when all nodes have \
-             cluster.secret or cluster.tls"
-        );
-    } else if !is_encrypted && !address.ip().is_loopback() {
-        warn!(
-            %address,
-            "links to other nodes are neither encrypted nor authenticated; set cluster.secret on \
-             all nodes, `flotilla secret` prints one"
-        );
     }
 }

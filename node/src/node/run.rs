@@ -24,10 +24,10 @@ use crate::telemetry::flush_log;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
-/// Resolves once the drain of a node has ended. The HTTP server of its application can end then.
+/// Resolves once the clients of a draining node have left. The HTTP server of its application must
+/// end then. The node waits for the server, so that the last requests can still emit.
 ///
-/// With the setting `drain_handlers`, it resolves once the clients have left. The node then waits
-/// for the server, so that the last requests can still emit.
+/// With `drain_handlers = false`, it resolves only when the drain has ended.
 pub type Drained = BoxFuture<'static, ()>;
 
 /// Why a node failed while it ran or stopped. A program that returns this error from `main` exits
@@ -138,9 +138,8 @@ impl Node {
 
     /// Like [`run`](Self::run), for a node [inside an application](Self::embed) with its own HTTP
     /// server, which `serve` starts. The server continues while the node drains, because polling
-    /// clients come through it. It must end when [`Drained`] resolves, and has the rest of
-    /// `drain_timeout` for that, or with `drain_handlers` until three quarters of it. If the server
-    /// ends earlier, the node drains.
+    /// clients come through it. It must end when [`Drained`] resolves, and has until three
+    /// quarters of `drain_timeout` for that. If the server ends earlier, the node drains.
     ///
     /// With axum:
     ///
@@ -223,8 +222,8 @@ impl Node {
         let cut_off = CancellationToken::new();
         let draining = async {
             let _ends_server = application.must_end.drop_guard_ref();
-            // With this setting, the server has had its time when the drain ends.
-            let _cuts_off = self.config.drain_handlers.then(|| cut_off.drop_guard_ref());
+            // A drain that waits for handlers has also given the server its time.
+            let _cuts_off = self.drains_handlers.then(|| cut_off.drop_guard_ref());
             self.drain_boxed(Some(application.clone())).await
         };
         let serving = async {

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::health::Health;
-use super::ports::{Addresses, Port, Ports, warn_of_plain_links};
+use super::ports::{Addresses, Port, Ports};
 use super::reload::Reloadable;
 use super::{Node, StartError, built_in_apps};
 use crate::adapter::{Encoder, OutboxLimits};
@@ -39,7 +39,7 @@ impl Node {
     ) -> Result<Self, E> {
         let (starting, listeners) = Starting::begin(has_client_port, full).await?;
         let registered = register(&starting.io);
-        let node = starting.into_node(registered.is_ok());
+        let node = starting.into_node(registered.is_ok(), has_client_port);
         // The ports are bound, so a client that finds the address can connect already.
         if let Err(error) = registered.and_then(|()| Ok(node.publish_addresses()?)) {
             node.abort_start().await;
@@ -143,7 +143,7 @@ impl Starting {
 
     /// Adds the transport and the built-in applications. Workers are only accepted if the
     /// application has registered without an error.
-    fn into_node(self, is_registered: bool) -> Node {
+    fn into_node(self, is_registered: bool, has_client_port: bool) -> Node {
         let Self {
             full,
             addresses,
@@ -160,6 +160,9 @@ impl Starting {
         let client_tls = &certificates.clients;
         let stop_accepting = CancellationToken::new();
         let is_gateway_preset = full.development.as_ref().is_some_and(|it| it.has_preset_apps);
+        let has_built_in_app = full.has_push_app || config.apps.iter().any(|it| *it != App::Admin);
+        let has_own_work = io.has_application() || !has_client_port || !has_built_in_app;
+        let drains_handlers = full.drain_handlers && has_own_work;
         let takes_workers = is_registered && !(is_gateway_preset && io.has_application());
         let webhook = built_in_apps::webhook(&full, &io);
         let client_events = built_in_apps::require_tokens(&io, &full, webhook.clone());
@@ -220,6 +223,7 @@ impl Starting {
             stop_accepting,
             stop_tasks,
             drain_requested: CancellationToken::new(),
+            drains_handlers,
             health: Health::default(),
             config: full,
         }
@@ -260,7 +264,6 @@ async fn start_backbone(
     stop_tasks: &CancellationToken,
 ) -> Result<Backbone, StartError> {
     let config = &full.base;
-    warn_of_plain_links(config, port.address, tls.is_some());
     // A node must reach the leader within the grace, soon after the network has returned.
     let redial = if full.stall_grace.is_zero() { Redial::Never } else { Redial::Often };
     let options = raft_options(config, port.address, Dialer::with_redial(tls.clone(), redial));

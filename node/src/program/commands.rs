@@ -328,7 +328,7 @@ fn secret() -> Result<(), Failure> {
 }
 
 fn check_config(settings: &SettingsReport) -> Result<(), Failure> {
-    let warnings = settings.warnings_with_ports();
+    let warnings = settings.warnings();
     print_warnings(&warnings);
     print_notices(settings.notices());
     settings.check()?;
@@ -343,7 +343,7 @@ fn check_config(settings: &SettingsReport) -> Result<(), Failure> {
 /// Also prints settings that cannot work, because their sources help to find the mistake.
 fn settings(settings: &SettingsReport) -> Result<(), Failure> {
     write!(io::stdout(), "{settings}")?;
-    print_warnings(&settings.warnings_with_ports());
+    print_warnings(&settings.warnings());
     print_notices(settings.notices());
     Ok(settings.check()?)
 }

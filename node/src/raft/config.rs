@@ -31,8 +31,8 @@ pub struct ClusterConfig {
     pub secret: Vec<ClusterSecret>,
     /// Certificates, which nodes may use in place of a secret.
     pub tls: Option<ClusterTls>,
-    /// Whether streams without encryption are allowed, too. This is for the time in which
-    /// encryption is switched on node by node.
+    /// Whether streams without encryption are allowed. This is for a trusted network, and for the
+    /// time in which encryption is switched on node by node.
     pub allow_plain: bool,
 }
 
@@ -200,9 +200,17 @@ impl ClusterConfig {
         let problem = "must be one text, or a list of two while it is replaced";
         require(self.secret.len() <= 2, "cluster.secret", problem)?;
         let is_single = self.secret.is_empty() || self.tls.is_none();
-        require(is_single, "cluster.tls", "replaces cluster.secret; remove one of them")?;
-        let has_effect = !self.allow_plain || !self.secret.is_empty() || self.tls.is_some();
-        require(has_effect, "cluster.allow_plain", "needs cluster.secret or cluster.tls")
+        require(is_single, "cluster.tls", "replaces cluster.secret; remove one of them")
+    }
+
+    pub(crate) fn has_encryption(&self) -> bool {
+        !self.secret.is_empty() || self.tls.is_some()
+    }
+
+    /// Whether only programs of this machine can reach the port for other nodes.
+    pub(crate) fn is_on_loopback(&self) -> bool {
+        let is_loopback = |it: std::net::SocketAddr| it.ip().to_canonical().is_loopback();
+        self.address.parse().is_ok_and(is_loopback) || self.address.starts_with("localhost:")
     }
 
     /// Returns how streams to other nodes are encrypted, or `None` if they are not. The settings
@@ -353,7 +361,7 @@ mod tests {
         assert_eq!(refused(&[secret, &secret[1..]], None, false), Some("cluster.secret"));
         assert_eq!(refused(&[secret; 3], None, false), Some("cluster.secret"));
         assert_eq!(refused(&[secret], tls, false), Some("cluster.tls"));
-        assert_eq!(refused(&[], None, true), Some("cluster.allow_plain"));
+        assert_eq!(refused(&[], None, true), None);
     }
 
     #[test]

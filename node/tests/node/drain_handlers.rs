@@ -1,4 +1,4 @@
-//! Tests that a drain with `drain_handlers` lets the application finish its work.
+//! Tests that a drain lets the application finish its work.
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -95,7 +95,6 @@ async fn embed(other: &TestNode, gate: &Gate, change: impl FnOnce(&mut FullConfi
     config.base.cluster.lease = crate::common::PATIENCE;
     config.base.raft.durability = flotilla::config::Durability::Memory;
     config.base.raft.propose_timeout = crate::common::PATIENCE;
-    config.drain_handlers = true;
     change(&mut config);
     let node = Node::embed_full(config, |io| application(io, gate)).await.unwrap();
     node.ready().await;
@@ -217,9 +216,12 @@ async fn endless_handler_and_endless_request_end_at_the_deadline_without_an_erro
 }
 
 #[tokio::test]
-async fn without_the_setting_the_drain_cancels_handlers_and_says_how_many() {
+async fn with_the_setting_off_the_drain_cancels_handlers_and_says_how_many() {
     let log = Log::start();
-    let endless = |config: &mut FullConfig| config.base.drain_timeout = ENDLESS_DRAIN;
+    let endless = |config: &mut FullConfig| {
+        config.base.drain_timeout = ENDLESS_DRAIN;
+        config.drain_handlers = false;
+    };
     let node = start_full("n1", Vec::new(), endless, |io: &Io| {
         io.of("/")
             .on_connect(async || pending::<()>().await)
@@ -230,6 +232,6 @@ async fn without_the_setting_the_drain_cancels_handlers_and_says_how_many() {
     let drained = spawn(node.node.drain());
     until("the end of the drain", async || drained.is_finished().then_some(())).await;
     drained.await.unwrap().unwrap();
-    let warning = "set drain_handlers = true to wait for them handlers=2";
+    let warning = "drain cancels running handlers handlers=2";
     assert!(log.text().contains(warning), "{}", log.text());
 }

@@ -89,8 +89,16 @@ fn printed_command_for_development_accepts_the_settings() {
     }
 }
 
+/// The defaults that 0.1.11 lacks.
+const SAFE_VALUES: [&str; 4] = [
+    "skip_middlewares = false",
+    "drain_handlers = true",
+    "isolation_timeout = \"30s\"",
+    "stall_grace = \"2s\"",
+];
+
 #[test]
-fn each_backend_gets_recovery_and_no_compatibility_and_only_http_gets_tokens() {
+fn only_http_gets_tokens_and_recovery_and_no_backend_gets_lines_for_a_rollback() {
     for (backend, apps, namespaces) in [
         ("node", "[\"gateway\"]", "[]"),
         ("python", "[\"gateway\"]", "[]"),
@@ -101,12 +109,17 @@ fn each_backend_gets_recovery_and_no_compatibility_and_only_http_gets_tokens() {
         project.init(&["--backend", backend]);
         project.init(&CLUSTER);
         for name in ["settings.toml", "cluster.toml", "init.json"] {
-            assert!(!project.read(name).contains("compatibility"), "{name}");
+            let text = project.read(name);
+            assert!(!text.contains("compatibility"), "{name}");
+            assert!(!SAFE_VALUES.iter().any(|line| text.contains(line)), "{name}");
         }
         let settings = project.node_settings();
         // `install` reads this default.
         assert!(settings.lines().any(|it| it.starts_with(COMPATIBILITY.trim_end())), "{settings}");
-        assert_has(&settings, "\nrecovery.skip_middlewares = false");
+        assert_eq!(settings.contains("\nrecovery = false"), backend != "http", "{backend}");
+        for line in SAFE_VALUES.iter().filter(|it| backend == "http" || !it.starts_with("skip")) {
+            assert_has(&settings, line);
+        }
         assert_has(&settings, &format!("apps = {apps} "));
         assert_has(&settings, &format!("auth.namespaces = {namespaces} "));
     }
@@ -115,7 +128,8 @@ fn each_backend_gets_recovery_and_no_compatibility_and_only_http_gets_tokens() {
 #[test]
 fn flags_leave_recovery_out_and_choose_one_active_worker_also_in_a_later_run() {
     let project = Project::new();
-    project.init(&CLUSTER);
+    project.init(&["--recovery"]);
+    assert_has(&project.init(&CLUSTER), "Recovery is on");
     project.init(&["--no-recovery"]);
     project.init(&["--shared-state"]);
     let settings = project.node_settings();
@@ -128,8 +142,8 @@ fn flags_leave_recovery_out_and_choose_one_active_worker_also_in_a_later_run() {
 fn recovery_flag_writes_the_large_window_and_changes_nothing_else() {
     let (project, reference) = (Project::new(), Project::new());
     let choices = ["--backend=python", "--shared-state"];
-    reference.init(&choices);
-    assert_has(&project.init(&[&choices[..], &["--no-recovery"]].concat()), "add --recovery");
+    reference.init(&[&choices[..], &["--recovery"]].concat());
+    assert_has(&project.init(&choices), "add --recovery");
     let older = project.read("settings.toml");
     assert_has(&project.init(&CLUSTER), "Recovery is off");
     let before = project.files();
@@ -233,7 +247,7 @@ fn only_new_settings_get_the_large_window() {
     const LARGE: &str = "max_bytes = \"256 MiB\"\n";
     for line in [LARGE, "max_bytes = \"1 GiB\"\n", "max_bytes = 5000000\n", ""] {
         let project = Project::new();
-        project.init(&[]);
+        project.init(&["--recovery"]);
         assert_has(&project.read("settings.toml"), LARGE);
         project.write("settings.toml", &project.read("settings.toml").replace(LARGE, line));
         project.init(&["--shared-state"]);
@@ -246,24 +260,14 @@ fn only_new_settings_get_the_large_window() {
 }
 
 #[test]
-fn only_a_new_folder_for_rust_drains_handlers_and_a_rewrite_keeps_the_choice() {
-    for (first_backend, is_removed, expected) in
-        [("rust", false, true), ("rust", true, false), ("node", false, false)]
-    {
-        let project = Project::new();
-        project.init(&["--backend", first_backend]);
-        if is_removed {
-            let text = project.read("settings.toml").replace("drain_handlers = true\n", "");
-            project.write("settings.toml", &text);
-        }
-        project.init(&[&CLUSTER[..], &["--backend=rust", "--no-recovery"]].concat());
-        let rewritten = if is_removed { "settings.toml.new" } else { "settings.toml" };
-        assert_eq!(project.read(rewritten).contains("drain_handlers"), expected);
-
-        fs::remove_file(project.0.path().join("flotilla/settings.toml")).unwrap();
-        project.init(&[]);
-        assert_has(&project.node_settings(), &format!("drain_handlers = {expected} "));
-    }
+fn folder_with_compatibility_has_the_lines_for_a_rollback() {
+    let project = Project::new();
+    project.init(&["--backend=rust"]);
+    project.write("settings.toml", COMPATIBILITY);
+    project.init(&[&CLUSTER[..], &["--recovery"]].concat());
+    let text = project.read("settings.toml.new") + &project.read("cluster.toml");
+    SAFE_VALUES.iter().for_each(|line| assert_has(&text, line));
+    assert_has(&project.read("settings.toml.merged.new"), "skip_middlewares = false");
 }
 
 #[test]
@@ -299,35 +303,9 @@ fn secrets_are_private_and_ignored_by_git() {
 }
 
 #[test]
-fn only_a_new_folder_for_production_gets_the_stall_grace_and_each_keeps_its_choice() {
-    let project = Project::new();
-    let remove =
-        |name: &str| fs::remove_file(project.0.path().join("flotilla").join(name)).unwrap();
-    let has_grace = || project.read("cluster.toml").contains("\nstall_grace = \"2s\"\n");
-    project.init(&[]);
-    project.init(&CLUSTER);
-    assert!(has_grace());
-    for lost in ["cluster.toml", "init.json"] {
-        remove(lost);
-        project.init(&CLUSTER);
-        assert!(has_grace(), "without {lost}");
-    }
-
-    // A folder that was made without the setting has no such field.
-    let mut record: serde_json::Value = serde_json::from_str(&project.read("init.json")).unwrap();
-    record.as_object_mut().unwrap().remove("has_stall_grace").unwrap();
-    project.write("init.json", &record.to_string());
-    for lost in ["cluster.toml", "init.json"] {
-        remove(lost);
-        project.init(&CLUSTER);
-        assert!(!has_grace(), "without {lost}");
-    }
-}
-
-#[test]
 fn later_run_keeps_secrets_edits_and_compatibility_and_updates_the_rest() {
     let project = Project::new();
-    project.init(&[]);
+    project.init(&["--recovery"]);
     let settings = COMPATIBILITY.to_owned() + &project.read("settings.toml");
     project.write("settings.toml", &settings);
     project.init(&CLUSTER);

@@ -64,8 +64,7 @@ use super::local::sent_packets::Progress;
 use crate::state::{LogPosition, RecoveryTerms, Target};
 use replay_cache::ReplayCache;
 
-/// Settings for the connection state recovery of a namespace. Where the official server has the
-/// same setting, the default is the same.
+/// Settings for the connection state recovery of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RecoveryConfig {
@@ -75,13 +74,14 @@ pub struct RecoveryConfig {
     /// Limit for the size of all kept packets. Each one counts as its texts and attachments, plus
     /// 320 bytes.
     pub max_bytes: u64,
-    /// Whether middleware is skipped for a client that recovers its socket.
+    /// Whether middleware is skipped for a client that recovers its socket, so that a banned user
+    /// can return. Unlike on the official server, the default is `false`.
     pub skip_middlewares: bool,
 }
 
 impl Default for RecoveryConfig {
     fn default() -> Self {
-        Self { max_age: Duration::from_secs(120), max_bytes: 16 << 20, skip_middlewares: true }
+        Self { max_age: Duration::from_secs(120), max_bytes: 16 << 20, skip_middlewares: false }
     }
 }
 

@@ -129,15 +129,15 @@ fn key_in_place_of_its_path_is_not_repeated() {
 }
 
 #[test]
-fn certificate_that_other_nodes_would_refuse_causes_a_warning() {
+fn certificate_that_other_nodes_would_refuse_is_an_error() {
     for (change, cause) in [
         ("issue extendedKeyUsage=serverAuth", "lacks the extended key usage clientAuth"),
         ("issue extendedKeyUsage=clientAuth", "lacks the extended key usage serverAuth"),
         ("issue basicConstraints=CA:TRUE", "is the certificate of a CA"),
         ("cp leaf.pem chain.pem", "is not issued by a CA in cluster.tls.ca"),
     ] {
-        let found = warnings(&for_nodes(&files(change)).unwrap().status().unwrap(), 0);
-        assert!(found.contains(cause) && found.lines().count() == 1, "{change}: {found}");
+        let error = for_nodes(&files(change)).err().expect(change).to_string();
+        assert!(error.contains(cause), "{change}: {error}");
     }
 }
 

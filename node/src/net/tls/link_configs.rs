@@ -78,11 +78,11 @@ impl LinkConfigs {
         let servers = Arc::new(SignedByCa { roots, algorithms });
 
         let identity = Identity::read(&files.certificate, &files.key)?;
-        let mut status =
+        let status =
             ChainStatus::new(&files.certificate, identity.chain(), &[SERVER_AUTH, CLIENT_AUTH]);
-        if status.faults.is_empty() {
-            let refusal = own_refusal(&*clients, identity.chain(), status.start());
-            status.faults.extend(refusal);
+        let refusal = || own_refusal(&*clients, identity.chain(), status.start());
+        if let Some(fault) = status.faults.first().cloned().or_else(refusal) {
+            return Err(files.certificate.error(&fault));
         }
         let server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])

@@ -21,21 +21,11 @@ pub(super) const TOKEN_SECRET: &str = "FLOTILLA_AUTH__SECRETS";
 const WORKER_KEYS: &str = "FLOTILLA_GATEWAY__KEYS";
 const PUSH_KEYS: &str = "FLOTILLA_PUSH__KEYS";
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Default, PartialEq)]
 pub(super) struct SettingsChoices {
     pub(super) has_recovery: bool,
     pub(super) has_shared_state: bool,
     pub(super) has_tokens: bool,
-    pub(super) drains_handlers: bool,
-}
-
-impl SettingsChoices {
-    pub(super) const DEFAULT: Self = Self {
-        has_recovery: true,
-        has_shared_state: false,
-        has_tokens: false,
-        drains_handlers: false,
-    };
 }
 
 /// The lines for `recovery.max_bytes`. `old` is a file that has recovery already. It keeps its value,
@@ -61,12 +51,15 @@ fn parse_toml(file: &[u8]) -> Figment {
     Figment::from(Toml::string(String::from_utf8_lossy(file).trim_start_matches('\u{feff}')))
 }
 
+/// A folder with `compatibility` may go back to 0.1.11, so it keeps the lines that this version needs.
 pub(super) fn settings(
+    backend: Backend,
     compatibility: Option<&str>,
     window_limit: &str,
     choices: SettingsChoices,
 ) -> String {
-    let recovery = recovery_block(window_limit);
+    let may_roll_back = compatibility.is_some();
+    let recovery = recovery_block(window_limit, may_roll_back);
     let mut text = include_str!("templates/settings.toml").to_owned();
     if let Some(version) = compatibility {
         let quoted = serde_json::Value::from(version).to_string();
@@ -74,7 +67,7 @@ pub(super) fn settings(
     }
     let blocks = [
         // This key must precede all tables.
-        (choices.drains_handlers, include_str!("templates/drain-handlers.toml")),
+        (may_roll_back && backend == Backend::Rust, "drain_handlers = true\n"),
         (choices.has_recovery, &*recovery),
         (choices.has_shared_state, include_str!("templates/shared-state.toml")),
         (choices.has_tokens, include_str!("templates/tokens.toml")),
@@ -83,16 +76,18 @@ pub(super) fn settings(
     text
 }
 
-fn recovery_block(window_limit: &str) -> String {
-    fill(include_str!("templates/recovery.toml"), &[("MAX_BYTES", window_limit)])
+fn recovery_block(window_limit: &str, may_roll_back: bool) -> String {
+    let rollback = if may_roll_back { "skip_middlewares = false\n" } else { "" };
+    fill(include_str!("templates/recovery.toml"), &[("MAX_BYTES", window_limit)]) + rollback
 }
 
 /// The user's text, followed by the block for recovery. Returns `None` if that is no valid TOML, as
 /// after `recovery = false`.
 pub(super) fn with_recovery(old: &[u8]) -> Option<String> {
+    let block = recovery_block(&window_limit(None), compatibility(old).is_some());
     let old = str::from_utf8(old).ok()?;
     let line_end = if old.contains("\r\n") { "\r\n" } else { "\n" };
-    let text = old.to_owned() + &recovery_block(&window_limit(None)).replace('\n', line_end);
+    let text = old.to_owned() + &block.replace('\n', line_end);
     parse_toml(text.as_bytes()).extract::<serde_json::Value>().is_ok().then_some(text)
 }
 
@@ -109,8 +104,7 @@ pub(super) fn write_cluster(
     folder.write(".gitignore", include_str!("templates/gitignore"))?;
     folder.write(".gitattributes", include_str!("templates/gitattributes"))?;
     write_secrets(folder, backend, settings)?;
-    folder.record.has_stall_grace = has_stall_grace(folder)?;
-    let cluster = cluster_settings(backend, machines, folder.record.has_stall_grace);
+    let cluster = cluster_settings(backend, machines, folder.record.compatibility.is_some());
     folder.write("cluster.toml", &cluster)?;
     folder.write("flotilla.conf", &node_unit(backend))?;
     if backend.has_workers() {
@@ -142,17 +136,6 @@ pub(super) fn write_cluster(
         ("deploy", include_str!("templates/deploy")),
     ];
     scripts.into_iter().try_for_each(|(name, text)| folder.write(name, &fill(text, &values)))
-}
-
-/// Only a folder that has no files for production yet gets `cluster.stall_grace`.
-fn has_stall_grace(folder: &Folder) -> Result<bool, Failure> {
-    if folder.record.files.contains_key("cluster.toml") {
-        return Ok(folder.record.has_stall_grace);
-    }
-    Ok(match folder.read("cluster.toml")? {
-        Some(old) => String::from_utf8_lossy(&old).contains("\nstall_grace ="),
-        None => !folder.path("install").exists(),
-    })
 }
 
 /// The nodes do not spread workers that prefer a node, so an old `install` keeps its choice.
@@ -197,9 +180,9 @@ pub(super) fn secret(folder: &Folder, name: &str) -> Result<Option<String>, Fail
     Ok(value.map(|value| value.trim().trim_matches(['"', '\'']).to_owned()))
 }
 
-fn cluster_settings(backend: Backend, machines: &Machines, has_stall_grace: bool) -> String {
+fn cluster_settings(backend: Backend, machines: &Machines, may_roll_back: bool) -> String {
     let Machines { nodes, app_on, .. } = machines;
-    let stall_grace = has_stall_grace.then_some(include_str!("templates/stall-grace.toml"));
+    let rollback = may_roll_back.then_some(include_str!("templates/rollback.toml"));
     let apps = match backend {
         Backend::Node | Backend::Python => "\"gateway\"",
         Backend::Http => "\"push\"",
@@ -207,7 +190,7 @@ fn cluster_settings(backend: Backend, machines: &Machines, has_stall_grace: bool
     };
     let values = [
         ("APPS", apps),
-        ("STALL_GRACE", stall_grace.unwrap_or_default()),
+        ("ROLLBACK", rollback.unwrap_or_default()),
         ("SEEDS", &nodes.list_at(5001, ", ", |it| format!("\"{it}\""))),
         ("VOTERS", &nodes.voters().to_string()),
         ("ADDRESSES", &nodes.list(", ", |it| format!("\"{it}\""))),

@@ -23,10 +23,6 @@ pub(super) struct Record {
     /// The line of `settings.toml`, in case that file is lost. A rollback to 0.1.11 needs it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) compatibility: Option<String>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(super) drains_handlers: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(super) has_stall_grace: bool,
     pub(super) machines: Option<Machines>,
     /// The SHA-256 of the text that `init` has made last for each file.
     pub(super) files: BTreeMap<String, String>,

@@ -29,11 +29,11 @@ pub(super) struct InitFlags {
     #[arg(long, value_enum)]
     backend: Option<Backend>,
 
-    /// Leave recovery out, to run an existing application unchanged, or beside a Redis adapter
+    /// Turn recovery off
     #[arg(long)]
     no_recovery: bool,
 
-    /// Turn recovery on in an existing folder, after docs/checklist.md. New folders have it
+    /// Turn recovery on, after docs/checklist.md. Only a new folder for --backend http has it by default
     #[arg(long, conflicts_with = "no_recovery")]
     recovery: bool,
 
@@ -104,7 +104,7 @@ pub(super) fn init(flags: InitFlags) -> Result<(), Failure> {
     app_machine::check_edited_files(&folder)
 }
 
-/// Writes the settings of `init --no-recovery` for the command `try`, and prints nothing.
+/// Writes the settings of `init` for the command `try`, and prints nothing.
 pub(super) fn write_first_settings(backend: Backend) -> Result<(), Failure> {
     let dir = Path::new(SETTINGS_OF_INIT).parent().expect("the file is in a folder");
     if folder::is_foreign(dir) {
@@ -114,8 +114,7 @@ pub(super) fn write_first_settings(backend: Backend) -> Result<(), Failure> {
         return Err(format!("{problem}. Move it out of your application's folder").into());
     }
     let mut folder = Folder::open(dir)?;
-    let flags = InitFlags { no_recovery: true, ..InitFlags::default() };
-    write_and_record_settings(&mut folder, &flags, backend)?;
+    write_and_record_settings(&mut folder, &InitFlags::default(), backend)?;
     folder.save_record()
 }
 
@@ -127,7 +126,6 @@ fn write_and_record_settings(
     let settings = write_settings(folder, flags, backend)?;
     folder.record.backend = backend;
     folder.record.compatibility = folder.read(SETTINGS)?.as_deref().and_then(files::compatibility);
-    folder.record.drains_handlers = settings.drain_handlers;
     Ok(settings)
 }
 
@@ -166,22 +164,18 @@ fn write_settings(
 ) -> Result<FullConfig, Failure> {
     let path = folder.path(SETTINGS);
     let old = path.exists().then(|| FullConfig::of_file(&path)).transpose()?;
-    let found = old.as_ref().map_or(SettingsChoices::DEFAULT, |old| SettingsChoices {
+    // Only tokens bind a socket to its user. Otherwise, a page's next user can recover it.
+    let first = SettingsChoices { has_recovery: backend == Backend::Http, ..Default::default() };
+    let found = old.as_ref().map_or(first, |old| SettingsChoices {
         has_recovery: old.recovery.is_some(),
         has_shared_state: old.placement == Some(Placement::Single),
         has_tokens: old.auth.is_on(),
-        drains_handlers: old.drain_handlers,
     });
     let was_http = folder.record.backend == Backend::Http;
     let wanted = SettingsChoices {
         has_recovery: flags.recovery || (found.has_recovery && !flags.no_recovery),
         has_shared_state: (found.has_shared_state || flags.shared_state) && backend.has_workers(),
         has_tokens: backend == Backend::Http || (found.has_tokens && !was_http),
-        drains_handlers: match &old {
-            Some(old) => old.drain_handlers,
-            None if folder.record.files.is_empty() => backend == Backend::Rust,
-            None => folder.record.drains_handlers,
-        },
     };
     if old.is_none() || wanted != found {
         let old_text = folder.read(SETTINGS)?;
@@ -190,7 +184,7 @@ fn write_settings(
             None => folder.record.compatibility.clone(),
         };
         let window_limit = files::window_limit(old_text.as_deref().filter(|_| found.has_recovery));
-        let text = files::settings(compatibility.as_deref(), &window_limit, wanted);
+        let text = files::settings(backend, compatibility.as_deref(), &window_limit, wanted);
         if wanted.has_recovery != found.has_recovery {
             // The flag must get its proposal, even if the user has discarded the same one before.
             folder.forget_proposal(SETTINGS, &text);

@@ -23,11 +23,10 @@ use crate::system;
 const NODES: usize = 3;
 
 /// The settings that differ from those of `dev`, unless the project or the environment has them.
-const PRESETS: [(&str, &str); 3] = [
+const PRESETS: [(&str, &str); 2] = [
     // The admin UI would hide the application's own namespace `/admin`.
     ("apps", "gateway"),
     ("log.filter", "warn,openraft=error"),
-    ("cluster.stall_grace", "2s"),
 ];
 
 /// Windows takes seconds to refuse a connection.

@@ -200,13 +200,11 @@ fn act_after_all(calls: Vec<Agreed>, first_error: Option<Error>, act: Act) {
 fn result(answer: ChangeResult) -> Result<(), Error> {
     let kind = match answer? {
         Outcome::UnknownSocket => ErrorKind::Gone,
-        Outcome::TooManyRooms => ErrorKind::TooManyRooms,
+        Outcome::TooManyRooms | Outcome::JoinsFailed { .. } => ErrorKind::TooManyRooms,
         Outcome::RoomNameTooLong => ErrorKind::RoomNameTooLong,
         Outcome::SessionTooLarge => ErrorKind::SessionTooLarge,
         Outcome::SessionsFull => ErrorKind::SessionsFull,
         Outcome::Applied | Outcome::Skipped => return Ok(()),
-        // An error would say that nothing has happened, but the other sockets have joined.
-        Outcome::JoinsFailed { .. } => return Ok(()),
         // The changes with these outcomes have callers of their own.
         Outcome::Registered { .. }
         | Outcome::Written { .. }

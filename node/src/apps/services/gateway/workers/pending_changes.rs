@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytestring::ByteString;
 use tokio::sync::oneshot;
 
 use super::cores::action_order::{ActionOrder, Mark, StepNumber};
@@ -70,9 +69,6 @@ pub(super) struct RoomChange {
     pub(super) request: u64,
     pub(super) namespace: Arc<UsedNamespace>,
     pub(super) target: ActionTarget,
-    /// A room that may exceed the limit of the join's one socket. The state reports that failure
-    /// only to the socket's own node.
-    pub(super) excess_room: Option<ByteString>,
     /// The rooms of a leave.
     pub(super) left: Rooms,
     /// For [`ActionTarget::Selection`].
@@ -84,15 +80,7 @@ pub(super) struct RoomChange {
 impl RoomChange {
     pub(super) fn new(request: u64, namespace: Arc<UsedNamespace>, target: ActionTarget) -> Self {
         let left = Rooms::new();
-        Self {
-            request,
-            namespace,
-            target,
-            excess_room: None,
-            left,
-            selected: None,
-            is_delayed: false,
-        }
+        Self { request, namespace, target, left, selected: None, is_delayed: false }
     }
 }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytestring::ByteString;
 use tracing::warn;
 
 use super::cores::action_order::{Mark, StepNumber};
@@ -57,12 +56,11 @@ pub(super) fn finish_rooms(
     change: RoomChange,
     result: Result<(), ErrorKind>,
 ) {
-    let RoomChange { request, target, ref excess_room, .. } = change;
-    if result.is_ok() && request == 0 && excess_room.is_none() {
+    let RoomChange { request, target, .. } = change;
+    if result.is_ok() && request == 0 {
         return;
     }
-    match result.and_then(|()| check_socket(link, target, excess_room.clone())) {
-        Ok(()) if request == 0 => {}
+    match result.and_then(|()| check_socket(link, target)) {
         Ok(()) => confirm_after_peers(link, requests, request, change.namespace),
         Err(ErrorKind::Gone) => link.outgoing.end_request(request, false),
         Err(error) => {
@@ -97,20 +95,11 @@ fn confirm_after_peers(
     });
 }
 
-/// A change for the socket of another node succeeds even if that socket has ended, or has too
-/// many rooms.
-fn check_socket(
-    link: &Link,
-    target: ActionTarget,
-    excess_room: Option<ByteString>,
-) -> Result<(), ErrorKind> {
+/// A change for the socket of another node succeeds even if that socket has ended.
+fn check_socket(link: &Link, target: ActionTarget) -> Result<(), ErrorKind> {
     let ActionTarget::Socket(number) = target else { return Ok(()) };
     let id = link.sockets.get(number).ok_or(ErrorKind::Gone)?.id;
-    link.cluster.raft().read_state(|state| {
-        let socket = state.socket(id).ok_or(ErrorKind::Gone)?;
-        let has_room = excess_room.is_none_or(|room| socket.rooms().any(|joined| *joined == *room));
-        if has_room { Ok(()) } else { Err(ErrorKind::TooManyRooms) }
-    })
+    link.cluster.raft().read_state(|state| state.socket(id).map(drop).ok_or(ErrorKind::Gone))
 }
 
 /// Tells the worker which rooms its sockets really have, after a change has failed. Returns

@@ -278,9 +278,7 @@ impl Actions {
                 let mut change = RoomChange::new(request, namespace, target);
                 change.selected = (target == ActionTarget::Selection)
                     .then(|| Box::new(operator.target().clone()));
-                if joins {
-                    change.excess_room = unrecorded_room(link, target, &rooms);
-                } else {
+                if !joins {
                     change.left = rooms[..].into();
                 }
                 let adapter = &change.namespace.adapter;
@@ -357,13 +355,6 @@ fn would_overtake(
     };
     link.outage.waits_for_quorum()
         && (link.pending.order.awaits(Mark::BeforeDirect) || has_logged_packet())
-}
-
-/// The first of these rooms that the agent has not recorded, if `target` is one socket.
-fn unrecorded_room(link: &Link, target: ActionTarget, rooms: &[ByteString]) -> Option<ByteString> {
-    let ActionTarget::Socket(number) = target else { return None };
-    let known = &link.sockets.get(number)?.rooms;
-    rooms.iter().find(|room| !known.contains(room)).cloned()
 }
 
 /// Whether replies need not wait for a join or a leave of a socket of this node. Each packet for
