@@ -205,6 +205,7 @@ class Gateway(Contestant):
         pids = [node.pid for node in nodes]
         for node in nodes:
             port, link = free_port(), {"FLOTILLA_URL": f"ws://{node.addresses['gateway']}", "FLOTILLA_KEY": key}
+            link["FLOTILLA_HANDOVER"] = "seamless"
             pids.append(running.enter_context(started([*self.command(options), str(port)], port, env | link)))
             wait_for_page(node, "/metrics", "\nflotilla_workers 1")
         servers = measured([node.url for node in nodes], pids)

@@ -52,7 +52,7 @@ def start_flotilla(
     site = Site([node.url for node in nodes], [[node.pid] for node in nodes])
     for node, machine in zip(nodes, site.machines, strict=True) if kind.has_workers else []:
         link = {"FLOTILLA_URL": f"ws://{node.addresses['gateway']}", "FLOTILLA_KEY": key}
-        machine.append(start_official(running, {**variables, **link})[1])
+        machine.append(start_official(running, {**variables, **link, "FLOTILLA_HANDOVER": "seamless"})[1])
         wait_for_page(node, "/metrics", "\nflotilla_workers 1")
     return site
 

@@ -1,11 +1,12 @@
-// An ordinary Socket.IO chat. The import is its only line about Flotilla.
+// An ordinary Socket.IO chat. Only the import and the handover concern Flotilla.
 "use strict";
 
 const { createServer } = require("node:http");
 const { Server } = require("@flotilla/socket.io");
 
 const httpServer = createServer();
-const io = new Server(httpServer);
+// All state of a socket is in its rooms and in socket.data, so clients can stay connected when a process stops.
+const io = new Server(httpServer, { flotilla: { handover: "seamless" } });
 
 io.use((socket, next) => {
   const { name } = socket.handshake.auth;

@@ -34,7 +34,7 @@ for (const [place, expected, start] of [
     const seen = [];
     const look = () => void seen.push(storage.getStore());
     await start(t, (http) => {
-      const io = new Server(http, { flotilla: { url: node.workersUrl, drainTimeout: 0 } });
+      const io = new Server(http, { flotilla: { handover: "seamless", url: node.workersUrl, drainTimeout: 0 } });
       t.after(() => io.close());
       io.use((_socket, next) => next(look())).on("connection", (socket) => look(socket.on("look", look)));
       return io;

@@ -17,7 +17,7 @@ function connect(s, { c = s, stage = 0, rooms = [], data = {}, session = {} } = 
 
 async function start(t, drainTimeout = 0) {
   const node = await scriptedNode(t);
-  const io = new Server({ flotilla: { url: node.workersUrl, drainTimeout } });
+  const io = new Server({ flotilla: { handover: "seamless", url: node.workersUrl, drainTimeout } });
   t.after(() => io.close());
   const [link] = await Promise.all([node.link({ max_data_bytes: 10_000 }), io.start()]);
   const warnings = [];

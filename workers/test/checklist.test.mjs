@@ -384,7 +384,7 @@ const PATTERNS = {
     async play({ t, cluster, io, client, run }) {
       await io.close();
       async function start() {
-        const flotilla = { url: cluster.nodes[0].workersUrl, key: cluster.key, application: "" };
+        const flotilla = { url: cluster.nodes[0].workersUrl, key: cluster.key, application: "", handover: "seamless" };
         function Linked(options) {
           return new Server({ ...options, flotilla });
         }

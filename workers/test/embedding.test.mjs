@@ -14,7 +14,9 @@ before(() => cluster.start(1));
 after(() => cluster.stop());
 
 function createServer(t) {
-  const io = new Server({ flotilla: { url: cluster.nodes[0].workersUrl, key: cluster.key, application: "" } });
+  const io = new Server({
+    flotilla: { handover: "seamless", url: cluster.nodes[0].workersUrl, key: cluster.key, application: "" },
+  });
   t.after(() => io.close());
   return io;
 }

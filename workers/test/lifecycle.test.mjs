@@ -16,7 +16,7 @@ const RECONNECTING = { reconnection: true, reconnectionDelay: 10 };
 test("a server takes no clients before its HTTP server listens", async (t) => {
   const cluster = await startCluster(t, 1, { "gateway.no_worker_timeout": "500ms" });
   const [node] = cluster.nodes;
-  const io = new Server(createServer(), { flotilla: { url: node.workersUrl, key: cluster.key } });
+  const io = new Server(createServer(), { flotilla: { handover: "seamless", url: node.workersUrl, key: cluster.key } });
   t.after(() => io.close());
   await assert.rejects(connect(t, node.url), ({ description }) => /503/.test(description.message));
 });
@@ -159,7 +159,7 @@ test("a socket that ends between two workers has its rooms in disconnecting", as
   await old.close();
   client.disconnect();
   await node.until("the end of the socket", async () => (await node.metric("flotilla_sockets")) === 0);
-  const io = new Server({ flotilla: { url: node.workersUrl, key: cluster.key } });
+  const io = new Server({ flotilla: { handover: "seamless", url: node.workersUrl, key: cluster.key } });
   t.after(() => io.close());
   const rooms = new Promise((resolve) => {
     io.on("connection", (ended) => ended.on("disconnecting", () => resolve([...ended.rooms])));

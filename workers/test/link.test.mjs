@@ -22,7 +22,7 @@ const connect = (s) => ["connect", s, s, `s${s}`, "/", 1, {}, { ...CONNECTION, i
 const event = (s, ack, ...args) => ["event", s, args, 0, ack];
 
 async function start(t, node, welcome, flotilla) {
-  const io = new Server({ flotilla: { url: node.workersUrl, drainTimeout: 0, ...flotilla } });
+  const io = new Server({ flotilla: { handover: "seamless", url: node.workersUrl, drainTimeout: 0, ...flotilla } });
   t.after(() => io.close());
   const [link] = await Promise.all([node.link({ ...WELCOME, ...welcome }), io.start()]);
   return { io, link };

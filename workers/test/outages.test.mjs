@@ -18,7 +18,7 @@ const ids = (sockets) => sockets.map(({ id }) => id);
 
 async function scripted(t, ...frames) {
   const node = await scriptedNode(t);
-  const io = new Server({ flotilla: { url: node.workersUrl, key: "key" } });
+  const io = new Server({ flotilla: { handover: "seamless", url: node.workersUrl, key: "key" } });
   t.after(() => io.close());
   const [link] = await Promise.all([node.link({}, ...frames), io.start()]);
   return { node, io, link };
@@ -183,7 +183,7 @@ test("fetchSockets gives the remaining sockets when the worker's node is killed"
 test("a client gets connect_error while a middleware of the engine fails, and connects afterwards", async (t) => {
   const cluster = await startCluster(t, 1);
   const [node] = cluster.nodes;
-  const io = new Server({ flotilla: { url: node.workersUrl, key: cluster.key } });
+  const io = new Server({ flotilla: { handover: "seamless", url: node.workersUrl, key: cluster.key } });
   t.after(() => io.close());
   let fault;
   let runs = 0;

@@ -150,7 +150,7 @@ const nextWarning = async () => (await within("a warning", once(process, "warnin
 
 test("Node.js: members ends without a link, and a late handler is warned of the setting", async (t) => {
   const node = await scriptedNode(t);
-  const io = new Server({ flotilla: { url: node.workersUrl, key: "key" } });
+  const io = new Server({ flotilla: { handover: "seamless", url: node.workersUrl, key: "key" } });
   t.after(() => io.close());
   await assert.rejects(io.timeout(1).in("doc:7").members(), { code: "Unreachable", message: /has not started/ });
   await Promise.all([io.start(), node.link({ ...WELCOME, presence: false })]);

@@ -11,7 +11,7 @@ import { scriptedNode } from "./lib/scripted.mjs";
 test("a standby that cannot reach the active worker handles the request itself", async (t) => {
   const node = await scriptedNode(t);
   const http = createServer((_request, response) => response.writeHead(201).end()).listen(0, "127.0.0.1");
-  const io = new Server(http, { flotilla: { url: node.workersUrl } });
+  const io = new Server(http, { flotilla: { handover: "seamless", url: node.workersUrl } });
   t.after(() => io.close());
   await once(http, "listening");
   const link = await node.link({ placement: "single" });

@@ -27,7 +27,7 @@ async function startWorker(site, language, code, env, launcher = []) {
     js: (port) => [process.execPath, site.write(`app-${port}.js`, code.replace(/\b(8080|3000)\b/, port))],
     python: (port) => [PYTHON, ...launcher, "-m", "uvicorn", "main:app", "--port", port],
   };
-  const start = async () => site.nodeOf(await site.addWorker(commands[language], { env }));
+  const start = async () => site.nodeOf(await site.addWorker(commands[language], { env: { FLOTILLA_PROGRAM: "guide", ...env } }));
   await site.startNodes();
   await start();
   return () => start().then(() => site.workers[0].stop("SIGTERM"));
@@ -93,7 +93,7 @@ describe("with recovery and both clients, through a node's restart and a deploym
     test(`streaming.md in ${language} completes each answer`, async (t) => {
       const site = await planSite(t, { apps: "gateway" });
       // These programs import the package themselves.
-      const env = { NODE_OPTIONS: "", FLOTILLA_WORKER_DRAIN_TIMEOUT: 120_000 };
+      const env = { NODE_OPTIONS: "", FLOTILLA_HANDOVER: "seamless", FLOTILLA_WORKER_DRAIN_TIMEOUT: 120_000 };
       const deploy = await startWorker(site, language, firstBlock("streaming.md", language), env);
       const { sockets } = openClients(site);
       function prepare() {

@@ -27,6 +27,7 @@ const SETTINGS = {
 const ENVIRONMENT = {
   NODE_OPTIONS: "--max-semi-space-size=2",
   FLOTILLA_APPLICATION: "soak",
+  FLOTILLA_HANDOVER: "seamless",
   FLOTILLA_SESSION_KEYS: "state",
 };
 const PROGRAMS = { "Node.js": "soak-worker.cjs", Python: "soak_worker.py" };

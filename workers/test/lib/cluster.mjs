@@ -80,6 +80,16 @@ export const leanPython = (env) => ({
  */
 const bodyOf = (url) => new Promise((resolve, reject) => get(url, resolve).on("error", reject)).then(readText);
 
+/**
+ * Tests choose `seamless` for the programs that import a package of Flotilla. Unchanged programs get the default.
+ * @param {string} file
+ * @param {Record<string, string | undefined>} env
+ */
+function handoverOf(file, { NODE_OPTIONS = "", FLOTILLA_ADAPTER }) {
+  const isUnchanged = NODE_OPTIONS.includes("register") || readFileSync(file, "utf8").includes(".install()");
+  return isUnchanged || FLOTILLA_ADAPTER ? "" : "seamless";
+}
+
 /** The sum of all series of a metric. */
 export async function metricOf({ addresses }, name) {
   const text = await bodyOf(`http://${addresses.admin}/metrics`);
@@ -207,13 +217,18 @@ export class Cluster {
     return node.started(settings.data_dir, patience);
   }
 
-  /** Starts a program in JavaScript or Python that knows the addresses of `nodes`. */
+  /**
+   * Starts a program in JavaScript or Python that knows the addresses of `nodes`. It may join workers of another program.
+   * For a worker's own default, pass `FLOTILLA_HANDOVER` or `FLOTILLA_PROGRAM` as `undefined`.
+   */
   spawn(file, nodes = this.nodes, env = {}) {
     const command = file.endsWith(".py") ? PYTHON : process.execPath;
     const url = nodes.map((node) => node.workersUrl).join(",");
     const worker = new Process(command, [file], {
       FLOTILLA_URL: url,
       FLOTILLA_KEY: this.key,
+      FLOTILLA_HANDOVER: handoverOf(file, env),
+      FLOTILLA_PROGRAM: "",
       PYTHONPATH: path("python"),
       ...env,
     });

@@ -35,7 +35,8 @@ export function connectFrame(s, options = {}) {
 /** `relink` accepts the next link of the server. */
 export async function scriptedServer(t, welcome, { flotilla, ...options } = {}) {
   const node = await scriptedNode(t);
-  const io = new Server({ ...options, flotilla: { url: node.workersUrl, drainTimeout: 0, ...flotilla } });
+  const own = { url: node.workersUrl, drainTimeout: 0, handover: "seamless", ...flotilla };
+  const io = new Server({ ...options, flotilla: own });
   t.after(() => io.close());
   const relink = (more) => node.link({ max_data_bytes: 1000, ...welcome, ...more });
   const [link] = await Promise.all([relink(), io.start()]);

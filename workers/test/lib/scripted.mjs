@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { WebSocketServer } from "ws";
 import { until } from "./cluster.mjs";
 
-/** What a node offers by default. With `cluster.stall_grace`, it adds `fetch_timeout`. */
+/** What a node offers, except for `fetch_timeout`, which it lacks with `cluster.stall_grace = "0s"`. */
 const FEATURES = [
   "sessions",
   "presence",
@@ -70,6 +70,19 @@ export async function scriptedNode(t, options) {
   }
   return {
     workersUrl: `ws://127.0.0.1:${port.address().port}`,
+    /**
+     * Sends `settings` on the next link, as a node does if the hello has `checks_settings`. `link.take("options")` is
+     * the reply, and `link.welcome()` continues. Without this call, the node behaves like one of 0.1.11.
+     * @param {{settings?: object, written?: string[], trial?: boolean, path?: string, timeout_ms?: number}} [offer]
+     */
+    async offerSettings(offer) {
+      const link = await until("a link", nextOpenLink);
+      const { settings, timeout_ms } = WELCOME;
+      const frame = { path: "/socket.io", timeout_ms, settings, written: [], trial: false, ...offer };
+      link.send(["settings", frame]);
+      const same = { path: frame.path, timeout_ms: frame.timeout_ms, settings: frame.settings };
+      return Object.assign(link, { welcome: (more) => link.send(["welcome", { ...WELCOME, ...same, ...more }]) });
+    },
     async link(welcome, ...frames) {
       const link = await until("a link", nextOpenLink);
       link.send(["welcome", { ...WELCOME, ...welcome }], ...frames);

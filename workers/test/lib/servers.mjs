@@ -6,12 +6,12 @@ import { Server } from "@flotilla/socket.io";
 import { connect, next } from "./clients.mjs";
 import { until, within } from "./cluster.mjs";
 
-/** Resolves to a server that is linked to `node`. Its `url` is the application's own port. */
+/** Resolves to a server that is linked to `node`, with the handover `seamless`. Its `url` is the application's own port. */
 export async function serve(t, cluster, { node = cluster.nodes[0], app, flotilla, ...options } = {}) {
   const http = createServer(app).listen(0, "127.0.0.1");
   const io = new Server(http, {
     ...options,
-    flotilla: { url: node.workersUrl, key: cluster.key, application: "", ...flotilla },
+    flotilla: { url: node.workersUrl, key: cluster.key, application: "", handover: "seamless", ...flotilla },
   });
   t.after(() => io.close());
   await once(http, "listening");
