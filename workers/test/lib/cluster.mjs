@@ -57,6 +57,8 @@ const SETTINGS = {
   "listen.address": ANY_PORT,
   "admin.address": ANY_PORT,
   "gateway.address": ANY_PORT,
+  // A written value wins, so an application can have another path at its own port.
+  "engine.path": "/socket.io",
   ...PATIENT,
 };
 
