@@ -105,7 +105,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         process.announce(reason)
         outermost.connect(self)
         try:
-            bridge.join_queue()
+            bridge.prepare_link()
             await self._uplink.serve(bridge.nodes)
         except ConfigurationError as error:
             process.fail(error)

@@ -20,6 +20,7 @@ from .options import option_warnings
 from .proxy import client_url
 from .queues import ManagerMembers, attach
 from .replaced_manager import show_through
+from .serializers import json_module
 from .sessions import Session
 from .settings import has_cluster, has_push, keeps_adapter, log, session_keys
 from .versions import name_warnings, version_warnings
@@ -90,7 +91,7 @@ class BaseServer:
         elif has_cluster() and has_push():
             self._emitter = Emitter()
         if self._emitter and not self._emitter.json:
-            self._emitter.json = self.packet_class.json  # type: ignore[attr-defined]
+            self._emitter.json = json_module(self.packet_class)  # type: ignore[attr-defined]
         return self._emitter is not None and self._emitter is emitter
 
     def _kept(self, session: Filter | None, is_local: bool = False) -> KeptManager | None:

@@ -6,7 +6,7 @@ from concurrent.futures import Future
 from contextvars import Context, copy_context
 from typing import Any, NamedTuple, Protocol
 
-from flotilla_worker.codec import arguments, encode
+from flotilla_worker.codec import arguments, decode, encode
 from flotilla_worker.confirmations import TIMEOUT, Confirmation, Confirmations, Write
 from flotilla_worker.guests import guests_of
 from flotilla_worker.life import CONNECTING, GONE, LOST, SERVED, Cause, Effect, Fate, Phase, fate
@@ -39,6 +39,7 @@ from .middleware import Replay
 from .options import node_settings, worker_timeout
 from .proxy import ClientPort
 from .registry import Registry
+from .serializers import check_serializer, json_module
 from .sessions import Session
 from .settings import keeps_adapter, log, reconnects_at_handover, session_keys, skips_middleware
 from .socket import Held, RunningEvent, Socket, current, current_event
@@ -136,8 +137,9 @@ class Bridge:
         if self.is_serving:
             self.kept.listen()
 
-    def join_queue(self) -> None:
+    def prepare_link(self) -> None:
         """Called before the first link. Raises `ConfigurationError`."""
+        check_serializer(self.server.packet_class)
         if self.kept:
             self.nodes.extras["kept_adapter"] = True
             self.kept.listen()
@@ -230,7 +232,10 @@ class Bridge:
                 self._dispatcher.outbox.send("server_emit", "/", [event], self._ask(callback))
 
     def encode(self, args: tuple[object, ...]) -> Payload:
-        return encode(args, self.server.packet_class.json)
+        return encode(args, json_module(self.server.packet_class))
+
+    def decode(self, data: Any) -> Any:
+        return decode(data, json_module(self.server.packet_class))
 
     def _filtered(self, frame: Payload, session: Filter | None) -> Payload:
         if session is None:

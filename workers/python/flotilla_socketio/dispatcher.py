@@ -1,6 +1,7 @@
 """The sockets of one link: turns the node's frames into calls of the application's handlers."""
 
 import errno
+import json
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from functools import partial
@@ -9,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from socketio.exceptions import ConnectionRefusedError as RefusedError  # type: ignore[import-untyped]
 
 from flotilla_worker.auth import is_for_application, visible_auth
-from flotilla_worker.codec import arguments, decode
+from flotilla_worker.codec import arguments
 from flotilla_worker.connect_frame import Connect
 from flotilla_worker.drains import Drains
 from flotilla_worker.failures import advice, is_temporary_status, should_retry
@@ -37,6 +38,7 @@ from .middleware import PathReplay
 from .options import max_attachments
 from .outermost import drops_underscores
 from .port_proof import proven_keys
+from .serializers import json_module
 from .settings import log
 from .socket import RunningEvent, Socket, current, current_event, origin_of
 from .standby import ACTIVE_EVENT
@@ -359,7 +361,7 @@ class Dispatcher:
         if self._bridge.open_flask_session:
             self._bridge.open_flask_session(socket)
         inherit_from_middleware(socket.environ)
-        [auth] = decode([visible_auth(socket.auth) or None], self._server.packet_class.json)
+        auth = self._bridge.decode(visible) if (visible := visible_auth(socket.auth)) else None
         trigger = partial(self._bridge.runner.call, self._server._trigger_event, "connect", socket.namespace)
         try:
             try:
@@ -372,13 +374,22 @@ class Dispatcher:
                 if not lacks_parameter(error):
                     self._bridge.warn_once("second connect", f"the handler of 'connect' ran twice, after {error!r}")
         except RefusedError as error:
-            return dict(error.error_args)
+            return self._encode_refusal(socket, error.error_args)
         except ConnectionRefusedError as error:
             # With this number, it comes from a server that the handler needs, and is no refusal of the client.
             if error.errno == errno.ECONNREFUSED:
                 raise
             return {"message": "Connection refused by server"}
         return dict(RefusedError().error_args) if result is False else None
+
+    def _encode_refusal(self, socket: Socket, refusal: Refusal) -> Refusal:
+        """The application's JSON module may hide or convert a part of the data."""
+        try:
+            text = json_module(self._server.packet_class).dumps(refusal, separators=(",", ":"))
+            return {"message": "Connection rejected by server", **json.loads(text)}
+        except Exception:
+            log.exception("the data of the refusal of socket %s cannot be sent", socket.sid)
+            return {"message": str(refusal.get("message"))}
 
     def refuse(self, socket: Socket, refusal: Refusal, should_return: bool = False) -> None:
         """With `should_return`, the client sees only the end of its connection, and so connects again."""
@@ -407,7 +418,10 @@ class Dispatcher:
         socket.running_handlers.append(event)
         current_event.set(running := RunningEvent())
         try:
-            trigger, args = self._server._trigger_event, decode(args, self._server.packet_class.json)
+            event, *args = self._bridge.decode([event, *args])
+            if event in self._server.reserved_events:
+                return self.events.fail(number, NO_LISTENER)
+            trigger = self._server._trigger_event
             result = await self._bridge.runner.call(trigger, event, socket.namespace, socket.sid, *args)
             if result is self._server.not_handled or (result is None and lacks_method(self._server, socket, event)):
                 self.events.fail(number, NO_LISTENER)
@@ -437,7 +451,7 @@ class Dispatcher:
     async def _call_back(self, callback: Callable[..., object], args: list[Any]) -> None:
         current.set(None)
         try:
-            await self._bridge.runner.call(callback, *decode(args, self._server.packet_class.json))
+            await self._bridge.runner.call(callback, *self._bridge.decode(args))
         except Exception:
             log.exception("the callback of an emit failed")
 

@@ -8,7 +8,8 @@ from typing import Any
 
 from engineio.base_server import BaseServer as EngineServer  # type: ignore[import-untyped]
 from socketio.base_server import BaseServer as SocketServer  # type: ignore[import-untyped]
-from socketio.packet import Packet  # type: ignore[import-untyped]
+
+from .serializers import msgpack_base
 
 Options = dict[str, Any]
 
@@ -72,23 +73,7 @@ def option_warnings(options: Options) -> list[str]:
         warnings.append("monitor_clients=False has no effect: the nodes close the connections of silent clients")
     if (options.get("max_binary_attachment_count") or 0) > MAX_ATTACHMENTS:
         warnings.append(f"max_binary_attachment_count is too high: the nodes take {MAX_ATTACHMENTS} in a packet")
-    if has_own_format(options.get("serializer")):
-        warnings.append("the encode, decode and hooks of serializer do not run: the nodes write and read the packets")
     return warnings
-
-
-def msgpack_base(serializer: type) -> type | None:
-    """Finds the class by its name, because its module needs the package `msgpack`."""
-    return next((base for base in serializer.__mro__ if base.__name__ == "MsgPackPacket"), None)
-
-
-def has_own_format(serializer: object) -> bool:
-    """A class that changes only the JSON module has none."""
-    if not isinstance(serializer, type):
-        return False
-    base = msgpack_base(serializer) or Packet
-    names = ("encode", "decode", "dumps_default", "ext_hook")
-    return any(getattr(serializer, name, None) is not getattr(base, name, None) for name in names)
 
 
 def max_attachments(packet_class: Any) -> float:

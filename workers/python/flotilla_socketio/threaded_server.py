@@ -102,7 +102,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         self.has_run = True
         process.announce(reason)
         try:
-            bridge.join_queue()
+            bridge.prepare_link()
             self._uplink.serve(bridge.nodes)
         except ConfigurationError as error:
             process.fail(error)

@@ -31,7 +31,7 @@ def encode(args: Sequence[object], module: Any) -> Payload:
     return Payload(text, attachments)
 
 
-def decode(args: list[Any], module: Any) -> Any:
+def decode(args: Any, module: Any) -> Any:
     """Lets the application's module read the arguments that the standard one has read from a frame."""
     loads = getattr(module, "loads", json.loads)
     if loads is json.loads or getattr(module, "__name__", "") == DEFAULT_MODULE:
