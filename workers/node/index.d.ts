@@ -21,7 +21,7 @@ export interface FlotillaOptions {
   tls?: SecureContextOptions;
   /**
    * Whether the clients of a worker that ends stay connected, or connect again.
-   * Default: `FLOTILLA_HANDOVER`, else `"reconnect"` with `register` and `"seamless"` without.
+   * Default: `FLOTILLA_HANDOVER`, else `"reconnect"`.
    */
   handover?: "seamless" | "reconnect";
   /** Milliseconds that running handlers get when the worker stops. Default: `FLOTILLA_WORKER_DRAIN_TIMEOUT`, else 5000. */

@@ -1,7 +1,6 @@
 // Replaces every `socket.io` of the process by this package: `node -r @flotilla/socket.io/register app.js`.
 "use strict";
 
-const { readFileSync, realpathSync } = require("node:fs");
 const Module = require("node:module");
 const { dirname, join } = require("node:path");
 // A request may load Socket.IO much later, and a test may have replaced the timers by then.
@@ -12,6 +11,7 @@ require("./lib/ready-file");
 const { expectServer } = require("./lib/idle-process");
 const { noteReplacedEmitter, warnOfOldEmitter } = require("./lib/old-senders");
 const { defaults } = require("./lib/options");
+const { packageName } = require("./lib/program");
 const { handOverBeforeListeners } = require("./lib/shutdown");
 
 /** The main file of Socket.IO 3 and 4, and of Socket.IO 2. Frameworks often have a copy of their own. */
@@ -23,27 +23,6 @@ const IN_BUNDLE =
   "@flotilla/socket.io/register cannot replace socket.io inside a bundle. Mark socket.io and @flotilla/socket.io as external, " +
   'or remove register and import "@flotilla/socket.io" in place of "socket.io"';
 
-/** The name in the nearest `package.json` above the main script. */
-function packageName() {
-  let path = process.argv[1] ?? "";
-  try {
-    path = realpathSync(path);
-  } catch {
-    // The script can be named without its extension.
-  }
-  for (; path !== dirname(path); path = dirname(path)) {
-    try {
-      const { name } = JSON.parse(readFileSync(join(path, "package.json"), "utf8").trim());
-      if (typeof name === "string") return name;
-    } catch {
-      // This folder has none.
-    }
-  }
-  return "";
-}
-
-// An application that was not written for Flotilla expects its clients to connect again after a restart.
-defaults.handover = "reconnect";
 defaults.application = packageName;
 handOverBeforeListeners();
 expectServer();

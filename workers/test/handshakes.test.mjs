@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { createServer } from "node:http";
+import { Agent, createServer } from "node:http";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import { Server } from "@flotilla/socket.io";
@@ -48,6 +48,18 @@ test("forwarding headers", async (t) => {
     const [, { handshake }] = await connected(t, io, node.url, { extraHeaders });
     assert.deepEqual(proxyHeaders(handshake.headers), BALANCED);
   });
+});
+
+test("a client at the application's port has its own address, and cannot choose another", async (t) => {
+  const io = await serve(t, await startCluster(t, 1));
+  const agent = new Agent({ localAddress: "127.0.0.7" });
+  for (const transport of ["websocket", "polling"]) {
+    for (const claim of [undefined, "203.0.113.9", "203.0.113.9,", "\t\xe9, 127.0.0.1"]) {
+      const extraHeaders = { ...(claim && { "x-forwarded-for": claim }), "flotilla-retry": "1" };
+      const [, { handshake }] = await connected(t, io, io.url, { transports: [transport], extraHeaders, agent });
+      assert.deepEqual([handshake.address, handshake.headers["flotilla-retry"]], ["127.0.0.7", undefined]);
+    }
+  }
 });
 
 /** The values that do not depend on the ports. */

@@ -129,15 +129,48 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
     });
   }
 
-  for (const [what, env, message] of [
-    ["no HTTP server listens", { NEVER_LISTENS: "1" }, /slow start.*Call io.start\(\)/],
-    ["FLOTILLA_SERVER names no server", { FLOTILLA_SERVER: "2" }, /takes no clients.*FLOTILLA_SERVER/],
-  ]) {
-    test(`says why it takes no clients: ${what}`, async (t) => {
-      const cluster = await startCluster(t, 1);
-      await launch(t, "node app.js", { PACKAGE: "@flotilla/socket.io", ...env }, cluster).says(message);
-    });
+  test("says that FLOTILLA_SERVER keeps a server out of the cluster", async (t) => {
+    const env = { PACKAGE: "@flotilla/socket.io", FLOTILLA_URL: (await scriptedNode(t)).workersUrl };
+    const app = launch(t, "node app.js", { ...env, FLOTILLA_SERVER: "2" });
+    await app.says(/^Flotilla: .*server 1 .* without the cluster, because FLOTILLA_SERVER is 2/m);
+  });
+
+  test("says that a server gets requests, but has not started", async (t) => {
+    const program = `const io = require("@flotilla/socket.io")();
+      require("node:http").createServer((...args) => io.engine.handleRequest(...args)).listen(0, "127.0.0.1")`;
+    const app = launch(t, ["node", "-e", program], { FLOTILLA_URL: (await scriptedNode(t)).workersUrl });
+    assert.equal((await fetch(`${await app.url()}/socket.io/?EIO=4&transport=polling`)).status, 503);
+    await app.says(/gets requests, but has not started.*Call io.start\(\)/);
+  });
+
+  const LISTEN = `require("node:http").createServer(() => {}).on("upgrade", () => {}).listen(0, "127.0.0.1")`;
+  const CHILD = `require("node:child_process").spawn(process.execPath, ["-e", "setInterval(() => {}, 1000)"], { env: {} })`;
+
+  /** Resolves to the output of a program after the package has checked the process. Its intervals are short. */
+  async function outputAfterChecks(t, code) {
+    const program = `const { setInterval } = globalThis;
+      require("node:timers").setInterval = (run) => setInterval(run, 50);
+      require("@flotilla/socket.io/register");
+      setInterval(() => console.log("alive"), 100);
+      ${code}`;
+    const app = launch(t, ["node", "-e", program], { FLOTILLA_URL: (await scriptedNode(t)).workersUrl });
+    await app.says(/(^alive$[^]*){3}/m);
+    return app.output;
   }
+
+  for (const [what, code] of [
+    ["a slow start before the server exists", ""],
+    ["a slow start that runs a migration", `require("socket.io"); ${CHILD}`],
+    ["a job with a server and a port of its own", `require("socket.io")(); ${LISTEN}`],
+    ["a server for pages", LISTEN],
+    ["a server that stays out of the cluster", `require("socket.io")(${LISTEN}, { flotilla: false })`],
+  ]) {
+    test(`gets no warning: ${what}`, async (t) => assert.doesNotMatch(await outputAfterChecks(t, code), /Warning/));
+  }
+
+  test("says that a launcher has started its child without register", async (t) => {
+    assert.match(await outputAfterChecks(t, CHILD), /started a Node.js process without register/);
+  });
 
   const python = (code) => ["python", "-c", WITH_HANDLER + code];
   const node = (code) => ["node", "-e", `const io = new (require("@flotilla/socket.io").Server)(); ${code}`];
@@ -173,8 +206,14 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
   test("says that register cannot reach into a bundle", async (t) => {
     const cluster = await startCluster(t, 1);
     const outfile = join(cluster.directory, "bundle.cjs");
-    await build({ entryPoints: [path("test/apps/launched/app.js")], bundle: true, platform: "node", outfile });
-    await launch(t, ["node", outfile], REGISTER, cluster).says(/slow start.*cannot reach into a bundle/);
+    await build({
+      entryPoints: [path("test/apps/launched/app.js")],
+      bundle: true,
+      platform: "node",
+      minify: true,
+      outfile,
+    });
+    await launch(t, ["node", outfile], REGISTER, cluster).says(/takes no clients.*cannot reach into a bundle/);
   });
 
   test("names an alias from socket.io to the package", async (t) => {
@@ -221,7 +260,9 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
       startCluster(t, 1),
       startCluster(t, 1, { "engine.allow_eio3": true }),
     ]);
-    await launch(t, "node api.js", REGISTER, without).says(/replaced Socket.IO 2[^]*allow_eio3 = true/);
+    const refused = launch(t, "node api.js", REGISTER, without);
+    assert.equal(await within("the end", refused.ended), 1);
+    assert.match(refused.output, /replaced Socket.IO 2[^]*allow_eio3 = true/);
     await linked(launch(t, "node api.js", REGISTER, cluster), cluster);
     const [{ url }] = cluster.nodes;
     t.after(() => apiClient.disconnect());

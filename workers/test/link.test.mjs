@@ -8,7 +8,7 @@ import { Server } from "@flotilla/socket.io";
 import { WebSocketServer } from "ws";
 import { BacklogReports } from "../node/lib/backlog-reports.js";
 import { NOT_NEEDED } from "../node/lib/dialer.js";
-import { differingSettings } from "../node/lib/node-settings.js";
+import { differingSettings } from "./lib/differing-settings.mjs";
 import { WebSocketClient } from "../node/lib/websocket.js";
 import { Cluster, path, until, within } from "./lib/cluster.mjs";
 import { WELCOME as SCRIPTED_WELCOME, scriptedNode } from "./lib/scripted.mjs";

@@ -9,7 +9,7 @@ import { connect as connectTcp } from "node:net";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { Server } from "@flotilla/socket.io";
-import { differingSettings } from "../node/lib/node-settings.js";
+import { differingSettings } from "./lib/differing-settings.mjs";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { Cluster, FLOTILLA, path, startCluster, until, within } from "./lib/cluster.mjs";
 import { connected, nextWarning, serve as serveAny } from "./lib/servers.mjs";
@@ -215,7 +215,7 @@ test("a function in cors decides although the handshake has passed without it", 
   assert.equal(await within("the outcome", first), "transport close");
 });
 
-test("options that differ are printed as TOML, and a node with this TOML agrees with them", async (t) => {
+test("options that differ are refused with TOML, and a node with this TOML agrees with them", async (t) => {
   const options = {
     path: "/live/",
     cors: { origin: ["https://a.test", /\.b\.test$/i], methods: "GET,POST", credentials: true, maxAge: 60 },
@@ -230,7 +230,9 @@ test("options that differ are printed as TOML, and a node with this TOML agrees 
     serveClient: false,
     connectionStateRecovery: { maxDisconnectionDuration: 30_000, skipMiddlewares: false },
   };
-  const [message] = await Promise.all([warning(t, /settings of all nodes/), serve(t, options)]);
+  const unwritten = { "engine.path": undefined };
+  const { message } = await serveAny(t, await startCluster(t, 1, unwritten), options).catch((error) => error);
+  assert.match(message, /lacks the settings.*path, cors, transports, maxHttpBufferSize, allowEIO3, connectionState/);
   assert.doesNotMatch(message, /ping_timeout/);
   const file = join(cluster.directory, "pasted.toml");
   writeFileSync(file, message.slice(message.indexOf("\n")));
@@ -238,7 +240,7 @@ test("options that differ are printed as TOML, and a node with this TOML agrees 
   writeFileSync(program, `#!/bin/sh\nexec "${FLOTILLA}" --config "${file}" "$@"\n`, { mode: 0o755 });
   const pasted = new Cluster([program]);
   t.after(() => pasted.stop());
-  await pasted.start(1);
+  await pasted.start(1, unwritten);
   const [second] = await Promise.all([
     warning(t, /settings of all nodes/),
     serveAny(t, pasted, { ...options, upgradeTimeout: 1234 }),

@@ -9,7 +9,7 @@ import { after, before, test } from "node:test";
 import { Server } from "@flotilla/socket.io";
 import { build } from "esbuild";
 import * as importedParser from "socket.io-parser";
-import { differingSettings } from "../node/lib/node-settings.js";
+import { differingSettings } from "./lib/differing-settings.mjs";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { Cluster, Process, path, until, within } from "./lib/cluster.mjs";
 import { declared } from "./lib/declared.mjs";

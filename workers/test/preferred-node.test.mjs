@@ -11,7 +11,7 @@ const APPS = [["user-list.js"], ["user_list.py"], ["user_list.py", { THREADS: "1
 
 async function startSite(t, count) {
   const site = new Deployment(t);
-  await site.planNodes(count, { ...PATIENT, apps: "gateway", "raft.durability": "os" });
+  await site.planNodes(count, { ...PATIENT, apps: "gateway", "raft.durability": "os", "recovery.max_age": "2m" });
   await site.startNodes();
   return site;
 }

@@ -7,7 +7,7 @@ import { mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from "n
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { differingSettings } from "../node/lib/node-settings.js";
+import { differingSettings } from "./lib/differing-settings.mjs";
 import { FLOTILLA, path } from "./lib/cluster.mjs";
 
 const cwd = mkdtempSync(join(tmpdir(), "flotilla-blocks-"));

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import cors from "cors";
 import fc from "fast-check";
-import { differingSettings } from "../node/lib/node-settings.js";
+import { differingSettings } from "./lib/differing-settings.mjs";
 import { Cluster, FLOTILLA } from "./lib/cluster.mjs";
 
 const SEED = Number(process.env.SEED ?? 1);
@@ -112,6 +112,9 @@ test("a worker prints the key for all namespaces, and never takes a check away",
   const off = { recovery: false, recovery_exceptions: [] };
   assert.equal(printed({ skipMiddlewares: true }, ["/", "*"], off), "[recovery]");
   assert.equal(printed({ skipMiddlewares: true }, ["/", "*"], { ...off, recovery: checked }), "");
+  const skipping = { ...off, recovery: { max_age: 120_000, skip_middlewares: true } };
+  assert.equal(printed({}, ["/"], skipping), "");
+  assert.equal(printed({ skipMiddlewares: false }, ["/"], skipping), "[recovery]\nskip_middlewares = false");
   assert.equal(printed({}, ["/"], { ...off, recovery_exceptions: ["/"] }), "", "direct delivery");
   const named = { ...off, [own]: checked, recovery_exceptions: ["/"] };
   assert.equal(printed({}, ["/"], named), "");

@@ -131,8 +131,22 @@ for (const [where, start] of Object.entries(SETUPS)) {
     assert.deepEqual(await seenBy(members, parent), [[1], [1], []]);
   });
 
+  test(`${where}, a whole number and its decimal string are one user`, async (t) => {
+    const setup = await start(t);
+    const [io] = setup.servers;
+    for (const server of setup.servers)
+      server.use((socket, proceed) => (socket.setSession({ user: socket.handshake.auth.user }), proceed()));
+    const members = await Promise.all([7, "7", "07"].map((user, i) => member(t, setup, setup.urls[i], { user })));
+    io.session({ user: 7 }).emit("news", "number");
+    io.session({ user: "7" }).session({ user: 7 }).emit("news", "both");
+    for (const server of setup.servers) server.local.session({ user: "7" }).emit("news", "local");
+    const seen = (await seenBy(members, io)).map((values) => values.sort());
+    assert.deepEqual(seen, [["both", "local", "number"], ["both", "local", "number"], []]);
+    assert.throws(() => io.session({ team: "7" }).session({ team: 7 }), /two values/);
+  });
+
   test(`${where}, a recovered socket has its session, and gets only the missed packets that match`, async (t) => {
-    const setup = await start(t, { connectionStateRecovery: {} });
+    const setup = await start(t, where === "in a cluster" ? {} : { connectionStateRecovery: {} });
     const [kept] = setup.servers.map((server) => server.of("/kept").use(writeSession));
     const ann = await member(t, setup, setup.urls[0], { name: "ann", team: 7 }, "/kept");
     await seenBy([ann], kept);

@@ -2,10 +2,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Server } from "@flotilla/socket.io";
 import { next } from "./lib/clients.mjs";
 import { startCluster, until } from "./lib/cluster.mjs";
-import { nextWarning, pair, serve } from "./lib/servers.mjs";
+import { pair, serve } from "./lib/servers.mjs";
 
 const RECOVERY = { "recovery.skip_middlewares": false };
 
@@ -50,24 +49,6 @@ test("a room that the check leaves still gives its missed packets, and no later 
   io.emit("end");
   await next(ends[0], "end");
   assert.deepEqual([ends[0].recovered, heard], [true, [1]]);
-});
-
-test("dynamic namespaces without recovery get advice, but no process warning", async (t) => {
-  const cluster = await startCluster(t, 1, { "namespaces./.recovery.max_age": "2m" });
-  const flotilla = { url: cluster.nodes[0].workersUrl, key: cluster.key, application: "" };
-  const link = (options) => {
-    const io = new Server({ ...options, connectionStateRecovery: {}, flotilla });
-    t.after(() => io.close());
-    io.of(/^\/team-\d+$/);
-    return io.start().then(() => io.close());
-  };
-  const stderr = t.mock.method(process.stderr, "write").mock;
-  const firstWarning = nextWarning(t, /\[recovery\]/);
-
-  await link({});
-  await until("the advice", () => stderr.calls.some((call) => call.arguments[0].includes("\n[recovery]\n")));
-  await link({ pingInterval: 1000 });
-  assert.match((await firstWarning).message, /ping_interval/);
 });
 
 test("a busy namespace leaves the packets of a quiet one, within one limit", async (t) => {

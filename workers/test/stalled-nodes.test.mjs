@@ -107,7 +107,10 @@ describe("a stall", { concurrency: 3 }, () => {
 
   for (const setting of ["cluster.relay_timeout", "cluster.stall_grace"]) {
     test(`with ${setting}, a relay outlasts a pause that breaks the link to the owner`, async (t) => {
-      const { healthy, sick, relayed, poll, before } = await stopOwner(t, { [setting]: "8s" });
+      const { healthy, sick, relayed, poll, before } = await stopOwner(t, {
+        "cluster.stall_grace": "0s",
+        [setting]: "8s",
+      });
       const post = relayed({ method: "POST", body: "40" });
       await healthy.until("the lost link", () => healthy.output.includes("lost the link to the peer", before));
       // The pings of the relay can be half a second behind those of the link.

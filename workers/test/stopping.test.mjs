@@ -153,12 +153,12 @@ test("a node that stops ends the last link and its open question", async (t) => 
   assert.match(worker.output, /^fetched 0$/m);
 });
 
-test("an exit that cuts a stream in a background task warns", async (t) => {
+test("an exit while a timer emits causes no warning", async (t) => {
   const { worker, link } = await start(t, "stopping.js", {}, { ENDING: "cut" });
   link.send(STREAM);
   for (let count = 0; count < 5; count++) await link.take("send");
   await worker.stop("SIGTERM");
-  assert.match(worker.output, /a stream may be cut/);
+  assert.doesNotMatch(worker.output, /Warning/);
 });
 
 test("NestJS: a second run includes handleConnection, and so does a recovery", async (t) => {

@@ -165,6 +165,18 @@ function npmLauncher() {
 }
 
 describe("an application on the cluster", { concurrency: 2 }, () => {
+  test("gets its Node.js options at the nodes, and a block for production that is not saved", async (t) => {
+    const options = '{ path: "/live", maxHttpBufferSize: 1e7, pingTimeout: 60000, connectionStateRecovery: {} }';
+    const upload = 'io.on("connection", (socket) => socket.on("upload", (text, ack) => ack(text.length)));';
+    const folder = project({ "server.js": SERVER.replace("(http);", `(http, ${options});`) + upload });
+    const trial = start(t, folder, ["node", "server.js"]);
+    for (const url of [await trial.url(), `http://127.0.0.1:${trial.printed(/own port (\d+)/)}`])
+      assert.equal(await ask(await connect(t, url, { path: "/live" }), "upload", "x".repeat(2e6)), 2e6);
+    assert.match(trial.output, /max_payload_bytes = 10000000/);
+    assert.doesNotMatch(trial.output, /FlotillaWarning/);
+    assert.doesNotMatch(fs.readFileSync(join(folder, "flotilla/settings.toml"), "utf8"), /^max_payload_bytes/m);
+  });
+
   test("keeps its port, tokens and /admin, survives the printed kill, and gives its exit code", async (t) => {
     const folder = project({ "server.js": SERVER, "package.json": '{ "scripts": { "start": "node server.js" } }' });
     const trial = start(t, folder, ["npm", "start"], { env: { FLOTILLA_CLUSTER__LEASE: "4s" } });

@@ -122,7 +122,7 @@ describe("a new user", () => {
 
     // 4. Turn recovery on
     await reader.pressCtrlC(cluster);
-    assert.match(cluster.output, /a stream may be cut/);
+    assert.doesNotMatch(cluster.output, /FlotillaWarning: (?!No link|The node at)/);
     reader.saw(await reader.run(reader.next("sh")));
     cluster = reader.start(reader.next("sh"));
     await isRunning();

@@ -259,10 +259,8 @@ class ClusterAdapter extends Adapter {
     const decision = gate(this.#worker, "emit");
     if (own?.length === 0 || decision === "drop") return;
     const target = this.#target("emit", options);
-    const { dispatcher, link } = this.#worker;
+    const { link } = this.#worker;
     const step = link?.step;
-    if (link?.isHandling === false && dispatcher?.runningHandlers === 0 && dispatcher.streams.observables === 0)
-      dispatcher.streams.noteEmit(target, link.step);
     // Socket.IO drops a volatile packet while it is writing the previous packet.
     const isBusy = link ? step === this.#lastStep && target === this.#lastTarget : !this.#worker.jobCalls.isSending;
     if (options.flags?.volatile && isBusy) return;

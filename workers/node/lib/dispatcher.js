@@ -19,9 +19,8 @@ const { SharedCollections } = require("./shared-collections");
 const { isDeclaredDead } = require("./death-check");
 const { untilNodeAnswers } = require("./silent-node");
 const { ACTIVE_EVENT } = require("./standby");
-const { Streams } = require("./streams");
 const { clearInterval, delay, nextTick, performance, setImmediate, setInterval, setTimeout } = require("./timers");
-const { warn } = require("./warnings");
+const { warn, warnNow } = require("./warnings");
 
 /** The sweep takes at most `SWEEP_MS` of each interval: under one percent of the time. */
 const SWEEP_INTERVAL_MS = 250;
@@ -38,6 +37,9 @@ const NODE_WAIT_MS = 10_000;
 /** How long a stopping worker stays for the HTTP requests that it passes on to the active one. */
 const PASS_ON_WAIT_MS = 2000;
 const MAX_NAMED_NAMESPACES = 32;
+const CUT_OBSERVABLE =
+  "A handover has cut an Observable of NestJS, whose further values are lost. " +
+  "Emit the values in an async handler, and set FLOTILLA_WORKER_DRAIN_TIMEOUT above its length";
 
 /** @type {Record<string, (handle: SocketHandle, frame: any[]) => void>} */
 const SOCKET_FRAMES = {
@@ -110,13 +112,14 @@ class Dispatcher {
   /** @type {Set<import("./backpressure").Backpressure>} those that send a mark at the end of this message */
   dueMarks = new Set();
   runningHandlers = 0;
-  streams = new Streams();
+  /** The Observables of NestJS that have not ended. */
+  observables = 0;
   /** Times by `performance.now()`: of the last event without an ack, and of the begin of the handover, or 0. */
   lastUnackedAt = -Infinity;
   stoppedAt = 0;
   maxDataBytes = Infinity;
   hasRecovery = false;
-  /** Whether `fetch` can tell the node its timeout. Only a node with `cluster.stall_grace` uses that. */
+  /** Whether `fetch` can tell the node its timeout. A node whose `cluster.stall_grace` is 0 has no use for it. */
   hasFetchTimeout = false;
   /** @type {"dialling" | "serving" | "drained" | "released"} */
   state = "dialling";
@@ -124,6 +127,8 @@ class Dispatcher {
   hasReleased = false;
   /** @type {string | undefined} how the cluster knows this link */
   linkId;
+  /** @type {string | undefined} why the worker does not accept the node's settings */
+  refusal;
   /** After this silence, the cluster declares the link's node dead. */
   deadAfterMs = 0;
   /** @type {string | null} */
@@ -169,7 +174,7 @@ class Dispatcher {
     this.url = url;
     this.questions = worker.questions;
     this.adoptions = new Adoptions(worker);
-    const { name, application, keepsAdapter, handover } = worker.options;
+    const { name, application, program, keepsAdapter, handover } = worker.options;
     const allow_request = worker.engine.checksHandshakes;
     const namespaces = (this.#namespaces = namespacesOf(worker.server));
     const abilities = {
@@ -187,12 +192,22 @@ class Dispatcher {
       package: `node ${version}`,
       name,
       application,
+      program,
       allow_request,
       ...abilities,
       namespaces,
     };
+    const checks = worker.settingsCheck.isDue && { checks_settings: true };
     /** @type {Link} */
-    this.link = new Link(ws, { ...this.#hello, ...lostLink, preferred: worker.prefers(url) }, this);
+    this.link = new Link(ws, { ...this.#hello, ...checks, ...lostLink, preferred: worker.prefers(url) }, this);
+  }
+
+  /** @param {import("./settings-check").Offer} offer */
+  receiveSettings(offer) {
+    const { block, refusal } = this.worker.settingsCheck.answer(this.url, offer);
+    this.refusal = refusal;
+    if (refusal) this.link.close();
+    else this.link.send("options", block);
   }
 
   /** @returns {import("./request").LocalEnd} */
@@ -551,15 +566,19 @@ class Dispatcher {
       const isReleased = this.link.isOpen && this.state === "released" && !this.#isNodeStopping;
       // With placement, this worker's memory is stale now. With a kept adapter, that adapter carries the calls.
       if (isReleased && isExiting && isStopped && !this.placement && !options.keepsAdapter) return this.link.linger();
-      this.streams.reportObservables();
+      this.reportObservables();
       return this.link.close();
     }));
+  }
+
+  reportObservables() {
+    if (this.observables > 0) warnNow("cut Observable", CUT_OBSERVABLE);
   }
 
   /** Whether the exit of the process must wait for an Observable. */
   get delaysExit() {
     const hasTime = performance.now() < this.stoppedAt + this.worker.options.drainTimeout;
-    return this.link.isLingering && this.link.isOpen && this.streams.observables > 0 && hasTime;
+    return this.link.isLingering && this.link.isOpen && this.observables > 0 && hasTime;
   }
 
   async untilExit() {

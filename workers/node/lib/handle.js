@@ -37,8 +37,6 @@ class SocketHandle {
   cause;
   /** Whether its `connection` handlers have started here. */
   wasServed = false;
-  /** Its part of `Streams.observables`. */
-  observables = 0;
   eventsInMiddleware = 0;
   /** When the last event without an ack was read. Its handler may go on without a sign of that. */
   lastUnackedAt = -Infinity;
@@ -245,8 +243,6 @@ class SocketHandle {
       link.write(`["ack",${fields},${packet.id}]`, attachments);
       link.noteProgress();
     } else {
-      if (!link.isHandling && this.#runningHandlers + this.observables === 0)
-        this.dispatcher.streams.noteEmit(this.number, link.step);
       const timeout = flags.timeout === undefined ? 0 : wholeMilliseconds(flags.timeout);
       const ask = this.#ask(packet.id, flags);
       const bits = flagBits(flags) | (this.isInRecoveryCheck ? FROM_CHECK : 0);

@@ -1,4 +1,4 @@
-// Says why a process that has FLOTILLA_URL becomes a worker, or why it is none some seconds after its start.
+// Says why a process that has FLOTILLA_URL becomes a worker, and warns if its clients cannot reach the cluster.
 "use strict";
 
 const cluster = /** @type {import("node:cluster").Cluster} */ (/** @type {unknown} */ (require("node:cluster")));
@@ -6,80 +6,69 @@ const { isMainThread } = require("node:worker_threads");
 const { hasChildWithoutRegister, watchChildren } = require("./child-processes");
 const { role, variable } = require("./options");
 const { clearInterval, clearTimeout, setInterval, setTimeout } = require("./timers");
-const { printOnce, warn } = require("./warnings");
+const { printOnce } = require("./warnings");
 
 const PATIENCE_MS = 5000;
-const NO_SERVER =
-  "This process has FLOTILLA_URL, but has created no Socket.IO server so far, so it takes no clients. " +
-  "That is right during a slow start. Otherwise the server may be bundled. " +
-  'register cannot reach into a bundle: mark socket.io as external, or import "@flotilla/socket.io" in its place. ' +
-  "If a request creates the server, as in an API route of Next.js, send that request after each start";
+const BUNDLED =
+  "This process has FLOTILLA_URL, but its Socket.IO server takes no clients of the cluster. " +
+  'register cannot reach into a bundle: mark socket.io as external, or import "@flotilla/socket.io" in its place';
 const PLAIN_CHILD =
   "This process has no Socket.IO server, and has started a Node.js process without register. A server there takes no " +
   'clients of the cluster. Put NODE_OPTIONS="-r @flotilla/socket.io/register" before your command, and let your ' +
   "launcher pass that variable on";
-const NOT_CHOSEN =
-  "This process has FLOTILLA_URL, but takes no clients so far, because FLOTILLA_SERVER or { flotilla: false } " +
-  "keeps each of its Socket.IO servers out of the cluster";
 const NOT_STARTED =
-  "A Socket.IO server takes no clients of the cluster so far, because it has no HTTP server that listens. " +
-  "That is right during a slow start. Does the application never listen? Call io.start() when its handlers are ready. " +
-  "For a job that only emits, FLOTILLA_ROLE=job ends this warning. Its calls arrive if it has FLOTILLA_PUSH_URL, " +
-  "or uses @flotilla/socket.io/emitter";
+  "A Socket.IO server gets requests, but has not started, so they fail. " +
+  "Call io.start() when its handlers are ready, or attach it to the HTTP server that listens";
+/** Parts of the listeners that Socket.IO adds to an HTTP server. A minifier keeps strings and the names of properties. */
+const SOCKET_IO_LISTENER = /intercepting request for path|\.clientPathRegex\b|\.destroyUpgrade\b/;
 
-/** @type {string | undefined} */
-let reason;
 let hasStarted = false;
 /** @type {NodeJS.Timeout | undefined} */
-let timer;
+let checks;
 /** @type {NodeJS.Timeout | undefined} */
 let forcedStart;
 
-/** `NODE_OPTIONS` also loads `register` into npm, nodemon and the like, whose children speak for themselves. */
-function isSupervisor() {
-  const resources = process.getActiveResourcesInfo();
-  return resources.includes("ProcessWrap") && (!resources.includes("TCPServerWrap") || hasClusterWorkers());
-}
-
 const hasClusterWorkers = () => Object.keys(cluster.workers ?? {}).length > 0;
 
-function checkChildren() {
-  if (reason === NO_SERVER && !hasStarted && !forcedStart && hasChildWithoutRegister()) printOnce("child", PLAIN_CHILD);
+/** Whether a port has a copy of Socket.IO. Only this undocumented method lists the servers of a process. */
+function hasBundledServer() {
+  /** @type {import("node:events").EventEmitter[]} */
+  const handles = /** @type {any} */ (process)._getActiveHandles?.() ?? [];
+  const listeners = handles.flatMap((handle) =>
+    ["request", "upgrade"].flatMap((name) => handle?.listeners?.(name) ?? []),
+  );
+  return listeners.some((listener) => SOCKET_IO_LISTENER.test(String(listener)));
 }
 
-/** @param {string} why the reason to give, unless a later call knows more */
-function expectWorker(why) {
-  if (role() === "job" || hasStarted || forcedStart) return;
-  if (reason !== NOT_STARTED) reason = why;
-  timer ??= setInterval(() => {
-    checkChildren();
-    if (reason === NO_SERVER && isSupervisor()) return;
-    clearInterval(timer);
-    warn(String(reason));
-  }, PATIENCE_MS).unref();
+function checkProcess() {
+  if (hasChildWithoutRegister()) printOnce("child", PLAIN_CHILD);
+  if (hasBundledServer()) printOnce("bundle", BUNDLED);
 }
 
-/** For `register`. */
+/** For `register`. The checks go on until the process loads a Socket.IO that `register` has replaced. */
 function expectServer() {
-  if (!isMainThread || !variable("FLOTILLA_URL")) return;
-  expectWorker(NO_SERVER);
+  if (!isMainThread || !variable("FLOTILLA_URL") || role() === "job") return;
+  checks = setInterval(checkProcess, PATIENCE_MS).unref();
   watchChildren();
   // A launcher may exit as soon as it has started a daemon.
-  process.once("exit", checkChildren);
+  process.once("exit", checkProcess);
 }
 
-/** @param {((why: string) => unknown) | undefined} start nothing for a server that does not use the cluster */
+function notePackage() {
+  clearInterval(checks);
+  process.off("exit", checkProcess);
+}
+
+/** @param {(why: string) => unknown} start of a server that uses the cluster */
 function noteServer(start) {
-  process.off("exit", checkChildren);
-  if (start && role() === "worker") {
-    // The application gets this time to add its middleware. The timer also keeps the process alive.
-    forcedStart ??= setTimeout(
-      () => hasStarted || hasClusterWorkers() || start("FLOTILLA_ROLE is worker"),
-      PATIENCE_MS,
-    );
-    clearInterval(timer);
-  } else if (start) expectWorker(NOT_STARTED);
-  else if (variable("FLOTILLA_URL")) expectWorker(NOT_CHOSEN);
+  if (role() !== "worker") return;
+  // The application gets this time to add its middleware. The timer also keeps the process alive.
+  forcedStart ??= setTimeout(() => hasStarted || hasClusterWorkers() || start("FLOTILLA_ROLE is worker"), PATIENCE_MS);
+}
+
+/** Called for a client's request to a server that has not started. */
+function noteEarlyRequest() {
+  if (!role()) printOnce("not started", NOT_STARTED);
 }
 
 /** @param {string} why */
@@ -88,7 +77,6 @@ function noteStart(why) {
     process.stderr.write(`Flotilla: this process becomes a worker, because ${why}. FLOTILLA_ROLE=job prevents that\n`);
   clearTimeout(forcedStart);
   hasStarted = true;
-  clearInterval(timer);
 }
 
-module.exports = { expectServer, noteServer, noteStart };
+module.exports = { expectServer, noteEarlyRequest, notePackage, noteServer, noteStart };

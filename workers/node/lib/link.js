@@ -23,7 +23,7 @@ const { NO_LISTENER } = require("./websocket");
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, silence_ms?: number, max_message_bytes: number, max_data_bytes: number }} Limits
  * @typedef {Limits & { node: string, link: string, dead_after_ms: number, incarnation?: string | null, arrival?: string, port: number, tls: boolean, path: string, proxy_secret: string, settings: Record<string, unknown>, features: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
  * @typedef {import("./websocket").Failure} Failure
- * @typedef {{ receive(frame: any[]): void, isUrgent(frame: any[]): boolean, dropBacklog(backlog: any[][]): void, finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
+ * @typedef {{ receive(frame: any[]): void, receiveSettings(offer: any): void, isUrgent(frame: any[]): boolean, dropBacklog(backlog: any[][]): void, finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
  */
 
 const CLOSE_TIMEOUT_MS = 5000;
@@ -179,11 +179,6 @@ class Link {
     return this.#ws.isOpen;
   }
 
-  /** Whether a frame was handled since the last message, so that the running code may be its handler. */
-  get isHandling() {
-    return this.#handled > 0;
-  }
-
   /** The size of all messages for the present WebSocket. */
   get queuedBytes() {
     return this.#ws.queuedBytes;
@@ -263,6 +258,11 @@ class Link {
       this.#message = NO_MESSAGE;
       for (let index = 1; index < message.length; index++) {
         const frame = this.#previous ? this.#filterPrevious(message[index]) : message[index];
+        // This frame does not count for `done`.
+        if (frame[0] === "settings") {
+          nextTick(() => this.#receiver.receiveSettings(frame[1]));
+          continue;
+        }
         if (frame[0] === "lease") this.#lease.renew(frame[1]);
         else if (frame[0] === "released") this.#lease.cancel();
         if ((frame[0] === "event" || frame[0] === "answer") && frame[3] > 0)

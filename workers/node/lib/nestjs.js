@@ -47,14 +47,12 @@ function countObservable(handle, result, { Observable, isObservable }) {
   if (!isObservable(result)) return result;
   const { connection, dispatcher } = handle;
   return new Observable((/** @type {unknown} */ subscriber) => {
-    handle.observables += 1;
-    dispatcher.streams.observables += 1;
+    dispatcher.observables += 1;
     result.subscribe(subscriber);
     return () => {
       // NestJS unsubscribes when the handover "reconnect" closes the connection.
-      if (connection.closeReason) dispatcher.streams.reportObservables();
-      handle.observables -= 1;
-      dispatcher.streams.observables -= 1;
+      if (connection.closeReason) dispatcher.reportObservables();
+      dispatcher.observables -= 1;
     };
   });
 }

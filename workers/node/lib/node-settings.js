@@ -7,6 +7,16 @@ const { parserName } = require("./parsers");
 const { warnOfIgnored } = require("./warnings");
 
 /** @typedef {Record<string, any>} Table */
+/**
+ * @typedef {object} Difference between an option and a setting
+ * @property {string} option
+ * @property {string} key of the setting
+ * @property {string} section of the settings' file
+ * @property {string[]} lines of TOML
+ * @property {boolean} isRemark whether the lines are a comment on something that no setting can express
+ */
+
+const WORKER_TIMEOUT = "gateway.worker_timeout";
 
 /** @param {unknown} value */
 const unlessFalse = (value) => value !== false;
@@ -56,7 +66,7 @@ const TABLES = {
     options_success_status: 204,
   },
   http_compression: { threshold_bytes: 1024, level: 6 },
-  recovery: { max_age: 120_000, skip_middlewares: true },
+  recovery: { max_age: 120_000, skip_middlewares: false },
   websocket_compression: { threshold_bytes: 1024, level: 6 },
 };
 
@@ -130,44 +140,55 @@ function recoveryKeys(namespaces, settings) {
  * @param {Table} options of Socket.IO
  * @param {string[]} namespaces with "*" if there are dynamic ones
  * @param {Table} settings of the node. A missing key counts as its default
- * @returns {string} TOML, or "" if the node agrees with all options
+ * @returns {Difference[]}
  */
-function differingSettings(options, namespaces, settings) {
-  /** @type {Map<string, string[]>} */
-  const sections = new Map();
-  /** @type {(key: string, convert: (remark: import("./option-values").Remark) => unknown, fallback: unknown) => void} */
-  const compare = (key, convert, fallback) => {
+function findDifferences(options, namespaces, settings) {
+  /** @type {Difference[]} */
+  const differences = [];
+  /** @type {(option: string, key: string, convert: (remark: import("./option-values").Remark) => unknown, actual: unknown) => void} */
+  const compare = (option, key, convert, actual) => {
     const [section, name = section] = key.split(/\.(?=\w+$)/);
-    const add = (/** @type {string} */ line) => void sections.set(section, [...(sections.get(section) ?? []), line]);
-    const wanted = convert((remark) => add(`# ${name} ${remark.replace(/\p{C}/gu, "?")}`));
-    const actual = settings[key] ?? fallback;
+    const add = (/** @type {string[]} */ lines, isRemark = false) =>
+      void differences.push({ option, key, section, lines, isRemark });
+    const wanted = convert((remark) => add([`# ${name} ${remark.replace(/\p{C}/gu, "?")}`], true));
     if (wanted === undefined || isDeepStrictEqual(normalized(name, wanted), normalized(name, actual))) return;
     const printed = /** @type {any} */ (withResetKeys(name, wanted, actual));
-    if (key !== section) return add(assignment(name, printed));
-    const lines = givenEntries(printed).map(([inner, value]) => assignment(inner, value));
-    sections.set(section, lines);
+    const entries = key === section ? givenEntries(printed) : [[name, printed]];
+    add(entries.map(([inner, value]) => assignment(inner, value)));
   };
   for (const [option, value] of givenEntries(options)) {
     if (!Object.hasOwn(SETTINGS, option)) continue;
     const [key, fallback, convert] = SETTINGS[option];
-    if (value !== settings[key]) compare(key, (remark) => convert(value, remark), fallback);
+    if (value !== settings[key]) compare(option, key, (remark) => convert(value, remark), settings[key] ?? fallback);
   }
   // Applications raise `pingTimeout` for handlers that block. Those now delay the worker's pongs, and not the client's.
   const [, defaultInterval] = SETTINGS.pingInterval;
   const [, defaultTimeout] = SETTINGS.pingTimeout;
   const pingTimeout = Number(options.pingTimeout);
-  if (pingTimeout > Number(defaultTimeout) && pingTimeout > settings["gateway.worker_timeout"]) {
+  if (pingTimeout > Number(defaultTimeout) && pingTimeout > settings[WORKER_TIMEOUT]) {
     const wanted = values.timeout(Number(values.timeout(options.pingInterval) ?? defaultInterval) + pingTimeout);
-    compare("gateway.worker_timeout", () => wanted, undefined);
+    compare("pingTimeout", WORKER_TIMEOUT, () => wanted, settings[WORKER_TIMEOUT]);
   }
   const recovery = options.connectionStateRecovery;
   for (const key of recovery ? recoveryKeys(namespaces, settings) : []) {
     const wanted = values.recovery(recovery);
-    // No printed block may switch the middleware off. `true` is the default, so it needs no line.
-    if (settings[key]?.skip_middlewares === false) wanted.skip_middlewares = false;
-    else if (wanted.skip_middlewares) wanted.skip_middlewares = undefined;
-    compare(key, () => wanted, false);
+    // No printed block may switch the middleware off. So only a demand for middleware can differ from the node.
+    const demandsMiddleware = wanted.skip_middlewares === false;
+    if (!demandsMiddleware) wanted.skip_middlewares = settings[key]?.skip_middlewares === false ? false : undefined;
+    const actual = settings[key] && { ...settings[key], ...(!demandsMiddleware && { skip_middlewares: false }) };
+    compare("connectionStateRecovery", key, () => wanted, actual ?? false);
   }
+  return differences;
+}
+
+/**
+ * @param {Difference[]} differences
+ * @returns {string} TOML, or "" if there is no difference
+ */
+function blockOf(differences) {
+  /** @type {Map<string, string[]>} */
+  const sections = new Map();
+  for (const { section, lines } of differences) sections.set(section, [...(sections.get(section) ?? []), ...lines]);
   return Array.from(sections, ([section, lines]) => [`[${section}]`, ...lines].join("\n")).join("\n\n");
 }
 
@@ -183,4 +204,4 @@ function warnOfIgnoredOptions(options) {
     if (options[option]) warnOfIgnored(`The option ${option}`, fix);
 }
 
-module.exports = { differingSettings, hasRecovery, warnOfIgnoredOptions };
+module.exports = { WORKER_TIMEOUT, blockOf, findDifferences, hasRecovery, warnOfIgnoredOptions };

@@ -4,14 +4,16 @@
 const { readFileSync } = require("node:fs");
 const { hostname } = require("node:os");
 const { checkCompatibility } = require("./compatibility");
+const { programName } = require("./program");
+const { printNotice } = require("./warnings");
 
 const WORKERS_PATH = "/v1/workers";
 const URL_FIX =
   "Set FLOTILLA_URL (or the option flotilla.url) to the gateway.address of one or more nodes, such as ws://10.0.0.1:6001,ws://10.0.0.2:6001";
 const KEY_FIX = "Set FLOTILLA_KEY (or the option flotilla.key) to one of the gateway.keys of the nodes";
 
-/** `register` changes these. */
-const defaults = { handover: "seamless", application: () => "" };
+/** `register` changes this. */
+const defaults = { application: () => "" };
 
 let createdServers = 0;
 
@@ -53,7 +55,11 @@ function isChosenServer() {
   if (chosen && !/^[1-9]\d*$/.test(chosen))
     throw new Error("Set FLOTILLA_SERVER to a number: 1 is the first Socket.IO server that the process creates");
   createdServers += 1;
-  return !chosen || Number(chosen) === createdServers;
+  if (!chosen || Number(chosen) === createdServers) return true;
+  printNotice(
+    `Socket.IO server ${createdServers} of this process runs without the cluster, because FLOTILLA_SERVER is ${chosen}`,
+  );
+  return false;
 }
 
 /** Nothing if the process decides by its HTTP server. */
@@ -89,7 +95,7 @@ function readOptions(options) {
     localPaths = variable("FLOTILLA_LOCAL_PATHS")?.split(/\s*,\s*/) ?? [],
     name = variable("FLOTILLA_WORKER_NAME") ?? `${hostname().slice(0, 50)}-${process.pid}`,
     tls = tlsOfEnvironment(),
-    handover = variable("FLOTILLA_HANDOVER") ?? (keepsAdapter() ? "reconnect" : defaults.handover),
+    handover = variable("FLOTILLA_HANDOVER") ?? "reconnect",
     // `FLOTILLA_DRAIN_TIMEOUT` is a setting of the nodes.
     drainTimeout = Number(variable("FLOTILLA_WORKER_DRAIN_TIMEOUT") ?? 5000),
     ...unknown
@@ -128,6 +134,7 @@ function readOptions(options) {
     urls: hasUrl ? String(url).split(",").map(linkUrl) : [],
     key: key.trim(),
     application,
+    program: programName(application, (options.application ?? process.env.FLOTILLA_APPLICATION) !== undefined),
     isNamedInCode: options.application !== undefined,
     clientUrl,
     workerUrl,

@@ -17,7 +17,8 @@ const { clearInterval, setInterval, setTimeout } = require("./timers");
 const CONNECTION_HEADERS = ["connection", "keep-alive", "transfer-encoding"];
 
 const FORWARDING_HEADERS = ["x-forwarded-for", "x-forwarded-proto"];
-const ORIGINAL_PREFIX = "flotilla-original-";
+const OWN_PREFIX = "flotilla-";
+const ORIGINAL_PREFIX = `${OWN_PREFIX}original-`;
 
 /** How long the last packets may take to pass through when the server closes. */
 const CLOSE_GRACE_MS = 250;
@@ -61,6 +62,16 @@ const corsOf = (options) => (options.cors ? cors(options.cors) : (_request, _res
 /** @param {http.IncomingMessage} request that the application has routed itself, from any path */
 const queryOf = ({ url = "" }) => url.replace(/^[^?]*/, "");
 
+/**
+ * Never empty, because a node would then take the last address that the client has written.
+ * @param {import("node:net").Socket & { server?: http.Server }} socket
+ */
+function peerAddress({ remoteAddress, server }) {
+  const isUnixSocket = typeof server?.address() === "string";
+  // A connection that was reset has no address. A link-local address ends with its interface.
+  return remoteAddress?.replace(/%.*/, "") ?? (isUnixSocket ? "127.0.0.1" : "0.0.0.0");
+}
+
 /** @param {http.IncomingMessage} request */
 function forwardedHeaders({ headers, socket }) {
   return {
@@ -68,22 +79,23 @@ function forwardedHeaders({ headers, socket }) {
     // HTTP/2 has pseudo-headers, one of them in place of `Host`.
     ...(headers[":authority"] && { host: headers[":authority"] }),
     ...Object.fromEntries(Object.entries(headers).filter(([name]) => !name.startsWith(":"))),
-    "x-forwarded-for": [headers["x-forwarded-for"], socket.remoteAddress].filter(Boolean).join(", "),
+    "x-forwarded-for": [headers["x-forwarded-for"], peerAddress(socket)].filter(Boolean).join(", "),
   };
 }
 
 /**
- * Lets the node give handlers the forwarding headers as they have arrived here.
+ * Lets the node take the last entry of `X-Forwarded-For` as its peer, and give handlers the forwarding headers as they
+ * have arrived here.
  * @param {http.ClientRequest} upstream
  * @param {http.IncomingMessage} request
  * @param {string} secret of the node, which proves that no client has written these headers
  */
 function addOriginalHeaders(upstream, { headers }, secret) {
+  for (const name of Object.keys(headers)) if (name.startsWith(OWN_PREFIX)) upstream.removeHeader(name);
   upstream.setHeader("flotilla-proxy", secret);
   for (const name of FORWARDING_HEADERS) {
     const value = headers[name];
-    if (value === undefined) upstream.removeHeader(ORIGINAL_PREFIX + name);
-    else upstream.setHeader(ORIGINAL_PREFIX + name, value);
+    if (value !== undefined) upstream.setHeader(ORIGINAL_PREFIX + name, value);
   }
 }
 

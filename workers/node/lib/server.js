@@ -6,7 +6,7 @@ const { warnOfRedisMembers } = require("./adapter-members");
 const { mayBeInRequest, outsideRequests } = require("./async-context");
 const { DIRECT_OF_NAMESPACE } = require("./direct");
 const { Connection, identityParser } = require("./engine");
-const { noteServer, noteStart } = require("./idle-process");
+const { notePackage, noteServer, noteStart } = require("./idle-process");
 const { KeptAdapter } = require("./kept-adapter");
 const { addLocalSessions } = require("./local-sessions");
 const { watchNestHandlers } = require("./nestjs");
@@ -70,9 +70,9 @@ class Server extends official.Server {
     if (worker) checkParser(common.parser);
     super({ ...common, ...(worker && clusterOptions(worker)) });
     this.#worker = worker;
-    if (worker) worker.startByItself = (why) => worker.isStopped || this.#startByItself(why);
-    noteServer(worker?.startByItself);
     if (worker) {
+      worker.startByItself = (why) => worker.isStopped || this.#startByItself(why);
+      noteServer(worker.startByItself);
       worker.server = this;
       workersByServer.set(this, worker);
       worker.engine.opts = worker.givenOptions = common;
@@ -249,5 +249,7 @@ for (const option of ["connectTimeout", "path", "serveClient"]) {
 }
 
 Object.defineProperty(Server.prototype, "direct", DIRECT_OF_NAMESPACE);
+
+notePackage();
 
 module.exports = { Server };

@@ -25,6 +25,15 @@ function asJson([key, value]) {
 }
 
 /**
+ * Under the key `user`, a whole number equals its decimal string, as in the nodes.
+ * @type {(key: string, one: unknown, other: unknown) => boolean}
+ */
+function isSameValue(key, one, other) {
+  const asString = (/** @type {unknown} */ value) => (Number.isSafeInteger(value) ? String(value) : value);
+  return one === other || (key === "user" && asString(one) === asString(other));
+}
+
+/**
  * @param {Values | undefined} earlier the filter of the same target so far
  * @param {unknown} filter
  * @returns {Values} a filter that demands both
@@ -38,7 +47,7 @@ function narrowFilter(earlier, filter) {
       throw new TypeError(
         `The filter for "${key}" must be a string, a number, a boolean or null. For one of several values, use rooms`,
       );
-    if (earlier && Object.hasOwn(earlier, key) && earlier[key] !== value)
+    if (earlier && Object.hasOwn(earlier, key) && !isSameValue(key, earlier[key], value))
       throw new TypeError(`No session has two values for "${key}". Emit once for each value, or use rooms`);
   }
   const narrowed = { ...earlier, ...Object.fromEntries(entries) };
@@ -48,7 +57,8 @@ function narrowFilter(earlier, filter) {
 }
 
 /** @type {(session: Values, filter: Values) => boolean} */
-const matchesFilter = (session, filter) => Object.entries(filter).every(([key, value]) => session[key] === value);
+const matchesFilter = (session, filter) =>
+  Object.entries(filter).every(([key, value]) => isSameValue(key, session[key], value));
 
 /**
  * @param {unknown} values

@@ -43,11 +43,6 @@ function noteSignal() {
   }
 }
 
-/** A process that ends by itself has finished its tasks, so only `process.exit` and a signal can cut one. */
-function reportTasks() {
-  for (const { dispatcher } of exiting) dispatcher?.streams.reportTasks();
-}
-
 /** @param {string} signal */
 async function onSignal(signal) {
   const isAlone = process.listenerCount(signal) === 0;
@@ -76,7 +71,6 @@ function delayExit() {
   function exitLater(...args) {
     if (mustDelayExit() && isCalledByDependency(exitLater)) return untilExit().then(() => exitLater(...args));
     if (awaitsHandover) warnNow("early exit", EARLY_EXIT);
-    reportTasks();
     return exit(...args);
   }
   /** @type {typeof process.kill} */
@@ -86,10 +80,7 @@ function delayExit() {
       untilExit().then(() => killLater(pid, signal));
       return true;
     }
-    if (process.listenerCount(String(signal)) === 0) {
-      reportTasks();
-      onExit(0);
-    }
+    if (process.listenerCount(String(signal)) === 0) onExit(0);
     return kill(pid, signal);
   }
   Object.assign(process, { exit: exitLater, kill: killLater });

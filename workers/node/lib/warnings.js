@@ -19,6 +19,12 @@ const warn = (message, code) => process.emitWarning(message, { type: "FlotillaWa
 const printWarning = (message) => new Console(process.stderr).log("FlotillaWarning: %s", message);
 
 /**
+ * For a fact that needs no action. Writes to standard error, and not to the global console, which tests and loggers replace.
+ * @param {string} message
+ */
+const printNotice = (message) => new Console(process.stderr).log("Flotilla: %s", message);
+
+/**
  * For problems that clients can cause at any rate.
  * @param {string} kind one of a fixed set of names
  * @param {string} message
@@ -63,4 +69,4 @@ function warnOfIgnored(name, fix) {
   warnOnce(name, `${name} has no effect, because the nodes hold the connections. ${fix}`);
 }
 
-module.exports = { printOnce, printWarning, warn, warnNow, warnOfIgnored, warnOfSilentEvent, warnOnce };
+module.exports = { printNotice, printOnce, printWarning, warn, warnNow, warnOfIgnored, warnOfSilentEvent, warnOnce };

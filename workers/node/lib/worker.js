@@ -1,7 +1,6 @@
 // Keeps one link to the cluster: dials the nodes in turn, and stores broadcasts while there is no link.
 "use strict";
 
-const { Console } = require("node:console");
 const { randomInt } = require("node:crypto");
 const { EventEmitter, once } = require("node:events");
 const { BacklogReports } = require("./backlog-reports");
@@ -10,10 +9,10 @@ const { Dialer, NOT_NEEDED, urlsAfter } = require("./dialer");
 const { Dispatcher } = require("./dispatcher");
 const { Engine } = require("./engine");
 const { Fetches } = require("./fetches");
+const { noteEarlyRequest } = require("./idle-process");
 const { JobCalls } = require("./job-calls");
 const { frameBytes } = require("./link");
 const { lostLinkOf, stallNote } = require("./lost-link");
-const { differingSettings, warnOfIgnoredOptions } = require("./node-settings");
 const { KEY_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
 const { findPreferredUrl } = require("./preferred-node");
@@ -23,19 +22,27 @@ const { Questions } = require("./questions");
 const { clearReadyFile, writeReadyFile } = require("./ready-file");
 const { RoomChanges } = require("./room-changes");
 const { ServerEvents } = require("./server-events");
+const { SettingsCheck } = require("./settings-check");
 const { unwatchProcess, watchProcess } = require("./shutdown");
 const { Standby } = require("./standby");
 const { StandbyEmits } = require("./standby-emits");
 const { delay } = require("./timers");
 const { TWO_SERVERS, forgetUse, hasRival, noteUse } = require("./two-servers");
-const { printWarning, warn, warnNow, warnOnce } = require("./warnings");
+const { printNotice, warn, warnNow, warnOnce } = require("./warnings");
 
 const MAX_BACKLOG_BYTES = 16 * 1024 * 1024;
 const MAX_REDIAL_MS = 1000;
 /** How long a request at the application's port waits for a link. */
 const LINK_WAIT_MS = 5000;
-/** The close code for a cluster that runs another application. All its nodes would say the same. */
+/** The close code for a cluster that runs another application or program. All its nodes would say the same. */
 const OTHER_APPLICATION = 4409;
+const OWN_CLUSTER =
+  "Two different servers would get each other's clients and emits. " +
+  "Give this one a cluster of its own, or start it without FLOTILLA_URL. If it only emits, set FLOTILLA_ROLE=job";
+const PROGRAM_FIX = `${OWN_CLUSTER}. Only if it is the same server with another entry file, set FLOTILLA_PROGRAM to the name that the other workers have`;
+const APPLICATION_FIX = `${OWN_CLUSTER}. Only if it is the same server under another name, set FLOTILLA_APPLICATION (or the option flotilla.application) to the name that the other workers have`;
+/** How often a worker dials while `flotilla try` restarts its nodes. */
+const RESTART_REDIAL_MS = 200;
 /** An application may listen before it has connected to Redis. */
 const ADAPTER_WAIT_MS = 10_000;
 const NO_ADAPTER =
@@ -50,26 +57,18 @@ const NO_LINK =
 /**
  * @param {URL} url
  * @param {import("./link").Failure} failure
- * @param {string} application
+ * @param {import("./options").Options} options
  * @returns {string | undefined} the fault and its fix, if another attempt cannot help
  */
-function misconfiguration({ host }, { status = 0, reason }, application) {
+function misconfiguration({ host }, { status = 0, reason }, { application, program }) {
   if (status === 401) return `The node at ${host} refused the key. ${KEY_FIX}`;
   if (status === 4400) return `The node at ${host} refused this worker: ${reason}`;
-  if (status === OTHER_APPLICATION) {
-    return `The node at ${host} refused the application "${application}": ${reason}. Give each application a cluster of its own. If it is the same application, set FLOTILLA_APPLICATION (or the option flotilla.application) to the name that the other workers have`;
-  }
+  if (status === OTHER_APPLICATION && reason.includes("one program"))
+    return `The node at ${host} refused the program "${program}": ${reason}. ${PROGRAM_FIX}`;
+  if (status === OTHER_APPLICATION)
+    return `The node at ${host} refused the application "${application}": ${reason}. ${APPLICATION_FIX}`;
   if ([200, 400, 404].includes(status)) return `${host} takes no workers (${reason}). ${URL_FIX}`;
   return undefined;
-}
-
-/**
- * Writes to standard error, and not to the global console, which tests and loggers replace.
- * @param {URL} url
- * @param {import("./link").Welcome} welcome
- */
-function reportLink({ host }, { node }) {
-  new Console(process.stderr).log("%s", `Flotilla: linked to the node ${node} at ${host}`);
 }
 
 class Worker {
@@ -87,6 +86,8 @@ class Worker {
   roomChanges = new RoomChanges(this);
   /** @type {ServerEvents} */
   serverEvents = new ServerEvents(this);
+  /** @type {SettingsCheck} */
+  settingsCheck = new SettingsCheck(this);
   /** @type {Standby} */
   standby = new Standby(this);
   /** @type {StandbyEmits} */
@@ -113,7 +114,6 @@ class Worker {
   #clientAddress;
   /** @type {URL | undefined} */
   preferredUrl;
-  #reportedSettings = "";
   /** Whether a warning has said that there is no link, since the last link. */
   #hasWarnedOfLink = false;
   /** @type {WeakMap<URL, URL>} for an address without its path, the given one. A link replaces that, but a proxy's 404 can pass */
@@ -215,7 +215,7 @@ class Worker {
     if (link?.flushAtExit() === false) warnNow("unsent", UNSENT);
     else if (this.isStarted && !link && this.#backlog.length > 0) warnNow("lost call", NO_LINK);
     else if (this.isStarted) this.standbyEmits.noteStop(this.#backlog.length);
-    this.dispatcher?.streams.reportObservables();
+    this.dispatcher?.reportObservables();
   }
 
   /** Call it for a call that has no link, after `stop`. */
@@ -266,6 +266,12 @@ class Worker {
         await dispatcher.end();
       }
       if (signal.aborted) return;
+      if (dispatcher?.refusal) throw new Error(dispatcher.refusal);
+      if (this.settingsCheck.expectsRestart && !misconfiguration(url, failure, this.options)) {
+        failures = 0;
+        await delay(RESTART_REDIAL_MS);
+        continue;
+      }
       if (failure.status === 404 && url.pathname !== WORKERS_PATH && !this.#clientAddress) {
         if (!refusing.has(given))
           warn(`${url.host} has no ${url.pathname}. Trying ${WORKERS_PATH}. Only a proxy needs a path in FLOTILLA_URL`);
@@ -274,7 +280,7 @@ class Worker {
         fallbacks.push(fallback);
         continue;
       }
-      const fault = misconfiguration(url, failure, this.options.application);
+      const fault = misconfiguration(url, failure, this.options);
       const isNewFault = fault !== undefined && !refusing.has(given);
       if (fault) refusing.add(given);
       else refusing.delete(given);
@@ -315,13 +321,13 @@ class Worker {
    * @param {import("./link").Welcome} welcome
    */
   adoptNode(url, welcome) {
-    if (!this.#clientAddress || this.#hasWarnedOfLink) reportLink(url, welcome);
+    if (!this.#clientAddress || this.#hasWarnedOfLink) printNotice(`linked to the node ${welcome.node} at ${url.host}`);
     this.#hasWarnedOfLink = false;
     warnOfOlderNode(welcome);
     const { port, tls, path, proxy_secret: secret } = welcome;
     const node = new URL(this.options.clientUrl || `${tls ? "https" : "http"}://${url.hostname}:${port}`);
     this.#clientAddress = { node, path: path.replace(/\/$/, ""), secret };
-    this.#compareSettings(url, welcome);
+    this.settingsCheck.report(url, welcome);
     this.backlogReports.restart();
   }
 
@@ -347,32 +353,10 @@ class Worker {
     for (const [frame, attachments] of backlog) this.write(frame, attachments);
   }
 
-  /**
-   * @param {URL} url
-   * @param {import("./link").Welcome} welcome
-   */
-  #compareSettings({ host }, { path, settings, timeout_ms }) {
-    const { keepsAdapter } = this.options;
-    if (keepsAdapter && this.givenOptions.connectionStateRecovery)
-      warnOnce("recovery", "connectionStateRecovery has no effect for moved clients while FLOTILLA_ADAPTER is keep");
-    const named = keepsAdapter ? [] : [...this.server._nsps.keys()];
-    const dynamic = !keepsAdapter && this.server.parentNsps.size > 0 ? ["*"] : [];
-    warnOfIgnoredOptions(this.givenOptions);
-    const actual = { "gateway.worker_timeout": timeout_ms, ...settings, "engine.path": path.replace(/\/$/, "") };
-    const toml = differingSettings(this.givenOptions, [...named, ...dynamic], actual);
-    if (toml === "" || toml === this.#reportedSettings) return;
-    this.#reportedSettings = toml;
-    // `flotilla dev` names the timeout of production. Its own is longer.
-    const inForce = { ...actual, "gateway.worker_timeout": timeout_ms };
-    const report = differingSettings(this.givenOptions, named, inForce) === "" ? printWarning : warn;
-    report(
-      `Options of Socket.IO differ from the settings of the node at ${host}. Put this into the settings of all nodes:\n\n${toml}\n`,
-    );
-  }
-
   /** Resolves to the address at which the linked node serves clients, if there is a link soon. */
   async clientAddress() {
     if (!this.allowsUse("clients")) return undefined;
+    if (!this.isStarted && !this.isStopped) noteEarlyRequest();
     if (!this.link && this.isStarted)
       await Promise.allSettled([once(this.#events, "linked", { signal: AbortSignal.timeout(LINK_WAIT_MS) })]);
     return this.link && this.isStarted ? this.#clientAddress : undefined;

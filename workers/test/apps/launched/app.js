@@ -29,5 +29,4 @@ new Server(http).on("connection", (socket) => {
     ack(true);
   });
 });
-if (!process.env.NEVER_LISTENS) http.listen(0, "127.0.0.1");
-else setInterval(() => {}, 1000);
+http.listen(0, "127.0.0.1");
