@@ -22,6 +22,8 @@ function write({ directory }, name, text) {
   return file;
 }
 
+const SHOWS_INFO = "import logging; logging.basicConfig(level=logging.INFO)";
+
 const JOB = `
 import multiprocessing, socket, threading, time, wsgiref.simple_server
 import flotilla_socketio
@@ -115,11 +117,11 @@ os.register_at_fork(before=lambda: print("threads at the fork:", len(os.listdir(
 
 describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
   for (const [what, code, message] of [
-    ["a job with ports of its own", JOB, /accepts no connections.*call sio.start\(\)/],
-    ["a job that has built the application", JOB_WITH_APPLICATION, /accepts no connections/],
-    ["a web server that only emits", WITHOUT_HANDLERS, /accepts no connections/],
+    ["a job with ports of its own", SHOWS_INFO + JOB, /^INFO:.*accepts no connections.*call sio.start\(\)/m],
+    ["a job that has built the application", SHOWS_INFO + JOB_WITH_APPLICATION, /^INFO:.*accepts no connections/m],
+    ["a web server that only emits", SHOWS_INFO + WITHOUT_HANDLERS, /^INFO:.*accepts no connections/m],
     ["install() after the server", TOO_LATE, /too late.*python -m flotilla_socketio/],
-    ["install() after the import of a class", EARLY_IMPORT, /no Socket.IO server.*python -m flotilla_socketio/],
+    ["install() after the import of a class", EARLY_IMPORT, /imported before install.*python -m flotilla_socketio/],
     ["gevent under a web server with threads", WRONG_MODE, /no greenlet.*async_mode='threading'/],
   ]) {
     test(`says why it takes no clients: ${what}`, async (t) => {

@@ -79,7 +79,7 @@ test("the block of a Node.js worker, for a node with and without recovery", () =
 test("the block of a Python worker", () => {
   const code = `from flotilla_socketio.options import *
 options = {"ping_interval": 1, "ping_timeout": 300, "cors_allowed_origins": "*", "cors_credentials": True, "serializer": "msgpack"}
-print("\\n".join(node_settings(options, {}) + worker_timeout(options, {"timeout_ms": 1, "settings": {}})))`;
+print(block_of(differences(options, DEFAULTS, ["/live/"], DEFAULT_PATH) + worker_timeout(options, {"timeout_ms": 1, "settings": {}})))`;
   const { stdout, stderr } = spawnSync(path(".venv/bin/python"), ["-c", code], {
     cwd: path("python"),
     encoding: "utf8",

@@ -42,8 +42,7 @@ describe("after SIGTERM", { concurrency: 2 }, () => {
       assert.deepEqual(calls, obstacle ? [] : ["sockets_leave", "sockets_disconnect", "emit"], app.output);
       assert.equal(app.output.split("is lost, because this worker has stopped").length - 1, obstacle ? 1 : 0);
       assert.equal(app.output.split("ends only the sockets").length - 1, KIND === "worker" ? 1 : 0);
-      assert.match(app.output, /1 background tasks still emit/);
-      assert.doesNotMatch(app.output, /Traceback|may not have taken effect/);
+      assert.doesNotMatch(app.output, /Traceback|may not have taken effect|background tasks/);
     });
   }
 });

@@ -23,6 +23,7 @@ const CONNECTION = {
   protocol: 4,
 };
 
+const SHOWS_INFO = "import logging; logging.basicConfig(level=logging.INFO)";
 const WITHOUT_PATH = {
   aiohttp: `
 from aiohttp import web
@@ -117,8 +118,8 @@ describe("a Python process", { concurrency: 4 }, () => {
   for (const [name, code] of Object.entries(WITHOUT_PATH)) {
     test(`${name} without Socket.IO's path takes no clients`, async (t) => {
       const env = { FLOTILLA_URL: (await scriptedNode(t)).workersUrl };
-      const app = launch(t, ["python", "-c", `import flotilla_socketio as socketio${code}`], env);
-      await app.says(/accepts no connections for Socket.IO/);
+      const app = launch(t, ["python", "-c", `${SHOWS_INFO}\nimport flotilla_socketio as socketio${code}`], env);
+      await app.says(/^INFO:.*accepts no connections for Socket.IO/m);
     });
   }
 

@@ -142,7 +142,7 @@ for (const [webServer, options] of [
   });
 }
 
-test("each option and each parameter of python-socketio is known, and all ranges of versions agree", async (t) => {
+test("each option and each parameter of python-socketio is known, and all minimum versions agree", async (t) => {
   const code = `
 import inspect, tomllib
 from packaging.requirements import Requirement
@@ -165,19 +165,19 @@ assert flotilla_socketio.Server(None, False, "default", None, False, async_mode=
 
 project = tomllib.load(open("${path("python/pyproject.toml")}", "rb"))["project"]
 declared = {Requirement(text) for text in sum(project["optional-dependencies"].values(), project["dependencies"])}
-assert declared == {Requirement(f"{name}>={first},<{end}") for name, first, end in versions.RANGES.values()}
+assert declared == {Requirement(f"{name}>={first}") for name, first in versions.MINIMUMS.values()}
 import flask_socketio
 assert not versions.version_warnings("aiohttp")
 server = socketio.AsyncServer(async_mode="aiohttp")
 assert not versions.name_warnings(server)
 del socketio.AsyncServer._trigger_event, flask_socketio._ManagedSession
 print(versions.name_warnings(server))
-versions.RANGES["flask_socketio"] = "flask-socketio", "4", "5"
+versions.MINIMUMS["flask_socketio"] = "flask-socketio", "99"
 print(versions.version_warnings("threading"))`;
   const [exit, output] = await runJob(t, code);
   assert.equal(exit, 0, output);
   assert.match(output, /lacks _trigger_event.*flask_socketio lacks _ManagedSession/);
-  assert.match(output, /flask-socketio [\d.]+ is not tested.*"flask-socketio>=4,<5"/);
+  assert.match(output, /flask-socketio [\d.]+ is too old.*"flask-socketio>=99"/);
 });
 
 test("options that the worker cannot follow are named, and the printed settings end the warning", async (t) => {
@@ -193,7 +193,9 @@ test("options that the worker cannot follow are named, and the printed settings 
   async function outputWith(settings) {
     const cluster = await startCluster(t, 1, settings);
     const worker = cluster.spawn(APP, cluster.nodes, { WEB_SERVER: "threads", OPTIONS: JSON.stringify(options) });
-    await worker.until("a link", () => /^linked to the node/m.test(worker.output));
+    await worker.until("a link or a refusal", () =>
+      /^linked to the node|restart them:\n\n[^]*\n\n/m.test(worker.output),
+    );
     return worker.output;
   }
   const output = await outputWith({});
@@ -205,7 +207,7 @@ test("options that the worker cannot follow are named, and the printed settings 
     "engine.cors.origin": '["https://app.example"]',
     "engine.cors.credentials": "true",
   });
-  assert.doesNotMatch(await outputWith(settings), /need these settings/);
+  assert.doesNotMatch(await outputWith(settings), /need these settings|lack the settings/);
 });
 
 const SEED = process.env.SEED ?? String(Date.now());
@@ -235,11 +237,11 @@ const MEMBERS = {
   disconnect: { frame: "sockets_disconnect" },
   "disconnect with ignore_queue": {},
   instrument: { warns: true },
-  "manager.emit": { warns: true },
-  "manager.enter_room": { warns: true },
-  "manager.leave_room": { warns: true },
-  "manager.close_room": { warns: true },
-  "manager.disconnect": { warns: true },
+  "manager.emit": { frame: "emit" },
+  "manager.enter_room": { frame: "join" },
+  "manager.leave_room": { frame: "leave" },
+  "manager.close_room": { frame: "sockets_leave" },
+  "manager.disconnect": { frame: "sockets_disconnect" },
 };
 
 for (const MODE of ["asgi", "flask"]) {

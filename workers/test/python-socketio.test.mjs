@@ -115,7 +115,7 @@ for (const webServer of ["aiohttp", "threads"]) {
   });
 
   test(`${webServer}: always_connect and async_handlers=False work, and other options are named`, async (t) => {
-    const cluster = await startCluster(t, 1);
+    const cluster = await startCluster(t, 1, { "engine.cors": false });
     const [{ url }] = cluster.nodes;
     const options = {
       always_connect: true,
@@ -125,8 +125,8 @@ for (const webServer of ["aiohttp", "threads"]) {
       cors_allowed_origins: "*",
     };
     const worker = await startServer(cluster, webServer, cluster.nodes, { OPTIONS: JSON.stringify(options) });
-    assert.match(worker.output, /^engine.cors_origins = \["\*"\]\nengine.ping_interval = "2500ms"$/m);
-    assert.doesNotMatch(worker.output, /ping_timeout/);
+    assert.match(worker.output, /need these settings on the nodes:\nengine.ping_interval = "2500ms"$/m);
+    assert.doesNotMatch(worker.output, /ping_timeout|cors/);
     assert.equal(await next(open(t, url, { auth: { banned: true } }), "disconnect"), "io server disconnect");
 
     const client = await connect(t, url, { extraHeaders: { origin: "https://foreign.example" } });

@@ -31,12 +31,16 @@ def guarded(token, label=""):
     return sio
 def threaded(has_login):
     return create(has_login, socketio.Server, "threading")
+def from_factory(token):
+    sio = socketio.Server(async_mode="threading")
+    sio.on("connect", lambda sid, environ, auth: token is None or auth == {"token": token})
+    return WSGIApp(sio)
 def mounted(**servers):
     from starlette.applications import Starlette
     from starlette.routing import Mount
     return Starlette(routes=[Mount(f"/{path}", ASGIApp(sio, socketio_path="")) for path, sio in servers.items()])
-def serve(app):
-    if isinstance(app, WSGIApp):
+def serve(app, is_wsgi=False):
+    if is_wsgi or isinstance(app, WSGIApp):
         from werkzeug.serving import make_server
         web_server = make_server("127.0.0.1", 0, app)
         print("Werkzeug running", flush=True)
@@ -61,6 +65,19 @@ members.on("connect", login(members.handlers["/"]["connect"]))
 serve(mounted(members=members, status=create(False)))`,
   "only one gets a token from their factory": `serve(mounted(members=guarded("secret"), status=guarded(None)))`,
   "nested in WSGI": `serve(${NESTED_WSGI})`,
+  "side by side in WSGI, from one factory": `
+from werkzeug.middleware.dispatcher import DispatcherMiddleware
+serve(DispatcherMiddleware(from_factory("secret"), {"/public": from_factory(None)}), is_wsgi=True)`,
+  "behind a routing function for WSGI": `
+members, public = from_factory("secret"), from_factory(None)
+def route(environ, start_response):
+    return (public if environ.get("HTTP_HOST") == "public" else members)(environ, start_response)
+serve(route, is_wsgi=True)`,
+  "behind a routing function for ASGI": `
+members, public = ASGIApp(create(True)), ASGIApp(create(False))
+async def route(scope, receive, send):
+    await (members if scope.get("path", "").startswith("/socket.io") else public)(scope, receive, send)
+serve(route)`,
   "nested in WSGI, under wsgiref": `
 from wsgiref.simple_server import make_server
 make_server("127.0.0.1", 0, ${NESTED_WSGI}).serve_forever()`,
@@ -97,6 +114,9 @@ serve(app)`,
 debug, sio = threaded(False), threaded(True)
 unused = WSGIApp(sio, WSGIApp(debug, socketio_path="debug"))
 serve(WSGIApp(sio))`,
+  "a later WSGI server from the same factory that nobody serves": `
+app, unused = from_factory("secret"), from_factory(None)
+serve(app)`,
   "a second server whose path is hidden": `serve(ASGIApp(create(True), ASGIApp(create(False)), on_startup=print))`,
   "a second server without handlers": `
 serve(mounted(members=create(True), unused=socketio.AsyncServer(async_mode="asgi")))`,
@@ -145,6 +165,18 @@ web_server.serve_forever()`;
     const [app, node] = await start(t, code);
     await app.says(/exits at its first request[^]*Werkzeug running/);
     await assertLogin(node);
+  });
+
+  test("exits if a handshake reaches a second server in a way that no object shows", async (t) => {
+    const code = `
+members, public = ASGIApp(create(True)), ASGIApp(create(False))
+async def route(scope, receive, send):
+    await globals()["public" if scope["type"] == "lifespan" else "members"](scope, receive, send)
+serve(route)`;
+    const [app, node] = await start(t, code);
+    await node.link({}, ["connect", 1, 1, "s1", "/", 0, {}, CONNECTION, [], {}]);
+    assert.equal(await within("the exit", app.ended, () => app.output), 3);
+    assert.match(app.output, /two Socket.IO servers with different handlers/);
   });
 
   test("only warns if it starts before a web server has one of its WSGIApps", async (t) => {

@@ -3,6 +3,7 @@
 import gc
 import importlib
 import importlib.util
+from collections.abc import Callable
 from typing import Any
 
 try:
@@ -22,7 +23,7 @@ from flotilla_worker import (
     worker_name,
 )
 
-from . import settings
+from . import patching, settings
 from .async_server import ASGIApp, AsyncServer
 from .base_server import BaseServer
 from .launch import COMMAND, launch
@@ -54,12 +55,16 @@ def _is_plain_server(kind: type) -> bool:
     return issubclass(kind, socketio.base_server.BaseServer) and not issubclass(kind, BaseServer)
 
 
-def install() -> None:
-    """Puts these classes into python-socketio and Flask-SocketIO. Call it before a framework imports them.
+def _noting_plain_servers(original: Callable[..., None]) -> Callable[..., None]:
+    def initialize(server: object, *args: object, **options: object) -> None:
+        launch.has_plain_server |= _is_plain_server(type(server))
+        original(server, *args, **options)
 
-    Frameworks keep the state of their clients in memory. So the default of FLOTILLA_HANDOVER becomes `reconnect`.
-    """
-    settings.default_handover = "reconnect"
+    return initialize
+
+
+def install() -> None:
+    """Puts these classes into python-socketio and Flask-SocketIO. Call it before a framework imports them."""
     if settings.has_cluster():
         if any(_is_plain_server(kind) for kind in set(map(type, gc.get_objects()))):
             settings.log.warning(
@@ -68,6 +73,7 @@ def install() -> None:
                 COMMAND,
             )
         else:
+            patching.wrap("socketio.base_server", "BaseServer.__init__", _noting_plain_servers)
             launch.expect_server()
     for replacement in (ASGIApp, AsyncServer, Server, WSGIApp, *MANAGERS.values()):
         setattr(socketio, replacement.__name__, replacement)

@@ -50,6 +50,8 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         super().__init__(logger=logger, json=json, **prepare(options))
         self._serving: asyncio.Task[None] | None = None
         self._runs = EmitRuns(log)
+        # The routes of aiohttp. An outer application can still give them a prefix.
+        self._resources: list[Any] = []
         if not self._open_emitter(client_manager) and has_cluster():
             self._uplink = Uplink(lambda *link: bridge.link(*link))
             self._proxy = AsyncProxy(self.eio)
@@ -132,6 +134,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
 
             path = f"/{socketio_path.strip('/')}/"
             resource = next(resource for resource in app.router.resources() if resource.canonical == path)
+            self._resources.append(resource)
             if not self.bridge.skips_middleware:
                 self.bridge.replay = aiohttp_replay(app, resource, self._warn_once)
             app.middlewares.insert(0, fronts.aiohttp_front(self.bridge.standby, resource))
@@ -140,6 +143,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
     async def _pass_on(self, *args: Any, **options: Any) -> Any:
         """Replaces `handle_request` of python-engineio, which each web server calls."""
         assert self.bridge
+        two_servers.check_arrival(self)
         if (arrivals := middleware.arrivals.get()) is not None:
             arrivals.append(args[0])
             contexts.note_middleware()

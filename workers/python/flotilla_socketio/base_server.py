@@ -9,17 +9,17 @@ from typing import Any
 from socketio import exceptions  # type: ignore[import-untyped]
 
 from flotilla_worker import AsyncEmitter, Emitter
-from flotilla_worker.session import Filter, checked_filter, is_same
+from flotilla_worker.session import Filter, checked_filter, matches
 
 from . import process
 from .bridge import Bridge, Runner
-from .engine_sockets import ALWAYS_EMPTY, EngineSockets, warn_of_local_calls
+from .engine_sockets import ALWAYS_EMPTY, EngineSockets
 from .kept_manager import KeptManager, is_queue
 from .launch import launch
 from .options import option_warnings
 from .proxy import client_url
 from .queues import ManagerMembers, attach
-from .replaced_manager import show_through
+from .replaced_manager import route_calls, show_through
 from .serializers import json_module
 from .sessions import Session
 from .settings import has_cluster, has_push, keeps_adapter, log, session_keys
@@ -125,8 +125,8 @@ class BaseServer:
         for sid, eio_sid in [] if rooms in ([], ()) else server.manager.get_participants(namespace, rooms):
             own = getattr(server.eio.sockets.get(eio_sid), "session", {}).get(namespace, {})
             values: Session = {**server.environ.get(eio_sid, {}).get("saved_session", {}), **own}
-            matches = all(key in keys and key in values and is_same(values[key], wanted[key]) for key in wanted)
-            if matches and sid not in (skip if isinstance(skip, list) else [skip]):
+            is_match = wanted.keys() <= keys and matches(values, wanted)
+            if is_match and sid not in (skip if isinstance(skip, list) else [skip]):
                 selected.append(sid)
         return selected
 
@@ -187,7 +187,7 @@ class BaseServer:
             log.warning("%s", warning)
         self.bridge = Bridge(self, runner, options)
         self.eio.sockets = EngineSockets(lambda: self._warn_once(ALWAYS_EMPTY))  # type: ignore[attr-defined]
-        warn_of_local_calls(self.manager, self._warn_once)  # type: ignore[attr-defined]
+        route_calls(self)
         self._adopt_manager(options.get("client_manager"), is_announced=True)
         launch.add(self)
         return self.bridge

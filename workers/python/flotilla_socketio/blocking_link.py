@@ -73,6 +73,9 @@ def dial(eio: Any, nodes: Nodes, url: str, ticket: str | None = None) -> Dialled
         stream.socket.settimeout(NODE_WAIT)
         websocket.send(nodes.hello(url, ticket))
         frames = read_frames(websocket)
+        if frames[0][0] == "settings":
+            websocket.send(nodes.answer_settings(frames[0][1]))
+            frames = read_frames(websocket)
         nodes.check(frames[0][1], ticket)
         return Dialled(websocket, Node(url, stream.socket.getsockname()[0], frames[0][1]), frames)
     except BaseException:

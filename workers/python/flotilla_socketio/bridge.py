@@ -26,22 +26,22 @@ from flotilla_worker.payload import (
     socket_frame,
 )
 from flotilla_worker.presence import Presence
+from flotilla_worker.program import program_name
 from flotilla_worker.recovery_checks import RecoveryChecks
-from flotilla_worker.session import ABSENT, Filter, checked_filter, filtered, is_same
+from flotilla_worker.session import Filter, checked_filter, filtered, matches
 from flotilla_worker.settings import ConfigurationError, Nodes
 from flotilla_worker.standby_emits import StandbyEmits
-from flotilla_worker.streams import Streams
 
 from .contexts import inherit, running_context
 from .dispatcher import Dispatcher, Job
 from .kept_manager import NO_QUEUE, KeptManager
 from .middleware import Replay
-from .options import node_settings, worker_timeout
 from .proxy import ClientPort
 from .registry import Registry
 from .serializers import check_serializer, json_module
 from .sessions import Session
 from .settings import keeps_adapter, log, reconnects_at_handover, session_keys, skips_middleware
+from .settings_check import SettingsCheck
 from .socket import Held, RunningEvent, Socket, current, current_event
 from .standby import Standby
 
@@ -75,11 +75,6 @@ class Runner(Protocol):
     async def call(self, function: Callable[..., Any], *args: object) -> Any:
         """Calls code of the application."""
 
-    def background_task(self) -> object:
-        """The calling task, thread or greenlet, unless it runs a handler."""
-
-    def is_cut_by_exit(self, task: Any) -> bool: ...
-
     def write_early(self) -> None:
         """Lets the effects so far leave before the calling handler blocks. No other handler starts because of it."""
 
@@ -97,7 +92,10 @@ class Bridge:
     def __init__(self, server: Any, runner: Runner, options: dict[str, Any]) -> None:
         self.server = server
         self.runner = runner
-        self.nodes = Nodes(Namespaces(lambda: {*server.handlers, *server.namespace_handlers, *server.namespaces}))
+        namespaces = Namespaces(lambda: {*server.handlers, *server.namespace_handlers, *server.namespaces})
+        self.nodes = Nodes(namespaces, program_name())
+        self.settings_check = SettingsCheck(options)
+        self.nodes.check_settings = self.settings_check.answer
         self.nodes.extras["separate_sessions"] = True
         self.others = OtherApplications(lambda: events_of(server), log)
         self._link_reports = LinkReports(log)
@@ -124,8 +122,6 @@ class Bridge:
         # One item for each call of an event's handler that waits for a confirmation.
         self.waiting_events: list[RunningEvent] = []
         self.kept: KeptManager | None = None
-        self._options = options
-        self._streams = Streams(log, runner.is_cut_by_exit)
         self._dispatcher: Dispatcher | None = None
         self._asks = itertools.count(1)
         self._changed_namespace = "/"
@@ -153,7 +149,6 @@ class Bridge:
 
     def note_stop(self) -> None:
         self.emits.note_stop()
-        self._streams.note_stop()
         with self.registry.lock:
             self.has_ended = True
             if not self.is_linked:
@@ -190,9 +185,7 @@ class Bridge:
     def note_node(self, node: Node) -> None:
         """Called for a new link, and when the link moves."""
         welcome = node.welcome
-        settings = node_settings(self._options, welcome["settings"]) + worker_timeout(self._options, welcome)
-        if lines := "\n".join(settings):
-            self.warn_once("settings", f"options of this server need these settings on the nodes:\n{lines}")
+        self.settings_check.report(welcome)
         if "generate_id" in vars(self.server.eio):
             self.warn_once("ids", "sio.eio.generate_id has no effect: the nodes choose the ids")
         with self.registry.lock:
@@ -278,8 +271,6 @@ class Bridge:
         rooms, skip = None if to is None else room_names(to), [] if skip_sid is None else room_names(skip_sid)
         if self._drops(Effect.ASK if callback else Effect.EMIT) or rooms == [] or self.emits.is_muted:
             return
-        if rooms and not ((caller := current.get()) and caller.running_handlers):
-            self._streams.note_emit(self.runner.background_task(), rooms)
         flags = DIRECT if is_direct else 0
         packet = Packet(self.encode((event, *arguments(data))), callback, flags)
         with self.registry.lock:
@@ -403,7 +394,7 @@ class Bridge:
             and caller.sid not in skip
             and caller.rooms.keys().isdisjoint(skip)
             and (not rooms or self._reaches_early(caller, rooms, session))
-            and all(is_same(caller.shared.values.get(key, ABSENT), value) for key, value in wanted.items())
+            and matches(caller.shared.values, wanted)
         )
 
         def split() -> tuple[Payload, Payload | None]:

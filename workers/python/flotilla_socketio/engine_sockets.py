@@ -1,7 +1,6 @@
-"""Warns of calls that go around the server: `sio.eio` has no sockets in a worker, and `sio.manager` is only a copy."""
+"""Warns of calls that go around the server: `sio.eio` has no sockets in a worker."""
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 ALWAYS_EMPTY = (
@@ -29,12 +28,3 @@ def reporting(name: str) -> Callable[..., object]:
 
 for method in READS:
     setattr(EngineSockets, method, reporting(method))
-
-
-def warn_of_local_calls(manager: object, warn: Callable[[str], None]) -> None:
-    def call(name: str, original: Callable[..., object], /, *args: object, **options: object) -> object:
-        warn(f"sio.manager.{name} does not reach the cluster. Call sio.{name}")
-        return original(*args, **options)
-
-    for name in ("enter_room", "leave_room", "close_room", "disconnect"):
-        setattr(manager, name, partial(call, name, getattr(manager, name)))

@@ -7,6 +7,7 @@ applications get none.
 import asyncio
 import contextlib
 import importlib
+import logging
 import multiprocessing
 import os
 import sys
@@ -15,7 +16,7 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from . import listeners, outermost, patching, process, signals, web_servers
+from . import listeners, outermost, patching, process, signals, two_servers, web_servers
 from .listeners import Listener
 from .settings import log, role
 
@@ -25,17 +26,16 @@ PATIENCE = 5
 EARLY_INTERVAL, LATE_INTERVAL = 0.05, 0.5
 COMMAND = "python -m flotilla_socketio"
 NO_SERVER = (
-    "this process has FLOTILLA_URL, but has created no Socket.IO server for the cluster so far. That is right during a "
-    f"slow start. If python-socketio was imported before install(), put `{COMMAND}` before the command instead"
+    "a Socket.IO server takes no clients of the cluster, because its class was imported before install(). Put "
+    f"`{COMMAND}` before the command instead"
 )
 NOT_LISTENING = (
-    "this process has FLOTILLA_URL, but accepts no connections for Socket.IO so far, so it takes no clients. That is "
-    "right for a job or a reloader, and during a slow start. Otherwise call sio.start() when the application is ready, "
-    "or set FLOTILLA_ROLE=worker"
+    "this process accepts no connections for Socket.IO so far, so it acts as a job. If it should be a worker, call "
+    "sio.start() when the application is ready, or set FLOTILLA_ROLE=worker"
 )
 NO_ASYNCIO = (
-    "this process should be a worker, but takes no clients of the cluster, because the start-up of its application "
-    "has not ended or no loop of asyncio runs. Call `await sio.start()` in the loop that shall run the handlers"
+    "this process should be a worker, but takes no clients of the cluster, because no loop of asyncio runs. Call "
+    "`await sio.start()` in the loop that shall run the handlers"
 )
 NO_GREENLETS = (
     "this process takes no clients of the cluster, because async_mode is {0!r} but no greenlet gets its turn. "
@@ -50,6 +50,8 @@ class Launch:
         self._reset(is_forked=False)
         # The addresses of the sockets that are not those of the web server.
         self._others: set[object] = set()
+        # Whether a server has the class of python-socketio, although `install` has replaced that.
+        self.has_plain_server = False
 
     def _reset(self, is_forked: bool) -> None:
         self._is_forked = is_forked
@@ -154,6 +156,7 @@ class Launch:
 
     def _watch(self) -> None:
         explain_at, seen = time.monotonic() + PATIENCE, set[object]()
+        has_warned = False
         while not self._is_done:
             patching.sleep(LATE_INTERVAL if explain_at == float("inf") else EARLY_INTERVAL)
             if process.servers:
@@ -162,10 +165,14 @@ class Launch:
                     self._reason, explain_at = "FLOTILLA_ROLE is worker", time.monotonic() + PATIENCE
             if process.servers and self._reason:
                 self._start_from_outside()
+            if explain_at == float("inf") and self.has_plain_server and not (process.servers or has_warned):
+                has_warned = True
+                log.warning(NO_SERVER)
             if time.monotonic() > explain_at:
                 explain_at = float("inf")
                 if (reason := self._obstacle()) and not self._is_forced():
-                    log.warning("%s", reason)
+                    # A job and a slow start look the same, and both are healthy.
+                    log.log(logging.INFO if reason == NOT_LISTENING else logging.WARNING, "%s", reason)
         patching.sleep(PATIENCE)
         for server in process.servers:
             if server.bridge.is_started and not server.has_run and server.async_mode != "threading":
@@ -189,10 +196,13 @@ class Launch:
         is_wanted = role() == "worker" and not self._reason and self._obstacle() == NOT_LISTENING
         return is_wanted and (process.has_handlers() or bool(listeners.open_listeners()))
 
+    def _server(self) -> Any:
+        return two_servers.chosen_server([*self._apps, *outermost.uvicorn_apps()])
+
     def _start_from_outside(self) -> None:
         if self._loop and self._loop.is_running():
             self._loop.call_soon_threadsafe(self._start)
-        elif process.chosen_server().async_mode == "threading" and threading.get_ident is patching.thread_id:
+        elif self._server().async_mode == "threading" and threading.get_ident is patching.thread_id:
             self._start()
         else:
             signals.in_main_thread(self._start)
@@ -201,7 +211,7 @@ class Launch:
         """For the thread of the event loop, if there is one. It can be in a signal handler."""
         if self._is_done or not self._reason or not process.servers:
             return
-        server = process.chosen_server()
+        server = self._server()
         server.bridge.standby.own_listener = self._listener and self._listener.address
         if not server.is_asyncio_based():
             self._is_done = True
@@ -217,7 +227,7 @@ class Launch:
             server.run_beside(self._listener, self._reason)
 
     def _obstacle(self) -> str | None:
-        if self._is_done or any(server.bridge.is_started for server in process.servers):
+        if self._is_done or not process.servers or any(server.bridge.is_started for server in process.servers):
             return None
         has_listener = any(listener.address not in self._others for listener in listeners.open_listeners())
         is_child = self._is_forked or multiprocessing.parent_process() is not None
@@ -227,9 +237,10 @@ class Launch:
         # This reloader's socket listens only when its child has started.
         if web_servers.is_reloader_of_uvicorn():
             return None
-        if not process.servers:
-            return NO_SERVER
-        return NO_ASYNCIO if self._reason and process.chosen_server().is_asyncio_based() else NOT_LISTENING
+        if not self._reason or not self._server().is_asyncio_based():
+            return NOT_LISTENING
+        # With a loop, the start-up of the application has not ended yet.
+        return None if self._loop and self._loop.is_running() else NO_ASYNCIO
 
 
 def is_control_socket(listener: Listener) -> bool:

@@ -3,8 +3,10 @@
 import inspect
 import json
 import re
+from collections.abc import Iterable
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
+from urllib.parse import quote
 
 from engineio.base_server import BaseServer as EngineServer  # type: ignore[import-untyped]
 from socketio.base_server import BaseServer as SocketServer  # type: ignore[import-untyped]
@@ -42,6 +44,19 @@ NODE_SETTINGS = {
     "serializer": "socketio.parser",
     "transports": "engine.transports",
 }
+# Their defaults, in the form of the frame `welcome`.
+DEFAULTS: dict[str, Any] = {
+    "engine.allow_upgrades": True,
+    "engine.cookie": False,
+    "engine.cors": False,
+    "engine.http_compression": {"threshold_bytes": 1024},
+    "engine.max_payload_bytes": 1_000_000,
+    "engine.ping_interval": 25_000,
+    "engine.ping_timeout": 20_000,
+    "engine.transports": ["polling", "websocket"],
+    "socketio.parser": "default",
+}
+DEFAULT_PATH = "/socket.io"
 # A node closes the connection of a client whose packet has more.
 MAX_ATTACHMENTS = 10
 # As in the package for Node.js, a limit beyond this is no limit.
@@ -51,6 +66,33 @@ MIN_PAYLOAD_BYTES = 1024
 ORIGIN = re.compile(r"null|https?://[a-z0-9._:\[\]-]+|(?!https?:)[a-z][a-z0-9+.-]*://((?![/?#,])[!-~])*")
 # The defaults of python-engineio, and the longest time that a setting takes, in seconds.
 PING_INTERVAL, PING_TIMEOUT, MAX_SECONDS = 25, 20, 24 * 60 * 60
+
+
+class Difference(NamedTuple):
+    """An option, and the setting that it needs. `value` is `None` if no value has the effect of the option."""
+
+    option: str
+    setting: str
+    value: object
+
+    @property
+    def has_value(self) -> bool:
+        return self.value is not None
+
+    @property
+    def key(self) -> str:
+        """The setting's name in the list `written` of the frame `settings`."""
+        return ".".join(self.setting.split(".")[:2]).removesuffix("_origins")
+
+    @property
+    def line(self) -> str:
+        if self.has_value:
+            return f"{self.setting} = {json.dumps(self.value)}"
+        return f"# {self.setting}: like the option {self.option}"
+
+
+def block_of(found: Iterable[Difference]) -> str:
+    return "\n".join(difference.line for difference in found)
 
 
 def parameters(server_class: Any) -> list[str]:
@@ -84,8 +126,8 @@ def max_attachments(packet_class: Any) -> float:
     return getattr(packet_class, "max_binary_attachment_count", float("inf")) if allows_binary else 0
 
 
-def node_settings(options: Options, actual: dict[str, Any]) -> list[str]:
-    """Returns a line of TOML for each option that differs from the `actual` settings of a node."""
+def differences(options: Options, actual: dict[str, Any], paths: list[str], node_path: str) -> list[Difference]:
+    """Compares the options and the `paths` of a server with the `actual` settings and the path of a node."""
     given = {option: options[option] for option in NODE_SETTINGS if options.get(option) is not None}
     values = {option: compared(option, value, actual) for option, value in given.items()}
     differing = {option: value for option, (value, has) in values.items() if value != has}
@@ -94,25 +136,39 @@ def node_settings(options: Options, actual: dict[str, Any]) -> list[str]:
     elif "compression_threshold" in differing:
         differing.pop("http_compression", None)
     settings = NODE_SETTINGS
-    if not given.get("cors_allowed_origins") or "polling" not in given.get("transports", ["polling"]):
+    # Only polling needs the headers of CORS. The worker checks the origins itself.
+    if "polling" not in given.get("transports", ["polling"]):
+        differing.pop("cors_allowed_origins", None)
         differing.pop("cors_credentials", None)
-    elif "cors_credentials" in differing:
+    elif not given.get("cors_allowed_origins"):
+        differing.pop("cors_credentials", None)
+    elif "cors_credentials" in differing or "cors_allowed_origins" in differing:
         # `engine.cors` overrides `engine.cors_origins`, and its default is any origin.
         origins, _ = values["cors_allowed_origins"]
-        if callable(origins):
-            differing["cors_credentials"] = None
         differing["cors_allowed_origins"] = True if origins == ["*"] else origins
+        # By default, python-engineio lets the allowed origins send cookies.
+        differing["cors_credentials"] = None if callable(origins) else bool(given.get("cors_credentials", True))
         settings = settings | {"cors_allowed_origins": "engine.cors.origin"}
-    return [
-        f"{settings[option]} = {json.dumps(value)}"
-        if isinstance(value, bool if option == "cookie" else str | int | list)
-        else f"# {settings[option]}: like the option {option}"
+    found = [
+        Difference(option, settings[option], value if is_value(option, value) else None)
         for option, value in differing.items()
     ]
+    # python-engineio serves each path that begins with its own.
+    if paths and not f"{node_path.rstrip('/')}/".startswith(tuple(map(in_url, paths))):
+        found.append(Difference("the path", "engine.path", in_url(paths[0]).rstrip("/")))
+    return found
 
 
-def worker_timeout(options: Options, welcome: dict[str, Any]) -> list[str]:
-    """Returns a line of TOML if the node gives a blocked worker up sooner than the server's clients would.
+def is_value(option: str, value: object) -> bool:
+    return isinstance(value, bool if option == "cookie" else str | int | list)
+
+
+def in_url(path: str) -> str:
+    return quote(f"{path.rstrip('/')}/", "/:@!$&'()*+,;=")
+
+
+def worker_timeout(options: Options, welcome: dict[str, Any]) -> list[Difference]:
+    """Has one item if the node gives a blocked worker up sooner than the server's clients would.
 
     Applications raise `ping_timeout` for handlers that block, and for breakpoints.
     """
@@ -122,7 +178,7 @@ def worker_timeout(options: Options, welcome: dict[str, Any]) -> list[str]:
     # A node for development names the value that its settings would have in production.
     actual = welcome["settings"].get("gateway.worker_timeout", welcome["timeout_ms"])
     if timeout > PING_TIMEOUT and 1000 * min(timeout, seconds) > actual:
-        return [f'gateway.worker_timeout = "{round(1000 * seconds)}ms"']
+        return [Difference("ping_timeout", "gateway.worker_timeout", f"{round(1000 * seconds)}ms")]
     return []
 
 

@@ -81,6 +81,10 @@ def is_in_uvicorn() -> bool:
     return bool(_uvicorns)
 
 
+def uvicorn_apps() -> list[object]:
+    return [web.config.loaded_app for web in _uvicorns if not web.should_exit]
+
+
 def drops_underscores() -> bool:
     """Whether the ASGI server drops the headers with underscores, as WSGI servers do."""
     return not _uvicorns and any(name in sys.modules for name in ("daphne.server", "gunicorn.workers.gasgi"))
@@ -101,8 +105,24 @@ def connect(server: Any) -> None:
         # Starlette calls this attribute for each request.
         if (stack := getattr(lifespan.app, "middleware_stack", None)) and not isinstance(stack, ASGIFront):
             lifespan.app.middleware_stack = ASGIFront(stack, server)
+    server.bridge.settings_check.paths = find_paths(server, [app for app, _ in served])
     if not server.bridge.skips_middleware:
         server.bridge.replay = find_replay(server, served) or server.bridge.replay
+
+
+def find_paths(server: Any, served: list[Any]) -> list[str]:
+    """The paths at which the application serves `server`, as far as its objects show them."""
+    if server.async_mode == "aiohttp":
+        return [resource.canonical for resource in server._resources if "{" not in resource.canonical]
+    if server.async_mode == "sanic":
+        from .sanic_replay import sanic_paths
+
+        return sanic_paths(server)
+    if server.async_mode == "tornado":
+        from .tornado_replay import tornado_paths
+
+        return tornado_paths(server)
+    return wrappers.served_paths(server, served, wrappers.ASGI)
 
 
 def find_replay(server: Any, served: list[tuple[Any, Message]]) -> Replay | None:

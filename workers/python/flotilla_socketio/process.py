@@ -1,6 +1,6 @@
 """Chooses the one server of a process that uses the cluster."""
 
-import inspect
+import contextlib
 import logging
 import multiprocessing
 import os
@@ -17,7 +17,7 @@ STARTUP_FAILURE = 3
 RELOADERS = {"django.utils.autoreload": "RUN_MAIN", "werkzeug": "WERKZEUG_RUN_MAIN", "bottle": "BOTTLE_CHILD"}
 TWO_SERVERS = (
     "This process has two Socket.IO servers with different handlers, and a cluster runs one application. Run the other "
-    "in a process of its own, or create it with the class of python-socketio"
+    "in a process with a cluster of its own, or create it with the class of python-socketio"
 )
 
 servers: list[Any] = []
@@ -40,23 +40,18 @@ def is_child_of_reloader() -> bool:
     return any(module in sys.modules and os.environ.get(name) == "true" for module, name in RELOADERS.items())
 
 
-def handlers_of(server: Any) -> frozenset[tuple[str, str, str]]:
-    functions = {
-        (space, event): function for space in server.handlers for event, function in server.handlers[space].items()
-    }
-    classes = {(space, ""): type(handler) for space, handler in server.namespace_handlers.items()}
-    named = (functions | classes).items()
-    return frozenset((key[0], key[1], getattr(inspect.unwrap(handler), "__qualname__", "")) for key, handler in named)
-
-
 def has_handlers() -> bool:
     return any(server.handlers or server.namespace_handlers or server.bridge.presence.has_handler for server in servers)
 
 
 def announce(reason: str) -> None:
     """Python hides the level `INFO` by default."""
-    level = logging.INFO if log.isEnabledFor(logging.INFO) else logging.WARNING
-    log.log(level, "this process becomes a worker, because %s. FLOTILLA_ROLE=job prevents that", reason)
+    line = f"this process becomes a worker, because {reason}. FLOTILLA_ROLE=job prevents that"
+    if log.hasHandlers() and log.isEnabledFor(logging.INFO):
+        log.info("%s", line)
+    elif sys.stderr and log.isEnabledFor(logging.WARNING):
+        with contextlib.suppress(OSError, ValueError):
+            sys.stderr.write(f"Flotilla: {line}\n")
 
 
 def is_supervised() -> bool:
@@ -67,18 +62,6 @@ def is_supervised() -> bool:
 def check_alone(server: Any) -> None:
     if any(other is not server and other.bridge.is_serving for other in servers):
         raise ConfigurationError(TWO_SERVERS)
-
-
-def chosen_server() -> Any:
-    """A module that is imported twice, or a factory, leaves earlier copies of the server behind."""
-    if serving := [server for server in servers if server.bridge.is_serving]:
-        return serving[0]
-    # A test suite starts the same server again, or creates one for each test.
-    unused = [server for server in servers if not server.bridge.is_started] or servers[-1:]
-    candidates = [server for server in unused if handlers_of(server)] or unused
-    if not all(handlers_of(server) <= handlers_of(candidates[-1]) for server in candidates):
-        fail(ConfigurationError(TWO_SERVERS))
-    return candidates[-1]
 
 
 def retire_replaced() -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import ipaddress
 import re
 import sys
 from collections.abc import Callable, Iterator
@@ -25,8 +26,10 @@ from .settings import log
 Headers = list[tuple[str, str]]
 # The proxy sets these headers itself.
 OWN_HEADERS = ("connection", "keep-alive", "upgrade", "te", "transfer-encoding", "expect", "content-length")
-FORWARDING_HEADERS = ("x-forwarded-for", "x-forwarded-proto")
-ORIGINAL_PREFIX = "flotilla-original-"
+OWN_PREFIX = "flotilla-"
+ORIGINAL_PREFIX = f"{OWN_PREFIX}original-"
+# What web servers give as the peer of a Unix socket.
+UNIX_PEERS = ("localhost", "<local>")
 RESPONSE_HEADERS = ("content-type", "content-encoding", "set-cookie", "cache-control", "etag", "retry-after", "vary")
 CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 # How websockets encodes a header depends on its version.
@@ -64,7 +67,8 @@ class ClientPort(NamedTuple):
     port: int
     is_secure: bool
     path: str
-    # With this proof, the node gives handlers the forwarding headers as they have arrived here.
+    # With this proof, the node takes the last entry of each forwarding header as its peer, and gives handlers these
+    # headers as they have arrived here.
     secret: str
 
     @classmethod
@@ -87,9 +91,9 @@ class ClientPort(NamedTuple):
         host = quote(environ.get("HTTP_HOST") or "localhost", ":[]")
         return f"{'wss' if self.is_secure else 'ws'}://{host}{self.target(environ)}"
 
-    def request(self, environ: Environ, address: str, body: bytes) -> bytes:
+    def request(self, environ: Environ, body: bytes) -> bytes:
         """With HTTP/1.0, the node answers without chunks and then closes."""
-        headers = [*forwarded_headers(environ, address, self.secret), ("content-length", str(len(body)))]
+        headers = [*forwarded_headers(environ, self.secret), ("content-length", str(len(body)))]
         lines = [f"{environ['REQUEST_METHOD']} {self.target(environ)} HTTP/1.0", *map(": ".join, headers), "", ""]
         return "\r\n".join(lines).encode("latin-1", "replace") + body
 
@@ -120,28 +124,58 @@ def as_sent(text: str, environ: Environ) -> str:
     return as_latin1(text) if environ.get("wsgi.async") and "tornado.handler" not in environ else text
 
 
-def forwarded_headers(environ: Environ, address: str, secret: str) -> Headers:
+def forwarded_headers(environ: Environ, secret: str) -> Headers:
     headers = {key[5:].lower().replace("_", "-"): value for key, value in environ.items() if key.startswith("HTTP_")}
     headers |= environ.get(UNDERSCORE_HEADERS, {})
     if environ.get("CONTENT_TYPE"):
         headers["content-type"] = environ["CONTENT_TYPE"]
-    headers = {name: value for name, value in headers.items() if not name.startswith(ORIGINAL_PREFIX)}
-    headers |= {ORIGINAL_PREFIX + name: headers[name] for name in FORWARDING_HEADERS if name in headers}
+    headers = {name: value for name, value in headers.items() if is_passed_on(name, value)}
+    address, scheme = peer_of(environ)
+    for name, entry in (("x-forwarded-for", ip_address(address)), ("x-forwarded-proto", scheme)):
+        if name in headers:
+            headers[ORIGINAL_PREFIX + name] = headers[name]
+        headers[name] = ", ".join(filter(None, [headers.get(name), entry]))
     headers["flotilla-proxy"] = secret
     headers[port_proof.HEADER] = port_proof.proof_for(environ.get("REMOTE_USER"), secret)
-    headers.setdefault("x-forwarded-proto", environ["wsgi.url_scheme"])
-    headers["x-forwarded-for"] = ", ".join(filter(None, [headers.get("x-forwarded-for"), address]))
-    return [
-        (name, as_sent(value, environ))
-        for name, value in headers.items()
-        if name not in OWN_HEADERS
-        and not name.startswith("sec-websocket-")
-        and not CONTROL_CHARACTER.search(name + value)
-    ]
+    return [(name, as_sent(value, environ)) for name, value in headers.items()]
 
 
-def websocket_headers(environ: Environ, address: str, secret: str) -> Headers:
-    headers = forwarded_headers(environ, address, secret)
+def is_passed_on(name: str, value: str) -> bool:
+    is_own = name in OWN_HEADERS or name.replace("_", "-").startswith((OWN_PREFIX, "sec-websocket-"))
+    return not is_own and not CONTROL_CHARACTER.search(name + value)
+
+
+def peer_of(environ: Environ) -> tuple[object, str]:
+    """The address and the scheme of the connection. The drivers for asyncio fill `environ` from headers instead."""
+    if "asgi.scope" in environ:
+        scope = environ["asgi.scope"]
+        address, scheme = (scope.get("client") or [""])[0], scope.get("scheme")
+    elif "aiohttp.request" in environ:
+        address, scheme = environ["aiohttp.request"].remote, environ["aiohttp.request"].scheme
+    elif "sanic.request" in environ:
+        request = environ["sanic.request"]
+        address, scheme = request.ip, "https" if request.transport.get_extra_info("sslcontext") else "http"
+    elif "tornado.handler" in environ:
+        request = environ["tornado.handler"].request
+        address, scheme = request.remote_ip, request.protocol
+    else:
+        address, scheme = environ.get("REMOTE_ADDR"), environ["wsgi.url_scheme"]
+    return address, "https" if scheme in ("https", "wss") else "http"
+
+
+def ip_address(peer: object) -> str:
+    """Always valid. Otherwise, a node would take the address of this worker, or one that the client has written."""
+    if not peer or peer in UNIX_PEERS:
+        return "127.0.0.1"
+    try:
+        # A link-local address ends with its interface.
+        return str(ipaddress.ip_address(str(peer).partition("%")[0]))
+    except ValueError:
+        return "0.0.0.0"
+
+
+def websocket_headers(environ: Environ, secret: str) -> Headers:
+    headers = forwarded_headers(environ, secret)
     raw = [(name, value.encode("latin-1", "replace")) for name, value in headers if name != "host"]
     return [(name, value.decode(HEADER_ENCODING, "replace")) for name, value in raw]
 
@@ -215,7 +249,7 @@ class AsyncProxy:
         keep_from_children(writer.get_extra_info("socket"))
         self._closers.add(writer.close)
         try:
-            writer.write(node.request(environ, peer_address(environ), body))
+            writer.write(node.request(environ, body))
             return parse_response(await reader.read())
         finally:
             self._closers.discard(writer.close)
@@ -228,7 +262,7 @@ class AsyncProxy:
                 node.websocket_url(environ),
                 host=node.host,
                 port=node.port,
-                additional_headers=websocket_headers(environ, peer_address(environ), node.secret),
+                additional_headers=websocket_headers(environ, node.secret),
                 user_agent_header=None,
                 compression=None,
                 max_size=None,
@@ -277,13 +311,6 @@ class AsyncProxy:
             upstream.transport.close()
 
 
-def peer_address(environ: Environ) -> str:
-    """The drivers for asyncio put a fixed address into `REMOTE_ADDR`."""
-    if request := environ.get("aiohttp.request"):
-        return str(request.remote or "")
-    return str((environ.get("asgi.scope", {}).get("client") or [""])[0])
-
-
 class BlockingProxy:
     def __init__(self, eio: Any) -> None:
         self._eio = eio
@@ -316,7 +343,7 @@ class BlockingProxy:
             stream = open_stream(self._eio.async_mode, node.host, node.port, node.is_secure)
         self._closers.add(stream.interrupt)
         try:
-            stream.socket.sendall(node.request(environ, environ.get("REMOTE_ADDR", ""), body))
+            stream.socket.sendall(node.request(environ, body))
             return parse_response(b"".join(iter(stream.read, b"")))
         finally:
             self._closers.discard(stream.interrupt)
@@ -325,7 +352,7 @@ class BlockingProxy:
     def _dial(self, node: ClientPort, environ: Environ) -> BlockingWebSocket:
         with dialling(node):
             stream = open_stream(self._eio.async_mode, node.host, node.port, node.is_secure)
-        headers = websocket_headers(environ, environ.get("REMOTE_ADDR", ""), node.secret)
+        headers = websocket_headers(environ, node.secret)
         return BlockingWebSocket(self._eio, stream, node.websocket_url(environ), dict(headers))
 
     def _relay(self, upstream: BlockingWebSocket, environ: Environ, start_response: Callable[..., object]) -> Any:

@@ -58,15 +58,10 @@ def create_redis_client(manager: Any) -> None:
             manager._redis_connect()
 
 
-def show_through(server: Any, given: object) -> None:
-    """Makes `server.manager` act like the queue `given`: it has its members, and its calls reach the cluster."""
+def route_calls(server: Any) -> None:
+    """Lets the calls of `server.manager` reach the cluster."""
     own = server.manager
-    plain = getattr(type(own), "_flotilla_class", type(own))
-
-    def find(_own: object, name: str) -> object:
-        if not name.startswith("_") and hasattr(given, name):
-            create_redis_client(given)
-        return getattr(given, name)
+    plain = type(own)
 
     def call(name: str, /, *args: object, **options: object) -> object:
         # With a test client, python-socketio serves the clients itself, and calls these methods.
@@ -75,5 +70,17 @@ def show_through(server: Any, given: object) -> None:
         )
         return method(*args, **options)
 
-    own.__class__ = type(plain.__name__, (plain,), {"__getattr__": find, "_flotilla_class": plain})
     vars(own).update({name: partial(call, name) for name in CALLS})
+
+
+def show_through(server: Any, given: object) -> None:
+    """Gives `server.manager` the members of the queue `given`."""
+    own = server.manager
+    plain = getattr(type(own), "_flotilla_class", type(own))
+
+    def find(_own: object, name: str) -> object:
+        if not name.startswith("_") and hasattr(given, name):
+            create_redis_client(given)
+        return getattr(given, name)
+
+    own.__class__ = type(plain.__name__, (plain,), {"__getattr__": find, "_flotilla_class": plain})

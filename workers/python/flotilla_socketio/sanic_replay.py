@@ -35,7 +35,7 @@ class Connection:
 
 class SanicReplay(PathReplay):
     def __init__(self, app: Any, route: Any, server: Any) -> None:
-        super().__init__(server.bridge, None if "<" in route.path else f"/{route.path.strip('/')}/")
+        super().__init__(server.bridge, literal_path(route))
         self._app = app
         self._hosts = route.extra.hosts or [None]
 
@@ -67,7 +67,18 @@ class SanicReplay(PathReplay):
         return None
 
 
-def sanic_replay(server: Any) -> Replay | None:
+def literal_path(route: Any) -> str | None:
+    return None if "<" in route.path else f"/{route.path.strip('/')}/"
+
+
+def routes_of(server: Any) -> list[tuple[Any, Any]]:
     routes = ((app, route) for app in Sanic._app_registry.values() for route in app.router.routes)
-    replays = (SanicReplay(app, route, server) for app, route in routes if wrappers.serves(route.handler, server))
-    return next(replays, None)
+    return [(app, route) for app, route in routes if wrappers.serves(route.handler, server)]
+
+
+def sanic_paths(server: Any) -> list[str]:
+    return [literal_path(route) or "/" for _, route in routes_of(server)]
+
+
+def sanic_replay(server: Any) -> Replay | None:
+    return next((SanicReplay(app, route, server) for app, route in routes_of(server)), None)

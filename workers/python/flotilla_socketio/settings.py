@@ -7,8 +7,6 @@ from flotilla_worker import ConfigurationError
 
 log = logging.getLogger("flotilla_socketio")
 
-# `install` changes it.
-default_handover = "seamless"
 SKIP_ADVICE = "If the middleware checks no login, set FLOTILLA_MIDDLEWARE=skip"
 
 
@@ -45,7 +43,7 @@ def skips_middleware() -> bool:
 
 
 def reconnects_at_handover() -> bool:
-    handover = os.environ.get("FLOTILLA_HANDOVER") or ("reconnect" if keeps_adapter() else default_handover)
+    handover = os.environ.get("FLOTILLA_HANDOVER") or "reconnect"
     if handover not in ("seamless", "reconnect"):
         raise ConfigurationError(f"FLOTILLA_HANDOVER is {handover!r}. Set it to seamless or reconnect")
     if keeps_adapter() and handover == "seamless":

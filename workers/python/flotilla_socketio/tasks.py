@@ -89,12 +89,6 @@ class Tasks:
         own_job.set(RunningJob(key))
         await job()
 
-    def background_task(self) -> object:
-        return self._uplink.background_task()
-
-    def is_cut_by_exit(self, task: Any) -> bool:
-        return not task.done()
-
     def write_early(self) -> None:
         began = time.monotonic()
         self._uplink.write_at_once()

@@ -16,7 +16,7 @@ from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
 from flotilla_worker.settings import NODE_WAIT
 
-from . import fronts, process, two_servers, web_servers
+from . import fronts, process, two_servers, web_servers, wrappers
 from .base_server import BaseServer, prepare
 from .blocking_link import BlockingUplink, park_in_child
 from .bridge import Bridge
@@ -72,7 +72,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
             # A program that has chosen its server with `start` may never serve another server's application.
             apps = [app for app in list(wsgi_apps.values()) if reason != CALLED_START or app.engineio_app is self]
             two_servers.check_wsgi_apps(self, apps)
-            self._find_middleware()
+            self._inspect_apps()
             self._uplink.is_stopping = self._uplink.is_exiting = False
             self.bridge.note_start()
         atexit.unregister(self.shutdown)
@@ -84,12 +84,15 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         self._served_apps = apps
         if self._is_serving:
             two_servers.check_wsgi_apps(self, list(wsgi_apps.values()))
-            self._find_middleware()
+            self._inspect_apps()
         self._start(reason, may_restart=True)
 
-    def _find_middleware(self) -> None:
-        if self.bridge and not self.bridge.skips_middleware:
-            self.bridge.replay = wsgi_replay(self, self._served_apps or web_servers.served_apps())
+    def _inspect_apps(self) -> None:
+        assert self.bridge
+        served = self._served_apps or web_servers.served_apps()
+        self.bridge.settings_check.paths = wrappers.served_paths(self, served, wrappers.WSGI)
+        if not self.bridge.skips_middleware:
+            self.bridge.replay = wsgi_replay(self, served)
 
     def _exit(self) -> None:
         self._uplink.is_exiting = True
@@ -134,6 +137,8 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     def handle_request(self, environ: Environ, start_response: Callable[..., object]) -> Any:
         if not (bridge := self.bridge):
             return super().handle_request(environ, start_response)
+        if not is_test_request.get():
+            two_servers.check_arrival(self)
         if ARRIVALS in environ:
             return answer_wsgi_replay(environ, start_response)
         self._start()
@@ -255,6 +260,8 @@ class WSGIApp(middleware.WSGIApp):  # type: ignore[misc]
             if not self._is_checked and not is_test_request.get():
                 self._is_checked = True
                 two_servers.check_application(two_servers.serving_or(self.engineio_app), self)
+            if not is_test_request.get():
+                two_servers.check_arrival(self.engineio_app)
             self.engineio_app._start()
             if self.engineio_app.bridge:
                 answer = fronts.serve_wsgi(self.engineio_app, self.engineio_path, environ, start_response)

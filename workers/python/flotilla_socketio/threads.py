@@ -169,14 +169,6 @@ class Threads:
             if lane in self._active:
                 last = lane
 
-    def background_task(self) -> object:
-        if own_lane.get():
-            return None
-        return sys.modules["greenlet"].getcurrent() if self._has_greenlets else threading.current_thread()
-
-    def is_cut_by_exit(self, task: Any) -> bool:
-        return bool(not task.dead if self._has_greenlets else task.daemon and task.is_alive())
-
     def write_early(self) -> None:
         """Takes no lock, because the caller holds that of the sockets."""
         if self._has_greenlets:

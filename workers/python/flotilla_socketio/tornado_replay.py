@@ -105,9 +105,19 @@ def literal_path(rule: Any) -> str | None:
     return f"{literal[1].rstrip('/')}/" if literal else None
 
 
+def web_servers() -> list[Any]:
+    return [item for item in gc.get_objects() if issubclass(type(item), httpserver.HTTPServer)]
+
+
+def tornado_paths(server: Any) -> list[str]:
+    parts = (item for web_server in web_servers() for _, item in wrappers.walk(web_server.request_callback))
+    rules = (item for item in parts if issubclass(type(item), routing.Rule) and is_handler_of(item.target, server))
+    return [literal_path(rule) or "/" for rule in rules]
+
+
 def tornado_replay(server: Any) -> Replay | None:
     """Returns `None` if no code of the application runs before Socket.IO's handler."""
-    for web_server in [item for item in gc.get_objects() if issubclass(type(item), httpserver.HTTPServer)]:
+    for web_server in web_servers():
         router = web_server.request_callback
         parts = [item for _, item in wrappers.walk(router)]
         if not (handlers := [item for item in parts if is_handler_of(item, server)]):

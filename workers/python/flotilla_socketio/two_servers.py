@@ -1,4 +1,7 @@
-"""Ends a process that serves two Socket.IO servers with different handlers. One would get the clients of the other."""
+"""Chooses the server of a process, and ends a process that serves two with different handlers.
+
+One of them would get the clients of the other.
+"""
 
 import inspect
 from collections.abc import Iterable, Iterator
@@ -9,7 +12,7 @@ from typing import Any
 from flotilla_worker import ConfigurationError
 from flotilla_worker.settings import log
 
-from . import process, web_servers
+from . import process, web_servers, wrappers
 from .settings import role
 
 # The attributes in which wrappers and routers have the applications behind them.
@@ -40,10 +43,13 @@ def mounts_in(app: object, prefix: str, outer: tuple[int, ...]) -> Iterator[tupl
 def served_by(app: object) -> list[Any]:
     """The cluster's servers that requests can reach. An earlier path hides the later ones that begin with it."""
     reachable: dict[str, Any] = {}
-    for path, server in mounts_in(app, "", ()):
+    mounts = list(mounts_in(app, "", ()))
+    for path, server in mounts:
         if not path.startswith(tuple(reachable)):
             reachable[path] = server
-    return [server for server in reachable.values() if server in process.servers]
+    # A routing function or an unknown router can reach each server that it refers to.
+    routed = [server for _, server in wrappers.paths_in(app) if all(server is not it for _, it in mounts)]
+    return [server for server in (*reachable.values(), *routed) if server in process.servers]
 
 
 def instructions(code: CodeType, variables: dict[str, Any]) -> object:
@@ -82,6 +88,27 @@ def handlers_of(server: Any) -> set[tuple[str, str, object]]:
 def lacks_handlers(chosen: Any, served: Iterable[Any]) -> bool:
     """`chosen` gets all clients, so it must have each handler of the other servers."""
     return role() != "job" and any(it is not chosen and handlers_of(it) - handlers_of(chosen) for it in served)
+
+
+def chosen_server(apps: Iterable[object]) -> Any:
+    """`apps` are those that web servers show. A module that is imported twice, or a factory, leaves servers behind."""
+    if serving := [server for server in process.servers if server.bridge.is_serving]:
+        return serving[0]
+    # A test suite starts the same server again, or creates one for each test.
+    candidates = [server for server in process.servers if not server.bridge.is_started] or process.servers[-1:]
+    if len(candidates) > 1:
+        served = [server for app in apps for server in served_by(app) if handlers_of(server)]
+        with_handlers = [server for server in candidates if handlers_of(server)]
+        candidates = [server for server in candidates if server in served] or with_handlers or candidates
+    if lacks_handlers(candidates[-1], candidates):
+        process.fail(ConfigurationError(process.TWO_SERVERS))
+    return candidates[-1]
+
+
+def check_arrival(server: Any) -> None:
+    """Called when a request for Socket.IO reaches `server`, in whatever way the application has routed it."""
+    if len(process.servers) > 1 and server.bridge and lacks_handlers(serving_or(server), [server]):
+        process.fail(ConfigurationError(process.TWO_SERVERS))
 
 
 def has_conflict(chosen: Any, app: object) -> bool:

@@ -1,6 +1,6 @@
-"""Warns of untested versions of the packages that this one builds on. It uses private names of most.
+"""Warns if a package that this one builds on is too old, or lacks a private name that this one uses.
 
-The extras in `pyproject.toml` have the same ranges, but an installer applies only those of the extras that were chosen.
+The extras in `pyproject.toml` have the same versions, but an installer applies only the extras that were chosen.
 """
 
 import importlib.metadata
@@ -8,15 +8,15 @@ import operator
 import re
 import sys
 
-# For each module: its package, the first version that works, and the first that is not tested.
-RANGES = {
-    "aiohttp": ("aiohttp", "3.9", "3.15"),
-    "engineio": ("python-engineio", "4.8", "4.17"),
-    "flask_socketio": ("flask-socketio", "5.3", "5.8"),
-    "h11": ("h11", "0.14", "1"),
-    "socketio": ("python-socketio", "5.11", "5.21"),
-    "uvicorn": ("uvicorn", "0.23", "0.59"),
-    "websockets": ("websockets", "15", "18"),
+# For each module: its package, and the first version that works.
+MINIMUMS = {
+    "aiohttp": ("aiohttp", "3.9"),
+    "engineio": ("python-engineio", "4.8"),
+    "flask_socketio": ("flask-socketio", "5.3"),
+    "h11": ("h11", "0.14"),
+    "socketio": ("python-socketio", "5.11"),
+    "uvicorn": ("uvicorn", "0.23"),
+    "websockets": ("websockets", "15"),
 }
 
 # The private and undocumented names that this package uses: of a server, and of each module.
@@ -42,12 +42,12 @@ MODULE_NAMES = {
     "engineio": ("AsyncServer._make_response",),
     "flask_socketio": ("_ManagedSession",),
     "socketio": ("PubSubManager._generate_ack_id", "PubSubManager._handle_emit", "PubSubManager._publish"),
+    "uvicorn.server": ("Server.startup",),
     "websockets.asyncio.client": ("ClientConnection.process_event", "ClientConnection.send_data"),
 }
 
 
 def name_warnings(server: object) -> list[str]:
-    """A fork or a patch release can rename something within a tested range of versions."""
     owners = [(module, sys.modules[module], names) for module, names in MODULE_NAMES.items() if module in sys.modules]
     warnings = []
     for label, owner, names in [("the server of python-socketio", server, SERVER_NAMES), *owners]:
@@ -56,7 +56,7 @@ def name_warnings(server: object) -> list[str]:
                 operator.attrgetter(name)(owner)
             except AttributeError:
                 warnings.append(
-                    f"{label} lacks {name}, which Flotilla needs. Install a tested version, or upgrade flotilla-worker"
+                    f"{label} lacks {name}, which Flotilla needs. Install an older version, or upgrade flotilla-worker"
                 )
     return warnings
 
@@ -67,16 +67,13 @@ def numbers(version: str) -> list[int]:
 
 def version_warnings(async_mode: str) -> list[str]:
     # python-socketio imports aiohttp for its client, too.
-    modules = [name for name in RANGES if name in sys.modules and (name != "aiohttp" or async_mode == "aiohttp")]
+    modules = [name for name in MINIMUMS if name in sys.modules and (name != "aiohttp" or async_mode == "aiohttp")]
     warnings = []
-    for package, first, end in (RANGES[name] for name in modules):
+    for package, first in (MINIMUMS[name] for name in modules):
         try:
             version = importlib.metadata.version(package)
         except importlib.metadata.PackageNotFoundError:
             continue  # A frozen program has no metadata.
-        if not numbers(first) <= numbers(version) < numbers(end):
-            warnings.append(
-                f'{package} {version} is not tested with Flotilla. Install "{package}>={first},<{end}", '
-                "or upgrade flotilla-worker"
-            )
+        if numbers(version) < numbers(first):
+            warnings.append(f'{package} {version} is too old for Flotilla. Install "{package}>={first}"')
     return warnings

@@ -80,6 +80,17 @@ def path_of(app: object, server: object) -> str | None:
     return next((path for path, found in paths_in(app) if found is server), None)
 
 
+def served_paths(server: object, served: Iterable[object], interface: tuple[str, ...]) -> list[str]:
+    """The longest first, because an inner application lacks the prefix of its mount. Empty if a path is unknown."""
+
+    def paths_of(apps: Iterable[object]) -> set[str | None]:
+        return {path for app in apps for path, found in paths_in(app) if found is server}
+
+    paths = paths_of(served) or paths_of(app for _, app in global_apps(server, interface))
+    known = [path for path in paths if path and "{" not in path]
+    return sorted(known, key=lambda path: (-len(path), path)) if len(known) == len(paths) else []
+
+
 def serves(app: object, server: object) -> bool:
     return any(found is server for _, found in paths_in(app))
 

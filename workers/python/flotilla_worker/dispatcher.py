@@ -51,7 +51,7 @@ class Dispatcher:
         members: Members,
         emits: StandbyEmits,
         confirmations: Confirmations,
-        note_emit: Callable[[object], None],
+        note_emit: Callable[[], None],
     ) -> None:
         self.outbox = outbox
         self.events = OpenEvents(outbox, log)

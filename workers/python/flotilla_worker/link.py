@@ -124,6 +124,9 @@ async def dial(nodes: Nodes, url: str, ticket: str | None = None) -> Dialled:
     try:
         await websocket.send(nodes.hello(url, ticket))
         frames = await in_time(websocket.read_frames(), NODE_WAIT)
+        if frames[0][0] == "settings":
+            await websocket.send(nodes.answer_settings(frames[0][1]))
+            frames = await in_time(websocket.read_frames(), NODE_WAIT)
         nodes.check(frames[0][1], ticket)
     except BaseException as error:
         if isinstance(error, TimeoutError | asyncio.CancelledError):
@@ -203,11 +206,6 @@ class Uplink:
     @property
     def has_unsent(self) -> bool:
         return self._link is not None and self._link.has_unsent
-
-    def background_task(self) -> object:
-        """The calling task, unless it runs a handler."""
-        task = asyncio.current_task() if asyncio._get_running_loop() else None
-        return None if task in self._tasks else task
 
     def spawn(self, work: Coroutine[Any, Any, None], context: contextvars.Context | None = None) -> None:
         """Runs a handler. A handover waits for it."""

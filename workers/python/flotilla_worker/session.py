@@ -38,6 +38,22 @@ def is_same(left: object, right: object) -> bool:
     return left == right and isinstance(left, bool) == isinstance(right, bool)
 
 
+def matches(values: Mapping[str, Any], session: Filter) -> bool:
+    """Whether a session with these `values` has each pair of the filter."""
+    return all(
+        is_same(values.get(key, ABSENT), wanted) or (key == "user" and is_same_user(values.get(key), wanted))
+        for key, wanted in session.items()
+    )
+
+
+def is_same_user(left: object, right: object) -> bool:
+    """A whole number equals its decimal string. A float counts only below 2^53, where it cannot be a rounded id."""
+    number, text = (right, left) if isinstance(left, str) else (left, right)
+    if isinstance(number, float) and number.is_integer() and abs(number) < 2**53:
+        number = int(number)
+    return isinstance(number, int) and not isinstance(number, bool) and str(int(number)) == text
+
+
 class Write(NamedTuple):
     value: object
     # Counts the calls of `SessionCopy.write`.

@@ -8,8 +8,8 @@ import random
 import re
 import signal
 import time
-from collections.abc import Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, ClassVar
 from urllib.parse import urlsplit
 
 from websockets.exceptions import ConnectionClosed, InvalidStatus
@@ -39,8 +39,14 @@ PROBE_PAUSE = 0.2
 
 URL_FIX = "Set FLOTILLA_URL to the gateway.address of one or more nodes, such as ws://10.0.0.1:6001"
 KEY_FIX = "Set FLOTILLA_KEY to one of the gateway.keys of the nodes"
+PROGRAM_FIX = (
+    "Give each program its own cluster, or set FLOTILLA_ROLE=job for one that only emits. If this is the same program "
+    "with another entry module or project name, set FLOTILLA_PROGRAM to the name in quotes"
+)
 # Close codes: the node does not understand this worker, or the cluster runs another application.
 VIOLATION, OTHER_APPLICATION = 4400, 4409
+# Seconds for which `flotilla try` may restart its nodes, before the worker warns that it has no link.
+RESTART_WAIT = 60
 
 log = logging.getLogger("flotilla_worker")
 
@@ -109,11 +115,17 @@ def link_url(address: str) -> str:
 class Nodes:
     """The nodes that a worker dials in turn."""
 
-    def __init__(self, namespaces: Namespaces, url: str | None = None, key: str | None = None) -> None:
+    # Whether any node has welcomed this process. From then on, its options cannot end it.
+    was_welcomed: ClassVar[bool] = False
+
+    def __init__(self, namespaces: Namespaces, program: str, url: str | None = None, key: str | None = None) -> None:
         check_compatibility()
         self.namespaces = namespaces
         # Further fields of the hello.
-        self.extras: dict[str, object] = {}
+        self.extras: dict[str, object] = {"program": program} if program else {}
+        # Takes the frame `settings`, and returns the element of `options`. Only Socket.IO servers have options.
+        self.check_settings: Callable[[dict[str, Any]], str] | None = None
+        self._restart_ends_at = 0.0
         urls = [link_url(part) for part in (url or os.environ.get("FLOTILLA_URL", "")).split(",")]
         key = (key or os.environ.get("FLOTILLA_KEY", "")).strip()
         if not (key.isascii() and key.isprintable()):
@@ -185,7 +197,16 @@ class Nodes:
             return to_json(hello | {"namespaces": self.namespaces.current(), "ticket": ticket})
         if self.lost_link is not None:
             hello |= self.lost_link.hello
+        elif self.check_settings and not Nodes.was_welcomed:
+            hello["checks_settings"] = True
         return to_json(hello | {"namespaces": self.namespaces.for_hello()})
+
+    def answer_settings(self, offer: dict[str, Any]) -> str:
+        """Returns the reply to the frame `settings`. Raises `ConfigurationError`."""
+        block = self.check_settings(offer) if self.check_settings else ""
+        if offer["trial"]:
+            self._restart_ends_at = time.monotonic() + RESTART_WAIT
+        return to_json([0, ["options", block]])
 
     def check(self, welcome: dict[str, Any], ticket: str | None) -> None:
         if ticket is not None and "arrival" not in welcome:
@@ -197,6 +218,8 @@ class Nodes:
     def linked(self) -> None:
         self._failures = self._timeouts = 0
         self._was_linked = True
+        Nodes.was_welcomed = True
+        self._restart_ends_at = 0.0
         self._logged_faults.clear()
         ready_file.write()
 
@@ -213,6 +236,8 @@ class Nodes:
         is_lasting = len(self._refusing) == self._count or close_code(error) == OTHER_APPLICATION
         if is_lasting and not self._was_linked:
             raise ConfigurationError(fault) from None
+        if not fault and time.monotonic() < self._restart_ends_at:
+            return PROBE_PAUSE
         note = self.lost_link.note_failure(error) if self.lost_link and self._failures == 0 else ""
         self._failures += 1
         self._timeouts += isinstance(error, TimeoutError)
@@ -246,5 +271,6 @@ def misconfiguration(node: str, error: BaseException) -> str | None:
     if isinstance(error, InvalidStatus) and error.response.status_code in (200, 400, 404):
         return f"{node} takes no workers. {URL_FIX}"
     if isinstance(error, ConnectionClosed) and error.rcvd and error.rcvd.code in (VIOLATION, OTHER_APPLICATION):
-        return f"The node at {node} refused this worker: {error.rcvd.reason}"
+        fix = f". {PROGRAM_FIX}" if "one program" in error.rcvd.reason else ""
+        return f"The node at {node} refused this worker: {error.rcvd.reason}{fix}"
     return None

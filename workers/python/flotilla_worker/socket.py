@@ -33,10 +33,9 @@ class LinkParts:
         outbox: Outbox,
         questions: Questions,
         confirmations: Confirmations,
-        note_emit: Callable[[object], None],
+        note_emit: Callable[[], None],
         is_placed: bool,
     ) -> None:
-        """`note_emit` gets the target of each emit."""
         self.outbox = outbox
         self.questions = questions
         self.confirmations = confirmations
@@ -86,7 +85,7 @@ class Socket:
         payload = encode_args((event, *args))
         if not (self._link.checks.open and self._link.checks.take_emit(self.number, payload, flags, 0)):
             self._outbox.write(socket_frame("send", self.number, payload, (flags, 0)))
-        self._link.note_emit(self.id)
+        self._link.note_emit()
 
     async def drain(self) -> bool:
         """Waits until the node has written the earlier emits to the client, and nothing else waits for that client.

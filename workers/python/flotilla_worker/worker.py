@@ -19,10 +19,10 @@ from .namespaces import Namespaces, check_namespace
 from .outbox import Outbox
 from .payload import DIRECT, Payload, encode_args, encode_frame, frame_with_args, room_names
 from .presence import P, Presence, check_handler
+from .program import program_name
 from .session import Filter, filtered
 from .settings import STOP_SIGNALS, Nodes, log
 from .standby_emits import StandbyEmits
-from .streams import Streams
 
 H = TypeVar("H", bound=Handler)
 Rooms = str | int | Iterable[str | int]
@@ -39,6 +39,7 @@ class Worker:
         self._link_reports = LinkReports(log)
         self.linked = asyncio.Event()
         self._url, self._key = url, key
+        self._program = program_name()
         self._nodes: Nodes
         self._handlers: dict[str, dict[str, Handler]] = {"/": {}}
         self._namespaces = Namespaces(self._handlers.keys)
@@ -50,7 +51,6 @@ class Worker:
         self._emits = StandbyEmits(log)
         self._confirmations = Confirmations()
         self._runs = EmitRuns(log)
-        self._streams = Streams(log, lambda task: not task.done())
         self._presence, self._members = Presence(log, can_await=True), Members(self._is_heard)
 
     def on(self, event: str, namespace: str = "/") -> Callable[[H], H]:
@@ -93,10 +93,9 @@ class Worker:
         head = ("emit", namespace, room_names(to), room_names(skip))
         flags = DIRECT if direct else 0
         self._write(frame_with_args(head, encode_args((event, *args)), (flags, 0, 0)), session)
-        self._note_emit(head[2])
+        self._note_emit()
 
-    def _note_emit(self, target: object) -> None:
-        self._streams.note_emit(self._uplink.background_task(), target)
+    def _note_emit(self) -> None:
         if self._runs.note_emit():
             self._runs.warn()
         if not self._is_heard():
@@ -242,7 +241,7 @@ class Worker:
         self._is_serving, self._fetches = True, Fetches(self.linked)
         self._runs.note_loop()
         try:
-            self._nodes = Nodes(self._namespaces, self._url, self._key)
+            self._nodes = Nodes(self._namespaces, self._program, self._url, self._key)
             await self._uplink.serve(self._nodes)
         finally:
             self._is_serving = False
@@ -251,7 +250,6 @@ class Worker:
             if not self._is_heard():
                 self._confirmations.note_end_of_link()
             self._emits.note_stop()
-            self._streams.note_stop()
 
     def _open(self, node: Node, outbox: Outbox) -> Dispatcher:
         dispatcher = Dispatcher(

@@ -8,7 +8,7 @@ import socketio
 
 from flotilla_socketio.queues import MANAGERS, attach, warn_of_member
 from flotilla_socketio.registry import Registry
-from flotilla_socketio.replaced_manager import ServerCalls, choose_route, show_through
+from flotilla_socketio.replaced_manager import ServerCalls, choose_route, route_calls, show_through
 
 # No test connects to these addresses.
 QUEUE_URL = "redis://127.0.0.1:1"
@@ -56,6 +56,7 @@ def test_manager_of_the_server_shows_the_members_of_the_queue(queue, server):
 
 
 def test_calls_of_a_manager_reach_the_server_in_its_order_of_arguments(queue, server):
+    route_calls(server)
     show_through(server, queue)
     server.manager.enter_room("sid", "/shop", "room")
     server.enter_room.assert_called_once_with("sid", "room", "/shop")

@@ -17,7 +17,7 @@ URLS = [FIRST, SECOND, IPV6, LONG_PATH, SHORT_PATH]
 
 
 def new_nodes():
-    return Nodes(Namespaces(list), ",".join(URLS))
+    return Nodes(Namespaces(list), "", ",".join(URLS))
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import tomllib
 
 import socketio
 
-from flotilla_socketio.options import node_settings, worker_timeout
+from flotilla_socketio.options import DEFAULTS, block_of, differences, worker_timeout
 
 node, seed = sys.argv[1:]
 random.seed(seed)
@@ -44,7 +44,7 @@ for _ in range(40):
     options = {name: random.choice(values) for name, values in choices.items() if random.random() < 0.7}
     official = socketio.Server(async_mode="threading", **options).eio
     welcome = {"timeout_ms": 20_000, "settings": {}}
-    text = "\n".join(node_settings(options, {}) + worker_timeout(options, welcome))
+    text = block_of(differences(options, DEFAULTS, ["/li ve/é/"], "/socket.io") + worker_timeout(options, welcome))
     with tempfile.NamedTemporaryFile("w", suffix=".toml") as file:
         print(text, file=file, flush=True)
         check = subprocess.run([node, "--config", file.name, "--check-config"], capture_output=True, check=False)

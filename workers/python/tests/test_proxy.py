@@ -1,0 +1,33 @@
+"""A client at the application's port cannot choose the last entry of a forwarding header."""
+
+import pytest
+
+from flotilla_socketio.proxy import forwarded_headers
+
+
+def headers_for(**environ: str) -> dict[str, str]:
+    return dict(forwarded_headers({"wsgi.url_scheme": "http", "REMOTE_ADDR": "10.0.0.7", **environ}, "secret"))
+
+
+@pytest.mark.parametrize(
+    ("peer", "sent", "expected"),
+    [
+        ("10.0.0.7", "10.9.9.9", "10.9.9.9, 10.0.0.7"),
+        ("10.0.0.7", "10.9.9.9\x01", "10.0.0.7"),
+        ("", "10.9.9.9", "10.9.9.9, 127.0.0.1"),
+        ("fe80::7%eth0", "", "fe80::7"),
+        ("10.0.0.7, 127.0.0.1", "", "0.0.0.0"),
+    ],
+)
+def test_the_peer_is_the_last_address(peer: str, sent: str, expected: str) -> None:
+    assert headers_for(REMOTE_ADDR=peer, HTTP_X_FORWARDED_FOR=sent)["x-forwarded-for"] == expected
+
+
+def test_the_own_scheme_is_the_last_one() -> None:
+    assert headers_for(HTTP_X_FORWARDED_PROTO="https")["x-forwarded-proto"] == "https, http"
+
+
+def test_a_client_cannot_send_the_headers_of_flotilla() -> None:
+    headers = headers_for(HTTP_FLOTILLA_PROXY="a", HTTP_FLOTILLA_HOPS="1", HTTP_FLOTILLA_ORIGINAL_X_FORWARDED_FOR="b")
+    assert {name for name in headers if name.startswith("flotilla")} == {"flotilla-proxy", "flotilla-passed"}
+    assert headers["flotilla-proxy"] == "secret"
