@@ -92,7 +92,8 @@ test("the emitter has all members, and each option of the Redis emitter warns on
   assert.deepEqual(missing([...declared(types, "Emitter"), ...membersOf(RedisEmitter.prototype)], emitter), []);
   assert.deepEqual(missing(declared(types, "BroadcastOperator"), emitter.to("deck")), []);
   assert.deepEqual([emitter.redisClient, warnings], [client, []]);
-  const options = declared(types, "EmitterOptions");
+  // A second key throws in this process. emitter.test.mjs has its warning.
+  const options = declared(types, "EmitterOptions").filter((name) => name !== "key");
   for (const name of [...options, ...options]) new Emitter(client, { [name]: "other" });
   assert.deepEqual(
     warnings.map((line) => /option (\w+)/.exec(line)[1]),

@@ -28,9 +28,20 @@ const names = (rooms) => roomNames(Array.isArray(rooms) ? rooms : [rooms]);
 /** @param {string} name */
 const namespaceName = (name) => (name.startsWith("/") ? name : `/${name}`);
 
+/** @type {string | undefined} the option `key` of the first Redis emitter */
+let redisKey;
+
 /** @param {any} options of the Redis emitter */
-function warnOfRedisOptions(options) {
-  if (options?.key && options.key !== "socket.io")
+function checkRedisOptions(options) {
+  const key = options?.key || "socket.io";
+  redisKey ??= key;
+  if (key !== redisKey) {
+    throw new Error(
+      `Two Redis emitters have the keys "${redisKey}" and "${key}", but both would reach the same clients. ` +
+        "Give each application its own cluster, and use new Emitter({ url }) of @flotilla/socket.io/emitter for each",
+    );
+  }
+  if (key !== "socket.io")
     printOnce(
       "emitter key",
       "The Redis emitter's option key has no effect: this emitter reaches all clients of the cluster at FLOTILLA_PUSH_URL. " +
@@ -159,7 +170,7 @@ class Emitter extends BroadcastOperator {
     super(queue, { namespace: nsp });
     this.#queue = queue;
     this.nsp = nsp;
-    warnOfRedisOptions(redisOptions);
+    if (isRedis || redisOptions) checkRedisOptions(redisOptions);
     if (isRedis) redisClients.set(queue, options);
     // Not enumerable, because a logged emitter would show the client's password.
     if (redisClients.has(queue))
@@ -202,4 +213,4 @@ class Emitter extends BroadcastOperator {
   }
 }
 
-module.exports = { Emitter, warnOfRedisOptions };
+module.exports = { Emitter, checkRedisOptions };

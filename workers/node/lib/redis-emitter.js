@@ -1,7 +1,7 @@
 // Under `register`, sends the calls of `@socket.io/redis-emitter` to the cluster, because no worker reads them in Redis.
 "use strict";
 
-const { Emitter: ClusterEmitter, warnOfRedisOptions } = require("./emitter");
+const { Emitter: ClusterEmitter, checkRedisOptions } = require("./emitter");
 const { hasLeftRedis } = require("./old-senders");
 const { variable } = require("./options");
 
@@ -50,7 +50,7 @@ function replacementOf(RedisEmitter) {
       this.#options = options;
       if (!hasLeftRedis()) return;
       this.#cluster = clusterEmitterOf(namespace);
-      warnOfRedisOptions(options);
+      checkRedisOptions(options);
     }
 
     /** @param {string} namespace */
